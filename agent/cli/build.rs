@@ -15,7 +15,7 @@ fn main() -> Result<()> {
     if env::var("PROFILE")? == "release" && env::var("DEBUG")? == "false" {
         drop_unwind_tables()?;
     }
-    list_parts()
+    list_dependencies()
 }
 
 /// Release builds abort on panic and are packaged without symbols, so unwind tables would waste 5 MB. The linker must drop them: `strip` leaves their program header behind, and `RUST_BACKTRACE=1` then crashes the program.
@@ -30,16 +30,16 @@ fn drop_unwind_tables() -> Result<()> {
     Ok(())
 }
 
-fn list_parts() -> Result<()> {
-    let mut parts = crates(&["--package", "skep", "--target", &env::var("TARGET")?])?;
+fn list_dependencies() -> Result<()> {
+    let mut dependencies = crates(&["--package", "skep", "--target", &env::var("TARGET")?])?;
     let ebpf = ["--package", "skep-ebpf-programs", "--features", "kernel"];
-    parts.extend(crates(
+    dependencies.extend(crates(
         &[&ebpf[..], &["--target", "bpfel-unknown-none"]].concat(),
     )?);
     let compiler = run(Command::new(env::var("RUSTC")?).arg("--version"))?;
     let version = compiler.split(' ').nth(1).ok_or("rustc names no version")?;
-    parts.insert(format!("rust-std\t{version}\tMIT OR Apache-2.0"));
-    let list: Vec<String> = parts.into_iter().collect();
+    dependencies.insert(format!("rust-std\t{version}\tMIT OR Apache-2.0"));
+    let list: Vec<String> = dependencies.into_iter().collect();
     fs::write(
         Path::new(&env::var("OUT_DIR")?).join("parts.tsv"),
         list.join("\n"),
@@ -48,7 +48,7 @@ fn list_parts() -> Result<()> {
 }
 
 /// Returns the name, version and licence of each crate that is linked into a program. Proc macros are excluded.
-fn crates(of: &[&str]) -> Result<BTreeSet<String>> {
+fn crates(package_args: &[&str]) -> Result<BTreeSet<String>> {
     let mut cargo = Command::new(env::var("CARGO")?);
     cargo.args([
         "tree",
@@ -61,19 +61,19 @@ fn crates(of: &[&str]) -> Result<BTreeSet<String>> {
     // Cargo cannot query the compiler through Clippy's wrapper.
     cargo
         .args(["--format", "{p} {l}"])
-        .args(of)
+        .args(package_args)
         .env_remove("RUSTC_WORKSPACE_WRAPPER");
     let tree = run(&mut cargo)?;
     // Workspace crates have their path after the version.
     let others = tree.lines().filter(|line| !line.contains(" (/"));
-    let part = |line: &str| {
+    let parse_line = |line: &str| {
         let mut words = line.trim_end_matches(" (*)").splitn(3, ' ');
         let (name, version, licence) = (words.next()?, words.next()?, words.next()?);
         let licence = licence.replace(" / ", "/").replace('/', " OR ");
         Some(format!("{name}\t{}\t{licence}", version.trim_start_matches('v')))
     };
     others
-        .map(|line| part(line).ok_or_else(|| format!("a crate without a licence: {line}").into()))
+        .map(|line| parse_line(line).ok_or_else(|| format!("a crate without a licence: {line}").into()))
         .collect()
 }
 

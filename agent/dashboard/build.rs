@@ -8,7 +8,7 @@ fn main() -> io::Result<()> {
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR").map_err(io::Error::other)?).join("pages");
     println!("cargo:rerun-if-changed={}", root.display());
     let mut paths = Vec::new();
-    find(&root, &mut paths)?;
+    collect_files(&root, &mut paths)?;
     paths.sort();
     let mut list = String::from("&[\n");
     for path in paths {
@@ -20,11 +20,11 @@ fn main() -> io::Result<()> {
     fs::write(Path::new(&out).join("pages.rs"), list)
 }
 
-fn find(folder: &Path, paths: &mut Vec<PathBuf>) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn collect_files(dir: &Path, paths: &mut Vec<PathBuf>) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         match path.is_dir() {
-            true => find(&path, paths)?,
+            true => collect_files(&path, paths)?,
             false => paths.push(path),
         }
     }

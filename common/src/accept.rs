@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use crate::causes::chain;
 
 /// The delay after a failed accept. The most likely cause is that no file descriptor is left.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A listening socket, TCP or Unix.
 pub trait Listener: Debug {
@@ -47,7 +47,7 @@ pub async fn next_connection<L: Listener>(listener: &L) -> L::Connection {
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
             Err(error) => tracing::warn!(error = %chain(&error), ?listener, "accept a connection"),
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -55,7 +55,7 @@ pub async fn next_connection<L: Listener>(listener: &L) -> L::Connection {
 pub async fn accept<F>(
     listener: &TcpListener,
     tasks: &mut JoinSet<()>,
-    mut talk: impl FnMut(TcpStream, IpAddr) -> F,
+    mut handler: impl FnMut(TcpStream, IpAddr) -> F,
 ) -> Infallible
 where
     F: Future<Output = ()> + Send + 'static,
@@ -68,7 +68,7 @@ where
                 }
             }
             (stream, client) = next_connection(listener) => {
-                tasks.spawn(talk(stream, client.ip().to_canonical()));
+                tasks.spawn(handler(stream, client.ip().to_canonical()));
                 // Yield so that, during a flood, an evicted connection closes before the next one is accepted.
                 yield_now().await;
             }
@@ -100,7 +100,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn accepting_pauses_after_a_failure_and_goes_on() {
         let attempts = Cell::new(0);
-        assert!(timeout(PAUSE / 2, next_connection(&attempts)).await.is_err());
+        assert!(
+            timeout(RETRY_DELAY / 2, next_connection(&attempts))
+                .await
+                .is_err()
+        );
         assert_eq!(attempts.get(), 1);
         next_connection(&attempts).await;
         assert_eq!(attempts.get(), 4);

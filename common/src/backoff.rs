@@ -20,11 +20,11 @@ impl Backoff {
         }
     }
 
-    /// The next delay. Half of it is fixed, and half is jitter. `chance` must be a fresh random number.
-    pub fn next(&mut self, chance: u32) -> Duration {
+    /// The next delay. Half of it is fixed, and half is jitter. `random` must be a fresh random number.
+    pub fn next(&mut self, random: u32) -> Duration {
         let full = self.base.saturating_mul(1 << self.failures.min(16)).min(self.cap);
         self.failures = self.failures.saturating_add(1);
-        let spread = f64::from(chance) / f64::from(u32::MAX);
+        let spread = f64::from(random) / f64::from(u32::MAX);
         full.mul_f64(0.5 + 0.5 * spread)
     }
 

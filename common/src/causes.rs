@@ -13,20 +13,20 @@ pub fn chain_without(
     error: &(dyn Error + 'static),
     is_wrapper: fn(&(dyn Error + 'static)) -> bool,
 ) -> String {
-    let mut text = words(error);
+    let mut text = message(error);
     let causes = successors(error.source(), |&cause| cause.source());
     for cause in causes.filter(|&cause| cause.source().is_none() || !is_wrapper(cause)) {
-        let words = words(cause);
-        text = text.replace(&cause.to_string(), &words);
-        if !text.contains(&words) {
-            text = format!("{text}: {words}");
+        let cause_text = message(cause);
+        text = text.replace(&cause.to_string(), &cause_text);
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
         }
     }
     text
 }
 
 /// Writes system errors in Docker's wording, because scripts search for it: `address already in use`.
-fn words(error: &(dyn Error + 'static)) -> String {
+fn message(error: &(dyn Error + 'static)) -> String {
     let text = error.to_string();
     let code = error
         .downcast_ref::<std::io::Error>()

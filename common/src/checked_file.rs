@@ -10,13 +10,13 @@ use crate::blocking::in_place;
 use crate::disk;
 
 /// File extension for damaged files.
-const ASIDE: &str = "damaged";
+const DAMAGED_EXTENSION: &str = "damaged";
 
 /// The result of reading a file.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Content {
     Missing,
-    Whole(Vec<u8>),
+    Intact(Vec<u8>),
     /// The file is corrupt or unreadable. Holds the reason.
     Damaged(String),
 }
@@ -35,7 +35,7 @@ pub fn read(path: &Path) -> Content {
     if digest(&SHA256, &bytes).as_ref() != checksum {
         return Content::Damaged("its checksum is wrong".to_string());
     }
-    Content::Whole(bytes)
+    Content::Intact(bytes)
 }
 
 /// Replaces a file. With `durable`, the new content is on the disk when this returns, and a power cut leaves the old or the new content.
@@ -57,19 +57,22 @@ pub fn write(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
 ///
 /// # Errors
 /// The file stays where it is.
-pub fn put_aside(path: &Path) -> io::Result<PathBuf> {
+pub fn retain_damaged(path: &Path) -> io::Result<PathBuf> {
     let mut name = path.as_os_str().to_owned();
     name.push(".");
-    name.push(ASIDE);
-    let aside = PathBuf::from(name);
-    disk::rename(path, &aside)?;
-    Ok(aside)
+    name.push(DAMAGED_EXTENSION);
+    let retained = PathBuf::from(name);
+    disk::rename(path, &retained)?;
+    Ok(retained)
 }
 
 /// Lists the retained damaged files in a directory.
-pub fn kept_aside(folder: &Path) -> Vec<PathBuf> {
-    let mut files = disk::list(folder).unwrap_or_default();
-    files.retain(|path| path.extension().is_some_and(|extension| extension == ASIDE));
+pub fn list_damaged(dir: &Path) -> Vec<PathBuf> {
+    let mut files = disk::list(dir).unwrap_or_default();
+    files.retain(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == DAMAGED_EXTENSION)
+    });
     files.sort();
     files
 }
@@ -86,7 +89,7 @@ mod tests {
         let path = dir.path().join("ledger.pb");
         assert_eq!(read(&path), Content::Missing);
         write(&path, b"what stands here", true).unwrap();
-        assert_eq!(read(&path), Content::Whole(b"what stands here".to_vec()));
+        assert_eq!(read(&path), Content::Intact(b"what stands here".to_vec()));
         let whole = fs::read(&path).unwrap();
         for bit in 0..whole.len() * 8 {
             let mut flipped = whole.clone();
@@ -105,10 +108,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ledger.pb");
         fs::write(&path, b"nonsense").unwrap();
-        let aside = put_aside(&path).unwrap();
+        let aside = retain_damaged(&path).unwrap();
         assert_eq!(read(&path), Content::Missing);
         assert_eq!(fs::read(&aside).unwrap(), b"nonsense");
-        assert_eq!(kept_aside(dir.path()), [aside]);
+        assert_eq!(list_damaged(dir.path()), [aside]);
     }
 
     #[test]
@@ -119,6 +122,6 @@ mod tests {
         // The new content would be written to this temporary path first.
         fs::create_dir(dir.path().join("ledger.pb.new")).unwrap();
         assert!(write(&path, b"new", false).is_err());
-        assert_eq!(read(&path), Content::Whole(b"old".to_vec()));
+        assert_eq!(read(&path), Content::Intact(b"old".to_vec()));
     }
 }

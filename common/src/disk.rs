@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use crate::file::or_empty;
+use crate::file::default_if_not_found;
 use crate::tree::remove_tree;
 
 /// The system calls that this module needs. No method syncs anything unless its description says so.
@@ -17,32 +17,32 @@ pub trait Disk: Send + Sync {
     /// Returns the size of a file in bytes. For a directory, the result is meaningless.
     fn size(&self, path: &Path) -> io::Result<u64>;
     /// Returns the paths of a directory's entries.
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
     /// Creates a file with mode 0600, and fails if the file exists. With `durable`, syncs the content but not the name.
     fn create(&self, path: &Path, content: &[u8], durable: bool) -> io::Result<()>;
     /// Creates one directory with mode 0700.
-    fn create_folder(&self, path: &Path) -> io::Result<()>;
+    fn create_dir(&self, path: &Path) -> io::Result<()>;
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and its contents.
-    fn remove_folder(&self, path: &Path) -> io::Result<()>;
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Makes the entries of a directory durable.
-    fn sync_folder(&self, path: &Path) -> io::Result<()>;
+    fn sync_dir(&self, path: &Path) -> io::Result<()>;
 }
 
 /// Returns the simulated disk that holds a path, or `None` for a path of the real file system.
-pub type Finder = fn(&Path) -> Option<Arc<dyn Disk>>;
+pub type DiskLookup = fn(&Path) -> Option<Arc<dyn Disk>>;
 
-static SIMULATED: OnceLock<Finder> = OnceLock::new();
+static SIMULATED: OnceLock<DiskLookup> = OnceLock::new();
 
 /// For tests: from now on, `finder` chooses the disk for each path. Only the first call has an effect.
-pub fn simulate(finder: Finder) {
+pub fn simulate(finder: DiskLookup) {
     SIMULATED.get_or_init(|| finder);
 }
 
 fn disk_of(path: &Path) -> Arc<dyn Disk> {
     let simulated = SIMULATED.get().and_then(|finder| finder(path));
-    simulated.unwrap_or_else(|| Arc::new(Real))
+    simulated.unwrap_or_else(|| Arc::new(RealDisk))
 }
 
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
@@ -59,12 +59,12 @@ pub fn exists(path: &Path) -> bool {
 }
 
 /// Returns the paths of a directory's entries, in no particular order.
-pub fn list(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    disk_of(folder).list(folder)
+pub fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    disk_of(dir).list(dir)
 }
 
 /// Returns the temporary path to which a file is written before it replaces `path`. For `raft.key`, it is `raft.key.new`.
-pub fn draft_of(path: &Path) -> PathBuf {
+pub fn temp_path(path: &Path) -> PathBuf {
     path.with_added_extension("new")
 }
 
@@ -73,35 +73,35 @@ pub fn draft_of(path: &Path) -> PathBuf {
 /// # Errors
 /// After an error, the file has the old content, or the new content if only the last sync failed.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    put(path, content, true)?;
-    sync_name(path)
+    write_and_rename(path, content, true)?;
+    sync_parent_dir(path)
 }
 
 /// Like [`replace`], but syncs nothing. The file survives a process crash, but may be damaged after a power loss.
 pub fn replace_unsynced(path: &Path, content: &[u8]) -> io::Result<()> {
-    put(path, content, false)
+    write_and_rename(path, content, false)
 }
 
-fn put(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
-    let (disk, draft) = (disk_of(path), draft_of(path));
-    or_empty(disk.remove_file(&draft))?;
-    let written = disk.create(&draft, content, durable);
-    let placed = written.and_then(|()| disk.rename(&draft, path));
+fn write_and_rename(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
+    let (disk, temp) = (disk_of(path), temp_path(path));
+    default_if_not_found(disk.remove_file(&temp))?;
+    let written = disk.create(&temp, content, durable);
+    let renamed = written.and_then(|()| disk.rename(&temp, path));
     // Remove the temporary file, because it may occupy the last free bytes of a full disk.
-    if placed.is_err()
-        && let Err(error) = or_empty(disk.remove_file(&draft))
+    if renamed.is_err()
+        && let Err(error) = default_if_not_found(disk.remove_file(&temp))
     {
-        tracing::debug!(path = %draft.display(), error = %crate::chain(&error), "cannot remove a temporary file");
+        tracing::debug!(path = %temp.display(), error = %crate::chain(&error), "cannot remove a temporary file");
     }
-    placed
+    renamed
 }
 
 /// Makes the creation, replacement or removal of `path` durable.
-pub fn sync_name(path: &Path) -> io::Result<()> {
-    disk_of(path).sync_folder(folder_of(path))
+pub fn sync_parent_dir(path: &Path) -> io::Result<()> {
+    disk_of(path).sync_dir(parent_dir(path))
 }
 
-fn folder_of(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     parent.unwrap_or(Path::new("."))
 }
@@ -109,43 +109,43 @@ fn folder_of(path: &Path) -> &Path {
 /// Renames a file or a directory durably.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     disk_of(from).rename(from, to)?;
-    sync_name(to)?;
-    if folder_of(from) != folder_of(to) {
-        sync_name(from)?;
+    sync_parent_dir(to)?;
+    if parent_dir(from) != parent_dir(to) {
+        sync_parent_dir(from)?;
     }
     Ok(())
 }
 
 /// Removes a file durably. A missing file is not an error.
 pub fn remove(path: &Path) -> io::Result<()> {
-    or_empty(disk_of(path).remove_file(path))?;
-    or_empty(sync_name(path))
+    default_if_not_found(disk_of(path).remove_file(path))?;
+    default_if_not_found(sync_parent_dir(path))
 }
 
 /// Removes a directory and its contents durably. A missing directory is not an error. After a power loss, some of the contents may remain.
-pub fn remove_folder(path: &Path) -> io::Result<()> {
-    or_empty(disk_of(path).remove_folder(path))?;
-    or_empty(sync_name(path))
+pub fn remove_dir_all(path: &Path) -> io::Result<()> {
+    default_if_not_found(disk_of(path).remove_dir_all(path))?;
+    default_if_not_found(sync_parent_dir(path))
 }
 
 /// Creates a directory and its missing parents durably, with mode 0700. An existing directory is not an error.
-pub fn make_folder(path: &Path) -> io::Result<()> {
+pub fn create_dir_all(path: &Path) -> io::Result<()> {
     if exists(path) {
         return Ok(());
     }
-    if folder_of(path) != path {
-        make_folder(folder_of(path))?;
+    if parent_dir(path) != path {
+        create_dir_all(parent_dir(path))?;
     }
-    match disk_of(path).create_folder(path) {
+    match disk_of(path).create_dir(path) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-        _ => sync_name(path),
+        _ => sync_parent_dir(path),
     }
 }
 
 /// The host's file systems.
-struct Real;
+struct RealDisk;
 
-impl Disk for Real {
+impl Disk for RealDisk {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         fs::read(path)
     }
@@ -154,8 +154,8 @@ impl Disk for Real {
         Ok(fs::metadata(path)?.len())
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect()
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
     }
 
     fn create(&self, path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
@@ -168,7 +168,7 @@ impl Disk for Real {
         if durable { file.sync_all() } else { Ok(()) }
     }
 
-    fn create_folder(&self, path: &Path) -> io::Result<()> {
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
         DirBuilder::new().mode(0o700).create(path)
     }
 
@@ -180,11 +180,11 @@ impl Disk for Real {
         fs::remove_file(path)
     }
 
-    fn remove_folder(&self, path: &Path) -> io::Result<()> {
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         remove_tree(path)
     }
 
-    fn sync_folder(&self, path: &Path) -> io::Result<()> {
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
         File::open(path)?.sync_all()
     }
 }
@@ -196,9 +196,12 @@ mod tests {
     #[test]
     fn files_that_differ_only_in_their_extension_have_different_drafts() {
         assert_eq!(
-            draft_of(Path::new("raft/raft.key")),
+            temp_path(Path::new("raft/raft.key")),
             Path::new("raft/raft.key.new")
         );
-        assert_ne!(draft_of(Path::new("node.crt")), draft_of(Path::new("node.json")));
+        assert_ne!(
+            temp_path(Path::new("node.crt")),
+            temp_path(Path::new("node.json"))
+        );
     }
 }

@@ -37,7 +37,7 @@ pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// Like [`if_found`], but returns the default value. Use it where a missing file is equivalent to an empty or removed one.
-pub fn or_empty<T: Default>(result: io::Result<T>) -> io::Result<T> {
+pub fn default_if_not_found<T: Default>(result: io::Result<T>) -> io::Result<T> {
     if_found(result).map(Option::unwrap_or_default)
 }
 
@@ -49,8 +49,8 @@ mod tests {
     fn only_a_missing_file_is_no_error() {
         let failure = |code| Err::<String, _>(io::Error::from_raw_os_error(code));
         assert_eq!(if_found(failure(2)).unwrap(), None);
-        assert_eq!(or_empty(failure(2)).unwrap(), "");
-        let error = or_empty(failure(13))
+        assert_eq!(default_if_not_found(failure(2)).unwrap(), "");
+        let error = default_if_not_found(failure(13))
             .on_file("read the keys", "/keys")
             .unwrap_err();
         assert_eq!(crate::chain(&error), "read the keys /keys: permission denied");

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use crate::causes::chain;
 
 /// Sends a single request on the connection, and returns once the response head arrives. The body is streamed, and dropping it closes the connection. The caller may upgrade the connection.
-pub async fn speak<S, B>(stream: S, request: Request<B>) -> hyper::Result<Response<Incoming>>
+pub async fn send_request<S, B>(stream: S, request: Request<B>) -> hyper::Result<Response<Incoming>>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
@@ -46,14 +46,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn dropping_an_endless_answer_closes_the_connection() {
         let (near, mut far) = duplex(1024);
-        let client = tokio::spawn(speak(near, Request::new(String::new())));
+        let client = tokio::spawn(send_request(near, Request::new(String::new())));
         assert!(far.read(&mut [0; 1024]).await.unwrap() > 0);
         let head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
         far.write_all(head).await.unwrap();
-        let answer = client.await.unwrap().unwrap();
+        let response = client.await.unwrap().unwrap();
         let minute = Duration::from_secs(60);
         assert!(timeout(minute, far.read(&mut [0])).await.is_err());
-        drop(answer);
+        drop(response);
         assert_eq!(timeout(minute, far.read(&mut [0])).await.unwrap().unwrap(), 0);
     }
 }

@@ -20,5 +20,5 @@ mod tree;
 
 pub use accept::{Listener, accept, next_connection};
 pub use causes::{chain, chain_without};
-pub use file::{FileContext, FileError, if_found, or_empty};
+pub use file::{FileContext, FileError, default_if_not_found, if_found};
 pub use tree::remove_tree;

@@ -3,11 +3,11 @@
 //! In reading order:
 //! - [`core::source`] groups addresses into clients and networks.
 //! - [`core::table`] chooses what to evict when all permits are taken.
-//! - [`Places`] applies these rules to async tasks, which end when their permit is evicted.
+//! - [`FairLimiter`] applies these rules to async tasks, which end when their permit is evicted.
 
 pub mod core;
 mod io;
 
 pub use self::core::source::Source;
 pub use self::core::table::{Limits, Table};
-pub use io::places::{Place, Places};
+pub use io::places::{FairLimiter, FairPermit};

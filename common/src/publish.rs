@@ -4,10 +4,10 @@ use tokio::sync::watch;
 
 /// Replaces the channel's value if `value` differs from it, and returns whether it did.
 pub fn publish<T: PartialEq>(channel: &watch::Sender<T>, value: T) -> bool {
-    channel.send_if_modified(|known| {
-        let is_new = *known != value;
+    channel.send_if_modified(|current| {
+        let is_new = *current != value;
         if is_new {
-            *known = value;
+            *current = value;
         }
         is_new
     })

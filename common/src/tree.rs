@@ -10,14 +10,14 @@ use std::path::Path;
 use rustix::fs::{self, AtFlags, Dir, Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::file::{if_found, or_empty};
+use crate::file::{default_if_not_found, if_found};
 
 /// A directory on the path from the root to the current directory.
 struct Level {
     /// The directory's device and inode number.
     id: (u64, u64),
     /// The subdirectories that still exist. For an ancestor of the current directory, the walk is inside the last one.
-    subfolders: Vec<CString>,
+    subdirs: Vec<CString>,
 }
 
 /// Removes a directory and its contents, like `std::fs::remove_dir_all`. Does not follow symbolic links, and syncs nothing.
@@ -28,21 +28,21 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     if std::fs::symlink_metadata(path)?.is_symlink() {
         return std::fs::remove_file(path);
     }
-    remove_content(open_folder(fs::CWD, path)?)?;
-    or_empty(std::fs::remove_dir(path))
+    remove_content(open_dir(fs::CWD, path)?)?;
+    default_if_not_found(std::fs::remove_dir(path))
 }
 
 fn remove_content(mut current: OwnedFd) -> io::Result<()> {
     let mut level = remove_files(&current)?;
     let mut ancestors = Vec::new();
     loop {
-        if let Some(name) = level.subfolders.last() {
-            match if_found(open_folder(&current, name))? {
+        if let Some(name) = level.subdirs.last() {
+            match if_found(open_dir(&current, name))? {
                 Some(child) => {
                     ancestors.push(std::mem::replace(&mut level, remove_files(&child)?));
                     current = child;
                 }
-                None => drop(level.subfolders.pop()),
+                None => drop(level.subdirs.pop()),
             }
             continue;
         }
@@ -51,46 +51,46 @@ fn remove_content(mut current: OwnedFd) -> io::Result<()> {
         };
         current = open_parent(&current, parent.id)?;
         level = parent;
-        if let Some(name) = level.subfolders.pop() {
-            or_empty(fs::unlinkat(&current, name, AtFlags::REMOVEDIR).map_err(io::Error::from))?;
+        if let Some(name) = level.subdirs.pop() {
+            default_if_not_found(fs::unlinkat(&current, name, AtFlags::REMOVEDIR).map_err(io::Error::from))?;
         }
     }
 }
 
 /// Unlinks all entries of a directory except its subdirectories.
-fn remove_files(folder: &OwnedFd) -> io::Result<Level> {
-    let mut subfolders = Vec::new();
-    for entry in Dir::new(folder.try_clone()?)? {
+fn remove_files(dir: &OwnedFd) -> io::Result<Level> {
+    let mut subdirs = Vec::new();
+    for entry in Dir::new(dir.try_clone()?)? {
         let entry = entry?;
         let name = entry.file_name();
         if name == c"." || name == c".." {
             continue;
         }
-        match fs::unlinkat(folder, name, AtFlags::empty()) {
+        match fs::unlinkat(dir, name, AtFlags::empty()) {
             Ok(()) | Err(Errno::NOENT) => {}
-            Err(Errno::ISDIR) => subfolders.push(name.to_owned()),
+            Err(Errno::ISDIR) => subdirs.push(name.to_owned()),
             Err(errno) => return Err(errno.into()),
         }
     }
-    let id = id_of(folder)?;
-    Ok(Level { id, subfolders })
+    let id = dir_id(dir)?;
+    Ok(Level { id, subdirs })
 }
 
 /// Opens `..` and checks that it is the expected parent. If the directory was moved, `..` may be outside the tree, where nothing must be removed.
-fn open_parent(folder: &OwnedFd, expected: (u64, u64)) -> io::Result<OwnedFd> {
-    match if_found(open_folder(folder, c".."))? {
-        Some(parent) if id_of(&parent)? == expected => Ok(parent),
+fn open_parent(dir: &OwnedFd, expected: (u64, u64)) -> io::Result<OwnedFd> {
+    match if_found(open_dir(dir, c".."))? {
+        Some(parent) if dir_id(&parent)? == expected => Ok(parent),
         _ => Err(io::Error::other("a folder was moved during its removal")),
     }
 }
 
-fn open_folder(parent: impl AsFd, name: impl rustix::path::Arg) -> io::Result<OwnedFd> {
+fn open_dir(parent: impl AsFd, name: impl rustix::path::Arg) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(fs::openat(parent, name, flags, Mode::empty())?)
 }
 
-fn id_of(folder: &OwnedFd) -> io::Result<(u64, u64)> {
-    let stat = fs::fstat(folder)?;
+fn dir_id(dir: &OwnedFd) -> io::Result<(u64, u64)> {
+    let stat = fs::fstat(dir)?;
     Ok((stat.st_dev, stat.st_ino))
 }
 
@@ -105,15 +105,15 @@ mod tests {
     fn deeply_nested_folders_are_removed() {
         // On a disk, this many folders can take a minute.
         let base = tempfile::tempdir_in("/dev/shm").unwrap();
-        let mut current = open_folder(fs::CWD, base.path()).unwrap();
+        let mut current = open_dir(fs::CWD, base.path()).unwrap();
         for _ in 0..30_000 {
             fs::mkdirat(&current, "d", Mode::RWXU).unwrap();
-            current = open_folder(&current, "d").unwrap();
+            current = open_dir(&current, "d").unwrap();
         }
         // An open folder pins the cache entries of all its ancestors, and each rmdir would scan them.
         drop(current);
         let root = base.path().join("d");
-        crate::disk::remove_folder(&root).unwrap();
+        crate::disk::remove_dir_all(&root).unwrap();
         assert!(!root.exists());
     }
 
@@ -140,8 +140,8 @@ mod tests {
         let base = tempfile::tempdir().unwrap();
         let path = |name| base.path().join(name);
         std::fs::create_dir_all(path("tree/child")).unwrap();
-        let tree = id_of(&open_folder(fs::CWD, path("tree")).unwrap()).unwrap();
-        let child = open_folder(fs::CWD, path("tree/child")).unwrap();
+        let tree = dir_id(&open_dir(fs::CWD, path("tree")).unwrap()).unwrap();
+        let child = open_dir(fs::CWD, path("tree/child")).unwrap();
         open_parent(&child, tree).unwrap();
         std::fs::rename(path("tree/child"), path("moved")).unwrap();
         open_parent(&child, tree).unwrap_err();

@@ -102,6 +102,6 @@ fn variant(message: &DynamicMessage, field: &str) -> Option<String> {
         .kind()
         .as_enum()?
         .get_value(message.get_field(&field).as_enum_number()?)?;
-    let (first, rest) = value.name().split_at(1);
-    Some(format!("{first}{}", rest.to_lowercase()))
+    let capitalize = |word: &str| format!("{}{}", &word[..1], word[1..].to_lowercase());
+    Some(value.name().split('_').map(capitalize).collect())
 }

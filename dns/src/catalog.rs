@@ -44,7 +44,7 @@ pub async fn respond(
     transport: Transport,
 ) -> Option<Vec<u8>> {
     // The catalog gets only valid queries. It would respond to responses, and log a warning for each unsupported request.
-    let checked = match message::read(bytes, transport, false) {
+    let checked = match message::parse_query(bytes, transport, false) {
         Ok(checked) => checked,
         Err(response) => return response,
     };
@@ -54,7 +54,7 @@ pub async fn respond(
     };
     let request = match Request::from_bytes(bytes.to_vec(), SocketAddr::new(client, 0), protocol) {
         Ok(request) if !has_compressed_question(&request) => request,
-        _ => return Some(checked.refuse(ResponseCode::FormErr)),
+        _ => return Some(checked.empty_reply(ResponseCode::FormErr)),
     };
     let buffer = ResponseBuffer {
         max_size: checked.max_response_size(),
@@ -64,7 +64,7 @@ pub async fn respond(
         .handle_request::<_, TokioTime>(&request, buffer.clone())
         .await;
     let response = buffer.bytes.lock().take();
-    Some(response.unwrap_or_else(|| checked.refuse(ResponseCode::ServFail)))
+    Some(response.unwrap_or_else(|| checked.empty_reply(ResponseCode::ServFail)))
 }
 
 /// A compressed question points into the header. Hickory would copy that pointer into the response, whose header differs.

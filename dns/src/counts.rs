@@ -46,7 +46,7 @@ impl Counts {
         self.0[outcome as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    pub fn of(&self, outcome: Outcome) -> u64 {
+    pub fn get(&self, outcome: Outcome) -> u64 {
         self.0[outcome as usize].load(Ordering::Relaxed)
     }
 }

@@ -13,15 +13,15 @@ use skep_fuzz::{Format, Run, Target, reach};
 use crate::catalog;
 use crate::core::cache::Cache;
 use crate::core::message::{
-    MAX_QUERY, Request, Step, Transport, UDP_PAYLOAD, ask_by_tcp, respond, says_malformed,
+    Action, MAX_QUERY_SIZE, Request, Transport, UDP_PAYLOAD, is_format_error, respond, truncated_reply,
 };
-use crate::core::replies::Replies;
+use crate::core::replies::ReplyCache;
 use crate::table::{Client, Table, Zone};
 use crate::zones::{Entry, Port, SERVER, Zones};
 
 const OPEN: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 1, 5));
 const INTERNAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 5));
-const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 9));
+const UNKNOWN_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 9));
 /// The address of `db`. Only [`INTERNAL`] is on that network.
 const HIDDEN: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 2));
 
@@ -58,16 +58,16 @@ fn start() -> Run {
     let catalog = catalog::build(zones());
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let query = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x07example\x03com\0\0\x01\0\x01";
-    let Step::Forward(request) = respond(&table, OPEN, query, Transport::Udp, 0) else {
+    let Action::Forward(request) = respond(&table, OPEN, query, Transport::Udp, 0) else {
         panic!("example.com is forwarded");
     };
     Box::new(move |input| {
-        let input = &input[..input.len().min(MAX_QUERY)];
-        ask_from_inside(&table, input);
-        runtime.block_on(ask_from_outside(&catalog, input));
+        let input = &input[..input.len().min(MAX_QUERY_SIZE)];
+        query_from_inside(&table, input);
+        runtime.block_on(query_from_outside(&catalog, input));
         let answer = Message::from_vec(input).ok();
         if let Some(answer) = answer.filter(|answer| answer.metadata.message_type == MessageType::Response) {
-            pass_on(&request, query, &answer);
+            relay_response(&request, query, &answer);
         }
     })
 }
@@ -108,7 +108,7 @@ fn zones() -> Zones {
     let entry = |addresses, ports| Entry { addresses, ports };
     let host = "web".to_string();
     zones.add("swarm.lan", "web", entry(many_addresses(), Vec::new()));
-    zones.add("swarm.lan", SERVER, entry(vec![STRANGER], Vec::new()));
+    zones.add("swarm.lan", SERVER, entry(vec![UNKNOWN_CLIENT], Vec::new()));
     zones.add(
         "swarm.lan",
         "_80._tcp.web",
@@ -117,30 +117,30 @@ fn zones() -> Zones {
     zones
 }
 
-fn ask_from_inside(table: &Arc<Table>, query: &[u8]) {
+fn query_from_inside(table: &Arc<Table>, query: &[u8]) {
     for (client, transport) in [
         (OPEN, Transport::Udp),
         (INTERNAL, Transport::Tcp),
-        (STRANGER, Transport::Udp),
+        (UNKNOWN_CLIENT, Transport::Udp),
     ] {
         match respond(table, client, query, transport, 1) {
-            Step::Ignore => {}
-            Step::Forward(request) => {
+            Action::Ignore => {}
+            Action::Forward(request) => {
                 assert_eq!(client, OPEN, "a query leaves the node");
                 let upstream = request.for_upstream(7, request.query().name().clone());
                 upstream.to_vec().expect("a forwarded query can be written");
-                check_reply(query, &request.refuse(ResponseCode::ServFail), transport);
+                check_reply(query, &request.empty_reply(ResponseCode::ServFail), transport);
                 reach("forwarded");
             }
-            Step::Reply(bytes) => {
+            Action::Reply(bytes) => {
                 let reply = check_reply(query, &bytes, transport);
                 let is_hidden = |data: &RData| data.ip_addr() == Some(HIDDEN);
                 assert!(client == INTERNAL || !reply.answers.iter().any(|record| is_hidden(&record.data)));
                 assert!(
-                    client != STRANGER || reply.answers.is_empty(),
+                    client != UNKNOWN_CLIENT || reply.answers.is_empty(),
                     "a stranger is answered"
                 );
-                let mut replies = Replies::default();
+                let mut replies = ReplyCache::default();
                 replies.put(table, client, query, &bytes);
                 assert!(replies.get(table, client, query).is_none_or(|kept| kept == bytes));
             }
@@ -148,21 +148,21 @@ fn ask_from_inside(table: &Arc<Table>, query: &[u8]) {
     }
 }
 
-async fn ask_from_outside(catalog: &Catalog, query: &[u8]) {
-    if let Some(bytes) = catalog::respond(catalog, STRANGER, query, Transport::Udp).await {
+async fn query_from_outside(catalog: &Catalog, query: &[u8]) {
+    if let Some(bytes) = catalog::respond(catalog, UNKNOWN_CLIENT, query, Transport::Udp).await {
         let reply = check_reply(query, &bytes, Transport::Udp);
         assert!(
             !reply.metadata.recursion_available,
             "recursion is offered outside"
         );
     }
-    if let Some(bytes) = ask_by_tcp(query) {
+    if let Some(bytes) = truncated_reply(query) {
         check_reply(query, &bytes, Transport::Udp);
         assert!(bytes.len() <= query.len(), "a flood would be amplified");
     }
 }
 
-fn pass_on(request: &Request, query: &[u8], answer: &Message) {
+fn relay_response(request: &Request, query: &[u8], answer: &Message) {
     check_reply(query, &request.relay(answer), Transport::Udp);
     let mut cache = Cache::new(1);
     cache.put(request.query(), answer, Duration::ZERO);
@@ -190,7 +190,7 @@ fn check_reply(query: &[u8], bytes: &[u8], transport: Transport) -> Message {
             reply.metadata.truncation && !reply.answers.is_empty(),
             "truncated",
         ),
-        (says_malformed(bytes), "malformed"),
+        (is_format_error(bytes), "malformed"),
     ] {
         if is_so {
             reach(place);

@@ -28,7 +28,7 @@ pub mod table;
 pub mod zones;
 
 pub use counts::{Counts, Outcome};
-pub use io::socket::INSIDE_MARK;
-pub use outside::{Outside, Standing};
+pub use io::socket::CONTAINER_QUERY_MARK;
+pub use outside::{ExternalServer, ListenStatus};
 pub use server::{Handle, Server, ServerError, Sockets};
-pub use table::{Client, Inside, StartingTask, Table, Zone};
+pub use table::{Client, ContainerResolver, StartingTask, Table, Zone};

@@ -20,25 +20,25 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use crate::catalog;
-pub use crate::io::outside::Busy;
-use crate::io::outside::{Answers, Sockets};
+pub use crate::io::outside::BindError;
+use crate::io::outside::{Responder, Sockets};
 use crate::zones::Zones;
 
 /// Delay between attempts to bind a port that another process holds.
-const PAUSE: Duration = Duration::from_secs(2);
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The addresses that the server listens on, and the bind errors of the others.
 #[derive(Clone, Debug, Default)]
-pub struct Standing {
+pub struct ListenStatus {
     pub addresses: BTreeSet<IpAddr>,
-    pub busy: Vec<Arc<Busy>>,
+    pub bind_errors: Vec<Arc<BindError>>,
 }
 
 /// A running server for clients outside the swarm. Dropping it stops the server.
-pub struct Outside {
+pub struct ExternalServer {
     /// Always `Some`, except during drop.
     channels: Option<Channels>,
-    standing: watch::Receiver<Standing>,
+    status: watch::Receiver<ListenStatus>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -47,38 +47,38 @@ struct Channels {
     catalog: watch::Sender<Arc<Catalog>>,
 }
 
-impl Outside {
+impl ExternalServer {
     /// Starts the server. `tls` configures port 853, and chooses the certificate.
     ///
     /// # Errors
     /// Fails if the thread cannot be started.
-    pub fn start(tls: Arc<ServerConfig>) -> io::Result<Outside> {
+    pub fn start(tls: Arc<ServerConfig>) -> io::Result<ExternalServer> {
         let channels = Channels {
             addresses: watch::Sender::default(),
             catalog: watch::Sender::default(),
         };
-        let (standing, seen) = watch::channel(Standing::default());
-        let mut keeper = Keeper {
-            answers: Arc::new(Answers::new(channels.catalog.subscribe())),
+        let (status, status_rx) = watch::channel(ListenStatus::default());
+        let mut reconciler = ListenerReconciler {
+            responder: Arc::new(Responder::new(channels.catalog.subscribe())),
             tls,
             servers: BTreeMap::new(),
-            standing,
+            status,
         };
         let addresses = channels.addresses.subscribe();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
         let thread = std::thread::Builder::new().name("skep-dns".to_string());
-        let thread = thread.spawn(move || runtime.block_on(keeper.run(addresses)))?;
-        Ok(Outside {
+        let thread = thread.spawn(move || runtime.block_on(reconciler.run(addresses)))?;
+        Ok(ExternalServer {
             channels: Some(channels),
-            standing: seen,
+            status: status_rx,
             thread: Some(thread),
         })
     }
 
     /// Sets the addresses to listen on and the zones to serve.
-    pub fn tell(&self, addresses: BTreeSet<IpAddr>, zones: Zones) {
+    pub fn update(&self, addresses: BTreeSet<IpAddr>, zones: Zones) {
         if let Some(channels) = &self.channels {
             channels.catalog.send_replace(Arc::new(catalog::build(zones)));
             channels.addresses.send_if_modified(|old| {
@@ -89,12 +89,12 @@ impl Outside {
         }
     }
 
-    pub fn standing(&self) -> watch::Receiver<Standing> {
-        self.standing.clone()
+    pub fn status(&self) -> watch::Receiver<ListenStatus> {
+        self.status.clone()
     }
 }
 
-impl Drop for Outside {
+impl Drop for ExternalServer {
     /// Waits for the thread to end, so that the ports are free afterwards.
     fn drop(&mut self) {
         self.channels = None;
@@ -107,32 +107,34 @@ impl Drop for Outside {
 }
 
 /// Binds the ports on these addresses briefly as a test, and returns the errors.
-pub fn try_ports(addresses: &BTreeSet<IpAddr>) -> Vec<Busy> {
+pub fn try_ports(addresses: &BTreeSet<IpAddr>) -> Vec<BindError> {
     let tried = addresses.iter().map(|address| Sockets::bind(*address));
     tried.filter_map(Result::err).collect()
 }
 
-struct Keeper {
-    answers: Arc<Answers>,
+struct ListenerReconciler {
+    responder: Arc<Responder>,
     tls: Arc<ServerConfig>,
     servers: BTreeMap<IpAddr, JoinSet<Infallible>>,
-    standing: watch::Sender<Standing>,
+    status: watch::Sender<ListenStatus>,
 }
 
-impl Keeper {
+impl ListenerReconciler {
     /// Keeps the listeners in sync with the desired addresses, until the channel closes.
-    async fn run(&mut self, mut wanted: watch::Receiver<BTreeSet<IpAddr>>) {
+    async fn run(&mut self, mut desired: watch::Receiver<BTreeSet<IpAddr>>) {
         loop {
-            let addresses = wanted.borrow_and_update().clone();
-            let busy = self.keep(&addresses);
-            let is_whole = busy.is_empty();
-            self.standing.send_replace(Standing {
+            let addresses = desired.borrow_and_update().clone();
+            let bind_errors = self.reconcile(&addresses);
+            let all_bound = bind_errors.is_empty();
+            self.status.send_replace(ListenStatus {
                 addresses: self.servers.keys().copied().collect(),
-                busy,
+                bind_errors,
             });
-            let changed = match is_whole {
-                true => wanted.changed().await,
-                false => timeout(PAUSE, wanted.changed()).await.unwrap_or(Ok(())),
+            let changed = match all_bound {
+                true => desired.changed().await,
+                false => timeout(BIND_RETRY_DELAY, desired.changed())
+                    .await
+                    .unwrap_or(Ok(())),
             };
             if changed.is_err() {
                 return;
@@ -141,31 +143,31 @@ impl Keeper {
     }
 
     /// Opens and closes sockets to match `addresses`. Returns the errors for ports that could not be bound.
-    fn keep(&mut self, addresses: &BTreeSet<IpAddr>) -> Vec<Arc<Busy>> {
+    fn reconcile(&mut self, addresses: &BTreeSet<IpAddr>) -> Vec<Arc<BindError>> {
         self.servers.retain(|address, _| addresses.contains(address));
-        let mut busy = Vec::new();
+        let mut bind_errors = Vec::new();
         for address in addresses {
             if self.servers.contains_key(address) {
                 continue;
             }
             let server = Sockets::bind(*address).and_then(|sockets| {
-                let failed = |source| Busy {
+                let failed = |source| BindError {
                     address: *address,
                     port: 53,
                     transport: "udp",
                     source,
                 };
                 sockets
-                    .serve(&self.answers, Arc::clone(&self.tls))
+                    .serve(&self.responder, Arc::clone(&self.tls))
                     .map_err(failed)
             });
             match server {
                 Ok(server) => {
                     self.servers.insert(*address, server);
                 }
-                Err(error) => busy.push(Arc::new(error)),
+                Err(error) => bind_errors.push(Arc::new(error)),
             }
         }
-        busy
+        bind_errors
     }
 }

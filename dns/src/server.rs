@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_common::limiter::Places;
+use skep_common::limiter::FairLimiter;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -20,7 +20,7 @@ use crate::service::{Origin, Service};
 use crate::table::Table;
 
 /// How long queries in flight may take to finish when the server stops.
-const GRACE: Duration = Duration::from_secs(1);
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
@@ -56,7 +56,7 @@ impl Server {
         let local_addr = sockets.local_addr;
         let handle = Handle {
             service: Arc::new(Service::new(table, Upstream::new(upstreams, local_addr))),
-            connections: Places::new(tcp::CONNECTIONS),
+            connections: FairLimiter::new(tcp::CONNECTION_LIMITS),
             stop: CancellationToken::new(),
         };
         let mut tasks = JoinSet::new();
@@ -86,7 +86,10 @@ impl Server {
     pub async fn stop(mut self) {
         self.handle.stop.cancel();
         // A timeout is not an error: the remaining tasks are aborted.
-        let finished = timeout(GRACE, async { while self.tasks.join_next().await.is_some() {} }).await;
+        let finished = timeout(SHUTDOWN_GRACE_PERIOD, async {
+            while self.tasks.join_next().await.is_some() {}
+        })
+        .await;
         if finished.is_err() {
             self.tasks.abort_all();
         }
@@ -97,7 +100,7 @@ impl Server {
 #[derive(Clone, Debug)]
 pub struct Handle {
     service: Arc<Service>,
-    connections: Places,
+    connections: FairLimiter,
     stop: CancellationToken,
 }
 

@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use hickory_proto::op::ResponseCode;
 use skep_common::chain;
-use skep_common::limiter::Place;
+use skep_common::limiter::FairPermit;
 use tokio::sync::watch;
 use tracing::debug;
 
-use crate::core::message::{Request, Step, Transport, respond};
+use crate::core::message::{Action, Request, Transport, respond};
 use crate::counts::{Counts, Outcome};
-use crate::io::upstream::{Upstream, ask_inside};
-use crate::table::{Inside, Table};
+use crate::io::upstream::{Upstream, query_container_resolver};
+use crate::table::{ContainerResolver, Table};
 
 /// How a listener identifies its clients.
 #[derive(Clone, Debug)]
@@ -39,28 +39,28 @@ impl Origin {
 pub struct Service {
     table: watch::Receiver<Arc<Table>>,
     upstream: Arc<Upstream>,
-    turn: AtomicU64,
+    shuffle_seed: AtomicU64,
     pub counts: Arc<Counts>,
 }
 
 /// The result of the non-blocking first phase of handling a query.
 #[derive(Debug)]
-pub enum First {
-    Nothing,
+pub enum Resolution {
+    Ignore,
     Reply(Vec<u8>),
     /// The query must be forwarded upstream, which takes time. Finish it in a separate task.
-    Pending(Box<Pending>),
+    Pending(Box<PendingQuery>),
 }
 
 /// A query that holds a slot for being forwarded upstream.
 #[derive(Debug)]
-pub struct Pending {
+pub struct PendingQuery {
     request: Request,
     upstream: Arc<Upstream>,
     /// The client's own DNS server, if it has one.
-    own: Option<Inside>,
+    resolver: Option<ContainerResolver>,
     counts: Arc<Counts>,
-    place: Place,
+    slot: FairPermit,
 }
 
 impl Service {
@@ -68,7 +68,7 @@ impl Service {
         Self {
             table,
             upstream: Arc::new(upstream),
-            turn: AtomicU64::new(0),
+            shuffle_seed: AtomicU64::new(0),
             counts: Arc::default(),
         }
     }
@@ -79,56 +79,56 @@ impl Service {
     }
 
     /// Answers a query at once if possible. A query that must be forwarded but gets no slot is answered with SERVFAIL: the client's resolver retries, and nothing piles up here.
-    pub fn begin(&self, client: IpAddr, bytes: &[u8], transport: Transport) -> First {
+    pub fn begin(&self, client: IpAddr, bytes: &[u8], transport: Transport) -> Resolution {
         let table = self.table();
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let request = match respond(&table, client, bytes, transport, turn) {
-            Step::Ignore => return First::Nothing,
-            Step::Reply(reply) => {
+        let seed = self.shuffle_seed.fetch_add(1, Ordering::Relaxed);
+        let request = match respond(&table, client, bytes, transport, seed) {
+            Action::Ignore => return Resolution::Ignore,
+            Action::Reply(reply) => {
                 self.counts.add(Outcome::Table);
-                return First::Reply(reply);
+                return Resolution::Reply(reply);
             }
-            Step::Forward(request) => request,
+            Action::Forward(request) => request,
         };
         let known = table.clients.get(&client.to_canonical());
-        let own = known.and_then(|known| known.own.clone());
-        if own.is_none()
-            && let Some(kept) = self.upstream.cached(&request)
+        let resolver = known.and_then(|known| known.resolver.clone());
+        if resolver.is_none()
+            && let Some(cached) = self.upstream.cached(&request)
         {
             self.counts.add(Outcome::Cache);
-            return First::Reply(request.relay(&kept));
+            return Resolution::Reply(request.relay(&cached));
         }
-        let place = self.upstream.admit(client);
-        if place.is_lost() {
+        let slot = self.upstream.admit(client);
+        if slot.is_evicted() {
             debug!(%client, "query refused: too many questions upstream");
             self.counts.add(Outcome::Refused);
-            return First::Reply(request.refuse(ResponseCode::ServFail));
+            return Resolution::Reply(request.empty_reply(ResponseCode::ServFail));
         }
-        First::Pending(Box::new(Pending {
+        Resolution::Pending(Box::new(PendingQuery {
             request,
             upstream: Arc::clone(&self.upstream),
-            own,
+            resolver,
             counts: Arc::clone(&self.counts),
-            place,
+            slot,
         }))
     }
 }
 
-impl Pending {
+impl PendingQuery {
     /// Forwards the query and returns the reply. Takes a few seconds at most.
     pub async fn finish(self) -> Vec<u8> {
-        let asking = async {
-            match &self.own {
-                Some(server) => ask_inside(server, &self.request).await,
+        let forwarding = async {
+            match &self.resolver {
+                Some(server) => query_container_resolver(server, &self.request).await,
                 None => self.upstream.resolve(&self.request).await,
             }
         };
-        let Some(answer) = self.place.hold(asking).await else {
+        let Some(response) = self.slot.run_until_evicted(forwarding).await else {
             debug!("query given up: another one needed its place");
             self.counts.add(Outcome::Refused);
-            return self.request.refuse(ResponseCode::ServFail);
+            return self.request.empty_reply(ResponseCode::ServFail);
         };
-        match answer {
+        match response {
             Ok(message) => {
                 self.counts.add(Outcome::Upstream);
                 self.request.relay(&message)
@@ -136,7 +136,7 @@ impl Pending {
             Err(error) => {
                 self.counts.add(Outcome::Failed);
                 debug!(error = %chain(&error), "forwarding failed");
-                self.request.refuse(ResponseCode::ServFail)
+                self.request.empty_reply(ResponseCode::ServFail)
             }
         }
     }

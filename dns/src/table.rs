@@ -24,7 +24,7 @@ pub struct Client {
     /// Whether the client has only internal networks. Its queries then never leave the node (CVE-2024-29018).
     pub internal_only: bool,
     /// The client's own DNS server. It replaces the node's upstreams for names that are not in the table.
-    pub own: Option<Inside>,
+    pub resolver: Option<ContainerResolver>,
     /// The id of the client's service; empty for a standalone container.
     pub service_id: String,
     /// The aliases of `--link`, by network id. Each maps to a name on that network. Aliases and names are in lower case.
@@ -33,7 +33,7 @@ pub struct Client {
 
 /// A name server that is queried from inside a container's network namespace. It sees the container as the client, and may be reachable only from there.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Inside {
+pub struct ContainerResolver {
     pub namespace: PathBuf,
     pub address: SocketAddr,
 }

@@ -12,13 +12,13 @@ use rustls::ServerConfig;
 use rustls::crypto::ring::default_provider;
 use rustls::server::ResolvesServerCertUsingSni;
 use skep_dns::zones::Zones;
-use skep_dns::{Outside, Server};
+use skep_dns::{ExternalServer, Server};
 use socket2::{Domain, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const SERVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 53);
 /// A query for the IPv4 address of `web`. Any response will do, including REFUSED.
 const QUERY: &[u8] = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x03web\0\0\x01\0\x01";
@@ -32,7 +32,7 @@ fn enter_empty_network() {
     assert!(status.expect("run ip").success());
 }
 
-fn forger(last: u8) -> Socket {
+fn spoofing_socket(last: u8) -> Socket {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).expect("a socket");
     setsockopt(&socket, sockopt::IpTransparent, &true).expect("allow any sender");
     let absent = SocketAddr::from(([192, 0, 2, last], 0));
@@ -41,15 +41,15 @@ fn forger(last: u8) -> Socket {
 }
 
 async fn is_answered_among_forged_queries() {
-    let forgers: Vec<Socket> = (100..150).map(forger).collect();
+    let forgers: Vec<Socket> = (100..150).map(spoofing_socket).collect();
     let honest = UdpSocket::bind((SERVER.ip(), 0)).await.expect("bind");
     for round in 0..40 {
         for forger in &forgers {
             forger.send_to(QUERY, &SERVER.into()).expect("send");
         }
         honest.send_to(QUERY, SERVER).await.expect("send");
-        let answer = timeout(PATIENCE, honest.recv(&mut [0; 512])).await;
-        assert!(matches!(answer, Ok(Ok(_))), "round {round}: {answer:?}");
+        let response = timeout(TIMEOUT, honest.recv(&mut [0; 512])).await;
+        assert!(matches!(response, Ok(Ok(_))), "round {round}: {response:?}");
     }
 }
 
@@ -60,9 +60,9 @@ async fn forged_neighbours_do_not_silence_the_server_of_the_zones() {
     let tls = tls.with_safe_default_protocol_versions().unwrap();
     let no_certificate = Arc::new(ResolvesServerCertUsingSni::new());
     let tls = tls.with_no_client_auth().with_cert_resolver(no_certificate);
-    let server = Outside::start(Arc::new(tls)).unwrap();
-    server.tell([SERVER.ip()].into(), Zones::default());
-    let mut standing = server.standing();
+    let server = ExternalServer::start(Arc::new(tls)).unwrap();
+    server.update([SERVER.ip()].into(), Zones::default());
+    let mut standing = server.status();
     standing.wait_for(|now| !now.addresses.is_empty()).await.unwrap();
     is_answered_among_forged_queries().await;
 }

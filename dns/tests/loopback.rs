@@ -11,15 +11,15 @@ use std::time::Duration;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use skep_dns::{Client, Inside, Server, Table, Zone};
+use skep_dns::{Client, ContainerResolver, Server, Table, Zone};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// More clients on `app`.
-const ON_APP: Range<u8> = 20..30;
+const APP_CLIENTS: Range<u8> = 20..30;
 
 fn loopback(last: u8) -> IpAddr {
     IpAddr::from(Ipv4Addr::new(127, 0, 0, last))
@@ -50,7 +50,7 @@ fn table() -> Table {
         ..Client::default()
     };
     Table {
-        clients: (ON_APP.map(|last| (loopback(last), client("a", false))))
+        clients: (APP_CLIENTS.map(|last| (loopback(last), client("a", false))))
             .chain([
                 (loopback(11), client("a", false)),
                 (loopback(12), client("b", true)),
@@ -88,15 +88,12 @@ fn query(name: &str, kind: RecordType) -> Message {
     message
 }
 
-async fn ask_udp(server: SocketAddr, client: u8, message: &Message) -> Message {
+async fn query_udp(server: SocketAddr, client: u8, message: &Message) -> Message {
     let socket = UdpSocket::bind((loopback(client), 0)).await.unwrap();
     socket.connect(server).await.unwrap();
     socket.send(&message.to_vec().unwrap()).await.unwrap();
     let mut buffer = [0; 4096];
-    let length = timeout(PATIENCE, socket.recv(&mut buffer))
-        .await
-        .unwrap()
-        .unwrap();
+    let length = timeout(TIMEOUT, socket.recv(&mut buffer)).await.unwrap().unwrap();
     Message::from_vec(&buffer[..length]).unwrap()
 }
 
@@ -106,14 +103,14 @@ async fn connect(server: SocketAddr, client: u8) -> TcpStream {
     socket.connect(server).await.unwrap()
 }
 
-async fn ask_on(stream: &mut TcpStream, message: &Message) -> Message {
+async fn query_tcp(stream: &mut TcpStream, message: &Message) -> Message {
     let bytes = message.to_vec().unwrap();
     stream
         .write_u16(u16::try_from(bytes.len()).unwrap())
         .await
         .unwrap();
     stream.write_all(&bytes).await.unwrap();
-    let length = timeout(PATIENCE, stream.read_u16()).await.unwrap().unwrap();
+    let length = timeout(TIMEOUT, stream.read_u16()).await.unwrap().unwrap();
     let mut reply = vec![0; usize::from(length)];
     stream.read_exact(&mut reply).await.unwrap();
     Message::from_vec(&reply).unwrap()
@@ -152,9 +149,9 @@ async fn upstream() -> (SocketAddr, Arc<AtomicUsize>) {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             let length = stream.read_u16().await.unwrap();
-            let mut question = vec![0; usize::from(length)];
-            stream.read_exact(&mut question).await.unwrap();
-            let reply = upstream_reply(&question).to_vec().unwrap();
+            let mut query = vec![0; usize::from(length)];
+            stream.read_exact(&mut query).await.unwrap();
+            let reply = upstream_reply(&query).to_vec().unwrap();
             stream
                 .write_u16(u16::try_from(reply.len()).unwrap())
                 .await
@@ -165,8 +162,8 @@ async fn upstream() -> (SocketAddr, Arc<AtomicUsize>) {
     (address, count)
 }
 
-fn upstream_reply(question: &[u8]) -> Message {
-    let mut message = Message::from_vec(question).unwrap().into_response();
+fn upstream_reply(query: &[u8]) -> Message {
+    let mut message = Message::from_vec(query).unwrap().into_response();
     let name = message.queries[0].name().clone();
     message.add_answer(Record::from_rdata(
         name,
@@ -182,16 +179,19 @@ async fn each_client_sees_its_own_networks() {
     let web = query("web.", RecordType::A);
     let code = |message: &Message| (message.metadata.response_code, message.answers.len());
     let at = server.local_addr();
-    assert_eq!(code(&ask_udp(at, 11, &web).await), (ResponseCode::NoError, 1));
-    assert_eq!(code(&ask_udp(at, 12, &web).await), (ResponseCode::NXDomain, 0));
-    assert_eq!(code(&ask_udp(at, 13, &web).await), (ResponseCode::Refused, 0));
+    assert_eq!(code(&query_udp(at, 11, &web).await), (ResponseCode::NoError, 1));
+    assert_eq!(code(&query_udp(at, 12, &web).await), (ResponseCode::NXDomain, 0));
+    assert_eq!(code(&query_udp(at, 13, &web).await), (ResponseCode::Refused, 0));
     let mut stream = connect(at, 12).await;
     assert_eq!(
-        code(&ask_on(&mut stream, &web).await),
+        code(&query_tcp(&mut stream, &web).await),
         (ResponseCode::NXDomain, 0)
     );
     let db = query("db.back.", RecordType::A);
-    assert_eq!(code(&ask_on(&mut stream, &db).await), (ResponseCode::NoError, 1));
+    assert_eq!(
+        code(&query_tcp(&mut stream, &db).await),
+        (ResponseCode::NoError, 1)
+    );
     server.stop().await;
 }
 
@@ -199,15 +199,15 @@ async fn each_client_sees_its_own_networks() {
 async fn a_truncated_answer_is_whole_over_tcp_or_with_edns_larger() {
     let (server, _table) = start(&[]);
     let mut tasks = query("tasks.web.", RecordType::A);
-    let plain = ask_udp(server.local_addr(), 11, &tasks).await;
+    let plain = query_udp(server.local_addr(), 11, &tasks).await;
     assert!(plain.metadata.truncation && !plain.answers.is_empty());
     let mut stream = connect(server.local_addr(), 11).await;
-    let whole = ask_on(&mut stream, &tasks).await;
+    let whole = query_tcp(&mut stream, &tasks).await;
     assert_eq!((whole.metadata.truncation, whole.answers.len()), (false, 100));
     let mut edns = Edns::new();
     edns.set_max_payload(1232);
     tasks.set_edns(edns);
-    let larger = ask_udp(server.local_addr(), 11, &tasks).await;
+    let larger = query_udp(server.local_addr(), 11, &tasks).await;
     assert!(larger.answers.len() > plain.answers.len());
 }
 
@@ -215,7 +215,7 @@ async fn a_truncated_answer_is_whole_over_tcp_or_with_edns_larger() {
 async fn a_new_table_answers_at_once() {
     let (server, table_sender) = start(&[]);
     let web = query("web.", RecordType::A);
-    assert_eq!(ask_udp(server.local_addr(), 11, &web).await.answers.len(), 1);
+    assert_eq!(query_udp(server.local_addr(), 11, &web).await.answers.len(), 1);
     let mut next = table();
     next.networks
         .get_mut("a")
@@ -223,7 +223,7 @@ async fn a_new_table_answers_at_once() {
         .names
         .insert("web".into(), vec![]);
     table_sender.send_replace(Arc::new(next));
-    let reply = ask_udp(server.local_addr(), 11, &web).await;
+    let reply = query_udp(server.local_addr(), 11, &web).await;
     assert_eq!(
         (reply.metadata.response_code, reply.answers.len()),
         (ResponseCode::NoError, 0)
@@ -241,17 +241,17 @@ async fn other_names_are_forwarded_and_kept_for_a_while() {
         .unwrap();
     let (server, _table) = start(&[dead, address]);
     let question = query("Example.Com.", RecordType::A);
-    let reply = ask_udp(server.local_addr(), 11, &question).await;
+    let reply = query_udp(server.local_addr(), 11, &question).await;
     assert_eq!(reply.answers[0].data, RData::A(A(Ipv4Addr::new(192, 0, 2, 1))));
     assert_eq!(reply.answers[0].name.to_ascii(), "Example.Com.");
     assert_eq!(reply.metadata.id, 77);
-    ask_udp(server.local_addr(), 11, &query("example.com.", RecordType::A)).await;
+    query_udp(server.local_addr(), 11, &query("example.com.", RecordType::A)).await;
     assert_eq!(
         count.load(Ordering::Relaxed),
         1,
         "the second answer came from the cache"
     );
-    let refused = ask_udp(server.local_addr(), 12, &question).await;
+    let refused = query_udp(server.local_addr(), 12, &question).await;
     assert_eq!(
         refused.metadata.response_code,
         ResponseCode::NXDomain,
@@ -267,7 +267,7 @@ async fn other_servers_are_asked_at_once_and_what_the_former_said_is_forgotten()
     let question = query("example.com.", RecordType::A);
     let count = |count: &AtomicUsize| count.load(Ordering::Relaxed);
     for wanted in [(1, 0), (1, 1)] {
-        ask_udp(server.local_addr(), 11, &question).await;
+        query_udp(server.local_addr(), 11, &question).await;
         assert_eq!((count(&first_count), count(&second_count)), wanted);
         servers.send_replace(vec![second]);
     }
@@ -280,7 +280,7 @@ async fn a_container_s_own_server_is_asked_for_what_is_not_in_the_table() {
     let (server, table_sender) = start(&[node_s]);
     let mut table = table();
     for client in table.clients.values_mut() {
-        client.own = Some(Inside {
+        client.resolver = Some(ContainerResolver {
             namespace: "/proc/self/ns/net".into(),
             address: own,
         });
@@ -288,7 +288,10 @@ async fn a_container_s_own_server_is_asked_for_what_is_not_in_the_table() {
     table_sender.send_replace(Arc::new(table));
     let at = server.local_addr();
     assert_eq!(
-        ask_udp(at, 11, &query("web.", RecordType::A)).await.answers.len(),
+        query_udp(at, 11, &query("web.", RecordType::A))
+            .await
+            .answers
+            .len(),
         1
     );
     assert_eq!(own_count.load(Ordering::Relaxed), 0, "it was in the table");
@@ -298,7 +301,7 @@ async fn a_container_s_own_server_is_asked_for_what_is_not_in_the_table() {
         (12, "example.com."),
         (11, "big.example.com."),
     ] {
-        let reply = ask_udp(at, client, &query(name, RecordType::A)).await;
+        let reply = query_udp(at, client, &query(name, RecordType::A)).await;
         assert_eq!(reply.answers.len(), 1, "{client} {name}");
     }
     assert_eq!(own_count.load(Ordering::Relaxed), 3);
@@ -310,7 +313,7 @@ async fn upstream_is_asked_over_tcp_when_udp_does_not_do() {
     let (address, _count) = upstream().await;
     let (server, _table) = start(&[address]);
     for name in ["big.example.com.", "fold.example.com."] {
-        let reply = ask_udp(server.local_addr(), 11, &query(name, RecordType::A)).await;
+        let reply = query_udp(server.local_addr(), 11, &query(name, RecordType::A)).await;
         assert_eq!(reply.answers.len(), 1, "{name}");
         assert!(!reply.metadata.truncation);
     }
@@ -321,8 +324,8 @@ async fn a_silent_upstream_fails_in_time_and_holds_up_nobody() {
     let silent = UdpSocket::bind((loopback(56), 0)).await.unwrap();
     let (server, _table) = start(&[silent.local_addr().unwrap()]);
     let at = server.local_addr();
-    let slow = tokio::spawn(async move { ask_udp(at, 20, &query("example.com.", RecordType::A)).await });
-    timeout(PATIENCE, silent.recv_from(&mut [0; 512]))
+    let slow = tokio::spawn(async move { query_udp(at, 20, &query("example.com.", RecordType::A)).await });
+    timeout(TIMEOUT, silent.recv_from(&mut [0; 512]))
         .await
         .unwrap()
         .unwrap();
@@ -334,7 +337,10 @@ async fn a_silent_upstream_fails_in_time_and_holds_up_nobody() {
     }
     // ... and can still resolve swarm names.
     assert_eq!(
-        ask_udp(at, 11, &query("web.", RecordType::A)).await.answers.len(),
+        query_udp(at, 11, &query("web.", RecordType::A))
+            .await
+            .answers
+            .len(),
         1
     );
     assert!(!slow.is_finished(), "names of the swarm do not wait for upstream");
@@ -346,16 +352,16 @@ async fn containers_that_wait_for_a_silent_server_leave_room_for_others() {
     let (address, _count) = upstream().await;
     let (server, _table) = start(&[address]);
     let at = server.local_addr();
-    for client in ON_APP {
+    for client in APP_CLIENTS {
         let flood = UdpSocket::bind((loopback(client), 0)).await.unwrap();
         for number in 0..64 {
             let question = query(&format!("silent{number}.example.com."), RecordType::A);
             flood.send_to(&question.to_vec().unwrap(), at).await.unwrap();
         }
         // Once this query has its response, the server has read the flood.
-        ask_udp(at, client, &query("web.", RecordType::A)).await;
+        query_udp(at, client, &query("web.", RecordType::A)).await;
     }
-    let reply = ask_udp(at, 11, &query("example.com.", RecordType::A)).await;
+    let reply = query_udp(at, 11, &query("example.com.", RecordType::A)).await;
     assert_eq!(reply.answers.len(), 1, "{reply:?}");
 }
 
@@ -364,9 +370,9 @@ async fn idle_connections_of_many_containers_keep_nobody_out() {
     let (server, _table) = start(&[]);
     let web = query("web.", RecordType::A);
     let mut open = Vec::new();
-    for client in ON_APP.flat_map(|client| [client; 30]).chain([11]) {
+    for client in APP_CLIENTS.flat_map(|client| [client; 30]).chain([11]) {
         let mut stream = connect(server.local_addr(), client).await;
-        assert_eq!(ask_on(&mut stream, &web).await.answers.len(), 1);
+        assert_eq!(query_tcp(&mut stream, &web).await.answers.len(), 1);
         open.push(stream);
     }
 }
@@ -377,22 +383,22 @@ async fn connections_of_one_client_are_bounded_and_noise_ends_one() {
     let mut open = Vec::new();
     for _ in 0..32 {
         let mut stream = connect(server.local_addr(), 11).await;
-        ask_on(&mut stream, &query("web.", RecordType::A)).await;
+        query_tcp(&mut stream, &query("web.", RecordType::A)).await;
         open.push(stream);
     }
     // The connection that was idle longest is evicted.
-    ask_on(&mut open[0], &query("web.", RecordType::A)).await;
+    query_tcp(&mut open[0], &query("web.", RecordType::A)).await;
     let mut newest = connect(server.local_addr(), 11).await;
-    ask_on(&mut newest, &query("web.", RecordType::A)).await;
-    let read = timeout(PATIENCE, open[1].read(&mut [0; 1])).await.unwrap();
+    query_tcp(&mut newest, &query("web.", RecordType::A)).await;
+    let read = timeout(TIMEOUT, open[1].read(&mut [0; 1])).await.unwrap();
     assert!(matches!(read, Ok(0) | Err(_)), "closed");
-    ask_on(&mut open[0], &query("web.", RecordType::A)).await;
+    query_tcp(&mut open[0], &query("web.", RecordType::A)).await;
     let mut other = connect(server.local_addr(), 12).await;
-    ask_on(&mut other, &query("db.", RecordType::A)).await;
+    query_tcp(&mut other, &query("db.", RecordType::A)).await;
     // An empty frame is not a query, so the connection is closed.
     open[0].write_all(&[0, 0]).await.unwrap();
     assert_eq!(
-        timeout(PATIENCE, open[0].read(&mut [0; 1]))
+        timeout(TIMEOUT, open[0].read(&mut [0; 1]))
             .await
             .unwrap()
             .unwrap(),
@@ -405,12 +411,12 @@ async fn a_stopped_server_gives_its_address_back() {
     let (server, _sender) = start(&[]);
     let at = server.local_addr();
     let mut stream = connect(at, 11).await;
-    ask_on(&mut stream, &query("web.", RecordType::A)).await;
-    timeout(PATIENCE, server.stop()).await.unwrap();
+    query_tcp(&mut stream, &query("web.", RecordType::A)).await;
+    timeout(TIMEOUT, server.stop()).await.unwrap();
     let (_sender, receiver) = watch::channel(Arc::new(table()));
     let again = Server::start(at, receiver, watch::channel(vec![]).1).unwrap();
     assert_eq!(
-        ask_udp(again.local_addr(), 11, &query("web.", RecordType::A))
+        query_udp(again.local_addr(), 11, &query("web.", RecordType::A))
             .await
             .answers
             .len(),

@@ -19,13 +19,13 @@ use crate::runs::Process;
 use crate::{command, target_dir, until};
 
 const PORT: u16 = 14000;
-const MANAGEMENT: u16 = 15000;
-const DNS: u16 = 8053;
-const PATIENCE: Duration = Duration::from_secs(30);
+const MANAGEMENT_PORT: u16 = 15000;
+const DNS_PORT: u16 = 8053;
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The server's own address, and the ports on which it validates challenges.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct AcmeEndpoints {
     /// The server's own address. On loopback, each server needs a different one.
     pub address: Ipv4Addr,
     pub names_lead_to: Ipv4Addr,
@@ -37,18 +37,18 @@ pub struct Place {
 
 /// Serves until it is dropped.
 pub struct AcmeServer {
-    place: Place,
+    place: AcmeEndpoints,
     folder: PathBuf,
     roots: String,
     programs: Vec<Child>,
 }
 
 impl AcmeServer {
-    /// `run` makes the command for a program: [`Command::new`], or [`crate::space::Space::command`] of a client or node.
+    /// `run` makes the command for a program: [`Command::new`], or [`crate::space::Namespaces::command`] of a client or node.
     ///
     /// # Errors
     /// If the programs are not installed (`cargo xtask setup`), or do not serve.
-    pub fn start(place: Place, run: impl Fn(&str) -> Command) -> Result<AcmeServer> {
+    pub fn start(place: AcmeEndpoints, run: impl Fn(&str) -> Command) -> Result<AcmeServer> {
         static NUMBER: AtomicUsize = AtomicUsize::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let folder = target_dir().join(format!("acme-{}-{number}", std::process::id()));
@@ -68,7 +68,7 @@ impl AcmeServer {
         let at = |port: u16| format!("{}:{port}", place.address);
         let config = json!({"pebble": {
             "listenAddress": at(PORT),
-            "managementListenAddress": at(MANAGEMENT),
+            "managementListenAddress": at(MANAGEMENT_PORT),
             "certificate": certificate,
             "privateKey": key,
             "httpPort": place.http,
@@ -76,7 +76,7 @@ impl AcmeServer {
         }});
         let config = server.write("config.json", &config.to_string())?;
         let mut dns = run("pebble-challtestsrv");
-        dns.args(["-dns01", &at(DNS), "-management", &at(DNS + 1)]);
+        dns.args(["-dns01", &at(DNS_PORT), "-management", &at(DNS_PORT + 1)]);
         dns.args([
             "-http01",
             "",
@@ -90,7 +90,10 @@ impl AcmeServer {
         dns.args(["-defaultIPv4", &place.names_lead_to.to_string()]);
         server.spawn("dns", dns)?;
         let mut pebble = run("pebble");
-        pebble.arg("-config").arg(config).args(["-dnsserver", &at(DNS)]);
+        pebble
+            .arg("-config")
+            .arg(config)
+            .args(["-dnsserver", &at(DNS_PORT)]);
         // By default, pebble randomly delays validations, rejects nonces and reuses authorizations.
         pebble.args(["-strict"]).envs([
             ("PEBBLE_VA_NOSLEEP", "1"),
@@ -98,8 +101,8 @@ impl AcmeServer {
             ("PEBBLE_AUTHZREUSE", "0"),
         ]);
         server.spawn("pebble", pebble)?;
-        until("the ACME server", PATIENCE, || {
-            let sockets = command::run(run("cat").arg("/proc/net/tcp"), PATIENCE)?.ok()?;
+        until("the ACME server", START_TIMEOUT, || {
+            let sockets = command::run(run("cat").arg("/proc/net/tcp"), START_TIMEOUT)?.ok()?;
             Ok(server.is_listening(&sockets).then_some(()))
         })
         .with_context(|| server.log())?;

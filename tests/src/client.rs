@@ -15,7 +15,7 @@ use serde::Deserialize;
 use crate::command::{self, Output};
 use crate::network;
 use crate::runs::Process;
-use crate::space::Space;
+use crate::space::Namespaces;
 
 /// One request's outcome, as skep-testbox prints it.
 #[derive(Clone, Debug, Deserialize)]
@@ -41,7 +41,7 @@ pub struct Reply {
 
 /// The test server's response: its own name, and the client address that it saw.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Seen {
+pub struct ServerInfo {
     pub hostname: String,
     pub task: String,
     pub client: String,
@@ -51,7 +51,7 @@ pub struct Seen {
 
 impl Reply {
     /// Parses the test server's response.
-    pub fn seen(&self) -> Result<Seen> {
+    pub fn server_info(&self) -> Result<ServerInfo> {
         if !self.ok {
             bail!(
                 "request {} failed after {:.0} ms: {} {}",
@@ -97,20 +97,20 @@ fn parse(text: &str) -> Result<Vec<Reply>> {
 pub fn count_by_host(replies: &[Reply]) -> Result<BTreeMap<String, usize>> {
     let mut counts = BTreeMap::new();
     for reply in replies {
-        *counts.entry(reply.seen()?.hostname).or_insert(0) += 1;
+        *counts.entry(reply.server_info()?.hostname).or_insert(0) += 1;
     }
     Ok(counts)
 }
 
 /// The outside client.
 pub struct Client {
-    space: Space,
+    space: Namespaces,
     testbox: PathBuf,
 }
 
 impl Client {
     /// Creates a client in namespaces that are already connected to the switch.
-    pub fn new(space: Space, testbox: PathBuf) -> Self {
+    pub fn new(space: Namespaces, testbox: PathBuf) -> Self {
         Self { space, testbox }
     }
 
@@ -118,7 +118,7 @@ impl Client {
         network::CLIENT_ADDRESS
     }
 
-    pub fn space(&self) -> &Space {
+    pub fn space(&self) -> &Namespaces {
         &self.space
     }
 
@@ -142,7 +142,13 @@ impl Client {
     }
 
     /// Starts `count` requests in the background, one every `interval`, without waiting for earlier ones.
-    pub fn start_get(&self, url: &str, count: usize, interval: Duration, timeout: Duration) -> Result<Load> {
+    pub fn start_get(
+        &self,
+        url: &str,
+        count: usize,
+        interval: Duration,
+        timeout: Duration,
+    ) -> Result<Background> {
         let (count, interval, timeout) = (
             count.to_string(),
             interval.as_millis().to_string(),
@@ -162,16 +168,16 @@ impl Client {
     }
 
     /// Starts skep-testbox in the background.
-    pub fn start(&self, arguments: &[&str]) -> Result<Load> {
-        Load::spawn(self.command(arguments))
+    pub fn start(&self, arguments: &[&str]) -> Result<Background> {
+        Background::spawn(self.command(arguments))
     }
 
     /// Starts a program in the client's namespaces in the background. Dropping the result kills it.
-    pub fn start_program(&self, arguments: &[&str]) -> Result<Load> {
+    pub fn start_program(&self, arguments: &[&str]) -> Result<Background> {
         let (program, rest) = arguments.split_first().context("no program given")?;
         let mut command = self.space.command(program);
         command.args(rest);
-        Load::spawn(command)
+        Background::spawn(command)
     }
 
     /// The command that [`Self::start`] runs.
@@ -183,12 +189,12 @@ impl Client {
 }
 
 /// A background process, such as a load generator or a server. Dropping it kills the process.
-pub struct Load {
+pub struct Background {
     child: Child,
     stdout: BufReader<ChildStdout>,
 }
 
-impl Load {
+impl Background {
     pub(crate) fn spawn(mut command: Command) -> Result<Self> {
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         let mut child = command.spawn().context("start the client")?;
@@ -209,7 +215,7 @@ impl Load {
     }
 
     /// Sends SIGTERM to the program.
-    pub(crate) fn tell_to_end(&self) -> Result<()> {
+    pub(crate) fn terminate(&self) -> Result<()> {
         let program = Process::child_of(self.child.id())?;
         kill(Pid::from_raw(program.pid), Signal::SIGTERM).context("end of a program of the client")
     }
@@ -220,7 +226,7 @@ impl Load {
 
     /// Starts no more requests, and waits for those under way.
     pub fn stop(self) -> Result<Vec<Reply>> {
-        self.tell_to_end()?;
+        self.terminate()?;
         self.finish()
     }
 
@@ -240,7 +246,7 @@ impl Load {
     }
 }
 
-impl Drop for Load {
+impl Drop for Background {
     fn drop(&mut self) {
         // The program is the child of the `nsenter` that was started. If there is no child, the program has exited.
         if let Ok(program) = Process::child_of(self.child.id())

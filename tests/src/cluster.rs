@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::Client;
 use crate::engine::Engine;
-use crate::node::{COMMAND_DEADLINE, Node, Settings};
+use crate::node::{COMMAND_TIMEOUT, Node, Settings};
 use crate::runs::{self, Run};
-use crate::space::Space;
+use crate::space::Namespaces;
 use crate::{http, images, network, target_dir, testbox};
 
 /// How many runs' logs stay under target/clusters.
-const LOGS_KEPT: usize = 50;
+const MAX_LOG_DIRS: usize = 50;
 
 /// What to build.
 pub struct Builder {
@@ -38,7 +38,7 @@ pub struct Cluster {
     pub client: Client,
     pub nodes: Vec<Node>,
     pub(crate) settings: Arc<Settings>,
-    pub(crate) switch: Arc<Space>,
+    pub(crate) switch: Arc<Namespaces>,
     engine_version: String,
     built_in: Duration,
     kept: bool,
@@ -100,17 +100,17 @@ impl Cluster {
     }
 
     /// The namespaces of the switch that connects the nodes and the client.
-    pub fn switch(&self) -> &Space {
+    pub fn switch(&self) -> &Namespaces {
         &self.switch
     }
 
     /// Returns the nodes that are running.
-    pub fn living(&self) -> impl Iterator<Item = &Node> {
+    pub fn live_nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.is_alive())
     }
 
     /// How long building took, images and test programs included.
-    pub fn built_in(&self) -> Duration {
+    pub fn build_time(&self) -> Duration {
         self.built_in
     }
 
@@ -250,10 +250,10 @@ impl Builder {
         let engine = self.engine.map_or_else(Engine::from_env, Ok)?;
         let engine_version = engine.version()?;
         let logs = log_directory(&run.directory)?;
-        let switch = Arc::new(Space::start(&testbox, "switch", &[], self.detached)?);
+        let switch = Arc::new(Namespaces::start(&testbox, "switch", &[], self.detached)?);
         run.add_process(switch.init())?;
-        network::switch_on(&switch)?;
-        let client = Space::start(&testbox, "client", &[], self.detached)?;
+        network::create_bridge(&switch)?;
+        let client = Namespaces::start(&testbox, "client", &[], self.detached)?;
         run.add_process(client.init())?;
         network::plug_in(&switch, &client, network::CLIENT_ADDRESS)?;
         let settings = Arc::new(Settings {
@@ -284,7 +284,7 @@ impl Builder {
             results.collect::<Vec<_>>().into_iter().collect::<Result<()>>()
         })?;
         for node in &nodes {
-            let info = http::request_at(&node.engine_host(), "GET", "/info", None, COMMAND_DEADLINE)?;
+            let info = http::request_at(&node.engine_host(), "GET", "/info", None, COMMAND_TIMEOUT)?;
             engine.verify(&info.json()?, &engine_version)?;
         }
         let client = Client::new(client, testbox);
@@ -331,7 +331,7 @@ fn log_directory(run: &Path) -> Result<PathBuf> {
         .filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path())))
         .collect();
     all.sort();
-    let surplus = all.len().saturating_sub(LOGS_KEPT);
+    let surplus = all.len().saturating_sub(MAX_LOG_DIRS);
     for (_, path) in all.into_iter().take(surplus) {
         match fs::remove_dir_all(&path) {
             // Another cluster that starts at the same time was faster.

@@ -65,7 +65,7 @@ impl fmt::Display for Output {
 fn abridged(text: &str) -> String {
     let mut lines: Vec<&str> = text.lines().collect();
     lines.dedup();
-    let skipped = lines.len().saturating_sub(LINES_SHOWN);
+    let skipped = lines.len().saturating_sub(MAX_ERROR_LINES);
     let shown = lines[skipped..].join("\n");
     if skipped > 0 {
         format!("... {skipped} lines before\n{shown}")
@@ -75,7 +75,7 @@ fn abridged(text: &str) -> String {
 }
 
 /// How many lines of a failed command's output its error shows.
-const LINES_SHOWN: usize = 30;
+const MAX_ERROR_LINES: usize = 30;
 
 /// Formats a command line for display, with quotes only where needed.
 pub fn describe(command: &Command) -> String {
@@ -106,7 +106,7 @@ pub fn run_showing(
     show: &(dyn Fn(&str) + Sync),
 ) -> Result<Output> {
     let line = describe(command);
-    let (begin, deadline) = (Instant::now(), crate::wait::stretched(deadline));
+    let (begin, deadline) = (Instant::now(), crate::wait::scale_timeout(deadline));
     // The command gets its own process group, so that its children are killed with it at the deadline.
     command
         .stdin(Stdio::null())

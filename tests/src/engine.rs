@@ -55,7 +55,7 @@ impl Engine {
             is_newest_installed(),
             "the newest Docker Engine is missing: run `cargo xtask setup`"
         );
-        Ok(format!("{}:{path}", programs_folder().canonicalize()?.display()))
+        Ok(format!("{}:{path}", programs_dir().canonicalize()?.display()))
     }
 
     /// Selects the image store in `daemon.json`.
@@ -105,12 +105,12 @@ impl Engine {
     }
 }
 
-fn programs_folder() -> PathBuf {
+fn programs_dir() -> PathBuf {
     target_dir().join("engine/bin")
 }
 
 pub fn is_newest_installed() -> bool {
-    PROGRAMS.iter().all(|name| programs_folder().join(name).exists())
+    PROGRAMS.iter().all(|name| programs_dir().join(name).exists())
 }
 
 /// Installs the version that Debian testing has today. That version stays until `target/engine` is removed.
@@ -120,11 +120,11 @@ pub fn install_newest() -> Result<()> {
         &debian_testing::host_architecture()?,
         &target_dir().join("engine/tree"),
     )?;
-    let folder = programs_folder();
-    fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
+    let dir = programs_dir();
+    fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
     for name in PROGRAMS {
         let program = find_program(&tree, name)?;
-        fs::rename(&program, folder.join(name)).with_context(|| format!("move {}", program.display()))?;
+        fs::rename(&program, dir.join(name)).with_context(|| format!("move {}", program.display()))?;
     }
     fs::remove_dir_all(&tree).with_context(|| format!("remove {}", tree.display()))
 }
@@ -143,7 +143,7 @@ fn find_program(tree: &Path, name: &str) -> Result<PathBuf> {
                 "{name} of Debian testing does not start on this machine. Copy {} from \
                  https://download.docker.com/linux/static/ to {} instead",
                 PROGRAMS.join(", "),
-                programs_folder().display()
+                programs_dir().display()
             )
         })?;
     Ok(program)

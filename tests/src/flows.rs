@@ -14,15 +14,15 @@ use serde_json::Value;
 use crate::Node;
 
 /// If no flow arrives for this long, no more flows of the last action will come.
-const PAUSE: Duration = Duration::from_millis(700);
+const QUIET_PERIOD: Duration = Duration::from_millis(700);
 
 /// `skep flows --follow` on a node, killed when this is dropped.
-pub struct Follow {
+pub struct FlowStream {
     child: Child,
     lines: Receiver<String>,
 }
 
-impl Follow {
+impl FlowStream {
     pub fn start(node: &Node, options: &[&str]) -> Result<Self> {
         let arguments = [&["flows", "--follow", "--output", "json"], options].concat();
         let mut command = node.skep_command(&arguments)?;
@@ -50,7 +50,7 @@ impl Follow {
     /// If the flows stop and none of them matched. The error shows the last flow.
     pub fn find(&self, wanted: &[(&str, &str)]) -> Result<Option<Value>> {
         let mut last = None;
-        while let Ok(line) = self.lines.recv_timeout(PAUSE) {
+        while let Ok(line) = self.lines.recv_timeout(QUIET_PERIOD) {
             let flow: Value = serde_json::from_str(&line).context(line)?;
             if wanted.iter().all(|(at, value)| text(&flow, at) == *value) {
                 return Ok(Some(flow));
@@ -72,7 +72,7 @@ fn text(flow: &Value, pointer: &str) -> String {
     }
 }
 
-impl Drop for Follow {
+impl Drop for FlowStream {
     fn drop(&mut self) {
         // The program is a child of the one that was started.
         let group = Pid::from_raw(self.child.id().cast_signed());

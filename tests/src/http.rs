@@ -9,18 +9,18 @@ use serde_json::Value;
 
 use crate::node::Node;
 
-const DEADLINE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A complete HTTP response.
 #[derive(Clone, Debug)]
-pub struct HttpAnswer {
+pub struct HttpResponse {
     pub status: u16,
     /// The header lines, without the status line.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
 
-impl HttpAnswer {
+impl HttpResponse {
     /// Returns the header's value, or an empty string.
     pub fn header(&self, name: &str) -> &str {
         let found = self
@@ -42,8 +42,8 @@ impl HttpAnswer {
 }
 
 /// Sends a request with an optional JSON body to the node's agent.
-pub fn request(node: &Node, method: &str, target: &str, body: Option<&Value>) -> Result<HttpAnswer> {
-    request_at(&node.docker_host(), method, target, body, DEADLINE)
+pub fn request(node: &Node, method: &str, target: &str, body: Option<&Value>) -> Result<HttpResponse> {
+    request_at(&node.docker_host(), method, target, body, REQUEST_TIMEOUT)
 }
 
 /// Sends a request to the socket that `host` (`unix://PATH`) names. Fails if the server is silent for as long as `deadline`.
@@ -53,7 +53,7 @@ pub fn request_at(
     target: &str,
     body: Option<&Value>,
     deadline: Duration,
-) -> Result<HttpAnswer> {
+) -> Result<HttpResponse> {
     let path = host.trim_start_matches("unix://");
     let mut stream = UnixStream::connect(path).with_context(|| format!("connect to {path}"))?;
     stream.set_read_timeout(Some(deadline))?;
@@ -76,7 +76,7 @@ pub fn request_at(
     let status = lines.next().and_then(|line| line.split(' ').nth(1));
     let status = status.and_then(|text| text.parse().ok());
     let headers = lines.filter_map(|line| line.split_once(": "));
-    Ok(HttpAnswer {
+    Ok(HttpResponse {
         status: status.with_context(|| format!("{method} {target}: {head}"))?,
         headers: headers
             .map(|(key, value)| (key.to_string(), value.to_string()))
@@ -87,12 +87,12 @@ pub fn request_at(
 
 /// GET that must succeed.
 pub fn get(node: &Node, target: &str) -> Result<Value> {
-    let answer = request(node, "GET", target, None)?;
+    let response = request(node, "GET", target, None)?;
     ensure!(
-        answer.status == 200,
+        response.status == 200,
         "GET {target}: {} {}",
-        answer.status,
-        String::from_utf8_lossy(&answer.body)
+        response.status,
+        String::from_utf8_lossy(&response.body)
     );
-    answer.json()
+    response.json()
 }

@@ -44,13 +44,13 @@ pub mod watcher;
 pub mod webhook;
 
 pub use acme::AcmeServer;
-pub use client::{Client, Reply, Seen};
+pub use client::{Client, Reply, ServerInfo};
 pub use cluster::{Cluster, ClusterFile};
 pub use command::Output;
 pub use engine::Engine;
 pub use machines::{Machine, Machines};
 pub use node::Node;
-pub use session::{Answered, Connected, Session, SessionKind};
+pub use session::{AvailabilityReport, ConnectReport, Session, SessionKind};
 pub use wait::until;
 pub use webhook::Webhook;
 

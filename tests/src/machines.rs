@@ -20,15 +20,15 @@ use parking_lot::Mutex;
 use crate::client::Client;
 use crate::command::{self, Output};
 use crate::runs::{Process, Run};
-use crate::space::Space;
+use crate::space::Namespaces;
 use crate::swarm::Docker;
 use crate::{images, network, testbox, wait};
 
 const BOOT: &str = include_str!("machines/boot.sh");
 /// The timeout for systemd to start all units. Other machines boot at the same time.
-const PATIENCE: Duration = Duration::from_secs(90);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Installing a package restarts Docker.
-const DEADLINE: Duration = Duration::from_secs(180);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 /// The number of the machine that has only cgroup v2. The others have the host's hierarchies.
 const CGROUP_V2_MACHINE: usize = 2;
 
@@ -51,13 +51,13 @@ pub struct Machine {
     memory: u64,
     testbox: PathBuf,
     run: Arc<Run>,
-    switch: Arc<Space>,
-    power: Mutex<Option<Power>>,
+    switch: Arc<Namespaces>,
+    power: Mutex<Option<RunningState>>,
 }
 
 /// The state that exists only while the machine is on.
-struct Power {
-    network: Space,
+struct RunningState {
+    network: Namespaces,
     container: Child,
     init: Process,
 }
@@ -85,10 +85,10 @@ impl Machines {
         memory: &[u64],
         begin: Instant,
     ) -> Result<Self> {
-        let switch = Arc::new(Space::start(testbox, "switch", &[], false)?);
+        let switch = Arc::new(Namespaces::start(testbox, "switch", &[], false)?);
         run.add_process(switch.init())?;
-        network::switch_on(&switch)?;
-        let client = Space::start(testbox, "client", &[], false)?;
+        network::create_bridge(&switch)?;
+        let client = Namespaces::start(testbox, "client", &[], false)?;
         run.add_process(client.init())?;
         network::plug_in(&switch, &client, network::CLIENT_ADDRESS)?;
         let data = run.data()?;
@@ -171,7 +171,7 @@ impl Machine {
     /// Switches the machine on, and waits until it has started all units.
     pub fn start(&self) -> Result<()> {
         fs::create_dir_all(&self.directory).with_context(|| format!("make {}", self.directory.display()))?;
-        let network = Space::start(&self.testbox, &self.name, &[], false)?;
+        let network = Namespaces::start(&self.testbox, &self.name, &[], false)?;
         self.run.add_process(network.init())?;
         network::plug_in(&self.switch, &network, self.address())?;
         let console = fs::File::create(self.directory.join("console"))?;
@@ -186,8 +186,8 @@ impl Machine {
             .stderr(console);
         let mut container = boot.spawn().context("start unshare")?;
         self.run
-            .add_process(Process::of(i32::try_from(container.id())?)?)?;
-        let found = wait::until("its first process", PATIENCE, || {
+            .add_process(Process::from_pid(i32::try_from(container.id())?)?)?;
+        let found = wait::until("its first process", BOOT_TIMEOUT, || {
             if let Some(status) = container.try_wait()? {
                 // The caller's error includes the machine's output.
                 return Ok(Some(Err(anyhow!("the machine did not boot: {status}"))));
@@ -201,12 +201,12 @@ impl Machine {
             .and_then(|(init, _)| init)
             .with_context(|| fs::read_to_string(self.directory.join("console")).unwrap_or_default())?;
         self.run.add_process(init)?;
-        *self.power.lock() = Some(Power {
+        *self.power.lock() = Some(RunningState {
             network,
             container,
             init,
         });
-        wait::until("the end of its boot", PATIENCE, || {
+        wait::until("the end of its boot", BOOT_TIMEOUT, || {
             let state = self.run(&["systemctl", "is-system-running"])?;
             match state.stdout.trim() {
                 "running" | "degraded" => Ok(Some(())),
@@ -223,7 +223,7 @@ impl Machine {
         network::unplug(&self.switch, &self.name)?;
         kill(Pid::from_raw(power.init.pid), Signal::SIGKILL)
             .with_context(|| format!("kill {}", self.name))?;
-        self.wait_for_the_end(power)
+        self.wait_for_shutdown(power)
     }
 
     /// Reboots as an administrator would: systemd stops all units in order.
@@ -232,15 +232,15 @@ impl Machine {
         let power = self.power.lock().take();
         let power = power.with_context(|| format!("{} is off", self.name))?;
         // After 90 s, systemd ends what does not stop by itself.
-        wait::until("the end of its units", 2 * PATIENCE, || {
+        wait::until("the end of its units", 2 * BOOT_TIMEOUT, || {
             Ok((!power.init.is_alive()).then_some(()))
         })?;
         network::unplug(&self.switch, &self.name)?;
-        self.wait_for_the_end(power)?;
+        self.wait_for_shutdown(power)?;
         self.start()
     }
 
-    fn wait_for_the_end(&self, mut power: Power) -> Result<()> {
+    fn wait_for_shutdown(&self, mut power: RunningState) -> Result<()> {
         power.container.wait()?;
         power
             .network
@@ -250,7 +250,7 @@ impl Machine {
 
     /// Runs a command in the machine, with only the machine's own settings. The command must exit by itself.
     pub fn run(&self, arguments: &[&str]) -> Result<Output> {
-        command::run(&mut self.command(arguments)?, DEADLINE)
+        command::run(&mut self.command(arguments)?, COMMAND_TIMEOUT)
     }
 
     /// Runs a shell script in the machine, and returns its output.

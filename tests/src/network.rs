@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::command;
-use crate::space::Space;
+use crate::space::Namespaces;
 
 /// The segment is 192.168.50.0/24. Nodes start at .1, and other members at .250. The range from .100 to .249 is free for floating IPs.
 pub const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 250);
@@ -27,7 +27,7 @@ pub const WATCHER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 252);
 /// An address that represents the internet. The client has it, and nodes reach it by their default route.
 pub const OUTSIDE_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 
-const ETHTOOL_DEADLINE: Duration = Duration::from_secs(10);
+const ETHTOOL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Address of node `number`, from 1 on.
 pub fn node_address(number: usize) -> Ipv4Addr {
@@ -35,7 +35,7 @@ pub fn node_address(number: usize) -> Ipv4Addr {
 }
 
 /// Runs lines of `ip -batch` in the network namespace.
-pub fn configure(space: &Space, lines: &[String]) -> Result<()> {
+pub fn configure(space: &Namespaces, lines: &[String]) -> Result<()> {
     let mut child = Command::new("nsenter")
         .arg(format!("--net={}", space.netns()))
         .args(["ip", "-batch", "-"])
@@ -59,18 +59,18 @@ pub fn configure(space: &Space, lines: &[String]) -> Result<()> {
 }
 
 /// Creates the switch's bridge.
-pub fn switch_on(switch: &Space) -> Result<()> {
+pub fn create_bridge(switch: &Namespaces) -> Result<()> {
     let lines = [
         "link add br0 type bridge forward_delay 0 mcast_snooping 0",
         "link set br0 up",
         "link set lo up",
     ];
     configure(switch, &lines.map(String::from))?;
-    no_firewall(switch)
+    disable_bridge_netfilter(switch)
 }
 
 /// A real switch passes no frames through a firewall. Linux bridges do where Docker runs, which costs more than everything else between two nodes.
-fn no_firewall(switch: &Space) -> Result<()> {
+fn disable_bridge_netfilter(switch: &Namespaces) -> Result<()> {
     let off =
         "cd /proc/sys/net/bridge 2>/dev/null || exit 0; for name in bridge-nf-call-*; do echo 0 >$name; done";
     let output = switch.command("sh").args(["-ec", off]).output()?;
@@ -80,7 +80,7 @@ fn no_firewall(switch: &Space) -> Result<()> {
 }
 
 /// Plugs a member in: `eth0` inside, a port named after it on the switch.
-pub fn plug_in(switch: &Space, member: &Space, address: Ipv4Addr) -> Result<()> {
+pub fn plug_in(switch: &Namespaces, member: &Namespaces, address: Ipv4Addr) -> Result<()> {
     let (port, pid) = (member.name(), member.init().pid);
     // A machine keeps its MAC address across a power cycle.
     let mac = format!("52:54:00:00:32:{:02x}", address.octets()[3]);
@@ -105,7 +105,7 @@ pub fn plug_in(switch: &Space, member: &Space, address: Ipv4Addr) -> Result<()> 
 }
 
 /// Sets the member's port down the moment its first process, which holds the named pipe `line`, dies.
-pub fn bind_to_life(switch: &Space, testbox: &Path, member: &str, line: &Path) -> Result<()> {
+pub fn unplug_on_death(switch: &Namespaces, testbox: &Path, member: &str, line: &Path) -> Result<()> {
     // The process must not inherit the harness's output, because a reader of that output would wait for this process, too.
     let errors = line.with_extension("errors");
     let log = File::create(&errors).with_context(|| format!("write {}", errors.display()))?;
@@ -128,8 +128,8 @@ pub fn bind_to_life(switch: &Space, testbox: &Path, member: &str, line: &Path) -
         BufReader::new(stdout).read_line(&mut ready)?;
     }
     if ready.trim() != "ready" {
-        let said = fs::read_to_string(&errors).unwrap_or_default();
-        bail!("cable of {member}: {}: {}", child.wait()?, said.trim());
+        let output = fs::read_to_string(&errors).unwrap_or_default();
+        bail!("cable of {member}: {}: {}", child.wait()?, output.trim());
     }
     // It ends with the node, or with the switch.
     std::thread::spawn(move || child.wait());
@@ -137,7 +137,7 @@ pub fn bind_to_life(switch: &Space, testbox: &Path, member: &str, line: &Path) -
 }
 
 /// Sets the member's switch port up or down, as pulling its cable does.
-pub fn set_port(switch: &Space, member: &str, up: bool) -> Result<()> {
+pub fn set_port(switch: &Namespaces, member: &str, up: bool) -> Result<()> {
     configure(
         switch,
         &[format!("link set {member} {}", if up { "up" } else { "down" })],
@@ -146,13 +146,13 @@ pub fn set_port(switch: &Space, member: &str, up: bool) -> Result<()> {
 
 /// Takes the member's port out of the switch, or puts it back: nothing gets through, but the member's
 /// interface still has its carrier.
-pub fn set_bridged(switch: &Space, member: &str, bridged: bool) -> Result<()> {
+pub fn set_bridged(switch: &Namespaces, member: &str, bridged: bool) -> Result<()> {
     let to = if bridged { "master br0" } else { "nomaster" };
     configure(switch, &[format!("link set {member} {to}")])
 }
 
 /// With `cut`, the member's NIC segments what it sends and merges what it receives, like a real NIC without segmentation offload. Otherwise it passes GSO packets, which are never segmented here.
-pub fn cut_bundles(switch: &Space, member: &Space, cut: bool) -> Result<()> {
+pub fn force_segmentation(switch: &Namespaces, member: &Namespaces, cut: bool) -> Result<()> {
     let (bundles, join) = if cut { ("off", "on") } else { ("on", "off") };
     // A veth merges only packets that its peer could not have sent as one GSO packet (drivers/net/veth.c, veth_skb_is_eligible_for_gro).
     let card = ["eth0", "tso", bundles, "gro", join];
@@ -163,14 +163,14 @@ pub fn cut_bundles(switch: &Space, member: &Space, cut: bool) -> Result<()> {
             .arg(format!("--net={}", space.netns()))
             .args(["ethtool", "--features"])
             .args(options);
-        command::run(&mut ethtool, ETHTOOL_DEADLINE)?.ok()?;
+        command::run(&mut ethtool, ETHTOOL_TIMEOUT)?.ok()?;
     }
     Ok(())
 }
 
 /// Isolated members reach all other members, but not each other.
-pub fn set_parted(switch: &Space, member: &str, parted: bool) -> Result<()> {
-    let word = if parted { "on" } else { "off" };
+pub fn set_isolated(switch: &Namespaces, member: &str, isolated: bool) -> Result<()> {
+    let word = if isolated { "on" } else { "off" };
     configure(
         switch,
         &[format!("link set {member} type bridge_slave isolated {word}")],
@@ -178,7 +178,7 @@ pub fn set_parted(switch: &Space, member: &str, parted: bool) -> Result<()> {
 }
 
 /// Turns source filtering on or off. With it, the switch drops the member's packets that have a foreign source address, as clouds do.
-pub fn set_strict(switch: &Space, member: &str, address: Ipv4Addr, strict: bool) -> Result<()> {
+pub fn set_source_filter(switch: &Namespaces, member: &str, address: Ipv4Addr, strict: bool) -> Result<()> {
     let table = format!("strict_{member}");
     let rules = if strict {
         format!(
@@ -195,14 +195,14 @@ pub fn set_strict(switch: &Space, member: &str, address: Ipv4Addr, strict: bool)
 }
 
 /// Removes the member's veth permanently, as its death does. A dead member's network namespace may have removed the veth already.
-pub fn unplug(switch: &Space, member: &str) -> Result<()> {
+pub fn unplug(switch: &Namespaces, member: &str) -> Result<()> {
     match configure(switch, &[format!("link delete {member}")]) {
         Err(_) if !is_plugged_in(switch, member)? => Ok(()),
         result => result,
     }
 }
 
-fn is_plugged_in(switch: &Space, member: &str) -> Result<bool> {
+fn is_plugged_in(switch: &Namespaces, member: &str) -> Result<bool> {
     let status = Command::new("nsenter")
         .arg(format!("--net={}", switch.netns()))
         .args(["ip", "link", "show", "dev", member])

@@ -9,15 +9,15 @@ use anyhow::{Context, Result};
 
 use crate::{command, debian_testing, target_dir};
 
-const FOLDER: &str = "nft/bin";
+const BIN_DIR: &str = "nft/bin";
 
 /// Returns the directory to put at the front of PATH.
-pub fn folder() -> PathBuf {
-    target_dir().join(FOLDER)
+pub fn bin_dir() -> PathBuf {
+    target_dir().join(BIN_DIR)
 }
 
 pub fn is_installed() -> bool {
-    folder().join("nft").exists()
+    bin_dir().join("nft").exists()
 }
 
 /// Takes a few seconds, because the packages are only unpacked, not configured.
@@ -28,11 +28,11 @@ pub fn install() -> Result<()> {
 /// Installs the newest `nft` into the folder `target`. `architecture` is Debian's name for the processor, such as `arm64`.
 pub fn install_in(target: &Path, architecture: &str) -> Result<()> {
     let tree = debian_testing::unpack(&["nftables"], architecture, &target.join("nft/tree"))?;
-    let folder = target.join(FOLDER);
-    fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
+    let dir = target.join(BIN_DIR);
+    fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
     let tree = command::quote(&tree.to_string_lossy());
     // This file is written last, because it marks the installation as complete.
-    let (program, made) = (folder.join("nft"), folder.join("nft.new"));
+    let (program, made) = (dir.join("nft"), dir.join("nft.new"));
     let script = format!("#!/bin/sh\nexec chroot {tree} /usr/sbin/nft \"$@\"\n");
     fs::write(&made, script).with_context(|| format!("write {}", made.display()))?;
     fs::set_permissions(&made, fs::Permissions::from_mode(0o755))?;

@@ -26,12 +26,12 @@ use serde_json::json;
 
 use crate::engine::Engine;
 use crate::runs::{Process, Run};
-use crate::space::Space;
+use crate::space::Namespaces;
 use crate::{client, network, wait};
 
 /// A docker command that takes longer than this is a failure.
-pub const COMMAND_DEADLINE: Duration = Duration::from_secs(120);
-const START_DEADLINE: Duration = Duration::from_secs(120);
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What all nodes of a cluster have in common.
 pub struct Settings {
@@ -50,8 +50,8 @@ pub struct Settings {
     pub logs: PathBuf,
 }
 
-struct Live {
-    space: Arc<Space>,
+struct RunningState {
+    space: Arc<Namespaces>,
     dockerd: Child,
     agent: Option<Child>,
 }
@@ -63,13 +63,13 @@ pub struct Node {
     address: Ipv4Addr,
     directory: PathBuf,
     settings: Arc<Settings>,
-    switch: Arc<Space>,
-    live: Mutex<Option<Live>>,
+    switch: Arc<Namespaces>,
+    live: Mutex<Option<RunningState>>,
     agent_options: Mutex<Vec<String>>,
 }
 
 impl Node {
-    pub(crate) fn new(number: usize, settings: Arc<Settings>, switch: Arc<Space>) -> Self {
+    pub(crate) fn new(number: usize, settings: Arc<Settings>, switch: Arc<Namespaces>) -> Self {
         let name = format!("node{number}");
         Self {
             number,
@@ -123,18 +123,18 @@ impl Node {
             self.install_clock(&space)?;
         }
         network::plug_in(&self.switch, &space, self.address)?;
-        network::bind_to_life(
+        network::unplug_on_death(
             &self.switch,
             &self.settings.testbox,
             &self.name,
-            &self.life_line(),
+            &self.liveness_pipe(),
         )?;
         // The agent starts before dockerd, as in the systemd unit. A dockerd that finds Skep's containers waits half a minute for their network driver.
         let agent = self.settings.agent.is_some().then(|| self.spawn_agent(&space));
         let agent = agent.transpose()?;
         let has_agent = agent.is_some();
         let dockerd = self.spawn_dockerd(&space)?;
-        *self.live.lock() = Some(Live {
+        *self.live.lock() = Some(RunningState {
             space,
             dockerd,
             agent,
@@ -148,7 +148,7 @@ impl Node {
         Ok(())
     }
 
-    fn spawn_dockerd(&self, space: &Space) -> Result<Child> {
+    fn spawn_dockerd(&self, space: &Namespaces) -> Result<Child> {
         let arguments = ["dockerd", "--config-file", "/etc/docker/daemon.json"];
         self.spawn(space, "dockerd", &arguments.map(String::from))
     }
@@ -169,7 +169,7 @@ impl Node {
         kill(Pid::from_raw(dockerd.pid), signal)
             .with_context(|| format!("{signal} to the dockerd of {}", self.name))?;
         // The lock is free while this function waits, so that other threads can stop and start the agent.
-        wait::until("the end of dockerd", COMMAND_DEADLINE, || {
+        wait::until("the end of dockerd", COMMAND_TIMEOUT, || {
             Ok(self
                 .live
                 .lock()
@@ -182,7 +182,7 @@ impl Node {
         let dockerd = self.spawn_dockerd(&*self.space()?)?;
         self.live.lock().as_mut().context("node is off")?.dockerd = dockerd;
         // The old socket file still exists, so only a response shows that dockerd is up.
-        wait::until("an answer of dockerd", START_DEADLINE, || {
+        wait::until("an answer of dockerd", START_TIMEOUT, || {
             Ok(self.engine(&["version"])?.success().then_some(()))
         })?;
         done
@@ -203,14 +203,14 @@ impl Node {
             .map(drop)
     }
 
-    fn start_space(&self) -> Result<Space> {
+    fn start_space(&self) -> Result<Namespaces> {
         let data = self.settings.run.data()?.join(&self.name);
         let etc = data.join("etc");
         for directory in [&self.directory, &etc, &data.join("docker"), &data.join("skep")] {
             fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
         }
         self.write_etc(&etc)?;
-        let line = self.life_line();
+        let line = self.liveness_pipe();
         if !line.exists() {
             mkfifo(&line, Mode::S_IRUSR | Mode::S_IWUSR).with_context(|| line.display().to_string())?;
         }
@@ -231,7 +231,7 @@ impl Node {
         for file in ["hostname", "hosts", "resolv.conf"] {
             bind(etc.join(file), &format!("/etc/{file}"))?;
         }
-        Space::start(
+        Namespaces::start(
             &self.settings.testbox,
             &self.name,
             &arguments,
@@ -240,7 +240,7 @@ impl Node {
     }
 
     /// The named pipe that the node's first process holds open.
-    fn life_line(&self) -> PathBuf {
+    fn liveness_pipe(&self) -> PathBuf {
         self.directory.join("life")
     }
 
@@ -287,7 +287,7 @@ impl Node {
         self.wait_for("agent", &self.directory.join("docker.sock"))
     }
 
-    fn spawn_agent(&self, space: &Space) -> Result<Child> {
+    fn spawn_agent(&self, space: &Namespaces) -> Result<Child> {
         let binary = self
             .settings
             .agent
@@ -406,32 +406,32 @@ impl Node {
     }
 
     /// Cuts the node off behind its switch port: its interface still has a carrier.
-    pub fn cut_behind(&self) -> Result<()> {
+    pub fn cut_keeping_carrier(&self) -> Result<()> {
         network::set_bridged(&self.switch, &self.name, false)
     }
 
-    /// Ends [`Self::cut_behind`].
-    pub fn heal_behind(&self) -> Result<()> {
+    /// Ends [`Self::cut_keeping_carrier`].
+    pub fn heal_keeping_carrier(&self) -> Result<()> {
         network::set_bridged(&self.switch, &self.name, true)
     }
 
-    /// See [`network::cut_bundles`].
-    pub fn cut_bundles(&self, cut: bool) -> Result<()> {
-        network::cut_bundles(&self.switch, &*self.space()?, cut)
+    /// See [`network::force_segmentation`].
+    pub fn force_segmentation(&self, cut: bool) -> Result<()> {
+        network::force_segmentation(&self.switch, &*self.space()?, cut)
     }
 
     /// Isolated nodes reach all other nodes, but not each other.
-    pub fn part(&self, parted: bool) -> Result<()> {
-        network::set_parted(&self.switch, &self.name, parted)
+    pub fn set_isolated(&self, isolated: bool) -> Result<()> {
+        network::set_isolated(&self.switch, &self.name, isolated)
     }
 
     /// The switch drops what the node sends with a source address that is not its own.
     pub fn filter_sources(&self, filtered: bool) -> Result<()> {
-        network::set_strict(&self.switch, &self.name, self.address, filtered)
+        network::set_source_filter(&self.switch, &self.name, self.address, filtered)
     }
 
     /// The node's namespaces.
-    pub fn space(&self) -> Result<Arc<Space>> {
+    pub fn space(&self) -> Result<Arc<Namespaces>> {
         let live = self.live.lock();
         live.as_ref()
             .map(|live| Arc::clone(&live.space))
@@ -443,7 +443,7 @@ impl Node {
         self.settings.logs.join(format!("{}-{program}.log", self.name))
     }
 
-    fn spawn(&self, space: &Space, program: &str, arguments: &[String]) -> Result<Child> {
+    fn spawn(&self, space: &Namespaces, program: &str, arguments: &[String]) -> Result<Child> {
         let log = self.log(program);
         let log = File::options()
             .create(true)
@@ -473,7 +473,7 @@ impl Node {
 
     /// Waits until `GET /_ping` is answered with 200, or the program ended.
     fn wait_for(&self, program: &str, socket: &Path) -> Result<()> {
-        wait::until(&format!("{program} answers"), START_DEADLINE, || {
+        wait::until(&format!("{program} answers"), START_TIMEOUT, || {
             if let Some(live) = self.live.lock().as_mut() {
                 let child = if program == "agent" {
                     live.agent.as_mut()
@@ -513,7 +513,7 @@ fn ping(socket: &Path) -> Result<bool> {
         UnixStream::connect(socket).with_context(|| format!("connect to {}", socket.display()))?;
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
     stream.write_all(b"GET /_ping HTTP/1.0\r\nHost: docker\r\n\r\n")?;
-    let mut answer = [0; 12];
-    stream.read_exact(&mut answer)?;
-    Ok(answer.ends_with(b" 200"))
+    let mut response = [0; 12];
+    stream.read_exact(&mut response)?;
+    Ok(response.ends_with(b" 200"))
 }

@@ -3,15 +3,15 @@
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
-use crate::client::Load;
+use crate::client::Background;
 use crate::cluster::Cluster;
 
 /// Text that appears in every response of the test server, and nowhere else.
-const WORDS: &str = "\"client_port\"";
+const MARKER: &str = "\"client_port\"";
 
 /// The counts of a capture.
 #[derive(Clone, Copy, Debug, Deserialize)]
-pub struct Overheard {
+pub struct CaptureStats {
     /// Frames of any kind.
     pub frames: u64,
     /// Frames in which a response of the test server is readable, with any encapsulation.
@@ -19,23 +19,23 @@ pub struct Overheard {
 }
 
 /// Captures until it is stopped or dropped.
-pub struct Listener(Load);
+pub struct Sniffer(Background);
 
-impl Listener {
+impl Sniffer {
     pub fn start(cluster: &Cluster) -> Result<Self> {
         let mut command = cluster.switch.command(&cluster.settings.testbox);
-        command.args(["overhear", "--text", WORDS]);
-        let mut load = Load::spawn(command)?;
+        command.args(["overhear", "--text", MARKER]);
+        let mut load = Background::spawn(command)?;
         let line = load.line()?;
         ensure!(line.trim() == "ready", "the listener said {line:?}");
         Ok(Self(load))
     }
 
     /// Returns the counts. Fails if no frame was captured, because that would prove nothing.
-    pub fn stop(self) -> Result<Overheard> {
-        self.0.tell_to_end()?;
+    pub fn stop(self) -> Result<CaptureStats> {
+        self.0.terminate()?;
         let text = self.0.output()?;
-        let heard: Overheard =
+        let heard: CaptureStats =
             serde_json::from_str(text.trim()).with_context(|| format!("listener: {text:?}"))?;
         ensure!(heard.frames > 0, "nothing passed the switch");
         Ok(heard)

@@ -9,13 +9,13 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::client::Load;
+use crate::client::Background;
 use crate::node::Node;
 use crate::runs::Process;
 use crate::wait;
 
 /// The timeout is long for an overloaded machine, because a process stops only when it next runs.
-const STOP_DEADLINE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {
     /// Stops all of the node's processes, those of its containers included, for `length`. The kernel goes
@@ -35,12 +35,12 @@ impl Node {
     }
 
     /// Starts `count` busy loops on the node. They run until the result is dropped.
-    pub fn starve(&self, count: usize) -> Result<Vec<Load>> {
+    pub fn starve(&self, count: usize) -> Result<Vec<Background>> {
         let space = self.space()?;
         let hog = || {
             let mut command = space.command("busybox");
             command.args(["sh", "-c", "while :; do :; done"]);
-            Load::spawn(command)
+            Background::spawn(command)
         };
         (0..count).map(|_| hog()).collect()
     }
@@ -98,7 +98,7 @@ fn stat(pid: i32) -> Option<(String, String)> {
 /// Sends SIGSTOP and waits until the process stands still, or is gone.
 fn stop(pid: i32) -> Result<()> {
     signal(pid, Signal::SIGSTOP)?;
-    wait::until(&format!("stop of process {pid}"), STOP_DEADLINE, || {
+    wait::until(&format!("stop of process {pid}"), STOP_TIMEOUT, || {
         Ok(stat(pid)
             .is_none_or(|(state, _)| ["T", "Z", "X"].contains(&state.as_str()))
             .then_some(()))
@@ -149,12 +149,12 @@ mod tests {
             let mut nsenter = Command::new("nsenter")
                 .args(["--pid=/proc/self/ns/pid", "--", "sleep", "60"])
                 .spawn()?;
-            let (child, _) = wait::until("the child", STOP_DEADLINE, || {
+            let (child, _) = wait::until("the child", STOP_TIMEOUT, || {
                 Process::child_of(nsenter.id()).map(Some)
             })?;
             child.pause_during(|| sleep(Duration::from_millis(1)))?;
             signal(child.pid, Signal::SIGKILL)?;
-            let ended = wait::until("the end of nsenter", STOP_DEADLINE, || Ok(nsenter.try_wait()?));
+            let ended = wait::until("the end of nsenter", STOP_TIMEOUT, || Ok(nsenter.try_wait()?));
             if ended.is_err() {
                 nsenter.kill()?;
             }

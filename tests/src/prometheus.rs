@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::client::{Client, Load};
+use crate::client::{Background, Client};
 
 const PORT: u16 = 9090;
 
@@ -19,12 +19,12 @@ pub struct Sources<'a> {
     pub ignored: &'a str,
 }
 
-/// Recreates `folder` and writes the configuration there. Returns the start command, for `sh -c`.
-pub fn prepare(folder: &Path, sources: &Sources, listen: &str) -> Result<String> {
-    if folder.exists() {
-        fs::remove_dir_all(folder)?;
+/// Recreates `dir` and writes the configuration there. Returns the start command, for `sh -c`.
+pub fn prepare(dir: &Path, sources: &Sources, listen: &str) -> Result<String> {
+    if dir.exists() {
+        fs::remove_dir_all(dir)?;
     }
-    fs::create_dir_all(folder)?;
+    fs::create_dir_all(dir)?;
     let settings = format!(
         "global:\n  scrape_interval: 1s\n  evaluation_interval: 1s\nrule_files: [{}]\nscrape_configs:\n- job_name: skep\n  http_sd_configs:\n  \
          - url: {}\n    refresh_interval: 1s\n  metric_relabel_configs:\n  - source_labels: [__name__, instance, folder]\n    \
@@ -33,23 +33,23 @@ pub fn prepare(folder: &Path, sources: &Sources, listen: &str) -> Result<String>
         sources.targets,
         sources.ignored
     );
-    fs::write(folder.join("prometheus.yml"), settings)?;
-    let folder = folder.display();
+    fs::write(dir.join("prometheus.yml"), settings)?;
+    let dir = dir.display();
     Ok(format!(
-        "exec prometheus --config.file={folder}/prometheus.yml --storage.tsdb.path={folder}/data --web.listen-address={listen} 2>{folder}/log"
+        "exec prometheus --config.file={dir}/prometheus.yml --storage.tsdb.path={dir}/data --web.listen-address={listen} 2>{dir}/log"
     ))
 }
 
 /// A Prometheus that runs outside the swarm until it is dropped.
 pub struct Prometheus<'a> {
     client: &'a Client,
-    _program: Load,
+    _program: Background,
 }
 
 impl Prometheus<'_> {
     /// Starts Prometheus on the client.
-    pub fn start<'a>(client: &'a Client, folder: &Path, sources: &Sources) -> Result<Prometheus<'a>> {
-        let command = prepare(folder, sources, &format!("{}:{PORT}", client.address()))?;
+    pub fn start<'a>(client: &'a Client, dir: &Path, sources: &Sources) -> Result<Prometheus<'a>> {
+        let command = prepare(dir, sources, &format!("{}:{PORT}", client.address()))?;
         Ok(Prometheus {
             client,
             _program: client.start_program(&["sh", "-c", &command])?,
@@ -57,7 +57,7 @@ impl Prometheus<'_> {
     }
 
     /// The labels of each series that a query finds, with its value.
-    pub fn ask(&self, query: &str) -> Result<Vec<(Value, String)>> {
+    pub fn instant_query(&self, query: &str) -> Result<Vec<(Value, String)>> {
         let url = format!("http://{}:{PORT}/api/v1/query", self.client.address());
         let query = format!("query={query}");
         let curl = [
@@ -70,9 +70,9 @@ impl Prometheus<'_> {
             "--data-urlencode",
         ];
         let text = self.client.exec(&[&curl[..], &[&query, &url]].concat())?.ok()?;
-        let answer: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
-        ensure!(answer["status"] == "success", "{text}");
-        let found = answer["data"]["result"].as_array().context("no result")?.iter();
+        let response: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
+        ensure!(response["status"] == "success", "{text}");
+        let found = response["data"]["result"].as_array().context("no result")?.iter();
         let value = |series: &Value| series["value"][1].as_str().unwrap_or_default().to_string();
         Ok(found
             .map(|series| (series["metric"].clone(), value(series)))

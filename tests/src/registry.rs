@@ -7,26 +7,26 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use crate::client::{Client, Load};
+use crate::client::{Background, Client};
 use crate::cluster::Cluster;
 use crate::machines::Machines;
 use crate::{images, network, target_dir, testbox};
 
 /// Serves until it is dropped.
 pub struct Registry {
-    load: Option<Load>,
+    load: Option<Background>,
     directory: PathBuf,
 }
 
 impl Registry {
     /// Serves busybox under each of the tags in every repository. Clients must send `auth`, the base64 of `user:password`.
     pub fn start(cluster: &Cluster, auth: &str, tags: &[&str]) -> Result<Self> {
-        Self::on(&cluster.client, &cluster.settings.images, auth, tags)
+        Self::start_on(&cluster.client, &cluster.settings.images, auth, tags)
     }
 
     /// Like [`Self::start`], for machines.
-    pub fn beside(machines: &Machines, auth: &str, tags: &[&str]) -> Result<Self> {
-        Self::on(
+    pub fn start_for_machines(machines: &Machines, auth: &str, tags: &[&str]) -> Result<Self> {
+        Self::start_on(
             &machines.client,
             &images::archive(&testbox::build()?)?,
             auth,
@@ -34,7 +34,7 @@ impl Registry {
         )
     }
 
-    fn on(client: &Client, archive: &Path, auth: &str, tags: &[&str]) -> Result<Self> {
+    fn start_on(client: &Client, archive: &Path, auth: &str, tags: &[&str]) -> Result<Self> {
         let directory = target_dir().join(format!("registry-{}", std::process::id()));
         let mut registry = Self {
             load: None,

@@ -10,23 +10,23 @@ use anyhow::{Result, ensure};
 use crate::cluster::Cluster;
 use crate::network::{self, ROUTER_ADDRESS};
 use crate::node::Node;
-use crate::space::Space;
+use crate::space::Namespaces;
 
 /// An address that every node has on `lo`. The router has a route to it through each node.
 pub const ANYCAST_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 10);
 
 /// The client behind the router.
-pub const FAR_CLIENT: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
-const FAR_ROUTER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
-const FAR_NETWORK: &str = "198.51.100.0/24";
+pub const REMOTE_CLIENT: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
+const REMOTE_ROUTER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+const REMOTE_NETWORK: &str = "198.51.100.0/24";
 
 /// The router is removed on drop.
-pub struct Router(Space);
+pub struct Router(Namespaces);
 
 impl Router {
     pub fn start(cluster: &Cluster) -> Result<Self> {
         let testbox = &cluster.settings.testbox;
-        let space = Space::start(testbox, "router", &[], cluster.settings.detached)?;
+        let space = Namespaces::start(testbox, "router", &[], cluster.settings.detached)?;
         cluster.settings.run.add_process(space.init())?;
         network::plug_in(&cluster.switch, &space, ROUTER_ADDRESS)?;
         let client = cluster.client.space();
@@ -40,16 +40,16 @@ impl Router {
         network::configure(
             &space,
             &[
-                format!("address add {FAR_ROUTER}/24 dev eth1"),
+                format!("address add {REMOTE_ROUTER}/24 dev eth1"),
                 "link set eth1 up".to_string(),
             ],
         )?;
         network::configure(
             client,
             &[
-                format!("address add {FAR_CLIENT}/24 dev eth1"),
+                format!("address add {REMOTE_CLIENT}/24 dev eth1"),
                 "link set eth1 up".to_string(),
-                format!("route add {ANYCAST_ADDRESS}/32 via {FAR_ROUTER} src {FAR_CLIENT}"),
+                format!("route add {ANYCAST_ADDRESS}/32 via {REMOTE_ROUTER} src {REMOTE_CLIENT}"),
             ],
         )?;
         // The hash includes the ports, or all flows of a client would go to one node. ICMP redirects are off.
@@ -72,7 +72,7 @@ impl Router {
             &space,
             &[
                 format!("address replace {ANYCAST_ADDRESS}/32 dev lo"),
-                format!("route replace {FAR_NETWORK} via {ROUTER_ADDRESS}"),
+                format!("route replace {REMOTE_NETWORK} via {ROUTER_ADDRESS}"),
             ],
         )
     }

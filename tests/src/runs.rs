@@ -30,7 +30,7 @@ pub struct Process {
 
 impl Process {
     /// Returns the process that has this PID now. Fails for a zombie.
-    pub fn of(pid: i32) -> Result<Self> {
+    pub fn from_pid(pid: i32) -> Result<Self> {
         let text =
             fs::read_to_string(format!("/proc/{pid}/stat")).with_context(|| format!("process {pid}"))?;
         // The name in parentheses may contain spaces, so the fields are counted from its end.
@@ -52,11 +52,11 @@ impl Process {
             .split_whitespace()
             .next()
             .with_context(|| format!("{path}: the program ended"))?;
-        Self::of(pid.parse()?)
+        Self::from_pid(pid.parse()?)
     }
 
     pub fn is_alive(&self) -> bool {
-        Self::of(self.pid).is_ok_and(|now| now == *self)
+        Self::from_pid(self.pid).is_ok_and(|now| now == *self)
     }
 }
 
@@ -90,7 +90,7 @@ impl Run {
         let run = Arc::new(Self {
             directory: root.join(&name),
             record: Mutex::new(Record {
-                owner: Process::of(pid)?,
+                owner: Process::from_pid(pid)?,
                 kept: false,
                 first_processes: Vec::new(),
                 data: PathBuf::from(format!("{DATA_ROOT}{label}")).join(&name),
@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_process_is_told_from_another_of_the_same_number() {
-        let me = Process::of(i32::try_from(std::process::id()).unwrap()).unwrap();
+        let me = Process::from_pid(i32::try_from(std::process::id()).unwrap()).unwrap();
         assert!(me.is_alive());
         assert!(
             !Process {

@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::client::{Client, Load};
+use crate::client::{Background, Client};
 use crate::command;
-use crate::node::{COMMAND_DEADLINE, Node};
+use crate::node::{COMMAND_TIMEOUT, Node};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -64,19 +64,19 @@ pub struct Session {
 /// Running sessions. They end on drop.
 pub struct Sessions {
     /// Is dropped before `load`, which waits for the program's end.
-    inside: Option<Inside>,
-    load: Load,
+    inside: Option<StopCommand>,
+    load: Background,
 }
 
 /// The command that tells a program in a container to end, until that command has run. The docker CLI passes no signal on to `exec`.
-struct Inside(Mutex<Option<Command>>);
+struct StopCommand(Mutex<Option<Command>>);
 
-impl Inside {
+impl StopCommand {
     fn end(&self) -> Result<()> {
         let Some(mut kill) = self.0.lock().take() else {
             return Ok(());
         };
-        let output = command::run(&mut kill, COMMAND_DEADLINE)?;
+        let output = command::run(&mut kill, COMMAND_TIMEOUT)?;
         ensure!(
             output.success() || output.stderr.contains("No such process"),
             "{output}"
@@ -85,7 +85,7 @@ impl Inside {
     }
 }
 
-impl Drop for Inside {
+impl Drop for StopCommand {
     fn drop(&mut self) {
         if let Err(error) = self.end() {
             eprintln!("end of the sessions in a container: {error:#}");
@@ -95,7 +95,7 @@ impl Drop for Inside {
 
 impl Sessions {
     /// Returns when `load`, which runs `skep-testbox session ...`, has opened all sessions.
-    fn open(mut load: Load, inside: Option<Inside>, count: usize) -> Result<Self> {
+    fn open(mut load: Background, inside: Option<StopCommand>, count: usize) -> Result<Self> {
         let line = load.line()?;
         let Open { opened } = parse(&line)?;
         if opened != count {
@@ -115,7 +115,7 @@ impl Sessions {
         if let Some(inside) = &self.inside {
             return inside.end();
         }
-        match self.load.tell_to_end() {
+        match self.load.terminate() {
             Err(_) if !self.load.is_running() => Ok(()),
             told => told,
         }
@@ -143,7 +143,7 @@ pub struct WebSocket {
 }
 
 /// Running WebSocket sessions. They end on drop.
-pub struct WebSockets(Load);
+pub struct WebSockets(Background);
 
 impl WebSockets {
     /// Waits until the sessions' time is over, and returns their results.
@@ -164,7 +164,7 @@ pub struct FailedConnect {
 
 /// The results of connects on a fixed schedule.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Connected {
+pub struct ConnectReport {
     pub connects: usize,
     pub failed: usize,
     pub slowest_ms: f64,
@@ -176,24 +176,24 @@ pub struct Connected {
 }
 
 /// Running connects. They end on drop.
-pub struct Connects(Load);
+pub struct Connects(Background);
 
 impl Connects {
     /// Starts `skep-testbox connect ...`, wherever `command` runs it.
     fn start(command: Command) -> Result<Self> {
-        Load::spawn(command).map(Self)
+        Background::spawn(command).map(Self)
     }
 
     /// Waits for the last one.
-    pub fn finish(self) -> Result<Connected> {
+    pub fn finish(self) -> Result<ConnectReport> {
         connected(&self.0.output()?)
     }
 }
 
-fn connected(text: &str) -> Result<Connected> {
+fn connected(text: &str) -> Result<ConnectReport> {
     let lines: Vec<&str> = text.lines().collect();
     let (summary, failures) = lines.split_last().context("connect printed nothing")?;
-    let mut summary: Connected = parse(summary)?;
+    let mut summary: ConnectReport = parse(summary)?;
     summary.failures = failures.iter().map(|line| parse(line)).collect::<Result<_>>()?;
     ensure!(summary.failures.len() == summary.failed, "{text}");
     Ok(summary)
@@ -201,7 +201,7 @@ fn connected(text: &str) -> Result<Connected> {
 
 /// How an address responded to UDP requests on a fixed schedule.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Answered {
+pub struct AvailabilityReport {
     pub longest_gap_ms: u64,
     pub gap_began_unix_ms: u128,
     /// All gaps of 20 ms or more.
@@ -216,7 +216,7 @@ pub struct Answered {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub struct Gap(pub u128, pub u64);
 
-impl Answered {
+impl AvailabilityReport {
     /// Returns the longest gap that overlaps the range from `from_ms` to `to_ms` (Unix time), and the longest gap that does not. Each is 0 if there is no such gap.
     pub fn longest_over(&self, from_ms: u128, to_ms: u128) -> (u64, u64) {
         let is_over = |gap: &&Gap| gap.0 <= to_ms && gap.0 + u128::from(gap.1) >= from_ms;
@@ -227,11 +227,11 @@ impl Answered {
 }
 
 /// A running availability probe. It ends on drop.
-pub struct Answers(Load);
+pub struct AvailabilityProbe(Background);
 
-impl Answers {
+impl AvailabilityProbe {
     /// Waits for the last one.
-    pub fn finish(self) -> Result<Answered> {
+    pub fn finish(self) -> Result<AvailabilityReport> {
         parse(&self.0.output()?)
     }
 }
@@ -296,14 +296,14 @@ impl Client {
     }
 
     /// Sends a datagram to `address` (without a port) every `interval`.
-    pub fn start_answers(
+    pub fn start_availability_probe(
         &self,
         address: &str,
         port: u16,
         interval: Duration,
         length: Duration,
-    ) -> Result<Answers> {
-        Ok(Answers(self.start(&[
+    ) -> Result<AvailabilityProbe> {
+        Ok(AvailabilityProbe(self.start(&[
             "answers",
             address,
             "--port",
@@ -330,9 +330,9 @@ impl Node {
         let script = r#"echo $$; exec skep-testbox "$@""#;
         let mut command = self.engine_command(&["exec", container, "sh", "-c", script, "sh"]);
         command.args(session_arguments(address, kind, count, length, interval));
-        let mut load = Load::spawn(command)?;
+        let mut load = Background::spawn(command)?;
         let kill = self.engine_command(&["exec", container, "kill", load.line()?.trim()]);
-        Sessions::open(load, Some(Inside(Mutex::new(Some(kill)))), count)
+        Sessions::open(load, Some(StopCommand(Mutex::new(Some(kill)))), count)
             .with_context(|| format!("{} sessions with {address}", kind.name()))
     }
 
@@ -407,7 +407,7 @@ mod tests {
     #[test]
     fn gaps_are_told_apart_by_when_they_were() {
         let line = r#"{"longest_gap_ms":900,"gap_began_unix_ms":3000,"gaps":[[100,50],[990,380],[3000,900]],"asked":9,"answered":9,"refused":0}"#;
-        let answered: Answered = parse(line).unwrap();
+        let answered: AvailabilityReport = parse(line).unwrap();
         assert_eq!(answered.gaps[1], Gap(990, 380));
         assert_eq!(answered.longest_over(1000, 1400), (380, 900));
         assert_eq!(answered.longest_over(2000, 2500), (0, 900));

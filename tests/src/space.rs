@@ -14,14 +14,14 @@ use parking_lot::Mutex;
 use crate::runs::Process;
 
 /// Mount, network, UTS and PID namespaces.
-pub struct Space {
+pub struct Namespaces {
     name: String,
     init: Process,
     /// The `unshare` that waits for the first process. Its standard input is the pipe that keeps the first process alive, so both exit with the harness.
     holder: Mutex<Child>,
 }
 
-impl Space {
+impl Namespaces {
     /// Starts `testbox init --name NAME ...` in new namespaces and waits until it is ready. With
     /// `detached` the namespaces outlive the harness.
     pub fn start(testbox: &Path, name: &str, arguments: &[String], detached: bool) -> Result<Self> {
@@ -65,7 +65,7 @@ impl Space {
                 String::from_utf8_lossy(&output.stderr).trim()
             );
         };
-        let init = Process::of(pid).with_context(|| format!("first process of {name}"))?;
+        let init = Process::from_pid(pid).with_context(|| format!("first process of {name}"))?;
         Ok(Self {
             name: name.to_string(),
             init,

@@ -14,10 +14,10 @@ use crate::node::Node;
 use crate::wait;
 
 /// The longest that a service may take to start or to end.
-const PATIENCE: Duration = Duration::from_secs(60);
+const SERVICE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The delay between two polls while containers start or stop. Each docker command takes CPU time from these containers.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Anything that has a docker CLI: a node of a cluster, or a machine.
 pub trait Docker {
@@ -70,16 +70,16 @@ impl TaskContainer {
 
 /// Makes one swarm of all nodes, all of them managers, and waits until they are Ready.
 pub fn form(cluster: &Cluster) -> Result<()> {
-    form_with(cluster, cluster.nodes.len())
+    form_with_managers(cluster, cluster.nodes.len())
 }
 
 /// As [`form`], with the first `managers` nodes as managers and the others as workers.
-pub fn form_with(cluster: &Cluster, managers: usize) -> Result<()> {
-    form_by(cluster, managers, &[])
+pub fn form_with_managers(cluster: &Cluster, managers: usize) -> Result<()> {
+    form_with_options(cluster, managers, &[])
 }
 
-/// As [`form_with`], with more options for `docker swarm init`.
-pub fn form_by(cluster: &Cluster, managers: usize, options: &[&str]) -> Result<()> {
+/// As [`form_with_managers`], with more options for `docker swarm init`.
+pub fn form_with_options(cluster: &Cluster, managers: usize, options: &[&str]) -> Result<()> {
     let first = cluster.node(1);
     let address = first.address().to_string();
     let init = ["swarm", "init", "--advertise-addr", &address];
@@ -99,7 +99,7 @@ pub fn form_by(cluster: &Cluster, managers: usize, options: &[&str]) -> Result<(
             &format!("{}:2377", first.address()),
         ])?;
     }
-    wait_for_nodes(first, cluster.nodes.len(), PATIENCE)?;
+    wait_for_nodes(first, cluster.nodes.len(), SERVICE_TIMEOUT)?;
     Ok(())
 }
 
@@ -120,12 +120,12 @@ pub fn nodes(node: &impl Docker) -> Result<Vec<[String; 3]>> {
 }
 
 /// Demotes a manager, and waits until it and the other managers know.
-pub fn demote(asked: &Node, node: &Node, deadline: Duration) -> Result<()> {
-    asked.docker_ok(&["node", "demote", node.name()])?;
+pub fn demote(manager: &Node, node: &Node, deadline: Duration) -> Result<()> {
+    manager.docker_ok(&["node", "demote", node.name()])?;
     wait::until("a worker", deadline, || {
         let manages = node.docker_ok(&["info", "--format", "{{.Swarm.ControlAvailable}}"])?;
         ensure!(manages == "false", "the node itself manages: {manages}");
-        let rows = nodes(asked)?;
+        let rows = nodes(manager)?;
         ensure!(
             rows.iter()
                 .any(|[name, _, role]| name == node.name() && role.is_empty()),
@@ -153,12 +153,12 @@ pub fn wait_for_nodes(node: &impl Docker, count: usize, deadline: Duration) -> R
 /// Waits until `skep status` on the node names a fault, by its name in docs/troubleshooting.md.
 pub fn wait_for_finding(node: &Node, name: &str, deadline: Duration) -> Result<Duration> {
     let ((), took) = wait::until(&format!("the finding {name}"), deadline, || {
-        let answer: Value = serde_json::from_str(&node.skep(&["status", "--output", "json"])?)?;
-        let mut findings = answer["findings"].as_array().into_iter().flatten();
+        let response: Value = serde_json::from_str(&node.skep(&["status", "--output", "json"])?)?;
+        let mut findings = response["findings"].as_array().into_iter().flatten();
         ensure!(
             findings.any(|finding| finding["id"] == name),
             "{}",
-            answer["findings"]
+            response["findings"]
         );
         Ok(Some(()))
     })?;
@@ -191,7 +191,7 @@ pub fn wait_for_replicas(
     wanted: &str,
     deadline: Duration,
 ) -> Result<Duration> {
-    let reached = wait::every(PAUSE, &format!("{service} at {wanted}"), deadline, || {
+    let reached = wait::every(POLL_INTERVAL, &format!("{service} at {wanted}"), deadline, || {
         let now = replicas(node, service)?;
         ensure!(now == wanted, "{now}");
         Ok(Some(()))
@@ -211,7 +211,7 @@ pub fn create(cluster: &Cluster, name: &str, options: &[&str], wanted: &str) -> 
     let arguments = ["service", "create", "--quiet", "--detach", "--name", name];
     let first = cluster.node(1);
     first.docker_ok(&[&arguments[..], options, &["skep-test"]].concat())?;
-    wait_for_replicas(first, name, wanted, PATIENCE)?;
+    wait_for_replicas(first, name, wanted, SERVICE_TIMEOUT)?;
     containers(cluster, name)
 }
 
@@ -222,7 +222,7 @@ pub fn remove(cluster: &Cluster, services: &[&str]) -> Result<()> {
         .docker_ok(&[&["service", "rm"], services].concat())?;
     services
         .iter()
-        .try_for_each(|service| wait_for_removal(cluster, service, PATIENCE))
+        .try_for_each(|service| wait_for_removal(cluster, service, SERVICE_TIMEOUT))
 }
 
 /// Running containers of the service's tasks on all living nodes.
@@ -262,7 +262,7 @@ pub fn containers_and_history(node: &Node, service: &str) -> Result<usize> {
 /// Waits until no living node has a container of the service, running or not.
 pub fn wait_for_removal(cluster: &Cluster, service: &str, deadline: Duration) -> Result<()> {
     wait::every(
-        PAUSE,
+        POLL_INTERVAL,
         &format!("removal of {service}'s containers"),
         deadline,
         || {
@@ -304,8 +304,8 @@ pub fn virtual_ip(node: &Node, service: &str, network: &str) -> Result<Ipv4Addr>
 /// Resolves `name` as a program in the container would.
 pub fn resolve(node: &Node, container: &str, name: &str) -> Result<BTreeSet<Ipv4Addr>> {
     let text = node.docker_ok(&["exec", container, "skep-testbox", "resolve", name])?;
-    let answer: serde_json::Value = serde_json::from_str(&text).with_context(|| text.clone())?;
-    let addresses = answer["addresses"].as_array().into_iter().flatten();
+    let response: serde_json::Value = serde_json::from_str(&text).with_context(|| text.clone())?;
+    let addresses = response["addresses"].as_array().into_iter().flatten();
     addresses
         .filter_map(|address| address.as_str())
         .map(|text| Ok(text.parse()?))
@@ -313,7 +313,7 @@ pub fn resolve(node: &Node, container: &str, name: &str) -> Result<BTreeSet<Ipv4
 }
 
 /// Sends `count` requests to `url` from inside the container, and returns the host names of the servers that responded. Fails if a request failed.
-pub fn ask(node: &Node, container: &str, url: &str, count: usize) -> Result<BTreeSet<String>> {
+pub fn responding_hosts(node: &Node, container: &str, url: &str, count: usize) -> Result<BTreeSet<String>> {
     let output = node.docker(&[
         "exec",
         container,

@@ -9,14 +9,14 @@ use anyhow::{Context, Result};
 use crate::{command, target_dir, workspace};
 
 /// Only ends a build that hangs. The build has the lowest priority, so it can take as long as all other builds on the machine.
-const DEADLINE: Duration = Duration::from_secs(3600);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The environment variable that names a finished program, for machines without a compiler.
-pub const PREBUILT: &str = "SKEP_TESTBOX";
+pub const PREBUILT_VAR: &str = "SKEP_TESTBOX";
 
 /// Returns the path of the program, and builds it first if its sources are newer. Larger builds that run meanwhile get the CPU first.
 pub fn build() -> Result<PathBuf> {
-    match std::env::var_os(PREBUILT) {
+    match std::env::var_os(PREBUILT_VAR) {
         Some(path) => Ok(path.into()),
         None => build_for(&host_triple()?, None),
     }
@@ -46,7 +46,7 @@ pub fn build_for(triple: &str, linker: Option<&str>) -> Result<PathBuf> {
             .arg("--target-dir")
             .arg(&directory)
             .env("RUSTFLAGS", format!("-Ctarget-feature=+crt-static{linker}")),
-        DEADLINE,
+        BUILD_TIMEOUT,
     )?;
     output.ok()?;
     Ok(directory.join(triple).join("release/skep-testbox"))

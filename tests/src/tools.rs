@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail};
 use crate::{command, target_dir};
 
 /// Packages from PyPI. The `ansible` package is used only for its collections, so that Galaxy is not needed.
-const PYTHON: [&str; 4] = [
+const PYTHON_PACKAGES: [&str; 4] = [
     "docker==7.1.0",
     "requests==2.32.3",
     "schemathesis==4.32.5",
@@ -21,10 +21,10 @@ const PYTHON: [&str; 4] = [
 ];
 const ANSIBLE: &str = "ansible==9.13.0";
 /// Packages from npm: a Docker API client, a browser driver, and an accessibility checker.
-const NODE: [&str; 3] = ["dockerode@4.0.6", "playwright-core@1.66.1", "axe-core@4.14.1"];
+const NPM_PACKAGES: [&str; 3] = ["dockerode@4.0.6", "playwright-core@1.66.1", "axe-core@4.14.1"];
 const COLLECTIONS: [&str; 2] = ["docker", "library_inventory_filtering_v1"];
 
-const INSTALL_DEADLINE: Duration = Duration::from_secs(600);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 fn directory() -> PathBuf {
     target_dir().join("clients")
@@ -51,7 +51,11 @@ pub fn node_modules() -> PathBuf {
 
 /// Returns the versions of a complete installation.
 fn versions() -> String {
-    format!("{} {ANSIBLE} {}\n", PYTHON.join(" "), NODE.join(" "))
+    format!(
+        "{} {ANSIBLE} {}\n",
+        PYTHON_PACKAGES.join(" "),
+        NPM_PACKAGES.join(" ")
+    )
 }
 
 pub fn are_installed() -> bool {
@@ -81,7 +85,7 @@ pub fn install() -> Result<()> {
         .find(|python| run(Command::new(python).args(["-c", "import venv, ensurepip"])).is_ok())
         .context("no Python with venv: package python3-venv")?;
     run(Command::new(system).args(["-m", "venv"]).arg(&venv))?;
-    run(pip().arg("install").args(PYTHON))?;
+    run(pip().arg("install").args(PYTHON_PACKAGES))?;
     let download = directory.join("download");
     run(pip()
         .args(["download", "--no-deps", "--dest"])
@@ -111,7 +115,7 @@ wheel.extractall(sys.argv[2], [name for name in wheel.namelist() if name.startsw
             "--prefix",
         ])
         .arg(&node)
-        .args(NODE))?;
+        .args(NPM_PACKAGES))?;
     fs::write(directory.join("versions"), versions()).context("note the versions")
 }
 
@@ -122,6 +126,6 @@ fn pip() -> Command {
 }
 
 fn run(command: &mut Command) -> Result<()> {
-    command::run(command, INSTALL_DEADLINE)?.ok()?;
+    command::run(command, INSTALL_TIMEOUT)?.ok()?;
     Ok(())
 }

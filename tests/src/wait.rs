@@ -5,14 +5,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 /// The environment variable with a whole number that multiplies all waits and the deadlines of commands, for emulated processors.
-pub const SLOWNESS: &str = "SKEP_TEST_SLOWNESS";
+pub const SLOWNESS_VAR: &str = "SKEP_TEST_SLOWNESS";
 
-const MIN_PAUSE: Duration = Duration::from_millis(50);
-const MAX_PAUSE: Duration = Duration::from_millis(400);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Multiplies `time` by [`SLOWNESS`].
-pub(crate) fn stretched(time: Duration) -> Duration {
-    let factor = std::env::var(SLOWNESS).ok().and_then(|text| text.parse().ok());
+/// Multiplies `time` by [`SLOWNESS_VAR`].
+pub(crate) fn scale_timeout(time: Duration) -> Duration {
+    let factor = std::env::var(SLOWNESS_VAR)
+        .ok()
+        .and_then(|text| text.parse().ok());
     time * factor.unwrap_or(1)
 }
 
@@ -24,7 +26,7 @@ pub fn until<T>(
     deadline: Duration,
     probe: impl FnMut() -> Result<Option<T>>,
 ) -> Result<(T, Duration)> {
-    let pause = |waited: Duration| (waited / 8).clamp(MIN_PAUSE, MAX_PAUSE);
+    let pause = |waited: Duration| (waited / 8).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
     poll(pause, what, deadline, probe)
 }
 
@@ -45,7 +47,7 @@ fn poll<T>(
     mut probe: impl FnMut() -> Result<Option<T>>,
 ) -> Result<(T, Duration)> {
     let begin = Instant::now();
-    let deadline = stretched(deadline);
+    let deadline = scale_timeout(deadline);
     loop {
         let last = match probe() {
             Ok(Some(value)) => return Ok((value, begin.elapsed())),
@@ -58,7 +60,7 @@ fn poll<T>(
                 None => bail!("{what}: not within {deadline:?}"),
             }
         }
-        std::thread::sleep(stretched(pause(begin.elapsed())));
+        std::thread::sleep(scale_timeout(pause(begin.elapsed())));
     }
 }
 

@@ -7,14 +7,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 
-use crate::client::Load;
+use crate::client::Background;
 use crate::cluster::Cluster;
 use crate::network::{self, WATCHER_ADDRESS};
-use crate::space::Space;
+use crate::space::Namespaces;
 
 /// An ARP reply or announcement that claims an address.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Heard {
+pub struct ArpClaim {
     pub unix_ms: u128,
     pub address: Ipv4Addr,
     pub mac: String,
@@ -22,7 +22,7 @@ pub struct Heard {
     pub announcement: bool,
 }
 
-impl Heard {
+impl ArpClaim {
     /// Returns the number of the node that has this MAC address.
     pub fn node(&self) -> Result<usize> {
         let last = self.mac.rsplit(':').next().unwrap_or_default();
@@ -31,15 +31,15 @@ impl Heard {
 }
 
 /// A host that watches ARP. It is removed on drop.
-pub struct Watcher {
-    space: Space,
+pub struct ArpWatcher {
+    space: Namespaces,
     testbox: std::path::PathBuf,
 }
 
-impl Watcher {
+impl ArpWatcher {
     pub fn start(cluster: &Cluster) -> Result<Self> {
         let testbox = cluster.settings.testbox.clone();
-        let space = Space::start(&testbox, "watcher", &[], cluster.settings.detached)?;
+        let space = Namespaces::start(&testbox, "watcher", &[], cluster.settings.detached)?;
         cluster.settings.run.add_process(space.init())?;
         network::plug_in(&cluster.switch, &space, WATCHER_ADDRESS)?;
         // Its kernel gets no ARP reply, so it repeats its request fifty times a second.
@@ -56,27 +56,27 @@ impl Watcher {
     }
 
     /// Sends ARP requests for the addresses for `length`. Returns once it has started.
-    pub fn watch(&self, addresses: &[&str], length: Duration) -> Result<Watching> {
+    pub fn watch(&self, addresses: &[&str], length: Duration) -> Result<ArpCapture> {
         let mut command = self.space.command(&self.testbox);
         command.args(["arp", "--seconds", &length.as_secs().to_string()]);
         for address in addresses {
             command.args(["--address", address]);
         }
-        let mut load = Load::spawn(command)?;
+        let mut load = Background::spawn(command)?;
         let line = load.line()?;
         if line.trim() != "ready" {
             bail!("the watcher said {line:?}: {}", load.output()?);
         }
-        Ok(Watching(load))
+        Ok(ArpCapture(load))
     }
 }
 
 /// A running ARP capture. It ends on drop.
-pub struct Watching(Load);
+pub struct ArpCapture(Background);
 
-impl Watching {
+impl ArpCapture {
     /// Waits until the time is over, and returns all claims in order.
-    pub fn finish(self) -> Result<Vec<Heard>> {
+    pub fn finish(self) -> Result<Vec<ArpClaim>> {
         let text = self.0.output()?;
         let lines = text.lines();
         lines
@@ -86,19 +86,19 @@ impl Watching {
 }
 
 /// If two interfaces both respond, their replies alternate. Changes that are further apart than this count as separate handovers.
-const IN_TURN_MS: u128 = 200;
+const ALTERNATION_WINDOW_MS: u128 = 200;
 
 /// Returns the longest time during which more than one interface responded for the same address.
-pub fn longest_overlap_ms(heard: &[Heard]) -> u128 {
+pub fn longest_overlap_ms(heard: &[ArpClaim]) -> u128 {
     let addresses: BTreeSet<Ipv4Addr> = heard.iter().map(|claim| claim.address).collect();
     let overlaps = addresses.iter().map(|address| {
-        let claims: Vec<&Heard> = heard.iter().filter(|claim| claim.address == *address).collect();
+        let claims: Vec<&ArpClaim> = heard.iter().filter(|claim| claim.address == *address).collect();
         let turns = claims.windows(2).filter(|pair| pair[0].mac != pair[1].mac);
         let mut longest = 0;
         let mut group: Option<(u128, u128)> = None;
         for at in turns.map(|pair| pair[1].unix_ms) {
             group = match group {
-                Some((first, last)) if at.saturating_sub(last) <= IN_TURN_MS => Some((first, at)),
+                Some((first, last)) if at.saturating_sub(last) <= ALTERNATION_WINDOW_MS => Some((first, at)),
                 _ => Some((at, at)),
             };
             longest = longest.max(group.map_or(0, |(first, last)| last - first));
@@ -112,8 +112,8 @@ pub fn longest_overlap_ms(heard: &[Heard]) -> u128 {
 mod tests {
     use super::*;
 
-    fn heard(claims: &[(u128, u8)]) -> Vec<Heard> {
-        let claim = |(unix_ms, node): &(u128, u8)| Heard {
+    fn arp_claims(claims: &[(u128, u8)]) -> Vec<ArpClaim> {
+        let claim = |(unix_ms, node): &(u128, u8)| ArpClaim {
             unix_ms: *unix_ms,
             address: Ipv4Addr::new(192, 168, 50, 100),
             mac: format!("52:54:00:00:32:{node:02x}"),
@@ -124,9 +124,9 @@ mod tests {
 
     #[test]
     fn only_answers_in_turn_overlap() {
-        let clean = heard(&[(0, 1), (20, 1), (40, 2), (60, 2), (2000, 1), (2020, 1)]);
+        let clean = arp_claims(&[(0, 1), (20, 1), (40, 2), (60, 2), (2000, 1), (2020, 1)]);
         assert_eq!(longest_overlap_ms(&clean), 0);
-        let both = heard(&[(0, 1), (20, 2), (25, 1), (40, 2), (45, 1), (60, 2), (80, 2)]);
+        let both = arp_claims(&[(0, 1), (20, 2), (25, 1), (40, 2), (45, 1), (60, 2), (80, 2)]);
         assert_eq!(longest_overlap_ms(&both), 40);
         assert_eq!(both[1].node().unwrap(), 2);
     }

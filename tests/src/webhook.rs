@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::client::Client;
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves until the tests end.
 #[derive(Clone)]
@@ -46,7 +46,7 @@ impl Webhook {
         let served = webhook.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                if let Err(error) = served.answer(stream) {
+                if let Err(error) = served.handle(stream) {
                     eprintln!("the webhook: {error:#}");
                 }
             }
@@ -64,12 +64,12 @@ impl Webhook {
         self.status.store(status, Ordering::SeqCst);
     }
 
-    pub fn taken(&self) -> Vec<Value> {
+    pub fn received(&self) -> Vec<Value> {
         self.taken.lock().clone()
     }
 
-    fn answer(&self, stream: TcpStream) -> Result<()> {
-        stream.set_read_timeout(Some(DEADLINE))?;
+    fn handle(&self, stream: TcpStream) -> Result<()> {
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
         let mut reader = BufReader::new(stream);
         let (mut length, mut text) = (0, "ok".to_string());
         loop {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::router::{self, Router};
-use skep_tests::watcher::{Heard, Watcher, longest_overlap_ms};
+use skep_tests::watcher::{ArpClaim, ArpWatcher, longest_overlap_ms};
 use skep_tests::{Cluster, Node, SessionKind, suite, swarm, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -70,7 +70,7 @@ fn containers_run_on_every_node(cluster: &Cluster) -> Result<()> {
             "get",
             "http://127.0.0.1/",
         ])?)?;
-        ensure!(started.starts_with(&seen[0].seen()?.hostname), "{seen:?}");
+        ensure!(started.starts_with(&seen[0].server_info()?.hostname), "{seen:?}");
         node.docker_ok(&["rm", "-f", "server"])?;
     }
     Ok(())
@@ -148,9 +148,9 @@ fn a_node_cut_behind_its_port_keeps_its_carrier(cluster: &Cluster) -> Result<()>
     let (first, second) = (cluster.node(1), cluster.node(2));
     let carrier = |node: &Node| node.exec(&["cat", "/sys/class/net/eth0/carrier"])?.ok();
     let address = second.address().to_string();
-    second.cut_behind()?;
+    second.cut_keeping_carrier()?;
     ensure!(!reachable(cluster, &address)? && carrier(second)? == "1");
-    second.heal_behind()?;
+    second.heal_keeping_carrier()?;
     ensure!(reachable(cluster, &address)?);
     second.cut()?;
     ensure!(carrier(second)? == "0");
@@ -158,11 +158,11 @@ fn a_node_cut_behind_its_port_keeps_its_carrier(cluster: &Cluster) -> Result<()>
     // The two nodes are isolated from each other, but not from the others.
     let ping = || first.exec(&["busybox", "ping", "-c", "1", "-W", "1", &address]);
     ensure!(ping()?.success());
-    first.part(true)?;
-    second.part(true)?;
+    first.set_isolated(true)?;
+    second.set_isolated(true)?;
     ensure!(!ping()?.success() && reachable(cluster, &address)?);
-    first.part(false)?;
-    second.part(false)?;
+    first.set_isolated(false)?;
+    second.set_isolated(false)?;
     ensure!(ping()?.success());
     Ok(())
 }
@@ -198,11 +198,12 @@ fn sessions_live_through_a_pause_and_show_it(cluster: &Cluster) -> Result<()> {
         // The requests begin during the pause, because a busy machine may take longer to pause the node than they last.
         let host = node.address().to_string();
         let interval = Duration::from_millis(50);
-        answers = Some(
-            cluster
-                .client
-                .start_answers(&host, 9000, interval, Duration::from_secs(4))?,
-        );
+        answers = Some(cluster.client.start_availability_probe(
+            &host,
+            9000,
+            interval,
+            Duration::from_secs(4),
+        )?);
         std::thread::sleep(Duration::from_millis(1500));
         Ok(())
     })?;
@@ -228,7 +229,7 @@ fn sessions_live_through_a_pause_and_show_it(cluster: &Cluster) -> Result<()> {
 }
 
 fn the_watcher_hears_who_has_an_address(cluster: &Cluster) -> Result<()> {
-    let watcher = Watcher::start(cluster)?;
+    let watcher = ArpWatcher::start(cluster)?;
     let addresses = [1, 2].map(|number| cluster.node(number).address().to_string());
     let both = addresses.each_ref().map(String::as_str);
     let duplicate = format!("{}/24", addresses[0]);
@@ -240,9 +241,12 @@ fn the_watcher_hears_who_has_an_address(cluster: &Cluster) -> Result<()> {
         let heard = watcher.watch(&both, Duration::from_secs(2))?.finish()?;
         for (address, owners) in both.into_iter().zip(owners) {
             let claims = heard.iter().filter(|claim| claim.address.to_string() == address);
-            let claims: Vec<Heard> = claims.cloned().collect();
+            let claims: Vec<ArpClaim> = claims.cloned().collect();
             ensure!(claims.len() > 20, "{address}: only {} responses", claims.len());
-            let nodes = claims.iter().map(Heard::node).collect::<Result<BTreeSet<_>>>()?;
+            let nodes = claims
+                .iter()
+                .map(ArpClaim::node)
+                .collect::<Result<BTreeSet<_>>>()?;
             ensure!(nodes.iter().eq(owners), "{address}: {nodes:?} responded");
             let overlaps = longest_overlap_ms(&claims) > 0;
             ensure!(overlaps == (owners.len() > 1), "{claims:?}");
@@ -266,7 +270,7 @@ fn the_router_spreads_flows(cluster: &Cluster) -> Result<()> {
             let replies = cluster.client.get(&url, 60)?;
             Ok((skep_tests::client::count_by_host(&replies)?.len() == count).then_some(replies))
         })?;
-        ensure!(replies.0[0].seen()?.client == router::FAR_CLIENT.to_string());
+        ensure!(replies.0[0].server_info()?.client == router::REMOTE_CLIENT.to_string());
     }
     Ok(())
 }

@@ -16,9 +16,9 @@ use toml::de::{DeTable, DeValue};
 
 use crate::step;
 
-const DATABASE: &str = "https://github.com/RustSec/advisory-db";
-const SNAPSHOT: &str = "advisories/snapshot.tsv";
-const ACCEPTED: &str = "advisories/accepted.txt";
+const DATABASE_URL: &str = "https://github.com/RustSec/advisory-db";
+const SNAPSHOT_FILE: &str = "advisories/snapshot.tsv";
+const ACCEPTED_FILE: &str = "advisories/accepted.txt";
 
 /// Replaces the snapshot, and then checks the dependencies. `from` is a local copy of the database. If it is `None`, the database is cloned with git.
 pub fn refresh(from: Option<&Path>) -> Result<()> {
@@ -28,15 +28,15 @@ pub fn refresh(from: Option<&Path>) -> Result<()> {
             fs::remove_dir_all(&clone).with_context(|| format!("remove {}", clone.display()))?;
         }
         let mut git = Command::new("git");
-        step::loud(
+        step::run_verbose(
             "git clone",
-            git.args(["clone", "--depth=1", DATABASE]).arg(&clone),
+            git.args(["clone", "--depth=1", DATABASE_URL]).arg(&clone),
         )?;
     }
     let crates = from.unwrap_or(&clone).join("crates");
     let mut advisories = Vec::new();
-    for folder in fs::read_dir(&crates).with_context(|| format!("list {}", crates.display()))? {
-        for file in fs::read_dir(folder?.path())? {
+    for dir in fs::read_dir(&crates).with_context(|| format!("list {}", crates.display()))? {
+        for file in fs::read_dir(dir?.path())? {
             let path = file?.path();
             let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
             advisories.extend(summarize(&text).with_context(|| path.display().to_string())?);
@@ -48,14 +48,14 @@ pub fn refresh(from: Option<&Path>) -> Result<()> {
         .max()
         .with_context(|| format!("{} has no advisories", crates.display()))?;
     let text = format!(
-        "# Made by `cargo xtask advisories` from {DATABASE}. The newest advisory is of {newest}.\n\
+        "# Made by `cargo xtask advisories` from {DATABASE_URL}. The newest advisory is of {newest}.\n\
          # The database is in the public domain (CC0-1.0). A line with a link comes from there, under CC-BY-4.0, and is shortened.\n\
          # Columns: id, date, crate, kind, versions that are not affected, link.\n{}\n",
         advisories.join("\n")
     );
-    fs::write(workspace().join(SNAPSHOT), text).with_context(|| format!("write {SNAPSHOT}"))?;
-    step::say(&format!(
-        "{SNAPSHOT} has {} advisories, the newest of {newest}.",
+    fs::write(workspace().join(SNAPSHOT_FILE), text).with_context(|| format!("write {SNAPSHOT_FILE}"))?;
+    step::print_line(&format!(
+        "{SNAPSHOT_FILE} has {} advisories, the newest of {newest}.",
         advisories.len()
     ));
     check()
@@ -65,9 +65,9 @@ pub fn refresh(from: Option<&Path>) -> Result<()> {
 pub fn check() -> Result<()> {
     let read =
         |name: &str| fs::read_to_string(workspace().join(name)).with_context(|| format!("read {name}"));
-    let wrong = findings(&read(SNAPSHOT)?, &read("Cargo.lock")?, &read(ACCEPTED)?)?;
-    if !wrong.is_empty() {
-        bail!("advisories:\n  {}", wrong.join("\n  "));
+    let problems = find_problems(&read(SNAPSHOT_FILE)?, &read("Cargo.lock")?, &read(ACCEPTED_FILE)?)?;
+    if !problems.is_empty() {
+        bail!("advisories:\n  {}", problems.join("\n  "));
     }
     Ok(())
 }
@@ -80,7 +80,7 @@ fn summarize(file: &str) -> Result<Option<String>> {
     let document = parse(head.context("the file does not begin with TOML")?.0)?;
     let advisory = field(&document, "advisory").context("[advisory] is missing")?;
     let text = |key: &str| field(advisory, key).and_then(|value| value.as_str());
-    let needed = |key: &str| text(key).with_context(|| format!("`{key}` is missing"));
+    let required = |key: &str| text(key).with_context(|| format!("`{key}` is missing"));
     if field(advisory, "withdrawn").is_some() {
         return Ok(None);
     }
@@ -91,42 +91,45 @@ fn summarize(file: &str) -> Result<Option<String>> {
     let safe: Vec<&str> = safe.filter_map(|range| range.as_str()).collect();
     let is_free = text("license").is_none_or(|license| license == "CC0-1.0");
     let columns = [
-        needed("id")?,
-        needed("date")?,
-        needed("package")?,
+        required("id")?,
+        required("date")?,
+        required("package")?,
         text("informational").unwrap_or("vulnerable"),
         &safe.join(" | "),
-        if is_free { "" } else { needed("url")? },
+        if is_free { "" } else { required("url")? },
     ];
     Ok(Some(columns.join("\t").trim_end().to_string()))
 }
 
-fn findings(snapshot: &str, lock: &str, accepted: &str) -> Result<Vec<String>> {
-    let locked = locked(lock)?;
+fn find_problems(snapshot: &str, lock: &str, accepted: &str) -> Result<Vec<String>> {
+    let locked = locked_packages(lock)?;
     let mut reasons = BTreeMap::new();
-    for line in content(accepted) {
+    for line in content_lines(accepted) {
         let (id, _) = line
             .split_once(": ")
-            .with_context(|| format!("{ACCEPTED}: `{line}` gives no reason"))?;
+            .with_context(|| format!("{ACCEPTED_FILE}: `{line}` gives no reason"))?;
         reasons.insert(id, false);
     }
-    ensure!(content(snapshot).next().is_some(), "{SNAPSHOT} is empty");
-    let mut wrong = Vec::new();
-    for line in content(snapshot) {
+    ensure!(
+        content_lines(snapshot).next().is_some(),
+        "{SNAPSHOT_FILE} is empty"
+    );
+    let mut problems = Vec::new();
+    for line in content_lines(snapshot) {
         let columns: Vec<&str> = line.split('\t').collect();
         let [id, _, name, kind, rest @ ..] = columns.as_slice() else {
-            bail!("{SNAPSHOT}: `{line}` has too few columns");
+            bail!("{SNAPSHOT_FILE}: `{line}` has too few columns");
         };
         let safe = rest.first().copied().unwrap_or_default();
         for (_, version) in locked.iter().filter(|(locked, _)| locked == name) {
-            if is_among(version, safe).with_context(|| format!("{SNAPSHOT}: {id}"))? {
+            if matches_any(version, safe).with_context(|| format!("{SNAPSHOT_FILE}: {id}"))? {
                 continue;
             }
             let Some(is_used) = reasons.get_mut(id) else {
                 let safe = if safe.is_empty() { "none" } else { safe };
-                wrong.push(format!(
+                problems.push(format!(
                     "{name} {version}: {kind}, see https://rustsec.org/advisories/{id} (versions without it: {safe}). \
-                     Update the crate, or say in {ACCEPTED} why it does no harm"
+                     Update the crate, or say in {ACCEPTED_FILE} why it does no harm"
                 ));
                 continue;
             };
@@ -134,22 +137,23 @@ fn findings(snapshot: &str, lock: &str, accepted: &str) -> Result<Vec<String>> {
         }
     }
     let unused = reasons.iter().filter(|(_, is_used)| !**is_used);
-    wrong.extend(unused.map(|(id, _)| format!("{id} affects no dependency: remove it from {ACCEPTED}")));
-    Ok(wrong)
+    problems
+        .extend(unused.map(|(id, _)| format!("{id} affects no dependency: remove it from {ACCEPTED_FILE}")));
+    Ok(problems)
 }
 
 /// As in Cargo, a pre-release matches a range only if the range names a pre-release of that version. So in doubt, it counts as affected.
-fn is_among(version: &Version, ranges: &str) -> Result<bool> {
+fn matches_any(version: &Version, ranges: &str) -> Result<bool> {
     let ranges = ranges.split_terminator(" | ").map(VersionReq::parse);
     let ranges: Vec<VersionReq> = ranges.collect::<Result<_, _>>()?;
     Ok(ranges.iter().any(|range| range.matches(version)))
 }
 
 /// The names and versions of all crates that come from outside the workspace.
-fn locked(lock: &str) -> Result<Vec<(String, Version)>> {
+fn locked_packages(lock: &str) -> Result<Vec<(String, Version)>> {
     let document = parse(lock).context("Cargo.lock")?;
-    let foreign = items(&document, "package").filter(|package| field(package, "source").is_some());
-    let one = |package| -> Result<(String, Version)> {
+    let external = items(&document, "package").filter(|package| field(package, "source").is_some());
+    let parse_package = |package| -> Result<(String, Version)> {
         let text = |key| {
             field(package, key)
                 .and_then(|value| value.as_str())
@@ -157,10 +161,10 @@ fn locked(lock: &str) -> Result<Vec<(String, Version)>> {
         };
         Ok((text("name")?.to_string(), text("version")?.parse()?))
     };
-    foreign.map(one).collect()
+    external.map(parse_package).collect()
 }
 
-fn content(text: &str) -> impl Iterator<Item = &str> {
+fn content_lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
@@ -192,7 +196,7 @@ mod tests {
         let file = "```toml\n[advisory]\nid = \"R-1\"\npackage = \"a\"\ndate = \"2026-01-02\"\n\
                     [versions]\npatched = [\">= 1.2.1, < 2\", \"^2.1\"]\nunaffected = [\"< 1\"]\n```\n\n# Title\n";
         let snapshot = summarize(file).unwrap().unwrap();
-        let found = |version, accepted| findings(&snapshot, &lock("a", version), accepted).unwrap();
+        let found = |version, accepted| find_problems(&snapshot, &lock("a", version), accepted).unwrap();
         for (version, count) in [
             ("0.9.0", 0),
             ("1.2.0", 1),
@@ -205,21 +209,21 @@ mod tests {
         }
         assert!(found("1.2.0", "R-1: never called").is_empty());
         assert!(found("1.2.1", "R-1: never called")[0].contains("remove it"));
-        assert!(findings(&snapshot, &lock("a", "1.2.0"), "R-1").is_err());
+        assert!(find_problems(&snapshot, &lock("a", "1.2.0"), "R-1").is_err());
         let withdrawn = file.replace("[versions]", "withdrawn = \"2026-01-03\"\n[versions]");
         assert_eq!(summarize(&withdrawn).unwrap(), None);
     }
 
     #[test]
     fn the_snapshot_knows_crates_that_are_no_dependencies_yet() {
-        let snapshot = fs::read_to_string(workspace().join(SNAPSHOT)).unwrap();
-        let found = findings(&snapshot, &lock("hickory-recursor", "0.25.2"), "").unwrap();
+        let snapshot = fs::read_to_string(workspace().join(SNAPSHOT_FILE)).unwrap();
+        let found = find_problems(&snapshot, &lock("hickory-recursor", "0.25.2"), "").unwrap();
         assert!(
             found.iter().any(|line| line.contains("RUSTSEC-2026-0106")),
             "{found:?}"
         );
-        for ranges in content(&snapshot).filter_map(|line| line.split('\t').nth(4)) {
-            is_among(&Version::new(1, 0, 0), ranges).unwrap();
+        for ranges in content_lines(&snapshot).filter_map(|line| line.split('\t').nth(4)) {
+            matches_any(&Version::new(1, 0, 0), ranges).unwrap();
         }
     }
 }

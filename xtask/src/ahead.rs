@@ -4,7 +4,7 @@
 use crate::step;
 
 /// Starts the build in the background. It is killed when this program exits. Later builds wait on cargo's lock, and reuse its results.
-pub fn begin() {
+pub fn start() {
     std::thread::spawn(|| {
         let mut cargo = step::cargo(&[
             "build",
@@ -16,8 +16,8 @@ pub fn begin() {
         ]);
         // An agent without its eBPF programs would have to be compiled twice.
         cargo.env("SKEP_REQUIRE_EBPF", "1");
-        if step::compile("compile dependencies", &mut step::bound(&cargo)).is_err() {
-            step::say(
+        if step::compile("compile dependencies", &mut step::with_pdeathsig(&cargo)).is_err() {
+            step::print_line(
                 "    compile dependencies: not all could be compiled yet; a later step does it, or says what is wrong",
             );
         }

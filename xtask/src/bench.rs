@@ -27,17 +27,17 @@ use anyhow::{Context, Result};
 use skep_tests::{Cluster, Node, swarm, until};
 
 pub use self::agent::Agent;
-use crate::setup::{self, Purpose, need_root};
+use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
 const REPLICAS: usize = 6;
 const ROUNDS: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(60);
-const STATISTICS: &str = "/proc/sys/kernel/bpf_stats_enabled";
+const TIMEOUT: Duration = Duration::from_secs(60);
+const BPF_STATS_SYSCTL: &str = "/proc/sys/kernel/bpf_stats_enabled";
 
 /// Starts three nodes, runs the measurements and prints the results.
 pub fn run(agent: &Agent) -> Result<()> {
-    need_root("measuring")?;
+    require_root("measuring")?;
     setup::run(Purpose::BENCH, false)?;
     let binary = agent.binary()?;
     println!("{agent}");
@@ -46,21 +46,21 @@ pub fn run(agent: &Agent) -> Result<()> {
         fs::metadata(&binary)?.len() as f64 / 1048576.0
     );
     let cluster = Cluster::builder("bench").nodes(3).agent(binary).build()?;
-    println!("three nodes started in {:.1?}", cluster.built_in());
+    println!("three nodes started in {:.1?}", cluster.build_time());
     swarm::form(&cluster)?;
     cluster
         .node(1)
         .docker_ok(&["network", "create", "-d", "overlay", "app"])?;
     let rounds = if agent.smoke { 1 } else { ROUNDS };
     for round in 1..=rounds {
-        step::timed(&format!("round {round} of {rounds}"), || deploy(&cluster))?;
+        step::timed(&format!("round {round} of {rounds}"), || measure_round(&cluster))?;
     }
-    create(&cluster, true)?;
+    measure_create(&cluster, true)?;
     if agent.smoke {
         // The kernel's eBPF statistics stay off, because that setting applies to the whole machine.
-        under_load(&cluster, 5)?;
+        measure_under_load(&cluster, 5)?;
     } else {
-        programs(&cluster)?;
+        measure_programs(&cluster)?;
     }
     for node in &cluster.nodes {
         println!(
@@ -73,27 +73,27 @@ pub fn run(agent: &Agent) -> Result<()> {
 }
 
 /// Measures the baseline and the service back to back, so that both run under the same machine load.
-fn deploy(cluster: &Cluster) -> Result<()> {
+fn measure_round(cluster: &Cluster) -> Result<()> {
     println!(
         "    six containers by docker run, two on each node: {:.2?}",
-        floor(cluster)?
+        measure_baseline(cluster)?
     );
     println!(
         "    docker service create to 6/6: {:.2?}",
-        create(cluster, false)?
+        measure_create(cluster, false)?
     );
     println!(
         "    a killed task's replacement: {:.2?} (restart delay 5 s)",
-        replace(cluster)?
+        measure_replace(cluster)?
     );
     cluster.node(1).docker_ok(&["service", "rm", "web"])?;
-    until("removal", PATIENCE, || {
+    until("removal", TIMEOUT, || {
         Ok(swarm::containers(cluster, "web")?.is_empty().then_some(()))
     })?;
     Ok(())
 }
 
-fn floor(cluster: &Cluster) -> Result<Duration> {
+fn measure_baseline(cluster: &Cluster) -> Result<Duration> {
     let begin = Instant::now();
     let started = std::thread::scope(|scope| {
         let runs: Vec<_> = (0..REPLICAS)
@@ -117,7 +117,7 @@ fn floor(cluster: &Cluster) -> Result<Duration> {
     Ok(took)
 }
 
-fn create(cluster: &Cluster, published: bool) -> Result<Duration> {
+fn measure_create(cluster: &Cluster, published: bool) -> Result<Duration> {
     let node = cluster.node(1);
     let replicas = REPLICAS.to_string();
     let mut arguments = vec![
@@ -137,18 +137,18 @@ fn create(cluster: &Cluster, published: bool) -> Result<Duration> {
     arguments.push("skep-test");
     let begin = Instant::now();
     node.docker_ok(&arguments)?;
-    swarm::wait_for_replicas(node, "web", &format!("{REPLICAS}/{REPLICAS}"), PATIENCE)?;
+    swarm::wait_for_replicas(node, "web", &format!("{REPLICAS}/{REPLICAS}"), TIMEOUT)?;
     Ok(begin.elapsed())
 }
 
-fn replace(cluster: &Cluster) -> Result<Duration> {
+fn measure_replace(cluster: &Cluster) -> Result<Duration> {
     let victim = swarm::containers(cluster, "web")?
         .into_iter()
         .next()
         .context("no task")?;
     cluster.node(victim.node).docker_ok(&["kill", &victim.name])?;
-    let pause = Duration::from_millis(50);
-    let ((), took) = skep_tests::wait::every(pause, "the replacement", PATIENCE, || {
+    let poll_interval = Duration::from_millis(50);
+    let ((), took) = skep_tests::wait::every(poll_interval, "the replacement", TIMEOUT, || {
         let now = swarm::containers(cluster, "web")?;
         Ok((now.len() == REPLICAS && !now.contains(&victim)).then_some(()))
     })?;
@@ -156,15 +156,15 @@ fn replace(cluster: &Cluster) -> Result<Duration> {
 }
 
 /// Prints the size, verified instruction count and time per run of each eBPF program, under external requests.
-fn programs(cluster: &Cluster) -> Result<()> {
-    let before = fs::read_to_string(STATISTICS).with_context(|| format!("read {STATISTICS}"))?;
-    fs::write(STATISTICS, "1")?;
-    let result = under_load(cluster, 500);
-    fs::write(STATISTICS, before)?;
+fn measure_programs(cluster: &Cluster) -> Result<()> {
+    let before = fs::read_to_string(BPF_STATS_SYSCTL).with_context(|| format!("read {BPF_STATS_SYSCTL}"))?;
+    fs::write(BPF_STATS_SYSCTL, "1")?;
+    let result = measure_under_load(cluster, 500);
+    fs::write(BPF_STATS_SYSCTL, before)?;
     result
 }
 
-fn under_load(cluster: &Cluster, requests: usize) -> Result<()> {
+fn measure_under_load(cluster: &Cluster, requests: usize) -> Result<()> {
     for node in &cluster.nodes {
         cluster
             .client

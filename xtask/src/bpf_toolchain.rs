@@ -52,8 +52,8 @@ impl Compiler {
         )
     }
 
-    fn probe(words: &[&str]) -> Result<Self> {
-        let query = |argument: &str| output(Command::new(words[0]).args(&words[1..]).arg(argument));
+    fn probe(args: &[&str]) -> Result<Self> {
+        let query = |argument: &str| output(Command::new(args[0]).args(&args[1..]).arg(argument));
         let version = query("-vV").context("not installed")?;
         let llvm = number_after(&version, "LLVM version:").context("names no LLVM version")?;
         ensure!(llvm == LLVM, "has LLVM {llvm}, but bpf-linker needs LLVM {LLVM}");

@@ -19,13 +19,13 @@ pub fn for_architecture(architecture: Architecture, release: bool) -> Result<Pat
     if release {
         cargo.arg("--release");
     }
-    architecture.compile_with(&mut cargo);
+    architecture.configure_cargo(&mut cargo);
     step::timed("build the agent", || step::compile("build the agent", &mut cargo))?;
     Ok(match architecture.is_native() {
         true => binary(release),
         false => skep_tests::target_dir()
-            .join(architecture.rust())
-            .join(in_target(release)),
+            .join(architecture.rust_target())
+            .join(relative_path(release)),
     })
 }
 
@@ -37,13 +37,13 @@ pub fn for_nodes(release: bool) -> Result<PathBuf> {
 
 /// Builds `skep-testbox` in parallel with `build`, because the end of a large build uses only one core.
 pub fn with_testbox(build: impl FnOnce() -> Result<()> + Send) -> Result<()> {
-    step::side_by_side(vec![Box::new(build), Box::new(|| testbox::build().map(drop))])
+    step::run_parallel(vec![Box::new(build), Box::new(|| testbox::build().map(drop))])
 }
 
 pub fn binary(release: bool) -> PathBuf {
-    skep_tests::target_dir().join(in_target(release))
+    skep_tests::target_dir().join(relative_path(release))
 }
 
-fn in_target(release: bool) -> &'static str {
+fn relative_path(release: bool) -> &'static str {
     if release { "release/skep" } else { "debug/skep" }
 }

@@ -11,9 +11,9 @@ use crate::bpf_toolchain::{Compiler, LLVM, TARGET, check_linker};
 
 const BINARIES: [&str; 2] = ["skep-repeat", "skep-datapath"];
 /// A build of `skep-datapath` whose programs log every decision.
-const TRACED: &str = "skep-trace";
+const TRACE_OBJECT: &str = "skep-trace";
 /// The directory of the objects, relative to the checkout.
-const OUTPUT: &str = "target/ebpf";
+const OUTPUT_DIR: &str = "target/ebpf";
 const FLAGS: [&str; 5] = [
     "-Clinker=bpf-linker",
     "-Clink-arg=--btf",
@@ -46,7 +46,7 @@ pub fn run() -> Result<()> {
     }
     let target_dir = compile(workspace_root(), "kernel", &BINARIES, &[])?;
     for (binary, object) in BINARIES.iter().zip(&objects) {
-        put(&target_dir.join(binary), object)?;
+        install(&target_dir.join(binary), object)?;
     }
     Ok(())
 }
@@ -55,23 +55,23 @@ pub fn run() -> Result<()> {
 ///
 /// # Errors
 /// The same as for [`run`].
-pub fn in_checkout(root: &Path, flags: &[String]) -> Result<()> {
+pub fn build_in_checkout(root: &Path, flags: &[String]) -> Result<()> {
     let binary = BINARIES[1];
     let built = compile(root, "kernel", &[binary], flags)?.join(binary);
-    let object = root.join(OUTPUT).join(format!("{binary}.o"));
-    put(&built, &object)?;
+    let object = root.join(OUTPUT_DIR).join(format!("{binary}.o"));
+    install(&built, &object)?;
     // Keep the modification time. Otherwise an unchanged object would make cargo compile the agent again.
-    let time = newest(&built)?;
-    let dated = std::fs::File::open(&object).and_then(|file| file.set_modified(time));
-    dated.with_context(|| format!("set the time of {}", object.display()))
+    let time = latest_mtime(&built)?;
+    let result = std::fs::File::open(&object).and_then(|file| file.set_modified(time));
+    result.with_context(|| format!("set the time of {}", object.display()))
 }
 
 /// Builds the object whose programs log every decision, and returns its path.
-pub fn traced() -> Result<PathBuf> {
-    let object = object_path(TRACED);
+pub fn build_traced() -> Result<PathBuf> {
+    let object = object_path(TRACE_OBJECT);
     if !is_fresh(std::slice::from_ref(&object))? {
         let binary = BINARIES[1];
-        put(
+        install(
             &compile(workspace_root(), "trace", &[binary], &[])?.join(binary),
             &object,
         )?;
@@ -80,7 +80,7 @@ pub fn traced() -> Result<PathBuf> {
 }
 
 /// Installs an object with an atomic rename, so that a concurrent build never embeds a partial file.
-fn put(built: &Path, object: &Path) -> Result<()> {
+fn install(built: &Path, object: &Path) -> Result<()> {
     let partial = object.with_extension(format!("o.{}", std::process::id()));
     std::fs::copy(built, &partial).with_context(|| format!("copy {}", built.display()))?;
     strip(&partial)?;
@@ -108,19 +108,19 @@ fn workspace_root() -> &'static Path {
 }
 
 fn output_dir() -> PathBuf {
-    workspace_root().join(OUTPUT)
+    workspace_root().join(OUTPUT_DIR)
 }
 
 /// Returns the output directory. Each feature has its own target directory, so that the builds do not invalidate each other.
-fn compile(root: &Path, feature: &str, binaries: &[&str], more_flags: &[String]) -> Result<PathBuf> {
+fn compile(root: &Path, feature: &str, binaries: &[&str], extra_flags: &[String]) -> Result<PathBuf> {
     let compiler = Compiler::find()?;
     println!("build-ebpf: compiling with {}", compiler.rustc.display());
     check_linker()?;
-    let target_dir = root.join(OUTPUT).join(match feature {
+    let target_dir = root.join(OUTPUT_DIR).join(match feature {
         "kernel" => "cargo",
         other => other,
     });
-    let flags = [&FLAGS.map(String::from)[..], more_flags].concat();
+    let flags = [&FLAGS.map(String::from)[..], extra_flags].concat();
     let mut cargo = Command::new(compiler.cargo());
     cargo
         .current_dir(root)
@@ -178,7 +178,7 @@ fn is_fresh(objects: &[PathBuf]) -> Result<bool> {
         "Cargo.lock",
         "xtask/src/build_ebpf.rs",
     ] {
-        if newest(&root.join(source))? > built {
+        if latest_mtime(&root.join(source))? > built {
             return Ok(false);
         }
     }
@@ -186,14 +186,14 @@ fn is_fresh(objects: &[PathBuf]) -> Result<bool> {
 }
 
 /// Newest modification time of a file, or of anything below a directory.
-fn newest(path: &Path) -> Result<SystemTime> {
+fn latest_mtime(path: &Path) -> Result<SystemTime> {
     let meta = std::fs::metadata(path).with_context(|| format!("stat {}", path.display()))?;
     let mut latest = meta
         .modified()
         .with_context(|| format!("stat {}", path.display()))?;
     if meta.is_dir() {
         for entry in std::fs::read_dir(path).with_context(|| format!("list {}", path.display()))? {
-            latest = latest.max(newest(&entry?.path())?);
+            latest = latest.max(latest_mtime(&entry?.path())?);
         }
     }
     Ok(latest)

@@ -15,9 +15,9 @@ use anyhow::{Context, Result};
 use clap::ValueEnum;
 use skep_tests::{Cluster, cluster};
 
-use crate::setup::{self, Purpose, need_root};
+use crate::setup::{self, Purpose, require_root};
 use crate::{build_agent, build_ebpf, step};
-use stage::Stage;
+use stage::DemoRunner;
 
 const LABEL: &str = "demo";
 /// Smoke runs have their own label, so that they never remove a demo that was left running.
@@ -25,7 +25,7 @@ const SMOKE_LABEL: &str = "demosmoke";
 
 /// The demos other than the default tour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum What {
+pub enum Scenario {
     /// A floating IP and its connections survive the failure of the active node.
     Ingress,
     /// HTTPS through every node, then an update and a node failure under load.
@@ -36,7 +36,7 @@ pub enum What {
 pub struct Options {
     /// The demo to run instead of the default tour.
     #[arg(value_enum)]
-    what: Option<What>,
+    what: Option<Scenario>,
     /// Leaves the cluster running.
     #[arg(long, conflicts_with = "down")]
     keep: bool,
@@ -60,10 +60,10 @@ pub struct Options {
 /// Runs the demo and removes the nodes. With `keep`, leaves the three-node swarm running.
 pub fn run(options: &Options) -> Result<()> {
     let Options { what, keep, .. } = *options;
-    need_root("the demo")?;
+    require_root("the demo")?;
     setup::run(
         match what {
-            Some(What::Gateway) => Purpose::DEMO_GATEWAY,
+            Some(Scenario::Gateway) => Purpose::DEMO_GATEWAY,
             _ => Purpose::DEMO,
         },
         false,
@@ -76,14 +76,14 @@ pub fn run(options: &Options) -> Result<()> {
         }
     };
     let cluster = step::timed("start three nodes", || start(options, binary.clone()))?;
-    let stage = Stage::new(&cluster, binary, options.smoke);
-    stage.explain();
+    let demo = DemoRunner::new(&cluster, binary, options.smoke);
+    demo.print_legend();
     let result = match what {
-        None => points::show(&stage, keep),
-        Some(What::Ingress) => ingress::show(&stage),
-        Some(What::Gateway) => gateway::show(&stage),
+        None => points::run(&demo, keep),
+        Some(Scenario::Ingress) => ingress::run(&demo),
+        Some(Scenario::Gateway) => gateway::run(&demo),
     };
-    stage.summary();
+    demo.print_summary();
     match result {
         Ok(()) if keep => leave_running(cluster),
         Ok(()) => {
@@ -155,7 +155,7 @@ fn leave_running(cluster: Cluster) -> Result<()> {
 
 /// Removes a cluster that `--keep` left running.
 pub fn down() -> Result<()> {
-    need_root("removing the demo")?;
+    require_root("removing the demo")?;
     let count = step::timed("remove the nodes", || cluster::take_down(LABEL))?;
     println!(
         "{}",

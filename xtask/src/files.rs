@@ -15,7 +15,7 @@ const WIDTH: usize = 120;
 /// When git cannot list the files.
 pub fn run(words: &[String]) -> Result<()> {
     let words: Vec<String> = words.iter().map(|word| word.to_lowercase()).collect();
-    let mut folder = String::new();
+    let mut dir = String::new();
     for file in tracked()? {
         // Deleted but not yet committed, or not text.
         let Ok(text) = std::fs::read_to_string(workspace().join(&file)) else {
@@ -27,13 +27,13 @@ pub fn run(words: &[String]) -> Result<()> {
             continue;
         }
         let (parent, name) = file.rsplit_once('/').unwrap_or(("", &file));
-        if folder != parent {
+        if dir != parent {
             println!("\n{parent}/");
-            folder = parent.to_string();
+            dir = parent.to_string();
         }
         let purpose = header.split("\n\n").next().unwrap_or_default();
         println!("    {name}");
-        for line in wrapped(purpose) {
+        for line in wrap(purpose) {
             println!("        {line}");
         }
     }
@@ -53,8 +53,8 @@ pub fn tracked() -> Result<Vec<String>> {
     let mut files: Vec<String> = files.ok()?.lines().map(str::to_string).collect();
     // Sort a directory's own files before those of its subdirectories.
     files.sort_by_cached_key(|file| {
-        let (folder, name) = file.rsplit_once('/').unwrap_or(("", file));
-        (folder.to_string(), name.to_string())
+        let (dir, name) = file.rsplit_once('/').unwrap_or(("", file));
+        (dir.to_string(), name.to_string())
     });
     Ok(files)
 }
@@ -65,7 +65,7 @@ fn header(text: &str) -> String {
     lines.map(str::trim).collect::<Vec<_>>().join("\n")
 }
 
-fn wrapped(text: &str) -> Vec<String> {
+fn wrap(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match lines.last_mut() {
@@ -81,7 +81,7 @@ fn wrapped(text: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{WIDTH, header, wrapped};
+    use super::{WIDTH, header, wrap};
 
     #[test]
     fn headers() {
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn long_texts_are_wrapped_and_whole() {
         let text = "word ".repeat(100);
-        let lines = wrapped(&text);
+        let lines = wrap(&text);
         assert!(lines.iter().all(|line| line.len() <= WIDTH), "{lines:?}");
         assert_eq!(lines.join(" "), text.trim());
     }

@@ -42,7 +42,7 @@ fn check_sources() -> Vec<Result<()>> {
             circles::run(skep_tests::workspace(), &files::tracked()?)
         }),
         step::timed("format", || {
-            step::loud("cargo fmt", &mut step::cargo(&["fmt", "--all", "--check"]))
+            step::run_verbose("cargo fmt", &mut step::cargo(&["fmt", "--all", "--check"]))
         }),
     ]
 }
@@ -51,7 +51,7 @@ fn clippy() -> Result<()> {
     // `--all-targets` leaves out the targets with `test = false`.
     ["--all-targets", "--test=*"].into_iter().try_for_each(|targets| {
         let mut cargo = step::cargo(&["clippy", "--quiet", "--locked", "--workspace", targets]);
-        step::loud("cargo clippy", cargo.args(["--", "-D", "warnings"]))
+        step::run_verbose("cargo clippy", cargo.args(["--", "-D", "warnings"]))
     })
 }
 
@@ -61,8 +61,8 @@ fn check_dependencies() -> Vec<Result<()>> {
     vec![
         // `deny` reads the crates of every target, but a build fetches only those of the host.
         step::timed("fetch", || {
-            step::loud("cargo fetch", &mut step::cargo(&["fetch", "--locked"]))
+            step::run_verbose("cargo fetch", &mut step::cargo(&["fetch", "--locked"]))
         }),
-        step::timed("deny", || step::loud("cargo deny", &mut deny)),
+        step::timed("deny", || step::run_verbose("cargo deny", &mut deny)),
     ]
 }

@@ -83,8 +83,8 @@ enum Command {
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
-        Command::Setup { dry_run } => setup::run(Purpose::WORK, dry_run),
-        Command::BuildEbpf => setup::run_only(&[Purpose::Programs], false).and_then(|()| build_ebpf::run()),
+        Command::Setup { dry_run } => setup::run(Purpose::DEVELOPMENT, dry_run),
+        Command::BuildEbpf => setup::run_only(&[Purpose::Ebpf], false).and_then(|()| build_ebpf::run()),
         Command::Files { words } => files::run(&words),
         Command::Lint { quick } => lint::run(quick),
         Command::Advisories { from } => advisories::refresh(from.as_deref()),

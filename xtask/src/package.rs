@@ -19,7 +19,7 @@ use crate::{build_agent, build_ebpf, step};
 /// The maintainer's name and email address.
 pub const MAINTAINER: &str = env!("CARGO_PKG_AUTHORS");
 /// Compressing the program takes about a minute.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
@@ -40,7 +40,7 @@ pub struct Source<'a> {
     /// The version in the checkout's `Cargo.toml`.
     pub version: &'a str,
     /// Overrides the version of the package.
-    pub label: Option<&'a str>,
+    pub version_override: Option<&'a str>,
     /// The output directory for the package and the archive.
     pub output: PathBuf,
     /// The modification time of all packaged files, in seconds since 1970. `None` leaves the choice to the tools.
@@ -52,7 +52,7 @@ impl Source<'_> {
         Source {
             root: workspace(),
             version: env!("CARGO_PKG_VERSION"),
-            label: None,
+            version_override: None,
             output: target_dir().join("package"),
             time: None,
         }
@@ -70,18 +70,18 @@ impl Source<'_> {
 pub fn run(options: &Options) -> Result<()> {
     setup::run(Purpose::PACKAGE, false)?;
     if let Some(program) = &options.upgrade_test {
-        make_two_versions(program)?;
-        println!("{}\n{}", now().display(), next().display());
+        build_upgrade_packages(program)?;
+        println!("{}\n{}", current_package().display(), next_package().display());
         return Ok(());
     }
-    setup::compiler_for(options.arch)?;
+    setup::install_cross_compiler(options.arch)?;
     build_ebpf::run()?;
-    let program = Program::at(&build_agent::for_architecture(options.arch, !options.debug)?)?;
+    let program = Program::from_path(&build_agent::for_architecture(options.arch, !options.debug)?)?;
     let source = Source::workspace();
     let package = step::timed("make the Debian package", || {
-        debian(&source, &program, options.debug)
+        build_deb(&source, &program, options.debug)
     })?;
-    let archive = step::timed("make the archive", || archive(&source, &package))?;
+    let archive = step::timed("make the archive", || build_archive(&source, &package))?;
     println!("{}\n{}", package.display(), archive.display());
     if MAINTAINER.ends_with(".invalid>") {
         println!(
@@ -91,37 +91,40 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Packages an already built program as [`now`] and as [`next`], for upgrade tests.
+/// Packages an already built program as [`current_package`] and as [`next`], for upgrade tests.
 ///
 /// # Errors
 /// When a package cannot be built.
-pub fn make_two_versions(program: &Path) -> Result<()> {
+pub fn build_upgrade_packages(program: &Path) -> Result<()> {
     // Between two releases, `Cargo.toml` has the version of the previous one. apt must see the tested package as newer.
     let label = format!("{}+tested", env!("CARGO_PKG_VERSION"));
     let source = Source {
-        label: Some(&label),
+        version_override: Some(&label),
         ..Source::workspace()
     };
-    let made = debian(&source, &Program::at(program)?, true)?;
-    fs::rename(&made, now()).with_context(|| format!("move {}", made.display()))?;
+    let built = build_deb(&source, &Program::from_path(program)?, true)?;
+    fs::rename(&built, current_package()).with_context(|| format!("move {}", built.display()))?;
     let mut repack = Command::new("sh");
-    repack.args(["-euc", NEXT_VERSION, "next"]).arg(now()).arg(next());
-    command::run(&mut repack, PATIENCE)?.ok()?;
+    repack
+        .args(["-euc", NEXT_VERSION_SCRIPT, "next"])
+        .arg(current_package())
+        .arg(next_package());
+    command::run(&mut repack, TIMEOUT)?.ok()?;
     Ok(())
 }
 
 /// The path of the current version's package, for tests.
-pub fn now() -> PathBuf {
+pub fn current_package() -> PathBuf {
     target_dir().join("package/now.deb")
 }
 
 /// The path of a simulated next version's package: the same program with the test-only feature level.
-pub fn next() -> PathBuf {
+pub fn next_package() -> PathBuf {
     target_dir().join("package/next.deb")
 }
 
 /// A script that repacks a package as the next version. Its arguments are the package and the output path.
-const NEXT_VERSION: &str = r#"
+const NEXT_VERSION_SCRIPT: &str = r#"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 dpkg-deb --raw-extract "$1" "$work"
@@ -134,65 +137,65 @@ sed -i "s/^ExecStart=/Environment=SKEP_NEWEST_LEVEL=$next\n&/" "$unit"
 dpkg-deb -Znone --build "$work" "$2"
 "#;
 
-/// Builds a Debian package of an already built program. Requires the setup for `Purpose::Package`, and `setup::compiler_for`.
+/// Builds a Debian package of an already built program. Requires the setup for `Purpose::Package`, and `setup::install_cross_compiler`.
 ///
 /// # Errors
 /// When a file cannot be created, or cargo-deb fails.
-pub fn debian(source: &Source, program: &Program, is_quick: bool) -> Result<PathBuf> {
+pub fn build_deb(source: &Source, program: &Program, is_quick: bool) -> Result<PathBuf> {
     // `package.metadata.deb` refers to this directory.
-    let made = source.root.join("target/package/made");
-    if made.exists() {
-        fs::remove_dir_all(&made).with_context(|| format!("remove {}", made.display()))?;
+    let staging = source.root.join("target/package/made");
+    if staging.exists() {
+        fs::remove_dir_all(&staging).with_context(|| format!("remove {}", staging.display()))?;
     }
-    put_program(program, &made.join("usr/bin"))?;
-    let share = made.join("usr/share");
+    install_stripped(program, &staging.join("usr/bin"))?;
+    let share = staging.join("usr/share");
     let mut manuals = program.command();
-    command::run(manuals.arg("manuals").arg(&share), PATIENCE)?.ok()?;
+    command::run(manuals.arg("manuals").arg(&share), TIMEOUT)?.ok()?;
     let documents = share.join("doc/skep");
     write(&documents.join("third-party.txt"), &licences::texts(program)?)?;
     write(&documents.join("changelog"), &changelog(source)?)?;
-    let pages = pages(source.root)?;
+    let pages = doc_pages(source.root)?;
     for page in &pages {
-        let text = without_dead_links(&source.read(page)?, page, &pages);
+        let text = strip_dead_links(&source.read(page)?, page, &pages);
         write(&documents.join(page), &text)?;
     }
     for document in ["third-party.txt", "changelog"] {
         let mut gzip = Command::new("gzip");
         command::run(
             gzip.args(["--best", "--no-name"]).arg(documents.join(document)),
-            PATIENCE,
+            TIMEOUT,
         )?
         .ok()?;
     }
     write(
-        &made.join("etc/skep/skep.toml"),
+        &staging.join("etc/skep/skep.toml"),
         &source.read("packaging/skep.toml")?,
     )?;
     cargo_deb(source, program.architecture, is_quick)
 }
 
 /// Copies the program without its debug information, which is most of a debug build.
-fn put_program(program: &Program, folder: &Path) -> Result<()> {
-    fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
+fn install_stripped(program: &Program, dir: &Path) -> Result<()> {
+    fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
     let mut strip = Command::new(program.architecture.tool("strip"));
     strip
         .args(["--strip-all", "--remove-section=.comment"])
         .arg("-o")
-        .arg(folder.join("skep"))
+        .arg(dir.join("skep"))
         .arg(&program.path);
-    command::run(&mut strip, PATIENCE)?.ok()?;
+    command::run(&mut strip, TIMEOUT)?.ok()?;
     Ok(())
 }
 
 /// Writes a file, and first creates its parent directories.
 pub fn write(path: &Path, text: &str) -> Result<()> {
-    let folder = path.parent().context("the path has no parent directory")?;
-    fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
+    let dir = path.parent().context("the path has no parent directory")?;
+    fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
     fs::write(path, text).with_context(|| format!("write {}", path.display()))
 }
 
 /// The documents to package, as paths in the repository.
-fn pages(root: &Path) -> Result<Vec<String>> {
+fn doc_pages(root: &Path) -> Result<Vec<String>> {
     let mut pages = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "SECURITY.md"]
         .map(String::from)
         .to_vec();
@@ -208,12 +211,12 @@ fn pages(root: &Path) -> Result<Vec<String>> {
 }
 
 /// Replaces each link to a file that is not in the package, such as the Vagrantfile, with the link's text. An image is replaced with its alt text.
-fn without_dead_links(text: &str, page: &str, pages: &[String]) -> String {
-    let mut kept = String::new();
+fn strip_dead_links(text: &str, page: &str, pages: &[String]) -> String {
+    let mut output = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("](") {
-        kept.push_str(before);
-        let (target, behind) = after.split_once(')').unwrap_or((after, ""));
+        output.push_str(before);
+        let (target, tail) = after.split_once(')').unwrap_or((after, ""));
         let path = target.split('#').next().unwrap_or_default();
         let path = match (page.starts_with("docs/"), path.strip_prefix("../")) {
             (true, Some(above)) => above.to_string(),
@@ -221,16 +224,16 @@ fn without_dead_links(text: &str, page: &str, pages: &[String]) -> String {
             (false, _) => path.to_string(),
         };
         let is_live = target.contains("://") || target.starts_with('#') || pages.contains(&path);
-        match kept.rfind('[') {
+        match output.rfind('[') {
             Some(begin) if !is_live => {
-                let is_picture = kept[..begin].ends_with('!');
-                kept.replace_range(begin - usize::from(is_picture)..=begin, "");
+                let is_image = output[..begin].ends_with('!');
+                output.replace_range(begin - usize::from(is_image)..=begin, "");
             }
-            _ => kept.push_str(&format!("]({target})")),
+            _ => output.push_str(&format!("]({target})")),
         }
-        rest = behind;
+        rest = tail;
     }
-    kept + rest
+    output + rest
 }
 
 /// Returns the Debian changelog. Fails unless its first entry is for this version.
@@ -252,11 +255,11 @@ fn cargo_deb(source: &Source, architecture: Architecture, is_quick: bool) -> Res
     }
     cargo.args(["deb", "--package", "skep", "--no-build", "--locked"]);
     if !architecture.is_native() {
-        cargo.args(["--target", &architecture.rust()]);
+        cargo.args(["--target", &architecture.rust_target()]);
         // dpkg-shlibdeps looks there. The programs of this machine skip libraries of another architecture.
         cargo.env("LD_LIBRARY_PATH", architecture.cross_root().join("lib"));
     }
-    if let Some(label) = source.label {
+    if let Some(label) = source.version_override {
         cargo.args(["--deb-version", label]);
     }
     // cargo-deb's own compression takes minutes in the debug build that `setup` installs. It also warns about files that it did not build.
@@ -264,12 +267,12 @@ fn cargo_deb(source: &Source, architecture: Architecture, is_quick: bool) -> Res
     if is_quick {
         cargo.args(["--fast", "--compress-type", "gz"]);
     }
-    let said = command::run(cargo.arg("--output").arg(&source.output), PATIENCE)?.ok()?;
-    let path = said.lines().next_back().context("cargo-deb names no package")?;
+    let stdout = command::run(cargo.arg("--output").arg(&source.output), TIMEOUT)?.ok()?;
+    let path = stdout.lines().next_back().context("cargo-deb names no package")?;
     let package = PathBuf::from(path.trim());
     // cargo-deb only warns if it cannot find out which libraries the program needs.
     let mut field = Command::new("dpkg-deb");
-    let depends = command::run(field.arg("--field").arg(&package).arg("Depends"), PATIENCE)?.ok()?;
+    let depends = command::run(field.arg("--field").arg(&package).arg("Depends"), TIMEOUT)?.ok()?;
     ensure!(
         depends.contains("libc6"),
         "{} does not depend on libc6: dpkg-shlibdeps has failed",
@@ -279,7 +282,7 @@ fn cargo_deb(source: &Source, architecture: Architecture, is_quick: bool) -> Res
 }
 
 /// Packs the files of a Debian package together with `install.sh` and the scripts that the package runs.
-pub fn archive(source: &Source, package: &Path) -> Result<PathBuf> {
+pub fn build_archive(source: &Source, package: &Path) -> Result<PathBuf> {
     let name = package
         .file_stem()
         .context("the package has a name")?
@@ -303,7 +306,7 @@ pub fn archive(source: &Source, package: &Path) -> Result<PathBuf> {
         made = quoted(made),
     );
     let mut shell = Command::new("sh");
-    command::run(shell.current_dir(source.root).args(["-c", &script]), PATIENCE)?.ok()?;
+    command::run(shell.current_dir(source.root).args(["-c", &script]), TIMEOUT)?.ok()?;
     Ok(archive)
 }
 
@@ -318,7 +321,7 @@ mod tests {
     #[test]
     fn a_packaged_page_links_to_packaged_pages_only() {
         let pages = ["README.md", "docs/install.md"].map(String::from);
-        let links = |text| without_dead_links(text, "README.md", &pages);
+        let links = |text| strip_dead_links(text, "README.md", &pages);
         let kept = "[install](docs/install.md#ports), [rustup](https://rustup.rs) and [above](#top)";
         assert_eq!(links(kept), kept);
         assert_eq!(
@@ -326,7 +329,7 @@ mod tests {
             "see LICENSE, [a] and more"
         );
         assert_eq!(links("so: ![The page](docs/images/page.png)"), "so: The page");
-        let docs = |text| without_dead_links(text, "docs/network.md", &pages);
+        let docs = |text| strip_dead_links(text, "docs/network.md", &pages);
         assert_eq!(
             docs("[a](install.md) [b](../README.md#x) [c](../x.md)"),
             "[a](install.md) [b](../README.md#x) c"

@@ -26,8 +26,8 @@ use jiff::Timestamp;
 use nix::sys::stat::{Mode, umask};
 use skep_tests::{target_dir, workspace};
 
-use self::checks::Facts;
-use self::contents::Contents;
+use self::checks::RepoState;
+use self::contents::ReleaseInputs;
 use self::git::Git;
 use self::key::Key;
 use self::version::Version;
@@ -55,50 +55,52 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<()> {
     let version = options.version;
     let git = Git::new(workspace());
-    let facts = facts(&git, version)?;
-    checks::check(version, &facts)?;
+    let state = repo_state(&git, version)?;
+    checks::check(version, &state)?;
     let dist = std::path::absolute(target_dir().join("dist"))?;
-    let folder = dist.join(version.to_string());
+    let dir = dist.join(version.to_string());
     ensure!(
-        !folder.exists(),
+        !dir.exists(),
         "{} exists already: move it away first",
-        folder.display()
+        dir.display()
     );
     let _lock = lock(&dist)?;
     setup::run(Purpose::RELEASE, false)?;
-    let programs = options.programs.iter().map(|path| Program::at(path));
+    let programs = options.programs.iter().map(|path| Program::from_path(path));
     let programs: Vec<Program> = programs.collect::<Result<_>>()?;
-    Architecture::ALL.into_iter().try_for_each(setup::compiler_for)?;
+    Architecture::ALL
+        .into_iter()
+        .try_for_each(setup::install_cross_compiler)?;
     // The modes of the packed files must not depend on the user's settings.
     umask(Mode::from_bits_truncate(0o022));
 
-    let checkout = git.checkout(&dist.join("checkout"), &facts.head)?;
-    let is_new = facts.tagged.is_none();
+    let checkout = git.checkout(&dist.join("checkout"), &state.head)?;
+    let is_new = state.tagged.is_none();
     if is_new {
         step::timed("write the version", || write_version(&checkout, version))?;
     }
-    let time = checkout.time()?;
+    let time = checkout.commit_time()?;
     let key = Key::find(&options.key, None, time)?;
-    let made = checkout.root().join("target/dist");
-    let contents = Contents {
+    let staging = checkout.root().join("target/dist");
+    let contents = ReleaseInputs {
         root: checkout.root(),
         version,
         time,
         key: &key,
         programs: &programs,
     };
-    contents.make(&made)?;
+    contents.build(&staging)?;
 
     if is_new {
-        git.adopt(&facts.head, &checkout.head()?, version, key.fingerprint())?;
+        git.tag_and_fast_forward(&state.head, &checkout.head()?, version, key.fingerprint())?;
     }
-    fs::rename(&made, &folder).with_context(|| {
+    fs::rename(&staging, &dir).with_context(|| {
         format!(
             "move the files to {}; the tag is set, so run this command again",
-            folder.display()
+            dir.display()
         )
     })?;
-    println!("Skep {version} is in {}", folder.display());
+    println!("Skep {version} is in {}", dir.display());
     if is_new {
         println!(
             "Nothing is published yet. Next: git push --atomic origin HEAD {}",
@@ -108,15 +110,15 @@ pub fn run(options: &Options) -> Result<()> {
     checkout.remove()
 }
 
-fn facts(git: &Git, version: Version) -> Result<Facts> {
+fn repo_state(git: &Git, version: Version) -> Result<RepoState> {
     let passed = target_dir().join("passed");
-    Ok(Facts {
+    Ok(RepoState {
         maintainer: MAINTAINER.to_string(),
         uncommitted: git.uncommitted()?,
         head: git.head()?,
-        tagged: git.tagged(version)?,
-        has_passed: passed.exists() && tool::read(&passed)?.trim() == git.tree()?,
-        current: version::of_manifest(&tool::read(&git.root().join("Cargo.toml"))?)?,
+        tagged: git.tagged_commit(version)?,
+        ci_passed: passed.exists() && tool::read(&passed)?.trim() == git.tree()?,
+        manifest_version: version::read_from_manifest(&tool::read(&git.root().join("Cargo.toml"))?)?,
         changelog: tool::read(&git.root().join("CHANGELOG.md"))?,
     })
 }
@@ -124,11 +126,10 @@ fn facts(git: &Git, version: Version) -> Result<Facts> {
 /// Keeps a second release from using the same temporary checkout. The lock lasts until the returned file is closed.
 fn lock(dist: &Path) -> Result<File> {
     fs::create_dir_all(dist).with_context(|| format!("make {}", dist.display()))?;
-    let folder = File::open(dist).with_context(|| format!("open {}", dist.display()))?;
-    folder
-        .try_lock()
+    let file = File::open(dist).with_context(|| format!("open {}", dist.display()))?;
+    file.try_lock()
         .with_context(|| format!("lock {}: is another release running?", dist.display()))?;
-    Ok(folder)
+    Ok(file)
 }
 
 /// Commits the version and today's date.
@@ -138,10 +139,10 @@ fn write_version(git: &Git, version: Version) -> Result<()> {
         let path = git.root().join(file);
         write(&path, &change(&tool::read(&path)?)?)
     };
-    edit("Cargo.toml", &|text| version::in_manifest(text, version))?;
-    edit("CHANGELOG.md", &|text| changelog::released(text, version, now))?;
+    edit("Cargo.toml", &|text| version::set_in_manifest(text, version))?;
+    edit("CHANGELOG.md", &|text| changelog::add_release(text, version, now))?;
     edit("packaging/changelog", &|text| {
-        Ok(changelog::for_debian(text, version, now))
+        Ok(changelog::add_debian_entry(text, version, now))
     })?;
     tool::run(step::cargo(&["update", "--workspace"]).current_dir(git.root()))?;
     git.commit(&format!("Release {version}"))

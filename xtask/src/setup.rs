@@ -11,7 +11,7 @@ use anyhow::{Result, bail, ensure};
 
 use self::apt::{install_packages, refresh_package_lists};
 pub use self::needs::VIRTIOFSD;
-use self::needs::{NEEDS, Need, Source};
+use self::needs::{PREREQUISITES, Prerequisite, Source};
 pub use self::programs::in_path;
 use self::programs::install_crate;
 pub use self::purpose::Purpose;
@@ -27,14 +27,16 @@ pub fn run(purposes: &[Purpose], dry_run: bool) -> Result<()> {
 /// Like [`run`], but only for these purposes.
 pub fn run_only(purposes: &[Purpose], dry_run: bool) -> Result<()> {
     step::timed("setup", || {
-        let needs = NEEDS.iter().filter(|need| purposes.contains(&need.purpose));
-        let needs: Vec<&Need> = needs.collect();
-        let missing = missing(&needs);
+        let prerequisites = PREREQUISITES
+            .iter()
+            .filter(|need| purposes.contains(&need.purpose));
+        let prerequisites: Vec<&Prerequisite> = prerequisites.collect();
+        let missing = missing(&prerequisites);
         if missing.is_empty() {
             println!("    nothing is missing");
             return Ok(());
         }
-        missing.iter().for_each(|need| say(need));
+        missing.iter().for_each(|need| print_missing(need));
         if dry_run {
             println!("    nothing was changed (--dry-run)");
             return Ok(());
@@ -42,11 +44,14 @@ pub fn run_only(purposes: &[Purpose], dry_run: bool) -> Result<()> {
         // Benchmarks run a release build, and a compiler in the background would disturb them.
         let is_benchmark = purposes.contains(&Purpose::Benches) && !purposes.contains(&Purpose::TestRunner);
         install(&missing, purposes.contains(&Purpose::Nodes) && !is_benchmark)?;
-        if purposes.contains(&Purpose::Programs) {
+        if purposes.contains(&Purpose::Ebpf) {
             // Debian's rustc may have moved to another LLVM. The error says what to run then.
             Compiler::find()?;
         }
-        let left: Vec<&str> = self::missing(&needs).iter().map(|need| need.what).collect();
+        let left: Vec<&str> = self::missing(&prerequisites)
+            .iter()
+            .map(|need| need.name)
+            .collect();
         if !left.is_empty() {
             bail!("still missing after the installation: {}", left.join(", "));
         }
@@ -55,7 +60,7 @@ pub fn run_only(purposes: &[Purpose], dry_run: bool) -> Result<()> {
 }
 
 /// Installs what this machine needs to compile and package for `architecture`.
-pub fn compiler_for(architecture: Architecture) -> Result<()> {
+pub fn install_cross_compiler(architecture: Architecture) -> Result<()> {
     match architecture {
         _ if architecture.is_native() => Ok(()),
         Architecture::Arm64 => run(&[Purpose::Arm64], false),
@@ -63,21 +68,25 @@ pub fn compiler_for(architecture: Architecture) -> Result<()> {
     }
 }
 
-fn missing<'a>(needs: &[&'a Need]) -> Vec<&'a Need> {
-    needs.iter().copied().filter(|need| !(need.is_there)()).collect()
+fn missing<'a>(prerequisites: &[&'a Prerequisite]) -> Vec<&'a Prerequisite> {
+    prerequisites
+        .iter()
+        .copied()
+        .filter(|need| !(need.is_installed)())
+        .collect()
 }
 
-fn say(need: &Need) {
+fn print_missing(need: &Prerequisite) {
     let how = match need.source {
         Source::Packages(packages) => format!("apt-get install {}", packages.join(" ")),
         Source::Crate(..) => "cargo install, a few minutes".to_string(),
-        Source::Other(how, _) => how.to_string(),
+        Source::Custom(how, _) => how.to_string(),
     };
-    println!("    missing: {} ({}): {how}", need.what, need.why);
+    println!("    missing: {} ({}): {how}", need.name, need.reason);
 }
 
-/// Installs packages and crates in parallel, because packages and clients mostly cost waiting time: apt unpacks on one core, and the network is slow. With `builds_ahead`, also starts the debug build of the agent.
-fn install(missing: &[&Need], builds_ahead: bool) -> Result<()> {
+/// Installs packages and crates in parallel, because packages and clients mostly cost waiting time: apt unpacks on one core, and the network is slow. With `should_prebuild`, also starts the debug build of the agent.
+fn install(missing: &[&Prerequisite], should_prebuild: bool) -> Result<()> {
     let packages: Vec<&str> = missing.iter().flat_map(|need| need.packages()).copied().collect();
     if !packages.is_empty() {
         ensure!(
@@ -87,56 +96,56 @@ fn install(missing: &[&Need], builds_ahead: bool) -> Result<()> {
         );
         refresh_package_lists()?;
     }
-    let (first, missing): (Vec<&Need>, Vec<&Need>) =
+    let (first, missing): (Vec<&Prerequisite>, Vec<&Prerequisite>) =
         missing.iter().partition(|need| need.purpose == Purpose::Agent);
     install_packages(&first)?;
-    if builds_ahead {
-        ahead::begin();
+    if should_prebuild {
+        ahead::start();
     }
-    let crates: Vec<Work> = missing
+    let crates: Vec<Job> = missing
         .iter()
         .filter_map(|need| match need.source {
             Source::Crate(name, version, options) => {
-                Some(work(need, move || install_crate(name, version, options)))
+                Some(install_job(need, move || install_crate(name, version, options)))
             }
-            Source::Packages(_) | Source::Other(..) => None,
+            Source::Packages(_) | Source::Custom(..) => None,
         })
         .collect();
     let made_with_packages = missing.iter().filter_map(|need| match need.source {
-        Source::Other(_, install) => Some(work(need, install)),
+        Source::Custom(_, install) => Some(install_job(need, install)),
         Source::Packages(_) | Source::Crate(..) => None,
     });
     let packages = || {
         install_all_packages(&missing)?;
-        step::side_by_side(made_with_packages.collect())
+        step::run_parallel(made_with_packages.collect())
     };
-    step::side_by_side(vec![
+    step::run_parallel(vec![
         Box::new(packages),
         Box::new(|| crates.into_iter().try_for_each(|install| install())),
     ])
 }
 
-type Work<'a> = Box<dyn FnOnce() -> Result<()> + Send + 'a>;
+type Job<'a> = Box<dyn FnOnce() -> Result<()> + Send + 'a>;
 
-fn work<'a>(need: &Need, install: impl FnOnce() -> Result<()> + Send + 'a) -> Work<'a> {
-    let what = format!("install {}", need.what);
+fn install_job<'a>(need: &Prerequisite, install: impl FnOnce() -> Result<()> + Send + 'a) -> Job<'a> {
+    let what = format!("install {}", need.name);
     Box::new(move || step::timed(&what, install))
 }
 
-fn install_all_packages(missing: &[&Need]) -> Result<()> {
-    let (machine, others): (Vec<&Need>, Vec<&Need>) = missing
+fn install_all_packages(missing: &[&Prerequisite]) -> Result<()> {
+    let (machine, others): (Vec<&Prerequisite>, Vec<&Prerequisite>) = missing
         .iter()
         .partition(|need| need.purpose == Purpose::VirtualMachine);
     install_packages(&others)?;
     // Install these one by one, because one package may already satisfy the next prerequisite.
-    for need in machine.into_iter().filter(|need| !(need.is_there)()) {
+    for need in machine.into_iter().filter(|need| !(need.is_installed)()) {
         install_packages(&[need])?;
     }
     Ok(())
 }
 
 /// Fails unless this process runs as root. Only root can make namespaces and mounts, and install packages.
-pub fn need_root(what: &str) -> Result<()> {
+pub fn require_root(what: &str) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!(
             "{what} needs root: it makes namespaces and starts dockerd in them. Run it with sudo or as root."

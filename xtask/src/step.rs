@@ -16,23 +16,23 @@ use parking_lot::Mutex;
 use skep_tests::command;
 
 /// Longer than a download or an installation should ever take.
-const DEADLINE: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 /// Without a terminal, a long step prints its progress at this interval.
-const HEARTBEAT: Duration = Duration::from_secs(20);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 const TAIL_LINES: usize = 40;
 /// One spinner for each running program, drawn below the output on a terminal.
 static SPINNERS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 
 /// Prints a line above the spinners.
-pub fn say(line: &str) {
+pub fn print_line(line: &str) {
     SPINNERS.suspend(|| println!("{line}"));
 }
 
 /// Runs all jobs in parallel and waits for them. Returns the error of the first failed job in list order.
-pub fn side_by_side(works: Vec<Box<dyn FnOnce() -> Result<()> + Send + '_>>) -> Result<()> {
+pub fn run_parallel(jobs: Vec<Box<dyn FnOnce() -> Result<()> + Send + '_>>) -> Result<()> {
     std::thread::scope(|scope| {
-        let running: Vec<_> = works.into_iter().map(|work| scope.spawn(work)).collect();
-        let results: Vec<_> = running.into_iter().map(|work| work.join()).collect();
+        let running: Vec<_> = jobs.into_iter().map(|job| scope.spawn(job)).collect();
+        let results: Vec<_> = running.into_iter().map(|job| job.join()).collect();
         results
             .into_iter()
             .try_for_each(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
@@ -41,30 +41,30 @@ pub fn side_by_side(works: Vec<Box<dyn FnOnce() -> Result<()> + Send + '_>>) -> 
 
 /// Runs `work`, and prints its name and duration.
 pub fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
-    say(&format!("==> {what}"));
+    print_line(&format!("==> {what}"));
     let begin = Instant::now();
     let result = work();
     let seconds = begin.elapsed().as_secs_f64();
     match &result {
-        Ok(_) => say(&format!("    {what}: {seconds:.1} s")),
-        Err(_) => say(&format!("    {what}: FAILED after {seconds:.1} s")),
+        Ok(_) => print_line(&format!("    {what}: {seconds:.1} s")),
+        Err(_) => print_line(&format!("    {what}: FAILED after {seconds:.1} s")),
     }
     result
 }
 
 /// Runs a command, and prints its output only if it fails. Meanwhile a spinner shows the last line. Without a terminal, that line is printed periodically.
-pub fn quiet(what: &str, command: &mut Command) -> Result<()> {
-    quiet_within(DEADLINE, what, command)
+pub fn run_quiet(what: &str, command: &mut Command) -> Result<()> {
+    run_quiet_with_timeout(TIMEOUT, what, command)
 }
 
-/// Runs a compiler like [`quiet`], but without a timeout. On a small or busy machine, a healthy build can take hours.
+/// Runs a compiler like [`run_quiet`], but without a timeout. On a small or busy machine, a healthy build can take hours.
 pub fn compile(what: &str, command: &mut Command) -> Result<()> {
-    quiet_within(Duration::MAX, what, command)
+    run_quiet_with_timeout(Duration::MAX, what, command)
 }
 
-fn quiet_within(deadline: Duration, what: &str, command: &mut Command) -> Result<()> {
+fn run_quiet_with_timeout(timeout: Duration, what: &str, command: &mut Command) -> Result<()> {
     let line = command::describe(command);
-    say(&format!("    {line}"));
+    print_line(&format!("    {line}"));
     let begin = Instant::now();
     let bar = std::io::stderr().is_terminal().then(spinner).transpose()?;
     let tail = Mutex::new(VecDeque::new());
@@ -82,9 +82,9 @@ fn quiet_within(deadline: Duration, what: &str, command: &mut Command) -> Result
         let (_end, ended) = mpsc::channel::<()>();
         if bar.is_none() {
             let tail = &tail;
-            scope.spawn(move || say_now_and_then(what, begin, tail, &ended));
+            scope.spawn(move || print_progress_periodically(what, begin, tail, &ended));
         }
-        command::run_showing(command, deadline, &show)
+        command::run_showing(command, timeout, &show)
     });
     if let Some(bar) = bar {
         bar.finish_and_clear();
@@ -98,7 +98,7 @@ fn quiet_within(deadline: Duration, what: &str, command: &mut Command) -> Result
             tail.join("\n")
         );
     }
-    say(&format!(
+    print_line(&format!(
         "    {what}: done in {:.1} s",
         begin.elapsed().as_secs_f64()
     ));
@@ -106,17 +106,22 @@ fn quiet_within(deadline: Duration, what: &str, command: &mut Command) -> Result
 }
 
 /// Prints progress until the sender of `ended` is dropped. The last line may be old, because slow steps print little.
-fn say_now_and_then(what: &str, begin: Instant, tail: &Mutex<VecDeque<String>>, ended: &Receiver<()>) {
-    while ended.recv_timeout(HEARTBEAT) == Err(RecvTimeoutError::Timeout) {
+fn print_progress_periodically(
+    what: &str,
+    begin: Instant,
+    tail: &Mutex<VecDeque<String>>,
+    ended: &Receiver<()>,
+) {
+    while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let last = tail.lock().back().cloned();
-        say_that_it_goes_on(what, begin, last.as_deref());
+        print_progress(what, begin, last.as_deref());
     }
 }
 
-fn say_that_it_goes_on(what: &str, begin: Instant, last_line: Option<&str>) {
+fn print_progress(what: &str, begin: Instant, last_line: Option<&str>) {
     let seconds = begin.elapsed().as_secs_f64();
     let last_line = last_line.unwrap_or("no output yet").trim();
-    say(&format!("    ... {what}, {seconds:.0} s: {last_line}"));
+    print_line(&format!("    ... {what}, {seconds:.0} s: {last_line}"));
 }
 
 fn spinner() -> Result<ProgressBar> {
@@ -129,7 +134,7 @@ fn spinner() -> Result<ProgressBar> {
 }
 
 /// Runs a command with its output going directly to the user.
-pub fn loud(what: &str, command: &mut Command) -> Result<()> {
+pub fn run_verbose(what: &str, command: &mut Command) -> Result<()> {
     println!("    {}", command::describe(command));
     let status = command.status().with_context(|| format!("{what}: start"))?;
     if !status.success() {
@@ -139,7 +144,7 @@ pub fn loud(what: &str, command: &mut Command) -> Result<()> {
 }
 
 /// Runs a command that shares the terminal with another one. Its output is appended to the existing file `log`, and its last line is printed periodically. Ctrl-C stops both commands.
-pub fn aside(what: &str, command: &mut Command, log: &Path) -> Result<()> {
+pub fn run_logged(what: &str, command: &mut Command, log: &Path) -> Result<()> {
     let file = File::options()
         .append(true)
         .open(log)
@@ -147,16 +152,16 @@ pub fn aside(what: &str, command: &mut Command, log: &Path) -> Result<()> {
     command.stdout(file.try_clone()?).stderr(file);
     let begin = Instant::now();
     let mut child = command.spawn().with_context(|| format!("{what}: start"))?;
-    let mut said = begin;
+    let mut last_report = begin;
     let status = loop {
         if let Some(status) = child.try_wait()? {
             break status;
         }
-        if said.elapsed() > HEARTBEAT {
-            said = Instant::now();
+        if last_report.elapsed() > PROGRESS_INTERVAL {
+            last_report = Instant::now();
             let text = fs::read_to_string(log).unwrap_or_default();
             let last = text.lines().rev().find(|line| !line.trim().is_empty());
-            say_that_it_goes_on(what, begin, last);
+            print_progress(what, begin, last);
         }
         std::thread::sleep(Duration::from_millis(100));
     };
@@ -172,32 +177,32 @@ pub fn aside(what: &str, command: &mut Command, log: &Path) -> Result<()> {
 pub fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(skep_tests::workspace()).args(arguments);
-    let told = std::env::vars_os().map(|(name, _)| name);
-    for name in told.filter(|name| is_of_this_package(&name.to_string_lossy())) {
+    let inherited = std::env::vars_os().map(|(name, _)| name);
+    for name in inherited.filter(|name| is_package_variable(&name.to_string_lossy())) {
         command.env_remove(name);
     }
     command
 }
 
 /// Wraps a command so that it is killed when the thread that started it exits for any reason (prctl(2), PR_SET_PDEATHSIG).
-pub fn bound(command: &Command) -> Command {
-    let mut bound = Command::new("setpriv");
-    bound
+pub fn with_pdeathsig(command: &Command) -> Command {
+    let mut wrapped = Command::new("setpriv");
+    wrapped
         .args(["--pdeathsig", "KILL", "--"])
         .arg(command.get_program())
         .args(command.get_args());
     if let Some(directory) = command.get_current_dir() {
-        bound.current_dir(directory);
+        wrapped.current_dir(directory);
     }
     for (name, value) in command.get_envs() {
         match value {
-            Some(value) => bound.env(name, value),
-            None => bound.env_remove(name),
+            Some(value) => wrapped.env(name, value),
+            None => wrapped.env_remove(name),
         };
     }
-    bound
+    wrapped
 }
 
-fn is_of_this_package(variable: &str) -> bool {
+fn is_package_variable(variable: &str) -> bool {
     variable.starts_with("CARGO_PKG_") || variable.starts_with("CARGO_MANIFEST_")
 }

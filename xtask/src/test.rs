@@ -111,14 +111,14 @@ fn prepare(layers: &mut Vec<Layer>, allow_skips: bool) -> Result<Summary> {
     summary.check(allow_skips)?;
     let needs_programs = layers.iter().any(|layer| layer.needs_ebpf_programs());
     let mut purposes = vec![Purpose::Agent, Purpose::TestRunner];
-    purposes.extend(needs_programs.then_some(Purpose::Programs));
+    purposes.extend(needs_programs.then_some(Purpose::Ebpf));
     purposes.extend(layers.iter().flat_map(|layer| layer.purposes()));
     setup::run_only(&purposes, false)?;
     summary.events.extend(skip_unsupported(layers, true));
     summary.check(allow_skips)?;
     if needs_programs {
         if !build_ebpf::is_up_to_date()? {
-            ahead::begin();
+            ahead::start();
         }
         build_ebpf::run()?;
     }
@@ -159,7 +159,7 @@ fn run_search(topic: &str, layer: Layer, options: &Options) -> Result<()> {
 /// Builds all layers at once, because most layers alone would keep only one core busy.
 fn build(layers: &[Layer], release: bool) -> Result<()> {
     let targets = layer::targets(layers);
-    let compile = || step::loud("build the tests", cargo_test(&targets).arg("--no-run"));
+    let compile = || step::run_verbose("build the tests", cargo_test(&targets).arg("--no-run"));
     // mmdebstrap waits for the network, and uses one core at most.
     let make_tree = || match layers.contains(&Layer::Machines) {
         true => tree::make().map(drop).context("make the files of the machines"),
@@ -167,7 +167,7 @@ fn build(layers: &[Layer], release: bool) -> Result<()> {
     };
     step::timed("build the tests", || match layers {
         [Layer::Unit] => compile(),
-        _ => build_agent::with_testbox(|| step::side_by_side(vec![Box::new(compile), Box::new(make_tree)])),
+        _ => build_agent::with_testbox(|| step::run_parallel(vec![Box::new(compile), Box::new(make_tree)])),
     })?;
     if layers.iter().any(|layer| layer.has_nodes()) {
         build_agent::run(release)?;
@@ -188,8 +188,12 @@ fn runner(layers: &[Layer], release: bool) -> Result<Runner> {
     };
     fs::write(&runner.report, "").with_context(|| format!("write {}", runner.report.display()))?;
     if layers.contains(&Layer::Machines) {
-        step::timed("make two packages", || package::make_two_versions(&runner.agent))?;
-        step::timed("make a repository", || trial::make_repository(&package::now()))?;
+        step::timed("make two packages", || {
+            package::build_upgrade_packages(&runner.agent)
+        })?;
+        step::timed("make a repository", || {
+            trial::make_repository(&package::current_package())
+        })?;
         runner.released = previous::package()?;
     }
     Ok(runner)

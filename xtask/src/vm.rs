@@ -17,9 +17,9 @@ use skep_tests::command::quote;
 use skep_tests::{newest_nft, target_dir, testbox};
 
 use self::kernel::Kernel;
-use self::machine::{Machine, Pace};
+use self::machine::{CpuMode, Machine};
 use crate::architecture::{Architecture, Program};
-use crate::setup::{self, Purpose, need_root};
+use crate::setup::{self, Purpose, require_root};
 use crate::{build_agent, build_ebpf, step};
 
 /// The test targets that depend on the kernel, each with the tests to skip. No skipped test hides a bug. Without KVM, the CPU is too slow for the leases of floating IPs, for a flood, and for the packet rate of the restart test. Linux 6.1 has no tcx, and does not count the entries of a map.
@@ -38,7 +38,7 @@ const FOLDER_TESTS: &str = "traced freeze_reads mmap";
 const SWARM: &str = "swarm";
 /// The target that migrates two machines from Docker Swarm to Skep (`vm/mesh.rs`). It runs only if it is named.
 const MACHINES: &str = "machines";
-const NAMES: [&str; TARGETS.len() + 2] = [
+const TARGET_NAMES: [&str; TARGETS.len() + 2] = [
     TARGETS[0].0,
     TARGETS[1].0,
     TARGETS[2].0,
@@ -46,9 +46,9 @@ const NAMES: [&str; TARGETS.len() + 2] = [
     SWARM,
     MACHINES,
 ];
-const MEMORY_OF_TESTS: &str = "6G";
+const TEST_MEMORY: &str = "6G";
 /// The smallest host that `docs/install.md` allows.
-const MEMORY_OF_SWARM: &str = "512M";
+const SWARM_MEMORY: &str = "512M";
 
 /// What to run.
 #[derive(Clone, Debug, clap::Args)]
@@ -56,7 +56,7 @@ pub struct Options {
     /// Runs only the tests whose names contain one of these words.
     filters: Vec<String>,
     /// Runs only these targets.
-    #[arg(long = "target", value_parser = NAMES)]
+    #[arg(long = "target", value_parser = TARGET_NAMES)]
     targets: Vec<String>,
     /// The architecture of the virtual machine.
     #[arg(long, value_enum, default_value_t = Architecture::NATIVE)]
@@ -73,55 +73,59 @@ pub struct Options {
 }
 
 impl Options {
-    fn has(&self, target: &str) -> bool {
+    fn is_selected(&self, target: &str) -> bool {
         match self.targets.is_empty() {
             true if target == MACHINES => false,
             // The swarm has no tests with names that a filter could match.
             true => target != SWARM || self.filters.is_empty(),
-            false => self.targets.iter().any(|word| word == target),
+            false => self.targets.iter().any(|name| name == target),
         }
     }
 }
 
 /// Builds the tests on the host and runs them in the guest.
 pub fn run(options: &Options) -> Result<()> {
-    need_root("a virtual machine with this machine's files")?;
+    require_root("a virtual machine with this machine's files")?;
     ensure!(
         options.arch.is_native() || !options.kvm,
         "KVM cannot run another architecture: leave --kvm out"
     );
     ensure!(
-        options.program.is_none() || options.has(SWARM) || options.has(MACHINES),
+        options.program.is_none() || options.is_selected(SWARM) || options.is_selected(MACHINES),
         "only the targets swarm and machines use --program"
     );
     ensure!(
-        options.arch.is_native() || !options.has(MACHINES),
+        options.arch.is_native() || !options.is_selected(MACHINES),
         "the target machines cannot run on another architecture"
     );
-    setup::compiler_for(options.arch)?;
-    let needs: &[Purpose] = match options.arch.is_native() {
+    setup::install_cross_compiler(options.arch)?;
+    let purposes: &[Purpose] = match options.arch.is_native() {
         true => Purpose::TEST,
-        false => &[Purpose::Nodes, Purpose::Trees],
+        false => &[Purpose::Nodes, Purpose::Rootfs],
     };
-    setup::run(needs, false)?;
+    setup::run(purposes, false)?;
     setup::run(&[Purpose::VirtualMachine], false)?;
     if options.arch == Architecture::Arm64 {
         setup::run(&[Purpose::Arm64Machine], false)?;
     }
-    let folder = std::path::absolute(target_dir().join("vm").join(options.arch.debian()))?;
-    fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
+    let dir = std::path::absolute(target_dir().join("vm").join(options.arch.debian_name()))?;
+    fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
     let mut machine = Machine {
         kernel: step::timed("the kernel", || {
-            Kernel::get(&folder, options.arch, options.kernel.as_deref())
+            Kernel::get(&dir, options.arch, options.kernel.as_deref())
         })?,
-        folder,
-        pace: if options.kvm { Pace::Kvm } else { Pace::Emulated },
+        dir,
+        cpu_mode: if options.kvm {
+            CpuMode::Kvm
+        } else {
+            CpuMode::Emulated
+        },
     };
-    if options.has(SWARM) {
+    if options.is_selected(SWARM) {
         run_swarm(&machine, options)?;
     }
     if !options.arch.is_native() {
-        machine.pace = Pace::Counted;
+        machine.cpu_mode = CpuMode::InstructionCounted;
     }
     run_tests(&machine, options)
 }
@@ -129,17 +133,17 @@ pub fn run(options: &Options) -> Result<()> {
 /// Returns the `skep` program that the guest runs.
 fn program(options: &Options) -> Result<Program> {
     let program = match &options.program {
-        Some(path) => Program::at(path)?,
+        Some(path) => Program::from_path(path)?,
         None => {
             build_ebpf::run()?;
-            Program::at(&build_agent::for_architecture(options.arch, true)?)?
+            Program::from_path(&build_agent::for_architecture(options.arch, true)?)?
         }
     };
     ensure!(
         program.architecture == options.arch,
         "{} needs --arch {}",
         program.path.display(),
-        program.architecture.debian()
+        program.architecture.debian_name()
     );
     Ok(program)
 }
@@ -147,23 +151,23 @@ fn program(options: &Options) -> Result<Program> {
 fn run_swarm(machine: &Machine, options: &Options) -> Result<()> {
     let program = program(options)?;
     // The guest does not see all folders of this machine.
-    let copy = machine.folder.join("skep");
+    let copy = machine.dir.join("skep");
     fs::copy(&program.path, &copy).with_context(|| format!("copy {}", program.path.display()))?;
     let command = format!("sh xtask/src/vm/swarm.sh {}", quote(&copy.to_string_lossy()));
     let what = format!("a swarm on Linux {}", machine.kernel.release);
-    step::timed(&what, || machine::run(machine, MEMORY_OF_SWARM, &[command]))
+    step::timed(&what, || machine::run(machine, SWARM_MEMORY, &[command]))
 }
 
 fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
     let mut commands = Vec::new();
-    for (name, skipped) in TARGETS.into_iter().filter(|(name, _)| options.has(name)) {
+    for (name, skipped) in TARGETS.into_iter().filter(|(name, _)| options.is_selected(name)) {
         build_ebpf::run()?;
         let program = step::timed(&format!("build the tests of {name}"), || {
             build(name, options.arch)
         })?;
         let helpers = match name == "network" && !options.arch.is_native() {
             true => step::timed("the helpers of the nodes", || {
-                foreign_helpers(&machine.folder, options.arch)
+                foreign_helpers(&machine.dir, options.arch)
             })?,
             false => String::new(),
         };
@@ -173,7 +177,7 @@ fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
         };
         commands.push(format!("{helpers} {program} {skipped} {filters}"));
     }
-    if options.has(MACHINES) {
+    if options.is_selected(MACHINES) {
         build_ebpf::run()?;
         let tests = step::timed("build the tests of machines", || build(MACHINES, options.arch))?;
         commands.push(mesh::command(&program(options)?.path, &tests)?);
@@ -182,16 +186,16 @@ fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
         return Ok(());
     }
     let what = format!("tests on Linux {}", machine.kernel.release);
-    step::timed(&what, || machine::run(machine, MEMORY_OF_TESTS, &commands))
+    step::timed(&what, || machine::run(machine, TEST_MEMORY, &commands))
 }
 
 /// Builds the helpers that test nodes need, because a foreign guest has no compiler and no network. Returns the environment variable that points the tests to them.
-fn foreign_helpers(folder: &Path, architecture: Architecture) -> Result<String> {
-    newest_nft::install_in(folder, architecture.debian())?;
-    let testbox = testbox::build_for(&architecture.rust(), Some(&architecture.tool("gcc")))?;
+fn foreign_helpers(dir: &Path, architecture: Architecture) -> Result<String> {
+    newest_nft::install_in(dir, architecture.debian_name())?;
+    let testbox = testbox::build_for(&architecture.rust_target(), Some(&architecture.tool("gcc")))?;
     Ok(format!(
         "{}={}",
-        testbox::PREBUILT,
+        testbox::PREBUILT_VAR,
         quote(&testbox.to_string_lossy())
     ))
 }
@@ -200,17 +204,17 @@ fn foreign_helpers(folder: &Path, architecture: Architecture) -> Result<String> 
 fn build(target: &str, architecture: Architecture) -> Result<String> {
     let arguments = ["test", "--locked", "--workspace", "--no-run", "--test", target];
     let mut command = step::cargo(&arguments);
-    architecture.compile_with(&mut command);
+    architecture.configure_cargo(&mut command);
     command.arg("--message-format=json-render-diagnostics");
     let output = command.stderr(Stdio::inherit()).output().context("cargo")?;
     ensure!(output.status.success(), "cargo: {}", output.status);
     let lines = String::from_utf8(output.stdout)?;
     let mut programs = lines.lines().filter_map(|line| {
         let message: Value = serde_json::from_str(line).ok()?;
-        let is_it = message["target"]["name"] == target;
+        let is_target = message["target"]["name"] == target;
         message["executable"]
             .as_str()
-            .filter(|_| is_it)
+            .filter(|_| is_target)
             .map(ToString::to_string)
     });
     programs

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use skep_host::config::File;
-use skep_host::logging::Log;
+use skep_host::config::ConfigFile;
+use skep_host::logging::LogOptions;
 use skep_host::options;
 use skep_host::say_error;
 
@@ -37,7 +37,7 @@ pub mod ui;
 pub mod upgrade;
 pub mod volume;
 
-use skep_client::output::{Format, Output};
+use skep_client::output::Output;
 
 /// Docker Swarm mode on an eBPF data plane.
 #[derive(Debug, Parser)]
@@ -61,7 +61,7 @@ pub enum Command {
         #[arg(long)]
         control: PathBuf,
         #[command(flatten)]
-        log: Log,
+        log: LogOptions,
     },
     /// Serve the socket that plain docker commands use; started by systemd
     #[command(hide = true)]
@@ -70,7 +70,7 @@ pub enum Command {
         #[arg(long, env = "SKEP_SOCKET", default_value = options::DEFAULT_SOCKET)]
         socket: PathBuf,
         #[command(flatten)]
-        log: Log,
+        log: LogOptions,
     },
     /// Make Docker stop all containers when the host shuts down; started by systemd
     #[command(hide = true)]
@@ -188,9 +188,9 @@ pub enum Command {
 /// # Errors
 /// The command is `agent` and the configuration file is invalid. The agent's helper processes and all other commands fall back to the defaults.
 pub fn parse() -> anyhow::Result<Cli> {
-    let file = File::read();
+    let file = ConfigFile::read();
     let command = match &file {
-        Ok(file) => file.defaults_of(Cli::command()),
+        Ok(file) => file.apply_defaults(Cli::command()),
         Err(_) => Cli::command(),
     };
     let matches = command.get_matches();

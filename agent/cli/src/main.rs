@@ -11,7 +11,7 @@ use crate::commands::{
     volume,
 };
 use skep_docker::socket::switch;
-use skep_host::io::memory::{forbid_dumps, keep_little};
+use skep_host::io::memory::{disable_core_dumps, purge_eagerly};
 use skep_host::{docker_socket, logging, say};
 use skep_migrate::engine;
 use skep_node::{daemon, socket_relay};
@@ -34,11 +34,11 @@ fn run(command: Command) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     match command {
         Command::Agent(options) => {
-            keep_little();
-            forbid_dumps()?;
-            logging::begin(&options.log)?;
-            choose_provider()?;
-            end_on_panic();
+            purge_eagerly();
+            disable_core_dumps()?;
+            logging::init(&options.log)?;
+            install_tls_provider()?;
+            abort_on_panic();
             runtime.block_on(skep_node::agent::run(options))
         }
         Command::Tunnel {
@@ -46,19 +46,19 @@ fn run(command: Command) -> anyhow::Result<()> {
             control,
             log,
         } => {
-            logging::begin(&log)?;
-            end_on_panic();
+            logging::init(&log)?;
+            abort_on_panic();
             Ok(runtime.block_on(skep_wireguard::process::run(address, &control))?)
         }
         Command::Relay { socket, log } => {
-            logging::begin(&log)?;
-            runtime.block_on(socket_relay::run(socket, docker_socket::MOVED.into()))
+            logging::init(&log)?;
+            runtime.block_on(socket_relay::run(socket, docker_socket::ENGINE_SOCKET.into()))
         }
         Command::Shutdown => runtime.block_on(skep_node::shutdown::run()),
-        Command::Uninstall { keep: true, agent } => daemon::keep(&agent),
+        Command::Uninstall { keep: true, agent } => daemon::save_for_purge(&agent),
         Command::Uninstall { keep: false, agent } => {
-            logging::begin(&agent.log)?;
-            choose_provider()?;
+            logging::init(&agent.log)?;
+            install_tls_provider()?;
             runtime.block_on(daemon::uninstall(&agent))
         }
         Command::DockerSocket {
@@ -90,9 +90,9 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Upgrade { command } => runtime.block_on(upgrade::run(command)),
         Command::Gateway { command } => {
             if let GatewayCommand::Run(log) | GatewayCommand::Work(log) = &command {
-                logging::begin(log)?;
-                choose_provider()?;
-                end_on_panic();
+                logging::init(log)?;
+                install_tls_provider()?;
+                abort_on_panic();
             }
             runtime.block_on(gateway::run(command))
         }
@@ -108,13 +108,13 @@ fn run(command: Command) -> anyhow::Result<()> {
 }
 
 /// Call this before anything that could pick another provider: two TLS providers in one process cause a panic.
-fn choose_provider() -> anyhow::Result<()> {
+fn install_tls_provider() -> anyhow::Result<()> {
     let chosen = rustls::crypto::ring::default_provider().install_default();
     chosen.map_err(|_| anyhow::anyhow!("a TLS provider is installed already"))
 }
 
 /// Aborts the process on a panic, so that it is restarted. The kernel keeps forwarding meanwhile, and a partly working agent would be worse.
-fn end_on_panic() {
+fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         print(info);

@@ -29,12 +29,12 @@ impl Format {
     /// Like [`Self::print`], but keeps the keys in the order of the struct's fields.
     pub fn print_unsorted<T: Serialize>(
         self,
-        answer: T,
+        response: T,
         table: impl FnOnce(T) -> String,
     ) -> anyhow::Result<()> {
         match self {
-            Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
-            Format::Table => say!("{}", table(answer)),
+            Format::Json => say!("{}", serde_json::to_string_pretty(&response)?),
+            Format::Table => say!("{}", table(response)),
         }
         Ok(())
     }

@@ -9,14 +9,14 @@ use skep_host::say_error;
 /// Fails unless `yes` is set or the user answers with yes.
 pub fn confirm(yes: bool, question: &str) -> anyhow::Result<()> {
     ensure!(
-        yes || matches!(answer(&format!("{question} [y/N]"))?.as_str(), "y" | "Y" | "yes"),
+        yes || matches!(prompt(&format!("{question} [y/N]"))?.as_str(), "y" | "Y" | "yes"),
         "nothing was changed. The option --yes goes on without a question"
     );
     Ok(())
 }
 
 /// Prints the question if standard input is a terminal, and reads one line.
-fn answer(question: &str) -> anyhow::Result<String> {
+fn prompt(question: &str) -> anyhow::Result<String> {
     if stdin().is_terminal() {
         say_error!("{question}");
     }
@@ -25,15 +25,15 @@ fn answer(question: &str) -> anyhow::Result<String> {
     Ok(line.trim().to_string())
 }
 
-/// Like [`answer`], but a terminal does not show what the user types.
-pub fn hidden_answer(question: &str) -> anyhow::Result<String> {
+/// Like [`input`], but a terminal does not show what the user types.
+pub fn prompt_hidden(question: &str) -> anyhow::Result<String> {
     let Ok(usual) = tcgetattr(stdin()) else {
-        return answer(question);
+        return prompt(question);
     };
     let mut hidden = usual.clone();
     hidden.local_flags.remove(LocalFlags::ECHO);
     tcsetattr(stdin(), SetArg::TCSANOW, &hidden).context("switch the terminal's echo off")?;
-    let answer = answer(question);
+    let input = prompt(question);
     tcsetattr(stdin(), SetArg::TCSANOW, &usual).context("switch the terminal's echo on")?;
-    answer
+    input
 }

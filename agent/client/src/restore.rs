@@ -3,10 +3,10 @@
 use skep_model::restore::{AddressOptions, RestoreRequest};
 use skep_orchestrator::backup::BackupKey;
 
-use crate::{decode, post_slowly};
+use crate::{decode, post_long_running};
 
 #[derive(Debug, clap::Args)]
-pub struct Addresses {
+pub struct AddressArgs {
     /// Address or interface by which other nodes reach this host, if it has several
     #[arg(long, value_name = "ADDRESS[:PORT]")]
     advertise_addr: Option<String>,
@@ -18,8 +18,8 @@ pub struct Addresses {
     data_path_addr: Option<String>,
 }
 
-impl From<Addresses> for AddressOptions {
-    fn from(addresses: Addresses) -> AddressOptions {
+impl From<AddressArgs> for AddressOptions {
+    fn from(addresses: AddressArgs) -> AddressOptions {
         AddressOptions {
             listen: addresses.listen_addr.unwrap_or_default(),
             advertise: addresses.advertise_addr.unwrap_or_default(),
@@ -35,5 +35,5 @@ pub async fn send(file: Vec<u8>, key: &BackupKey, addresses: AddressOptions) -> 
         addresses,
     };
     let body = [serde_json::to_vec(&request)?, vec![b'\n'], file].concat();
-    decode(&post_slowly("/skep/restore", body.into()).await?)
+    decode(&post_long_running("/skep/restore", body.into()).await?)
 }

@@ -17,37 +17,37 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::token::{Grant, Key};
-use crate::{Named, fingerprint, serve};
+use crate::{CertificateLookup, fingerprint, serve};
 
 mod named;
 
 /// The delay before retrying a port that was in use.
-const RETRY: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The maximum lifetime of a link, in seconds.
-const LONGEST: i64 = 30 * 24 * 3600;
+const MAX_LINK_LIFETIME_SECS: i64 = 30 * 24 * 3600;
 
 /// Whether this node serves the dashboard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Stand {
+pub enum DashboardStatus {
     #[default]
     Off,
     On(SocketAddr),
     /// The dashboard cannot be served, for this reason.
-    Hindered(String),
+    Failed(String),
 }
 
 /// Runs forever.
 pub async fn run(
     mut manager: watch::Receiver<Option<Arc<Manager>>>,
     api: PathBuf,
-    stand: watch::Sender<Stand>,
+    status: watch::Sender<DashboardStatus>,
     clock: Clock,
 ) {
     loop {
         let own = manager.borrow_and_update().clone();
         let work = async {
             match own {
-                Some(own) => follow(own.state(), &api, &stand, &clock).await,
+                Some(own) => watch_settings(own.state(), &api, &status, &clock).await,
                 None => std::future::pending().await,
             }
         };
@@ -55,24 +55,24 @@ pub async fn run(
             () = work => {}
             changed = manager.changed() => if changed.is_err() { return },
         }
-        stand.send_replace(Stand::Off);
+        status.send_replace(DashboardStatus::Off);
     }
 }
 
-async fn follow(
+async fn watch_settings(
     mut states: watch::Receiver<Arc<ClusterState>>,
     api: &Path,
-    stand: &watch::Sender<Stand>,
+    status: &watch::Sender<DashboardStatus>,
     clock: &Clock,
 ) {
-    let named = named::named(states.clone(), clock.clone());
+    let certificates = named::resolver(states.clone(), clock.clone());
     loop {
-        let now = settings(&states.borrow_and_update());
-        let is_new = |state: &Arc<ClusterState>| settings(state) != now;
+        let current = settings(&states.borrow_and_update());
+        let is_new = |state: &Arc<ClusterState>| settings(state) != current;
         let mut later = states.clone();
         let ended = async { later.wait_for(is_new).await.is_err() };
         tokio::select! {
-            () = page(now.clone(), &named, api, stand) => {}
+            () = serve_dashboard(current.clone(), &certificates, api, status) => {}
             ended = ended => if ended {
                 // The manager has stopped. The caller cancels this future when it sees that.
                 return std::future::pending().await;
@@ -82,30 +82,30 @@ async fn follow(
 }
 
 /// Serves the dashboard until this future is dropped. After a failure, returns once the retry delay is over.
-async fn page(
+async fn serve_dashboard(
     settings: Result<Option<Settings>, String>,
-    named: &Named,
+    certificates: &CertificateLookup,
     api: &Path,
-    stand: &watch::Sender<Stand>,
+    status: &watch::Sender<DashboardStatus>,
 ) {
     let settings = match settings {
         Ok(Some(settings)) => settings,
         Ok(None) => {
-            stand.send_replace(Stand::Off);
+            status.send_replace(DashboardStatus::Off);
             return std::future::pending().await;
         }
         Err(reason) => {
-            stand.send_replace(Stand::Hindered(reason));
+            status.send_replace(DashboardStatus::Failed(reason));
             return std::future::pending().await;
         }
     };
     let address = settings.listen;
     let reason = match serve::listen(address) {
         Ok(listener) => {
-            stand.send_replace(Stand::On(address));
+            status.send_replace(DashboardStatus::On(address));
             let settings = serve::Settings {
                 pem: settings.pem,
-                named: Arc::clone(named),
+                lookup_certificate: Arc::clone(certificates),
                 allows_changes: settings.allows_changes,
                 api: api.to_path_buf(),
             };
@@ -116,22 +116,22 @@ async fn page(
         }
         Err(error) => format!("listen on {address}: {error}"),
     };
-    stand.send_replace(Stand::Hindered(reason));
-    sleep(RETRY).await;
+    status.send_replace(DashboardStatus::Failed(reason));
+    sleep(RETRY_DELAY).await;
 }
 
 /// The status that `skep ui on` polls.
-pub fn shown(state: &ClusterState, stand: &Stand) -> UiStatus {
-    let wanted = settings(state).ok().flatten().map(|settings| settings.listen);
+pub fn status_json(state: &ClusterState, status: &DashboardStatus) -> UiStatus {
+    let desired = settings(state).ok().flatten().map(|settings| settings.listen);
     UiStatus {
-        is_served: Some(matches!(stand, Stand::On(address) if Some(*address) == wanted)),
-        problem: finding(stand).map(|finding| finding.line()),
+        is_served: Some(matches!(status, DashboardStatus::On(address) if Some(*address) == desired)),
+        problem: finding(status).map(|finding| finding.to_line()),
     }
 }
 
 /// The warning for `skep status` and `skep doctor` if the dashboard cannot be served.
-pub fn finding(stand: &Stand) -> Option<Finding> {
-    let Stand::Hindered(reason) = stand else {
+pub fn finding(status: &DashboardStatus) -> Option<Finding> {
+    let DashboardStatus::Failed(reason) = status else {
         return None;
     };
     let text = format!("this node does not serve the live page: {reason}");
@@ -140,11 +140,11 @@ pub fn finding(stand: &Stand) -> Option<Finding> {
 }
 
 /// Returns a host name that resolves to the dashboard, and for which the gateway has a certificate. `now` is in Unix seconds.
-pub async fn name(state: &ClusterState, now: i64) -> Option<String> {
+pub async fn host_name(state: &ClusterState, now: i64) -> Option<String> {
     let listen = settings(state).ok().flatten()?.listen;
     match listen.ip().is_loopback() {
         true => None,
-        false => named::name(state, listen, now).await,
+        false => named::host_name(state, listen, now).await,
     }
 }
 
@@ -152,9 +152,9 @@ pub async fn name(state: &ClusterState, now: i64) -> Option<String> {
 ///
 /// # Errors
 /// When the dashboard is off, or the requested link is not allowed.
-pub fn link(
+pub fn create_link(
     state: &ClusterState,
-    stand: &Stand,
+    dashboard: &DashboardStatus,
     (own, name): (&str, Option<&str>),
     (time, can_change): (&str, bool),
     now: i64,
@@ -167,32 +167,32 @@ pub fn link(
             "the live page is off: 'skep ui on' switches it on".to_string(),
         )
     })?;
-    if let Some(finding) = finding(stand) {
-        return Err(refused(503, finding.line()));
+    if let Some(finding) = finding(dashboard) {
+        return Err(refused(503, finding.to_line()));
     }
     if can_change && !settings.allows_changes {
         let text = "the live page is for reading only: 'skep ui on --allow-changes' changes that";
         return Err(refused(409, text.to_string()));
     }
     let seconds = duration::parse(time).map(|nanos| nanos / 1_000_000_000);
-    let seconds = seconds.filter(|seconds| (1..=LONGEST).contains(seconds));
+    let seconds = seconds.filter(|seconds| (1..=MAX_LINK_LIFETIME_SECS).contains(seconds));
     let seconds = seconds.ok_or_else(|| {
         let text = format!("a link cannot work for {time:?}: expected up to 30 days, such as 30m or 8h");
         refused(400, text)
     })?;
     let grant = Grant {
-        until: now + seconds,
+        expires_at: now + seconds,
         can_change,
     };
     let token = Key::new(&settings.pem).sign(grant);
     let fingerprint = fingerprint(&settings.pem).map_err(|error| refused(500, chain(&error)))?;
     let host = match name {
         Some(name) => format!("{name}:{}", settings.listen.port()),
-        None => host(settings.listen, own),
+        None => authority(settings.listen, own),
     };
     Ok(UiLink {
         link: format!("https://{host}/#{token}"),
-        until: grant.until,
+        until: grant.expires_at,
         fingerprint: name.is_none().then_some(fingerprint),
         listen: settings.listen.to_string(),
         is_local: settings.listen.ip().is_loopback(),
@@ -201,7 +201,7 @@ pub fn link(
 }
 
 /// The `host:port` at which browsers reach the dashboard. `own` is this node's address.
-fn host(listen: SocketAddr, own: &str) -> String {
+fn authority(listen: SocketAddr, own: &str) -> String {
     let port = listen.port();
     match listen.ip() {
         IpAddr::V4(Ipv4Addr::LOCALHOST) => format!("localhost:{port}"),
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn links_name_an_address_that_browsers_reach() {
-        let host = |listen: &str, own: &str| host(listen.parse().unwrap(), own);
+        let host = |listen: &str, own: &str| authority(listen.parse().unwrap(), own);
         assert_eq!(host("127.0.0.1:2378", "192.0.2.1"), "localhost:2378");
         assert_eq!(host("0.0.0.0:2378", "192.0.2.1"), "192.0.2.1:2378");
         assert_eq!(host("[::]:2378", "2001:db8::1"), "[2001:db8::1]:2378");

@@ -11,4 +11,4 @@ mod io;
 pub mod serve;
 
 pub use self::core::token;
-pub use io::tls::{CertificateError, Named, fingerprint};
+pub use io::tls::{CertificateError, CertificateLookup, fingerprint};

@@ -19,9 +19,9 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use crate::core::token::Key;
-use crate::io::tls::{self, CertificateError, Named};
-use answer::{Server, answer};
-use visit::{Visit, Visits};
+use crate::io::tls::{self, CertificateError, CertificateLookup};
+use answer::{Server, handle_request};
+use visit::{ConnectionLimiter, ConnectionPermit};
 
 mod answer;
 #[cfg(test)]
@@ -29,15 +29,15 @@ mod tests;
 mod visit;
 
 /// The max number of concurrent streams of an HTTP/2 connection.
-const STREAMS: u32 = 64;
+const MAX_STREAMS: u32 = 64;
 /// How long to wait for the headers of a request, and for the response to a ping.
-const PATIENCE: Duration = Duration::from_secs(15);
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often an idle HTTP/2 client is pinged.
-const PING: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long in-flight responses may take to finish when a connection without a valid token is closed.
-const FAREWELL: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The max size of the headers of an HTTP/1 request, in bytes. Browsers also send the cookies of other services on the same host.
-const HEAD: usize = 64 << 10;
+const MAX_HEADER_SIZE: usize = 64 << 10;
 
 /// The server's settings, which the agent supplies.
 #[derive(Clone)]
@@ -45,7 +45,7 @@ pub struct Settings {
     /// The default certificate and its key. Anyone who has them can also create access links.
     pub pem: String,
     /// Looks up browser-trusted certificates, which exist for some host names.
-    pub named: Named,
+    pub lookup_certificate: CertificateLookup,
     /// Whether links may allow changes at all.
     pub allows_changes: bool,
     /// The Unix socket of this node's API.
@@ -72,56 +72,61 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 /// # Errors
 /// Fails if the certificate cannot be used.
 pub async fn serve(listener: TcpListener, settings: Settings) -> Result<Infallible, CertificateError> {
-    let acceptor = TlsAcceptor::from(tls::config(&settings.pem, settings.named)?);
+    let acceptor = TlsAcceptor::from(tls::config(&settings.pem, settings.lookup_certificate)?);
     let server = Arc::new(Server {
         key: Key::new(&settings.pem),
         allows_changes: settings.allows_changes,
         api: settings.api,
     });
-    let visits = Visits::default();
-    let talk = |stream, client| {
-        let visit = Arc::new(visits.begin(client));
-        let connection = connection(Arc::clone(&server), Arc::clone(&visit), acceptor.clone(), stream);
+    let limiter = ConnectionLimiter::default();
+    let handle = |stream, client| {
+        let permit = Arc::new(limiter.acquire(client));
+        let connection = serve_connection(Arc::clone(&server), Arc::clone(&permit), acceptor.clone(), stream);
         async move {
             tokio::select! {
                 biased;
-                () = visit.pushed_out() => {}
-                () = visit.overdue(FAREWELL) => {}
+                () = permit.evicted() => {}
+                () = permit.expired(LINGER_TIMEOUT) => {}
                 () = connection => {}
             }
         }
     };
-    Ok(accept(&listener, &mut JoinSet::new(), talk).await)
+    Ok(accept(&listener, &mut JoinSet::new(), handle).await)
 }
 
-async fn connection(server: Arc<Server>, visit: Arc<Visit>, acceptor: TlsAcceptor, stream: TcpStream) {
+async fn serve_connection(
+    server: Arc<Server>,
+    permit: Arc<ConnectionPermit>,
+    acceptor: TlsAcceptor,
+    stream: TcpStream,
+) {
     let Ok(stream) = acceptor.accept(stream).await else {
         // A browser that does not trust the certificate closes the connection.
         return;
     };
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     let service = service_fn(|request| {
-        let (server, visit) = (Arc::clone(&server), Arc::clone(&visit));
-        async move { Ok::<_, Infallible>(answer(&server, &visit, request).await) }
+        let (server, permit) = (Arc::clone(&server), Arc::clone(&permit));
+        async move { Ok::<_, Infallible>(handle_request(&server, &permit, request).await) }
     });
     let stream = TokioIo::new(stream);
     let ended = if is_http2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
-            .max_concurrent_streams(STREAMS)
-            .keep_alive_interval(PING)
-            .keep_alive_timeout(PATIENCE);
+            .max_concurrent_streams(MAX_STREAMS)
+            .keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(READ_TIMEOUT);
         let connection = builder.serve_connection(stream, service);
-        run(connection, &visit, http2::Connection::graceful_shutdown).await
+        run(connection, &permit, http2::Connection::graceful_shutdown).await
     } else {
         let mut builder = http1::Builder::new();
         builder
             .timer(TokioTimer::new())
-            .header_read_timeout(PATIENCE)
-            .max_buf_size(HEAD);
+            .header_read_timeout(READ_TIMEOUT)
+            .max_buf_size(MAX_HEADER_SIZE);
         let connection = builder.serve_connection(stream, service);
-        run(connection, &visit, http1::Connection::graceful_shutdown).await
+        run(connection, &permit, http1::Connection::graceful_shutdown).await
     };
     if let Err(error) = ended {
         tracing::debug!(error = %chain(&error), "a connection to the live page ended");
@@ -129,11 +134,15 @@ async fn connection(server: Arc<Server>, visit: Arc<Visit>, acceptor: TlsAccepto
 }
 
 /// Runs a connection. When it expires, `close` starts a graceful shutdown. A browser that is still loading the page then reconnects.
-async fn run<C: Future>(connection: C, visit: &Visit, close: impl FnOnce(Pin<&mut C>)) -> C::Output {
+async fn run<C: Future>(
+    connection: C,
+    permit: &ConnectionPermit,
+    close: impl FnOnce(Pin<&mut C>),
+) -> C::Output {
     let mut connection = pin!(connection);
     tokio::select! {
         ended = &mut connection => return ended,
-        () = visit.overdue(Duration::ZERO) => close(connection.as_mut()),
+        () = permit.expired(Duration::ZERO) => close(connection.as_mut()),
     }
     connection.await
 }

@@ -15,12 +15,12 @@ use bollard::models::{
 use bollard::query_parameters::*;
 use bollard::{ClientVersion, Docker};
 use futures_util::{Stream, StreamExt};
-use skep_host::causes::{chain, without_passwords};
+use skep_host::causes::{chain, redact_passwords};
 use skep_model::{GenericResource, NetworkAttachment, NodeDescription, Platform};
 use tokio::sync::watch;
 
 use crate::core::container::Container;
-use crate::core::remap::Remap;
+use crate::core::remap::UsernsRemap;
 
 pub mod backups;
 pub mod create;
@@ -32,17 +32,17 @@ pub mod pulls;
 mod state;
 pub mod volumes;
 
-use create::{Creation, label};
+use create::{CreateParams, label};
 
 /// The name of Skep's network driver, and of the driver's socket.
 pub const DRIVER: &str = "skep";
 /// Timeout of read-only calls.
-const READ: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of calls such as create and start, which involve the network driver and the disk.
-const CHANGE: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Oldest and newest supported API versions (1.x). Engine 20.10 has 1.41.
-const OLDEST_MINOR: usize = 41;
-const NEWEST_MINOR: usize = 48;
+const MIN_API_MINOR: usize = 41;
+const MAX_API_MINOR: usize = 48;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
@@ -61,7 +61,7 @@ pub enum EngineError {
         source: Box<BollardError>,
     },
     #[error("{operation} {object}: no answer from the Docker Engine within {seconds} s")]
-    Deadline {
+    Timeout {
         operation: &'static str,
         object: String,
         seconds: u64,
@@ -108,14 +108,14 @@ pub struct ContainerEvent {
 pub struct Engine {
     socket: PathBuf,
     api_minor: Arc<AtomicUsize>,
-    remap: watch::Sender<Remap>,
+    remap: watch::Sender<UsernsRemap>,
 }
 
 impl Engine {
     pub fn new(socket: PathBuf) -> Engine {
         Engine {
             socket,
-            api_minor: Arc::new(AtomicUsize::new(OLDEST_MINOR)),
+            api_minor: Arc::new(AtomicUsize::new(MIN_API_MINOR)),
             remap: watch::Sender::default(),
         }
     }
@@ -130,7 +130,7 @@ impl Engine {
     }
 
     /// The host ids of a container's root, as of the last [`Engine::info`].
-    pub fn remap(&self) -> Remap {
+    pub fn remap(&self) -> UsernsRemap {
         *self.remap.borrow()
     }
 
@@ -141,7 +141,7 @@ impl Engine {
         };
         // bollard's own timeout only has to be longer than any of ours.
         Docker::connect_with_unix(&self.socket.to_string_lossy(), 3600, &version)
-            .map_err(|source| failed(operation, object, source))
+            .map_err(|source| engine_error(operation, object, source))
     }
 
     /// Negotiates the API version. Call it whenever the Engine may have been replaced.
@@ -150,20 +150,26 @@ impl Engine {
     /// [`EngineError`]; the version stays as it was.
     pub async fn negotiate(&self) -> Result<(), EngineError> {
         let docker = self.client("ask the version of", "the Docker Engine")?;
-        let version = within("ask the version of", "the Docker Engine", READ, docker.version()).await?;
+        let version = with_timeout(
+            "ask the version of",
+            "the Docker Engine",
+            READ_TIMEOUT,
+            docker.version(),
+        )
+        .await?;
         let newest = version
             .api_version
             .as_deref()
             .and_then(|v| v.strip_prefix("1.")?.parse().ok());
-        let newest: usize = newest.unwrap_or(OLDEST_MINOR);
+        let newest: usize = newest.unwrap_or(MIN_API_MINOR);
         self.api_minor
-            .store(newest.clamp(OLDEST_MINOR, NEWEST_MINOR), Ordering::Relaxed);
+            .store(newest.clamp(MIN_API_MINOR, MAX_API_MINOR), Ordering::Relaxed);
         Ok(())
     }
 
     pub async fn info(&self) -> Result<EngineInfo, EngineError> {
         let docker = self.client("ask", "the Docker Engine")?;
-        let info = within("ask", "the Docker Engine", READ, docker.info()).await?;
+        let info = with_timeout("ask", "the Docker Engine", READ_TIMEOUT, docker.info()).await?;
         let state = info.swarm.as_ref().and_then(|s| s.local_node_state);
         let inactive = matches!(
             state,
@@ -171,7 +177,8 @@ impl Engine {
         );
         let data_root = PathBuf::from(info.docker_root_dir.unwrap_or_default());
         let security = info.security_options.unwrap_or_default();
-        self.remap.send_replace(Remap::of(&security, &data_root));
+        self.remap
+            .send_replace(UsernsRemap::from_engine_info(&security, &data_root));
         let labels = info.labels.unwrap_or_default();
         let plugins = plugins(info.plugins.unwrap_or_default());
         let description = NodeDescription {
@@ -186,7 +193,7 @@ impl Engine {
             engine_labels: labels
                 .iter()
                 .filter_map(|l| l.split_once('='))
-                .map(pair)
+                .map(to_owned_pair)
                 .collect(),
             plugins,
             generic: info
@@ -208,12 +215,12 @@ impl Engine {
     }
 
     /// Makes the Engine discover the volume plugins that registered through a file. It loads plugins on first use, and listing volumes uses each one. This also discovers network drivers, including ours, so a stale plugin file does not delay later lists.
-    pub async fn find_volume_drivers(&self) -> Result<(), EngineError> {
+    pub async fn discover_volume_drivers(&self) -> Result<(), EngineError> {
         let docker = self.client("find drivers of", "the Docker Engine")?;
         let none = HashMap::from([("name", vec!["no volume has this name"])]);
         let options = ListVolumesOptionsBuilder::default().filters(&none).build();
         let call = docker.list_volumes(Some(options));
-        within("find drivers of", "the Docker Engine", CHANGE, call).await?;
+        with_timeout("find drivers of", "the Docker Engine", WRITE_TIMEOUT, call).await?;
         Ok(())
     }
 
@@ -241,14 +248,16 @@ impl Engine {
     pub async fn swarm_services(&self) -> Result<Vec<(String, String)>, EngineError> {
         let docker = self.client("list", "services")?;
         let call = docker.list_services(None::<ListServicesOptions>);
-        let services = within("list", "services", READ, call).await?.into_iter();
+        let services = with_timeout("list", "services", READ_TIMEOUT, call)
+            .await?
+            .into_iter();
         Ok(services
             .filter_map(|service| Some((service.spec?.name?, service.id?)))
             .collect())
     }
 
     /// Ids of the containers that run on a network.
-    pub async fn users_of(&self, network_id: &str) -> Result<Vec<String>, EngineError> {
+    pub async fn containers_on_network(&self, network_id: &str) -> Result<Vec<String>, EngineError> {
         let list = self.list(false, Some(("network", network_id))).await?;
         Ok(list.into_iter().filter_map(|c| c.id).collect())
     }
@@ -274,33 +283,33 @@ impl Engine {
 
     async fn list(
         &self,
-        with_ended: bool,
+        include_stopped: bool,
         filter: Option<(&str, &str)>,
     ) -> Result<Vec<ContainerSummary>, EngineError> {
         let docker = self.client("list", "containers")?;
-        let mut options = ListContainersOptionsBuilder::default().all(with_ended);
+        let mut options = ListContainersOptionsBuilder::default().all(include_stopped);
         if let Some((key, value)) = filter {
             options = options.filters(&HashMap::from([(key, vec![value])]));
         }
         let call = docker.list_containers(Some(options.build()));
-        within("list", "containers", READ, call).await
+        with_timeout("list", "containers", READ_TIMEOUT, call).await
     }
 
     pub async fn inspect(&self, id: &str) -> Result<ContainerInspectResponse, EngineError> {
         let docker = self.client("inspect", id)?;
-        within("inspect", id, READ, docker.inspect_container(id, None)).await
+        with_timeout("inspect", id, READ_TIMEOUT, docker.inspect_container(id, None)).await
     }
 
     /// Lists the containers of all tasks, including those of a swarm that this node has left. List entries have no process id.
-    pub async fn task_rows(&self) -> Result<Vec<Container>, EngineError> {
+    pub async fn list_task_containers(&self) -> Result<Vec<Container>, EngineError> {
         let rows = self.list(true, Some(("label", label::TASK_ID))).await?;
-        Ok(rows.into_iter().filter_map(state::listed).collect())
+        Ok(rows.into_iter().filter_map(state::from_summary).collect())
     }
 
     /// Returns the container if it exists and belongs to a task.
     pub async fn container(&self, id: &str) -> Result<Option<Container>, EngineError> {
         match self.inspect(id).await {
-            Ok(answer) => Ok(state::inspected(answer)),
+            Ok(response) => Ok(state::from_inspect(response)),
             Err(error) if error.status() == Some(404) => Ok(None),
             Err(error) => Err(error),
         }
@@ -308,8 +317,10 @@ impl Engine {
 
     /// Path of a container's network namespace; None while it has none.
     pub async fn sandbox(&self, id: &str) -> Result<Option<String>, EngineError> {
-        let answer = self.inspect(id).await?;
-        let key = answer.network_settings.and_then(|settings| settings.sandbox_key);
+        let response = self.inspect(id).await?;
+        let key = response
+            .network_settings
+            .and_then(|settings| settings.sandbox_key);
         Ok(key.filter(|key| !key.is_empty()))
     }
 
@@ -326,19 +337,21 @@ impl Engine {
     ///
     /// # Errors
     /// [`EngineError`]. When a network cannot be joined the container is removed again.
-    pub async fn create(&self, creation: Creation) -> Result<String, EngineError> {
-        let docker = self.client("create", &creation.name)?;
+    pub async fn create(&self, params: CreateParams) -> Result<String, EngineError> {
+        let docker = self.client("create", &params.name)?;
         let options = CreateContainerOptionsBuilder::default()
-            .name(&creation.name)
+            .name(&params.name)
             .build();
-        let call = docker.create_container(Some(options), creation.body);
-        let id = within("create", &creation.name, CHANGE, call).await?.id;
-        for (network, mut request) in creation.connect {
+        let call = docker.create_container(Some(options), params.body);
+        let id = with_timeout("create", &params.name, WRITE_TIMEOUT, call)
+            .await?
+            .id;
+        for (network, mut request) in params.connect {
             request.container = id.clone();
-            let joined = within(
+            let joined = with_timeout(
                 "connect to a network",
-                &creation.name,
-                CHANGE,
+                &params.name,
+                WRITE_TIMEOUT,
                 docker.connect_network(&network, request),
             );
             if let Err(error) = joined.await {
@@ -358,39 +371,39 @@ impl Engine {
     pub async fn connect(
         &self,
         id: &str,
-        wanted: &[(String, &NetworkAttachment)],
+        desired: &[(String, &NetworkAttachment)],
     ) -> Result<(), EngineError> {
         let docker = self.client("inspect", id)?;
-        let answer = self.inspect(id).await?;
-        let networks = answer.network_settings.and_then(|settings| settings.networks);
+        let response = self.inspect(id).await?;
+        let networks = response.network_settings.and_then(|settings| settings.networks);
         let networks = networks.unwrap_or_default().into_values();
         let present: BTreeSet<String> = networks.filter_map(|network| network.network_id).collect();
         let mut result = Ok(());
         for network in present
             .iter()
-            .filter(|id| !wanted.iter().any(|(other, _)| other == *id))
+            .filter(|id| !desired.iter().any(|(other, _)| other == *id))
         {
             let request = NetworkDisconnectRequest {
                 container: id.to_string(),
                 force: None,
             };
             let left = docker.disconnect_network(network, request);
-            result = result.and(within("disconnect from a network", id, CHANGE, left).await);
+            result = result.and(with_timeout("disconnect from a network", id, WRITE_TIMEOUT, left).await);
         }
-        for (network, attachment) in wanted.iter().filter(|(id, _)| !present.contains(id)) {
+        for (network, attachment) in desired.iter().filter(|(id, _)| !present.contains(id)) {
             let request = NetworkConnectRequest {
                 container: id.to_string(),
-                endpoint_config: Some(create::address(attachment)),
+                endpoint_config: Some(create::fixed_address_endpoint(attachment)),
             };
             let joined = docker.connect_network(network, request);
-            result = result.and(within("connect to a network", id, CHANGE, joined).await);
+            result = result.and(with_timeout("connect to a network", id, WRITE_TIMEOUT, joined).await);
         }
         result
     }
 
     pub async fn start(&self, id: &str) -> Result<(), EngineError> {
         let docker = self.client("start", id)?;
-        within("start", id, CHANGE, docker.start_container(id, None)).await
+        with_timeout("start", id, WRITE_TIMEOUT, docker.start_container(id, None)).await
     }
 
     /// Sends the stop signal, then kills after `grace`. Succeeds if the container is already stopped or gone.
@@ -398,11 +411,11 @@ impl Engine {
         let docker = self.client("stop", id)?;
         let seconds = i32::try_from(grace.as_secs()).unwrap_or(i32::MAX);
         let options = StopContainerOptionsBuilder::default().t(seconds).build();
-        gone_is_fine(
-            within(
+        ignore_not_found(
+            with_timeout(
                 "stop",
                 id,
-                grace + CHANGE,
+                grace + WRITE_TIMEOUT,
                 docker.stop_container(id, Some(options)),
             )
             .await,
@@ -416,18 +429,26 @@ impl Engine {
             .force(true)
             .v(true)
             .build();
-        gone_is_fine(within("remove", id, CHANGE, docker.remove_container(id, Some(options))).await)
+        ignore_not_found(
+            with_timeout(
+                "remove",
+                id,
+                WRITE_TIMEOUT,
+                docker.remove_container(id, Some(options)),
+            )
+            .await,
+        )
     }
 
     /// Streams changes of the Engine's configuration and plugins. The stream ends when the Engine stops.
-    pub fn changes(&self) -> Result<impl Stream<Item = Result<(), EngineError>> + use<>, EngineError> {
+    pub fn daemon_events(&self) -> Result<impl Stream<Item = Result<(), EngineError>> + use<>, EngineError> {
         let docker = self.client("follow events of", "the Docker Engine")?;
         let filters = HashMap::from([("type", vec!["daemon", "plugin"])]);
         let options = EventsOptionsBuilder::default().filters(&filters).build();
         let stream = docker.events(Some(options));
         Ok(stream.map(|event| match event {
             Ok(_) => Ok(()),
-            Err(source) => Err(failed("follow events of", "the Docker Engine", source)),
+            Err(source) => Err(engine_error("follow events of", "the Docker Engine", source)),
         }))
     }
 
@@ -445,7 +466,8 @@ impl Engine {
         ]);
         let options = EventsOptionsBuilder::default().filters(&filters).build();
         let stream = docker.events(Some(options)).map(|event| {
-            let event = event.map_err(|source| failed("follow events of", "the Docker Engine", source))?;
+            let event =
+                event.map_err(|source| engine_error("follow events of", "the Docker Engine", source))?;
             let actor = event.actor.unwrap_or_default();
             let mut attributes = actor.attributes.unwrap_or_default();
             Ok(ContainerEvent {
@@ -459,18 +481,18 @@ impl Engine {
     }
 }
 
-fn pair((key, value): (&str, &str)) -> (String, String) {
+fn to_owned_pair((key, value): (&str, &str)) -> (String, String) {
     (key.to_string(), value.to_string())
 }
 
-fn gone_is_fine(result: Result<(), EngineError>) -> Result<(), EngineError> {
+fn ignore_not_found(result: Result<(), EngineError>) -> Result<(), EngineError> {
     match result {
         Err(error) if error.status() == Some(404) => Ok(()),
         other => other,
     }
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     operation: &'static str,
     object: &str,
     deadline: Duration,
@@ -478,8 +500,8 @@ async fn within<T>(
 ) -> Result<T, EngineError> {
     match tokio::time::timeout(deadline, call).await {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(source)) => Err(failed(operation, object, source)),
-        Err(_) => Err(EngineError::Deadline {
+        Ok(Err(source)) => Err(engine_error(operation, object, source)),
+        Err(_) => Err(EngineError::Timeout {
             operation,
             object: object.to_string(),
             seconds: deadline.as_secs(),
@@ -487,14 +509,14 @@ async fn within<T>(
     }
 }
 
-fn failed(operation: &'static str, object: &str, source: BollardError) -> EngineError {
+fn engine_error(operation: &'static str, object: &str, source: BollardError) -> EngineError {
     let object = object.to_string();
     match source {
         BollardError::DockerResponseServerError { status_code, message } => EngineError::Refused {
             operation,
             object,
             status: status_code,
-            message: without_passwords(&message),
+            message: redact_passwords(&message),
         },
         // An error inside a streamed response whose status was 200.
         BollardError::DockerStreamError { error } => EngineError::Refused {
@@ -519,19 +541,19 @@ fn plugins(info: PluginsInfo) -> Vec<String> {
         ("Network", info.network),
         ("Volume", info.volume),
     ];
-    let told = kinds.into_iter().flat_map(|(kind, names)| {
+    let reported = kinds.into_iter().flat_map(|(kind, names)| {
         let names = names.unwrap_or_default().into_iter();
         names.map(move |name| format!("{kind}/{name}"))
     });
     let own = format!("Network/{DRIVER}");
-    let told = told.filter(|name| *name != own);
-    let all: BTreeSet<String> = told.chain(["Network/overlay".to_string()]).collect();
+    let reported = reported.filter(|name| *name != own);
+    let all: BTreeSet<String> = reported.chain(["Network/overlay".to_string()]).collect();
     all.into_iter().collect()
 }
 
 /// Returns `None` for a resource that is neither discrete nor named.
-fn generic_resource(told: GenericResourcesInner) -> Option<GenericResource> {
-    match (told.discrete_resource_spec, told.named_resource_spec) {
+fn generic_resource(reported: GenericResourcesInner) -> Option<GenericResource> {
+    match (reported.discrete_resource_spec, reported.named_resource_spec) {
         (Some(discrete), _) => Some(GenericResource {
             kind: discrete.kind?,
             name: None,

@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use tokio::process::Command;
 
-const NAMESPACES: &str = "/run/docker/netns";
+const NETNS_DIR: &str = "/run/docker/netns";
 const CHAIN: &str = "DOCKER-INGRESS";
 
 /// Returns the names of what was removed. The Engine must not be in Swarm mode.
@@ -26,13 +26,13 @@ pub async fn remove_leftovers() -> anyhow::Result<Vec<String>> {
 
 /// The VXLAN device in an overlay's namespace holds UDP 4789 of the host, and Skep's own device cannot come up.
 fn remove_overlays() -> anyhow::Result<Vec<String>> {
-    let entries = match fs::read_dir(NAMESPACES) {
+    let entries = match fs::read_dir(NETNS_DIR) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.with_context(|| format!("read {NAMESPACES}"))?,
+        entries => entries.with_context(|| format!("read {NETNS_DIR}"))?,
     };
     let mut removed = Vec::new();
     for entry in entries {
-        let entry = entry.with_context(|| format!("read {NAMESPACES}"))?;
+        let entry = entry.with_context(|| format!("read {NETNS_DIR}"))?;
         if !is_overlay(&entry.file_name().to_string_lossy()) {
             continue;
         }
@@ -72,8 +72,8 @@ async fn flush_port_rules() -> anyhow::Result<bool> {
         return Ok(false);
     }
     let flushed = iptables("--flush").await.context("run iptables")?;
-    let said = String::from_utf8_lossy(&flushed.stderr);
-    ensure!(flushed.status.success(), "flush {CHAIN}: {}", said.trim());
+    let stderr = String::from_utf8_lossy(&flushed.stderr);
+    ensure!(flushed.status.success(), "flush {CHAIN}: {}", stderr.trim());
     Ok(true)
 }
 

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use skep_common::{FileContext, FileError, if_found, or_empty};
+use skep_common::{FileContext, FileError, default_if_not_found, if_found};
 
-use crate::core::payloads::PayloadFile;
-use crate::core::remap::Remap;
+use crate::core::payloads::SecretFile;
+use crate::core::remap::UsernsRemap;
 
 /// A file's path on the host, and its path in the container.
-pub type Placed = (PathBuf, String);
+pub type FileMount = (PathBuf, String);
 
 /// The roots of task files on disk and in memory. Each task has a directory in both, named by its id.
 #[derive(Clone, Debug)]
@@ -48,33 +48,33 @@ impl TaskFiles {
     pub fn write(
         &self,
         task_id: &str,
-        files: &[PayloadFile],
-        remap: Remap,
-    ) -> Result<Vec<Placed>, FileError> {
+        files: &[SecretFile],
+        remap: UsernsRemap,
+    ) -> Result<Vec<FileMount>, FileError> {
         if files.is_empty() {
             return Ok(Vec::new());
         }
         let directory = self.memory.join(task_id);
         remove(&directory)?;
-        let mounted = fs::create_dir_all(&directory).and_then(|()| mount_memory(&directory));
+        let mounted = fs::create_dir_all(&directory).and_then(|()| mount_tmpfs(&directory));
         mounted.on_file("make the file system in memory", &directory)?;
-        let mut placed = Vec::with_capacity(files.len());
+        let mut mounts = Vec::with_capacity(files.len());
         for (number, file) in files.iter().enumerate() {
             let path = directory.join(number.to_string());
             write_file(&path, file, remap).on_file("write", &path)?;
-            placed.push((path, file.target.clone()));
+            mounts.push((path, file.target.clone()));
         }
-        Ok(placed)
+        Ok(mounts)
     }
 
     /// Removes the task's secrets and configs. Succeeds if there are none.
-    pub fn forget(&self, task_id: &str) -> Result<(), FileError> {
+    pub fn remove_secrets(&self, task_id: &str) -> Result<(), FileError> {
         remove(&self.memory.join(task_id))
     }
 
     /// Removes all files of the task. Succeeds if there are none.
     pub fn remove(&self, task_id: &str) -> Result<(), FileError> {
-        self.forget(task_id)?;
+        self.remove_secrets(task_id)?;
         remove(&self.disk.join(task_id))
     }
 
@@ -99,7 +99,7 @@ impl TaskFiles {
 }
 
 /// Mounts a tmpfs that only root can enter; containers see single files. Uses `noswap` where available (Linux 6.4 and later), so that secrets never reach a disk. Does not use `noexec`, because configs are used for scripts.
-fn mount_memory(directory: &Path) -> std::io::Result<()> {
+fn mount_tmpfs(directory: &Path) -> std::io::Result<()> {
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
     let with = |options: &str| mount(Some("tmpfs"), directory, Some("tmpfs"), flags, Some(options));
     match with("mode=0700,noswap") {
@@ -109,8 +109,8 @@ fn mount_memory(directory: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-fn write_file(path: &Path, file: &PayloadFile, remap: Remap) -> std::io::Result<()> {
-    let owner = remap.on_host(file.uid, file.gid);
+fn write_file(path: &Path, file: &SecretFile, remap: UsernsRemap) -> std::io::Result<()> {
+    let owner = remap.to_host_ids(file.uid, file.gid);
     let (uid, gid) =
         owner.ok_or_else(|| std::io::Error::other("its uid or gid is too large for userns-remap"))?;
     File::create(path)?.write_all(&file.data)?;
@@ -121,7 +121,7 @@ fn write_file(path: &Path, file: &PayloadFile, remap: Remap) -> std::io::Result<
 fn remove(directory: &Path) -> Result<(), FileError> {
     // Containers that still run keep what they have open.
     while umount2(directory, MntFlags::MNT_DETACH).is_ok() {}
-    or_empty(fs::remove_dir_all(directory)).on_file("remove", directory)
+    default_if_not_found(fs::remove_dir_all(directory)).on_file("remove", directory)
 }
 
 #[cfg(test)]
@@ -144,6 +144,6 @@ mod tests {
         assert_eq!(files.task_ids().unwrap(), BTreeSet::from(["t2".into()]));
         assert!(files.clear().is_empty());
         assert_eq!(files.task_ids().unwrap(), BTreeSet::new());
-        assert_eq!(files.write("t3", &[], Remap::default()).unwrap(), []);
+        assert_eq!(files.write("t3", &[], UsernsRemap::default()).unwrap(), []);
     }
 }

@@ -24,11 +24,11 @@ use tokio::time::timeout;
 pub mod core;
 pub mod io;
 
-pub use self::core::known::{Known, Member};
+pub use self::core::known::{AgentReport, MemberInfo};
 use self::core::{engine, firewall, host, report};
 
 /// A check that takes longer than this prints a progress message.
-const SILENCE: Duration = Duration::from_secs(2);
+const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
@@ -54,17 +54,17 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("only root can read the firewall and the state of this node: use sudo skep doctor");
     }
-    let found = report::ordered(examine(options).await?, &options.ignore);
+    let found = report::sort_and_filter(run_checks(options).await?, &options.ignore);
     let has_errors = found.iter().any(|finding| finding.severity == Severity::Error);
     match options.output {
         Format::Json => {
-            let answer = json!({"success": !has_errors, "findings": found});
-            say!("{}", serde_json::to_string_pretty(&answer)?);
+            let output = json!({"success": !has_errors, "findings": found});
+            say!("{}", serde_json::to_string_pretty(&output)?);
         }
         Format::Table if found.is_empty() => {}
-        Format::Table => say!("{}", report::text(&found).trim_end_matches('\n')),
+        Format::Table => say!("{}", report::render(&found).trim_end_matches('\n')),
     }
-    match (report::outcome(&found), options.output) {
+    match (report::summary(&found), options.output) {
         (outcome, _) if has_errors => bail!(outcome),
         (outcome, Format::Table) => say!("{outcome}"),
         (_, Format::Json) => {}
@@ -72,45 +72,45 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn examine(options: &Options) -> anyhow::Result<Vec<Finding>> {
-    let engine = Engine::new(docker_socket::of_engine(options.docker_socket.as_deref()));
-    let (known, info) = tokio::join!(
-        told("the agent", known(options.pre)),
-        told("the Docker Engine", engine.info())
+async fn run_checks(options: &Options) -> anyhow::Result<Vec<Finding>> {
+    let engine = Engine::new(docker_socket::engine_socket(options.docker_socket.as_deref()));
+    let (agent_report, info) = tokio::join!(
+        with_progress("the agent", fetch_agent_report(options.pre)),
+        with_progress("the Docker Engine", engine.info())
     );
-    let (known, mut found) = known?;
+    let (agent_report, mut found) = agent_report?;
     found.extend(match &info {
-        Ok(info) => engine::judge(info, options.pre),
-        Err(error) => vec![engine::silent(
+        Ok(info) => engine::check(info, options.pre),
+        Err(error) => vec![engine::unresponsive(
             &chain(error),
-            &io::engine::silence(engine.socket()).await?,
+            &io::engine::unit_status(engine.socket()).await?,
         )],
     });
     if info.is_ok() {
-        found.extend(engine::reached(
-            &io::engine::listening().await?,
-            known.member.is_none(),
+        found.extend(engine::check_socket(
+            &io::engine::listen_config().await?,
+            agent_report.member.is_none(),
         ));
     }
     let info = info.ok();
     let data_root = info.as_ref().map(|info| info.data_root.as_path());
     let (host, rules) = tokio::join!(
-        told(
+        with_progress(
             "kernel and disks",
-            io::host::look(&options.state_dir, data_root, &known)
+            io::host::gather(&options.state_dir, data_root, &agent_report)
         ),
-        told("the firewall", rules(&known, info.as_ref()))
+        with_progress("the firewall", firewall_facts(&agent_report, info.as_ref()))
     );
-    found.extend(host::judge(&host?));
-    found.extend(firewall::judge(&rules?));
-    found.extend(known.findings);
+    found.extend(host::check(&host?));
+    found.extend(firewall::check(&rules?));
+    found.extend(agent_report.findings);
     Ok(found)
 }
 
 /// Fetches the agent's report. Skips that before installation, when no agent is expected to run.
-async fn known(is_before: bool) -> anyhow::Result<(Known, Vec<Finding>)> {
-    if is_before {
-        return Ok((Known::default(), Vec::new()));
+async fn fetch_agent_report(is_pre_install: bool) -> anyhow::Result<(AgentReport, Vec<Finding>)> {
+    if is_pre_install {
+        return Ok((AgentReport::default(), Vec::new()));
     }
     match skep_client::get_bytes("/skep/findings").await {
         Ok(response) => Ok((skep_client::decode(&response)?, Vec::new())),
@@ -122,41 +122,47 @@ async fn known(is_before: bool) -> anyhow::Result<(Known, Vec<Finding>)> {
                 text,
                 "systemctl restart skep; the reason is in journalctl -u skep",
             );
-            Ok((Known::default(), vec![finding]))
+            Ok((AgentReport::default(), vec![finding]))
         }
     }
 }
 
-async fn rules(known: &Known, info: Option<&EngineInfo>) -> anyhow::Result<firewall::Facts> {
+async fn firewall_facts(
+    agent_report: &AgentReport,
+    info: Option<&EngineInfo>,
+) -> anyhow::Result<firewall::Facts> {
     let (saved, ruleset) = (
-        skep_host::io::firewall::saved().await,
+        skep_host::io::firewall::iptables_save().await,
         skep_host::io::firewall::ruleset().await,
     );
     let unread = [saved.as_ref().err(), ruleset.as_ref().err()];
     Ok(firewall::Facts {
-        unread: unread
+        read_errors: unread
             .into_iter()
             .flatten()
             .map(|error| format!("{error:#}"))
             .collect(),
         saved: saved.unwrap_or_default(),
         ruleset: ruleset.unwrap_or_default(),
-        uplink: uplink(known).await?,
-        ports: ports(known.member.as_ref()),
-        peers: known
+        uplink: uplink(agent_report).await?,
+        ports: required_ports(agent_report.member.as_ref()),
+        peers: agent_report
             .member
             .as_ref()
             .map(|member| member.peers.clone())
             .unwrap_or_default(),
         docker_runs: info.is_some(),
-        is_member: known.member.is_some(),
-        is_limited: known.member.as_ref().is_some_and(|member| member.is_limited),
+        is_member: agent_report.member.is_some(),
+        has_allow_lists: agent_report
+            .member
+            .as_ref()
+            .is_some_and(|member| member.is_limited),
     })
 }
 
 /// The interface with this node's address, or else that of the default route.
-async fn uplink(known: &Known) -> anyhow::Result<String> {
-    let address = match &known.member {
+async fn uplink(agent_report: &AgentReport) -> anyhow::Result<String> {
+    let address = match &agent_report.member {
         Some(member) => member.address,
         // A documentation address (TEST-NET-1), only for the route lookup. Nothing is sent.
         None => match system::address_towards((Ipv4Addr::new(192, 0, 2, 1), 9).into()) {
@@ -172,7 +178,7 @@ async fn uplink(known: &Known) -> anyhow::Result<String> {
 }
 
 /// The ports that must be open. A host that is in no swarm may become a manager.
-fn ports(member: Option<&Member>) -> Vec<(&'static str, u16)> {
+fn required_ports(member: Option<&MemberInfo>) -> Vec<(&'static str, u16)> {
     let mut ports = Vec::new();
     // Only IPv4 rules are read. The agent's connectivity tests name the ports that are closed for IPv6.
     if member.is_some_and(|member| member.address.is_ipv6()) {
@@ -189,9 +195,9 @@ fn ports(member: Option<&Member>) -> Vec<(&'static str, u16)> {
 }
 
 /// Runs `work`, and prints a progress message to stderr if it is slow.
-async fn told<T>(what: &str, work: impl Future<Output = T>) -> T {
+async fn with_progress<T>(what: &str, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
-    match timeout(SILENCE, &mut work).await {
+    match timeout(PROGRESS_DELAY, &mut work).await {
         Ok(done) => done,
         Err(_) => {
             say_error!("still looking at {what}");

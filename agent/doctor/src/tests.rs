@@ -34,8 +34,8 @@ fn names(source: &str) -> BTreeSet<String> {
         .collect()
 }
 
-fn all_names(folder: &Path, found: &mut BTreeSet<String>) {
-    for entry in std::fs::read_dir(folder).unwrap() {
+fn all_names(dir: &Path, found: &mut BTreeSet<String>) {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             all_names(&path, found);

@@ -4,11 +4,11 @@ use bollard::errors::Error as BollardError;
 
 /// An error with its causes on one line.
 pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    skep_common::chain_without(error, is_shell)
+    skep_common::chain_without(error, is_wrapper)
 }
 
 /// Whether this is a library's wrapper error, such as "Error in the hyper legacy client". Only its cause is informative.
-fn is_shell(error: &(dyn std::error::Error + 'static)) -> bool {
+fn is_wrapper(error: &(dyn std::error::Error + 'static)) -> bool {
     error.is::<BollardError>()
         || error.is::<Box<BollardError>>()
         || error.is::<hyper_util::client::legacy::Error>()
@@ -18,7 +18,7 @@ fn is_shell(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 /// Redacts passwords in an error message. Older Engines echo the options of a volume that they cannot mount, and a task's error is shown in many places, including the dashboard.
-pub fn without_passwords(message: &str) -> String {
+pub fn redact_passwords(message: &str) -> String {
     let Some((before, options)) = message.split_once(", data: ") else {
         return message.to_string();
     };
@@ -44,7 +44,7 @@ mod tests {
                 "failed to mount local volume: mount //nas/a:/b, data: username=me,password={password}: permission denied"
             )
         };
-        assert_eq!(without_passwords(&failed("hunter2")), failed("********"));
-        assert_eq!(without_passwords("no such image: a"), "no such image: a");
+        assert_eq!(redact_passwords(&failed("hunter2")), failed("********"));
+        assert_eq!(redact_passwords("no such image: a"), "no such image: a");
     }
 }

@@ -15,13 +15,13 @@ use crate::docker_socket;
 use crate::options::Options;
 use crate::setting::{Setting, Source};
 
-const PATH: &str = "/etc/skep/skep.toml";
+const DEFAULT_PATH: &str = "/etc/skep/skep.toml";
 /// The commands that use the configuration file: the long-running ones, and `uninstall`, which removes what the agent created.
-const CONFIGURED: [&str; 4] = ["agent", "relay", "tunnel", "uninstall"];
+const CONFIGURED_COMMANDS: [&str; 4] = ["agent", "relay", "tunnel", "uninstall"];
 
 /// The validated settings of the configuration file.
 #[derive(Debug, Default)]
-pub struct File {
+pub struct ConfigFile {
     entries: Vec<Entry>,
 }
 
@@ -30,53 +30,57 @@ struct Entry {
     key: String,
     value: String,
     /// File and line.
-    place: String,
+    location: String,
 }
 
 /// The configuration file's path, whether or not the file exists.
 pub fn path() -> PathBuf {
-    std::env::var_os("SKEP_CONFIG").map_or(PathBuf::from(PATH), PathBuf::from)
+    std::env::var_os("SKEP_CONFIG").map_or(PathBuf::from(DEFAULT_PATH), PathBuf::from)
 }
 
-impl File {
+impl ConfigFile {
     /// A host without the file uses the defaults.
     ///
     /// # Errors
     /// The file cannot be read, or is invalid. The error lists every mistake with its line.
-    pub fn read() -> anyhow::Result<File> {
+    pub fn read() -> anyhow::Result<ConfigFile> {
         let named = std::env::var_os("SKEP_CONFIG").map(PathBuf::from);
-        let path = named.as_deref().unwrap_or(Path::new(PATH));
+        let path = named.as_deref().unwrap_or(Path::new(DEFAULT_PATH));
         match std::fs::read_to_string(path) {
-            Ok(text) => File::parse(path, &text),
-            Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => Ok(File::default()),
+            Ok(text) => ConfigFile::parse(path, &text),
+            Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => Ok(ConfigFile::default()),
             Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
         }
     }
 
-    fn parse(path: &Path, text: &str) -> anyhow::Result<File> {
-        let place = |span: Range<usize>| {
+    fn parse(path: &Path, text: &str) -> anyhow::Result<ConfigFile> {
+        let location = |span: Range<usize>| {
             let before = text.get(..span.start).unwrap_or(text);
             format!("{}, line {}", path.display(), before.matches('\n').count() + 1)
         };
         let table = match DeTable::parse(text) {
             Ok(table) => table.into_inner(),
-            Err(error) => bail!("{}: {}", place(error.span().unwrap_or_default()), error.message()),
+            Err(error) => bail!(
+                "{}: {}",
+                location(error.span().unwrap_or_default()),
+                error.message()
+            ),
         };
         let mut pairs: Vec<_> = table.into_iter().collect();
         pairs.sort_by_key(|(key, _)| key.span().start);
-        let (mut entries, mut mistakes) = (Vec::new(), Vec::new());
+        let (mut entries, mut errors) = (Vec::new(), Vec::new());
         for (key, value) in pairs {
-            let place = place(key.span());
+            let location = location(key.span());
             let key = key.into_inner().into_owned();
-            match value_of(&key, value.get_ref()) {
-                Ok(value) => entries.push(Entry { key, value, place }),
-                Err(mistake) => mistakes.push(format!("{place}: {mistake}")),
+            match validate_value(&key, value.get_ref()) {
+                Ok(value) => entries.push(Entry { key, value, location }),
+                Err(message) => errors.push(format!("{location}: {message}")),
             }
         }
-        if !mistakes.is_empty() {
-            bail!(mistakes.join("\n"));
+        if !errors.is_empty() {
+            bail!(errors.join("\n"));
         }
-        Ok(File { entries })
+        Ok(ConfigFile { entries })
     }
 
     fn find(&self, key: Option<&str>) -> Option<&Entry> {
@@ -84,14 +88,14 @@ impl File {
     }
 
     /// Makes this file's values the defaults of `command`.
-    pub fn defaults_of(&self, command: Command) -> Command {
+    pub fn apply_defaults(&self, command: Command) -> Command {
         let default = |argument: Arg| match self.find(argument.get_long()) {
             // Leaking is harmless, because the parser lives as long as the process.
             Some(entry) => argument.default_value(&*entry.value.clone().leak()),
             None => argument,
         };
         command.mut_subcommands(|command| {
-            if CONFIGURED.contains(&command.get_name()) {
+            if CONFIGURED_COMMANDS.contains(&command.get_name()) {
                 command.mut_args(default)
             } else {
                 command
@@ -102,12 +106,12 @@ impl File {
     /// All settings of an agent that was started with these arguments. Hidden options are included only if they were set.
     pub fn settings(&self, agent: &ArgMatches) -> Vec<Setting> {
         let command = agent_command();
-        let shown = |argument: &&Arg| {
+        let is_visible = |argument: &&Arg| {
             let is_default = self.find(argument.get_long()).is_none()
                 && agent.value_source(argument.get_id().as_str()) == Some(ValueSource::DefaultValue);
             !(argument.is_hide_set() && is_default)
         };
-        let arguments = command.get_arguments().filter(shown);
+        let arguments = command.get_arguments().filter(is_visible);
         arguments
             .filter_map(|argument| self.setting(argument, agent))
             .collect()
@@ -118,7 +122,7 @@ impl File {
         let value = agent.get_raw(id).and_then(|mut values| values.next());
         let mut value = value.map(|value| value.to_string_lossy().into_owned());
         if name == "docker-socket" {
-            let socket = docker_socket::of_engine(value.as_deref().map(Path::new));
+            let socket = docker_socket::engine_socket(value.as_deref().map(Path::new));
             value = Some(socket.to_string_lossy().into_owned());
         }
         let from = match (agent.value_source(id), self.find(Some(name))) {
@@ -127,7 +131,7 @@ impl File {
                 let variable = argument.get_env().unwrap_or_default();
                 Source::Environment(variable.to_string_lossy().into_owned())
             }
-            (_, Some(entry)) => Source::File(entry.place.clone()),
+            (_, Some(entry)) => Source::File(entry.location.clone()),
             (_, None) => Source::Default,
         };
         Some(Setting {
@@ -152,9 +156,9 @@ impl File {
     ///
     /// # Errors
     /// Never: the file was checked when it was read.
-    pub fn alone(&self) -> anyhow::Result<Vec<Setting>> {
+    pub fn settings_without_overrides(&self) -> anyhow::Result<Vec<Setting>> {
         let matches = self
-            .defaults_of(Command::new("skep").subcommand(agent_command()))
+            .apply_defaults(Command::new("skep").subcommand(agent_command()))
             .mut_subcommand("agent", without_environment)
             .try_get_matches_from(["skep", "agent"])?;
         let agent = matches
@@ -173,7 +177,7 @@ fn without_environment(command: Command) -> Command {
 }
 
 /// Returns the value as text, if the agent has an option of that name and accepts the value.
-fn value_of(key: &str, value: &DeValue) -> Result<String, String> {
+fn validate_value(key: &str, value: &DeValue) -> Result<String, String> {
     let value = match value {
         DeValue::String(text) => text.to_string(),
         DeValue::Integer(number) => number.to_string(),

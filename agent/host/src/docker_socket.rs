@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use skep_orchestrator::sockets::Sockets;
 
 /// Where `docker` looks for the Engine.
-pub const PLAIN: &str = "/var/run/docker.sock";
+pub const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 /// The default socket's paths, with and without the `/var/run` symlink.
-pub const PLAINS: [&str; 2] = [PLAIN, "/run/docker.sock"];
+pub const DEFAULT_SOCKET_PATHS: [&str; 2] = [DEFAULT_SOCKET, "/run/docker.sock"];
 /// Where the Engine listens while Skep owns the default socket.
-pub const MOVED: &str = "/run/docker-engine/docker.sock";
+pub const ENGINE_SOCKET: &str = "/run/docker-engine/docker.sock";
 /// The systemd drop-in that moves the Engine's socket. It exists as long as Skep owns the default socket.
 pub const DROP_IN: &str = "/etc/systemd/system/docker.socket.d/skep.conf";
 
@@ -20,19 +20,20 @@ pub fn is_taken() -> bool {
 }
 
 /// Returns the Docker Engine's socket on this host. `configured` is the path that the agent was started with. It is overridden if Skep owns that socket, because the agent would call itself.
-pub fn of_engine(asked: Option<&Path>) -> PathBuf {
-    let is_plain = asked.is_none_or(|path| PLAINS.iter().any(|plain| path == Path::new(plain)));
-    match asked {
-        _ if is_plain && is_taken() => PathBuf::from(MOVED),
+pub fn engine_socket(configured: Option<&Path>) -> PathBuf {
+    let is_default =
+        configured.is_none_or(|path| DEFAULT_SOCKET_PATHS.iter().any(|plain| path == Path::new(plain)));
+    match configured {
+        _ if is_default && is_taken() => PathBuf::from(ENGINE_SOCKET),
         Some(path) => path.to_path_buf(),
-        None => PathBuf::from(PLAIN),
+        None => PathBuf::from(DEFAULT_SOCKET),
     }
 }
 
 /// The sockets for containers that mount Docker's socket. Prefers the relay's socket, which survives restarts of the agent; the agent's own does not.
 pub fn for_containers(agent: &Path, engine: &Path) -> Sockets {
-    let skep = if engine == Path::new(MOVED) {
-        Path::new(PLAIN)
+    let skep = if engine == Path::new(ENGINE_SOCKET) {
+        Path::new(DEFAULT_SOCKET)
     } else {
         agent
     };
@@ -44,7 +45,7 @@ pub fn for_containers(agent: &Path, engine: &Path) -> Sockets {
 }
 
 /// The error message for an Engine that is in Swarm mode.
-pub fn in_swarm_mode(socket: &Path) -> String {
+pub fn swarm_mode_message(socket: &Path) -> String {
     format!(
         "the Docker Engine at {} is in Swarm mode, which Skep replaces. `skep migrate plan` shows how to move it. Do not \
          leave that swarm before: on the last manager, this deletes all services, secrets and configs. More: \

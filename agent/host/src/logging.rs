@@ -5,19 +5,19 @@ use std::sync::OnceLock;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::say::Journal;
+use crate::say::SanitizedStderr;
 
-pub const VARIABLE: &str = "SKEP_LOG";
+pub const ENV_VAR: &str = "SKEP_LOG";
 
 static FILTER: OnceLock<String> = OnceLock::new();
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Log {
+pub struct LogOptions {
     /// Log level: error, warn, info, debug or trace. Parts of the program can have their own level
     #[arg(
         long = "log",
         value_name = "LEVEL[,PART=LEVEL...]",
-        env = VARIABLE,
+        env = ENV_VAR,
         default_value = "info,openraft=warn,netlink_proto=error,h2=error",
         value_parser = log_filter
     )]
@@ -44,10 +44,10 @@ fn log_filter(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// When the filter is wrong.
-pub fn begin(log: &Log) -> anyhow::Result<()> {
+pub fn init(log: &LogOptions) -> anyhow::Result<()> {
     tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::try_new(&log.filter)?)
-        .with_writer(|| Journal)
+        .with_writer(|| SanitizedStderr)
         .with_ansi(false)
         .init();
     FILTER.get_or_init(|| log.filter.clone());
@@ -55,6 +55,6 @@ pub fn begin(log: &Log) -> anyhow::Result<()> {
 }
 
 /// Name and value of the environment variable for the option `--log`. Returns `None` if logging is not initialized.
-pub fn variable() -> Option<(&'static str, &'static str)> {
-    FILTER.get().map(|filter| (VARIABLE, filter.as_str()))
+pub fn env_var() -> Option<(&'static str, &'static str)> {
+    FILTER.get().map(|filter| (ENV_VAR, filter.as_str()))
 }

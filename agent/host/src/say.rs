@@ -6,7 +6,7 @@ use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write, stderr, stdout};
 
 /// Moves the cursor home and clears the screen.
-const CLEAR: &str = "\x1b[H\x1b[J";
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 /// Prints a line, as `println!` does.
 #[macro_export]
@@ -25,17 +25,17 @@ macro_rules! say_error {
 }
 
 pub fn line(text: Arguments<'_>) {
-    print(&harmless(&text.to_string()));
+    print(&sanitize(&text.to_string()));
 }
 
 /// Clears the terminal and prints the text.
-pub fn screen(text: &str) {
-    print(&format!("{CLEAR}{}", harmless(text)));
+pub fn redraw(text: &str) {
+    print(&format!("{CLEAR_SCREEN}{}", sanitize(text)));
 }
 
 /// Prints a line to standard error.
 pub fn error(text: Arguments<'_>) {
-    std::eprintln!("{}", harmless(&text.to_string()));
+    std::eprintln!("{}", sanitize(&text.to_string()));
 }
 
 /// Exits successfully if the reader has closed the pipe.
@@ -48,11 +48,11 @@ fn print(text: &str) {
 }
 
 /// Writes logs to standard error. Each write must consist of complete UTF-8 characters.
-pub struct Journal;
+pub struct SanitizedStderr;
 
-impl Write for Journal {
+impl Write for SanitizedStderr {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        stderr().write_all(harmless(&String::from_utf8_lossy(bytes)).as_bytes())?;
+        stderr().write_all(sanitize(&String::from_utf8_lossy(bytes)).as_bytes())?;
         Ok(bytes.len())
     }
 
@@ -62,17 +62,17 @@ impl Write for Journal {
 }
 
 /// Escapes control characters, and characters that reverse the direction of text. The escapes are JSON's, so JSON keeps its value.
-fn harmless(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
+fn sanitize(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         let reverses = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
         if reverses || (character.is_control() && !matches!(character, '\n' | '\t')) {
-            shown.push_str(&format!("\\u{:04x}", u32::from(character)));
+            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
         } else {
-            shown.push(character);
+            escaped.push(character);
         }
     }
-    shown
+    escaped
 }
 
 #[cfg(test)]
@@ -86,13 +86,13 @@ mod tests {
     #[test]
     fn only_lines_and_tabs_reach_the_terminal() {
         let shown = "a\\u001b]52;c;eA==\\u0007\\u000d\\u0008\\u007f\\u009b2J\\u202eü\n\tb";
-        assert_eq!(harmless(EVIL), shown);
+        assert_eq!(sanitize(EVIL), shown);
     }
 
     #[test]
     fn json_keeps_its_value() {
         let value = json!({"name": EVIL});
-        let shown = harmless(&serde_json::to_string_pretty(&value).unwrap());
+        let shown = sanitize(&serde_json::to_string_pretty(&value).unwrap());
         assert!(!shown.contains('\u{9b}'));
         assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), value);
     }

@@ -34,7 +34,7 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Source::Default => write!(f, "default"),
-            Source::File(place) => write!(f, "{place}"),
+            Source::File(location) => write!(f, "{location}"),
             Source::Environment(variable) => write!(f, "environment variable {variable}"),
             Source::Option(option) => write!(f, "option {option}"),
         }

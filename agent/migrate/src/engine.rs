@@ -20,13 +20,13 @@ mod verify;
 use std::path::PathBuf;
 
 use anyhow::ensure;
-use skep_client::restore::Addresses;
+use skep_client::restore::AddressArgs;
 use skep_host::io::system::hostname;
 use skep_host::say;
 use skep_model::restore::AddressOptions;
 
-use self::hosts::{Reach, Record};
-use self::reading::{Consent, Reader, Source, docker_folder};
+use self::hosts::{MigrationRecord, SshOptions};
+use self::reading::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir};
 use crate::core::translate::node_named;
 
 #[derive(Debug, clap::Subcommand)]
@@ -37,22 +37,22 @@ pub enum MigrateCommand {
         #[arg(value_name = "DIR")]
         folder: Option<PathBuf>,
         #[command(flatten)]
-        source: Source,
+        source: SourceOptions,
         #[command(flatten)]
-        reach: Reach,
+        reach: SshOptions,
     },
     /// Migrate this swarm to Skep, host by host. Run it on a manager. Repeat it after a crash or Ctrl-C
     Run {
         /// Migrate this host next, then stop [default: migrate all hosts]
         host: Option<String>,
         #[command(flatten)]
-        reach: Reach,
+        reach: SshOptions,
         #[command(flatten)]
-        source: Source,
+        source: SourceOptions,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConsentOptions,
         #[command(flatten)]
-        addresses: Addresses,
+        addresses: AddressArgs,
     },
     /// Show the progress of a migration, and what runs where
     Status {
@@ -60,7 +60,7 @@ pub enum MigrateCommand {
         #[arg(long, value_name = "FILE")]
         key_file: Option<PathBuf>,
         #[command(flatten)]
-        reach: Reach,
+        reach: SshOptions,
     },
     /// Serve the requests of a `skep migrate` that runs on another host
     #[command(hide = true)]
@@ -70,7 +70,7 @@ pub enum MigrateCommand {
         #[command(flatten)]
         options: undo::Options,
         #[command(flatten)]
-        reach: Reach,
+        reach: SshOptions,
     },
     /// Make a Skep swarm on this host from the files of a Docker swarm's manager, secrets included
     Rescue {
@@ -81,11 +81,11 @@ pub enum MigrateCommand {
         #[arg(long = "as", value_name = "NODE")]
         node: Option<String>,
         #[command(flatten)]
-        source: Source,
+        source: SourceOptions,
         #[command(flatten)]
-        consent: Consent,
+        consent: ConsentOptions,
         #[command(flatten)]
-        addresses: Addresses,
+        addresses: AddressArgs,
     },
     /// Before a rescue: protect this host's volumes and images from pruning, and leave its swarm
     Leave {
@@ -112,7 +112,7 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             | MigrateCommand::Release { .. }
             | MigrateCommand::Plan { folder: Some(_), .. }
     ) {
-        refuse_other_hosts_move().await?;
+        ensure_no_foreign_migration().await?;
     }
     match command {
         MigrateCommand::Plan {
@@ -127,10 +127,10 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             consent,
             addresses,
         } => {
-            let (folder, mut reader) = (docker_folder().await, Reader::new(source).await?);
-            reader.trust_working_swarm(&folder).await;
+            let (folder, mut reader) = (docker_swarm_dir().await, SwarmReader::new(source).await?);
+            reader.detect_leader(&folder).await;
             let addresses = AddressOptions::from(addresses);
-            if !hosts::are_several(&folder, &mut reader)? {
+            if !hosts::is_multi_host(&folder, &mut reader)? {
                 ensure!(host.is_none(), "this swarm has only one host: leave its name out");
                 return in_place::run(reader, consent, addresses).await;
             }
@@ -145,8 +145,8 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
         MigrateCommand::Status { key_file, reach } => status(key_file, reach).await,
         MigrateCommand::Serve => hosts::serve::run().await,
         MigrateCommand::Undo { options, reach } => {
-            let folder = docker_folder().await;
-            match Record::path(&folder).exists() {
+            let folder = docker_swarm_dir().await;
+            match MigrationRecord::path(&folder).exists() {
                 true => hosts::undo(folder, reach, options).await,
                 false => undo::run(options).await,
             }
@@ -164,27 +164,27 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
 }
 
 /// Fails if another host coordinates a migration. Only the host with the migration's record knows what is safe to do.
-async fn refuse_other_hosts_move() -> anyhow::Result<()> {
-    if !nix::unistd::geteuid().is_root() || Record::path(&docker_folder().await).exists() {
+async fn ensure_no_foreign_migration() -> anyhow::Result<()> {
+    if !nix::unistd::geteuid().is_root() || MigrationRecord::path(&docker_swarm_dir().await).exists() {
         return Ok(());
     }
-    crate::forwarding::under_way()?.map_or(Ok(()), |text| Err(anyhow::anyhow!(text)))
+    crate::forwarding::migration_notice()?.map_or(Ok(()), |text| Err(anyhow::anyhow!(text)))
 }
 
-async fn plan(folder: Option<PathBuf>, source: Source, reach: Reach) -> anyhow::Result<()> {
-    let is_own = folder.is_none();
-    let folder = match folder {
-        Some(folder) => folder,
-        None => docker_folder().await,
+async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions) -> anyhow::Result<()> {
+    let is_own = swarm_dir.is_none();
+    let swarm_dir = match swarm_dir {
+        Some(swarm_dir) => swarm_dir,
+        None => docker_swarm_dir().await,
     };
-    let mut reader = Reader::new(source).await?;
+    let mut reader = SwarmReader::new(source).await?;
     if is_own {
-        reader.trust_working_swarm(&folder).await;
+        reader.detect_leader(&swarm_dir).await;
     }
-    if is_own && hosts::are_several(&folder, &mut reader)? {
-        return hosts::plan(folder, reader, reach).await;
+    if is_own && hosts::is_multi_host(&swarm_dir, &mut reader)? {
+        return hosts::plan(swarm_dir, reader, ssh).await;
     }
-    let old = reader.read(&folder)?;
+    let old = reader.read(&swarm_dir)?;
     let name = if is_own {
         old.read_from.clone()
     } else {
@@ -193,10 +193,10 @@ async fn plan(folder: Option<PathBuf>, source: Source, reach: Reach) -> anyhow::
     let translated = reader.translate(&old, node_named(&old, &name))?;
     say!("{}\n", reader.plan(&old, &translated));
     if is_own && old.nodes.len() == 1 {
-        match measure::in_place(&translated.backup.state).await {
+        match measure::estimate_in_place(&translated.backup.state).await {
             Ok(pause) => {
                 inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
-                say!("{}\n", pause.text());
+                say!("{}\n", pause.summary());
             }
             Err(error) => say!("The pause cannot be estimated: {error:#}\n"),
         }
@@ -211,28 +211,33 @@ async fn plan(folder: Option<PathBuf>, source: Source, reach: Reach) -> anyhow::
     Ok(())
 }
 
-async fn status(key_file: Option<PathBuf>, reach: Reach) -> anyhow::Result<()> {
-    let folder = docker_folder().await;
-    if Record::path(&folder).exists() {
-        return hosts::status(folder, Reader::new(Source::newest(key_file)).await?, reach).await;
+async fn status(key_file: Option<PathBuf>, ssh: SshOptions) -> anyhow::Result<()> {
+    let swarm_dir = docker_swarm_dir().await;
+    if MigrationRecord::path(&swarm_dir).exists() {
+        return hosts::status(
+            swarm_dir,
+            SwarmReader::new(SourceOptions::newest(key_file)).await?,
+            ssh,
+        )
+        .await;
     }
-    if parcel::Parcel::beside(&folder).exists() {
-        say!("{}.", in_place::HALF_BACK);
+    if parcel::SealedState::beside(&swarm_dir).exists() {
+        say!("{}.", in_place::UNDO_INCOMPLETE);
         return Ok(());
     }
-    if reading::is_in_docker_swarm(&folder) && verify::BaselineFile::beside(&folder).exists() {
-        say!("{}.", in_place::HALF_MOVED);
+    if reading::is_in_docker_swarm(&swarm_dir) && verify::BaselineFile::beside(&swarm_dir).exists() {
+        say!("{}.", in_place::MIGRATION_INCOMPLETE);
         return Ok(());
     }
-    if reading::is_in_docker_swarm(&folder) {
+    if reading::is_in_docker_swarm(&swarm_dir) {
         say!("This host is in a Docker swarm. `skep migrate plan` shows how to move it.");
         return Ok(());
     }
-    if in_place::is_half_moved(&folder).await {
-        say!("{}.", in_place::HALF_MOVED);
+    if in_place::is_migration_incomplete(&swarm_dir).await {
+        say!("{}.", in_place::MIGRATION_INCOMPLETE);
         return Ok(());
     }
     progress::show().await?;
-    in_place::say_way_back(&folder);
+    in_place::print_undo_hint(&swarm_dir);
     Ok(())
 }

@@ -13,22 +13,22 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use skep_common::json_lines;
-use skep_host::config::File;
+use skep_host::config::ConfigFile;
 use skep_host::options::{DEFAULT_SOCKET, DEFAULT_STATE_DIR};
 use skep_network::core::forwarding::host::HostTable;
-use skep_network::core::forwarding::table::Passing;
-use skep_network::io::forwarding_file::PassingFile;
+use skep_network::core::forwarding::table::ForwardingTable;
+use skep_network::io::forwarding_file::PortForwardingFile;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::server::Reply;
 
 /// How long to wait for the agent, which may be down while it changes its mode.
-const PATIENCE: Duration = Duration::from_secs(60);
-const RETRY: Duration = Duration::from_millis(200);
+const AGENT_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The path of the socket of [`server`], next to the agent's API socket.
-pub fn socket(api_socket: &Path) -> PathBuf {
+pub fn socket_path(api_socket: &Path) -> PathBuf {
     api_socket.with_file_name("passing.sock")
 }
 
@@ -36,13 +36,13 @@ pub fn socket(api_socket: &Path) -> PathBuf {
 ///
 /// # Errors
 /// When the table is invalid, the agent does not respond, or the rules cannot be applied.
-pub async fn set(table: &Passing, own: Ipv4Addr) -> anyhow::Result<Vec<String>> {
+pub async fn set(table: &ForwardingTable, own: Ipv4Addr) -> anyhow::Result<Vec<String>> {
     let table = table.clone();
-    let (host, end) = (HostTable { own, table }, Instant::now() + PATIENCE);
+    let (host, deadline) = (HostTable { own, table }, Instant::now() + AGENT_TIMEOUT);
     loop {
-        match ask(Some(&host)).await {
+        match send_request(Some(&host)).await {
             Ok(reply) => return reply.map_err(|reason| anyhow!(reason)),
-            Err(_) if Instant::now() < end => sleep(RETRY).await,
+            Err(_) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
             Err(error) => {
                 return Err(error.context("this host cannot pass ports on: is skep.service running?"));
             }
@@ -55,11 +55,11 @@ pub async fn set(table: &Passing, own: Ipv4Addr) -> anyhow::Result<Vec<String>> 
 /// # Errors
 /// When the rules or the stored table cannot be removed.
 pub async fn clear() -> anyhow::Result<()> {
-    if ask(None).await.is_err() {
+    if send_request(None).await.is_err() {
         kernel::remove(&state_dir()?).await?;
     }
     // An agent that has started meanwhile may have read the table.
-    match ask(None).await {
+    match send_request(None).await {
         Ok(reply) => reply.map(drop).map_err(|reason| anyhow!(reason)),
         Err(_) => Ok(()),
     }
@@ -69,8 +69,8 @@ pub async fn clear() -> anyhow::Result<()> {
 ///
 /// # Errors
 /// When the stored table cannot be read, for example by a user other than root.
-pub fn under_way() -> anyhow::Result<Option<String>> {
-    let host = PassingFile::new(&state_dir()?).load()?;
+pub fn migration_notice() -> anyhow::Result<Option<String>> {
+    let host = PortForwardingFile::new(&state_dir()?).load()?;
     Ok(host.map(|host| {
         format!(
             "a move from Docker Swarm to Skep is under way. Run `skep migrate` only on {}. Until the move ends, each side shows the other \
@@ -82,21 +82,25 @@ pub fn under_way() -> anyhow::Result<Option<String>> {
 
 /// The agent's state directory, for commands that run beside the agent.
 pub fn state_dir() -> anyhow::Result<PathBuf> {
-    Ok(File::read()?
+    Ok(ConfigFile::read()?
         .state_dir()
         .unwrap_or_else(|| DEFAULT_STATE_DIR.into()))
 }
 
 /// Sends a table to the agent; `None` removes it. The outer error means that no agent has responded.
-async fn ask(host: Option<&HostTable>) -> anyhow::Result<Reply> {
-    let path = socket(&File::read()?.socket().unwrap_or_else(|| DEFAULT_SOCKET.into()));
+async fn send_request(host: Option<&HostTable>) -> anyhow::Result<Reply> {
+    let path = socket_path(
+        &ConfigFile::read()?
+            .socket()
+            .unwrap_or_else(|| DEFAULT_SOCKET.into()),
+    );
     let call = async {
         let mut stream = UnixStream::connect(&path).await?;
         json_lines::write(&mut stream, &host).await?;
         anyhow::Ok(json_lines::Reader::new(stream).read::<Reply>().await?)
     };
-    let reply = timeout(PATIENCE, call)
+    let reply = timeout(AGENT_TIMEOUT, call)
         .await
-        .unwrap_or_else(|late| Err(late.into()));
+        .unwrap_or_else(|elapsed| Err(elapsed.into()));
     reply.with_context(|| format!("ask the agent at {}", path.display()))
 }

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use skep_model::{Cluster, Timestamp};
 
 use crate::core::old::OldSwarm;
-use crate::core::store::{Files, Store, StoreError, Unconfirmed};
-use crate::core::translate::{Start, Translated, node_named, translate};
+use crate::core::store::{Files, Store, StoreError, UnconfirmedPolicy};
+use crate::core::translate::{TranslateOptions, Translation, node_named, translate};
 
 const ENGINES: [&str; 2] = ["debian-12", "debian-13"];
 const NOW: Timestamp = 2_000_000_000_000_000_000;
@@ -23,7 +23,7 @@ const NOW: Timestamp = 2_000_000_000_000_000_000;
 struct Recording(PathBuf);
 
 impl Recording {
-    fn of(engine: &str, name: &str) -> Recording {
+    fn new(engine: &str, name: &str) -> Recording {
         Recording(
             Path::new(env!("CARGO_MANIFEST_DIR"))
                 .join("recorded")
@@ -34,7 +34,7 @@ impl Recording {
 
     /// Returns the recordings that include the responses of Docker's API.
     fn all() -> impl Iterator<Item = Recording> {
-        let of = |engine| ["one", "two-locked", "three"].map(|name| Recording::of(engine, name));
+        let of = |engine| ["one", "two-locked", "three"].map(|name| Recording::new(engine, name));
         ENGINES.into_iter().flat_map(of)
     }
 
@@ -47,7 +47,7 @@ impl Recording {
     }
 
     fn open(&self, files: &Files) -> Result<Store, StoreError> {
-        Store::read(files, self.unlock_key().as_deref(), Unconfirmed::Leave)
+        Store::read(files, self.unlock_key().as_deref(), UnconfirmedPolicy::Skip)
     }
 
     fn old(&self) -> OldSwarm {
@@ -59,8 +59,8 @@ impl Recording {
     }
 }
 
-fn start(old: &OldSwarm, host: &str) -> Start {
-    Start {
+fn start(old: &OldSwarm, host: &str) -> TranslateOptions {
+    TranslateOptions {
         keys: Cluster::default(),
         node_id: node_named(old, host).map_or("new".to_string(), |node| node.id.clone()),
         allowed: Vec::new(),
@@ -70,6 +70,6 @@ fn start(old: &OldSwarm, host: &str) -> Start {
     }
 }
 
-fn moved(old: &OldSwarm, host: &str) -> Translated {
+fn migrate_on(old: &OldSwarm, host: &str) -> Translation {
     translate(old, &start(old, host)).unwrap()
 }

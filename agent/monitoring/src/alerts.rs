@@ -10,21 +10,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde_json::json;
-use skep_api::{ApiError, measured_by};
+use skep_api::{ApiError, fetch_node_usage};
 use skep_host::causes::chain;
-use skep_manager::leading::leading;
+use skep_manager::leading::run_while_leader;
 use skep_manager::{ControlError, Manager};
 use skep_model::api::alerts::AlertTest;
 use skep_model::{Change, PayloadKind, UpdatePayload};
-use skep_orchestrator::faults::{Disks, Facts, Fault, find};
+use skep_orchestrator::faults::{Disks, HealthIssue, Observations, find};
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use self::core::memory::Memory;
-use self::core::message::{message, test};
-use self::core::shown::{Shown, shown};
-use self::core::webhook::{SENT, Stored, host, stored};
+use self::core::memory::AlertTracker;
+use self::core::message::{message, test_message};
+use self::core::shown::{AlertStatus, alert_status};
+use self::core::webhook::{SENT_LABEL, StoredAlerts, host, stored_alerts};
 use crate::context::HostContext;
 use crate::faults;
 use crate::measure::disks;
@@ -33,41 +33,41 @@ pub mod core;
 mod io;
 
 /// The poll interval is the alert delay divided by this, clamped to the limits below.
-const LOOKS: u32 = 24;
-const SHORTEST: Duration = Duration::from_millis(200);
-const LONGEST: Duration = Duration::from_secs(5);
+const POLL_INTERVAL_DIVISOR: u32 = 24;
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for polling all nodes' disks is the alert delay divided by this, up to the limit below.
-const DISK_LOOKS: u32 = 2;
-const LONGEST_OF_DISKS: Duration = Duration::from_secs(60);
+const DISK_POLL_INTERVAL_DIVISOR: u32 = 2;
+const MAX_DISK_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Max nodes queried concurrently.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_QUERIES: usize = 16;
 
 /// Sends alerts whenever this node is the leader. Never returns.
 pub async fn run(host_context: HostContext, node_id: String, manager: watch::Receiver<Option<Arc<Manager>>>) {
-    leading(&node_id, manager, |manager| {
-        work(&host_context, &node_id, manager)
+    run_while_leader(&node_id, manager, |manager| {
+        run_as_leader(&host_context, &node_id, manager)
     })
     .await;
 }
 
 /// Runs until the manager stops. While alerts are off, it only waits for them to be turned on.
-async fn work(host_context: &HostContext, node_id: &str, manager: Arc<Manager>) {
+async fn run_as_leader(host_context: &HostContext, node_id: &str, manager: Arc<Manager>) {
     let mut states = manager.state();
     loop {
-        let is_on = |state: &Arc<ClusterState>| stored(state).is_some();
-        let Ok(on) = states.wait_for(is_on).await.map(|state| stored(&state)) else {
+        let is_on = |state: &Arc<ClusterState>| stored_alerts(state).is_some();
+        let Ok(on) = states.wait_for(is_on).await.map(|state| stored_alerts(&state)) else {
             return;
         };
         if let Some(stored) = on {
-            let watch = Watch {
+            let watch = Alerter {
                 host_context,
                 node_id,
                 manager: &manager,
-                secret: stored.secret.id.clone(),
-                memory: stored.memory.clone(),
+                secret_id: stored.secret.id.clone(),
+                tracker: stored.tracker.clone(),
                 cache: faults::Cache::default(),
                 disks: BTreeMap::new(),
-                disks_at: None,
+                disks_polled_at: None,
             };
             watch.run().await;
         }
@@ -75,56 +75,62 @@ async fn work(host_context: &HostContext, node_id: &str, manager: Arc<Manager>) 
 }
 
 /// Watches the swarm for one webhook.
-struct Watch<'a> {
+struct Alerter<'a> {
     host_context: &'a HostContext,
     node_id: &'a str,
     manager: &'a Manager,
     /// Id of the secret that holds the webhook.
-    secret: String,
-    memory: Memory,
+    secret_id: String,
+    tracker: AlertTracker,
     cache: faults::Cache,
     /// By node id.
     disks: BTreeMap<String, Disks>,
-    disks_at: Option<Instant>,
+    disks_polled_at: Option<Instant>,
 }
 
-impl Watch<'_> {
+impl Alerter<'_> {
     /// Runs until the webhook is replaced or removed.
     async fn run(mut self) {
         loop {
             let state = self.manager.state().borrow().clone();
-            let Some(stored) = stored(&state).filter(|stored| stored.secret.id == self.secret) else {
+            let Some(stored) = stored_alerts(&state).filter(|stored| stored.secret.id == self.secret_id)
+            else {
                 return;
             };
-            self.look(&state, &stored).await;
-            sleep((waiting(&stored) / LOOKS).clamp(SHORTEST, LONGEST)).await;
+            self.evaluate(&state, &stored).await;
+            sleep((alert_delay(&stored) / POLL_INTERVAL_DIVISOR).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL))
+                .await;
         }
     }
 
-    async fn look(&mut self, state: &Arc<ClusterState>, stored: &Stored) {
+    async fn evaluate(&mut self, state: &Arc<ClusterState>, stored: &StoredAlerts) {
         let (after, now) = (stored.webhook.after, self.host_context.clock.now_s());
-        let pause = (waiting(stored) / DISK_LOOKS).min(LONGEST_OF_DISKS);
-        if self.disks_at.is_none_or(|at| at.elapsed() >= pause) {
-            self.disks = all_disks(self.host_context, self.node_id, self.manager, state).await;
-            self.disks_at = Some(Instant::now());
+        let disk_poll_interval =
+            (alert_delay(stored) / DISK_POLL_INTERVAL_DIVISOR).min(MAX_DISK_POLL_INTERVAL);
+        if self
+            .disks_polled_at
+            .is_none_or(|at| at.elapsed() >= disk_poll_interval)
+        {
+            self.disks = query_disks(self.host_context, self.node_id, self.manager, state).await;
+            self.disks_polled_at = Some(Instant::now());
         }
-        let mut facts = faults::facts(self.manager, state, &mut self.cache, now);
+        let mut facts = faults::gather_facts(self.manager, state, &mut self.cache, now);
         facts.disks.clone_from(&self.disks);
-        self.memory.observe(worth_an_alert(state, &facts), now, after);
-        if let Some(due) = self.memory.due(now, after) {
+        self.tracker.observe(alertable_issues(state, &facts), now, after);
+        if let Some(due) = self.tracker.due(now, after) {
             let swarm = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
             match io::post(&stored.webhook, &message(&due, swarm)).await {
-                Ok(_) => self.memory.sent(due, now),
+                Ok(_) => self.tracker.record_sent(due, now),
                 Err(error) => {
                     let error = chain(&error);
                     tracing::warn!(error, "cannot deliver an alert");
-                    self.memory.failed(&error, now);
+                    self.tracker.record_failure(&error, now);
                 }
             }
         }
-        let kept = self.memory.kept(now, after);
-        if kept != stored.memory
-            && let Err(error) = note(self.manager, stored, &kept).await
+        let persistent = self.tracker.persistent_state(now, after);
+        if persistent != stored.tracker
+            && let Err(error) = store_alert_state(self.manager, stored, &persistent).await
         {
             // The next poll retries.
             tracing::debug!(error = %chain(&error), "cannot store the alert state yet");
@@ -133,40 +139,45 @@ impl Watch<'_> {
 }
 
 /// How long an issue must last before an alert is sent.
-fn waiting(stored: &Stored) -> Duration {
+fn alert_delay(stored: &StoredAlerts) -> Duration {
     Duration::from_secs(stored.webhook.after.unsigned_abs())
 }
 
-fn worth_an_alert(state: &ClusterState, facts: &Facts) -> Vec<Fault> {
+fn alertable_issues(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
     let found = find(state, facts).into_iter();
     found.filter(|fault| !fault.is_minor).collect()
 }
 
-async fn all_disks(
+async fn query_disks(
     host_context: &HostContext,
     own_id: &str,
     manager: &Manager,
     state: &ClusterState,
 ) -> BTreeMap<String, Disks> {
     let ready = state.ready_nodes();
-    let asked: Vec<_> = ready
+    let queries: Vec<_> = ready
         .map(|node| async {
             let disks = match node.id == own_id {
                 true => disks(host_context).await,
-                false => measured_by(manager, &node.id).await?.host.disks,
+                false => fetch_node_usage(manager, &node.id).await?.host.disks,
             };
             Some((node.id.clone(), disks))
         })
         .collect();
-    let found = stream::iter(asked).buffer_unordered(AT_ONCE);
+    let found = stream::iter(queries).buffer_unordered(MAX_CONCURRENT_QUERIES);
     found.filter_map(|one| async { one }).collect().await
 }
 
-async fn note(manager: &Manager, stored: &Stored, memory: &Memory) -> Result<(), ControlError> {
+async fn store_alert_state(
+    manager: &Manager,
+    stored: &StoredAlerts,
+    memory: &AlertTracker,
+) -> Result<(), ControlError> {
     let mut spec = stored.secret.spec.clone();
     // The secret's data is immutable, so it need not be written to the log again.
     spec.data = Bytes::new();
-    spec.labels.insert(SENT.to_string(), json!(memory).to_string());
+    spec.labels
+        .insert(SENT_LABEL.to_string(), json!(memory).to_string());
     let change = UpdatePayload {
         kind: PayloadKind::Secret.into(),
         id: stored.secret.id.clone(),
@@ -180,11 +191,11 @@ async fn note(manager: &Manager, stored: &Stored, memory: &Memory) -> Result<(),
 }
 
 /// For `skep alert ls`.
-pub async fn list(manager: &Manager, now: i64) -> Result<Shown, ControlError> {
+pub async fn list(manager: &Manager, now: i64) -> Result<AlertStatus, ControlError> {
     manager.barrier().await?;
     let state = manager.state().borrow().clone();
-    let facts = faults::facts(manager, &state, &mut faults::Cache::default(), now);
-    Ok(shown(&state, worth_an_alert(&state, &facts)))
+    let facts = faults::gather_facts(manager, &state, &mut faults::Cache::default(), now);
+    Ok(alert_status(&state, alertable_issues(&state, &facts)))
 }
 
 /// Sends a test message from this node, and returns the server's response.
@@ -195,11 +206,11 @@ pub async fn send_test(manager: &Manager, node_id: &str) -> Result<AlertTest, Ap
     let refused = |status, message| ApiError { status, message };
     let state = manager.state().borrow().clone();
     let off = || refused(409, "alerts are off: skep alert set URL".to_string());
-    let webhook = stored(&state).ok_or_else(off)?.webhook;
+    let webhook = stored_alerts(&state).ok_or_else(off)?.webhook;
     let swarm = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
     let node = state.nodes.get(node_id).map_or(node_id, |node| node_name(node));
     let server = host(&webhook.url).unwrap_or_default();
-    match io::post(&webhook, &test(swarm, node)).await {
+    match io::post(&webhook, &test_message(swarm, node)).await {
         Ok(answer) => Ok(AlertTest { server, answer }),
         Err(error) => Err(refused(502, format!("{server}: {}", chain(&error)))),
     }

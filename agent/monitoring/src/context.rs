@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use skep_docker::engine::Engine;
 use skep_manager::{Clock, Identity, Manager};
-use skep_model::desired::{Desired, Statuses};
+use skep_model::desired::{DesiredState, Statuses};
 use skep_network::Network;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
@@ -32,7 +32,7 @@ pub struct NodeContext {
     pub data_path_address: String,
     pub identity: watch::Receiver<Identity>,
     pub manager: watch::Receiver<Option<Arc<Manager>>>,
-    pub desired: watch::Receiver<Desired>,
+    pub desired: watch::Receiver<DesiredState>,
     pub statuses: watch::Receiver<Statuses>,
     pub network: watch::Receiver<Option<Arc<Network>>>,
 }

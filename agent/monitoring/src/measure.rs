@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use skep_common::blocking::blocking;
 use skep_host::causes::chain;
-use skep_model::{DiskMeasure, Measure, TaskMeasure};
+use skep_model::{DiskUsageStats, NodeUsageStats, TaskUsageStats};
 use tokio::time::{Instant, timeout};
 
 use crate::context::{HostContext, NodeContext};
@@ -16,16 +16,16 @@ pub mod core;
 pub mod io;
 
 /// How long Docker's data root is cached, and the timeout for querying it.
-const ASKED: Duration = Duration::from_secs(60);
-const ANSWER: Duration = Duration::from_millis(500);
+const DATA_ROOT_TTL: Duration = Duration::from_secs(60);
+const DATA_ROOT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Measures the node and its tasks. Omits values that cannot be measured.
-pub async fn measure(host_context: &HostContext, context: Option<&NodeContext>) -> Measure {
-    let folders = folders(host_context).await;
+pub async fn measure(host_context: &HostContext, context: Option<&NodeContext>) -> NodeUsageStats {
+    let dirs = data_dirs(host_context).await;
     let address = context.map(|context| context.address.clone()).unwrap_or_default();
-    let pids = context.map(processes).unwrap_or_default();
-    let (host, tasks) = blocking(move || read(&folders, &address, &pids)).await;
-    Measure {
+    let pids = context.map(task_pids).unwrap_or_default();
+    let (host, tasks) = blocking(move || read(&dirs, &address, &pids)).await;
+    NodeUsageStats {
         at: host_context.clock.now(),
         host,
         tasks,
@@ -37,41 +37,44 @@ pub async fn measure(host_context: &HostContext, context: Option<&NodeContext>) 
 }
 
 /// Measures only the disks of this node.
-pub async fn disks(host_context: &HostContext) -> BTreeMap<String, DiskMeasure> {
-    let folders = folders(host_context).await;
-    blocking(move || io::rooms(&folders)).await
+pub async fn disks(host_context: &HostContext) -> BTreeMap<String, DiskUsageStats> {
+    let dirs = data_dirs(host_context).await;
+    blocking(move || io::disk_usage(&dirs)).await
 }
 
 /// The agent's state directory and Docker's data root.
-async fn folders(host_context: &HostContext) -> Vec<PathBuf> {
-    let mut folders = vec![host_context.state_dir.clone()];
-    folders.extend(data_root(host_context).await);
-    folders
+async fn data_dirs(host_context: &HostContext) -> Vec<PathBuf> {
+    let mut dirs = vec![host_context.state_dir.clone()];
+    dirs.extend(data_root(host_context).await);
+    dirs
 }
 
 /// Returns the cached value if Docker does not respond, because measurements matter most when the node is in trouble.
 async fn data_root(host_context: &HostContext) -> Option<PathBuf> {
-    let mut known = host_context.data_root.lock().await;
-    if known.as_ref().is_none_or(|(at, _)| at.elapsed() >= ASKED) {
-        match timeout(ANSWER, host_context.engine.info()).await {
-            Ok(Ok(info)) => *known = Some((Instant::now(), info.data_root)),
+    let mut cached = host_context.data_root.lock().await;
+    if cached
+        .as_ref()
+        .is_none_or(|(at, _)| at.elapsed() >= DATA_ROOT_TTL)
+    {
+        match timeout(DATA_ROOT_TIMEOUT, host_context.engine.info()).await {
+            Ok(Ok(info)) => *cached = Some((Instant::now(), info.data_root)),
             Ok(Err(error)) => {
                 tracing::debug!(error = %chain(&error), "Docker did not say where its files are");
             }
             Err(_) => {
                 tracing::debug!("Docker takes long to say where its files are");
                 // Otherwise each scrape of a busy node would wait for the timeout, and add to the Engine's load.
-                if let Some((asked_at, _)) = &mut *known {
-                    *asked_at = Instant::now();
+                if let Some((queried_at, _)) = &mut *cached {
+                    *queried_at = Instant::now();
                 }
             }
         }
     }
-    known.as_ref().map(|(_, folder)| folder.clone())
+    cached.as_ref().map(|(_, dir)| dir.clone())
 }
 
 /// The first process of each task's container, by task id.
-pub fn processes(context: &NodeContext) -> BTreeMap<String, i64> {
+pub fn task_pids(context: &NodeContext) -> BTreeMap<String, i64> {
     let statuses = context.statuses.borrow().clone();
     let running = statuses.iter().filter_map(|(task, status)| {
         let container = status.container.as_ref()?;
@@ -82,16 +85,16 @@ pub fn processes(context: &NodeContext) -> BTreeMap<String, i64> {
 }
 
 fn read(
-    folders: &[PathBuf],
+    dirs: &[PathBuf],
     address: &str,
     pids: &BTreeMap<String, i64>,
-) -> (skep_model::HostMeasure, BTreeMap<String, TaskMeasure>) {
+) -> (skep_model::HostUsageStats, BTreeMap<String, TaskUsageStats>) {
     let mounts = skep_host::io::cgroup::mounts();
     let tasks = pids.iter().filter_map(|(task, pid)| {
         let measure = io::process(&mounts, *pid)?;
         Some((task.clone(), measure))
     });
-    (io::host(folders, address), tasks.collect())
+    (io::host(dirs, address), tasks.collect())
 }
 
 async fn drops(context: &NodeContext) -> BTreeMap<String, u64> {

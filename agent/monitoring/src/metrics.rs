@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::core::address::listen_for;
-use skep_model::MetricsItem;
+use skep_model::MetricsAssignment;
 use skep_model::api::metrics::{MetricsConfig, MetricsStatus};
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use skep_network::Driver;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -30,12 +30,12 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-use self::facts::{Counters, Source};
+use self::facts::{Collector, Counters};
 use crate::context::{HostContext, NodeContext};
 
-const RETRY: Duration = Duration::from_secs(5);
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-fn settings(desired: &Desired) -> Option<MetricsItem> {
+fn settings(desired: &DesiredState) -> Option<MetricsAssignment> {
     desired.items.swarm.as_ref()?.metrics.clone()
 }
 
@@ -48,24 +48,24 @@ pub async fn run(
     set_error: impl Fn(Option<String>),
 ) {
     let mut desired = context.desired.clone();
-    let source = Arc::new(Source {
+    let source = Arc::new(Collector {
         host_context,
         context,
         driver,
         counters: Mutex::default(),
     });
     loop {
-        let wanted = settings(&desired.borrow_and_update());
+        let current = settings(&desired.borrow_and_update());
         tokio::select! {
-            Ok(_) = desired.wait_for(|desired| settings(desired) != wanted) => {}
-            never = serve(&source, wanted.clone(), &set_error) => match never {},
+            Ok(_) = desired.wait_for(|desired| settings(desired) != current) => {}
+            never = serve(&source, current.clone(), &set_error) => match never {},
         }
     }
 }
 
 async fn serve(
-    source: &Arc<Source>,
-    wanted: Option<MetricsItem>,
+    source: &Arc<Collector>,
+    wanted: Option<MetricsAssignment>,
     set_error: impl Fn(Option<String>),
 ) -> Infallible {
     let Some(settings) = wanted else {
@@ -93,7 +93,7 @@ async fn serve(
             Err(error) => {
                 let text = format!("this node serves no metrics on {}: {error}", settings.listen);
                 set_error(Some(text));
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(BIND_RETRY_DELAY).await;
             }
         }
     }

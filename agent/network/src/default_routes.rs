@@ -8,16 +8,16 @@ use skep_host::causes::chain;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::core::records::Local;
+use crate::core::records::ConnectedEndpoint;
 use crate::io::default_route::replace_placeholder;
 
-type Locals = watch::Receiver<Arc<BTreeMap<String, Local>>>;
+type EndpointsReceiver = watch::Receiver<Arc<BTreeMap<String, ConnectedEndpoint>>>;
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Waits for Docker to set up a new endpoint's routes, which happens after the driver's response. Ends if the endpoint leaves.
-pub async fn add(locals: Locals, endpoint_id: String) {
+pub async fn add(locals: EndpointsReceiver, endpoint_id: String) {
     let start = Instant::now();
     loop {
         sleep((start.elapsed() / 20).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
@@ -31,14 +31,14 @@ pub async fn add(locals: Locals, endpoint_id: String) {
 }
 
 /// Adds the routes of tasks that were starting when the previous agent stopped.
-pub async fn resume(locals: Locals) {
+pub async fn resume(locals: EndpointsReceiver) {
     let locals = locals.borrow().clone();
     for local in locals.values().filter(|local| local.address_v6.is_some()) {
         try_add(local).await;
     }
 }
 
-async fn try_add(local: &Local) -> bool {
+async fn try_add(local: &ConnectedEndpoint) -> bool {
     replace_placeholder(local).await.unwrap_or_else(|error| {
         tracing::warn!(error = %chain(&error), address = %local.address, "cannot add a task's IPv6 default route");
         false

@@ -25,20 +25,20 @@ use crate::core::fixed::{MIN_MTU_V6, RESOLVER};
 use crate::core::host_ports::PortRecord;
 use crate::core::links::{Snapshot, network_mtu};
 use crate::core::ports::published_ports;
-use crate::core::records::{Bridges, DriverRecords, JoinPlan, JoinRecord, Local, Refusal};
+use crate::core::records::{Bridges, ConnectedEndpoint, DriverRecords, JoinPlan, JoinRecord, RequestError};
 use crate::core::tables;
 use crate::io::host_ports::{HostPorts, PortError, PortRequest};
 use crate::io::links::{LinkError, Links};
 use crate::io::port_proxy::{Aliases, Proxy};
 use crate::io::records_file::RecordsFile;
 use crate::io::{sandbox, sysctl};
-use crate::{Feed, default_routes, resolvers, tunnel};
+use crate::{DesiredNetworkState, default_routes, resolvers, tunnel};
 
 /// How long a call from Docker waits for the data plane. The data plane normally starts from local files just after the driver.
-const PLANE_DEADLINE: Duration = Duration::from_secs(10);
+const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An exited container loses its namespace within this time. If the namespace lasts longer, the container is still running.
-const ENDED_WITHIN: Duration = Duration::from_millis(300);
+const NAMESPACE_TEARDOWN_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
@@ -56,7 +56,7 @@ pub enum DriverError {
     #[error(transparent)]
     Port(#[from] PortError),
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] RequestError),
     #[error(transparent)]
     Link(#[from] LinkError),
     #[error(transparent)]
@@ -65,8 +65,8 @@ pub enum DriverError {
 
 /// What the driver needs from a running network.
 #[derive(Debug, Clone)]
-pub struct Plane {
-    pub desired: watch::Receiver<Feed>,
+pub struct DataPlaneHandle {
+    pub desired: watch::Receiver<DesiredNetworkState>,
     /// Asks the network reconciler to apply the current state. It responds once that state is in the kernel.
     pub apply: mpsc::Sender<ApplyRequest>,
     /// MTU of containers' interfaces, in bytes.
@@ -88,12 +88,12 @@ pub struct Driver {
 struct Shared {
     state: Mutex<State>,
     links: Links,
-    locals: watch::Sender<Arc<BTreeMap<String, Local>>>,
-    twins: watch::Sender<Arc<BTreeMap<String, String>>>,
+    locals: watch::Sender<Arc<BTreeMap<String, ConnectedEndpoint>>>,
+    local_networks: watch::Sender<Arc<BTreeMap<String, String>>>,
     aliases: watch::Sender<Aliases>,
-    plane: watch::Sender<Option<Plane>>,
+    data_plane: watch::Sender<Option<DataPlaneHandle>>,
     /// The reason why the data plane cannot start for now, if one is known.
-    obstacle: watch::Sender<Option<String>>,
+    startup_error: watch::Sender<Option<String>>,
 }
 
 #[derive(Debug)]
@@ -112,7 +112,7 @@ impl State {
     }
 
     /// Releases unused ports and saves the records after a removal. A failure is only logged, because [`Driver::prune`] cleans up later.
-    fn keep(&mut self) {
+    fn save_after_removal(&mut self) {
         self.ports.release_unused(&self.records.endpoints);
         self.previous_ports
             .retain(|sandbox, _| self.records.is_joined(sandbox));
@@ -141,7 +141,7 @@ impl Driver {
             }
         }
         let (locals, _) = watch::channel(Arc::default());
-        let (twins, _) = watch::channel(Arc::new(records.twin_ids()));
+        let (local_networks, _) = watch::channel(Arc::new(records.local_network_ids()));
         let (plane, _) = watch::channel(None);
         let aliases = watch::Sender::default();
         let state = Mutex::new(State {
@@ -155,10 +155,10 @@ impl Driver {
             state,
             links,
             locals,
-            twins,
+            local_networks,
             aliases,
-            plane,
-            obstacle: watch::Sender::new(None),
+            data_plane: plane,
+            startup_error: watch::Sender::new(None),
         };
         let driver = Self {
             shared: Arc::new(shared),
@@ -171,13 +171,13 @@ impl Driver {
     }
 
     /// The connected container endpoints, by the Engine's endpoint id.
-    pub fn locals(&self) -> watch::Receiver<Arc<BTreeMap<String, Local>>> {
+    pub fn connected_endpoints(&self) -> watch::Receiver<Arc<BTreeMap<String, ConnectedEndpoint>>> {
         self.shared.locals.subscribe()
     }
 
     /// Maps the Engine's id of each local network to the swarm's id of that network.
-    pub fn twins(&self) -> watch::Receiver<Arc<BTreeMap<String, String>>> {
-        self.shared.twins.subscribe()
+    pub fn local_networks(&self) -> watch::Receiver<Arc<BTreeMap<String, String>>> {
+        self.shared.local_networks.subscribe()
     }
 
     /// Reserves the recorded ports that are not reserved yet. Returns a message for each port that another process has bound.
@@ -225,7 +225,7 @@ impl Driver {
     /// # Errors
     /// When the update fails, or takes too long.
     pub async fn apply_if_running(&self) -> Result<(), DriverError> {
-        let plane = self.shared.plane.borrow().clone();
+        let plane = self.shared.data_plane.borrow().clone();
         match plane {
             Some(plane) => apply(&plane).await,
             None => Ok(()),
@@ -233,13 +233,13 @@ impl Driver {
     }
 
     /// Gives the driver access to the running data plane. `None` means that the data plane has stopped.
-    pub fn set_plane(&self, plane: Option<Plane>) {
-        self.shared.plane.send_replace(plane);
+    pub fn set_data_plane(&self, plane: Option<DataPlaneHandle>) {
+        self.shared.data_plane.send_replace(plane);
     }
 
     /// Sets the reason why the data plane cannot start for now. A call that needs the data plane then fails at once with that reason. Waiting would block Docker, which serves no client until it has tried to start its containers.
-    pub fn set_obstacle(&self, obstacle: Option<String>) {
-        self.shared.obstacle.send_replace(obstacle);
+    pub fn set_startup_error(&self, reason: Option<String>) {
+        self.shared.startup_error.send_replace(reason);
     }
 
     /// Marks endpoints whose veth is gone as disconnected. Returns the node's interfaces.
@@ -254,7 +254,7 @@ impl Driver {
             .records
             .prune(|name, index| snapshot.by_name(name).is_some_and(|link| link.index == index));
         if changed || state.file.is_behind() {
-            state.keep();
+            state.save_after_removal();
         }
         self.publish(&state);
         Ok(snapshot)
@@ -264,17 +264,17 @@ impl Driver {
     ///
     /// # Errors
     /// The error of the first veth that could not be removed. The other veths are still removed.
-    pub async fn unplug_all(&self) -> Result<(), DriverError> {
+    pub async fn disconnect_all(&self) -> Result<(), DriverError> {
         let mut state = self.shared.state.lock().await;
         let ids: Vec<String> = state.records.endpoints.keys().cloned().collect();
         let mut result = Ok(());
         for id in ids {
             if let Some(joined) = state.records.leave(&id) {
                 result = result.and(self.shared.links.remove(&joined.host_name).await);
-                self.release_names(joined);
+                self.restore_docker_dns(joined);
             }
         }
-        state.keep();
+        state.save_after_removal();
         self.publish(&state);
         Ok(result?)
     }
@@ -283,27 +283,36 @@ impl Driver {
     ///
     /// # Errors
     /// When the call fails. Dockerd shows the error to its user.
-    pub async fn call(&self, operation: &str, body: &[u8]) -> Result<Value, DriverError> {
+    pub async fn handle_call(&self, operation: &str, body: &[u8]) -> Result<Value, DriverError> {
         let done = |()| json!({});
         match operation {
             "Plugin.Activate" => Ok(json!({ "Implements": ["NetworkDriver"] })),
             "NetworkDriver.GetCapabilities" => Ok(json!({ "Scope": "local", "ConnectivityScope": "local" })),
-            "NetworkDriver.CreateNetwork" => self.adopt(&read(operation, body)?).await.map(done),
+            "NetworkDriver.CreateNetwork" => self
+                .register_network(&parse_body(operation, body)?)
+                .await
+                .map(done),
             "NetworkDriver.DeleteNetwork" => {
-                self.forget(&read::<driver_protocol::NetworkRef>(operation, body)?.network_id)
-                    .await;
+                self.unregister_network(
+                    &parse_body::<driver_protocol::NetworkRef>(operation, body)?.network_id,
+                )
+                .await;
                 Ok(json!({}))
             }
-            "NetworkDriver.CreateEndpoint" => self.create_endpoint(&read(operation, body)?).await,
-            "NetworkDriver.DeleteEndpoint" => self.delete_endpoint(&read(operation, body)?).await,
+            "NetworkDriver.CreateEndpoint" => self.create_endpoint(&parse_body(operation, body)?).await,
+            "NetworkDriver.DeleteEndpoint" => self.delete_endpoint(&parse_body(operation, body)?).await,
             "NetworkDriver.EndpointOperInfo" => Ok(json!({ "Value": {} })),
-            "NetworkDriver.Join" => self.join(&read(operation, body)?).await,
+            "NetworkDriver.Join" => self.join(&parse_body(operation, body)?).await,
             "NetworkDriver.Leave" => {
-                let request: driver_protocol::EndpointRef = read(operation, body)?;
-                self.unplug(&request.endpoint_id).await.map(done)
+                let request: driver_protocol::EndpointRef = parse_body(operation, body)?;
+                self.disconnect_endpoint(&request.endpoint_id).await.map(done)
             }
-            "NetworkDriver.ProgramExternalConnectivity" => self.program_ports(&read(operation, body)?).await,
-            "NetworkDriver.RevokeExternalConnectivity" => self.revoke_ports(&read(operation, body)?).await,
+            "NetworkDriver.ProgramExternalConnectivity" => {
+                self.program_ports(&parse_body(operation, body)?).await
+            }
+            "NetworkDriver.RevokeExternalConnectivity" => {
+                self.revoke_ports(&parse_body(operation, body)?).await
+            }
             // These calls matter only to drivers of global scope, so they get an empty response.
             "NetworkDriver.DiscoverNew"
             | "NetworkDriver.DiscoverDelete"
@@ -317,7 +326,10 @@ impl Driver {
     ///
     /// # Errors
     /// When the network does not stand for an overlay, or the records cannot be saved.
-    pub async fn adopt(&self, request: &driver_protocol::CreateNetwork) -> Result<(), DriverError> {
+    pub async fn register_network(
+        &self,
+        request: &driver_protocol::CreateNetwork,
+    ) -> Result<(), DriverError> {
         let mut state = self.shared.state.lock().await;
         state.records.create_network(request)?;
         state.save()?;
@@ -329,7 +341,11 @@ impl Driver {
     ///
     /// # Errors
     /// When the records cannot be saved.
-    pub async fn note_part(&self, engine_id: &str, network_id: &str) -> Result<(), DriverError> {
+    pub async fn register_external_network(
+        &self,
+        engine_id: &str,
+        network_id: &str,
+    ) -> Result<(), DriverError> {
         let mut state = self.shared.state.lock().await;
         let parts = &mut state.records.parts;
         if parts
@@ -343,20 +359,20 @@ impl Driver {
     }
 
     /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has created on this node.
-    pub async fn parts(&self) -> BTreeMap<String, String> {
+    pub async fn external_networks(&self) -> BTreeMap<String, String> {
         self.shared.state.lock().await.records.parts.clone()
     }
 
     /// Forgets a network that the Engine no longer has.
-    pub async fn forget(&self, engine_id: &str) {
+    pub async fn unregister_network(&self, engine_id: &str) {
         let mut state = self.shared.state.lock().await;
         state.records.delete_network(engine_id);
-        state.keep();
+        state.save_after_removal();
         self.publish(&state);
     }
 
     async fn create_endpoint(&self, request: &driver_protocol::CreateEndpoint) -> Result<Value, DriverError> {
-        let plane = self.plane().await?;
+        let plane = self.wait_for_data_plane().await?;
         let items = plane.desired.borrow().items.clone();
         let mut state = self.shared.state.lock().await;
         let created = state.records.create_endpoint(&items, request)?;
@@ -370,33 +386,33 @@ impl Driver {
         if let Some(name) = state.records.delete_endpoint(&request.endpoint_id) {
             self.shared.links.remove(&name).await?;
         }
-        state.keep();
+        state.save_after_removal();
         self.publish(&state);
         Ok(json!({}))
     }
 
     /// Connects a container to a network. Docker starts the container's process after this call, so the network must work by then.
     async fn join(&self, request: &driver_protocol::Join) -> Result<Value, DriverError> {
-        let plane = self.plane().await?;
+        let plane = self.wait_for_data_plane().await?;
         let plan = self.shared.state.lock().await.records.join(request, RESOLVER)?;
         let connect = async {
-            self.plug(&plane, &request.endpoint_id, &plan).await?;
+            self.connect_endpoint(&plane, &request.endpoint_id, &plan).await?;
             // Older Engines create the namespace only after this call.
-            if !plan.is_first || !sandbox::is_there(Path::new(&request.sandbox_key)) {
+            if !plan.is_first || !sandbox::exists(Path::new(&request.sandbox_key)) {
                 return Ok(());
             }
-            let ready = timeout(PLANE_DEADLINE, self.wait_for_resolver(plan.address)).await;
+            let ready = timeout(DATA_PLANE_TIMEOUT, self.wait_for_resolver(plan.address)).await;
             ready.map_err(|_| DriverError::NotApplied("its DNS did not start in time".to_string()))?
         };
         if let Err(error) = connect.await {
-            self.unplug(&request.endpoint_id).await?;
+            self.disconnect_endpoint(&request.endpoint_id).await?;
             return Err(error);
         }
         if plan.has_route_placeholder {
-            let routes = default_routes::add(self.locals(), request.endpoint_id.clone());
+            let routes = default_routes::add(self.connected_endpoints(), request.endpoint_id.clone());
             tokio::spawn(routes);
         }
-        Ok(to_value(&plan.answer))
+        Ok(to_value(&plan.response))
     }
 
     /// Waits until the container with this address resolves the swarm's names at 127.0.0.11.
@@ -404,7 +420,7 @@ impl Driver {
     /// # Errors
     /// When the container's resolver fails, or the network stops.
     pub async fn wait_for_resolver(&self, address: Ipv4Addr) -> Result<(), DriverError> {
-        let mut statuses = self.plane().await?.resolvers;
+        let mut statuses = self.wait_for_data_plane().await?.resolvers;
         loop {
             let locals = self.shared.locals.borrow().clone();
             let local = locals.values().find(|local| local.address == address);
@@ -422,14 +438,19 @@ impl Driver {
         }
     }
 
-    async fn plug(&self, plane: &Plane, endpoint_id: &str, plan: &JoinPlan) -> Result<(), DriverError> {
+    async fn connect_endpoint(
+        &self,
+        plane: &DataPlaneHandle,
+        endpoint_id: &str,
+        plan: &JoinPlan,
+    ) -> Result<(), DriverError> {
         let items = plane.desired.borrow().items.clone();
         let networks = tables::networks(&items);
         let mut mtu = *plane.mtu.borrow();
         if let Some(network) = networks.get(plan.network_id.as_str()) {
-            mtu = tables::mtu_of(network, mtu);
+            mtu = tables::container_mtu(network, mtu);
             if network.encrypted {
-                tunnelled(plane).await?;
+                wait_for_tunnel(plane).await?;
             }
         }
         let mtu = network_mtu(mtu, plan.mtu.as_deref());
@@ -439,41 +460,41 @@ impl Driver {
         let ifindex = self
             .shared
             .links
-            .plug(&plan.host_name, &plan.container_name, plan.address, mtu)
+            .create_endpoint_veth(&plan.host_name, &plan.container_name, plan.address, mtu)
             .await?;
         let mut state = self.shared.state.lock().await;
-        state.records.plugged(endpoint_id, ifindex);
+        state.records.set_ifindex(endpoint_id, ifindex);
         state.save()?;
         self.publish(&state);
         drop(state);
         apply(plane).await
     }
 
-    async fn unplug(&self, endpoint_id: &str) -> Result<(), DriverError> {
+    async fn disconnect_endpoint(&self, endpoint_id: &str) -> Result<(), DriverError> {
         let mut state = self.shared.state.lock().await;
         let joined = state.records.leave(endpoint_id);
-        state.keep();
+        state.save_after_removal();
         self.publish(&state);
         if let Some(joined) = joined {
             let removed = self.shared.links.remove(&joined.host_name).await;
-            self.release_names(joined);
+            self.restore_docker_dns(joined);
             removed?;
         }
         Ok(())
     }
 
     /// Sends a container's DNS queries to Docker's resolver again, if the container has left all our networks but keeps running.
-    fn release_names(&self, left: JoinRecord) {
+    fn restore_docker_dns(&self, joined: JoinRecord) {
         let driver = self.clone();
-        let namespace = PathBuf::from(&left.sandbox_key);
+        let namespace = PathBuf::from(&joined.sandbox_key);
         tokio::spawn(async move {
-            sleep(ENDED_WITHIN).await;
+            sleep(NAMESPACE_TEARDOWN_DELAY).await;
             // The lock keeps the container from joining a network again while the DNS rules are removed.
             let state = driver.shared.state.lock().await;
-            if state.records.is_joined(&left.sandbox_key) || !sandbox::is_there(&namespace) {
+            if state.records.is_joined(&joined.sandbox_key) || !sandbox::exists(&namespace) {
                 return;
             }
-            if let Err(error) = sandbox::release_names(&namespace).await {
+            if let Err(error) = sandbox::remove_redirect(&namespace).await {
                 tracing::warn!(
                     error = %chain(&error),
                     "a container that left the swarm's networks does not resolve names"
@@ -494,12 +515,12 @@ impl Driver {
         if bindings.is_empty() {
             return Ok(json!({}));
         }
-        let plane = self.plane().await?;
+        let plane = self.wait_for_data_plane().await?;
         let mesh = published_ports(&plane.desired.borrow().items);
         let snapshot = self.shared.links.snapshot().await?;
         let mut guard = self.shared.state.lock().await;
         let state = &mut *guard;
-        let unknown = || Refusal::UnknownEndpoint(request.endpoint_id.clone());
+        let unknown = || RequestError::UnknownEndpoint(request.endpoint_id.clone());
         let endpoint = state
             .records
             .endpoints
@@ -511,14 +532,14 @@ impl Driver {
         // Docker may repeat the call. The bindings of a running container never change.
         if endpoint.ports.is_empty() {
             let previous = state.previous_ports.get(&joined.sandbox_key);
-            let wanted = PortRequest {
+            let port_request = PortRequest {
                 container: endpoint.address,
                 bindings: &bindings,
                 previous: previous.map_or(&[], Vec::as_slice),
                 mesh: &mesh,
                 snapshot: &snapshot,
             };
-            endpoint.ports = state.ports.reserve(&wanted).await?;
+            endpoint.ports = state.ports.reserve(&port_request).await?;
         }
         state.save()?;
         self.publish(state);
@@ -538,38 +559,41 @@ impl Driver {
             state
                 .previous_ports
                 .extend(previous.filter(|(_, ports)| !ports.is_empty()));
-            state.keep();
+            state.save_after_removal();
             self.publish(&state);
         }
         Ok(json!({}))
     }
 
-    async fn plane(&self) -> Result<Plane, DriverError> {
-        let mut plane = self.shared.plane.subscribe();
-        let mut obstacle = self.shared.obstacle.subscribe();
-        let why = tokio::select! {
+    async fn wait_for_data_plane(&self) -> Result<DataPlaneHandle, DriverError> {
+        let mut plane = self.shared.data_plane.subscribe();
+        let mut startup_error = self.shared.startup_error.subscribe();
+        let reason = tokio::select! {
             biased;
             Ok(Some(plane)) = async { plane.wait_for(Option::is_some).await.map(|plane| plane.clone()) } => return Ok(plane),
-            Ok(why) = obstacle.wait_for(Option::is_some) => why.clone(),
-            () = sleep(PLANE_DEADLINE) => None,
+            Ok(reason) = startup_error.wait_for(Option::is_some) => reason.clone(),
+            () = sleep(DATA_PLANE_TIMEOUT) => None,
         };
         Err(DriverError::NotUp(
-            why.unwrap_or_else(|| "see `skep status`".to_string()),
+            reason.unwrap_or_else(|| "see `skep status`".to_string()),
         ))
     }
 
     fn publish(&self, state: &State) {
-        let (locals, twins) = (state.records.locals(), state.records.twin_ids());
+        let (locals, networks) = (
+            state.records.connected_endpoints(),
+            state.records.local_network_ids(),
+        );
         publish(&self.shared.locals, Arc::new(locals));
-        publish(&self.shared.twins, Arc::new(twins));
+        publish(&self.shared.local_networks, Arc::new(networks));
     }
 }
 
 /// Waits until the WireGuard tunnel is up. A container on an encrypted network must not start before its node can encrypt.
-async fn tunnelled(plane: &Plane) -> Result<(), DriverError> {
+async fn wait_for_tunnel(plane: &DataPlaneHandle) -> Result<(), DriverError> {
     let mut tunnel = plane.tunnel.clone();
     let settled = tunnel.wait_for(|tunnel| tunnel.up || tunnel.problem.is_some());
-    match timeout(PLANE_DEADLINE, settled).await {
+    match timeout(DATA_PLANE_TIMEOUT, settled).await {
         Ok(Ok(tunnel)) if tunnel.up => Ok(()),
         Ok(Ok(tunnel)) => Err(DriverError::NotApplied(
             tunnel.problem.clone().unwrap_or_default(),
@@ -580,16 +604,16 @@ async fn tunnelled(plane: &Plane) -> Result<(), DriverError> {
     }
 }
 
-async fn apply(plane: &Plane) -> Result<(), DriverError> {
-    let gone = || DriverError::NotApplied("the network of this node has stopped".to_string());
-    let (answer, answered) = oneshot::channel();
-    plane.apply.send(answer).await.map_err(|_| gone())?;
-    let result = timeout(PLANE_DEADLINE, answered).await;
+async fn apply(plane: &DataPlaneHandle) -> Result<(), DriverError> {
+    let stopped = || DriverError::NotApplied("the network of this node has stopped".to_string());
+    let (reply, response) = oneshot::channel();
+    plane.apply.send(reply).await.map_err(|_| stopped())?;
+    let result = timeout(DATA_PLANE_TIMEOUT, response).await;
     let result = result.map_err(|_| DriverError::NotApplied("it did not answer in time".to_string()))?;
-    result.map_err(|_| gone())?.map_err(DriverError::NotApplied)
+    result.map_err(|_| stopped())?.map_err(DriverError::NotApplied)
 }
 
-fn read<T: DeserializeOwned>(operation: &str, body: &[u8]) -> Result<T, DriverError> {
+fn parse_body<T: DeserializeOwned>(operation: &str, body: &[u8]) -> Result<T, DriverError> {
     serde_json::from_slice(body).map_err(|source| DriverError::Body {
         operation: operation.to_string(),
         source,
@@ -597,6 +621,6 @@ fn read<T: DeserializeOwned>(operation: &str, body: &[u8]) -> Result<T, DriverEr
 }
 
 /// Converts a response to JSON. This always succeeds, because the responses have only string keys.
-fn to_value(answer: &impl Serialize) -> Value {
-    serde_json::to_value(answer).unwrap_or_else(|error| json!({ "Err": error.to_string() }))
+fn to_value(response: &impl Serialize) -> Value {
+    serde_json::to_value(response).unwrap_or_else(|error| json!({ "Err": error.to_string() }))
 }

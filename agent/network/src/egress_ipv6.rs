@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::NetworkError;
 use crate::core::links::Snapshot;
-use crate::core::records::{Local, mac};
+use crate::core::records::{ConnectedEndpoint, mac};
 use crate::io::links::Links;
 use crate::io::{iptables, sysctl};
 
@@ -22,7 +22,7 @@ impl EgressIpv6 {
         &mut self,
         links: &Links,
         snapshot: &Snapshot,
-        locals: &BTreeMap<String, Local>,
+        locals: &BTreeMap<String, ConnectedEndpoint>,
         full: bool,
     ) -> Result<(), NetworkError> {
         if full {
@@ -66,6 +66,6 @@ impl EgressIpv6 {
         iptables::restrict_ipv6_forwarding().await?;
         self.autoconfigured.extend(sysctl::autoconfigured_interfaces()?);
         sysctl::keep_router_advertisements(&self.autoconfigured)?;
-        Ok(sysctl::forward_ipv6()?)
+        Ok(sysctl::enable_ipv6_forwarding()?)
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use skep_common::FileError;
 use skep_docker::engine::EngineError;
-use skep_docker::engine::networks::TwinError;
+use skep_docker::engine::networks::LocalNetworkError;
 use skep_ebpf_loader::DatapathError;
 use skep_failover::ProbeError;
 
@@ -36,7 +36,7 @@ pub enum NetworkError {
     #[error(transparent)]
     Tool(#[from] ToolError),
     #[error(transparent)]
-    Twin(#[from] TwinError),
+    LocalNetwork(#[from] LocalNetworkError),
     #[error(transparent)]
     Dns(#[from] skep_dns::ServerError),
     #[error(transparent)]
@@ -50,13 +50,13 @@ pub enum NetworkError {
 
 impl From<EngineError> for NetworkError {
     fn from(error: EngineError) -> NetworkError {
-        TwinError::from(error).into()
+        LocalNetworkError::from(error).into()
     }
 }
 
 impl NetworkError {
     /// Whether the error is temporary, so that a later retry can succeed.
-    pub fn will_pass(&self) -> bool {
-        matches!(self, Self::Twin(TwinError::Leaving { .. }))
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::LocalNetwork(LocalNetworkError::RemovalPending { .. }))
     }
 }

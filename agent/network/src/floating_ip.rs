@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 
 use nix::sys::socket::LinkAddr;
 
-use crate::core::floating_ips::Homes;
+use crate::core::floating_ips::Placements;
 
 /// The interface on which this node would hold each floating IP.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct LocalIngress {
-    pub homes: Homes,
+    pub placements: Placements,
     /// Link-layer addresses for sending raw packets, by interface index.
     pub devices: BTreeMap<u32, LinkAddr>,
 }

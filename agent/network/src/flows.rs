@@ -13,34 +13,34 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use crate::NetworkError;
-use crate::core::crowding::Crowding;
+use crate::core::crowding::FlowPressure;
 use crate::core::problems::Problem;
 
 /// How often finished flows are removed from the table.
-const PERIOD: Duration = Duration::from_secs(10);
+const GC_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the collector checks whether the table is full.
-const TICK: Duration = Duration::from_secs(1);
+const PRESSURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs forever, removing finished and idle flows and evicting entries from a full table. Sets `warning` while the table is nearly full.
 pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Problem>>) -> Infallible {
-    let mut crowding = Crowding::default();
+    let mut pressure = FlowPressure::default();
     let is_under_pressure = || {
-        let pressed = Datapath::now().and_then(|now| tables.is_under_pressure(now));
-        pressed
+        let result = Datapath::now().and_then(|now| tables.is_under_pressure(now));
+        result
             .inspect_err(|error| tracing::warn!(error = %chain(error), "pressure on the flow table not read"))
             .unwrap_or(false)
     };
-    let mut pace = Pace::new();
+    let mut timer = GcTimer::new();
     loop {
-        pace.wait(is_under_pressure).await;
-        let collected = ask(&tables, |tables| {
+        timer.wait(is_under_pressure).await;
+        let collected = run_blocking(&tables, |tables| {
             let now = Datapath::now()?;
             Ok((tables.collect(now)?, now))
         });
         match collected.await {
             Ok((report, now)) => {
                 tracing::trace!(?report, "flows collected");
-                warning.send_replace(crowding.judge(&report, now));
+                warning.send_replace(pressure.update(&report, now));
             }
             Err(error) => tracing::warn!(error = %chain(&error), "flows not collected"),
         }
@@ -48,25 +48,25 @@ pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Prob
 }
 
 /// Decides when flows are collected.
-struct Pace {
+struct GcTimer {
     tick: Interval,
     due: Instant,
 }
 
-impl Pace {
-    fn new() -> Pace {
-        let mut tick = interval(TICK);
+impl GcTimer {
+    fn new() -> GcTimer {
+        let mut tick = interval(PRESSURE_CHECK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let due = Instant::now();
-        Pace { tick, due }
+        GcTimer { tick, due }
     }
 
-    /// Waits for [`PERIOD`], but returns earlier if `is_under_pressure` reports that the table is full.
+    /// Waits for [`GC_INTERVAL`], but returns earlier if `is_under_pressure` reports that the table is full.
     async fn wait(&mut self, is_under_pressure: impl Fn() -> bool) {
         loop {
             let now = self.tick.tick().await;
-            if now + TICK / 2 >= self.due || is_under_pressure() {
-                self.due = now + PERIOD;
+            if now + PRESSURE_CHECK_INTERVAL / 2 >= self.due || is_under_pressure() {
+                self.due = now + GC_INTERVAL;
                 return;
             }
         }
@@ -74,17 +74,17 @@ impl Pace {
 }
 
 pub async fn usage(tables: &Arc<FlowTables>) -> Result<FlowUsage, NetworkError> {
-    ask(tables, |tables| Ok(tables.usage()?)).await
+    run_blocking(tables, |tables| Ok(tables.usage()?)).await
 }
 
-async fn ask<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     tables: &Arc<FlowTables>,
-    question: impl FnOnce(&FlowTables) -> Result<T, NetworkError> + Send + 'static,
+    operation: impl FnOnce(&FlowTables) -> Result<T, NetworkError> + Send + 'static,
 ) -> Result<T, NetworkError> {
     let tables = tables.clone();
-    let answered = spawn_blocking(move || question(&tables)).await;
+    let result = spawn_blocking(move || operation(&tables)).await;
     // The thread fails to return only if the runtime is shutting down.
-    answered.map_err(|_| NetworkError::Stopped)?
+    result.map_err(|_| NetworkError::Stopped)?
 }
 
 #[cfg(test)]
@@ -93,7 +93,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_full_table_does_not_wait_for_the_next_period() {
-        let (mut pace, began) = (Pace::new(), Instant::now());
+        let (mut pace, began) = (GcTimer::new(), Instant::now());
         for (is_under_pressure, second) in [(false, 0), (false, 10), (true, 11), (true, 12), (false, 22)] {
             pace.wait(|| is_under_pressure).await;
             assert_eq!(began.elapsed().as_secs(), second);

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use skep_common::publish::publish;
 use skep_host::causes::chain;
-use skep_model::Items;
+use skep_model::Assignments;
 use skep_orchestrator::network::ingress_ipv6::derive;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::core::ingress_ipv6::{Backend, backends, ipv4_only, refuses_ipv6};
+use crate::core::ingress_ipv6::{Backend, backends, ipv4_only_warnings, ipv6_refused_warning};
 use crate::core::links::Snapshot;
 use crate::core::ports::Port;
 use crate::core::problems::{Problem, Problems};
-use crate::core::records::Local;
+use crate::core::records::ConnectedEndpoint;
 use crate::io::links::Links;
 use crate::io::sandbox;
 
@@ -27,19 +27,19 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 20;
 
 /// The namespace and the target ports of one local task of each service, by the service's name.
-type Samples = BTreeMap<String, (PathBuf, BTreeSet<Port>)>;
+type SampleTasks = BTreeMap<String, (PathBuf, BTreeSet<Port>)>;
 
 pub struct IngressIpv6 {
     /// Whether an endpoint has its derived address, by interface index. `None` means that the state is unknown.
     configured: BTreeMap<u32, Option<bool>>,
-    samples: watch::Sender<Samples>,
+    samples: watch::Sender<SampleTasks>,
     warnings: watch::Receiver<Vec<Problem>>,
     _checker: AbortOnDropHandle<()>,
 }
 
 impl IngressIpv6 {
     /// The `existing` endpoints may have got their address from an earlier agent.
-    pub fn new(existing: &BTreeMap<String, Local>) -> Self {
+    pub fn new(existing: &BTreeMap<String, ConnectedEndpoint>) -> Self {
         let samples = watch::Sender::default();
         let (sender, warnings) = watch::channel(Vec::new());
         let checker = tokio::spawn(check_listeners(samples.subscribe(), sender));
@@ -55,17 +55,17 @@ impl IngressIpv6 {
     /// a new task before the task has its address.
     pub async fn sync(
         &mut self,
-        items: &Items,
-        locals: &BTreeMap<String, Local>,
+        items: &Assignments,
+        locals: &BTreeMap<String, ConnectedEndpoint>,
         links: &Links,
         snapshot: &Snapshot,
         problems: &mut Problems,
-    ) -> BTreeMap<String, Local> {
+    ) -> BTreeMap<String, ConnectedEndpoint> {
         // Docker disables IPv6 on a container's interface before it sets the interface up.
         let running = snapshot.links.iter().filter(|link| link.running);
         let running: BTreeSet<u32> = running.map(|link| link.index).collect();
         self.configured.retain(|ifindex, _| running.contains(ifindex));
-        let mut samples = Samples::new();
+        let mut samples = SampleTasks::new();
         for backend in backends(items, locals) {
             if !running.contains(&backend.local.ifindex) {
                 continue;
@@ -76,7 +76,7 @@ impl IngressIpv6 {
                 let sample = || (backend.local.namespace.clone(), backend.target_ports());
                 samples.entry(name.clone()).or_insert_with(sample);
             } else if backend.service.has_ipv6 {
-                problems.push(refuses_ipv6(name, "has the sysctl disable_ipv6"));
+                problems.push(ipv6_refused_warning(name, "has the sysctl disable_ipv6"));
             }
             if backend.local.address_v6.is_none() {
                 problems.extend(self.configure(&backend, enabled, links).await.err());
@@ -106,7 +106,7 @@ impl IngressIpv6 {
         let result = links.set_ingress_ipv6(backend.local, enabled).await;
         *state = result.is_ok().then_some(enabled);
         match result {
-            Err(error) if sandbox::is_there(&backend.local.namespace) => {
+            Err(error) if sandbox::exists(&backend.local.namespace) => {
                 let name = &backend.service.service_name;
                 Err(format!(
                     "cannot configure IPv6 in a task of service {name}: {}",
@@ -118,15 +118,15 @@ impl IngressIpv6 {
     }
 }
 
-async fn check_listeners(mut samples: watch::Receiver<Samples>, warnings: watch::Sender<Vec<Problem>>) {
+async fn check_listeners(mut samples: watch::Receiver<SampleTasks>, warnings: watch::Sender<Vec<Problem>>) {
     loop {
         let start = Instant::now();
         let current = samples.borrow_and_update().clone();
         let mut found = Vec::new();
         for (service, (namespace, ports)) in current {
             match sandbox::ipv4_only_ports(&namespace, &ports) {
-                Ok(ports) => found.extend(ipv4_only(&service, &ports)),
-                Err(_) if !sandbox::is_there(&namespace) => {}
+                Ok(ports) => found.extend(ipv4_only_warnings(&service, &ports)),
+                Err(_) if !sandbox::exists(&namespace) => {}
                 Err(error) => tracing::warn!(service, error = %chain(&error), "cannot list a task's sockets"),
             }
         }

@@ -9,7 +9,7 @@ use skep_docker::engine::Engine;
 use skep_docker::gateway_files::GatewayFiles;
 use skep_ebpf_loader::Hook;
 use skep_manager::Identity;
-use skep_model::Items;
+use skep_model::Assignments;
 use tokio::sync::watch;
 
 /// The settings that stay the same while the node is in its swarm.
@@ -40,12 +40,12 @@ pub struct NetworkConfig {
     pub identity: watch::Receiver<Identity>,
 }
 
-/// The desired state of the network, derived from [`crate::core::desired::Desired`].
+/// The desired state of the network, derived from [`crate::core::desired::DesiredState`].
 #[derive(Debug, Clone, Default)]
-pub struct Feed {
-    pub items: Arc<Items>,
+pub struct DesiredNetworkState {
+    pub items: Arc<Assignments>,
     /// Raft index of `items`.
     pub index: u64,
     /// The hashes of this node's ended tasks. `items` may still list these tasks.
-    pub ended: Arc<BTreeSet<u64>>,
+    pub ended_tasks: Arc<BTreeSet<u64>>,
 }

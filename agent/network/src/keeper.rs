@@ -16,21 +16,21 @@ use skep_ebpf_loader::{
 use skep_failover::{DEFAULT_PORT, Lease, Peer, Watched};
 use skep_host::causes::chain;
 use skep_host::core::address::DEFAULT_PORT as CONTROL_PORT;
-use skep_model::Items;
-use skep_orchestrator::network::zones::Answering;
+use skep_model::Assignments;
+use skep_orchestrator::network::zones::ZoneServerStatus;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use crate::core::bridges::missing_aliases;
-use crate::core::firewall::{FirewallInputs, dedicated, script};
+use crate::core::firewall::{FirewallInputs, dedicated_ports, script};
 use crate::core::fixed::{MESH_ADDRESS, MESH_VNI, MESH_VNI_FORWARDED, RESOLVER};
-use crate::core::floating_ips::{Homes, homes};
-use crate::core::links::{Snapshot, overlay_mtu, stand};
-use crate::core::ports::{Port, by_cause, protocol_name, published_ports};
+use crate::core::floating_ips::{Placements, placements};
+use crate::core::links::{Snapshot, are_node_links_intact, overlay_mtu};
+use crate::core::ports::{Port, group_by_cause, protocol_name, published_ports};
 use crate::core::probe_keys::probe_keys;
 use crate::core::problems::{self, Problem, Problems};
-use crate::core::records::{Bridges, Local};
+use crate::core::records::{Bridges, ConnectedEndpoint};
 use crate::core::tables::{self, Inputs};
 use crate::core::uplinks::{other_addresses, primary_addresses, source_address, uplinks};
 use crate::core::{dns_records, forwarding, limits, paths, source_ports};
@@ -38,41 +38,41 @@ use crate::driver::{ApplyRequest, Driver};
 use crate::egress_ipv6::EgressIpv6;
 use crate::floating_ip::LocalIngress;
 use crate::floating_ip::io::raw;
-use crate::gateway::core::told::told;
+use crate::gateway::core::told::build_config;
 use crate::ingress_ipv6::IngressIpv6;
-use crate::io::forwarding_file::PassingFile;
-use crate::io::guard::Guards;
+use crate::io::forwarding_file::PortForwardingFile;
+use crate::io::guard::PortGuards;
 use crate::io::links::NodeLinks;
 use crate::io::namespace::Namespace;
 use crate::io::{nft, resolv_conf, sysctl};
-use crate::lookout::Seen;
+use crate::lookout::FirewallStatus;
 use crate::remove::remove_host_objects;
 use crate::resolvers::Resolvers;
 use crate::tunnel::State;
-use crate::{Feed, NetworkConfig, NetworkError, flow_routes, flows, zones};
+use crate::{DesiredNetworkState, NetworkConfig, NetworkError, flow_routes, flows, zones};
 
 /// How often the network is updated even if nothing is known to have changed. These updates retry what has failed, and find unreported
 /// changes.
-const TICK: Duration = Duration::from_secs(5);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum delay between an interface change and the next update. Such changes come in bursts, mostly from Skep itself.
-const LINK_PAUSE: Duration = Duration::from_millis(100);
+const LINK_DEBOUNCE: Duration = Duration::from_millis(100);
 /// After an interface change, the delay is this many times the duration of the last update, because an update is slow on a node with hundreds of containers.
-const LINK_SHARE: u32 = 10;
+const LINK_DEBOUNCE_FACTOR: u32 = 10;
 
 #[derive(Debug)]
-pub enum Question {
-    Answering(oneshot::Sender<Answering>),
+pub enum ReconcilerRequest {
+    ZoneListeners(oneshot::Sender<ZoneServerStatus>),
     Drops(oneshot::Sender<Result<Vec<(DropReason, u64)>, NetworkError>>),
     /// Makes the eBPF programs report packets for `skep flows`.
     Watch(oneshot::Sender<Result<Watch, NetworkError>>),
     Stop {
         remove: bool,
-        answer: oneshot::Sender<Vec<NetworkError>>,
+        reply: oneshot::Sender<Vec<NetworkError>>,
     },
 }
 
 pub struct Sources {
-    pub desired: watch::Receiver<Feed>,
+    pub desired: watch::Receiver<DesiredNetworkState>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     /// Nodes that are marked as dead, but whose kernel still responds.
     pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
@@ -81,11 +81,11 @@ pub struct Sources {
     /// The problems reported by the task that manages ingress addresses.
     pub ingress_problems: watch::Receiver<Vec<String>>,
     pub tunnel: watch::Receiver<State>,
-    pub locals: watch::Receiver<Arc<BTreeMap<String, Local>>>,
+    pub locals: watch::Receiver<Arc<BTreeMap<String, ConnectedEndpoint>>>,
     pub link_changes: watch::Receiver<u64>,
-    pub lookout: watch::Receiver<Seen>,
-    pub applies: mpsc::Receiver<ApplyRequest>,
-    pub questions: mpsc::Receiver<Question>,
+    pub firewall_status: watch::Receiver<FirewallStatus>,
+    pub apply_requests: mpsc::Receiver<ApplyRequest>,
+    pub requests: mpsc::Receiver<ReconcilerRequest>,
 }
 
 pub struct Sinks {
@@ -98,7 +98,7 @@ pub struct Sinks {
     pub gateway: watch::Sender<Option<Arc<skep_gateway::feed::Feed>>>,
     /// The node's own name servers.
     pub name_servers: watch::Sender<Vec<SocketAddr>>,
-    pub watched: watch::Sender<Arc<Watched>>,
+    pub probe_input: watch::Sender<Arc<Watched>>,
     pub local_ingress: watch::Sender<Arc<LocalIngress>>,
     pub mtu: watch::Sender<u32>,
     /// The names of the host's bridges.
@@ -107,7 +107,7 @@ pub struct Sinks {
 
 /// The receiving ends of some of the [`Sinks`]. Other tasks read from them.
 #[derive(Debug)]
-pub struct KeeperReports {
+pub struct ReconcilerReports {
     pub applied: watch::Receiver<u64>,
     pub problems: watch::Receiver<Vec<Problem>>,
     pub outage: watch::Receiver<String>,
@@ -116,7 +116,7 @@ pub struct KeeperReports {
 }
 
 impl Sinks {
-    pub fn new(mtu: u32, name_servers: Vec<SocketAddr>) -> (Sinks, KeeperReports) {
+    pub fn new(mtu: u32, name_servers: Vec<SocketAddr>) -> (Sinks, ReconcilerReports) {
         let sinks = Sinks {
             applied: watch::Sender::new(0),
             problems: watch::Sender::default(),
@@ -124,24 +124,24 @@ impl Sinks {
             dns: watch::Sender::default(),
             gateway: watch::Sender::default(),
             name_servers: watch::Sender::new(name_servers),
-            watched: watch::Sender::default(),
+            probe_input: watch::Sender::default(),
             local_ingress: watch::Sender::default(),
             mtu: watch::Sender::new(mtu),
             bridges: watch::Sender::default(),
         };
-        let told = KeeperReports {
+        let reports = ReconcilerReports {
             applied: sinks.applied.subscribe(),
             problems: sinks.problems.subscribe(),
             outage: sinks.outage.subscribe(),
             local_ingress: sinks.local_ingress.subscribe(),
             mtu: sinks.mtu.subscribe(),
         };
-        (sinks, told)
+        (sinks, reports)
     }
 }
 
 /// The owner of the node's data plane.
-pub struct Keeper {
+pub struct NetworkReconciler {
     pub config: NetworkConfig,
     /// The namespace of encrypted networks.
     pub namespace: Arc<Namespace>,
@@ -149,7 +149,7 @@ pub struct Keeper {
     pub datapath: Datapath,
     pub flows: Arc<FlowTables>,
     /// The warning that the flow table is nearly full.
-    pub crowding: watch::Sender<Option<Problem>>,
+    pub flow_pressure: watch::Sender<Option<Problem>>,
     /// Each update makes the node announce its displaced flows.
     pub routes: watch::Sender<Arc<FlowRoutes>>,
     pub routes_problem: watch::Sender<Option<Problem>>,
@@ -158,45 +158,45 @@ pub struct Keeper {
     pub links: NodeLinks,
     pub sources: Sources,
     pub sinks: Sinks,
-    pub guards: Guards,
+    pub port_guards: PortGuards,
     pub ingress_ipv6: IngressIpv6,
     pub egress_ipv6: EgressIpv6,
-    pub zones: zones::Keeper,
+    pub zones: zones::ZoneServer,
     pub resolvers: Resolvers,
     /// The script of the nftables table that is currently installed; empty if the table's state is unknown.
     pub firewall: String,
     /// An error if the last update found no interface with the data path address.
     pub underlay: Result<(), NetworkError>,
     /// Whether the network has been updated successfully at least once.
-    pub has_stood: bool,
+    pub has_synced: bool,
     /// Whether the next update also looks for changes that cause no event.
     pub full_check_due: bool,
 }
 
-impl Keeper {
+impl NetworkReconciler {
     /// Runs until a stop request arrives or the `Network` is dropped. If the `desired` channel closes, its last state stays in force.
     pub async fn run(mut self) {
-        let mut tick = interval(TICK);
+        let mut tick = interval(RESYNC_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut collector = std::pin::pin!(flows::collect(self.flows.clone(), self.crowding.clone()));
+        let mut collector = std::pin::pin!(flows::collect(self.flows.clone(), self.flow_pressure.clone()));
         let announcer = flow_routes::maintain(self.routes.subscribe(), self.routes_problem.clone());
         let mut announcer = std::pin::pin!(announcer);
-        let (mut link_due, mut link_pause) = (None, LINK_PAUSE);
-        let mut fed = true;
+        let (mut link_due, mut link_pause) = (None, LINK_DEBOUNCE);
+        let mut desired_open = true;
         // The ingress, firewall and tunnel tasks stop before this task. Each flag says whether one of them still runs.
-        let (mut caring, mut watching, mut tunnelling) = (true, true, true);
+        let (mut ingress_open, mut firewall_open, mut tunnel_open) = (true, true, true);
         let mut waiting: Vec<ApplyRequest> = Vec::new();
         loop {
             tokio::select! {
-                changed = self.sources.desired.changed(), if fed => if changed.is_err() {
-                    fed = false;
+                changed = self.sources.desired.changed(), if desired_open => if changed.is_err() {
+                    desired_open = false;
                     continue;
                 },
                 changed = self.sources.alive.changed() => if changed.is_err() { break },
                 changed = self.sources.silent.changed() => if changed.is_err() { break },
                 changed = self.sources.withdrawn.changed() => if changed.is_err() { break },
-                changed = self.sources.ingress_problems.changed(), if caring => caring = changed.is_ok(),
-                changed = self.sources.tunnel.changed(), if tunnelling => tunnelling = changed.is_ok(),
+                changed = self.sources.ingress_problems.changed(), if ingress_open => ingress_open = changed.is_ok(),
+                changed = self.sources.tunnel.changed(), if tunnel_open => tunnel_open = changed.is_ok(),
                 changed = self.sources.locals.changed() => if changed.is_err() { break },
                 changed = self.sources.link_changes.changed() => {
                     if changed.is_err() { break }
@@ -204,26 +204,26 @@ impl Keeper {
                     continue;
                 }
                 () = sleep_until(link_due.unwrap_or_else(Instant::now)), if link_due.is_some() => {}
-                request = self.sources.applies.recv() => match request {
+                request = self.sources.apply_requests.recv() => match request {
                     Some(request) => waiting.push(request),
                     None => break,
                 },
-                question = self.sources.questions.recv() => match question {
-                    Some(Question::Stop { remove, answer }) => {
+                command = self.sources.requests.recv() => match command {
+                    Some(ReconcilerRequest::Stop { remove, reply }) => {
                         let errors = self.stop(remove).await;
-                        if answer.send(errors).is_err() {
+                        if reply.send(errors).is_err() {
                             tracing::debug!("the caller of the network's stop request is gone");
                         }
                         return;
                     }
-                    Some(question) => { self.answer(question); continue }
+                    Some(command) => { self.handle_request(command); continue }
                     None => break,
                 },
-                changed = self.sources.lookout.changed(), if watching => {
-                    watching = changed.is_ok();
-                    if self.sources.lookout.borrow_and_update().table_is_gone {
+                changed = self.sources.firewall_status.changed(), if firewall_open => {
+                    firewall_open = changed.is_ok();
+                    if self.sources.firewall_status.borrow_and_update().is_table_missing {
                         self.firewall.clear();
-                        self.zones.forget_limits();
+                        self.zones.invalidate_rate_limits();
                     }
                 }
                 _ = tick.tick() => self.full_check_due = true,
@@ -231,34 +231,34 @@ impl Keeper {
                 never = &mut announcer => match never {},
             }
             // All queued requests are collected, so that one update serves them all.
-            while let Ok(request) = self.sources.applies.try_recv() {
+            while let Ok(request) = self.sources.apply_requests.try_recv() {
                 waiting.push(request);
             }
             link_due = None;
             let began = Instant::now();
-            let result = self.pass().await;
-            link_pause = (began.elapsed() * LINK_SHARE).clamp(LINK_PAUSE, TICK);
-            let answer = result.map_err(|error| error.to_string());
+            let result = self.reconcile().await;
+            link_pause = (began.elapsed() * LINK_DEBOUNCE_FACTOR).clamp(LINK_DEBOUNCE, RESYNC_INTERVAL);
+            let reply = result.map_err(|error| error.to_string());
             for request in waiting.drain(..) {
                 // The requester may have given up waiting.
-                drop(request.send(answer.clone()));
+                drop(request.send(reply.clone()));
             }
         }
     }
 
     /// Applies the current inputs to the node. Then publishes the problems found and, on success, the applied Raft index.
-    async fn pass(&mut self) -> Result<(), NetworkError> {
+    async fn reconcile(&mut self) -> Result<(), NetworkError> {
         let began = Instant::now();
         let desired = self.sources.desired.borrow_and_update().clone();
         let mut problems = Problems::default();
-        problems.extend(self.crowding.borrow().clone());
+        problems.extend(self.flow_pressure.borrow().clone());
         problems.extend(self.routes_problem.borrow().clone());
         let result = self.apply(&desired, &mut problems).await;
         if let Err(error) = &result {
             tracing::warn!(error = %chain(error), index = desired.index, "network pass failed");
             problems.push(error.to_string());
         }
-        self.tell_outage(&result);
+        self.publish_outage(&result);
         publish(&self.sinks.problems, problems.sorted());
         tracing::debug!(index = desired.index, took = ?began.elapsed(), "network pass");
         // The index is published after the problems. A task that waits for the index therefore also sees the problems of this update.
@@ -269,31 +269,35 @@ impl Keeper {
     }
 
     /// Reports an outage if the underlay interface is gone or no update has ever succeeded. Other failures leave the network working.
-    fn tell_outage(&mut self, result: &Result<(), NetworkError>) {
+    fn publish_outage(&mut self, result: &Result<(), NetworkError>) {
         let error = match (&self.underlay, result) {
             (Err(error), _) => Some(error),
-            (Ok(()), Err(error)) if !self.has_stood => Some(error),
+            (Ok(()), Err(error)) if !self.has_synced => Some(error),
             _ => None,
         };
         let outage = error.map(ToString::to_string).unwrap_or_default();
-        self.has_stood |= result.is_ok();
+        self.has_synced |= result.is_ok();
         publish(&self.sinks.outage, outage);
     }
 
-    async fn apply(&mut self, desired: &Feed, problems: &mut Problems) -> Result<(), NetworkError> {
-        self.tell_ended(desired);
+    async fn apply(
+        &mut self,
+        desired: &DesiredNetworkState,
+        problems: &mut Problems,
+    ) -> Result<(), NetworkError> {
+        self.publish_ended_tasks(desired);
         self.read_name_servers(problems);
         self.sources.link_changes.mark_unchanged();
         let snapshot = self.driver.prune().await?;
         let locals = self.sources.locals.borrow_and_update().clone();
         let alive = self.sources.alive.borrow_and_update().clone();
         let silent = self.sources.silent.borrow_and_update().clone();
-        let withdrawn = self.withdrawn(desired);
-        self.keep_links(&snapshot, problems).await?;
+        let withdrawn = self.withdrawn_tasks(desired);
+        self.sync_links(&snapshot, problems).await?;
         let source = source_address(&snapshot, self.config.data_path_address);
         let full = std::mem::take(&mut self.full_check_due);
         self.repair(&snapshot, &locals, source, full, problems).await;
-        let homes = self.ground(&desired.items, &snapshot, problems);
+        let homes = self.sync_floating_ip_interfaces(&desired.items, &snapshot, problems);
         let bridges = self.driver.bridges().await;
         let ingress = homes
             .values()
@@ -309,9 +313,9 @@ impl Keeper {
         problems.extend(
             conflicts
                 .into_iter()
-                .map(|text| Problem::new(text, problems::PORT)),
+                .map(|text| Problem::new(text, problems::PORT_REMEDY)),
         );
-        let held = self.guard(&desired.items, &own, problems);
+        let occupied_ports = self.reserve_ports(&desired.items, &own, problems);
         let mtu = *self.sinks.mtu.borrow();
         let tunnel = self.sources.tunnel.borrow_and_update().clone();
         problems.extend(tunnel.problem);
@@ -331,16 +335,16 @@ impl Keeper {
             silent: &silent,
             locals: &locals,
             uplinks: &uplinks,
-            held: &held,
+            occupied_ports: &occupied_ports,
             withdrawn: &withdrawn,
-            homes: &homes,
-            ways: &tunnel.ways,
+            floating_ip_interfaces: &homes,
+            tunnel_addresses: &tunnel.addresses,
             self_index: self.config.self_index,
             mtu,
         };
         let mut built = tables::build(&inputs);
         built.tables.other_addresses = other_addresses(&snapshot, &uplinks);
-        built.tables.gwbridge = self.keep_gwbridge(&bridges, &snapshot, &locals, problems).await;
+        built.tables.gwbridge = self.sync_gwbridge(&bridges, &snapshot, &locals, problems).await;
         problems.extend(built.problems);
         paths::add_nat_addresses(
             &mut built.tables,
@@ -348,7 +352,7 @@ impl Keeper {
             self.config.self_index,
             self.config.data_path_address,
         );
-        match PassingFile::new(&self.config.state_dir).load() {
+        match PortForwardingFile::new(&self.config.state_dir).load() {
             Ok(None) => {}
             Ok(Some(host)) => problems.extend(forwarding::mesh::adapt(&mut built.tables.published, &host)),
             Err(error) => problems.push(error.to_string()),
@@ -359,50 +363,50 @@ impl Keeper {
         self.routes
             .send_if_modified(|_| report.rows_changed || liveness_changed);
         problems.extend(
-            by_cause(report.refused).map(|(port, reason)| {
+            group_by_cause(report.refused).map(|(port, reason)| {
                 format!("published port {port} is not up to date on this node: {reason}")
             }),
         );
         problems.extend(report.sockets.iter().map(ToString::to_string));
         let mut failed = report.failed.into_iter();
         let attached = failed.try_for_each(|(ifindex, reason)| {
-            self.not_attached(ifindex, reason, &locals, &snapshot, problems)
+            self.handle_attach_failure(ifindex, reason, &locals, &snapshot, problems)
         });
-        let visible = tables::visible(&inputs);
+        let visible = tables::effective_assignments(&inputs);
         let dns = Arc::new(dns_records::table(&visible, &namespaces(&locals)));
         self.sinks.dns.send_replace(dns.clone());
         self.resolvers.sync(&locals, &dns);
         problems.extend(self.resolvers.problems());
-        let gateway = told(&visible, &locals).map(Arc::new);
-        publish(&self.sinks.gateway, gateway);
-        publish(&self.sinks.watched, watched(desired));
+        let gateway_config = build_config(&visible, &locals).map(Arc::new);
+        publish(&self.sinks.gateway, gateway_config);
+        publish(&self.sinks.probe_input, probe_input(desired));
         let index = self.config.self_index;
         self.zones
-            .follow(&desired.items, &alive, &silent, index, &own, problems)
+            .sync(&desired.items, &alive, &silent, index, &own, problems)
             .await;
         let firewall = script(&FirewallInputs {
-            ports: &(&published_ports(&desired.items) - &held),
-            dedicated: dedicated(&built.tables),
+            ports: &(&published_ports(&desired.items) - &occupied_ports),
+            dedicated: dedicated_ports(&built.tables),
             locals: locals.values().collect(),
             gwbridge: built.tables.gwbridge.as_ref(),
-            open_bridges: bridges.open(&snapshot, &uplinks),
+            open_bridges: bridges.reachable(&snapshot, &uplinks),
             mesh_address: MESH_ADDRESS,
             node_address: source.unwrap_or(Ipv4Addr::LOCALHOST),
             data_path_port: self.config.data_path_port,
             public_address: paths::translated_address(&desired.items, self.config.data_path_address),
-            limits: limits::chain(&built.tables) + &source_ports::chains(&built.tables),
+            extra_chains: limits::chain(&built.tables) + &source_ports::chains(&built.tables),
         });
-        self.keep_firewall(firewall, &locals, problems).await?;
+        self.sync_firewall(firewall, &locals, problems).await?;
         attached
     }
 
     /// Handles an interface to which the eBPF program could not be attached. For a container's interface, this returns an error,
     /// because the container must not start. For an uplink, this adds to `problems`. An interface that no longer exists is ignored.
-    fn not_attached(
+    fn handle_attach_failure(
         &self,
         ifindex: u32,
         reason: String,
-        locals: &BTreeMap<String, Local>,
+        locals: &BTreeMap<String, ConnectedEndpoint>,
         snapshot: &Snapshot,
         problems: &mut Problems,
     ) -> Result<(), NetworkError> {
@@ -420,11 +424,11 @@ impl Keeper {
     }
 
     /// Announces to other nodes which local tasks have ended. This is urgent, because until then they keep sending traffic to these tasks.
-    fn tell_ended(&self, desired: &Feed) {
-        self.sinks.watched.send_if_modified(|watched| {
-            let is_new = watched.withdrawn != *desired.ended;
+    fn publish_ended_tasks(&self, desired: &DesiredNetworkState) {
+        self.sinks.probe_input.send_if_modified(|watched| {
+            let is_new = watched.withdrawn != *desired.ended_tasks;
             if is_new {
-                Arc::make_mut(watched).withdrawn = desired.ended.as_ref().clone();
+                Arc::make_mut(watched).withdrawn = desired.ended_tasks.as_ref().clone();
             }
             is_new
         });
@@ -441,25 +445,31 @@ impl Keeper {
     }
 
     /// The ended tasks of all nodes, by node index: the peers' reports, plus this node's own ended tasks.
-    fn withdrawn(&mut self, desired: &Feed) -> BTreeMap<u32, BTreeSet<u64>> {
+    fn withdrawn_tasks(&mut self, desired: &DesiredNetworkState) -> BTreeMap<u32, BTreeSet<u64>> {
         let mut withdrawn = self.sources.withdrawn.borrow_and_update().as_ref().clone();
-        withdrawn.insert(self.config.self_index, desired.ended.as_ref().clone());
+        withdrawn.insert(self.config.self_index, desired.ended_tasks.as_ref().clone());
         withdrawn
     }
 
     /// Finds the interface for each ingress address. This must happen before the probes are given the addresses' leases.
-    fn ground(&mut self, items: &Items, snapshot: &Snapshot, problems: &mut Problems) -> Homes {
+    fn sync_floating_ip_interfaces(
+        &mut self,
+        items: &Assignments,
+        snapshot: &Snapshot,
+        problems: &mut Problems,
+    ) -> Placements {
         problems.extend(self.sources.ingress_problems.borrow_and_update().clone());
         let (data_path_address, self_index) = (self.config.data_path_address, self.config.self_index);
-        let (homes, wrong) = homes(items, snapshot, data_path_address, self_index);
-        problems.extend(wrong);
-        if self.sinks.local_ingress.borrow().homes != homes {
+        let (homes, errors) = placements(items, snapshot, data_path_address, self_index);
+        problems.extend(errors);
+        if self.sinks.local_ingress.borrow().placements != homes {
             match raw::devices() {
                 Ok(devices) => {
                     let homes = homes.clone();
-                    self.sinks
-                        .local_ingress
-                        .send_replace(Arc::new(LocalIngress { homes, devices }));
+                    self.sinks.local_ingress.send_replace(Arc::new(LocalIngress {
+                        placements: homes,
+                        devices,
+                    }));
                 }
                 Err(error) => problems.push(format!("ingress addresses: {error}")),
             }
@@ -468,11 +478,11 @@ impl Keeper {
     }
 
     /// Repairs Skep's own interfaces if necessary, and adjusts their MTU when the underlay's MTU changes.
-    async fn keep_links(&mut self, snapshot: &Snapshot, problems: &mut Problems) -> Result<(), NetworkError> {
+    async fn sync_links(&mut self, snapshot: &Snapshot, problems: &mut Problems) -> Result<(), NetworkError> {
         let address = self.config.data_path_address;
         let Some(underlay) = snapshot.by_address(address) else {
             let error = NetworkError::NoSuchAddress(address);
-            problems.push(Problem::new(error.to_string(), problems::ADDRESS));
+            problems.push(Problem::new(error.to_string(), problems::ADDRESS_REMEDY));
             self.underlay = Err(error);
             return Ok(());
         };
@@ -484,7 +494,7 @@ impl Keeper {
             host,
             host_peer,
         } = self.links;
-        if stand(snapshot, [vxlan, tunnel, host, host_peer], mtu, RESOLVER) {
+        if are_node_links_intact(snapshot, [vxlan, tunnel, host, host_peer], mtu, RESOLVER) {
             return Ok(());
         }
         let links = self
@@ -508,7 +518,7 @@ impl Keeper {
     async fn repair(
         &mut self,
         snapshot: &Snapshot,
-        locals: &BTreeMap<String, Local>,
+        locals: &BTreeMap<String, ConnectedEndpoint>,
         source: Option<Ipv4Addr>,
         full: bool,
         problems: &mut Problems,
@@ -530,15 +540,15 @@ impl Keeper {
     }
 
     /// Gives the local endpoints their aliases on `docker_gwbridge`, and routes the aliases to the data plane.
-    async fn keep_gwbridge(
+    async fn sync_gwbridge(
         &mut self,
         bridges: &Bridges,
         snapshot: &Snapshot,
-        locals: &BTreeMap<String, Local>,
+        locals: &BTreeMap<String, ConnectedEndpoint>,
         problems: &mut Problems,
     ) -> Option<GwbridgeEntry> {
         publish(&self.sinks.bridges, snapshot.bridges.clone());
-        let entry = bridges.entry(snapshot, locals);
+        let entry = bridges.gwbridge_entry(snapshot, locals);
         problems.extend(missing_aliases(entry.as_ref(), locals));
         self.driver.set_aliases(
             entry
@@ -559,49 +569,56 @@ impl Keeper {
     }
 
     /// Reserves the published ports, and returns those that another process has already bound.
-    fn guard(&mut self, items: &Items, own: &[IpAddr], problems: &mut Problems) -> BTreeSet<Port> {
-        let failed = self.guards.hold(&published_ports(items), own);
+    fn reserve_ports(
+        &mut self,
+        items: &Assignments,
+        own: &[IpAddr],
+        problems: &mut Problems,
+    ) -> BTreeSet<Port> {
+        let failed = self.port_guards.reserve(&published_ports(items), own);
         let causes = failed.iter();
         let causes = causes.map(|(port, error)| (port.number, (protocol_name(port.protocol), chain(error))));
-        for (ports, (protocol, error)) in by_cause(causes) {
+        for (ports, (protocol, error)) in group_by_cause(causes) {
             let text = format!("published port {ports}/{protocol} does not work on this node: {error}");
-            problems.push(Problem::new(text, problems::PORT));
+            problems.push(Problem::new(text, problems::PORT_REMEDY));
         }
         failed.into_keys().collect()
     }
 
-    async fn keep_firewall(
+    async fn sync_firewall(
         &mut self,
-        text: String,
-        locals: &BTreeMap<String, Local>,
+        ruleset: String,
+        locals: &BTreeMap<String, ConnectedEndpoint>,
         problems: &mut Problems,
     ) -> Result<(), NetworkError> {
-        problems.extend(self.sources.lookout.borrow().problems.iter().cloned());
-        if text != self.firewall {
+        problems.extend(self.sources.firewall_status.borrow().problems.iter().cloned());
+        if ruleset != self.firewall {
             self.firewall.clear();
-            nft::apply(&text).await?;
-            self.firewall = text;
+            nft::apply(&ruleset).await?;
+            self.firewall = ruleset;
         }
         if !locals.is_empty() && !sysctl::is_forwarding()? {
             problems.push(Problem::new(
                 "net.ipv4.ip_forward is 0: containers do not reach the outside",
-                problems::FORWARDING,
+                problems::FORWARDING_REMEDY,
             ));
         }
         Ok(())
     }
 
-    fn answer(&mut self, question: Question) {
-        let told = match question {
-            Question::Answering(answer) => answer.send(block_in_place(|| self.zones.answering())).is_ok(),
-            Question::Drops(answer) => answer.send(self.datapath.drops().map_err(Into::into)).is_ok(),
-            Question::Watch(answer) => {
-                let watch = block_in_place(|| self.datapath.watch());
-                answer.send(watch.map_err(Into::into)).is_ok()
+    fn handle_request(&mut self, request: ReconcilerRequest) {
+        let is_sent = match request {
+            ReconcilerRequest::ZoneListeners(reply) => {
+                reply.send(block_in_place(|| self.zones.listeners())).is_ok()
             }
-            Question::Stop { .. } => true,
+            ReconcilerRequest::Drops(reply) => reply.send(self.datapath.drops().map_err(Into::into)).is_ok(),
+            ReconcilerRequest::Watch(reply) => {
+                let watch = block_in_place(|| self.datapath.watch());
+                reply.send(watch.map_err(Into::into)).is_ok()
+            }
+            ReconcilerRequest::Stop { .. } => true,
         };
-        if !told {
+        if !is_sent {
             tracing::debug!("a request to the network was cancelled");
         }
     }
@@ -609,9 +626,9 @@ impl Keeper {
     /// Closes the data plane. With `remove`, also removes Skep's kernel objects. Continues after errors and returns them.
     async fn stop(self, remove: bool) -> Vec<NetworkError> {
         let mut errors: Vec<NetworkError> = Vec::new();
-        self.driver.set_plane(None);
+        self.driver.set_data_plane(None);
         if remove {
-            errors.extend(self.driver.unplug_all().await.err().map(Into::into));
+            errors.extend(self.driver.disconnect_all().await.err().map(Into::into));
         }
         errors.extend(
             block_in_place(|| self.datapath.close(remove))
@@ -646,7 +663,7 @@ pub fn datapath_config(config: &NetworkConfig, links: NodeLinks) -> DatapathConf
 }
 
 /// Network namespaces of the node's containers, by address.
-fn namespaces(locals: &BTreeMap<String, Local>) -> BTreeMap<IpAddr, PathBuf> {
+fn namespaces(locals: &BTreeMap<String, ConnectedEndpoint>) -> BTreeMap<IpAddr, PathBuf> {
     let all = locals.values().flat_map(|local| {
         let namespace = &local.namespace;
         local.addresses().map(move |address| (address, namespace.clone()))
@@ -655,11 +672,11 @@ fn namespaces(locals: &BTreeMap<String, Local>) -> BTreeMap<IpAddr, PathBuf> {
 }
 
 /// Collects the input of the liveness probes: signing keys, peers, ingress address leases and ended tasks.
-fn watched(desired: &Feed) -> Arc<Watched> {
+fn probe_input(desired: &DesiredNetworkState) -> Arc<Watched> {
     let peers = desired.items.peers.values().filter_map(|peer| {
         Some(Peer {
             index: peer.index,
-            address: (paths::address(&desired.items, peer)?, DEFAULT_PORT).into(),
+            address: (paths::peer_address(&desired.items, peer)?, DEFAULT_PORT).into(),
         })
     });
     let leases = desired.items.ingress_addresses.values().map(|item| Lease {
@@ -672,6 +689,6 @@ fn watched(desired: &Feed) -> Arc<Watched> {
         keys: probe_keys(&desired.items),
         peers: peers.collect(),
         leases: leases.collect(),
-        withdrawn: desired.ended.as_ref().clone(),
+        withdrawn: desired.ended_tasks.as_ref().clone(),
     })
 }

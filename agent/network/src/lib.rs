@@ -46,15 +46,15 @@ use std::time::Duration;
 use skep_ebpf_loader::{DropReason, FlowTables, FlowUsage};
 use skep_failover::{Held, Probe};
 use skep_model::Flow;
-use skep_orchestrator::network::zones::Answering;
+use skep_orchestrator::network::zones::ZoneServerStatus;
 use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use driver::{Driver, DriverError};
 pub use error::NetworkError;
-pub use inputs::{Feed, NetworkConfig};
-pub use remove::{Leftover, take_twins_away};
+pub use inputs::{DesiredNetworkState, NetworkConfig};
+pub use remove::{NetworkCleanup, remove_local_networks};
 pub use start::start;
 
 use skep_docker::engine::Engine;
@@ -62,18 +62,18 @@ use skep_host::causes::chain;
 
 use self::core::problems::Problem;
 use floating_ip::LocalIngress;
-use floating_ip::io::caretaker::Caretaker;
-use floating_ip::io::foreign::Finding;
+use floating_ip::io::caretaker::AddressReconciler;
+use floating_ip::io::foreign::DsrStatus;
 use floating_ip::io::provider;
-use gateway::core::tally::Tally;
+use gateway::core::tally::GatewayStats;
 use io::driver_socket;
 use io::key_file::KeyFile;
 use io::namespace::Namespace;
-use keeper::{KeeperReports, Question};
+use keeper::{ReconcilerReports, ReconcilerRequest};
 
 const DNS_PORT: u16 = 53;
 /// The capacity of the network reconciler's request queue. When the queue is full, each sender waits until its own deadline.
-const QUEUE: usize = 64;
+const REQUEST_QUEUE_SIZE: usize = 64;
 
 /// Serves the Docker network driver on `<plugin_dir>/skep.sock`. The driver loads its saved state from `run_dir`, or else `state_dir`.
 ///
@@ -93,8 +93,8 @@ pub async fn serve_driver(
 ///
 /// # Errors
 /// When the socket's file cannot be removed.
-pub fn withdraw_driver(plugin_dir: &Path) -> Result<(), NetworkError> {
-    Ok(driver_socket::withdraw(plugin_dir)?)
+pub fn remove_driver_socket(plugin_dir: &Path) -> Result<(), NetworkError> {
+    Ok(driver_socket::remove(plugin_dir)?)
 }
 
 /// The handle of this node's running network.
@@ -102,48 +102,48 @@ pub fn withdraw_driver(plugin_dir: &Path) -> Result<(), NetworkError> {
 pub struct Network {
     driver: Driver,
     engine: Engine,
-    desired: watch::Receiver<Feed>,
-    told: KeeperReports,
-    questions: mpsc::Sender<Question>,
+    desired: watch::Receiver<DesiredNetworkState>,
+    reports: ReconcilerReports,
+    reconciler_requests: mpsc::Sender<ReconcilerRequest>,
     flows: Arc<FlowTables>,
     dns: Mutex<Option<skep_dns::Server>>,
     dns_counts: Arc<skep_dns::Counts>,
     probe: Probe,
-    caretaker: Mutex<Option<Caretaker>>,
+    address_reconciler: Mutex<Option<AddressReconciler>>,
     provider: Option<watch::Receiver<provider::Statuses>>,
-    finding: watch::Receiver<Finding>,
-    reach: watch::Receiver<Arc<reach::Report>>,
-    requests: watch::Receiver<Tally>,
+    spoof_test: watch::Receiver<DsrStatus>,
+    connectivity: watch::Receiver<Arc<reach::ConnectivityReport>>,
+    gateway_counters: watch::Receiver<GatewayStats>,
     tunnel: watch::Receiver<tunnel::State>,
-    renewals: mpsc::Sender<oneshot::Sender<bool>>,
+    key_rotations: mpsc::Sender<oneshot::Sender<bool>>,
     namespace: Arc<Namespace>,
     run_dir: PathBuf,
     keys: KeyFile,
-    keeper: JoinHandle<()>,
+    reconciler: JoinHandle<()>,
     /// Helper tasks, which end with the network.
     helpers: Mutex<Vec<AbortOnDropHandle<()>>>,
     /// Each `skep flows` command receives the observed connections through this channel. `None` while no such command runs.
-    readers: Mutex<Option<broadcast::Sender<Arc<Vec<Flow>>>>>,
+    flow_subscribers: Mutex<Option<broadcast::Sender<Arc<Vec<Flow>>>>>,
     /// Held while a local Docker network is checked for clashes and created, so that no other network is created in between.
-    twin_turn: Mutex<()>,
+    local_network_lock: Mutex<()>,
     /// Set when the node leaves its swarm.
-    leaves: AtomicBool,
+    is_leaving: AtomicBool,
 }
 
 impl Network {
     /// The Raft index of the desired state that was last applied to the eBPF maps, the firewall and DNS.
     pub fn applied(&self) -> watch::Receiver<u64> {
-        self.told.applied.clone()
+        self.reports.applied.clone()
     }
 
     /// The network problems to show in this node's status message.
     pub fn problems(&self) -> watch::Receiver<Vec<Problem>> {
-        self.told.problems.clone()
+        self.reports.problems.clone()
     }
 
     /// The reason why this node's containers cannot reach containers on other nodes; empty if there is no outage.
     pub fn outage(&self) -> watch::Receiver<String> {
-        self.told.outage.clone()
+        self.reports.outage.clone()
     }
 
     /// Whether each node is alive, by node index. A node counts as dead while it does not answer the probes of several peers.
@@ -152,27 +152,23 @@ impl Network {
     }
 
     /// Whether all other nodes are dead or silent. Silence is checked, too, because an isolated node never marks others as dead.
-    pub fn hears_nobody(&self) -> bool {
-        let (alive, troubles) = (
+    pub fn is_isolated(&self) -> bool {
+        let (alive, faults) = (
             self.probe.alive.borrow().clone(),
             self.probe.troubles.borrow().clone(),
         );
-        let is_silent = |node| {
-            troubles
-                .get(node)
-                .is_some_and(|trouble| trouble.silence.is_some())
-        };
+        let is_silent = |node| faults.get(node).is_some_and(|trouble| trouble.silence.is_some());
         alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
     }
 
     /// A probe may arrive from an address other than its sender's known address. Returns these unexpected source addresses.
-    pub fn new_sources(&self) -> Vec<IpAddr> {
-        let troubles = self.probe.troubles.borrow();
-        troubles.values().filter_map(|trouble| trouble.source).collect()
+    pub fn unexpected_sources(&self) -> Vec<IpAddr> {
+        let faults = self.probe.troubles.borrow();
+        faults.values().filter_map(|trouble| trouble.source).collect()
     }
 
     /// The node that currently holds each ingress address, by the address's index.
-    pub fn held(&self) -> watch::Receiver<Arc<BTreeMap<u32, Held>>> {
+    pub fn floating_ip_owners(&self) -> watch::Receiver<Arc<BTreeMap<u32, Held>>> {
         self.probe.held.clone()
     }
 
@@ -183,22 +179,22 @@ impl Network {
 
     /// The size in bytes of the largest IP packet that containers on other nodes can send here without fragmentation.
     pub fn mtu(&self) -> watch::Receiver<u32> {
-        self.told.mtu.clone()
+        self.reports.mtu.clone()
     }
 
     /// The result of the test whether packets with another node's source address reach this node.
-    pub fn finding(&self) -> watch::Receiver<Finding> {
-        self.finding.clone()
+    pub fn spoof_test(&self) -> watch::Receiver<DsrStatus> {
+        self.spoof_test.clone()
     }
 
     /// The results of the network tests between this node and other nodes.
-    pub fn reach(&self) -> watch::Receiver<Arc<reach::Report>> {
-        self.reach.clone()
+    pub fn connectivity(&self) -> watch::Receiver<Arc<reach::ConnectivityReport>> {
+        self.connectivity.clone()
     }
 
     /// The request counters of this node's gateway.
-    pub fn requests(&self) -> watch::Receiver<Tally> {
-        self.requests.clone()
+    pub fn gateway_counters(&self) -> watch::Receiver<GatewayStats> {
+        self.gateway_counters.clone()
     }
 
     /// The state of this node's tunnel for encrypted networks.
@@ -210,16 +206,16 @@ impl Network {
     ///
     /// # Errors
     /// When the network has stopped.
-    pub async fn renew_keys(&self) -> Result<bool, NetworkError> {
-        let (answer, answered) = oneshot::channel();
-        let sent = self.renewals.send(answer).await;
+    pub async fn rotate_keys(&self) -> Result<bool, NetworkError> {
+        let (reply, response) = oneshot::channel();
+        let sent = self.key_rotations.send(reply).await;
         sent.map_err(|_| NetworkError::Stopped)?;
-        answered.await.map_err(|_| NetworkError::Stopped)
+        response.await.map_err(|_| NetworkError::Stopped)
     }
 
     /// The interfaces to which this node adds ingress addresses when it takes them over.
     pub fn local_ingress(&self) -> Arc<LocalIngress> {
-        self.told.local_ingress.borrow().clone()
+        self.reports.local_ingress.borrow().clone()
     }
 
     /// Hands this node's ingress addresses to other nodes before a planned stop. Waits until `deadline` at most.
@@ -232,15 +228,15 @@ impl Network {
     /// # Errors
     /// When the counters cannot be read.
     pub async fn drops(&self) -> Result<Vec<(DropReason, u64)>, NetworkError> {
-        self.ask(Question::Drops).await?
+        self.request(ReconcilerRequest::Drops).await?
     }
 
     /// The addresses on which this node serves the swarm's DNS zones, and an error message for each port that it cannot use.
     ///
     /// # Errors
     /// When the network has stopped.
-    pub async fn answering(&self) -> Result<Answering, NetworkError> {
-        self.ask(Question::Answering).await
+    pub async fn zone_listeners(&self) -> Result<ZoneServerStatus, NetworkError> {
+        self.request(ReconcilerRequest::ZoneListeners).await
     }
 
     /// How full the flow tables are.
@@ -252,11 +248,14 @@ impl Network {
     }
 
     /// Sends a request to the network reconciler, and waits for the response.
-    async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Question) -> Result<T, NetworkError> {
-        let (answer, answered) = oneshot::channel();
-        let sent = self.questions.send(question(answer)).await;
+    async fn request<T>(
+        &self,
+        make_request: impl FnOnce(oneshot::Sender<T>) -> ReconcilerRequest,
+    ) -> Result<T, NetworkError> {
+        let (reply, response) = oneshot::channel();
+        let sent = self.reconciler_requests.send(make_request(reply)).await;
         sent.map_err(|_| NetworkError::Stopped)?;
-        answered.await.map_err(|_| NetworkError::Stopped)
+        response.await.map_err(|_| NetworkError::Stopped)
     }
 
     /// Counters of the containers' DNS queries.
@@ -277,10 +276,10 @@ impl Network {
         let mut errors = Vec::new();
         if remove {
             // This flag prevents the creation of new local Docker networks.
-            self.leaves.store(true, Ordering::Release);
-            let _turn = self.twin_turn.lock().await;
-            let taken = take_twins_away(&self.engine, &self.driver).await;
-            errors.extend(taken.err().map(Into::into));
+            self.is_leaving.store(true, Ordering::Release);
+            let _guard = self.local_network_lock.lock().await;
+            let removed = remove_local_networks(&self.engine, &self.driver).await;
+            errors.extend(removed.err().map(Into::into));
         }
         // The helper tasks are stopped first, before the objects that they manage are removed.
         for helper in self.helpers.lock().await.drain(..) {
@@ -291,20 +290,28 @@ impl Network {
                 tracing::error!(error = %chain(&error), "a network helper task failed");
             }
         }
-        if let Some(caretaker) = self.caretaker.lock().await.take() {
-            caretaker.stop(remove).await;
+        if let Some(address_reconciler) = self.address_reconciler.lock().await.take() {
+            address_reconciler.stop(remove).await;
         }
-        errors.extend(self.ask(|answer| Question::Stop { remove, answer }).await?);
+        errors.extend(
+            self.request(|reply| ReconcilerRequest::Stop { remove, reply })
+                .await?,
+        );
         if let Some(dns) = self.dns.lock().await.take() {
             dns.stop().await;
         }
         if remove {
-            errors.extend(tunnel::end_all(&self.run_dir).await.err().map(Into::into));
+            errors.extend(
+                tunnel::stop_all_processes(&self.run_dir)
+                    .await
+                    .err()
+                    .map(Into::into),
+            );
             errors.extend(self.namespace.remove().err().map(Into::into));
             errors.extend(self.keys.remove().err().map(Into::into));
         }
         // The network reconciler has responded to the stop request, so it has no work left.
-        self.keeper.abort();
+        self.reconciler.abort();
         if errors.is_empty() {
             Ok(())
         } else {

@@ -16,58 +16,58 @@ use crate::NetworkError;
 use crate::io::nft_events::NftEvents;
 use crate::io::{firewalld, iptables, nft, sysctl};
 
-const TICK: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay before a second check after rules were lost. dockerd may still be restoring its own chains during the first check.
-const SOON: Duration = Duration::from_secs(1);
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// The result of the last firewall check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Seen {
-    pub table_is_gone: bool,
+pub struct FirewallStatus {
+    pub is_table_missing: bool,
     /// A message for the user about each check or repair that failed.
     pub problems: Vec<String>,
 }
 
 /// Checks and repairs the firewall until this future is dropped.
-pub async fn run(seen: watch::Sender<Seen>) {
-    let mut tick = interval(TICK);
+pub async fn run(status: watch::Sender<FirewallStatus>) {
+    let mut tick = interval(CHECK_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut events = NftEvents::open().inspect_err(log_deafness).ok();
+    let mut events = NftEvents::open().inspect_err(log_events_error).ok();
     loop {
         tokio::select! {
             _ = tick.tick() => {}
-            heard = loss(events.as_ref()) => match heard {
-                Ok(()) => tick.reset_after(SOON),
+            result = wait_for_rule_loss(events.as_ref()) => match result {
+                Ok(()) => tick.reset_after(RECHECK_DELAY),
                 Err(error) => {
-                    log_deafness(&error);
+                    log_events_error(&error);
                     events = None;
                 }
             },
         }
-        look(&seen).await;
+        check(&status).await;
     }
 }
 
-async fn loss(events: Option<&NftEvents>) -> io::Result<()> {
+async fn wait_for_rule_loss(events: Option<&NftEvents>) -> io::Result<()> {
     match events {
-        Some(events) => events.loss().await,
+        Some(events) => events.wait_for_rule_loss().await,
         None => pending().await,
     }
 }
 
-fn log_deafness(error: &io::Error) {
+fn log_events_error(error: &io::Error) {
     tracing::warn!(
         error = %chain(error),
-        "cannot receive nftables events; flushed rules are found within {} s", TICK.as_secs()
+        "cannot receive nftables events; flushed rules are found within {} s", CHECK_INTERVAL.as_secs()
     );
 }
 
-async fn look(seen: &watch::Sender<Seen>) {
+async fn check(status: &watch::Sender<FirewallStatus>) {
     let table = nft::exists().await;
     // The network reconciler is notified at once, because the remaining checks may be slow. It is notified again at every check while the table is missing, because its attempt to restore the table may have failed.
     let is_gone = matches!(table, Ok(false));
-    seen.send_if_modified(|seen| {
-        seen.table_is_gone = is_gone;
+    status.send_if_modified(|status| {
+        status.is_table_missing = is_gone;
         is_gone
     });
     let (rules, zone) = tokio::join!(ensure_rules(), firewalld::ensure());
@@ -77,16 +77,16 @@ async fn look(seen: &watch::Sender<Seen>) {
         zone.err().map(|error| error.to_string()),
     ];
     let problems: Vec<String> = errors.into_iter().flatten().collect();
-    seen.send_if_modified(|seen| {
-        let is_new = seen.problems != problems;
-        seen.problems = problems;
+    status.send_if_modified(|status| {
+        let is_new = status.problems != problems;
+        status.problems = problems;
         is_new
     });
 }
 
 async fn ensure_rules() -> Result<(), NetworkError> {
     if iptables::ensure().await? && !sysctl::is_forwarding()? {
-        sysctl::forward()?;
+        sysctl::enable_forwarding()?;
     }
     Ok(())
 }

@@ -23,34 +23,34 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::core::paths;
 use crate::core::probe_keys::probe_keys;
-use crate::core::reach::dials::Dials;
-use crate::core::reach::frame::Test;
-use crate::core::reach::words::{Fault, Hosts};
-use crate::core::reach::{Packet, Reach};
+use crate::core::reach::dials::ManagerDials;
+use crate::core::reach::frame::TestFrame;
+use crate::core::reach::words::{ConnectivityFault, FaultFormatter};
+use crate::core::reach::{ConnectivityChecker, Packet};
 use crate::io::namespace::Namespace;
 use crate::io::test_socket::{TestSocket, TestSocketError};
-use crate::{Feed, tunnel};
+use crate::{DesiredNetworkState, tunnel};
 
-const CONNECT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to collect changes of the swarm before acting. Changes come in bursts, and few of them affect the list of nodes.
-const GATHER: Duration = Duration::from_millis(500);
+const DEBOUNCE: Duration = Duration::from_millis(500);
 /// The time limit for the first round of tests. After that, the node reports its results even if some nodes are untested.
-const FIRST: Duration = Duration::from_secs(8);
+const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(8);
 /// The pause before the sockets are opened again after an error.
-const REOPEN: Duration = Duration::from_secs(60);
+const REOPEN_DELAY: Duration = Duration::from_secs(60);
 /// The capacity of the queue for the results of connection tests to managers.
-const DIALS: usize = 16;
+const DIAL_QUEUE_SIZE: usize = 16;
 /// The size of the receive buffer in bytes. Large test packets are truncated, which loses only padding.
-const BUFFER: usize = 128;
+const RECV_BUFFER_SIZE: usize = 128;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct ConnectivityReport {
     /// The faults that this node reports itself. These are all faults except those in `outward`.
     pub findings: Vec<Finding>,
     /// The faults in traffic from this node to other nodes.
-    pub outward: BTreeSet<Fault>,
+    pub outbound: BTreeSet<ConnectivityFault>,
     /// The indexes of the nodes that overlay traffic cannot reach; `None` until the first round of tests is over.
-    pub cut: Option<BTreeSet<u32>>,
+    pub unreachable: Option<BTreeSet<u32>>,
 }
 
 pub struct Setup {
@@ -59,81 +59,81 @@ pub struct Setup {
     pub is_new: bool,
     pub address: IpAddr,
     pub data_path_port: u16,
-    pub desired: watch::Receiver<Feed>,
-    pub troubles: watch::Receiver<Arc<BTreeMap<u32, PathFault>>>,
+    pub desired: watch::Receiver<DesiredNetworkState>,
+    pub probe_faults: watch::Receiver<Arc<BTreeMap<u32, PathFault>>>,
     pub tunnel: watch::Receiver<tunnel::State>,
     pub mtu: watch::Receiver<u32>,
     pub namespace: Arc<Namespace>,
-    pub report: watch::Sender<Arc<Report>>,
+    pub report: watch::Sender<Arc<ConnectivityReport>>,
 }
 
 struct Tester<'a> {
     setup: &'a mut Setup,
     socket: TestSocket,
     began: Instant,
-    reach: Reach,
-    dials: Dials,
-    answers: mpsc::Sender<(String, String)>,
-    told: Option<BTreeSet<Fault>>,
+    checker: ConnectivityChecker,
+    dials: ManagerDials,
+    dial_results: mpsc::Sender<(String, String)>,
+    reported: Option<BTreeSet<ConnectivityFault>>,
 }
 
 /// Runs the connectivity tests until this future is dropped.
 pub async fn run(mut setup: Setup) {
     loop {
-        if let Err(error) = test(&mut setup).await {
+        if let Err(error) = run_tests(&mut setup).await {
             tracing::warn!(error = %chain(&error), "the network to other nodes is not tested");
         }
-        sleep(REOPEN).await;
+        sleep(REOPEN_DELAY).await;
     }
 }
 
-async fn test(setup: &mut Setup) -> Result<(), TestSocketError> {
+async fn run_tests(setup: &mut Setup) -> Result<(), TestSocketError> {
     let socket = TestSocket::open(setup.address, setup.data_path_port, &setup.namespace)?;
-    let (answers, mut answered) = mpsc::channel(DIALS);
+    let (results_tx, mut results_rx) = mpsc::channel(DIAL_QUEUE_SIZE);
     let mut tester = Tester {
         socket,
         began: Instant::now(),
-        reach: Reach::new(setup.self_index, setup.is_new, rand::random::<u32>().into()),
-        dials: Dials::default(),
-        answers,
-        told: None,
+        checker: ConnectivityChecker::new(setup.self_index, setup.is_new, rand::random::<u32>().into()),
+        dials: ManagerDials::default(),
+        dial_results: results_tx,
+        reported: None,
         setup,
     };
-    let mut buffer = [0; BUFFER];
+    let mut buffer = [0; RECV_BUFFER_SIZE];
     let mut refresh = Some(Instant::now());
     loop {
         if refresh.is_some_and(|at| at <= Instant::now()) {
             refresh = None;
-            tester.look();
+            tester.refresh_peers();
         }
         tester.poll();
-        tester.tell();
+        tester.publish_report();
         let next = tester.next_due();
         let next = refresh.into_iter().chain(next).min();
         let Tester { setup, socket, .. } = &mut tester;
         tokio::select! {
-            Ok(()) = setup.desired.changed() => { refresh.get_or_insert_with(|| Instant::now() + GATHER); }
-            Ok(()) = setup.tunnel.changed() => { refresh.get_or_insert_with(|| Instant::now() + GATHER); }
-            Ok(()) = setup.mtu.changed() => { refresh.get_or_insert_with(|| Instant::now() + GATHER); }
-            Ok(()) = setup.troubles.changed() => {
-                let troubles = setup.troubles.borrow_and_update().clone();
+            Ok(()) = setup.desired.changed() => { refresh.get_or_insert_with(|| Instant::now() + DEBOUNCE); }
+            Ok(()) = setup.tunnel.changed() => { refresh.get_or_insert_with(|| Instant::now() + DEBOUNCE); }
+            Ok(()) = setup.mtu.changed() => { refresh.get_or_insert_with(|| Instant::now() + DEBOUNCE); }
+            Ok(()) = setup.probe_faults.changed() => {
+                let faults = setup.probe_faults.borrow_and_update().clone();
                 let now = tester.now();
-                tester.reach.hear_probes(&troubles, now);
+                tester.checker.handle_probe_faults(&faults, now);
             }
-            Some((address, error)) = answered.recv() => {
+            Some((address, error)) = results_rx.recv() => {
                 let now = tester.now();
-                tester.dials.hear(&address, error, now);
+                tester.dials.record_result(&address, error, now);
             }
             length = socket.receive(&mut buffer) => {
                 let length = length?;
-                tester.hear(&buffer[..length]);
+                tester.handle_frame(&buffer[..length]);
             }
-            () = until(next) => {}
+            () = sleep_until_or_forever(next) => {}
         }
     }
 }
 
-async fn until(next: Option<Instant>) {
+async fn sleep_until_or_forever(next: Option<Instant>) {
     match next {
         Some(next) => sleep_until(next).await,
         None => pending().await,
@@ -146,38 +146,38 @@ impl Tester<'_> {
     }
 
     /// Reads the current desired state, and updates the lists of nodes and managers to test.
-    fn look(&mut self) {
+    fn refresh_peers(&mut self) {
         let now = self.now();
         let items = self.setup.desired.borrow_and_update().items.clone();
-        let ways = self.setup.tunnel.borrow_and_update().ways.clone();
+        let tunnel_addresses = self.setup.tunnel.borrow_and_update().addresses.clone();
         let mtu = *self.setup.mtu.borrow_and_update();
-        self.reach.set(&items, &ways, mtu, now);
+        self.checker.set_peers(&items, &tunnel_addresses, mtu, now);
         let managers = items.swarm.as_ref().map_or(&[][..], |swarm| &swarm.managers);
-        self.dials.set(managers, now);
+        self.dials.set_managers(managers, now);
         // This forces a new report of the faults, because the host names in the messages may have changed.
-        self.told = None;
+        self.reported = None;
     }
 
     fn poll(&mut self) {
         let now = self.now();
-        let packets = self.reach.poll(now);
+        let packets = self.checker.poll(now);
         self.send(&packets);
         for address in self.dials.poll(now) {
-            let answers = self.answers.clone();
+            let results = self.dial_results.clone();
             tokio::spawn(async move {
                 let error = dial(&address).await;
                 // A failed send is ignored, because the network may have stopped in the meantime.
-                drop(answers.send((address, error)).await);
+                drop(results.send((address, error)).await);
             });
         }
     }
 
-    fn hear(&mut self, frame: &[u8]) {
+    fn handle_frame(&mut self, frame: &[u8]) {
         let items = self.setup.desired.borrow().items.clone();
         let own = self.setup.self_index;
-        if let Some(test) = probe_keys(&items).open(|key| Test::open(key, own, frame)) {
-            let answers = self.reach.hear(&test, self.now());
-            self.send(&answers);
+        if let Some(test) = probe_keys(&items).open(|key| TestFrame::decode(key, own, frame)) {
+            let responses = self.checker.handle_packet(&test, self.now());
+            self.send(&responses);
         }
     }
 
@@ -189,7 +189,7 @@ impl Tester<'_> {
         let Some(key) = keys.own() else { return };
         for Packet { to, test, size } in packets {
             // A packet that cannot be sent counts as lost.
-            if let Err(error) = self.socket.send(test.way, *to, &test.seal(key, *size)) {
+            if let Err(error) = self.socket.send(test.path, *to, &test.encode(key, *size)) {
                 tracing::debug!(error = %chain(&error), %to, "cannot send a connectivity test");
             }
         }
@@ -197,14 +197,14 @@ impl Tester<'_> {
 
     fn next_due(&self) -> Option<Instant> {
         let now = self.now();
-        let first = (now < FIRST).then_some(FIRST);
-        let due = [self.reach.next_due(now), self.dials.next_due(), first];
+        let first = (now < FIRST_ROUND_TIMEOUT).then_some(FIRST_ROUND_TIMEOUT);
+        let due = [self.checker.next_due(now), self.dials.next_due(), first];
         due.into_iter().flatten().min().map(|due| self.began + due)
     }
 
-    fn tell(&mut self) {
+    fn publish_report(&mut self) {
         let now = self.now();
-        let mut faults = self.reach.faults(now);
+        let mut faults = self.checker.faults(now);
         faults.extend(self.dials.failed().filter_map(|(address, error)| {
             let host = address.parse::<SocketAddr>().ok()?.ip();
             let items = self.setup.desired.borrow().items.clone();
@@ -212,28 +212,33 @@ impl Tester<'_> {
                 .peers
                 .values()
                 .find(|peer| peer.underlay.parse() == Ok(host))?;
-            Some(Fault::Manager {
-                node: self.reach.answering(paths::address(&items, peer)?)?,
+            Some(ConnectivityFault::Manager {
+                node: self.checker.responsive_peer(paths::peer_address(&items, peer)?)?,
                 address: address.to_string(),
                 error: error.to_string(),
             })
         }));
-        let is_first = self.setup.report.borrow().cut.is_none();
-        let is_tested = !is_first || self.reach.is_complete() || now >= FIRST;
-        if self.told.as_ref() == Some(&faults) && is_first != is_tested {
+        let is_first = self.setup.report.borrow().unreachable.is_none();
+        let is_tested = !is_first || self.checker.is_complete() || now >= FIRST_ROUND_TIMEOUT;
+        if self.reported.as_ref() == Some(&faults) && is_first != is_tested {
             return;
         }
         let own = self.setup.self_index;
         let items = self.setup.desired.borrow().items.clone();
-        let hosts = Hosts { items: &items, own };
-        let (outward, here) = faults
+        let formatter = FaultFormatter { items: &items, own };
+        let (outbound, local) = faults
             .iter()
             .cloned()
             .partition(|fault| fault.receiver(own).is_some());
-        let report = Report {
-            findings: hosts.findings(&here),
-            outward,
-            cut: is_tested.then(|| faults.iter().filter_map(|fault| fault.cuts(own)).collect()),
+        let report = ConnectivityReport {
+            findings: formatter.findings(&local),
+            outbound,
+            unreachable: is_tested.then(|| {
+                faults
+                    .iter()
+                    .filter_map(|fault| fault.disconnected_peer(own))
+                    .collect()
+            }),
         };
         self.setup.report.send_if_modified(|old| {
             let is_new = **old != report;
@@ -249,15 +254,15 @@ impl Tester<'_> {
             }
             is_new
         });
-        self.told = Some(faults);
+        self.reported = Some(faults);
     }
 }
 
 /// Connects to a manager. Returns the error text, or an empty string on success.
 async fn dial(address: &str) -> String {
-    match timeout(CONNECT, TcpStream::connect(address)).await {
+    match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(_)) => String::new(),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("no answer within {} s", CONNECT.as_secs()),
+        Err(_) => format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
     }
 }

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use skep_common::FileError;
 use skep_common::blocking::in_place;
 use skep_docker::engine::Engine;
-use skep_docker::engine::networks::TwinError;
+use skep_docker::engine::networks::LocalNetworkError;
 use skep_ebpf_loader::Datapath;
 
-use crate::core::fixed::NAMESPACE;
-use crate::core::floating_ips::Homes;
-use crate::floating_ip::core::carry::changes;
+use crate::core::fixed::NAMESPACE_FILE;
+use crate::core::floating_ips::Placements;
+use crate::floating_ip::core::carry::plan_changes;
 use crate::floating_ip::io::anycast;
 use crate::floating_ip::io::interfaces::Interfaces;
 use crate::io::key_file::KeyFile;
@@ -23,7 +23,7 @@ use crate::{Driver, NetworkError, tunnel};
 
 /// The handles and directories that are needed to clean up a network that is not running.
 #[derive(Debug, Clone)]
-pub struct Leftover {
+pub struct NetworkCleanup {
     pub driver: Driver,
     pub engine: Engine,
     pub state_dir: PathBuf,
@@ -31,22 +31,27 @@ pub struct Leftover {
     pub pin_dir: PathBuf,
 }
 
-impl Leftover {
+impl NetworkCleanup {
     /// Removes everything that is left of the network, without loading or starting anything. Continues after errors and returns them.
     pub async fn remove(&self) -> Vec<NetworkError> {
         let mut errors: Vec<NetworkError> = Vec::new();
         errors.extend(
-            take_twins_away(&self.engine, &self.driver)
+            remove_local_networks(&self.engine, &self.driver)
                 .await
                 .err()
                 .map(Into::into),
         );
-        errors.extend(self.driver.unplug_all().await.err().map(Into::into));
+        errors.extend(self.driver.disconnect_all().await.err().map(Into::into));
         errors.extend(in_place(|| Datapath::remove(&self.pin_dir)).err().map(Into::into));
         errors.extend(remove_host_objects(&self.driver).await);
-        errors.extend(put_addresses_down().await.err().map(Into::into));
-        errors.extend(tunnel::end_all(&self.run_dir).await.err().map(Into::into));
-        let namespace = remove_namespace(&self.run_dir.join(NAMESPACE));
+        errors.extend(remove_floating_ips().await.err().map(Into::into));
+        errors.extend(
+            tunnel::stop_all_processes(&self.run_dir)
+                .await
+                .err()
+                .map(Into::into),
+        );
+        let namespace = remove_namespace(&self.run_dir.join(NAMESPACE_FILE));
         errors.extend(namespace.err().map(Into::into));
         errors.extend(KeyFile::new(&self.state_dir).remove().err().map(Into::into));
         errors
@@ -57,15 +62,17 @@ impl Leftover {
 ///
 /// # Errors
 /// The last error that occurred. The other networks are still removed.
-pub async fn take_twins_away(engine: &Engine, driver: &Driver) -> Result<(), TwinError> {
+pub async fn remove_local_networks(engine: &Engine, driver: &Driver) -> Result<(), LocalNetworkError> {
     let mut result = Ok(());
-    for twin in engine.twins().await? {
-        let removed = engine.force_remove_network(&twin.engine_id, &twin.name).await;
+    for network in engine.local_networks().await? {
+        let removed = engine
+            .force_remove_network(&network.engine_id, &network.name)
+            .await;
         result = removed.and(result);
     }
-    for (engine_id, network_id) in driver.parts().await {
+    for (engine_id, network_id) in driver.external_networks().await {
         match engine.force_remove_network(&engine_id, &network_id).await {
-            Ok(()) => driver.forget(&engine_id).await,
+            Ok(()) => driver.unregister_network(&engine_id).await,
             Err(error) => result = Err(error),
         }
     }
@@ -86,11 +93,11 @@ pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
 }
 
 /// Removes the ingress addresses from the interfaces, together with the routes to their subnets.
-async fn put_addresses_down() -> Result<(), LinkError> {
+async fn remove_floating_ips() -> Result<(), LinkError> {
     let interfaces = Interfaces::open()?;
-    let standing = interfaces.standing().await?;
-    for change in changes(&Homes::new(), &BTreeSet::new(), &standing) {
-        interfaces.make(change).await?;
+    let current = interfaces.installed().await?;
+    for change in plan_changes(&Placements::new(), &BTreeSet::new(), &current) {
+        interfaces.apply(change).await?;
     }
     Ok(())
 }

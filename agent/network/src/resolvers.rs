@@ -14,17 +14,17 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::core::records::Local;
+use crate::core::records::ConnectedEndpoint;
 use crate::io::sandbox::{self, SandboxError};
 
 /// Older Engines create a container's namespace only after their network drivers have responded. The container's process starts tens
 /// of milliseconds later, so the namespace is polled often at first.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
-const FAST_POLL_TIME: Duration = Duration::from_secs(30);
+const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Limits the concurrent `nft` processes. After a restart of the agent, all containers need one at once.
-const MAX_REDIRECTS: usize = 8;
+const MAX_CONCURRENT_REDIRECTS: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Status {
@@ -33,7 +33,7 @@ pub enum Status {
     Failed(String),
 }
 
-/// The status of each container's resolver, by the container's number ([`Local::container`]).
+/// The status of each container's resolver, by the container's number ([`ConnectedEndpoint::container`]).
 pub type Statuses = BTreeMap<u32, Status>;
 
 /// The resolvers of all local containers.
@@ -59,7 +59,7 @@ impl Resolvers {
         let shared = Shared {
             server,
             statuses: watch::Sender::default(),
-            redirects: Semaphore::new(MAX_REDIRECTS),
+            redirects: Semaphore::new(MAX_CONCURRENT_REDIRECTS),
         };
         Self {
             shared: Arc::new(shared),
@@ -72,23 +72,23 @@ impl Resolvers {
     }
 
     /// Starts resolvers for new containers, and stops those of containers that are gone. The server must already have `table`.
-    pub fn sync(&mut self, locals: &BTreeMap<String, Local>, table: &Table) {
-        let mut wanted: BTreeMap<u32, &Local> = BTreeMap::new();
+    pub fn sync(&mut self, locals: &BTreeMap<String, ConnectedEndpoint>, table: &Table) {
+        let mut desired: BTreeMap<u32, &ConnectedEndpoint> = BTreeMap::new();
         for local in locals.values() {
-            let chosen = wanted.entry(local.container).or_insert(local);
+            let chosen = desired.entry(local.container).or_insert(local);
             // While a container leaves a network, the table may already lack its address there.
             if !table.clients.contains_key(&chosen.address.into()) {
                 *chosen = local;
             }
         }
-        self.by_container.retain(|number, _| wanted.contains_key(number));
+        self.by_container.retain(|number, _| desired.contains_key(number));
         self.shared.statuses.send_modify(|statuses| {
-            statuses.retain(|number, _| wanted.contains_key(number));
-            for number in wanted.keys() {
+            statuses.retain(|number, _| desired.contains_key(number));
+            for number in desired.keys() {
                 statuses.entry(*number).or_insert(Status::Starting);
             }
         });
-        for (number, local) in wanted {
+        for (number, local) in desired {
             let resolver = self.by_container.entry(number).or_insert_with(|| {
                 let client = watch::Sender::new(local.address.into());
                 let task = self
@@ -122,7 +122,7 @@ impl Resolvers {
 
 impl Shared {
     async fn run(self: Arc<Self>, number: u32, namespace: PathBuf, client: watch::Receiver<IpAddr>) {
-        let mut backoff = RETRY;
+        let mut backoff = RETRY_BACKOFF;
         loop {
             wait_for_namespace(&namespace).await;
             let Err(error) = self.serve(number, &namespace, client.clone()).await else {
@@ -130,7 +130,7 @@ impl Shared {
             };
             sleep(backoff.next(rand::random())).await;
             // An error is expected if the container has ended meanwhile.
-            if sandbox::is_there(&namespace) {
+            if sandbox::exists(&namespace) {
                 self.set_status(number, Status::Failed(chain(&error)));
             }
         }
@@ -159,15 +159,15 @@ impl Shared {
 
     fn set_status(&self, number: u32, status: Status) {
         self.statuses.send_modify(|statuses| {
-            statuses.entry(number).and_modify(|known| *known = status);
+            statuses.entry(number).and_modify(|current| *current = status);
         });
     }
 }
 
 async fn wait_for_namespace(namespace: &Path) {
     let start = Instant::now();
-    while !sandbox::is_there(namespace) {
-        let is_new = start.elapsed() < FAST_POLL_TIME;
+    while !sandbox::exists(namespace) {
+        let is_new = start.elapsed() < FAST_POLL_DURATION;
         sleep(if is_new {
             FAST_POLL_INTERVAL
         } else {

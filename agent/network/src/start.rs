@@ -14,29 +14,29 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::core::fixed::{NAMESPACE, RESOLVER};
+use crate::core::fixed::{NAMESPACE_FILE, RESOLVER};
 use crate::core::links::{TUNNEL_NAME, overlay_mtu};
-use crate::driver::Plane;
+use crate::driver::DataPlaneHandle;
 use crate::egress_ipv6::EgressIpv6;
-use crate::floating_ip::io::caretaker::{self, Caretaker};
-use crate::floating_ip::io::foreign::{self, Finding};
+use crate::floating_ip::io::caretaker::{self, AddressReconciler};
+use crate::floating_ip::io::foreign::{self, DsrStatus};
 use crate::floating_ip::io::hook::Hook;
 use crate::floating_ip::io::raw::RawSocket;
 use crate::floating_ip::io::sink::NodeSink;
 use crate::floating_ip::io::{provider, router};
-use crate::gateway::core::tally::Tally;
+use crate::gateway::core::tally::GatewayStats;
 use crate::gateway::io::socket;
 use crate::ingress_ipv6::IngressIpv6;
-use crate::io::guard::Guards;
+use crate::io::guard::PortGuards;
 use crate::io::key_file::KeyFile;
 use crate::io::links::Links;
 use crate::io::namespace::Namespace;
 use crate::io::{resolv_conf, sysctl};
-use crate::keeper::{Keeper, Sinks, Sources, datapath_config};
+use crate::keeper::{NetworkReconciler, Sinks, Sources, datapath_config};
 use crate::resolvers::Resolvers;
 use crate::{
-    DNS_PORT, Driver, Feed, Network, NetworkConfig, NetworkError, QUEUE, bridges, default_routes, lookout,
-    reach, tunnel, zones,
+    DNS_PORT, DesiredNetworkState, Driver, Network, NetworkConfig, NetworkError, REQUEST_QUEUE_SIZE, bridges,
+    default_routes, lookout, reach, tunnel, zones,
 };
 
 /// Starts the data plane and keeps it in sync with `desired`. Needs a multi-threaded runtime.
@@ -46,7 +46,7 @@ use crate::{
 pub async fn start(
     config: NetworkConfig,
     driver: Driver,
-    desired: watch::Receiver<Feed>,
+    desired: watch::Receiver<DesiredNetworkState>,
 ) -> Result<Network, NetworkError> {
     let address = config.data_path_address;
     let snapshot = driver.links().snapshot().await?;
@@ -68,32 +68,32 @@ pub async fn start(
     let flows = Arc::new(datapath.flow_tables()?);
     let routes = watch::Sender::new(Arc::new(datapath.flow_routes()?));
 
-    default_routes::resume(driver.locals()).await;
+    default_routes::resume(driver.connected_endpoints()).await;
     let upstreams = resolv_conf::upstreams()?;
-    let (sinks, told) = Sinks::new(mtu, upstreams);
+    let (sinks, reports) = Sinks::new(mtu, upstreams);
     let dns = skep_dns::Server::start(
         (RESOLVER, DNS_PORT).into(),
         sinks.dns.subscribe(),
         sinks.name_servers.subscribe(),
     )?;
-    let peers = watch_peers(&config, &desired, &datapath, &sinks)?;
+    let peers = start_probes(&config, &desired, &datapath, &sinks)?;
     let tunnel = start_tunnel(&config, &namespace, &desired, &sinks, &peers.probe);
-    let (report, reach) = watch::channel(Arc::default());
+    let (report, connectivity) = watch::channel(Arc::default());
     let tests = reach::run(reach::Setup {
         self_index: config.self_index,
         is_new: config.is_new,
         address,
         data_path_port: config.data_path_port,
         desired: desired.clone(),
-        troubles: peers.probe.troubles.clone(),
+        probe_faults: peers.probe.troubles.clone(),
         tunnel: tunnel.state.clone(),
         mtu: sinks.mtu.subscribe(),
         namespace: namespace.clone(),
         report,
     });
-    let (seen, lookout) = watch::channel(lookout::Seen::default());
-    let (apply, applies) = mpsc::channel(QUEUE);
-    let (questions_sender, questions) = mpsc::channel(QUEUE);
+    let (status_sender, firewall_status) = watch::channel(lookout::FirewallStatus::default());
+    let (apply, apply_requests) = mpsc::channel(REQUEST_QUEUE_SIZE);
+    let (request_sender, request_receiver) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let sources = Sources {
         desired: desired.clone(),
         alive: peers.probe.alive.clone(),
@@ -101,53 +101,53 @@ pub async fn start(
         withdrawn: peers.probe.withdrawn.clone(),
         ingress_problems: peers.provider_problems,
         tunnel: tunnel.state.clone(),
-        locals: driver.locals(),
+        locals: driver.connected_endpoints(),
         link_changes: Links::watch()?,
-        lookout,
-        applies,
-        questions,
+        firewall_status,
+        apply_requests,
+        requests: request_receiver,
     };
     let (engine, run_dir) = (config.engine.clone(), config.run_dir.clone());
-    let (tally, requests) = watch::channel(Tally::default());
-    let gateway = socket::run(config.gateway.clone(), sinks.gateway.subscribe(), tally);
+    let (counters_sender, gateway_counters) = watch::channel(GatewayStats::default());
+    let gateway = socket::run(config.gateway.clone(), sinks.gateway.subscribe(), counters_sender);
     let bridges = bridges::run(engine.clone(), driver.clone(), sinks.bridges.subscribe());
     let keys = KeyFile::new(&config.state_dir);
-    let zones = zones::Keeper::new(config.identity.clone());
+    let zones = zones::ZoneServer::new(config.identity.clone());
     let resolvers = Resolvers::new(dns.handle());
     let resolver_statuses = resolvers.statuses();
-    let keeper = Keeper {
+    let reconciler = NetworkReconciler {
         namespace: namespace.clone(),
         config,
         driver: driver.clone(),
         datapath,
         flows: flows.clone(),
-        crowding: watch::Sender::default(),
+        flow_pressure: watch::Sender::default(),
         routes,
         routes_problem: watch::Sender::default(),
         alive: Arc::default(),
         links,
         sources,
         sinks,
-        guards: Guards::default(),
+        port_guards: PortGuards::default(),
         egress_ipv6: EgressIpv6::default(),
-        ingress_ipv6: IngressIpv6::new(&driver.locals().borrow()),
+        ingress_ipv6: IngressIpv6::new(&driver.connected_endpoints().borrow()),
         zones,
         resolvers,
         firewall: String::new(),
         underlay: Ok(()),
-        has_stood: false,
+        has_synced: false,
         full_check_due: false,
     };
-    let keeper = tokio::spawn(keeper.run());
-    driver.set_plane(Some(Plane {
+    let reconciler = tokio::spawn(reconciler.run());
+    driver.set_data_plane(Some(DataPlaneHandle {
         desired: desired.clone(),
         apply,
         resolvers: resolver_statuses,
-        mtu: told.mtu.clone(),
+        mtu: reports.mtu.clone(),
         tunnel: tunnel.state.clone(),
     }));
     let mut helpers = peers.helpers;
-    helpers.push(AbortOnDropHandle::new(tokio::spawn(lookout::run(seen))));
+    helpers.push(AbortOnDropHandle::new(tokio::spawn(lookout::run(status_sender))));
     helpers.push(AbortOnDropHandle::new(tokio::spawn(tests)));
     helpers.push(AbortOnDropHandle::new(tokio::spawn(gateway)));
     helpers.push(AbortOnDropHandle::new(tokio::spawn(bridges)));
@@ -156,90 +156,90 @@ pub async fn start(
         driver,
         engine,
         desired,
-        told,
-        questions: questions_sender,
+        reports,
+        reconciler_requests: request_sender,
         flows,
         dns_counts: dns.counts(),
         dns: Mutex::new(Some(dns)),
         probe: peers.probe,
-        caretaker: Mutex::new(Some(peers.caretaker)),
+        address_reconciler: Mutex::new(Some(peers.address_reconciler)),
         provider: peers.provider,
-        finding: peers.finding,
-        reach,
-        requests,
+        spoof_test: peers.spoof_test,
+        connectivity,
+        gateway_counters,
         tunnel: tunnel.state,
-        renewals: tunnel.renewals,
+        key_rotations: tunnel.key_rotations,
         namespace,
         run_dir,
         keys,
-        keeper,
+        reconciler,
         helpers: Mutex::new(helpers),
-        readers: Mutex::default(),
-        twin_turn: Mutex::new(()),
-        leaves: AtomicBool::new(false),
+        flow_subscribers: Mutex::default(),
+        local_network_lock: Mutex::new(()),
+        is_leaving: AtomicBool::new(false),
     })
 }
 
 /// Opens the namespace of encrypted networks. If the namespace is new, the devices of the previous namespace are removed.
 async fn open_namespace(config: &NetworkConfig, driver: &Driver) -> Result<Arc<Namespace>, NetworkError> {
-    let namespace = Namespace::open(&config.run_dir.join(NAMESPACE))?;
+    let namespace = Namespace::open(&config.run_dir.join(NAMESPACE_FILE))?;
     if namespace.is_new {
-        tunnel::end_all(&config.run_dir).await?;
+        tunnel::stop_all_processes(&config.run_dir).await?;
         driver.links().remove(TUNNEL_NAME).await?;
     }
     Ok(Arc::new(namespace))
 }
 
 /// The liveness probes, and the tasks that react to their results.
-struct Peers {
+struct ProbeTasks {
     probe: Probe,
-    caretaker: Caretaker,
+    address_reconciler: AddressReconciler,
     provider: Option<watch::Receiver<provider::Statuses>>,
     provider_problems: watch::Receiver<Vec<String>>,
-    finding: watch::Receiver<Finding>,
+    spoof_test: watch::Receiver<DsrStatus>,
     helpers: Vec<AbortOnDropHandle<()>>,
 }
 
-fn watch_peers(
+fn start_probes(
     config: &NetworkConfig,
-    desired: &watch::Receiver<Feed>,
+    desired: &watch::Receiver<DesiredNetworkState>,
     datapath: &Datapath,
     sinks: &Sinks,
-) -> Result<Peers, NetworkError> {
+) -> Result<ProbeTasks, NetworkError> {
     let probe_config = ProbeConfig {
         bind: SocketAddr::new(config.data_path_address, skep_failover::DEFAULT_PORT),
         self_index: config.self_index,
     };
-    let (fault_sender, faults) = mpsc::channel(QUEUE);
-    let (answers, routers) = watch::channel(Arc::default());
+    let (fault_sender, faults) = mpsc::channel(REQUEST_QUEUE_SIZE);
+    let (routers_sender, routers) = watch::channel(Arc::default());
     let sink = NodeSink {
         liveness: datapath.liveness()?,
         socket: RawSocket::sender()?,
         local_ingress: sinks.local_ingress.subscribe(),
         routers,
-        faults: fault_sender,
+        errors: fault_sender,
         announced: BTreeMap::new(),
         leases: watch::Sender::default(),
         dead: BTreeSet::new(),
     };
     let leases = sink.leases.subscribe();
-    let probe = skep_failover::start(probe_config, sinks.watched.subscribe(), Box::new(sink))?;
-    let (finding_sender, finding) = watch::channel(Finding::default());
+    let probe = skep_failover::start(probe_config, sinks.probe_input.subscribe(), Box::new(sink))?;
+    let (finding_sender, finding) = watch::channel(DsrStatus::default());
     let foreign = foreign::run(foreign::Setup {
         self_index: config.self_index,
         desired: desired.clone(),
         alive: probe.alive.clone(),
         rtt: probe.rtt.clone(),
-        finding: finding_sender,
+        status: finding_sender,
         received: datapath.foreign_packets()?,
     });
-    let router = router::run(sinks.local_ingress.subscribe(), answers);
-    let care = caretaker::Sources {
+    let router = router::run(sinks.local_ingress.subscribe(), routers_sender);
+    let address_sources = caretaker::Sources {
         local_ingress: sinks.local_ingress.subscribe(),
         held: probe.held.clone(),
         alive: probe.alive.clone(),
         rtt: probe.rtt.clone(),
-        faults,
+        errors: faults,
     };
     let mut helpers = vec![
         AbortOnDropHandle::new(tokio::spawn(foreign)),
@@ -253,35 +253,39 @@ fn watch_peers(
         let reconcile = provider::run(Arc::new(Hook(path.clone())), leases, outputs);
         helpers.push(AbortOnDropHandle::new(tokio::spawn(reconcile)));
     }
-    Ok(Peers {
-        caretaker: Caretaker::start(config.self_index, care, datapath.liveness()?)?,
+    Ok(ProbeTasks {
+        address_reconciler: AddressReconciler::start(
+            config.self_index,
+            address_sources,
+            datapath.liveness()?,
+        )?,
         provider: statuses,
         provider_problems,
         probe,
-        finding,
+        spoof_test: finding,
         helpers,
     })
 }
 
 /// The task that manages the WireGuard devices, with its channels.
-struct Tunnel {
+struct TunnelTask {
     state: watch::Receiver<tunnel::State>,
-    renewals: mpsc::Sender<oneshot::Sender<bool>>,
+    key_rotations: mpsc::Sender<oneshot::Sender<bool>>,
     task: AbortOnDropHandle<()>,
 }
 
 fn start_tunnel(
     config: &NetworkConfig,
     namespace: &Arc<Namespace>,
-    desired: &watch::Receiver<Feed>,
+    desired: &watch::Receiver<DesiredNetworkState>,
     sinks: &Sinks,
     probe: &Probe,
-) -> Tunnel {
+) -> TunnelTask {
     let (sender, state) = watch::channel(tunnel::State::default());
-    let (renewals, orders) = mpsc::channel(1);
+    let (key_rotations, rotation_requests) = mpsc::channel(1);
     let work = tunnel::run(tunnel::Setup {
         self_index: config.self_index,
-        site: tunnel::Site {
+        context: tunnel::DeviceContext {
             namespace: namespace.clone(),
             run_dir: config.run_dir.clone(),
             address: config.data_path_address,
@@ -291,11 +295,11 @@ fn start_tunnel(
         mtu: sinks.mtu.subscribe(),
         alive: probe.alive.clone(),
         state: sender,
-        renewals: orders,
+        key_rotations: rotation_requests,
     });
-    Tunnel {
+    TunnelTask {
         state,
-        renewals,
+        key_rotations,
         task: AbortOnDropHandle::new(tokio::spawn(work)),
     }
 }

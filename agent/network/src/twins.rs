@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 
 use nix::net::if_::if_nametoindex;
 use skep_common::chain;
-use skep_docker::engine::networks::TwinError;
+use skep_docker::engine::networks::LocalNetworkError;
 use skep_docker::engine::{DRIVER, EngineError};
-use skep_model::{Items, NetworkItem};
+use skep_model::{Assignments, NetworkAssignment};
 
 use crate::{Network, NetworkError};
 
@@ -18,18 +18,20 @@ impl Network {
     ///
     /// # Errors
     /// When the Engine is down, or a local network overlaps this one (the error names it). See [`NetworkError::will_pass`].
-    pub async fn ensure_twin(&self, network: &NetworkItem) -> Result<String, NetworkError> {
-        let _turn = self.twin_turn.lock().await;
-        if self.leaves.load(Ordering::Acquire) {
+    pub async fn ensure_local_network(&self, network: &NetworkAssignment) -> Result<String, NetworkError> {
+        let _guard = self.local_network_lock.lock().await;
+        if self.is_leaving.load(Ordering::Acquire) {
             return Err(NetworkError::Stopped);
         }
         if network.is_node_local() {
-            self.remove_unused_parts().await?;
+            self.remove_unused_external_networks().await?;
             let engine_id = self.engine.ensure_node_local(network).await?;
-            self.driver.note_part(&engine_id, &network.network_id).await?;
+            self.driver
+                .register_external_network(&engine_id, &network.network_id)
+                .await?;
             return Ok(engine_id);
         }
-        let engine_id = self.find_or_create_twin(network).await?;
+        let engine_id = self.find_or_create_local_network(network).await?;
         // The local network is created first, so that Docker does not choose its subnet for the bridge. Containers can run without the bridge, and the network reconciler reports that it is missing.
         if !network.internal
             && let Err(error) = self.ensure_gwbridge().await
@@ -46,32 +48,35 @@ impl Network {
         self.engine.ensure_gwbridge().await
     }
 
-    async fn find_or_create_twin(&self, network: &NetworkItem) -> Result<String, NetworkError> {
-        let known = self.driver.twins().borrow().clone();
+    async fn find_or_create_local_network(
+        &self,
+        network: &NetworkAssignment,
+    ) -> Result<String, NetworkError> {
+        let known = self.driver.local_networks().borrow().clone();
         let items = self.desired.borrow().items.clone();
-        let mut leaving = false;
-        for twin in self.engine.twins().await? {
-            if twin.network_id != network.network_id {
+        let mut has_leftover = false;
+        for local in self.engine.local_networks().await? {
+            if local.network_id != network.network_id {
                 // A new network can reuse the name and subnet of a removed network at once. The leftover local network of the removed one may then clash with it.
-                let removed = !is_known(&items, &twin.network_id);
-                leaving |= removed && !self.engine.remove_network(&twin.engine_id, &twin.name).await?;
+                let removed = !is_assigned(&items, &local.network_id);
+                has_leftover |= removed && !self.engine.remove_network(&local.engine_id, &local.name).await?;
                 continue;
             }
-            if !known.contains_key(&twin.engine_id) {
+            if !known.contains_key(&local.engine_id) {
                 // The driver has lost this network's options, and Docker will not resend them. So the agent reads them from the Engine
                 // and gives them to the driver.
-                self.driver.adopt(&twin.made_of).await?;
+                self.driver.register_network(&local.create_request).await?;
             }
-            return Ok(twin.engine_id);
+            return Ok(local.engine_id);
         }
-        match self.engine.create_twin(network).await {
-            Err(TwinError::Name { driver, .. } | TwinError::Overlap { driver, .. })
-                if leaving && driver == DRIVER =>
-            {
+        match self.engine.create_local_network(network).await {
+            Err(
+                LocalNetworkError::NameConflict { driver, .. } | LocalNetworkError::Overlap { driver, .. },
+            ) if has_leftover && driver == DRIVER => {
                 let network = network.name.clone();
-                Err(TwinError::Leaving { network }.into())
+                Err(LocalNetworkError::RemovalPending { network }.into())
             }
-            made => Ok(made?),
+            created => Ok(created?),
         }
     }
 
@@ -79,50 +84,55 @@ impl Network {
     ///
     /// # Errors
     /// When the Engine does not respond.
-    pub async fn remove_unused_twins(&self) -> Result<(), NetworkError> {
+    pub async fn remove_unused_networks(&self) -> Result<(), NetworkError> {
         let items = self.desired.borrow().items.clone();
-        let twins = self.driver.twins().borrow().clone();
-        if twins.values().all(|network_id| is_known(&items, network_id)) {
+        let networks = self.driver.local_networks().borrow().clone();
+        if networks
+            .values()
+            .all(|network_id| is_assigned(&items, network_id))
+        {
             return Ok(());
         }
-        let _turn = self.twin_turn.lock().await;
-        for twin in self.engine.twins().await? {
-            let is_unused = !is_known(&items, &twin.network_id);
-            if is_unused && !self.engine.remove_network(&twin.engine_id, &twin.name).await? {
-                tracing::debug!(network = twin.name, "an unassigned network still has containers");
+        let _guard = self.local_network_lock.lock().await;
+        for local in self.engine.local_networks().await? {
+            let is_unused = !is_assigned(&items, &local.network_id);
+            if is_unused && !self.engine.remove_network(&local.engine_id, &local.name).await? {
+                tracing::debug!(network = local.name, "an unassigned network still has containers");
             }
         }
-        Ok(self.remove_unused_parts().await?)
+        Ok(self.remove_unused_external_networks().await?)
     }
 
     /// Removes the local networks of other drivers (such as macvlan) that are unused and no longer assigned to this node.
-    async fn remove_unused_parts(&self) -> Result<(), EngineError> {
+    async fn remove_unused_external_networks(&self) -> Result<(), EngineError> {
         let items = self.desired.borrow().items.clone();
-        for (engine_id, network_id) in self.driver.parts().await {
-            if !is_known(&items, &network_id) && self.engine.remove_network(&engine_id, &network_id).await? {
-                self.driver.forget(&engine_id).await;
+        for (engine_id, network_id) in self.driver.external_networks().await {
+            if !is_assigned(&items, &network_id)
+                && self.engine.remove_network(&engine_id, &network_id).await?
+            {
+                self.driver.unregister_network(&engine_id).await;
             }
         }
         Ok(())
     }
 }
 
-fn is_known(items: &Items, network_id: &str) -> bool {
+fn is_assigned(items: &Assignments, network_id: &str) -> bool {
     items.networks.contains_key(network_id)
 }
 
 #[cfg(test)]
 mod tests {
     use bollard::models::Network;
-    use skep_docker::engine::networks::{twin, twin_request};
-    use skep_model::{IpamConfig, NetworkItem};
+    use skep_docker::engine::networks::{local_network_request, parse_local_network};
+    use skep_model::{IpamConfig, NetworkAssignment};
 
     use crate::core::records::DriverRecords;
 
     /// The Engine lists a network with the options that it was created with.
     #[test]
     fn a_network_that_the_driver_forgot_is_learned_again() {
-        let mut app = NetworkItem {
+        let mut app = NetworkAssignment {
             name: "app".to_string(),
             ipam: vec![IpamConfig::default()],
             ..Default::default()
@@ -130,7 +140,7 @@ mod tests {
         app.ipam[0].subnet = "10.0.1.0/24".to_string();
         (app.network_id, app.vni, app.internal) = ("n1".to_string(), 4097, true);
         app.ipam[0].gateway = "10.0.1.1/24".to_string();
-        let asked = twin_request(&app);
+        let asked = local_network_request(&app);
         let listed = Network {
             id: Some("e1".to_string()),
             name: Some(asked.name),
@@ -141,7 +151,9 @@ mod tests {
             ..Default::default()
         };
         let mut records = DriverRecords::default();
-        records.create_network(&twin(listed).unwrap().made_of).unwrap();
+        records
+            .create_network(&parse_local_network(listed).unwrap().create_request)
+            .unwrap();
         let known = &records.twins["e1"];
         assert_eq!(
             (known.network_id.as_str(), known.vni, known.internal),

@@ -7,83 +7,80 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use skep_common::blocking::in_place;
-use skep_dns::Outside;
-use skep_dns::outside::{Busy, try_ports};
+use skep_dns::ExternalServer;
+use skep_dns::outside::{BindError, try_ports};
 use skep_gateway::core::table::{State, Table};
-use skep_gateway::feed::{Exposed, Feed};
+use skep_gateway::feed::{ExposedService, Feed};
 use skep_host::causes::chain;
 use skep_manager::Identity;
-use skep_model::Items;
-use skep_orchestrator::network::zones::Answering;
+use skep_model::Assignments;
+use skep_orchestrator::network::zones::ZoneServerStatus;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 
 use self::certificates::Certificates;
-use crate::core::dns_zones::{Scene, shared, zones};
+use crate::core::dns_zones::{ZoneInputs, shared_addresses, zones};
 use crate::core::problems::Problems;
 use crate::core::questions::script;
 use crate::io::{nft, port_owner};
 
-pub struct Keeper {
+pub struct ZoneServer {
     identity: watch::Receiver<Identity>,
     certificates: Arc<Certificates>,
-    server: Option<Outside>,
+    server: Option<ExternalServer>,
     /// The addresses on which the server listens, or would listen if there were a zone.
     addresses: BTreeSet<IpAddr>,
     /// The gateway's routing table. It is cached so that unchanged labels are not parsed again.
     routes: Option<Table>,
     /// The nft script of the rate limits that are currently installed; empty if their state is unknown.
-    limits: String,
+    rate_limit_script: String,
 }
 
-impl Keeper {
-    pub fn new(identity: watch::Receiver<Identity>) -> Keeper {
-        Keeper {
+impl ZoneServer {
+    pub fn new(identity: watch::Receiver<Identity>) -> ZoneServer {
+        ZoneServer {
             identity,
             certificates: Arc::default(),
             server: None,
             addresses: BTreeSet::new(),
             routes: None,
-            limits: String::new(),
+            rate_limit_script: String::new(),
         }
     }
 
     /// Records that another program removed the rate limit rules, so that the next update installs them again.
-    pub fn forget_limits(&mut self) {
-        self.limits.clear();
+    pub fn invalidate_rate_limits(&mut self) {
+        self.rate_limit_script.clear();
     }
 
     /// Brings the server up to date after any change.
-    pub async fn follow(
+    pub async fn sync(
         &mut self,
-        items: &Items,
+        items: &Assignments,
         alive: &BTreeMap<u32, bool>,
         silent: &BTreeSet<u32>,
         self_index: u32,
         own: &[IpAddr],
         problems: &mut Problems,
     ) {
-        self.addresses = own.iter().copied().chain(shared(items)).collect();
+        self.addresses = own.iter().copied().chain(shared_addresses(items)).collect();
         if items.zones.is_empty() {
             self.stop();
-            problems.extend(self.limit(&BTreeSet::new()).await.err());
+            problems.extend(self.apply_rate_limits(&BTreeSet::new()).await.err());
             return;
         }
         // The DNS server must not run if the firewall's rate limits could not be installed.
-        if let Err(problem) = self.limit(&self.addresses.clone()).await {
+        if let Err(problem) = self.apply_rate_limits(&self.addresses.clone()).await {
             self.stop();
             problems.push(problem);
             return;
         }
-        problems.extend(
-            self.certificates
-                .follow(&self.identity.borrow_and_update(), items),
-        );
+        problems.extend(self.certificates.sync(&self.identity.borrow_and_update(), items));
         if self.server.is_none() {
             let started = self
                 .certificates
                 .config()
-                .and_then(|tls| Ok(Outside::start(tls)?));
+                .and_then(|tls| Ok(ExternalServer::start(tls)?));
             match started {
                 Ok(server) => self.server = Some(server),
                 Err(error) => problems.push(format!(
@@ -93,45 +90,47 @@ impl Keeper {
         }
         let hosts = self.hosts(items);
         if let Some(server) = &self.server {
-            let scene = Scene {
+            let scene = ZoneInputs {
                 items,
                 alive,
                 silent,
                 self_index,
-                own,
+                own_addresses: own,
                 hosts: &hosts,
             };
-            server.tell(self.addresses.clone(), zones(&scene));
-            problems.extend(obstacles(server.standing().borrow().busy.iter().map(Arc::as_ref)));
+            server.update(self.addresses.clone(), zones(&scene));
+            problems.extend(bind_errors(
+                server.status().borrow().bind_errors.iter().map(Arc::as_ref),
+            ));
         }
     }
 
-    async fn limit(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), String> {
+    async fn apply_rate_limits(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), String> {
         let limits = script(addresses);
-        if limits == self.limits {
+        if limits == self.rate_limit_script {
             return Ok(());
         }
-        self.limits.clear();
-        let applied = nft::apply_questions(&limits).await;
+        self.rate_limit_script.clear();
+        let applied = nft::apply_dns_rate_limit(&limits).await;
         applied
             .map_err(|error| format!("DNS questions from outside cannot be limited: {}", chain(&error)))?;
-        self.limits = limits;
+        self.rate_limit_script = limits;
         Ok(())
     }
 
     /// Returns the addresses that the DNS server listens on, and a message for each port that cannot be bound. If no server runs, this function tries to bind the ports as a test.
-    pub fn answering(&self) -> Answering {
+    pub fn listeners(&self) -> ZoneServerStatus {
         match &self.server {
             Some(server) => {
-                let standing = server.standing().borrow().clone();
-                Answering {
-                    addresses: standing.addresses.into_iter().collect(),
-                    obstacles: obstacles(standing.busy.iter().map(Arc::as_ref)),
+                let status = server.status().borrow().clone();
+                ZoneServerStatus {
+                    addresses: status.addresses.into_iter().collect(),
+                    obstacles: bind_errors(status.bind_errors.iter().map(Arc::as_ref)),
                 }
             }
-            None => Answering {
+            None => ZoneServerStatus {
                 addresses: Vec::new(),
-                obstacles: obstacles(try_ports(&self.addresses).iter()),
+                obstacles: bind_errors(try_ports(&self.addresses).iter()),
             },
         }
     }
@@ -144,7 +143,7 @@ impl Keeper {
     }
 
     /// The host names that the gateway's routers serve.
-    fn hosts(&mut self, items: &Items) -> BTreeSet<String> {
+    fn hosts(&mut self, items: &Assignments) -> BTreeSet<String> {
         let Some(gateway) = items.named.values().find(|named| named.is_gateway) else {
             self.routes = None;
             return BTreeSet::new();
@@ -153,11 +152,11 @@ impl Keeper {
             .named
             .values()
             .filter(|named| !named.is_gateway && !named.labels.is_empty());
-        let services = others.map(|named| Exposed {
+        let services = others.map(|named| ExposedService {
             id: named.service_id.clone(),
             name: named.names.first().cloned().unwrap_or_default(),
             labels: named.labels.clone(),
-            ..Exposed::default()
+            ..ExposedService::default()
         });
         let feed = Feed {
             settings: gateway.labels.clone(),
@@ -166,7 +165,7 @@ impl Keeper {
         };
         let table = Table::new(&feed, self.routes.as_ref());
         let served = table
-            .listed()
+            .router_statuses()
             .iter()
             .filter(|listed| !matches!(listed.state, State::NotServed(_)));
         let names = served.filter_map(|listed| Some(listed.spec.rule.as_ref().ok()?.names()));
@@ -181,17 +180,17 @@ impl Keeper {
 }
 
 /// Returns a message for each port that cannot be bound. The message names the process that uses the port.
-fn obstacles<'a>(busy: impl Iterator<Item = &'a Busy>) -> Vec<String> {
-    let sentence = |busy: &Busy| {
-        let Busy {
+fn bind_errors<'a>(busy: impl Iterator<Item = &'a BindError>) -> Vec<String> {
+    let describe = |busy: &BindError| {
+        let BindError {
             address,
             port,
             transport,
             source,
         } = busy;
-        let place = format!("port {port}/{transport} of {address}");
+        let endpoint = format!("port {port}/{transport} of {address}");
         if source.kind() != std::io::ErrorKind::AddrInUse {
-            return format!("DNS cannot answer on {place}: {}", chain(source));
+            return format!("DNS cannot answer on {endpoint}: {}", chain(source));
         }
         let owner = match in_place(|| port_owner::find(*address, *port, transport)) {
             // A port that the agent itself has bound is reserved for a published service.
@@ -199,7 +198,7 @@ fn obstacles<'a>(busy: impl Iterator<Item = &'a Busy>) -> Vec<String> {
             Some((name, pid)) => format!("{name} (pid {pid})"),
             None => "a service that publishes it, or by a process that could not be found".to_string(),
         };
-        format!("DNS cannot answer on {place}: it is taken by {owner}")
+        format!("DNS cannot answer on {endpoint}: it is taken by {owner}")
     };
-    busy.map(sentence).collect()
+    busy.map(describe).collect()
 }

@@ -14,18 +14,18 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Group, chown};
 use sd_notify::NotifyState;
 use skep_api::{Membership, NodeDaemon};
-use skep_common::or_empty;
+use skep_common::default_if_not_found;
 use skep_docker::engine::Engine;
 use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
 use skep_host::causes::chain;
-use skep_host::docker_socket::{self, in_swarm_mode};
+use skep_host::docker_socket::{self, swarm_mode_message};
 use skep_host::io::{memory, system, systemd};
 use skep_host::options::Options;
 use skep_manager::Clock;
 use skep_migrate::forwarding;
 use skep_monitoring::DataRoot;
-use skep_network::{serve_driver, withdraw_driver};
+use skep_network::{remove_driver_socket, serve_driver};
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -37,17 +37,17 @@ use crate::daemon::{Daemon, resume, watch_address};
 use crate::socket_relay::relay_socket;
 
 /// How long `systemctl restart skep` waits for the node's network while Docker runs.
-const SETTLE: Duration = Duration::from_secs(20);
+const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Other nodes normally take over this node's floating IPs sooner. If none does, the leases expire.
-const HAND_OVER: Duration = Duration::from_secs(1);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before the Engine's Swarm mode is checked again.
-const ENGINE_RETRY: Duration = Duration::from_secs(5);
+const ENGINE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How often the agent in migration-only mode checks whether the Engine has left Swarm mode.
-const SWARM_MODE_LOOK: Duration = Duration::from_millis(500);
+const SWARM_MODE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long open API connections get to finish at shutdown.
-const API_GOODBYE: Duration = Duration::from_secs(5);
+const API_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Max reverse tunnel connections from managers that the API server has not accepted yet.
-const VISITS: usize = 16;
+const REVERSE_TUNNEL_BACKLOG: usize = 16;
 
 /// Runs until SIGTERM or SIGINT. Containers and packet forwarding keep running afterwards.
 ///
@@ -56,22 +56,22 @@ const VISITS: usize = 16;
 pub async fn run(options: Options) -> anyhow::Result<()> {
     // This check comes first, because the following steps write to the state directory.
     skep_manager::state_dir::check_format(&options.state_dir)?;
-    let docker_socket = docker_socket::of_engine(options.docker_socket.as_deref());
+    let docker_socket = docker_socket::engine_socket(options.docker_socket.as_deref());
     check_host(&docker_socket)?;
     let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
-    make_private_dir(&options.state_dir)?;
+    create_private_dir(&options.state_dir)?;
     let memory = system::memory()?;
     // Bind first: if another agent is running, this one must fail before it replaces the driver's socket.
     let listener = listen(&options.socket)?;
     let from_relay = bind(&relay_socket(&options.socket))?;
-    skep_volume::freezer::thaw_noted(options.socket.parent().unwrap_or(Path::new("")));
+    skep_volume::freezer::thaw_recorded(options.socket.parent().unwrap_or(Path::new("")));
     // Start the driver as early as possible, because a starting Docker Engine waits for it.
     let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
-    let from_migrate = bind(&forwarding::socket(&options.socket))?;
+    let from_migrate = bind(&forwarding::socket_path(&options.socket))?;
     let passing = forwarding::server::serve(from_migrate, options.state_dir.clone(), driver.clone());
     let _passing = AbortOnDropHandle::new(tokio::spawn(passing));
-    let (visits, from_managers) = mpsc::channel(VISITS);
+    let (reverse_tunnels, from_managers) = mpsc::channel(REVERSE_TUNNEL_BACKLOG);
     let daemon = Daemon::new(Common {
         state_dir: options.state_dir.clone(),
         files: TaskFiles::new(&options.state_dir, &options.run_dir),
@@ -81,13 +81,13 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         socket: options.socket.clone(),
         engine: Engine::new(docker_socket.clone()),
         data_root: DataRoot::default(),
-        visits,
+        reverse_tunnels,
         gateway: GatewayFiles::new(&options.state_dir, &options.run_dir),
         driver,
         has_data_plane: true,
         ingress_hook: options.ingress_hook.clone(),
         newest_level: options.newest_level,
-        is_going_down: tokio::sync::watch::Sender::new(false),
+        is_shutting_down: tokio::sync::watch::Sender::new(false),
         settings: options.settings.into(),
         ui: tokio::sync::watch::Sender::default(),
         clock: Clock::default(),
@@ -103,27 +103,31 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         api_shutdown.clone(),
     );
     let mut api = tokio::spawn(api);
-    let work = tokio::spawn(work(daemon.clone()));
+    let work = tokio::spawn(run_daemon(daemon.clone()));
     let stop_work = work.abort_handle();
     let ended = tokio::select! {
         _ = terminate.recv() => Ok(None),
         _ = interrupt.recv() => Ok(None),
         ended = &mut api => Err(anyhow::anyhow!("the API server ended: {ended:?}")),
-        failed = failure(work) => Err(failed),
-        data_root = engine_in_swarm_mode(&docker_socket) => Ok(Some(data_root)),
+        failed = wait_for_failure(work) => Err(failed),
+        data_root = detect_swarm_mode(&docker_socket) => Ok(Some(data_root)),
     };
     if !matches!(ended, Ok(Some(_))) {
         notify(&[NotifyState::Stopping]);
         tracing::info!("stopping; containers go on running");
     }
-    daemon.hand_over(HAND_OVER).await;
+    daemon.hand_over(HANDOVER_TIMEOUT).await;
     api_shutdown.cancel();
-    if !api.is_finished() && tokio::time::timeout(API_GOODBYE, &mut api).await.is_err() {
+    if !api.is_finished()
+        && tokio::time::timeout(API_SHUTDOWN_TIMEOUT, &mut api)
+            .await
+            .is_err()
+    {
         tracing::info!("API connections are cut");
         api.abort();
     }
     daemon.shut_down().await;
-    if let Err(error) = withdraw_driver(&options.plugin_dir) {
+    if let Err(error) = remove_driver_socket(&options.plugin_dir) {
         tracing::warn!(error = %chain(&error), "the Engine may wait for a driver that is gone");
     }
     if let Err(error) = std::fs::remove_file(&options.socket) {
@@ -131,58 +135,58 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
     let Some(data_root) = ended? else { return Ok(()) };
     stop_work.abort();
-    tracing::info!("{}", in_swarm_mode(&docker_socket));
+    tracing::info!("{}", swarm_mode_message(&docker_socket));
     notify(&[NotifyState::Ready]);
-    show_in_small_mode(None);
+    report_migration_only_status(None);
     let engine = Engine::new(docker_socket);
     tokio::select! {
-        () = forwarding::wrong_side::watch(&options.state_dir, &engine, show_in_small_mode) => Ok(()),
+        () = forwarding::wrong_side::watch(&options.state_dir, &engine, report_migration_only_status) => Ok(()),
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
-        () = end_of_swarm_mode(&data_root) => Err(start_again()),
+        () = wait_for_swarm_mode_exit(&data_root) => Err(reexec()),
     }
 }
 
-fn show_in_small_mode(complaint: Option<&str>) {
-    if let Some(complaint) = complaint {
-        tracing::error!("{complaint}");
+fn report_migration_only_status(problem: Option<&str>) {
+    if let Some(problem) = problem {
+        tracing::error!("{problem}");
     }
     notify(&[NotifyState::Status(
-        complaint.unwrap_or("waiting: Docker is in Swarm mode"),
+        problem.unwrap_or("waiting: Docker is in Swarm mode"),
     )]);
 }
 
 /// Watches the Engine's files. A request to its socket would start an Engine that somebody has stopped on purpose.
-async fn end_of_swarm_mode(data_root: &Path) {
+async fn wait_for_swarm_mode_exit(data_root: &Path) {
     let state = data_root.join("swarm/docker-state.json");
     // An Engine that is still joining has no such file yet.
     if !state.exists() {
-        tokio::time::sleep(ENGINE_RETRY).await;
+        tokio::time::sleep(ENGINE_RETRY_DELAY).await;
     }
     while state.exists() {
-        tokio::time::sleep(SWARM_MODE_LOOK).await;
+        tokio::time::sleep(SWARM_MODE_POLL_INTERVAL).await;
     }
 }
 
 /// Replaces this process with a new agent. Returns only if that fails.
-fn start_again() -> anyhow::Error {
+fn reexec() -> anyhow::Error {
     tracing::info!("the Docker Engine has left Swarm mode; starting again");
-    let mut words = std::env::args_os();
-    let program = words.next().unwrap_or_default();
-    anyhow!(std::process::Command::new(program).args(words).exec()).context("start the agent again")
+    let mut args = std::env::args_os();
+    let program = args.next().unwrap_or_default();
+    anyhow!(std::process::Command::new(program).args(args).exec()).context("start the agent again")
 }
 
 /// Resumes the swarm membership, sends READY to systemd, and keeps the status line up to date.
-async fn work(daemon: Arc<Daemon>) -> anyhow::Result<()> {
+async fn run_daemon(daemon: Arc<Daemon>) -> anyhow::Result<()> {
     resume(&daemon).await;
     tokio::spawn(watch_address(daemon.clone()));
     // If Docker has not started yet, it is waiting for READY and needs only the driver's socket.
     if is_docker_running().await {
-        daemon.settled(SETTLE).await;
+        daemon.wait_until_applied(NETWORK_READY_TIMEOUT).await;
     }
     notify(&[NotifyState::Ready]);
     tracing::info!("ready");
-    tokio::spawn(memory::keep_trim());
+    tokio::spawn(memory::trim_periodically());
     let mut line = String::new();
     loop {
         let now = status_line(&daemon.membership());
@@ -206,7 +210,7 @@ async fn is_docker_running() -> bool {
 }
 
 /// Resolves only if the task fails.
-async fn failure(work: tokio::task::JoinHandle<anyhow::Result<()>>) -> anyhow::Error {
+async fn wait_for_failure(work: tokio::task::JoinHandle<anyhow::Result<()>>) -> anyhow::Error {
     match work.await {
         Ok(Ok(())) => std::future::pending().await,
         Ok(Err(error)) => error,
@@ -252,7 +256,7 @@ fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
 }
 
 /// Resolves only if the Engine is in Swarm mode, and returns its data root. The agent must report readiness without waiting for this, because systemd starts the Engine after the agent.
-async fn engine_in_swarm_mode(socket: &Path) -> PathBuf {
+async fn detect_swarm_mode(socket: &Path) -> PathBuf {
     let engine = Engine::new(socket.to_path_buf());
     loop {
         match engine.info().await {
@@ -260,11 +264,11 @@ async fn engine_in_swarm_mode(socket: &Path) -> PathBuf {
             Ok(_) => return std::future::pending().await,
             Err(error) => tracing::info!(error = %chain(&error), "the Docker Engine is not up yet"),
         }
-        tokio::time::sleep(ENGINE_RETRY).await;
+        tokio::time::sleep(ENGINE_RETRY_DELAY).await;
     }
 }
 
-fn make_private_dir(path: &Path) -> anyhow::Result<()> {
+fn create_private_dir(path: &Path) -> anyhow::Result<()> {
     let made = std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -292,7 +296,7 @@ fn listen(path: &Path) -> anyhow::Result<UnixListener> {
 
 /// Binds a socket with mode 0600, replacing any stale one. It is never accessible to other users, even briefly.
 fn bind(path: &Path) -> anyhow::Result<UnixListener> {
-    or_empty(std::fs::remove_file(path))
+    default_if_not_found(std::fs::remove_file(path))
         .with_context(|| format!("remove the old socket {}", path.display()))?;
     let before = umask(Mode::from_bits_truncate(0o177));
     let listener = UnixListener::bind(path);
@@ -352,7 +356,7 @@ mod tests {
     #[test]
     fn the_package_knows_the_newest_level() {
         let script = include_str!("../../../packaging/scripts/preinst");
-        let line = format!("newest={}", level::NEWEST);
+        let line = format!("newest={}", level::LATEST);
         assert!(script.lines().any(|other| other == line), "no line {line}");
     }
 }

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use skep_api::Visit;
+use skep_api::InboundTunnel;
 use skep_dashboard::controller;
 use skep_docker::engine::Engine;
 use skep_docker::gateway_files::GatewayFiles;
@@ -14,16 +14,16 @@ use skep_host::core::nat::Nat;
 use skep_host::docker_socket;
 use skep_host::setting::Setting;
 use skep_manager::{Clock, Credentials, Identity, Manager, NodeClient, TunnelRequest};
-use skep_model::desired::{Desired, Statuses};
+use skep_model::desired::{DesiredState, Statuses};
 use skep_model::{Managers, NodeDescription};
 use skep_monitoring::{DataRoot, HostContext};
-use skep_network::{Driver, Leftover, Network};
+use skep_network::{Driver, Network, NetworkCleanup};
 use skep_orchestrator::sockets::Sockets;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::core::condition::{Condition, Part};
+use crate::core::condition::{Component, Condition};
 
 /// The agent's state that exists whether or not the node is in a swarm.
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ pub struct Common {
     pub engine: Engine,
     pub data_root: DataRoot,
     /// Reverse tunnel connections from managers to this node's API.
-    pub visits: mpsc::Sender<Visit>,
+    pub reverse_tunnels: mpsc::Sender<InboundTunnel>,
     /// The files that the gateway's container mounts.
     pub gateway: GatewayFiles,
     pub driver: Driver,
@@ -51,12 +51,12 @@ pub struct Common {
     /// The newest feature level that this agent supports.
     pub newest_level: u32,
     /// Set when the host is shutting down. See `shutdown.rs`.
-    pub is_going_down: watch::Sender<bool>,
+    pub is_shutting_down: watch::Sender<bool>,
     /// The settings that the agent was started with.
     pub settings: Arc<[Setting]>,
     pub clock: Clock,
     /// Whether this node serves the live page.
-    pub ui: watch::Sender<controller::Stand>,
+    pub ui: watch::Sender<controller::DashboardStatus>,
 }
 
 impl Common {
@@ -80,8 +80,8 @@ impl Common {
     }
 
     /// The resources that a stopped network may have left behind.
-    pub fn leftover(&self) -> Leftover {
-        Leftover {
+    pub fn leftover(&self) -> NetworkCleanup {
+        NetworkCleanup {
             driver: self.driver.clone(),
             engine: self.engine.clone(),
             state_dir: self.state_dir.clone(),
@@ -116,13 +116,13 @@ pub struct View {
     /// The node's own manager, while it has one. Written by `member/role.rs`.
     pub manager: watch::Sender<Option<Arc<Manager>>>,
     /// Written by `member/role.rs`.
-    pub duty: watch::Sender<Duty>,
+    pub role_status: watch::Sender<RoleStatus>,
     /// The managers' addresses. Written by the session, and by [`View::add_manager`].
     pub managers: watch::Sender<Managers>,
     /// The node's assignments. Written by the session.
-    pub desired: watch::Sender<Desired>,
+    pub desired: watch::Sender<DesiredState>,
     /// Written by the session.
-    pub link: watch::Sender<Link>,
+    pub session_status: watch::Sender<SessionStatus>,
     /// Written by the reconciler.
     pub statuses: watch::Sender<Statuses>,
     /// The Docker Engine's description of this node. The reconciler writes it whenever it finds the Engine, and
@@ -150,7 +150,7 @@ impl View {
             .local_manager(&self.advertise)
             .map(|local| (self.advertise.clone(), local.to_string()));
         self.client = Arc::new(NodeClient::new(self.credentials.clone()));
-        self.note(|condition| condition.local_address = nat.local.to_string());
+        self.update_condition(|condition| condition.local_address = nat.local.to_string());
     }
 
     /// Creates a view with empty channels and no addresses.
@@ -164,9 +164,9 @@ impl View {
             clock,
         };
         View {
-            desired: watch::Sender::new(Desired {
+            desired: watch::Sender::new(DesiredState {
                 node_id: node_id.clone(),
-                ..Desired::default()
+                ..DesiredState::default()
             }),
             node_id,
             cluster_id,
@@ -179,9 +179,9 @@ impl View {
             credentials,
             identity,
             manager: watch::Sender::default(),
-            duty: watch::Sender::default(),
+            role_status: watch::Sender::default(),
             managers,
-            link: watch::Sender::default(),
+            session_status: watch::Sender::default(),
             statuses: watch::Sender::default(),
             description: watch::Sender::default(),
             network: watch::Sender::default(),
@@ -216,19 +216,19 @@ impl View {
         self.network.borrow().clone()
     }
 
-    /// Waits until the value of `channel` satisfies `is_wanted`. `None`: the membership has ended.
-    pub async fn until<T: Clone>(
+    /// Waits until the value of `channel` satisfies `predicate`. `None`: the membership has ended.
+    pub async fn wait_for<T: Clone>(
         &self,
         channel: &watch::Sender<T>,
-        is_wanted: impl FnMut(&T) -> bool,
+        predicate: impl FnMut(&T) -> bool,
     ) -> Option<T> {
         let mut channel = channel.subscribe();
-        let wanted = async { channel.wait_for(is_wanted).await.ok().map(|value| value.clone()) };
+        let wanted = async { channel.wait_for(predicate).await.ok().map(|value| value.clone()) };
         self.shutdown.run_until_cancelled(wanted).await.flatten()
     }
 
     /// Updates the node's condition, and returns whether it changed. The session reports it to the managers.
-    pub fn note(&self, change: impl FnOnce(&mut Condition)) -> bool {
+    pub fn update_condition(&self, change: impl FnOnce(&mut Condition)) -> bool {
         self.condition.send_if_modified(|condition| {
             let before = condition.clone();
             change(condition);
@@ -237,18 +237,18 @@ impl View {
     }
 
     /// Sets a component's problem, or clears it with `None`. Returns whether that changed anything.
-    pub fn set_problem(&self, part: Part, text: Option<String>) -> bool {
-        self.note(|condition| condition.set_problems(part, text))
+    pub fn set_problem(&self, component: Component, text: Option<String>) -> bool {
+        self.update_condition(|condition| condition.set_problems(component, text))
     }
 
-    pub fn problem(&self, part: Part) -> Option<String> {
-        self.condition.borrow().problem(part).cloned()
+    pub fn problem(&self, component: Component) -> Option<String> {
+        self.condition.borrow().problem(component).cloned()
     }
 
     /// Gives the session and this node's manager one more `host:port` to try. It stays until the managers send their own list.
     pub fn add_manager(&self, address: &str) {
         if let Some(manager) = self.manager() {
-            manager.look_at(address);
+            manager.add_peer_hint(address);
         }
         self.managers.send_if_modified(|managers| {
             let is_new = !managers.addresses.iter().any(|known| known == address);
@@ -262,7 +262,7 @@ impl View {
 
 /// The node's progress towards the role that the swarm has assigned to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Duty {
+pub struct RoleStatus {
     /// The node was a manager when its agent stopped, and that manager has not restarted yet.
     pub is_starting: bool,
     /// The last error, or empty.
@@ -271,7 +271,7 @@ pub struct Duty {
 
 /// The state of the session with a manager, for `skep status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Link {
+pub struct SessionStatus {
     /// `host:port` of the manager the session is with.
     pub manager: Option<String>,
     pub last_error: String,

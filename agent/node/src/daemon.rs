@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use skep_api::ApiError;
 use skep_manager::Manager;
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use skep_network::Network;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::common::{Common, View};
-use crate::member::{Member, Start};
+use crate::member::{Member, StartParams};
 
 mod alone;
 mod api;
@@ -37,13 +37,13 @@ mod uninstall;
 
 pub use moved::watch as watch_address;
 pub use restart::resume;
-pub use uninstall::{keep, uninstall};
+pub use uninstall::{save_for_purge, uninstall};
 
 /// How long `swarm init` and `swarm join` wait for the first assignments, so that the node is Ready when they return.
-const FIRST_ASSIGNMENTS: Duration = Duration::from_secs(10);
+const FIRST_ASSIGNMENTS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long after the agent's start requests wait for this node's manager. Later requests fail at once, with the reason.
-const MANAGER_START: Duration = Duration::from_secs(20);
+const MANAGER_START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// This node's membership state.
 #[derive(Clone)]
@@ -67,11 +67,11 @@ pub struct Daemon {
     common: Common,
     member: Arc<Mutex<Option<Member>>>,
     state: watch::Sender<State>,
-    began: Instant,
+    started_at: Instant,
 }
 
 /// Held during init, join, leave and resume, so that they run one at a time.
-type Slot = OwnedMutexGuard<Option<Member>>;
+type MemberGuard = OwnedMutexGuard<Option<Member>>;
 
 impl Daemon {
     pub fn new(common: Common) -> Arc<Daemon> {
@@ -79,11 +79,11 @@ impl Daemon {
             common,
             member: Arc::default(),
             state: watch::Sender::new(State::Starting),
-            began: Instant::now(),
+            started_at: Instant::now(),
         })
     }
 
-    async fn turn(&self) -> Slot {
+    async fn lock_member(&self) -> MemberGuard {
         Arc::clone(&self.member).lock_owned().await
     }
 
@@ -106,18 +106,18 @@ impl Daemon {
         self.view()?.network()
     }
 
-    fn take_up(&self, start: Start, slot: &mut Option<Member>) -> View {
+    fn start_member(&self, start: StartParams, slot: &mut Option<Member>) -> View {
         let view = slot.insert(Member::start(&self.common, start)).view().clone();
         self.state.send_replace(State::Member(view.clone()));
         view
     }
 
     /// Starts a membership and waits for its first assignments. A timeout is not an error: the session keeps retrying.
-    async fn begin(&self, start: Start, mut slot: Slot) {
-        let view = self.take_up(start, &mut slot);
+    async fn start_member_and_wait(&self, start: StartParams, mut slot: MemberGuard) {
+        let view = self.start_member(start, &mut slot);
         drop(slot);
-        let complete = view.until(&view.desired, Desired::is_ready);
-        if timeout(FIRST_ASSIGNMENTS, complete).await.is_err() {
+        let complete = view.wait_for(&view.desired, DesiredState::is_ready);
+        if timeout(FIRST_ASSIGNMENTS_TIMEOUT, complete).await.is_err() {
             tracing::warn!("no assignments yet");
         }
     }
@@ -136,10 +136,13 @@ impl Daemon {
         let started = async {
             drop(state.wait_for(|state| !matches!(state, State::Starting)).await);
             if let Some(view) = self.view() {
-                view.until(&view.duty, |duty| !duty.is_starting).await;
+                view.wait_for(&view.role_status, |duty| !duty.is_starting).await;
             }
         };
-        if timeout_at(self.began + MANAGER_START, started).await.is_err() {
+        if timeout_at(self.started_at + MANAGER_START_TIMEOUT, started)
+            .await
+            .is_err()
+        {
             tracing::debug!("a request did not wait for this node's manager");
         }
     }
@@ -153,7 +156,7 @@ impl Daemon {
 
     /// Stops the membership's async tasks. Containers, tables and forwarding stay in place.
     pub async fn shut_down(&self) {
-        let member = self.turn().await.take();
+        let member = self.lock_member().await.take();
         // `Inactive` would say that the node has left its swarm.
         self.state.send_replace(State::Pending(String::new()));
         if let Some(member) = member {
@@ -164,10 +167,10 @@ impl Daemon {
     }
 
     /// Waits at most `limit` until the network has applied the assignments, whether cached or from a manager.
-    pub async fn settled(&self, limit: Duration) {
+    pub async fn wait_until_applied(&self, limit: Duration) {
         let Some(view) = self.view() else { return };
         let up = async {
-            let network = view.until(&view.network, Option::is_some).await??;
+            let network = view.wait_for(&view.network, Option::is_some).await??;
             let index = view.desired.borrow().index;
             network.applied().wait_for(|&at| at >= index).await.ok()?;
             Some(())

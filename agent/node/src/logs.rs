@@ -13,72 +13,82 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::common::View;
 
 /// Max number of logs that are streamed concurrently.
-const LOGS: usize = 256;
+const MAX_LOG_STREAMS: usize = 256;
 /// How long another log waits for a permit before its reader gets an error. Followed logs keep their permits.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of chunks buffered for a slow reader. A full buffer applies backpressure to the Engine.
-const PIECES: usize = 4;
+const CHUNK_BUFFER_SIZE: usize = 4;
 
 /// Sends logs until shutdown.
 #[derive(Clone)]
-pub struct Logs {
+pub struct LogStreamer {
     engine_socket: PathBuf,
     view: View,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
-impl Logs {
-    pub fn new(engine_socket: PathBuf, view: View) -> Logs {
-        Logs {
+impl LogStreamer {
+    pub fn new(engine_socket: PathBuf, view: View) -> LogStreamer {
+        LogStreamer {
             engine_socket,
             view,
-            places: Arc::new(Semaphore::new(LOGS)),
+            permits: Arc::new(Semaphore::new(MAX_LOG_STREAMS)),
         }
     }
 
     /// Starts sending a log in the background.
-    pub fn send(&self, order: LogRequest) {
+    pub fn send(&self, request: LogRequest) {
         let logs = self.clone();
-        tokio::spawn(async move { logs.view.shutdown.run_until_cancelled(logs.one(order)).await });
+        tokio::spawn(async move {
+            logs.view
+                .shutdown
+                .run_until_cancelled(logs.stream_log(request))
+                .await
+        });
     }
 
-    async fn one(&self, order: LogRequest) {
-        let (sender, pieces) = mpsc::channel(PIECES);
+    async fn stream_log(&self, request: LogRequest) {
+        let (sender, chunks) = mpsc::channel(CHUNK_BUFFER_SIZE);
         let reading = async {
-            self.read(&order, sender).await;
+            self.read(&request, sender).await;
             // Dropping the sender ends the stream, which ends the RPC.
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            sent = self.view.client.publish_log(&order, pieces) => if let Err(error) = sent {
-                tracing::info!(container = order.container_id, error = %chain(&error), "a log was not sent");
+            sent = self.view.client.publish_log(&request, chunks) => if let Err(error) = sent {
+                tracing::info!(container = request.container_id, error = %chain(&error), "a log was not sent");
             },
             () = reading => {}
         }
     }
 
-    async fn read(&self, order: &LogRequest, sender: mpsc::Sender<LogChunk>) {
-        let piece = |data: Vec<u8>, failure: String| LogChunk {
-            id: order.id.clone(),
+    async fn read(&self, request: &LogRequest, sender: mpsc::Sender<LogChunk>) {
+        let chunk = |data: Vec<u8>, failure: String| LogChunk {
+            id: request.id.clone(),
             data,
             failure,
         };
         // The manager waits for a first chunk, so send an empty one in case the log has no output yet.
-        if sender.send(piece(Vec::new(), String::new())).await.is_err() {
+        if sender.send(chunk(Vec::new(), String::new())).await.is_err() {
             return;
         }
-        let failure = match tokio::time::timeout(PATIENCE, self.places.acquire()).await {
-            Err(_) => Some(format!("this node sends {LOGS} logs already")),
-            Ok(_place) => {
-                let copying = container_log(&self.engine_socket, &order.container_id, &order.query, |data| {
-                    let (sender, piece) = (sender.clone(), piece(data, String::new()));
-                    async move { sender.send(piece).await.is_ok() }
-                });
+        let failure = match tokio::time::timeout(PERMIT_TIMEOUT, self.permits.acquire()).await {
+            Err(_) => Some(format!("this node sends {MAX_LOG_STREAMS} logs already")),
+            Ok(_permit) => {
+                let copying = container_log(
+                    &self.engine_socket,
+                    &request.container_id,
+                    &request.query,
+                    |data| {
+                        let (sender, chunk) = (sender.clone(), chunk(data, String::new()));
+                        async move { sender.send(chunk).await.is_ok() }
+                    },
+                );
                 copying.await.err().map(|error| error.to_string())
             }
         };
         if let Some(failure) = failure
-            && sender.send(piece(Vec::new(), failure)).await.is_err()
+            && sender.send(chunk(Vec::new(), failure)).await.is_err()
         {
             tracing::debug!("the reader of a log went away");
         }

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use skep_dashboard::controller;
 use skep_host::causes::chain;
 use skep_manager::{Identity, RunningManager, UnlockKey};
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use skep_model::{Managers, NodeDescription};
 use skep_monitoring::{alerts, metrics};
-use skep_network::Leftover;
+use skep_network::NetworkCleanup;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use crate::common::{Common, View};
-use crate::core::condition::Part;
+use crate::core::condition::Component;
 use crate::io::{local_networks, nat};
-use crate::logs::Logs;
+use crate::logs::LogStreamer;
 use crate::{reconciler, session};
 
 mod anycast;
@@ -32,16 +32,16 @@ mod stopped;
 mod tests;
 
 /// The parameters for starting a membership.
-pub struct Start {
+pub struct StartParams {
     pub identity: Identity,
     /// The last known managers.
     pub managers: Managers,
     /// This node's manager, if it is already running.
     pub running: Option<RunningManager>,
     /// Raft id of the manager that has yet to be restarted.
-    pub stored: Option<u64>,
+    pub stored_raft_id: Option<u64>,
     /// The unlock key that encrypts the stored keys.
-    pub lock: Option<UnlockKey>,
+    pub unlock_key: Option<UnlockKey>,
     /// Routable address of this node, without port.
     pub address: String,
     /// `host:port` of its manager, if it is or becomes one.
@@ -49,20 +49,20 @@ pub struct Start {
     pub data_path_address: String,
     pub description: Option<NodeDescription>,
     /// From the assignment cache, or empty.
-    pub desired: Desired,
+    pub desired: DesiredState,
 }
 
 /// A running membership.
 pub struct Member {
     view: View,
-    running: role::Running,
+    running: role::SharedManager,
     tasks: JoinSet<()>,
-    leftover: Leftover,
-    first_lock: Option<UnlockKey>,
+    leftover: NetworkCleanup,
+    initial_unlock_key: Option<UnlockKey>,
 }
 
 impl Member {
-    pub fn start(common: &Common, start: Start) -> Member {
+    pub fn start(common: &Common, start: StartParams) -> Member {
         let mut view = View {
             address: start.address,
             data_path_address: start.data_path_address,
@@ -73,16 +73,18 @@ impl Member {
         if let Some(nat) = nat::load_current(&common.state_dir) {
             view.set_nat(nat);
         }
-        view.desired.send_replace(Desired {
+        view.desired.send_replace(DesiredState {
             node_id: view.node_id.clone(),
             ..start.desired
         });
         if let Some(description) = &start.description {
-            view.note(|condition| condition.local_networks.clone_from(&description.local_networks));
+            view.update_condition(|condition| {
+                condition.local_networks.clone_from(&description.local_networks)
+            });
         }
         view.description.send_replace(start.description);
-        view.duty
-            .send_modify(|duty| duty.is_starting = start.stored.is_some());
+        view.role_status
+            .send_modify(|duty| duty.is_starting = start.stored_raft_id.is_some());
         let manager = start
             .running
             .as_ref()
@@ -93,9 +95,9 @@ impl Member {
             running: Arc::new(Mutex::new(start.running)),
             tasks: JoinSet::new(),
             leftover: common.leftover(),
-            first_lock: start.lock,
+            initial_unlock_key: start.unlock_key,
         };
-        member.spawn_all(common, start.stored);
+        member.spawn_all(common, start.stored_raft_id);
         member
     }
 
@@ -114,8 +116,8 @@ impl Member {
             view: view.clone(),
             state_dir: common.state_dir.clone(),
             running: self.running.clone(),
-            stored,
-            lock: self.first_lock.clone(),
+            stored_raft_id: stored,
+            unlock_key: self.initial_unlock_key.clone(),
             is_unsaved: false,
             newest_level: common.newest_level,
         }));
@@ -123,14 +125,14 @@ impl Member {
             view: view.clone(),
             state_dir: common.state_dir.clone(),
             newest_level: common.newest_level,
-            logs: Logs::new(engine.socket().to_path_buf(), view.clone()),
-            visits: common.visits.clone(),
+            logs: LogStreamer::new(engine.socket().to_path_buf(), view.clone()),
+            reverse_tunnels: common.reverse_tunnels.clone(),
         };
-        self.spawn(session::run(setup, skep_manager::session));
+        self.spawn(session::run(setup, skep_manager::start_session));
         if common.has_data_plane {
             self.spawn(network::run(common.clone(), view.clone(), is_new));
-            self.spawn(network::follow_applied(view.clone()));
-            self.spawn(anycast::run(view.clone(), common.is_going_down.subscribe()));
+            self.spawn(network::forward_applied_index(view.clone()));
+            self.spawn(anycast::run(view.clone(), common.is_shutting_down.subscribe()));
         } else {
             self.spawn(network::apply_nothing(view.clone()));
         }
@@ -150,7 +152,7 @@ impl Member {
             view.monitoring(),
             common.driver.clone(),
             move |error| {
-                reporter.set_problem(Part::Metrics, error);
+                reporter.set_problem(Component::Metrics, error);
             },
         ));
         let (manager, clock) = (view.manager.subscribe(), &common.clock);
@@ -181,8 +183,8 @@ impl Member {
     }
 
     /// The unlock key that encrypted the stored keys when the membership started.
-    pub fn first_lock(&self) -> Option<UnlockKey> {
-        self.first_lock.clone()
+    pub fn initial_unlock_key(&self) -> Option<UnlockKey> {
+        self.initial_unlock_key.clone()
     }
 
     pub fn view(&self) -> &View {
@@ -202,22 +204,22 @@ impl Member {
 
     /// Stops everything except the containers. With `remove`, also removes kernel objects and local networks; otherwise they keep forwarding. Continues after errors, and returns them as text.
     pub async fn stop(self, remove: bool) -> Vec<String> {
-        let quiet = self.quiesce().await;
+        let quiesced = self.quiesce().await;
         let mut errors = Vec::new();
-        match quiet.view.network() {
+        match quiesced.view.network() {
             Some(network) => errors.extend(network.stop(remove).await.err().map(|e| chain(&e))),
             // The network may have started partly, or be left from an earlier run.
-            None if remove => errors.extend(quiet.leftover.remove().await.iter().map(|e| chain(e))),
+            None if remove => errors.extend(quiesced.leftover.remove().await.iter().map(|e| chain(e))),
             None => {}
         }
-        let running = quiet.running.lock().await.take();
+        let running = quiesced.running.lock().await.take();
         if let Some(running) = running {
             running.stop().await;
         }
         if remove {
             // The state directory is emptied next. An assignment cache that is written after that would block the next init or join.
-            quiet.view.writes.close();
-            quiet.view.writes.wait().await;
+            quiesced.view.writes.close();
+            quiesced.view.writes.wait().await;
         }
         errors
     }

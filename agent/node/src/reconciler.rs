@@ -21,7 +21,7 @@ use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
 use skep_host::causes::chain;
 use skep_model::TaskState;
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use skep_orchestrator::sockets::Sockets;
 use skep_volume::identity::prepare::Preparer;
 use skep_volume::local::store::Store;
@@ -31,9 +31,9 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::common::View;
-use crate::core::condition::Part;
-use crate::core::leftover::leftover;
-use crate::core::listing::{is_news, without_inspection};
+use crate::core::condition::Component;
+use crate::core::leftover::stale_tasks;
+use crate::core::listing::{needs_inspection, without_inspection};
 use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
 
 mod etc_files;
@@ -45,21 +45,21 @@ mod turns;
 mod work;
 
 use events::Event;
-use inspections::{Inspected, Inspections};
-use turns::Turns;
+use inspections::{Inspection, Inspections};
+use turns::CallLimiter;
 use work::{Outcome, Worker};
 
 /// How often all containers are listed, regardless of events.
-const RELIST: Duration = Duration::from_secs(10);
+const RELIST_INTERVAL: Duration = Duration::from_secs(10);
 
 /// If the Engine is down for longer, it is not just restarting, and the node gets no new tasks.
-const RESTART: Duration = Duration::from_secs(15);
+const ENGINE_RESTART_GRACE: Duration = Duration::from_secs(15);
 
 /// A create or start that takes longer no longer counts towards [`parallel_starts`]. It may hang because its volume's server is down.
-const LONGEST_TURN: Duration = Duration::from_secs(10);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the shutdown waits for Engine calls that are in flight.
-const LAST_CALLS: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reconciler's dependencies.
 pub struct Setup {
@@ -70,25 +70,25 @@ pub struct Setup {
     pub view: View,
 }
 
-struct Finished {
+struct ActionResult {
     task_id: String,
     outcome: Outcome,
 }
 
 struct Reconciler {
-    desired: watch::Receiver<Desired>,
+    desired: watch::Receiver<DesiredState>,
     worker: Arc<Worker>,
     inspections: Inspections,
     observed: Observed,
     backoffs: BTreeMap<String, Backoff>,
     started: Instant,
-    results: (mpsc::Sender<Finished>, mpsc::Receiver<Finished>),
+    results: (mpsc::Sender<ActionResult>, mpsc::Receiver<ActionResult>),
     /// The tasks for which files may have been created on this host.
-    made: BTreeSet<String>,
+    tasks_with_files: BTreeSet<String>,
     /// Scans the disk for such tasks, which may be slow. At most one scan runs at a time.
-    search: JoinSet<Result<BTreeSet<String>, FileError>>,
+    file_scan: JoinSet<Result<BTreeSet<String>, FileError>>,
     /// Whether local networks may have become unused.
-    tidy: bool,
+    needs_network_cleanup: bool,
 }
 
 /// How many containers are created or started at a time. Each keeps about one core busy, and a large service must not stall the machine.
@@ -108,11 +108,14 @@ pub async fn run(setup: Setup) {
     let worker = reconciler.worker.clone();
     let _sweep = AbortOnDropHandle::new(tokio::spawn(async move { worker.volumes.sweep().await }));
     tokio::select! {
-        () = reconciler.forever() => {}
+        () = reconciler.run_forever() => {}
         () = shutdown.cancelled() => {}
     }
     calls.close();
-    if tokio::time::timeout(LAST_CALLS, calls.wait()).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, calls.wait())
+        .await
+        .is_err()
+    {
         tracing::warn!("the Engine is still making or starting containers");
     }
 }
@@ -129,9 +132,9 @@ impl Reconciler {
             files: setup.files,
             sockets: setup.sockets,
             view: setup.view,
-            turns: Turns::new(parallel_starts(), LONGEST_TURN),
+            limiter: CallLimiter::new(parallel_starts(), PERMIT_TIMEOUT),
             pulls: Pulls::default(),
-            own_images: Mutex::new(true),
+            may_have_own_images: Mutex::new(true),
             gateway: setup.gateway,
             calls: TaskTracker::new(),
         };
@@ -144,32 +147,32 @@ impl Reconciler {
             started: Instant::now(),
             // One slot for each action that may be in flight. A full queue only delays a worker.
             results: mpsc::channel(1024),
-            made: BTreeSet::new(),
-            search: JoinSet::new(),
-            tidy: true,
+            tasks_with_files: BTreeSet::new(),
+            file_scan: JoinSet::new(),
+            needs_network_cleanup: true,
         }
     }
 
-    async fn forever(mut self) {
+    async fn run_forever(mut self) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
-        let mut lost = Instant::now();
+        let mut lost_at = Instant::now();
         loop {
             match self.attach_to_engine().await {
                 Ok(events) => {
                     backoff.reset();
-                    self.worker.view.set_problem(Part::Engine, None);
-                    let error = self.with_engine(events).await;
-                    lost = Instant::now();
+                    self.worker.view.set_problem(Component::Engine, None);
+                    let error = self.run_connected(events).await;
+                    lost_at = Instant::now();
                     tracing::warn!(error = %chain(&error), "lost the Docker Engine");
                 }
                 Err(error) => {
                     tracing::info!(error = %chain(&error), "waiting for the Docker Engine");
-                    if lost.elapsed() > RESTART {
+                    if lost_at.elapsed() > ENGINE_RESTART_GRACE {
                         let problem =
                             "the Docker Engine of this node does not answer: see systemctl status docker";
                         self.worker
                             .view
-                            .set_problem(Part::Engine, Some(problem.to_string()));
+                            .set_problem(Component::Engine, Some(problem.to_string()));
                     }
                 }
             }
@@ -182,66 +185,66 @@ impl Reconciler {
         self.worker.engine.negotiate().await?;
         let info = self.worker.engine.info().await?;
         self.worker.view.description.send_replace(Some(info.description));
-        let events = events::follow(&self.worker.engine)?;
-        self.list().await?;
+        let events = events::subscribe(&self.worker.engine)?;
+        self.list_containers().await?;
         // A container that restarted while events were missed has the same list entry, but another process.
         for container in self.observed.containers.values() {
             if matches!(container.phase, Phase::Running { .. }) {
                 self.inspections
-                    .changed(container.id.clone(), container.task_id.clone());
+                    .inspect_changed(container.id.clone(), container.task_id.clone());
             }
         }
         Ok(events)
     }
 
-    async fn list(&mut self) -> Result<(), EngineError> {
-        let rows = self.worker.engine.task_rows().await?;
+    async fn list_containers(&mut self) -> Result<(), EngineError> {
+        let rows = self.worker.engine.list_task_containers().await?;
         let listed: BTreeSet<&String> = rows.iter().map(|row| &row.id).collect();
         self.observed.containers.retain(|id, _| listed.contains(id));
         for row in rows {
-            if is_news(self.observed.containers.get(&row.id), &row) {
-                self.inspections.listed(row);
+            if needs_inspection(self.observed.containers.get(&row.id), &row) {
+                self.inspections.inspect_listed(row);
             }
         }
-        if self.search.is_empty() {
+        if self.file_scan.is_empty() {
             let files = self.worker.files.clone();
-            self.search.spawn_blocking(move || files.task_ids());
+            self.file_scan.spawn_blocking(move || files.task_ids());
         }
         Ok(())
     }
 
     /// Runs the main loop while the Engine responds. Returns the error that ended it.
-    async fn with_engine(&mut self, mut events: mpsc::Receiver<Event>) -> EngineError {
-        let mut relist = tokio::time::interval(RELIST);
+    async fn run_connected(&mut self, mut events: mpsc::Receiver<Event>) -> EngineError {
+        let mut relist = tokio::time::interval(RELIST_INTERVAL);
         relist.tick().await;
         loop {
             let plan = self.step();
             let wake = plan.wake_at.map(|at| self.started + Duration::from_millis(at));
-            let seen = tokio::select! {
+            let result = tokio::select! {
                 Ok(()) = self.desired.changed() => {
-                    self.tidy = true;
+                    self.needs_network_cleanup = true;
                     Ok(())
                 }
                 Some(finished) = self.results.1.recv() => {
-                    self.finish(finished);
+                    self.handle_result(finished);
                     Ok(())
                 }
-                Some(results) = self.inspections.next() => self.learn_all(results).await,
-                Some(Ok(found)) = self.search.join_next() => {
+                Some(results) = self.inspections.next() => self.handle_inspections(results).await,
+                Some(Ok(found)) = self.file_scan.join_next() => {
                     match found {
-                        Ok(task_ids) => self.made.extend(task_ids),
+                        Ok(task_ids) => self.tasks_with_files.extend(task_ids),
                         Err(error) => tracing::warn!(error = %chain(&error), "cannot scan for files of tasks"),
                     }
                     Ok(())
                 }
-                event = events.recv() => self.see_all(event, &mut events),
+                event = events.recv() => self.handle_events(event, &mut events),
                 () = sleep_until(wake.unwrap_or(self.started)), if wake.is_some() => Ok(()),
                 _ = relist.tick() => {
-                    self.tidy = true;
-                    self.list().await
+                    self.needs_network_cleanup = true;
+                    self.list_containers().await
                 }
             };
-            if let Err(error) = seen {
+            if let Err(error) = result {
                 return error;
             }
         }
@@ -251,32 +254,32 @@ impl Reconciler {
     fn step(&mut self) -> Plan {
         let desired = self.desired.borrow_and_update().clone();
         let now = self.now();
-        self.observed.inspected = self.inspections.task_ids();
-        self.observed.note(&desired, now);
+        self.observed.inspecting = self.inspections.task_ids();
+        self.observed.sync_with_desired(&desired, now);
         self.backoffs
             .retain(|id, _| self.observed.retry_at.contains_key(id));
         let before = self.observed.statuses.clone();
-        let plan = plan(&desired, &self.observed, now, wall());
+        let plan = plan(&desired, &self.observed, now, unix_nanos());
         for action in &plan.actions {
             self.execute(action.clone(), &desired);
         }
         if self.observed.statuses != before {
             self.publish();
         }
-        for task_id in leftover(&self.made, &desired, &self.observed) {
-            self.made.remove(&task_id);
+        for task_id in stale_tasks(&self.tasks_with_files, &desired, &self.observed) {
+            self.tasks_with_files.remove(&task_id);
             self.remove_files(task_id);
         }
         // Between create and start, Docker does not protect a container's networks from removal.
-        let is_quiet = self.observed.busy.is_empty() && self.observed.inspected.is_empty();
-        if self.tidy && is_quiet {
-            self.tidy = false;
-            self.tidy_networks();
+        let is_idle = self.observed.busy.is_empty() && self.observed.inspecting.is_empty();
+        if self.needs_network_cleanup && is_idle {
+            self.needs_network_cleanup = false;
+            self.clean_up_networks();
         }
         plan
     }
 
-    fn execute(&mut self, action: Action, desired: &Desired) {
+    fn execute(&mut self, action: Action, desired: &DesiredState) {
         if let Action::Report { task_id, status } = action {
             tracing::debug!(task = %task_id, message = %status.message, err = %status.err, "task");
             self.observed.statuses.insert(task_id, status);
@@ -285,27 +288,27 @@ impl Reconciler {
         let task_id = action.task_id().to_string();
         self.observed.busy.insert(task_id.clone());
         if let Action::Create { task_id } = &action {
-            self.made.insert(task_id.clone());
+            self.tasks_with_files.insert(task_id.clone());
         }
         let (worker, results, desired) = (self.worker.clone(), self.results.0.clone(), desired.clone());
         tokio::spawn(async move {
             let outcome = worker.perform(action, &desired).await;
-            if results.send(Finished { task_id, outcome }).await.is_err() {
+            if results.send(ActionResult { task_id, outcome }).await.is_err() {
                 tracing::debug!("an action finished after the reconciler stopped");
             }
         });
     }
 
-    fn finish(&mut self, finished: Finished) {
-        let Finished { task_id, outcome } = finished;
+    fn handle_result(&mut self, finished: ActionResult) {
+        let ActionResult { task_id, outcome } = finished;
         self.observed.busy.remove(&task_id);
         match outcome {
-            Outcome::Look(container_id) => {
+            Outcome::Inspect(container_id) => {
                 self.backoffs.remove(&task_id);
                 self.observed.retry_at.remove(&task_id);
-                self.inspections.changed(container_id, task_id);
+                self.inspections.inspect_changed(container_id, task_id);
             }
-            Outcome::Listens => {
+            Outcome::Listening => {
                 self.observed.listening.insert(task_id);
             }
             Outcome::Connected(networks) => {
@@ -315,23 +318,23 @@ impl Reconciler {
                 self.observed.drained.insert(task_id);
             }
             Outcome::Ended { state, message, err } => {
-                let known = self.observed.statuses.get(&task_id).map_or(0, |s| s.state);
-                if state as i32 > known {
+                let current = self.observed.statuses.get(&task_id).map_or(0, |s| s.state);
+                if state as i32 > current {
                     let container = self.observed.containers.values().find(|c| c.task_id == task_id);
-                    let status = status(state, message, err, container, wall());
+                    let status = status(state, message, err, container, unix_nanos());
                     tracing::info!(task = %task_id, state = %message, err = %status.err, "task ended");
                     self.observed.statuses.insert(task_id, status);
                     self.publish();
                 }
             }
-            Outcome::Again { reason } => self.try_later(task_id, &reason),
+            Outcome::Retry { reason } => self.schedule_retry(task_id, &reason),
         }
     }
 
-    fn try_later(&mut self, task_id: String, reason: &str) {
+    fn schedule_retry(&mut self, task_id: String, reason: &str) {
         // The first failure is not shown, because it may be transient.
         if self.backoffs.contains_key(&task_id) {
-            self.say_obstacle(&task_id, reason);
+            self.report_start_error(&task_id, reason);
         }
         let backoff = self.backoffs.entry(task_id.clone());
         let backoff = backoff.or_insert(Backoff::new(Duration::from_millis(200), Duration::from_secs(10)));
@@ -342,12 +345,12 @@ impl Reconciler {
     }
 
     /// Shows in a task's status why it cannot start, while the node keeps retrying.
-    fn say_obstacle(&mut self, task_id: &str, reason: &str) {
+    fn report_start_error(&mut self, task_id: &str, reason: &str) {
         let status = self.observed.statuses.get_mut(task_id);
         let status = status.filter(|s| s.state < TaskState::Running as i32 && s.err != reason);
         let Some(status) = status else { return };
         status.err = reason.to_string();
-        status.timestamp = wall();
+        status.timestamp = unix_nanos();
         self.publish();
     }
 
@@ -357,58 +360,60 @@ impl Reconciler {
     }
 
     /// Handles one event and all events queued behind it.
-    fn see_all(
+    fn handle_events(
         &mut self,
         first: Option<Event>,
         events: &mut mpsc::Receiver<Event>,
     ) -> Result<(), EngineError> {
-        self.see(first.ok_or_else(events::ended)??);
+        self.handle_event(first.ok_or_else(events::stream_ended)??);
         while let Ok(event) = events.try_recv() {
-            self.see(event?);
+            self.handle_event(event?);
         }
         Ok(())
     }
 
     /// The Engine reports a container's exit before it tears down the container's network, and does not respond to inspections meanwhile. So the exit is taken from the event itself, unless the result of an earlier inspection could still overwrite it.
-    fn see(&mut self, event: ContainerEvent) {
+    fn handle_event(&mut self, event: ContainerEvent) {
         let id = event.container_id;
         let exit_code = event.exit_code.filter(|_| event.action == "die");
         if let Some(code) = exit_code
-            && !self.inspections.is_under_way(&id)
-            && self.observed.end(&id, code, &self.desired.borrow())
+            && !self.inspections.is_in_flight(&id)
+            && self.observed.record_exit(&id, code, &self.desired.borrow())
         {
             return;
         }
-        self.inspections.changed(id, event.task_id);
+        self.inspections.inspect_changed(id, event.task_id);
     }
 
     /// After a failed inspection, the containers are listed before the task proceeds. Otherwise a job that has already run and exited could still count as created, and be started again.
-    async fn learn_all(&mut self, results: Vec<Inspected>) -> Result<(), EngineError> {
+    async fn handle_inspections(&mut self, results: Vec<Inspection>) -> Result<(), EngineError> {
         let needs_list = results
             .iter()
-            .any(|result| result.answer.is_err() && result.row.is_none());
-        results.into_iter().for_each(|inspected| self.learn(inspected));
+            .any(|result| result.result.is_err() && result.row.is_none());
+        results
+            .into_iter()
+            .for_each(|inspected| self.handle_inspection(inspected));
         if needs_list {
-            self.list().await?;
+            self.list_containers().await?;
         }
         Ok(())
     }
 
     /// A container that cannot be inspected never counts as gone, because a second container would then start on its volumes.
-    fn learn(&mut self, inspected: Inspected) {
+    fn handle_inspection(&mut self, inspected: Inspection) {
         let containers = &mut self.observed.containers;
-        match inspected.answer {
+        match inspected.result {
             Ok(Some(container)) => {
                 containers.insert(container.id.clone(), container);
             }
-            Ok(None) => self.tidy |= containers.remove(&inspected.container_id).is_some(),
+            Ok(None) => self.needs_network_cleanup |= containers.remove(&inspected.container_id).is_some(),
             Err(error) => match inspected.row {
                 Some(row) => {
                     tracing::warn!(task = %inspected.task_id, error = %chain(&error), "cannot inspect a container, using its list entry");
                     let container = without_inspection(containers.get(&row.id), row);
                     containers.insert(inspected.container_id, container);
                 }
-                None => self.try_later(inspected.task_id, &chain(&error)),
+                None => self.schedule_retry(inspected.task_id, &chain(&error)),
             },
         }
     }
@@ -419,7 +424,7 @@ impl Reconciler {
         let is_kept = self.observed.containers.values().any(|c| c.task_id == task_id);
         tokio::task::spawn_blocking(move || {
             let removed = if is_kept {
-                files.forget(&task_id)
+                files.remove_secrets(&task_id)
             } else {
                 files.remove(&task_id)
             };
@@ -429,12 +434,12 @@ impl Reconciler {
         });
     }
 
-    fn tidy_networks(&self) {
+    fn clean_up_networks(&self) {
         let Some(network) = self.worker.view.network() else {
             return;
         };
         tokio::spawn(async move {
-            if let Err(error) = network.remove_unused_twins().await {
+            if let Err(error) = network.remove_unused_networks().await {
                 tracing::warn!(error = %chain(&error), "remove unused networks");
             }
         });
@@ -446,6 +451,6 @@ impl Reconciler {
 }
 
 /// Unix time in nanoseconds.
-fn wall() -> i64 {
+fn unix_nanos() -> i64 {
     i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
 }

@@ -3,18 +3,18 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use skep_api::Visit;
+use skep_api::InboundTunnel;
 use skep_common::blocking::in_place;
 use skep_host::causes::chain;
 use skep_manager::{NodeMessage, NodeStatus, SessionConfig, SessionEvent, SessionHandle};
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use tokio::sync::mpsc;
 use tokio::time::{interval, sleep, timeout};
 
-use crate::common::{Link, View};
-use crate::core::reports::Reported;
-use crate::io::seen::SeenFile;
-use crate::logs::Logs;
+use crate::common::{SessionStatus, View};
+use crate::core::reports::SentStatuses;
+use crate::io::seen::SeenIndexFile;
+use crate::logs::LogStreamer;
 use crate::storage::Storage;
 use crate::visits;
 
@@ -22,11 +22,11 @@ use crate::visits;
 mod tests;
 
 /// A report is sent again if the assignments do not reflect it after this time.
-const RESEND: Duration = Duration::from_secs(5);
+const RESEND_INTERVAL: Duration = Duration::from_secs(5);
 /// A client that accepts no message for this long is replaced, so that neither side waits for the other forever.
-const SEND: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a new client is started.
-const PAUSE: Duration = Duration::from_millis(200);
+const RESTART_DELAY: Duration = Duration::from_millis(200);
 
 /// The session's dependencies.
 pub struct Setup {
@@ -34,31 +34,31 @@ pub struct Setup {
     pub state_dir: PathBuf,
     /// The newest feature level that this agent supports.
     pub newest_level: u32,
-    pub logs: Logs,
+    pub logs: LogStreamer,
     /// Receives the reverse tunnels from managers to this node's API.
-    pub visits: mpsc::Sender<Visit>,
+    pub reverse_tunnels: mpsc::Sender<InboundTunnel>,
 }
 
 struct Session {
     view: View,
     storage: Storage,
-    seen: SeenFile,
-    logs: Logs,
-    visits: mpsc::Sender<Visit>,
+    high_water_mark: SeenIndexFile,
+    logs: LogStreamer,
+    reverse_tunnels: mpsc::Sender<InboundTunnel>,
     /// The last node status that was given to the client.
-    hello: NodeStatus,
+    node_status: NodeStatus,
     connected: bool,
-    reported: Reported,
+    reported: SentStatuses,
     acknowledged: u64,
 }
 
 /// Runs until it is dropped. `connect` starts a client, which finds the leader and reconnects by itself.
 pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle) {
     let view = setup.view;
-    let seen = SeenFile::new(&setup.state_dir, view.writes.clone());
+    let seen = SeenIndexFile::new(&setup.state_dir, view.writes.clone());
     let mut session = Session {
         storage: Storage::new(&setup.state_dir, view.clone()),
-        hello: NodeStatus {
+        node_status: NodeStatus {
             address: view.address.clone(),
             data_path_address: view.data_path_address.clone(),
             newest_level: setup.newest_level,
@@ -66,25 +66,25 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
             ..NodeStatus::default()
         },
         view,
-        seen,
+        high_water_mark: seen,
         logs: setup.logs,
-        visits: setup.visits,
+        reverse_tunnels: setup.reverse_tunnels,
         connected: false,
-        reported: Reported::default(),
+        reported: SentStatuses::default(),
         acknowledged: 0,
     };
     loop {
         // The disk is checked first, so that the first node status says whether this node can take tasks.
-        session.storage.look().await;
-        session.hello = session.current_hello();
+        session.storage.check().await;
+        session.node_status = session.current_node_status();
         let client = connect(SessionConfig {
             credentials: session.view.credentials.clone(),
-            hello: session.hello.clone(),
+            hello: session.node_status.clone(),
         });
         let reason = session.serve(client).await;
         tracing::warn!(%reason, "the session starts anew");
-        session.lost(reason);
-        sleep(PAUSE).await;
+        session.handle_disconnect(reason);
+        sleep(RESTART_DELAY).await;
     }
 }
 
@@ -94,63 +94,64 @@ impl Session {
         let (mut condition, mut description) =
             (self.view.condition.subscribe(), self.view.description.subscribe());
         let (mut statuses, mut applied) = (self.view.statuses.subscribe(), self.view.applied.subscribe());
-        let mut resend = interval(RESEND);
+        let mut resend = interval(RESEND_INTERVAL);
         loop {
-            let told = tokio::select! {
+            let result = tokio::select! {
                 event = client.events.recv() => match event {
-                    Some(event) => self.hear(event, &client).await,
+                    Some(event) => self.handle_event(event, &client).await,
                     None => Err("the session client ended".to_string()),
                 },
-                Ok(()) = condition.changed() => self.greet(&client).await,
-                Ok(()) = description.changed() => self.greet(&client).await,
-                Ok(()) = statuses.changed() => self.report(&client).await,
+                Ok(()) = condition.changed() => self.send_node_status(&client).await,
+                Ok(()) = description.changed() => self.send_node_status(&client).await,
+                Ok(()) = statuses.changed() => self.report_tasks(&client).await,
                 Ok(()) = applied.changed() => self.acknowledge(&client).await,
                 _ = resend.tick() => {
-                    self.storage.look().await;
+                    self.storage.check().await;
                     self.reported.forget_unconfirmed(&self.view.desired.borrow().items);
-                    self.report(&client).await
+                    self.report_tasks(&client).await
                 }
             };
-            if let Err(reason) = told {
+            if let Err(reason) = result {
                 return reason;
             }
         }
     }
 
-    async fn hear(&mut self, event: SessionEvent, client: &SessionHandle) -> Result<(), String> {
+    async fn handle_event(&mut self, event: SessionEvent, client: &SessionHandle) -> Result<(), String> {
         match event {
             SessionEvent::Connected { manager } => {
                 tracing::info!(%manager, "in session");
                 self.connected = true;
-                self.reported = Reported::default();
+                self.reported = SentStatuses::default();
                 self.acknowledged = 0;
-                self.view.link.send_replace(Link {
+                self.view.session_status.send_replace(SessionStatus {
                     manager: Some(manager),
                     last_error: String::new(),
                 });
-                self.greet(client).await?;
-                self.report(client).await?;
+                self.send_node_status(client).await?;
+                self.report_tasks(client).await?;
                 self.acknowledge(client).await?;
             }
             SessionEvent::Assignments(message) => {
-                let folded = self.view.desired.borrow().folded(&message);
-                self.take(folded.map_err(|error| error.to_string())?).await;
-                self.report(client).await?;
+                let folded = self.view.desired.borrow().apply(&message);
+                self.apply_assignments(folded.map_err(|error| error.to_string())?)
+                    .await;
+                self.report_tasks(client).await?;
             }
             SessionEvent::Seen(seen) => {
-                if let Err(error) = self.seen.keep(&seen).await {
+                if let Err(error) = self.high_water_mark.store_throttled(&seen).await {
                     tracing::warn!(error = %chain(&error), "cannot save the swarm's high-water mark");
                 }
             }
-            SessionEvent::Log(order) => self.logs.send(order),
-            SessionEvent::Visit(order) => visits::open(&self.view, &self.visits, order),
-            SessionEvent::Disconnected { reason } => self.lost(reason),
+            SessionEvent::Log(request) => self.logs.send(request),
+            SessionEvent::Visit(request) => visits::open(&self.view, &self.reverse_tunnels, request),
+            SessionEvent::Disconnected { reason } => self.handle_disconnect(reason),
         }
         Ok(())
     }
 
     /// Writes the assignment cache first, so that a crash loses nothing that the node has acted on.
-    async fn take(&mut self, desired: Desired) {
+    async fn apply_assignments(&mut self, desired: DesiredState) {
         self.storage.store(&desired).await;
         if let Some(mut managers) = desired.managers() {
             // The swarm may still know this node's own manager by an address that is gone.
@@ -164,10 +165,10 @@ impl Session {
         self.view.desired.send_replace(desired);
     }
 
-    fn lost(&mut self, reason: String) {
+    fn handle_disconnect(&mut self, reason: String) {
         self.connected = false;
         tracing::warn!(%reason, "no session");
-        self.view.link.send_replace(Link {
+        self.view.session_status.send_replace(SessionStatus {
             manager: None,
             last_error: reason,
         });
@@ -179,23 +180,26 @@ impl Session {
         });
     }
 
-    fn current_hello(&self) -> NodeStatus {
+    fn current_node_status(&self) -> NodeStatus {
         let engine = self.view.description.borrow().clone();
-        self.view.condition.borrow().hello(&self.hello, engine)
+        self.view
+            .condition
+            .borrow()
+            .node_status(&self.node_status, engine)
     }
 
     /// Sends the node status if it has changed.
-    async fn greet(&mut self, client: &SessionHandle) -> Result<(), String> {
-        let hello = self.current_hello();
-        if !self.connected || hello == self.hello {
+    async fn send_node_status(&mut self, client: &SessionHandle) -> Result<(), String> {
+        let status = self.current_node_status();
+        if !self.connected || status == self.node_status {
             return Ok(());
         }
-        self.hello = hello.clone();
-        send(client, NodeMessage::Hello(hello)).await
+        self.node_status = status.clone();
+        send(client, NodeMessage::Hello(status)).await
     }
 
     /// Reports the task statuses that the managers do not have yet.
-    async fn report(&mut self, client: &SessionHandle) -> Result<(), String> {
+    async fn report_tasks(&mut self, client: &SessionHandle) -> Result<(), String> {
         if !self.connected {
             return Ok(());
         }
@@ -221,7 +225,7 @@ impl Session {
 }
 
 async fn send(client: &SessionHandle, message: NodeMessage) -> Result<(), String> {
-    match timeout(SEND, client.sender.send(message)).await {
+    match timeout(SEND_TIMEOUT, client.sender.send(message)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err("the session client ended".to_string()),
         Err(_) => Err("the session client does not take messages".to_string()),

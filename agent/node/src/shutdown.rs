@@ -14,15 +14,15 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use serde::de::IgnoredAny;
 use skep_docker::engine::Engine;
 use skep_docker::socket::live_restore;
-use skep_docker::socket::switch::{SETTINGS, reload};
-use skep_host::docker_socket::of_engine;
+use skep_docker::socket::switch::{DAEMON_JSON, reload};
+use skep_host::docker_socket::engine_socket;
 use skep_host::io::systemd;
 use skep_host::say_error;
 
 /// The wait until no node sends new connections to this node's tasks. Other nodes learn of the shutdown from the next probe.
-const NOTICE: Duration = Duration::from_millis(500);
+const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
 /// A copy of Docker's settings without `live-restore`. It is in memory, so a reboot removes it.
-const SETTINGS_OFF: &str = "/run/skep/daemon.json";
+const TEMP_SETTINGS: &str = "/run/skep/daemon.json";
 
 /// Runs before Docker stops.
 ///
@@ -34,21 +34,24 @@ pub async fn run() -> anyhow::Result<()> {
         return Ok(());
     }
     match skep_client::post_empty::<IgnoredAny>("/skep/shutdown").await {
-        Ok(_) => tokio::time::sleep(NOTICE).await,
+        Ok(_) => tokio::time::sleep(PROPAGATION_DELAY).await,
         Err(error) => say_error!("the other nodes are not told: {error:#}"),
     }
-    let engine = Engine::new(of_engine(None));
-    let by_settings = Path::new(SETTINGS).exists();
-    if !by_settings || !engine.info().await?.live_restore {
+    let engine = Engine::new(engine_socket(None));
+    let has_settings = Path::new(DAEMON_JSON).exists();
+    if !has_settings || !engine.info().await?.live_restore {
         return Ok(());
     }
     // The real file is not changed, because the option must be on again at the next boot.
-    fs::write(SETTINGS_OFF, live_restore::switched_off(Path::new(SETTINGS))?)
-        .with_context(|| format!("write {SETTINGS_OFF}"))?;
+    fs::write(
+        TEMP_SETTINGS,
+        live_restore::render_disabled(Path::new(DAEMON_JSON))?,
+    )
+    .with_context(|| format!("write {TEMP_SETTINGS}"))?;
     let none = None::<&str>;
-    mount(Some(SETTINGS_OFF), SETTINGS, none, MsFlags::MS_BIND, none)
-        .with_context(|| format!("mount over {SETTINGS}"))?;
+    mount(Some(TEMP_SETTINGS), DAEMON_JSON, none, MsFlags::MS_BIND, none)
+        .with_context(|| format!("mount over {DAEMON_JSON}"))?;
     let reloaded = reload(&engine, false).await;
-    umount2(SETTINGS, MntFlags::MNT_DETACH).with_context(|| format!("unmount {SETTINGS}"))?;
+    umount2(DAEMON_JSON, MntFlags::MNT_DETACH).with_context(|| format!("unmount {DAEMON_JSON}"))?;
     reloaded
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::Context;
 use parking_lot::Mutex;
 use sd_notify::NotifyState;
-use skep_api::is_about_the_swarm;
+use skep_api::is_swarm_path;
 use skep_common::next_connection;
 use skep_host::causes::chain;
 use skep_host::io::systemd::property;
@@ -24,13 +24,13 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long after the agent goes down requests wait for it. Later requests go to the Engine at once.
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(200);
+const AGENT_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Same limit as Docker's (Go's `DefaultMaxHeaderBytes`).
-const MAX_HEAD: usize = 1 << 20;
+const MAX_HEADER_SIZE: usize = 1 << 20;
 /// How long to wait for a refused client to close its connection.
-const GOODBYE: Duration = Duration::from_secs(5);
-const ENDED: &str = "Skep is not running on this node: see systemctl status skep";
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+const AGENT_DOWN_MESSAGE: &str = "Skep is not running on this node: see systemctl status skep";
 
 /// Forwards connections to the agent, or to the Engine if the agent is down.
 pub struct Relay {
@@ -39,9 +39,9 @@ pub struct Relay {
     /// The agent's systemd unit. Requests do not wait if the unit was stopped.
     unit: Option<&'static str>,
     /// How long requests wait for an agent that is down.
-    patience: Duration,
+    wait_timeout: Duration,
     /// When the agent was first found to be down.
-    away: Mutex<Option<Instant>>,
+    down_since: Mutex<Option<Instant>>,
 }
 
 /// Serves the socket that systemd passes as standard input.
@@ -54,7 +54,7 @@ pub async fn run(agent: PathBuf, engine: PathBuf) -> anyhow::Result<()> {
     socket.set_nonblocking(true)?;
     let listener = UnixListener::from_std(socket).context("take the socket from systemd")?;
     sd_notify::notify(&[NotifyState::Ready]).context("tell systemd")?;
-    let relay = Relay::new(agent, engine, Some("skep.service"), PATIENCE);
+    let relay = Relay::new(agent, engine, Some("skep.service"), AGENT_WAIT_TIMEOUT);
     match relay.serve(listener).await {}
 }
 
@@ -68,14 +68,14 @@ impl Relay {
         agent: PathBuf,
         engine: PathBuf,
         unit: Option<&'static str>,
-        patience: Duration,
+        wait_timeout: Duration,
     ) -> Arc<Relay> {
         Arc::new(Relay {
             agent,
             engine,
             unit,
-            patience,
-            away: Mutex::default(),
+            wait_timeout,
+            down_since: Mutex::default(),
         })
     }
 
@@ -84,24 +84,24 @@ impl Relay {
             let client = next_connection(&listener).await;
             let relay = self.clone();
             tokio::spawn(async move {
-                if let Err(error) = relay.answer(client).await {
+                if let Err(error) = relay.handle_connection(client).await {
                     tracing::debug!(error = %chain(&error), "a connection ended");
                 }
             });
         }
     }
 
-    async fn answer(self: &Arc<Relay>, mut client: UnixStream) -> io::Result<()> {
+    async fn handle_connection(self: &Arc<Relay>, mut client: UnixStream) -> io::Result<()> {
         let uid = client.peer_cred()?.uid();
-        if let Some(mut agent) = self.agent(uid).await {
+        if let Some(mut agent) = self.wait_for_agent(uid).await {
             copy_bidirectional(&mut client, &mut agent).await?;
             return Ok(());
         }
-        let Some(mut request) = head(&mut client).await? else {
+        let Some(mut request) = read_head(&mut client).await? else {
             return Ok(());
         };
-        if is_about_the_swarm(target(&request)) || makes_overlay(&mut client, &mut request).await? {
-            return refuse(client, ENDED).await;
+        if is_swarm_path(request_target(&request)) || creates_overlay(&mut client, &mut request).await? {
+            return refuse(client, AGENT_DOWN_MESSAGE).await;
         }
         let Ok(mut engine) = UnixStream::connect(&self.engine).await else {
             return refuse(
@@ -110,27 +110,27 @@ impl Relay {
             )
             .await;
         };
-        close_after(&mut request);
+        add_connection_close(&mut request);
         engine.write_all(&request).await?;
         copy_bidirectional(&mut client, &mut engine).await?;
         Ok(())
     }
 
     /// Connects to the agent on behalf of user `uid`. Returns `None` if the agent appears to stay down.
-    async fn agent(self: &Arc<Relay>, uid: u32) -> Option<UnixStream> {
+    async fn wait_for_agent(self: &Arc<Relay>, uid: u32) -> Option<UnixStream> {
         let mut was_stopped = false;
         loop {
             if let Ok(agent) = self.connect(uid).await {
-                *self.away.lock() = None;
+                *self.down_since.lock() = None;
                 return Some(agent);
             }
             // During a restart, systemd briefly reports the unit as inactive.
             let is_stopped = self.is_stopped().await;
-            if self.away_for() > self.patience || (was_stopped && is_stopped) {
+            if self.downtime() > self.wait_timeout || (was_stopped && is_stopped) {
                 return None;
             }
             was_stopped = is_stopped;
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -140,20 +140,20 @@ impl Relay {
         Ok(agent)
     }
 
-    fn away_for(self: &Arc<Relay>) -> Duration {
-        let mut away = self.away.lock();
-        if away.is_none() {
-            tokio::spawn(self.clone().notice_return());
+    fn downtime(self: &Arc<Relay>) -> Duration {
+        let mut down_since = self.down_since.lock();
+        if down_since.is_none() {
+            tokio::spawn(self.clone().watch_for_recovery());
         }
-        away.get_or_insert_with(Instant::now).elapsed()
+        down_since.get_or_insert_with(Instant::now).elapsed()
     }
 
     /// Resets the downtime when the agent is back. It may come back and go down again between two requests.
-    async fn notice_return(self: Arc<Relay>) {
+    async fn watch_for_recovery(self: Arc<Relay>) {
         while UnixStream::connect(&self.agent).await.is_err() {
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
-        *self.away.lock() = None;
+        *self.down_since.lock() = None;
     }
 
     async fn is_stopped(&self) -> bool {
@@ -164,13 +164,13 @@ impl Relay {
 }
 
 /// Reads the headers of the first request, plus any bytes that arrived after them. Returns `None` if the client closes first.
-async fn head(client: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
+async fn read_head(client: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     let mut bytes = Vec::new();
     while !bytes.windows(4).any(|four| four == b"\r\n\r\n") {
         if client.read_buf(&mut bytes).await? == 0 {
             return Ok(None);
         }
-        if bytes.len() > MAX_HEAD {
+        if bytes.len() > MAX_HEADER_SIZE {
             return Err(io::Error::other("the request's headers are too long"));
         }
     }
@@ -178,18 +178,18 @@ async fn head(client: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// The path that a request asks for.
-fn target(request: &[u8]) -> &str {
+fn request_target(request: &[u8]) -> &str {
     let line = request.split(|&byte| byte == b'\r').next().unwrap_or_default();
     let line = std::str::from_utf8(line).unwrap_or_default();
     line.split(' ').nth(1).unwrap_or_default()
 }
 
 /// Whether the request creates an overlay network, which the Engine alone cannot do. Reads the request's body.
-async fn makes_overlay(client: &mut UnixStream, request: &mut Vec<u8>) -> io::Result<bool> {
-    if !target(request).ends_with("/networks/create") {
+async fn creates_overlay(client: &mut UnixStream, request: &mut Vec<u8>) -> io::Result<bool> {
+    if !request_target(request).ends_with("/networks/create") {
         return Ok(false);
     }
-    let is_whole = |request: &[u8]| {
+    let is_complete = |request: &[u8]| {
         let text = String::from_utf8_lossy(request);
         let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
         let length = head.lines().find_map(|line| {
@@ -199,7 +199,7 @@ async fn makes_overlay(client: &mut UnixStream, request: &mut Vec<u8>) -> io::Re
         });
         body.len() >= length.unwrap_or(0)
     };
-    while !is_whole(request) && request.len() < MAX_HEAD {
+    while !is_complete(request) && request.len() < MAX_HEADER_SIZE {
         if client.read_buf(request).await? == 0 {
             break;
         }
@@ -208,7 +208,7 @@ async fn makes_overlay(client: &mut UnixStream, request: &mut Vec<u8>) -> io::Re
 }
 
 /// Adds `Connection: close`, because the next request may be for Skep again and must use a new connection. An upgraded connection (attach, exec, build) has no next request.
-fn close_after(request: &mut Vec<u8>) {
+fn add_connection_close(request: &mut Vec<u8>) {
     let text = request.to_ascii_lowercase();
     let end_of_line = text.windows(2).position(|two| two == b"\r\n");
     let changes_protocol = text.windows(10).any(|ten| ten == b"\r\nupgrade:");
@@ -220,14 +220,14 @@ fn close_after(request: &mut Vec<u8>) {
 
 async fn refuse(mut client: UnixStream, message: &str) -> io::Result<()> {
     let body = serde_json::json!({ "message": message }).to_string();
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    client.write_all(answer.as_bytes()).await?;
+    client.write_all(response.as_bytes()).await?;
     client.shutdown().await?;
     // Closing with an unread request body would give the client an error instead of the response (unix(7)).
-    match timeout(GOODBYE, tokio::io::copy(&mut client, &mut sink())).await {
+    match timeout(LINGER_TIMEOUT, tokio::io::copy(&mut client, &mut sink())).await {
         Ok(read) => read.map(|_| ()),
         Err(_) => Ok(()),
     }

@@ -9,30 +9,30 @@ use std::time::Duration;
 
 use skep_host::causes::chain;
 use skep_host::io::system;
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use tokio::task::JoinHandle;
 
 use crate::common::View;
-use crate::core::condition::Part;
-use crate::io::ledger::Ledger;
+use crate::core::condition::Component;
+use crate::io::ledger::AssignmentCache;
 
 /// The timeout for a write. A busy disk may take this long.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for a write that has already timed out once.
-const IMPATIENCE: Duration = Duration::from_millis(100);
+const STALLED_WRITE_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub struct Storage {
     state_dir: PathBuf,
     /// The newest assignments that are not on disk yet.
-    unwritten: Option<Desired>,
+    unwritten: Option<DesiredState>,
     /// The write in flight. There is at most one, even if the disk hangs.
-    job: Option<JoinHandle<Done>>,
-    hangs: bool,
+    job: Option<JoinHandle<WriteOutcome>>,
+    is_stalled: bool,
     view: View,
 }
 
-struct Done {
-    unwritten: Option<Desired>,
+struct WriteOutcome {
+    unwritten: Option<DesiredState>,
     problem: Option<String>,
 }
 
@@ -42,46 +42,50 @@ impl Storage {
             state_dir: state_dir.to_path_buf(),
             unwritten: None,
             job: None,
-            hangs: false,
+            is_stalled: false,
             view,
         }
     }
 
     /// Call this before acting on the assignments, so that a crash loses nothing that could have been written.
-    pub async fn store(&mut self, desired: &Desired) {
+    pub async fn store(&mut self, desired: &DesiredState) {
         self.unwritten = Some(desired.clone());
-        self.look().await;
+        self.check().await;
     }
 
     /// Retries a failed write, and checks the free disk space. Call this periodically.
-    pub async fn look(&mut self) {
+    pub async fn check(&mut self) {
         loop {
             let job = self.job.get_or_insert_with(|| {
                 let (state_dir, desired) = (self.state_dir.clone(), self.unwritten.take());
-                let was_short = self.view.problem(Part::Storage).is_some();
+                let was_low = self.view.problem(Component::Storage).is_some();
                 self.view
                     .writes
-                    .spawn_blocking(move || write(&state_dir, desired, was_short))
+                    .spawn_blocking(move || write(&state_dir, desired, was_low))
             });
-            let patience = if self.hangs { IMPATIENCE } else { PATIENCE };
-            let Ok(done) = tokio::time::timeout(patience, job).await else {
-                self.hangs = true;
-                self.say(Some(format!("{} does not answer", place(&self.state_dir))));
+            let limit = if self.is_stalled {
+                STALLED_WRITE_TIMEOUT
+            } else {
+                WRITE_TIMEOUT
+            };
+            let Ok(done) = tokio::time::timeout(limit, job).await else {
+                self.is_stalled = true;
+                self.report_problem(Some(format!("{} does not answer", describe_dir(&self.state_dir))));
                 return;
             };
-            (self.job, self.hangs) = (None, false);
+            (self.job, self.is_stalled) = (None, false);
             let done = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
             let is_stuck = done.unwritten.is_some();
             self.unwritten = self.unwritten.take().or(done.unwritten);
-            self.say(done.problem);
+            self.report_problem(done.problem);
             if is_stuck || self.unwritten.is_none() {
                 return;
             }
         }
     }
 
-    fn say(&self, problem: Option<String>) {
-        if self.view.set_problem(Part::Storage, problem.clone()) {
+    fn report_problem(&self, problem: Option<String>) {
+        if self.view.set_problem(Component::Storage, problem.clone()) {
             match problem {
                 Some(problem) => tracing::error!(%problem, "this node cannot write its state"),
                 None => tracing::info!("this node can write its state again"),
@@ -90,21 +94,21 @@ impl Storage {
     }
 }
 
-fn place(state_dir: &Path) -> String {
+fn describe_dir(state_dir: &Path) -> String {
     format!("the state directory {}", state_dir.display())
 }
 
 /// Writes the assignments and checks the disk space. Blocks. If the disk is full, that is reported instead of the failed write.
-fn write(state_dir: &Path, desired: Option<Desired>, was_short: bool) -> Done {
-    let ledger = Ledger::new(state_dir);
-    let failed = desired.as_ref().and_then(|desired| ledger.store(desired).err());
-    let shortage = match system::room(state_dir) {
-        Ok(room) => room
-            .shortage(was_short)
-            .map(|shortage| format!("{} {shortage}", place(state_dir))),
-        Err(error) => Some(format!("{} cannot be used: {error}", place(state_dir))),
+fn write(state_dir: &Path, desired: Option<DesiredState>, was_low: bool) -> WriteOutcome {
+    let cache = AssignmentCache::new(state_dir);
+    let failed = desired.as_ref().and_then(|desired| cache.store(desired).err());
+    let shortage = match system::disk_space(state_dir) {
+        Ok(space) => space
+            .shortage(was_low)
+            .map(|shortage| format!("{} {shortage}", describe_dir(state_dir))),
+        Err(error) => Some(format!("{} cannot be used: {error}", describe_dir(state_dir))),
     };
-    Done {
+    WriteOutcome {
         unwritten: desired.filter(|_| failed.is_some()),
         problem: shortage.or(failed.map(|error| chain(&error))),
     }
@@ -116,11 +120,11 @@ mod tests {
 
     use super::*;
 
-    fn set(index: u64) -> Desired {
-        Desired {
+    fn set(index: u64) -> DesiredState {
+        DesiredState {
             node_id: "n1".to_string(),
             index,
-            ..Desired::default()
+            ..DesiredState::default()
         }
     }
 
@@ -129,17 +133,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state_dir = dir.path().join("skep");
         let view = View::for_tests();
-        let problem = || view.problem(Part::Storage);
+        let problem = || view.problem(Component::Storage);
         let mut storage = Storage::new(&state_dir, view.clone());
         storage.store(&set(1)).await;
         assert!(problem().unwrap().contains("cannot be used"), "{:?}", problem());
         storage.store(&set(2)).await;
-        storage.look().await;
+        storage.check().await;
         assert!(problem().is_some());
         std::fs::create_dir(&state_dir).unwrap();
-        storage.look().await;
+        storage.check().await;
         assert_eq!(problem(), None);
-        assert_eq!(Ledger::new(&state_dir).load("n1").index, 2);
+        assert_eq!(AssignmentCache::new(&state_dir).load("n1").index, 2);
     }
 
     #[test]
@@ -159,7 +163,7 @@ mod tests {
             assert!(writes.wait().now_or_never().is_none());
             drop(free);
             writes.wait().await;
-            assert_eq!(Ledger::new(dir.path()).load("n1").index, 1);
+            assert_eq!(AssignmentCache::new(dir.path()).load("n1").index, 1);
         });
     }
 }

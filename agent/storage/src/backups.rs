@@ -11,4 +11,4 @@ mod storage;
 
 pub use record::{Activity, Backup, Identity, VolumeDir};
 pub use restic::Repository;
-pub use storage::{FolderStorage, Storage};
+pub use storage::{DirStorage, Storage};

@@ -17,7 +17,7 @@ pub enum Error {
         errno: Errno,
     },
     #[error("the target's disk is full: there is no room for {path}")]
-    Full { path: String },
+    DiskFull { path: String },
     #[error("{path} changed during the last pass: a program still writes to the folder")]
     StillWritten { path: String },
     #[error("the folder has too many files or too much data: their list needs more than {} MB of memory", .limit >> 20)]

@@ -21,7 +21,7 @@ mod sender;
 pub mod worker;
 
 pub use error::Error;
-pub use io::size::{DiskSpace, Size, disk_space, measure, mount_of};
+pub use io::size::{DirSize, DiskSpace, disk_space, measure, mount_id};
 pub use options::Options;
 pub use receiver::receive;
-pub use sender::{Pass, Progress, Sender};
+pub use sender::{PassStats, Progress, Sender};

@@ -14,17 +14,17 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use self::apply::Target;
 use crate::core::entry::{Tree, number_files};
 use crate::core::path;
-use crate::core::wire::{Body, Hashes, Have};
+use crate::core::wire::{Body, Hashes, ListEntry};
 use crate::error::Error;
-use crate::io::content::{self, Job, Piece};
-use crate::io::folder::Folder;
-use crate::io::link::{self, GoOn, Link, blocking};
+use crate::io::content::{self, Chunk, Job};
+use crate::io::folder::RootDir;
+use crate::io::link::{self, CancelCheck, Connection, run_blocking};
 use crate::io::scan::{Omitted, scan};
 use crate::io::threads;
 use crate::options::Options;
 
 /// The delay between attempts to lock the directory. Retries are needed because a cancelled session holds the lock until its system call returns.
-const LOCK_PAUSE: Duration = Duration::from_millis(20);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 const LOCK_ATTEMPTS: u32 = 500;
 
 /// Makes `dir` a copy of the directory that a [`Sender`](crate::Sender) sends. The directory must exist, and no other program may write to it. Its path must not contain a symbolic link.
@@ -34,46 +34,47 @@ const LOCK_ATTEMPTS: u32 = 500;
 /// Returns `Ok` after the sender's last pass, when the copy is identical and on disk. After an error, or if the future is dropped, the directory holds a mix of old and new data, which a later session can complete.
 pub async fn receive(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
-    folder: &Path,
+    dir: &Path,
     options: Options,
 ) -> Result<(), Error> {
-    let (link, mut pump) = link::connect(stream);
-    let location = folder.to_path_buf();
+    let (conn, mut io_task) = link::connect(stream);
+    let location = dir.to_path_buf();
     let result =
-        blocking(move || serve(&link, &location, options).inspect_err(|error| link.report(error))).await?;
-    pump.close().await;
+        run_blocking(move || serve(&conn, &location, options).inspect_err(|error| conn.send_error(error)))
+            .await?;
+    io_task.close().await;
     result
 }
 
-fn serve(link: &Link, location: &Path, options: Options) -> Result<(), Error> {
-    let folder = Folder::open(location, "target")?;
-    let go_on = || link.check();
-    lock(&folder, &go_on)?;
-    let mut target = Target::new(&folder, &go_on, options.keep_free);
-    let (mut tree, Omitted { mounts, .. }) = scan(&folder, options.memory, || link.check())?;
+fn serve(conn: &Connection, location: &Path, options: Options) -> Result<(), Error> {
+    let dir = RootDir::open(location, "target")?;
+    let check_cancelled = || conn.check();
+    lock(&dir, &check_cancelled)?;
+    let mut target = Target::new(&dir, &check_cancelled, options.keep_free);
+    let (mut tree, Omitted { mounts, .. }) = scan(&dir, options.memory, || conn.check())?;
     if let Some(path) = mounts.into_iter().next() {
         return Err(Error::Unsupported {
             path,
             reason: "it is a mount point on the target",
         });
     }
-    for path in linked_to_outside(&tree) {
+    for path in externally_linked_paths(&tree) {
         target.apply(&path, Body::Remove(()))?;
         tree.remove(&path);
     }
-    list(&folder, tree, link)?;
+    send_listing(&dir, tree, conn)?;
     loop {
-        let (path, body) = link.receive()?;
-        link.check()?;
+        let (path, body) = conn.receive()?;
+        conn.check()?;
         match body {
             Body::Sync(()) | Body::Finish(()) => {
                 if options.is_durable {
                     target.sync()?;
                 }
                 if body == Body::Finish(()) {
-                    return link.send(b"", Body::Finished(()));
+                    return conn.send(b"", Body::Finished(()));
                 }
-                link.send(b"", Body::Synced(()))?;
+                conn.send(b"", Body::Synced(()))?;
             }
             change => target.apply(&path, change)?,
         }
@@ -81,19 +82,19 @@ fn serve(link: &Link, location: &Path, options: Options) -> Result<(), Error> {
 }
 
 /// Locks the directory against other sessions until it is closed.
-pub fn lock(folder: &Folder, go_on: GoOn) -> Result<(), Error> {
+pub fn lock(dir: &RootDir, check_cancelled: CancelCheck) -> Result<(), Error> {
     for _ in 0..LOCK_ATTEMPTS {
-        match fs::flock(folder.root(), FlockOperation::NonBlockingLockExclusive) {
-            Err(Errno::WOULDBLOCK) => std::thread::sleep(LOCK_PAUSE),
-            result => return result.map_err(folder.error("lock", b"")),
+        match fs::flock(dir.root(), FlockOperation::NonBlockingLockExclusive) {
+            Err(Errno::WOULDBLOCK) => std::thread::sleep(LOCK_RETRY_DELAY),
+            result => return result.map_err(dir.error("lock", b"")),
         }
-        go_on()?;
+        check_cancelled()?;
     }
     Err(Error::Busy)
 }
 
 /// Returns the paths of files that also have a hard link outside the directory. A write to such a file would change data outside it.
-fn linked_to_outside(tree: &Tree) -> Vec<Vec<u8>> {
+fn externally_linked_paths(tree: &Tree) -> Vec<Vec<u8>> {
     let numbers = number_files(tree);
     let mut names_inside = vec![0; tree.len()];
     for number in &numbers {
@@ -102,35 +103,35 @@ fn linked_to_outside(tree: &Tree) -> Vec<Vec<u8>> {
     let shared = tree
         .iter()
         .zip(numbers)
-        .filter(|((_, entry), number)| entry.has_other_names() && entry.links > names_inside[*number]);
+        .filter(|((_, entry), number)| entry.is_hard_linked() && entry.links > names_inside[*number]);
     shared.map(|((path, _), _)| path.clone()).collect()
 }
 
 /// Sends all names and hashes to the sender. The hashes are computed from the files themselves, so they are correct after any crash.
-fn list(folder: &Folder, tree: Tree, link: &Link) -> Result<(), Error> {
+fn send_listing(dir: &RootDir, tree: Tree, conn: &Connection) -> Result<(), Error> {
     let (mut jobs, mut files) = (Vec::new(), 0);
     for ((path, entry), number) in tree.iter().zip(number_files(&tree)) {
-        let have = Have {
+        let list_entry = ListEntry {
             file: number as u64,
             kind: entry.kind.clone(),
             size: entry.stamp.size,
         };
-        link.send(path, Body::Have(have))?;
+        conn.send(path, Body::ListEntry(list_entry))?;
         if number == files {
-            jobs.extend(content::jobs(number, path, entry));
+            jobs.extend(content::jobs_for_file(number, path, entry));
             files += 1;
         }
     }
-    list_hashes(folder, &jobs, link)
+    send_hashes(dir, &jobs, conn)
 }
 
 /// Sends the hashes of the listed files, and ends the listing.
-pub fn list_hashes(folder: &Folder, jobs: &[Job], link: &Link) -> Result<(), Error> {
-    content::read(folder, jobs, threads::max(), |job, piece| match piece {
-        Piece::Holes(_) => link.check(),
-        Piece::Span { number, hashes, .. } => {
+pub fn send_hashes(dir: &RootDir, jobs: &[Job], conn: &Connection) -> Result<(), Error> {
+    content::read(dir, jobs, threads::max(), |job, chunk| match chunk {
+        Chunk::Holes(_) => conn.check(),
+        Chunk::Span { number, hashes, .. } => {
             let hashes = hashes.iter().flat_map(|hash| hash.to_le_bytes()).collect();
-            link.send(
+            conn.send(
                 b"",
                 Body::Hashes(Hashes {
                     file: job.file as u64,
@@ -139,10 +140,10 @@ pub fn list_hashes(folder: &Folder, jobs: &[Job], link: &Link) -> Result<(), Err
                 }),
             )
         }
-        Piece::Gone => Err(Error::Unsupported {
-            path: path::show(job.path),
+        Chunk::Gone => Err(Error::Unsupported {
+            path: path::display(job.path),
             reason: "another program changes it on the target",
         }),
     })?;
-    link.send(b"", Body::Listed(()))
+    conn.send(b"", Body::Listed(()))
 }

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
 use self::driver::Driver;
-pub use self::pass::Pass;
+pub use self::pass::PassStats;
 use self::pass::Session;
 pub use self::transfer::Progress;
 use crate::error::Error;
@@ -27,34 +27,34 @@ impl Sender {
     /// Connects to the receiver, and waits until the receiver has listed and hashed its existing data. The path `dir` must not contain a symbolic link, now or during any pass.
     pub async fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
-        folder: &Path,
+        dir: &Path,
         options: Options,
         progress: watch::Sender<Progress>,
     ) -> Result<Self, Error> {
-        let mut driver = Driver::new(stream, Session::new(folder.to_path_buf(), options, progress));
-        driver.run(Session::learn_target).await?;
+        let mut driver = Driver::new(stream, Session::new(dir.to_path_buf(), options, progress));
+        driver.run(Session::receive_listing).await?;
         Ok(Self(driver))
     }
 
     /// Sends the changes. Programs may write meanwhile, so the target's files are not a consistent snapshot afterwards.
-    pub async fn pass(&mut self) -> Result<Pass, Error> {
+    pub async fn pass(&mut self) -> Result<PassStats, Error> {
         self.0.run(Session::live_pass).await
     }
 
     /// Repeats passes as long as they get significantly shorter. Returns the last pass, whose duration estimates that of [`Self::finish`].
-    pub async fn catch_up(&mut self) -> Result<Pass, Error> {
+    pub async fn catch_up(&mut self) -> Result<PassStats, Error> {
         self.0.catch_up(Session::live_pass).await
     }
 
     /// Runs the last pass. All programs that write to the directory must have stopped. On success, the target is identical and on disk.
     ///
     /// Fails with [`Error::StillWritten`] if a time stamp shows a change during the pass.
-    pub async fn finish(mut self) -> Result<Pass, Error> {
+    pub async fn finish(mut self) -> Result<PassStats, Error> {
         self.0.run(Session::last_pass).await
     }
 
     /// Waits until the connection breaks or the receiver fails. This future may be dropped at any time.
-    pub async fn broken(&mut self) -> Error {
-        self.0.broken().await
+    pub async fn wait_for_failure(&mut self) -> Error {
+        self.0.wait_for_failure().await
     }
 }

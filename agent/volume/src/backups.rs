@@ -21,11 +21,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::causes::chain;
-use skep_manager::leading::leading;
+use skep_manager::leading::run_while_leader;
 use skep_manager::{Clock, Manager};
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use skep_model::id::object_id;
-use skep_model::{Items, ReportVolumeJob, VolumeJobItem, VolumeJobKind, VolumeJobPhase, Word};
+use skep_model::{
+    Assignments, ReportVolumeJob, StringEnum, VolumeJobAssignment, VolumeJobKind, VolumeJobPhase,
+};
 use skep_orchestrator::volume::backups::due;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -43,14 +45,14 @@ use scratch::Scratch;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The managers refuse long reports.
-const MAX_CHARACTERS: usize = 1500;
+const MAX_REPORT_CHARS: usize = 1500;
 
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext) {
     let start_due = |manager| start_due(manager, context.clock.clone());
-    let leading = leading(&context.node_id, context.manager.clone(), start_due);
+    let leading = run_while_leader(&context.node_id, context.manager.clone(), start_due);
     let store = Store::new(&context);
-    let start = |item| carry_out(Job::new(&context, item));
+    let start = |item| run_job(Job::new(&context, item));
     tokio::join!(
         leading,
         reconcile(context.desired.clone(), start, |items| sweep(&store, items))
@@ -72,9 +74,9 @@ async fn start_due(manager: Arc<Manager>, clock: Clock) {
 
 /// Runs `start` for each job. Runs `sweep` at first and after each job, until it succeeds.
 async fn reconcile<J, S>(
-    mut desired: watch::Receiver<Desired>,
-    start: impl Fn(watch::Receiver<VolumeJobItem>) -> J,
-    sweep: impl Fn(Arc<Items>) -> S,
+    mut desired: watch::Receiver<DesiredState>,
+    start: impl Fn(watch::Receiver<VolumeJobAssignment>) -> J,
+    sweep: impl Fn(Arc<Assignments>) -> S,
 ) where
     J: Future<Output = ()> + Send + 'static,
     S: Future<Output = Result<(), VolumeError>>,
@@ -85,7 +87,7 @@ async fn reconcile<J, S>(
         let now = desired.borrow_and_update().clone();
         // Cached assignments may list jobs that ended long ago, so only assignments from the managers count.
         if now.complete {
-            has_leftovers |= !jobs.follow(&now.items.volume_jobs, &start).is_empty();
+            has_leftovers |= !jobs.sync(&now.items.volume_jobs, &start).is_empty();
             if has_leftovers {
                 let swept = sweep(now.items).await;
                 let warn = |error: &VolumeError| {
@@ -101,19 +103,19 @@ async fn reconcile<J, S>(
     }
 }
 
-async fn sweep(store: &Store, items: Arc<Items>) -> Result<(), VolumeError> {
+async fn sweep(store: &Store, items: Arc<Assignments>) -> Result<(), VolumeError> {
     for id in Scratch::job_ids(&store.state_dir)? {
         if !items.volume_jobs.contains_key(&id) {
             store.engine.remove(&restore_test::container_name(&id)).await?;
-            Scratch::of_job(&store.state_dir, &id).clear().await?;
+            Scratch::for_job(&store.state_dir, &id).clear().await?;
         }
     }
     Ok(())
 }
 
-async fn carry_out(job: Job) {
+async fn run_job(job: Job) {
     let requested = job.item().job;
-    let (id, kind, volumes) = (&requested.id, requested.kind().word(), &requested.volumes);
+    let (id, kind, volumes) = (&requested.id, requested.kind().as_str(), &requested.volumes);
     tracing::info!(id, kind, ?volumes, "beginning a job on volumes");
     let work = async {
         let result = match requested.kind() {
@@ -122,10 +124,10 @@ async fn carry_out(job: Job) {
             VolumeJobKind::Test => restore_test::run(&job).await,
             VolumeJobKind::Prune => prune(&job).await,
         };
-        let short = |text: String| text.chars().take(MAX_CHARACTERS).collect::<String>();
+        let truncate = |text: String| text.chars().take(MAX_REPORT_CHARS).collect::<String>();
         let (phase, text, error) = match result {
-            Ok(text) => (VolumeJobPhase::Done, short(text), String::new()),
-            Err(error) => (VolumeJobPhase::Failed, String::new(), short(error.text)),
+            Ok(text) => (VolumeJobPhase::Done, truncate(text), String::new()),
+            Err(error) => (VolumeJobPhase::Failed, String::new(), truncate(error.text)),
         };
         tracing::info!(id, kind, text, error, "a job on volumes has ended");
         job.report.send_modify(|report| {
@@ -138,7 +140,7 @@ async fn carry_out(job: Job) {
 }
 
 async fn prune(job: &Job) -> Result<String, VolumeError> {
-    job.say("removing old backups");
+    job.report_step("removing old backups");
     let (swarm, now) = (job.context.cluster_id.clone(), job.clock.now());
     Ok(
         match job
@@ -163,12 +165,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn jobs_wait_for_the_managers_and_a_failed_sweep_is_retried() {
         let log = Timeline::new();
-        let mut cached = Desired::default();
+        let mut cached = DesiredState::default();
         Arc::make_mut(&mut cached.items)
             .volume_jobs
-            .insert("job".into(), VolumeJobItem::default());
+            .insert("job".into(), VolumeJobAssignment::default());
         let desired = watch::Sender::new(cached);
-        let sweep = |items: Arc<Items>| {
+        let sweep = |items: Arc<Assignments>| {
             log.record(format!("sweep except {}", items.volume_jobs.len()));
             std::future::ready(log.fail_during(50..65))
         };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use skep_docker::engine::Engine;
 use skep_manager::{Clock, Identity, Manager, NodeClient, TunnelRequest};
-use skep_model::desired::{Desired, Statuses};
+use skep_model::desired::{DesiredState, Statuses};
 use tokio::sync::{Mutex, broadcast, watch};
 use tokio_util::task::TaskTracker;
 
@@ -24,7 +24,7 @@ pub struct NodeContext {
     pub identity: watch::Receiver<Identity>,
     /// The node's own manager, while it has one.
     pub manager: watch::Receiver<Option<Arc<Manager>>>,
-    pub desired: watch::Receiver<Desired>,
+    pub desired: watch::Receiver<DesiredState>,
     pub statuses: watch::Receiver<Statuses>,
     /// Requests to fetch a relayed connection from a manager. The listener subscribes to them while it runs.
     pub relays: broadcast::Sender<TunnelRequest>,

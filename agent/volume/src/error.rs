@@ -5,8 +5,8 @@ use std::time::Duration;
 use skep_common::FileError;
 use skep_docker::engine::EngineError;
 use skep_host::causes::chain;
-use skep_model::{MoveItem, MoveStatus};
-use skep_storage::Pass;
+use skep_model::{MoveAssignment, MoveStatus};
+use skep_storage::PassStats;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -66,7 +66,7 @@ impl From<skep_storage::Error> for VolumeError {
 }
 
 /// Fails if the transfer skipped a mount inside a directory. A move or a backup must be complete.
-pub fn ensure_complete(passes: &[Pass]) -> Result<(), VolumeError> {
+pub fn ensure_complete(passes: &[PassStats]) -> Result<(), VolumeError> {
     match passes.iter().flat_map(|pass| &pass.mounts).next() {
         Some(mount) => Err(VolumeError::permanent(format!(
             "another file system is mounted at {mount} inside the data"
@@ -84,7 +84,7 @@ pub async fn until<T>(item: &watch::Receiver<T>, condition: impl FnMut(&T) -> bo
 
 /// Runs `work` until the leader has decided the move. If `work` fails, reports that to the managers, and the leader then ends the move.
 pub async fn until_decided(
-    item: &watch::Receiver<MoveItem>,
+    item: &watch::Receiver<MoveAssignment>,
     status: &watch::Sender<MoveStatus>,
     work: impl Future<Output = Result<(), VolumeError>>,
 ) {
@@ -113,7 +113,7 @@ where
             Ok(kept) => {
                 tracing::info!(?kept, "cleaned up after a move of volumes");
                 return status.send_modify(|status| {
-                    (status.is_done, status.kept, status.error) = (true, kept, String::new());
+                    (status.is_done, status.retained, status.error) = (true, kept, String::new());
                 });
             }
             Err(error) => {

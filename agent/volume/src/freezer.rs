@@ -21,15 +21,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::context::NodeContext;
 use crate::error::VolumeError;
-use crate::process::own_command;
+use crate::process::volume_command;
 
 /// Lists the freezer files of the frozen containers. It is in the agent's run directory, which a reboot empties.
-const NOTE: &str = "frozen";
+const MARKER_FILE: &str = "frozen";
 /// The freezer file's name in cgroup v1 and v2.
-const FIRST: &str = "freezer.state";
-const SECOND: &str = "cgroup.freeze";
+const FREEZER_FILE_V1: &str = "freezer.state";
+const FREEZER_FILE_V2: &str = "cgroup.freeze";
 /// Extra time for the guard to start and to exit.
-const GUARD_TIME: Duration = Duration::from_secs(5);
+const GUARD_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The file that freezes a container with all of its processes. `None`: the container has ended.
 fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, VolumeError> {
@@ -38,10 +38,10 @@ fn freezer_file_of(container_id: &str, pid: i64) -> Result<Option<PathBuf>, Volu
         return Ok(None);
     };
     let mounts = skep_host::io::cgroup::mounts();
-    let found = [("freezer", FIRST), ("", SECOND)]
+    let found = [("freezer", FREEZER_FILE_V1), ("", FREEZER_FILE_V2)]
         .into_iter()
         .find_map(|(controller, file)| {
-            let own = skep_host::core::cgroup::folder(&mounts, &groups, controller)?;
+            let own = skep_host::core::cgroup::cgroup_dir(&mounts, &groups, controller)?;
             // The container's init process may have moved into a child cgroup. A cgroup without the container's id may hold other programs.
             let is_container = |group: &&Path| {
                 group
@@ -67,7 +67,7 @@ pub fn freezer_files_of(containers: &[ContainerInspectResponse]) -> Result<Vec<P
 
 /// Kills all processes of a cgroup, so that none of them runs again even if the cgroup is frozen now.
 pub fn kill(freezer_file: &Path) -> io::Result<()> {
-    set(freezer_file, true)?;
+    set_frozen(freezer_file, true)?;
     let mut groups = Vec::from_iter(freezer_file.parent().map(Path::to_path_buf));
     while let Some(group) = groups.pop() {
         groups.extend(
@@ -89,25 +89,25 @@ pub fn kill(freezer_file: &Path) -> io::Result<()> {
         }
     }
     // With cgroup v1, a frozen process exits only after it is thawed.
-    set(freezer_file, false)
+    set_frozen(freezer_file, false)
 }
 
 /// Freezes or thaws a cgroup. A missing cgroup is not an error.
-pub fn set(freezer_file: &Path, is_frozen: bool) -> io::Result<()> {
-    let words = if freezer_file.ends_with(FIRST) {
+pub fn set_frozen(freezer_file: &Path, is_frozen: bool) -> io::Result<()> {
+    let values = if freezer_file.ends_with(FREEZER_FILE_V1) {
         ["THAWED", "FROZEN"]
     } else {
         ["0", "1"]
     };
     let file = if_found(OpenOptions::new().write(true).open(freezer_file))?;
     file.map_or(Ok(()), |mut file| {
-        file.write_all(words[usize::from(is_frozen)].as_bytes())
+        file.write_all(values[usize::from(is_frozen)].as_bytes())
     })
 }
 
 /// Whether all processes of the group have stopped.
 fn is_frozen(freezer_file: &Path) -> io::Result<bool> {
-    let (file, line) = match freezer_file.ends_with(FIRST) {
+    let (file, line) = match freezer_file.ends_with(FREEZER_FILE_V1) {
         true => (freezer_file.to_path_buf(), "FROZEN"),
         false => (freezer_file.with_file_name("cgroup.events"), "frozen 1"),
     };
@@ -118,14 +118,14 @@ fn is_frozen(freezer_file: &Path) -> io::Result<bool> {
 fn thaw(freezer_files: &[PathBuf]) -> io::Result<()> {
     let results: Vec<_> = freezer_files
         .iter()
-        .map(|freezer_file| set(freezer_file, false))
+        .map(|freezer_file| set_frozen(freezer_file, false))
         .collect();
     results.into_iter().collect()
 }
 
 /// Thaws the cgroups listed in the marker file, and removes the file. The agent also calls this at startup.
-pub fn thaw_noted(run_dir: &Path) {
-    let note = run_dir.join(NOTE);
+pub fn thaw_recorded(run_dir: &Path) {
+    let note = run_dir.join(MARKER_FILE);
     let thawed = if_found(fs::read_to_string(&note)).and_then(|text| match text {
         Some(text) => {
             thaw(&text.lines().map(PathBuf::from).collect::<Vec<_>>()).and_then(|()| fs::remove_file(&note))
@@ -141,20 +141,20 @@ struct ThawOnDrop<'a>(&'a Path);
 
 impl Drop for ThawOnDrop<'_> {
     fn drop(&mut self) {
-        thaw_noted(self.0);
+        thaw_recorded(self.0);
     }
 }
 
 /// Serializes the freezes on one node.
 pub struct Freezer {
     run_dir: PathBuf,
-    turn: Arc<tokio::sync::Mutex<()>>,
+    lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Freezer {
     pub fn new(context: &NodeContext) -> Freezer {
-        let (run_dir, turn) = (context.run_dir.clone(), context.freezing.clone());
-        Freezer { run_dir, turn }
+        let (run_dir, lock) = (context.run_dir.clone(), context.freezing.clone());
+        Freezer { run_dir, lock }
     }
 
     /// Runs `work` while the containers are frozen, and returns for how long they were. `None`: they were thawed before the work was done.
@@ -164,7 +164,7 @@ impl Freezer {
         limit: Duration,
         work: impl Future<Output = Result<(), VolumeError>>,
     ) -> Result<Option<Duration>, VolumeError> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.lock.lock().await;
         // Skip containers that are frozen already. The watchdog may have frozen them, and they must not be thawed.
         let running = freezer_files
             .iter()
@@ -182,26 +182,27 @@ async fn with_guard(
     limit: Duration,
     work: impl Future<Output = Result<(), VolumeError>>,
 ) -> Result<Option<Duration>, VolumeError> {
-    let (note, lines) = (
-        run_dir.join(NOTE),
+    let (marker, lines) = (
+        run_dir.join(MARKER_FILE),
         freezer_files
             .iter()
             .map(|freezer_file| format!("{}\n", freezer_file.display())),
     );
-    disk::replace_unsynced(&note, lines.collect::<String>().as_bytes()).on_file("write", &note)?;
+    disk::replace_unsynced(&marker, lines.collect::<String>().as_bytes()).on_file("write", &marker)?;
     let _thaw = ThawOnDrop(run_dir);
-    let broken = |error: io::Error| VolumeError::permanent(format!("cannot freeze the task: {error}"));
-    let mut guard = own_command("freeze")
+    let freeze_error = |error: io::Error| VolumeError::permanent(format!("cannot freeze the task: {error}"));
+    let mut guard = volume_command("freeze")
         .arg(limit.as_millis().to_string())
         .args(freezer_files)
         .spawn()
-        .map_err(broken)?;
+        .map_err(freeze_error)?;
     let (input, output) = (guard.stdin.take(), guard.stdout.take());
-    let mut lines = BufReader::new(output.ok_or_else(|| broken(io::ErrorKind::BrokenPipe.into()))?).lines();
+    let mut lines =
+        BufReader::new(output.ok_or_else(|| freeze_error(io::ErrorKind::BrokenPipe.into()))?).lines();
     let frozen = async {
-        match lines.next_line().await.map_err(broken)?.as_deref() {
+        match lines.next_line().await.map_err(freeze_error)?.as_deref() {
             Some("frozen") => {}
-            Some(reason) => return Err(broken(io::Error::other(reason))),
+            Some(reason) => return Err(freeze_error(io::Error::other(reason))),
             None => return Ok(None),
         }
         let began = Instant::now();
@@ -213,11 +214,13 @@ async fn with_guard(
         Ok(guard
             .wait()
             .await
-            .map_err(broken)?
+            .map_err(freeze_error)?
             .success()
             .then(|| began.elapsed()))
     };
-    timeout(limit + GUARD_TIME, frozen).await.unwrap_or(Ok(None))
+    timeout(limit + GUARD_GRACE_PERIOD, frozen)
+        .await
+        .unwrap_or(Ok(None))
 }
 
 /// `skep volume freeze`: the guard. Its exit code is 0 only if the containers stayed frozen until its input ended.
@@ -229,7 +232,7 @@ pub async fn guard(limit: Duration, freezer_files: &[PathBuf]) -> anyhow::Result
     let freeze = async {
         freezer_files
             .iter()
-            .try_for_each(|freezer_file| set(freezer_file, true))?;
+            .try_for_each(|freezer_file| set_frozen(freezer_file, true))?;
         for freezer_file in freezer_files {
             while !is_frozen(freezer_file)? {
                 sleep(Duration::from_millis(1)).await;

@@ -14,8 +14,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skep_common::blocking::blocking;
 use skep_host::causes::chain;
-use skep_model::desired::{Desired, Statuses};
-use skep_model::{Items, ReportVolumes, VolumeItem, VolumeSource, VolumeState, VolumeStatus};
+use skep_model::desired::{DesiredState, Statuses};
+use skep_model::{Assignments, ReportVolumes, VolumeAssignment, VolumeSource, VolumeState, VolumeStatus};
 use skep_orchestrator::volume::records::node::{self, Step};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, sleep_until};
@@ -36,7 +36,7 @@ const MAX_MARKERS: usize = 1024;
 /// The I/O operations of [`report_loop`].
 #[async_trait]
 trait Host: Sync {
-    async fn scan(&self, items: &Items) -> Result<ReportVolumes, VolumeError>;
+    async fn scan(&self, items: &Assignments) -> Result<ReportVolumes, VolumeError>;
     async fn send(&self, report: ReportVolumes) -> Result<(), VolumeError>;
 }
 
@@ -55,13 +55,13 @@ pub async fn run(context: NodeContext) {
 #[derive(PartialEq)]
 struct Trigger {
     is_complete: bool,
-    volumes: Vec<VolumeItem>,
+    volumes: Vec<VolumeAssignment>,
     scan: u64,
     tasks: Vec<(String, Option<(i32, String)>)>,
 }
 
 impl Trigger {
-    fn of(desired: &Desired, statuses: &Statuses) -> Trigger {
+    fn new(desired: &DesiredState, statuses: &Statuses) -> Trigger {
         let items = &desired.items;
         let tasks = items.tasks.values();
         let tasks = tasks.filter(|task| !items.volumes.is_empty() && !task.spec.container.mounts.is_empty());
@@ -75,26 +75,28 @@ impl Trigger {
     }
 }
 
-fn scan_index(items: &Items) -> u64 {
+fn scan_index(items: &Assignments) -> u64 {
     items.volume_scans.values().next().map_or(0, |scan| scan.index)
 }
 
 async fn report_loop(
     host: &impl Host,
-    mut desired: watch::Receiver<Desired>,
+    mut desired: watch::Receiver<DesiredState>,
     mut statuses: watch::Receiver<Statuses>,
 ) {
     // A node without volumes has nothing to report.
     let mut sent = ReportVolumes::default();
     loop {
-        let now = desired.borrow_and_update().clone();
-        let trigger = Trigger::of(&now, &statuses.borrow_and_update());
+        let current = desired.borrow_and_update().clone();
+        let trigger = Trigger::new(&current, &statuses.borrow_and_update());
         // Cached assignments may be out of date, so only assignments from the managers count.
-        let delay = match now.complete {
-            true => report(host, &now.items, &mut sent).await.unwrap_or_else(|error| {
-                tracing::debug!(error = error.text, "cannot report the node's volumes");
-                RETRY_INTERVAL
-            }),
+        let delay = match current.complete {
+            true => report(host, &current.items, &mut sent)
+                .await
+                .unwrap_or_else(|error| {
+                    tracing::debug!(error = error.text, "cannot report the node's volumes");
+                    RETRY_INTERVAL
+                }),
             false => SCAN_INTERVAL,
         };
         let deadline = Instant::now() + delay;
@@ -107,8 +109,8 @@ async fn report_loop(
             if changed.is_err() {
                 return;
             }
-            let now = desired.borrow_and_update().clone();
-            if Trigger::of(&now, &statuses.borrow_and_update()) != trigger {
+            let current = desired.borrow_and_update().clone();
+            if Trigger::new(&current, &statuses.borrow_and_update()) != trigger {
                 break;
             }
         }
@@ -116,7 +118,11 @@ async fn report_loop(
 }
 
 /// Sends a report unless the managers have it. Returns the time until the next scan.
-async fn report(host: &impl Host, items: &Items, sent: &mut ReportVolumes) -> Result<Duration, VolumeError> {
+async fn report(
+    host: &impl Host,
+    items: &Assignments,
+    sent: &mut ReportVolumes,
+) -> Result<Duration, VolumeError> {
     let report = host.scan(items).await?;
     let mut states = items.volumes.values().zip(&report.statuses);
     let is_recorded = report.scan == 0 && states.all(|(item, status)| item.state == status.state);
@@ -141,7 +147,7 @@ struct Node {
 
 impl Node {
     /// Returns the volume's state. Also marks data that a move or a restore has installed, because no task may start that would do so.
-    async fn state(&self, item: &VolumeItem) -> Result<VolumeState, VolumeError> {
+    async fn state(&self, item: &VolumeAssignment) -> Result<VolumeState, VolumeError> {
         let name = &item.expected.name;
         let disk = match crate::local::verify::inspect(&self.store, name).await? {
             Ok(disk) => disk,
@@ -164,7 +170,7 @@ impl Node {
 
 #[async_trait]
 impl Host for Node {
-    async fn scan(&self, items: &Items) -> Result<ReportVolumes, VolumeError> {
+    async fn scan(&self, items: &Assignments) -> Result<ReportVolumes, VolumeError> {
         let mut statuses = Vec::new();
         for item in items.volumes.values() {
             statuses.push(VolumeStatus {
@@ -176,7 +182,7 @@ impl Host for Node {
         let query_engine = async || self.store.engine.info().await.map(|info| info.data_root);
         let data_root = self.data_root.get_or_try_init(query_engine).await?.clone();
         // The states of the volumes must reach the managers even if the disk is dead.
-        let mut markers = blocking(move || crate::local::marker::all(&data_root))
+        let mut markers = blocking(move || crate::local::marker::list_all(&data_root))
             .await
             .unwrap_or_else(|error| {
                 tracing::warn!(error = %chain(&error), "cannot list the markers of volumes");

@@ -19,19 +19,19 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use skep_common::FileContext;
 use skep_common::blocking::in_place;
-use skep_model::desired::Desired;
-use skep_model::{LeaseItem, ReportLease};
+use skep_model::desired::DesiredState;
+use skep_model::{LeaseAssignment, ReportLease};
 use tokio::process::Child;
 
 use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::local::store::Store;
-use crate::process::own_command;
+use crate::process::volume_command;
 use config::{Files, LeaseConfig, WatchdogConfig};
 
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext) {
-    let votes = witnessing::Votes::new(&context.state_dir);
+    let votes = witnessing::VoteFile::new(&context.state_dir);
     let host = Node {
         files: Files::new(&context.state_dir, &context.run_dir),
         context: &context,
@@ -55,7 +55,7 @@ impl supervisor::Host for Node<'_> {
         Ok(in_place(|| self.files.config())?)
     }
 
-    async fn update(&self, now: &Desired, config: &mut WatchdogConfig) -> Result<(), VolumeError> {
+    async fn update(&self, now: &DesiredState, config: &mut WatchdogConfig) -> Result<(), VolumeError> {
         update_config(self.context, &self.files, now, config).await
     }
 
@@ -63,7 +63,7 @@ impl supervisor::Host for Node<'_> {
         start_watchdog(self.context, &self.files, &mut self.child.lock())
     }
 
-    async fn report(&self, now: &Desired) -> Result<(), VolumeError> {
+    async fn report(&self, now: &DesiredState) -> Result<(), VolumeError> {
         report(self.context, &self.files, now).await
     }
 }
@@ -72,17 +72,17 @@ impl supervisor::Host for Node<'_> {
 async fn update_config(
     context: &NodeContext,
     files: &Files,
-    now: &Desired,
+    desired: &DesiredState,
     old: &mut WatchdogConfig,
 ) -> Result<(), VolumeError> {
     let mut new = WatchdogConfig {
         leases: old.leases.clone(),
-        ..WatchdogConfig::of_this_version(context.engine.socket())
+        ..WatchdogConfig::for_current_version(context.engine.socket())
     };
-    if now.complete {
+    if desired.complete {
         new.leases = BTreeMap::new();
-        for (id, item) in now.items.leases.iter().filter(|(_, item)| !item.is_witness()) {
-            let item = LeaseItem {
+        for (id, item) in desired.items.leases.iter().filter(|(_, item)| !item.is_witness()) {
+            let item = LeaseAssignment {
                 is_reported: false,
                 ..item.clone()
             };
@@ -90,13 +90,13 @@ async fn update_config(
                 .leases
                 .get(id)
                 .filter(|lease| lease.item.terms.volumes == item.terms.volumes);
-            let folders = match same {
+            let dirs = match same {
                 Some(lease) => Some(lease.folders.clone()),
-                None => folders_of(&Store::new(context), &item).await?,
+                None => volume_dirs(&Store::new(context), &item).await?,
             };
             // New terms wait until all volumes exist, because the watchdog could not find their containers.
-            let lease = folders
-                .map(|folders| LeaseConfig { item, folders })
+            let lease = dirs
+                .map(|dirs| LeaseConfig { item, folders: dirs })
                 .or_else(|| old.leases.get(id).cloned());
             new.leases.extend(lease.map(|lease| (id.clone(), lease)));
         }
@@ -108,12 +108,12 @@ async fn update_config(
     Ok(())
 }
 
-async fn folders_of(store: &Store, item: &LeaseItem) -> Result<Option<Vec<PathBuf>>, VolumeError> {
-    let mut folders = Vec::new();
+async fn volume_dirs(store: &Store, item: &LeaseAssignment) -> Result<Option<Vec<PathBuf>>, VolumeError> {
+    let mut dirs = Vec::new();
     for volume in &item.terms.volumes {
-        folders.push(store.find(volume).await?.map(|found| found.live));
+        dirs.push(store.find(volume).await?.map(|found| found.live));
     }
-    Ok(folders.into_iter().collect())
+    Ok(dirs.into_iter().collect())
 }
 
 /// The watchdog of an earlier run of the agent may still be there.
@@ -126,7 +126,7 @@ fn start_watchdog(
         .as_mut()
         .is_some_and(|child| matches!(child.try_wait(), Ok(None)));
     if !is_running && in_place(|| files.lock())?.is_some() {
-        let mut command = own_command("watchdog");
+        let mut command = volume_command("watchdog");
         command.args([&context.state_dir, &context.run_dir]);
         command
             .stdin(std::process::Stdio::null())
@@ -137,16 +137,16 @@ fn start_watchdog(
 }
 
 /// Tells the managers which epochs the watchdog has armed, and which leases the witnesses do not renew.
-async fn report(context: &NodeContext, files: &Files, now: &Desired) -> Result<(), VolumeError> {
-    let (armed, notes) = in_place(|| Ok::<_, VolumeError>((files.armed()?, files.notes()?)))?;
-    for item in now
+async fn report(context: &NodeContext, files: &Files, desired: &DesiredState) -> Result<(), VolumeError> {
+    let (armed, state) = in_place(|| Ok::<_, VolumeError>((files.armed()?, files.state()?)))?;
+    for item in desired
         .items
         .leases
         .values()
-        .filter(|item| now.complete && !item.is_witness() && !item.is_lost)
+        .filter(|item| desired.complete && !item.is_witness() && !item.is_lost)
     {
         let (id, epoch) = (item.terms.id.clone(), item.terms.epoch);
-        let is_expiring = notes.expiring.get(&id) == Some(&epoch);
+        let is_expiring = state.expiring.get(&id) == Some(&epoch);
         if is_expiring {
             tracing::warn!(volumes = ?item.terms.volumes, "the witnesses do not answer, so the lease for automatic fail-over is given up");
         }

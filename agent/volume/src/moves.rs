@@ -13,7 +13,7 @@ mod target;
 #[cfg(test)]
 mod tests;
 
-use skep_model::{MoveItem, MoveStatus, ReportMove};
+use skep_model::{MoveAssignment, MoveStatus, ReportMove};
 use tokio::sync::watch;
 
 use crate::context::NodeContext;
@@ -31,7 +31,7 @@ pub async fn run(context: NodeContext, listener: Listener) {
         let now = desired.borrow_and_update().clone();
         // Cached assignments may show a phase that is long over, so only those from the managers count.
         if now.complete {
-            tasks.follow(&now.items.moves, |item| {
+            tasks.sync(&now.items.moves, |item| {
                 run_move(Store::new(&context), context.clone(), listener.clone(), item)
             });
         }
@@ -41,8 +41,13 @@ pub async fn run(context: NodeContext, listener: Listener) {
     }
 }
 
-async fn run_move(store: Store, context: NodeContext, listener: Listener, item: watch::Receiver<MoveItem>) {
-    let MoveItem {
+async fn run_move(
+    store: Store,
+    context: NodeContext,
+    listener: Listener,
+    item: watch::Receiver<MoveAssignment>,
+) {
+    let MoveAssignment {
         id,
         is_source,
         volumes,

@@ -7,13 +7,13 @@ use skep_storage::worker::Launcher;
 use tokio::process::Command;
 
 /// Runs all bulk work on the contents of volumes, except the work on the backup repository.
-pub const TRANSFER: Launcher = Launcher(|| own_command("transfer"));
+pub const TRANSFER: Launcher = Launcher(|| volume_command("transfer"));
 
 /// Builds a `skep volume` command. `/proc/self/exe` is the running program, even if an upgrade has replaced its file.
-pub fn own_command(subcommand: &str) -> Command {
+pub fn volume_command(subcommand: &str) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("skep").args(["volume", subcommand]).process_group(0);
-    command.envs(logging::variable());
+    command.envs(logging::env_var());
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     command
 }

@@ -15,11 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_host::causes::chain;
-use skep_manager::leading::leading;
+use skep_manager::leading::run_while_leader;
 use skep_manager::{Clock, Manager};
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use skep_model::id::object_id;
-use skep_model::{Change, Items, ReplicationItem, ReplicationStatus, ReportReplication};
+use skep_model::{Assignments, Change, ReplicationAssignment, ReplicationStatus, ReportReplication};
 use skep_orchestrator::volume::replication::plan::plan;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -30,20 +30,20 @@ use crate::local::store::Store;
 use crate::report::report;
 use crate::task_set::TaskSet;
 use crate::transport::listener::Listener;
-use rounds::Rounds;
+use rounds::RoundRunner;
 use store::StandbyStore;
 
 /// The minimum interval between the leader's plans. In a large swarm, the interval is `BACKOFF_FACTOR` times the duration of a plan.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const BACKOFF_FACTOR: u32 = 50;
-const SWEEP: Duration = Duration::from_secs(3600);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 /// The managers refuse long reports.
-const MAX_CHARACTERS: usize = 1000;
+const MAX_ERROR_CHARS: usize = 1000;
 
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext, listener: Listener) {
-    let decide = |manager| decide(manager, context.clock.clone());
-    let leading = leading(&context.node_id, context.manager.clone(), decide);
+    let decide = |manager| run_planner(manager, context.clock.clone());
+    let leading = run_while_leader(&context.node_id, context.manager.clone(), decide);
     let standby_store = &StandbyStore::new(Store::new(&context), context.cluster_id.clone());
     let start = |generation, item| {
         run_replication(
@@ -54,7 +54,7 @@ pub async fn run(context: NodeContext, listener: Listener) {
             item,
         )
     };
-    let sweep = |items: Arc<Items>, dropped| async move {
+    let sweep = |items: Arc<Assignments>, dropped| async move {
         standby_store
             .sweep(
                 |id| items.replications.contains_key(id),
@@ -66,7 +66,7 @@ pub async fn run(context: NodeContext, listener: Listener) {
     tokio::join!(leading, reconcile(context.desired.clone(), start, sweep));
 }
 
-async fn decide(manager: Arc<Manager>, clock: Clock) {
+async fn run_planner(manager: Arc<Manager>, clock: Clock) {
     loop {
         let (began, state) = (Instant::now(), manager.state().borrow().clone());
         let planned = plan(&state, clock.now(), &mut || object_id(rand::random()));
@@ -80,29 +80,29 @@ async fn decide(manager: Arc<Manager>, clock: Clock) {
     }
 }
 
-fn generation_of(items: &Items) -> u64 {
+fn generation_of(items: &Assignments) -> u64 {
     items.swarm.as_ref().map_or(0, |swarm| swarm.generation)
 }
 
 /// Runs `start` for each replication, with the swarm's generation. Runs `sweep` periodically, and with the ids of the replications that the managers have dropped.
 async fn reconcile<C, S>(
-    mut desired: watch::Receiver<Desired>,
-    start: impl Fn(u64, watch::Receiver<ReplicationItem>) -> C,
-    sweep: impl Fn(Arc<Items>, BTreeSet<String>) -> S,
+    mut desired: watch::Receiver<DesiredState>,
+    start: impl Fn(u64, watch::Receiver<ReplicationAssignment>) -> C,
+    sweep: impl Fn(Arc<Assignments>, BTreeSet<String>) -> S,
 ) where
     C: Future<Output = ()> + Send + 'static,
     S: Future<Output = Result<(), VolumeError>>,
 {
     let mut tasks = TaskSet::default();
     let mut dropped = BTreeSet::new();
-    let mut sweep_at = Instant::now() + SWEEP;
+    let mut sweep_at = Instant::now() + SWEEP_INTERVAL;
     let mut generation = None;
     loop {
-        let now = desired.borrow_and_update().clone();
+        let current = desired.borrow_and_update().clone();
         // Cached assignments may name a standby that took over long ago, so only assignments from the managers count.
-        if now.complete {
-            let new = generation_of(&now.items);
-            let gone = tasks.follow(&now.items.replications, |item| start(new, item));
+        if current.complete {
+            let new = generation_of(&current.items);
+            let gone = tasks.sync(&current.items.replications, |item| start(new, item));
             // If the managers were restored from a backup, a missing replication does not count as dropped.
             let gone = if generation.replace(new) == Some(new) {
                 gone
@@ -111,19 +111,19 @@ async fn reconcile<C, S>(
             };
             if !gone.is_empty() || sweep_at <= Instant::now() {
                 dropped.extend(gone);
-                sweep_at = Instant::now() + SWEEP;
-                match sweep(now.items.clone(), dropped.clone()).await {
+                sweep_at = Instant::now() + SWEEP_INTERVAL;
+                match sweep(current.items.clone(), dropped.clone()).await {
                     Ok(()) => dropped.clear(),
                     Err(error) => {
                         tracing::warn!(error = error.text, "cannot remove an old copy of volumes");
-                        sweep_at = Instant::now() + SWEEP / 120;
+                        sweep_at = Instant::now() + SWEEP_INTERVAL / 120;
                     }
                 }
             }
         }
         tokio::select! {
             changed = desired.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep_until(sweep_at), if now.complete => {}
+            () = tokio::time::sleep_until(sweep_at), if current.complete => {}
         }
     }
 }
@@ -133,9 +133,9 @@ async fn run_replication(
     listener: Listener,
     standby_store: StandbyStore,
     generation: u64,
-    item: watch::Receiver<ReplicationItem>,
+    item: watch::Receiver<ReplicationAssignment>,
 ) {
-    let ReplicationItem {
+    let ReplicationAssignment {
         id,
         is_source,
         volumes,
@@ -152,12 +152,12 @@ async fn run_replication(
     let status = watch::Sender::new(ReplicationStatus::default());
     let work = async {
         match is_source {
-            true => source::run(&Rounds::new(&context, item.clone()), item, &status).await,
+            true => source::run(&RoundRunner::new(&context, item.clone()), item, &status).await,
             false => standby::run(&standby_store, &listener, item, generation, &status).await,
         }
     };
     let send = |mut status: ReplicationStatus| {
-        status.error = status.error.chars().take(MAX_CHARACTERS).collect();
+        status.error = status.error.chars().take(MAX_ERROR_CHARS).collect();
         let (id, node_id) = (id.clone(), context.node_id.clone());
         context
             .client
@@ -181,7 +181,11 @@ mod tests {
         };
         let script = async {
             assign(&desired, |items| {
-                drop(items.replications.insert("a".into(), ReplicationItem::default()))
+                drop(
+                    items
+                        .replications
+                        .insert("a".into(), ReplicationAssignment::default()),
+                )
             });
             log.at(10).await;
             assign(&desired, |items| {

@@ -13,18 +13,18 @@ use skep_orchestrator::cron::schedule::Schedule;
 use skep_orchestrator::placement::AFFINITY_LABEL;
 use skep_orchestrator::root::digest;
 use skep_orchestrator::state::{ClusterState, node_name};
-use skep_orchestrator::volume::backups::items::has_turn;
+use skep_orchestrator::volume::backups::items::may_start;
 use skep_orchestrator::volume::backups::policy::Policy;
 use skep_orchestrator::volume::backups::{DEFAULT_SCHEDULE, labels};
 use skep_orchestrator::volume::local;
-use skep_orchestrator::volume::moves::Users;
-use skep_orchestrator::volume::replication::failover::way_out;
+use skep_orchestrator::volume::moves::VolumeUsers;
+use skep_orchestrator::volume::replication::failover::recovery_advice;
 use skep_storage::backups::Backup;
 
 use crate::backups::client::{Work, run_worker};
 use crate::backups::recovery;
 use crate::identity::requests as choices;
-use crate::identity::requests::Choose;
+use crate::identity::requests::ChooseRequest;
 use crate::replication;
 
 /// A repository, as specified by the user.
@@ -44,7 +44,7 @@ pub struct RepositoryConfig {
 pub enum Request {
     /// [`RepositoryInfo`], if there is one.
     Repository,
-    /// [`Found`].
+    /// [`ProbeResult`].
     Probe(RepositoryConfig),
     /// Whether the key may delete. Without a password, the swarm's key must open the repository.
     SetRepository {
@@ -63,7 +63,7 @@ pub enum Request {
     AddPassword(String),
     /// All backups in the repository.
     Backups,
-    /// [`Site`].
+    /// [`VolumeLocation`].
     Locate {
         volume: String,
         node: Option<String>,
@@ -82,7 +82,7 @@ pub enum Request {
     Cancel(String),
     /// A [`choices::Description`] of the volume with this name or id.
     DescribeVolume(String),
-    ChooseVolume(Choose),
+    ChooseVolume(ChooseRequest),
     /// See `replication/requests.rs`.
     Replication(replication::requests::Request),
 }
@@ -97,7 +97,7 @@ pub struct RepositoryInfo {
 
 /// Whether a location holds a repository, and whether it is this swarm's.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
-pub enum Found {
+pub enum ProbeResult {
     Nothing,
     OwnRepository,
     OtherRepository,
@@ -105,7 +105,7 @@ pub enum Found {
 
 /// A volume's node, consistency group and services.
 #[derive(Serialize, Deserialize)]
-pub struct Site {
+pub struct VolumeLocation {
     pub swarm: String,
     pub node_id: String,
     pub node: String,
@@ -146,9 +146,9 @@ pub async fn handle_request(manager: &Manager, own_id: &str, request: Value) -> 
             .context("the swarm has no backup repository: set one with 'skep volume repository'")
     };
     let change = match request {
-        Request::Repository => return Ok(json!(state.backup_repository.as_deref().map(shown))),
+        Request::Repository => return Ok(json!(state.backup_repository.as_deref().map(repository_info))),
         Request::Probe(config) => return Ok(json!(probe(&state, config).await?)),
-        Request::Backups => return work(&repository()?.item, Work::List).await,
+        Request::Backups => return work(&repository()?.config, Work::List).await,
         Request::Locate { volume, node } => return Ok(json!(locate(&state, &volume, node.as_deref())?)),
         Request::Jobs => return Ok(json!(jobs(&state))),
         Request::SetRepository {
@@ -163,26 +163,26 @@ pub async fn handle_request(manager: &Manager, own_id: &str, request: Value) -> 
             let is_known = state
                 .backup_repository
                 .as_ref()
-                .is_some_and(|old| old.item.master_key == repository.item.master_key);
+                .is_some_and(|old| old.config.master_key == repository.config.master_key);
             if !is_known || recover.is_some() {
-                let backups: Vec<Backup> = work(&repository.item, Work::List).await?;
+                let backups: Vec<Backup> = work(&repository.config, Work::List).await?;
                 recovery::volumes(&state, &backups, recover.as_deref(), now())?;
             }
             propose(manager, set_repository(Some(repository))).await?;
             return Ok(json!(may_remove));
         }
-        Request::Recover(swarm) => return Ok(json!(recover(manager, &repository()?.item, &swarm).await?)),
+        Request::Recover(swarm) => return Ok(json!(recover(manager, &repository()?.config, &swarm).await?)),
         Request::DescribeVolume(volume) => return Ok(json!(choices::describe(&state, &volume, now())?)),
         Request::ChooseVolume(request) => choices::choose(&state, request)?,
         Request::SetSchedule(text) => set_repository(Some(BackupRepository {
-            schedule: checked(text)?,
+            schedule: validate_schedule(text)?,
             ..repository()?.clone()
         })),
         Request::RemoveRepository => set_repository(None),
         Request::ConfirmPassword(password) => {
             // An earlier password is as good as the newest one, but only the repository can check it.
             if digest(&password) != repository()?.unconfirmed_password {
-                let item = &repository()?.item;
+                let item = &repository()?.config;
                 ensure!(
                     work::<bool>(item, Work::Exists).await?,
                     "this node finds no repository in {}",
@@ -200,7 +200,7 @@ pub async fn handle_request(manager: &Manager, own_id: &str, request: Value) -> 
         }
         Request::AddPassword(password) => {
             let unconfirmed = digest(&password);
-            work::<()>(&repository()?.item, Work::AddPassword { password }).await?;
+            work::<()>(&repository()?.config, Work::AddPassword { password }).await?;
             Change::SetBackupPassword(SetBackupPassword { unconfirmed })
         }
         Request::Start {
@@ -251,7 +251,11 @@ fn now() -> Timestamp {
         .unwrap_or(Timestamp::MAX)
 }
 
-async fn recover(manager: &Manager, repository: &RepositoryItem, swarm: &str) -> anyhow::Result<Vec<String>> {
+async fn recover(
+    manager: &Manager,
+    repository: &RepositoryAssignment,
+    swarm: &str,
+) -> anyhow::Result<Vec<String>> {
     let backups: Vec<Backup> = work(repository, Work::List).await?;
     let state = manager.state().borrow().clone();
     let volumes = recovery::volumes(&state, &backups, Some(swarm), now())?;
@@ -270,7 +274,7 @@ async fn propose(manager: &Manager, change: Change) -> anyhow::Result<()> {
     }
 }
 
-async fn work<T: DeserializeOwned>(repository: &RepositoryItem, work: Work) -> anyhow::Result<T> {
+async fn work<T: DeserializeOwned>(repository: &RepositoryAssignment, work: Work) -> anyhow::Result<T> {
     run_worker(repository, work, |_| ())
         .await
         .map_err(|error| anyhow!(error.text))
@@ -280,16 +284,16 @@ fn set_repository(repository: Option<BackupRepository>) -> Change {
     Change::SetBackupRepository(Box::new(SetBackupRepository { repository }))
 }
 
-fn shown(repository: &BackupRepository) -> RepositoryInfo {
+fn repository_info(repository: &BackupRepository) -> RepositoryInfo {
     RepositoryInfo {
-        location: repository.item.location.clone(),
-        endpoint: repository.item.endpoint.clone(),
+        location: repository.config.location.clone(),
+        endpoint: repository.config.endpoint.clone(),
         schedule: repository.schedule.clone(),
         is_password_confirmed: repository.unconfirmed_password.is_empty(),
     }
 }
 
-fn checked(schedule: String) -> anyhow::Result<String> {
+fn validate_schedule(schedule: String) -> anyhow::Result<String> {
     if schedule != labels::OFF {
         Schedule::parse(&schedule, "").map_err(|error| anyhow!("the schedule {schedule:?}: {error}"))?;
     }
@@ -297,13 +301,13 @@ fn checked(schedule: String) -> anyhow::Result<String> {
 }
 
 /// Combines the repository config with the swarm's current master key.
-fn repository_at(state: &ClusterState, config: RepositoryConfig) -> RepositoryItem {
+fn repository_at(state: &ClusterState, config: RepositoryConfig) -> RepositoryAssignment {
     let master_key = state
         .backup_repository
         .as_ref()
-        .map(|old| old.item.master_key.clone())
+        .map(|old| old.config.master_key.clone())
         .unwrap_or_default();
-    RepositoryItem {
+    RepositoryAssignment {
         location: config.location,
         endpoint: config.endpoint,
         region: config.region,
@@ -315,19 +319,19 @@ fn repository_at(state: &ClusterState, config: RepositoryConfig) -> RepositoryIt
     }
 }
 
-async fn probe(state: &ClusterState, config: RepositoryConfig) -> anyhow::Result<Found> {
+async fn probe(state: &ClusterState, config: RepositoryConfig) -> anyhow::Result<ProbeResult> {
     let repository = repository_at(state, config);
     if !work::<bool>(&repository, Work::Exists).await? {
-        return Ok(Found::Nothing);
+        return Ok(ProbeResult::Nothing);
     }
     let is_own = state.backup_repository.is_some()
         && work::<Value>(&repository, Work::Connect { password: None })
             .await
             .is_ok();
     Ok(if is_own {
-        Found::OwnRepository
+        ProbeResult::OwnRepository
     } else {
-        Found::OtherRepository
+        ProbeResult::OtherRepository
     })
 }
 
@@ -340,7 +344,7 @@ async fn connect(
 ) -> anyhow::Result<(BackupRepository, bool)> {
     let old = state.backup_repository.as_deref().cloned().unwrap_or_default();
     let schedule = schedule.or(Some(old.schedule).filter(|text| !text.is_empty()));
-    let schedule = checked(schedule.unwrap_or_else(|| DEFAULT_SCHEDULE.to_string()))?;
+    let schedule = validate_schedule(schedule.unwrap_or_else(|| DEFAULT_SCHEDULE.to_string()))?;
     let unconfirmed_password = match &password {
         Some(password) if is_password_new => digest(password),
         Some(_) => Vec::new(),
@@ -351,7 +355,7 @@ async fn connect(
     repository.master_key = master_key;
     Ok((
         BackupRepository {
-            item: repository,
+            config: repository,
             schedule,
             unconfirmed_password,
             ..BackupRepository::default()
@@ -360,11 +364,11 @@ async fn connect(
     ))
 }
 
-fn locate(state: &ClusterState, volume: &str, requested: Option<&str>) -> anyhow::Result<Site> {
+fn locate(state: &ClusterState, volume: &str, requested: Option<&str>) -> anyhow::Result<VolumeLocation> {
     let mut nodes: Vec<&Node> = state.nodes.values().map(|node| &**node).collect();
     match requested {
         Some(requested) => nodes.retain(|node| node.id == requested || node_name(node) == requested),
-        None => nodes.retain(|node| Users::on(state, &node.id).volumes().contains(volume)),
+        None => nodes.retain(|node| VolumeUsers::on_node(state, &node.id).volumes().contains(volume)),
     }
     if nodes.is_empty() && requested.is_none() {
         nodes.extend(local::only_node(state, volume));
@@ -391,9 +395,9 @@ fn locate(state: &ClusterState, volume: &str, requested: Option<&str>) -> anyhow
         node.state() != NodeState::Down,
         "{} is down, and has {volume}: {}",
         node_name(node),
-        way_out(state, &node.id)
+        recovery_advice(state, &node.id)
     );
-    let policy = Policy::of(state, &node.id);
+    let policy = Policy::for_node(state, &node.id);
     let group = policy.group_of(volume);
     let volumes: Vec<String> = group.map_or_else(
         || vec![volume.to_string()],
@@ -403,7 +407,7 @@ fn locate(state: &ClusterState, volume: &str, requested: Option<&str>) -> anyhow
         .map(|task| task.service.name.clone())
         .collect();
     let record = local::record(state, &node.id, volume);
-    Ok(Site {
+    Ok(VolumeLocation {
         swarm: state
             .cluster
             .as_ref()
@@ -425,7 +429,7 @@ fn check_job(state: &ClusterState, job: &VolumeJob) -> anyhow::Result<()> {
     );
     // A prune would wait for these jobs, and all later backups would wait for the prune.
     ensure!(
-        job.kind() != VolumeJobKind::Prune || !state.volume_jobs.values().any(|other| other.is_open()),
+        job.kind() != VolumeJobKind::Prune || !state.volume_jobs.values().any(|other| other.is_active()),
         "other jobs are under way: try again when they have ended"
     );
     for task in local::live_users(state, &job.node_id, &job.volumes) {
@@ -434,7 +438,7 @@ fn check_job(state: &ClusterState, job: &VolumeJob) -> anyhow::Result<()> {
         };
         let (name, label) = (&service.spec.name, labels::BACKUP);
         ensure!(
-            !labels::copies_itself(&service.spec) || job.recovery_point.is_some(),
+            !labels::is_excluded_cluster(&service.spec) || job.recovery_point.is_some(),
             "service {name} is a cluster that copies its own data, and an old copy could break it. The label {label}=on allows backups"
         );
         let stays = task.preassigned
@@ -453,17 +457,17 @@ fn jobs(state: &ClusterState) -> Vec<JobRow> {
     jobs.sort_by_key(|job| job.number);
     let row = |job: &VolumeJob| JobRow {
         id: job.id.clone(),
-        kind: job.kind().word().to_string(),
+        kind: job.kind().as_str().to_string(),
         node: state.name_of_node(&job.node_id).to_string(),
         volumes: job.volumes.clone(),
         created_at: job.created_at / 1_000_000_000,
-        phase: if job.is_open() && !has_turn(state, job) {
+        phase: if job.is_active() && !may_start(state, job) {
             "waiting"
         } else {
-            job.phase().word()
+            job.phase().as_str()
         }
         .to_string(),
-        is_open: job.is_open(),
+        is_open: job.is_active(),
         status: job.status.clone(),
     };
     jobs.into_iter().map(row).collect()

@@ -12,7 +12,7 @@ pub struct TaskSet<T>(BTreeMap<String, (watch::Sender<T>, AbortOnDropHandle<()>)
 
 impl<T: Clone + PartialEq> TaskSet<T> {
     /// Starts, updates and drops tasks so that they match `items`. Returns the keys of the items that are gone.
-    pub fn follow<F>(
+    pub fn sync<F>(
         &mut self,
         items: &BTreeMap<String, T>,
         start: impl Fn(watch::Receiver<T>) -> F,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use skep_model::Items;
-use skep_model::desired::Desired;
+use skep_model::Assignments;
+use skep_model::desired::DesiredState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -79,7 +79,7 @@ impl Drop for RecordOnDrop {
 }
 
 /// Changes the assignments as a message from the managers does.
-pub fn assign(desired: &watch::Sender<Desired>, change: impl FnOnce(&mut Items)) {
+pub fn assign(desired: &watch::Sender<DesiredState>, change: impl FnOnce(&mut Assignments)) {
     desired.send_modify(|desired| {
         desired.complete = true;
         change(Arc::make_mut(&mut desired.items));

@@ -11,21 +11,21 @@ use skep_wireguard::kernel;
 use skep_wireguard::key::PrivateKey;
 use tokio::time::Instant;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn ip(line: &str) -> bool {
     let done = Command::new("ip").args(line.split(' ')).output().expect("run ip");
     done.status.success()
 }
 
-struct End {
+struct Endpoint {
     name: &'static str,
     key: PrivateKey,
     port: u16,
     address: Ipv4Addr,
 }
 
-impl End {
+impl Endpoint {
     fn new(name: &'static str, port: u16, address: Ipv4Addr) -> Self {
         Self {
             name,
@@ -35,7 +35,7 @@ impl End {
         }
     }
 
-    fn with_peer(&self, peer: &End) -> Device {
+    fn with_peer(&self, peer: &Endpoint) -> Device {
         let told = Peer {
             endpoint: SocketAddr::from((Ipv4Addr::LOCALHOST, peer.port)),
             address: peer.address,
@@ -51,7 +51,7 @@ impl End {
 #[test]
 fn two_devices_meet_where_the_kernel_has_them() {
     unshare(CloneFlags::CLONE_NEWNET).expect("a network namespace: run it as root");
-    let has = kernel::is_there().expect("an answer");
+    let has = kernel::is_supported().expect("an answer");
     assert_eq!(has, ip("link add other type wireguard"), "what ip(8) says");
     assert!(!ip("link show skep-wg-try"), "the trial is left behind");
     if !has {
@@ -60,12 +60,12 @@ fn two_devices_meet_where_the_kernel_has_them() {
     }
     assert!(ip("link set lo up"));
     let ends = [
-        End::new("one", 7001, Ipv4Addr::new(240, 0, 0, 1)),
-        End::new("two", 7002, Ipv4Addr::new(240, 0, 0, 2)),
+        Endpoint::new("one", 7001, Ipv4Addr::new(240, 0, 0, 1)),
+        Endpoint::new("two", 7002, Ipv4Addr::new(240, 0, 0, 2)),
     ];
     for (end, peer) in [(&ends[0], &ends[1]), (&ends[1], &ends[0])] {
         let wanted = end.with_peer(peer);
-        let change = wanted.change(&Device::default()).expect("a change");
+        let change = wanted.diff_from(&Device::default()).expect("a change");
         let missing = kernel::set(end.name, &change).expect_err("there is no device");
         assert_eq!(missing.raw_os_error(), Some(libc::ENODEV));
         assert!(ip(&format!("link add {} type wireguard", end.name)));
@@ -76,7 +76,7 @@ fn two_devices_meet_where_the_kernel_has_them() {
     let begin = Instant::now();
     let other = ends[1].key.public();
     while !kernel::get("one").expect("get").handshakes.contains_key(&other) {
-        assert!(begin.elapsed() < PATIENCE, "no handshake");
+        assert!(begin.elapsed() < TIMEOUT, "no handshake");
         std::thread::sleep(Duration::from_millis(50));
     }
     let alone = Change {

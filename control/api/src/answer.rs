@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use skep_manager::ControlError;
 use skep_manager::Manager;
-use skep_model::{Code, Refused};
+use skep_model::{Code, Rejection};
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,10 +28,10 @@ use crate::daemon::{ApiError, Membership};
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
-pub type Answer = Result<Response<Body>, ApiError>;
+pub type ApiResult = Result<Response<Body>, ApiError>;
 
 /// The max size of a buffered JSON body, in bytes. Streams (build contexts, archives) have no limit.
-const JSON_LIMIT: usize = 16 << 20;
+const MAX_JSON_BODY_SIZE: usize = 16 << 20;
 
 pub fn empty_body() -> Body {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
@@ -44,11 +44,11 @@ pub fn full_body(bytes: impl Into<Bytes>) -> Body {
 }
 
 /// A streaming body that ends when the channel closes.
-pub fn channel_body(pieces: mpsc::Receiver<Result<Bytes, BoxError>>) -> Body {
-    StreamBody::new(ReceiverStream::new(pieces).map_ok(Frame::data)).boxed_unsync()
+pub fn channel_body(chunks: mpsc::Receiver<Result<Bytes, BoxError>>) -> Body {
+    StreamBody::new(ReceiverStream::new(chunks).map_ok(Frame::data)).boxed_unsync()
 }
 
-pub fn fail(status: StatusCode, message: impl Into<String>) -> ApiError {
+pub fn api_error(status: StatusCode, message: impl Into<String>) -> ApiError {
     ApiError {
         status: status.as_u16(),
         message: message.into(),
@@ -56,20 +56,20 @@ pub fn fail(status: StatusCode, message: impl Into<String>) -> ApiError {
 }
 
 pub fn bad_request(message: impl Into<String>) -> ApiError {
-    fail(StatusCode::BAD_REQUEST, message)
+    api_error(StatusCode::BAD_REQUEST, message)
 }
 
 pub fn unavailable(message: impl Into<String>) -> ApiError {
-    fail(StatusCode::SERVICE_UNAVAILABLE, message)
+    api_error(StatusCode::SERVICE_UNAVAILABLE, message)
 }
 
 pub fn internal(message: impl Into<String>) -> ApiError {
-    fail(StatusCode::INTERNAL_SERVER_ERROR, message)
+    api_error(StatusCode::INTERNAL_SERVER_ERROR, message)
 }
 
 /// The error for a Swarm feature that Skep does not implement yet.
-pub fn not_built(feature: &str) -> ApiError {
-    fail(
+pub fn not_implemented(feature: &str) -> ApiError {
+    api_error(
         StatusCode::NOT_IMPLEMENTED,
         format!("{feature} is not supported by Skep yet"),
     )
@@ -87,11 +87,11 @@ pub fn rpc_error(code: Code, message: &str) -> ApiError {
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
     };
-    fail(status, format!("rpc error: code = {code:?} desc = {message}"))
+    api_error(status, format!("rpc error: code = {code:?} desc = {message}"))
 }
 
-impl From<&Refused> for ApiError {
-    fn from(refused: &Refused) -> ApiError {
+impl From<&Rejection> for ApiError {
+    fn from(refused: &Rejection) -> ApiError {
         rpc_error(
             Code::try_from(refused.code).unwrap_or(Code::Unknown),
             &refused.message,
@@ -115,20 +115,20 @@ impl From<ControlError> for ApiError {
 }
 
 /// moby daemon/cluster/errors.go errSwarmLocked.
-pub const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
-const PREPARED: &str = "Manager is being prepared or has trouble connecting to the cluster.";
+pub const LOCKED_MESSAGE: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
+const PENDING_MESSAGE: &str = "Manager is being prepared or has trouble connecting to the cluster.";
 
 /// Returns this node's manager, or the reason why this node cannot serve swarm routes (moby daemon/cluster/cluster.go errNoManager).
-pub fn manager(membership: Membership) -> Result<Arc<Manager>, ApiError> {
+pub fn require_manager(membership: Membership) -> Result<Arc<Manager>, ApiError> {
     let reason = match membership {
         Membership::Manager(_, manager) => return Ok(manager),
         Membership::Worker(_) => {
             "Worker nodes can't be used to view or modify cluster state. Please run this command on a manager node or promote the current node to a manager."
         }
-        Membership::Locked { .. } => return Err(unavailable(LOCKED)),
+        Membership::Locked { .. } => return Err(unavailable(LOCKED_MESSAGE)),
         Membership::Broken { error } => return Err(unavailable(error)),
-        Membership::Pending { error } if error.is_empty() => PREPARED,
-        Membership::Pending { error } => &format!("{PREPARED} ({error})"),
+        Membership::Pending { error } if error.is_empty() => PENDING_MESSAGE,
+        Membership::Pending { error } => &format!("{PENDING_MESSAGE} ({error})"),
         Membership::Inactive => {
             "Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again."
         }
@@ -139,10 +139,10 @@ pub fn manager(membership: Membership) -> Result<Arc<Manager>, ApiError> {
 impl From<FindError> for ApiError {
     fn from(error: FindError) -> ApiError {
         let status = match error {
-            FindError::None { .. } => StatusCode::NOT_FOUND,
+            FindError::NotFound { .. } => StatusCode::NOT_FOUND,
             FindError::Ambiguous { .. } => StatusCode::BAD_REQUEST,
         };
-        fail(status, error.to_string())
+        api_error(status, error.to_string())
     }
 }
 
@@ -182,13 +182,13 @@ pub fn version_index(query: &Query, kind: &str) -> Result<u64, ApiError> {
     })
 }
 
-pub fn json(status: StatusCode, value: &impl Serialize) -> Answer {
+pub fn json(status: StatusCode, value: &impl Serialize) -> ApiResult {
     let bytes =
         serde_json::to_vec(value).map_err(|error| internal(format!("encoding the response: {error}")))?;
-    Ok(typed(status, "application/json", full_body(bytes)))
+    Ok(with_content_type(status, "application/json", full_body(bytes)))
 }
 
-pub fn typed(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
+pub fn with_content_type(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let content_type = HeaderValue::from_static(content_type);
@@ -196,33 +196,37 @@ pub fn typed(status: StatusCode, content_type: &'static str, body: Body) -> Resp
     response
 }
 
-pub fn ok(value: &impl Serialize) -> Answer {
+pub fn ok(value: &impl Serialize) -> ApiResult {
     json(StatusCode::OK, value)
 }
 
 /// Responds with a JSON array. Encodes one item at a time, so that a long list is not in memory twice.
-pub fn list_of(items: impl Iterator<Item = impl Serialize>) -> Answer {
+pub fn json_array(items: impl Iterator<Item = impl Serialize>) -> ApiResult {
     let mut bytes = Vec::new();
     serde::Serializer::collect_seq(&mut serde_json::Serializer::new(&mut bytes), items)
         .map_err(|error| internal(format!("encoding the response: {error}")))?;
-    Ok(typed(StatusCode::OK, "application/json", full_body(bytes)))
+    Ok(with_content_type(
+        StatusCode::OK,
+        "application/json",
+        full_body(bytes),
+    ))
 }
 
-pub fn empty(status: StatusCode) -> Answer {
+pub fn empty(status: StatusCode) -> ApiResult {
     let mut response = Response::new(empty_body());
     *response.status_mut() = status;
     Ok(response)
 }
 
-pub fn error_answer(error: &ApiError) -> Response<Body> {
+pub fn error_response(error: &ApiError) -> Response<Body> {
     let bytes = serde_json::to_vec(&BTreeMap::from([("message", &error.message)])).unwrap_or_default();
     let status = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    typed(status, "application/json", full_body(bytes))
+    with_content_type(status, "application/json", full_body(bytes))
 }
 
 /// Reads a whole body; more than 16 MiB is refused.
 pub async fn read_bytes(body: &mut Incoming) -> Result<Bytes, ApiError> {
-    let collected = Limited::new(body, JSON_LIMIT)
+    let collected = Limited::new(body, MAX_JSON_BODY_SIZE)
         .collect()
         .await
         .map_err(|error| bad_request(format!("reading the request body: {error}")))?;
@@ -235,7 +239,7 @@ pub async fn read_json<T: DeserializeOwned>(mut body: Incoming) -> Result<T, Api
 }
 
 /// Reads the JSON body of a call that only the `skep` command makes.
-pub async fn read_own_json<T: DeserializeOwned>(mut body: Incoming) -> Result<T, ApiError> {
+pub async fn read_skep_json<T: DeserializeOwned>(mut body: Incoming) -> Result<T, ApiError> {
     let bytes = read_bytes(&mut body).await?;
     serde_json::from_slice(&bytes).map_err(|error| bad_request(format!("invalid JSON: {error}")))
 }

@@ -6,11 +6,11 @@ use skep_manager::Manager;
 use skep_orchestrator::state::ClusterState;
 use tokio_util::sync::CancellationToken;
 
-use crate::answer::manager;
+use crate::answer::require_manager;
 use crate::daemon::{ApiError, Membership, NodeDaemon};
 use crate::events::log::EventLog;
 use crate::io::engine::Engine;
-use crate::measures::cache::Measures;
+use crate::measures::cache::UsageCache;
 use crate::visits::Execs;
 use crate::watch::shown::Watch;
 
@@ -19,7 +19,7 @@ pub struct Api {
     pub engine: Engine,
     pub events: EventLog,
     pub execs: Execs,
-    pub measures: Measures,
+    pub measures: UsageCache,
     pub watch: Watch,
     pub shutdown: CancellationToken,
 }
@@ -27,7 +27,7 @@ pub struct Api {
 impl Api {
     /// Returns this node's manager, and a state that includes every write acknowledged by any manager. Fails without a manager or a leader.
     pub async fn fresh_state(&self) -> Result<(Arc<Manager>, Arc<ClusterState>), ApiError> {
-        let manager = manager(self.daemon.membership())?;
+        let manager = require_manager(self.daemon.membership())?;
         manager.barrier().await?;
         let state = manager.state().borrow().clone();
         Ok((manager, state))

@@ -6,11 +6,13 @@ use hyper::body::Incoming;
 use skep_model::api::cron::{CronConfig, CronList, CronRun, CronService, RunStarted, StartRun};
 use skep_model::*;
 use skep_orchestrator::cron::schedule::find_zone;
-use skep_orchestrator::cron::{ADOPTS, Settings, TIMEZONE, asked, settings, swarm_labels};
+use skep_orchestrator::cron::{
+    SWARM_CRONJOB_LABEL, Settings, TIMEZONE_LABEL, raw_schedule, settings, swarm_labels,
+};
 use skep_orchestrator::state::ClusterState;
 
 use crate::Api;
-use crate::answer::{Answer, bad_request, fail, look_up, manager, ok, read_own_json};
+use crate::answer::{ApiResult, api_error, bad_request, look_up, ok, read_skep_json, require_manager};
 use crate::core::find;
 use crate::events::now;
 use crate::swarm::set_labels;
@@ -18,74 +20,82 @@ use crate::swarm::set_labels;
 const NO_SCHEDULE: &str = "it has no schedule: give it the label skep.cron.schedule";
 
 /// `GET /skep/cron`
-pub async fn list(api: &Api) -> Answer {
+pub async fn list(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let now = now();
     let services = state.services.values();
     let services = services.filter_map(|service| {
         let status = service.cron.as_ref()?;
-        Some(one(&state, service, status, now))
+        Some(service_json(&state, service, status, now))
     });
     let labels = swarm_labels(&state);
     ok(&CronList {
-        reads_swarm_cronjob: labels.contains_key(ADOPTS),
-        timezone: labels.get(TIMEZONE).map_or("UTC", String::as_str).to_string(),
+        reads_swarm_cronjob: labels.contains_key(SWARM_CRONJOB_LABEL),
+        timezone: labels
+            .get(TIMEZONE_LABEL)
+            .map_or("UTC", String::as_str)
+            .to_string(),
         services: services.collect(),
     })
 }
 
-fn one(state: &ClusterState, service: &Service, status: &CronStatus, now: Timestamp) -> CronService {
+fn service_json(state: &ClusterState, service: &Service, status: &CronStatus, now: Timestamp) -> CronService {
     let swarm = swarm_labels(state);
     let labels = &service.spec.labels;
-    let [schedule, zone] = asked(&swarm, labels).unwrap_or_default();
+    let [schedule, zone] = raw_schedule(&swarm, labels).unwrap_or_default();
     let settings = settings(&swarm, labels);
     let next = settings.as_ref().ok().and_then(|settings| {
-        let next = settings.schedule.next(status.decided, now)?;
-        Some(settings.schedule.text(next))
+        let next = settings.schedule.next(status.last_handled, now)?;
+        Some(settings.schedule.format_time(next))
     });
     CronService {
         service: service.spec.name.clone(),
         schedule: schedule.to_string(),
         timezone: if zone.is_empty() { "UTC" } else { zone }.to_string(),
         next,
-        last: status.runs.last().map(|last| run(last, settings.as_ref().ok())),
+        last: status
+            .runs
+            .last()
+            .map(|last| run_json(last, settings.as_ref().ok())),
         error: settings.err(),
     }
 }
 
 /// Formats times in the schedule's time zone.
-fn run(run: &Run, settings: Option<&Settings>) -> CronRun {
+fn run_json(run: &Run, settings: Option<&Settings>) -> CronRun {
     let time = |at: Timestamp| match settings {
         _ if at == 0 => None,
-        Some(settings) => Some(settings.schedule.text(at)),
-        None => Some(crate::core::shape::time(at)),
+        Some(settings) => Some(settings.schedule.format_time(at)),
+        None => Some(crate::core::shape::format_time(at)),
     };
     CronRun {
         time: time(run.tick),
         first: time(run.first_tick).filter(|_| run.first_tick != run.tick),
-        by_hand: run.by_hand,
-        state: run.state().word().to_string(),
+        by_hand: run.is_manual,
+        state: run.state().as_str().to_string(),
         started: time(run.started_at),
         ended: time(run.ended_at),
-        text: run.text.clone(),
+        text: run.message.clone(),
     }
 }
 
 /// `GET /skep/cron/SERVICE`: its runs, the newest first.
-pub async fn history(api: &Api, reference: &str) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+pub async fn history(api: &Api, reference: &str) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     manager.barrier().await?;
     let (state, service) = look_up(&manager, |state| find::service(state, reference)).await?;
     let status = service.cron.as_ref().ok_or_else(|| bad_request(NO_SCHEDULE))?;
     let settings = settings(&swarm_labels(&state), &service.spec.labels).ok();
     let runs = status.runs.iter().rev();
-    ok(&runs.map(|one| run(one, settings.as_ref())).collect::<Vec<_>>())
+    ok(&runs
+        .map(|one| run_json(one, settings.as_ref()))
+        .collect::<Vec<_>>())
 }
 
 /// `POST /skep/cron/SERVICE/run`
-pub async fn start(api: &Api, reference: &str, body: Incoming) -> Answer {
-    let StartRun { replace } = read_own_json(body).await?;
-    let manager = manager(api.daemon.membership())?;
+pub async fn start(api: &Api, reference: &str, body: Incoming) -> ApiResult {
+    let StartRun { replace } = read_skep_json(body).await?;
+    let manager = require_manager(api.daemon.membership())?;
     let (state, service) = look_up(&manager, |state| find::service(state, reference)).await?;
     if service.cron.is_none() {
         return Err(bad_request(NO_SCHEDULE));
@@ -101,7 +111,7 @@ pub async fn start(api: &Api, reference: &str, body: Incoming) -> Answer {
         service_id: service.id.clone(),
         state: RunState::Running as i32,
         concurrency: concurrency as i32,
-        kept: settings.history,
+        history_limit: settings.history,
         ..RunService::default()
     };
     manager.propose(Change::RunService(run)).await?;
@@ -111,24 +121,24 @@ pub async fn start(api: &Api, reference: &str, body: Incoming) -> Answer {
 }
 
 /// `POST /skep/cron`. Responds like `GET`.
-pub async fn switch(api: &Api, body: Incoming) -> Answer {
-    let switch: CronConfig = read_own_json(body).await?;
-    let adopts = switch.reads_swarm_cronjob.then(|| "on".to_string());
-    let mut labels = vec![(ADOPTS, adopts)];
-    if let Some(zone) = switch.timezone {
+pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
+    let request: CronConfig = read_skep_json(body).await?;
+    let adopts = request.reads_swarm_cronjob.then(|| "on".to_string());
+    let mut labels = vec![(SWARM_CRONJOB_LABEL, adopts)];
+    if let Some(zone) = request.timezone {
         find_zone(&zone).map_err(bad_request)?;
-        labels.push((TIMEZONE, Some(zone)));
+        labels.push((TIMEZONE_LABEL, Some(zone)));
     }
     set_labels(api, labels).await?;
     list(api).await
 }
 
-pub async fn answer(api: &Api, method: &str, rest: &[&str], body: Incoming) -> Answer {
+pub async fn handle(api: &Api, method: &str, rest: &[&str], body: Incoming) -> ApiResult {
     match (method, rest) {
         ("GET", []) => list(api).await,
-        ("POST", []) => switch(api, body).await,
+        ("POST", []) => update_settings(api, body).await,
         ("GET", [service]) => history(api, service).await,
         ("POST", [service, "run"]) => start(api, service, body).await,
-        _ => Err(fail(hyper::StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(api_error(hyper::StatusCode::NOT_FOUND, "page not found")),
     }
 }

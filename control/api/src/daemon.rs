@@ -12,8 +12,8 @@ use skep_model::api::ingress::IngressStatus;
 use skep_model::api::status::Status;
 use skep_model::api::volumes::InventoryResponse;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
-use skep_model::{Availability, ClusterSpec, Flow, Items, Measure, NetworkItem};
-use skep_orchestrator::network::zones::Answering;
+use skep_model::{Assignments, Availability, ClusterSpec, Flow, NetworkAssignment, NodeUsageStats};
+use skep_orchestrator::network::zones::ZoneServerStatus;
 use skep_orchestrator::sockets::Sockets;
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
@@ -110,7 +110,7 @@ pub struct GrantedAttachment {
     pub attachment_id: String,
     /// Without prefix lengths.
     pub addresses: Addresses,
-    pub network: NetworkItem,
+    pub network: NetworkAssignment,
     /// The Engine's id of the local network, which exists by the time this is returned.
     pub engine_network_id: String,
 }
@@ -119,13 +119,13 @@ pub struct GrantedAttachment {
 pub trait NodeDaemon: Send + Sync + 'static {
     fn membership(&self) -> Membership;
     /// Waits until a starting node knows its membership and, on a manager, until the manager runs. The wait is bounded, and skipped if the node started long ago.
-    async fn started(&self);
+    async fn wait_started(&self);
     /// Waits until no init, join, leave or unlock is in progress on this node.
-    async fn settled(&self);
+    async fn wait_idle(&self);
     /// Waits until this node's manager differs from `known`, and returns the new one, if any.
-    async fn manager_after(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>>;
-    /// Whether this worker has retained its store from when it was a manager, and could resume from it ([`crate::state_dir::take_back`]).
-    fn has_kept_store(&self) -> bool;
+    async fn wait_manager_change(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>>;
+    /// Whether this worker has retained its store from when it was a manager, and could resume from it ([`crate::state_dir::restore_retained`]).
+    fn has_retained_store(&self) -> bool;
     /// Returns the node id.
     async fn init(&self, request: InitRequest) -> Result<String, ApiError>;
     async fn join(&self, request: JoinRequest) -> Result<(), ApiError>;
@@ -139,23 +139,23 @@ pub trait NodeDaemon: Send + Sync + 'static {
     /// What is wrong with this node's network, for `docker info`.
     fn warnings(&self) -> Vec<String>;
     /// This node's current assignments. They are also all that a worker knows about its networks.
-    fn items(&self) -> Arc<Items>;
+    fn assignments(&self) -> Arc<Assignments>;
     /// The ports that containers on overlays publish on this node, by the Engine's endpoint id.
     fn host_ports(&self) -> BTreeMap<String, Vec<HostPort>> {
         BTreeMap::new()
     }
     /// Maps the Engine id of each local network to its swarm network id.
-    fn twins(&self) -> Arc<BTreeMap<String, String>>;
-    /// Reserves an address on an attachable network (id or name) for a container about to be created, and ensures that the local network exists. `wished` holds static addresses, or is empty.
+    fn local_network_ids(&self) -> Arc<BTreeMap<String, String>>;
+    /// Reserves an address on an attachable network (id or name) for a container about to be created, and ensures that the local network exists. `requested` holds static addresses, or is empty.
     async fn attach(
         &self,
         network: &str,
         names: Vec<String>,
         links: BTreeMap<String, String>,
-        wished: &Addresses,
+        requested: &Addresses,
     ) -> Result<GrantedAttachment, ApiError>;
     /// Binds a reservation to the container that was created.
-    async fn attached(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError>;
+    async fn confirm_attachment(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError>;
     /// Releases a reservation, for example after a failed create.
     async fn detach(&self, attachment_id: &str) -> Result<(), ApiError>;
     /// Connects to a port inside the container of a task of this node.
@@ -175,11 +175,11 @@ pub trait NodeDaemon: Send + Sync + 'static {
         IngressStatus::default()
     }
     /// The resource usage of this node and its tasks.
-    async fn measure(&self) -> Option<Measure> {
+    async fn measure(&self) -> Option<NodeUsageStats> {
         None
     }
     /// Where this node serves the swarm's DNS zones. `None` if its network is not up.
-    async fn dns_status(&self) -> Option<Answering> {
+    async fn dns_status(&self) -> Option<ZoneServerStatus> {
         None
     }
     /// Measures volumes and folders of this node. Commas separate the `names`.
@@ -187,11 +187,11 @@ pub trait NodeDaemon: Send + Sync + 'static {
         None
     }
     /// The body of `GET /skep/<path>`, which the `skep` command reads. `None` if there is no such endpoint. Served with any API version prefix or none, and never forwarded to the Engine.
-    async fn page(&self, path: &str) -> Option<serde_json::Value>;
+    async fn handle_get(&self, path: &str) -> Option<serde_json::Value>;
     /// Subscribes to this node's network flows, for as long as the receiver lives.
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError>;
     /// Handles `POST /skep/<path>` on this node, and returns the response body. `None` if there is no such endpoint.
-    async fn order(&self, path: &str) -> Option<Result<serde_json::Value, ApiError>>;
+    async fn handle_post(&self, path: &str) -> Option<Result<serde_json::Value, ApiError>>;
     /// Handles `POST /skep/backups`, which the volume backup commands send to a manager.
     async fn backups(&self, _request: serde_json::Value) -> Result<serde_json::Value, ApiError> {
         Err(ApiError {

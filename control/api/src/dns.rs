@@ -8,41 +8,43 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use skep_model::Node;
 use skep_model::api::dns::{AddZone, ZoneAdded, ZoneList, ZoneRemoved, ZoneServer};
-use skep_orchestrator::network::zones::{Answering, LABEL, parse, rival, with, without, zones};
+use skep_orchestrator::network::zones::{
+    LABEL, ZoneServerStatus, add_zone, parse, port_conflict_for_zone, remove_zone, zones,
+};
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::time::timeout;
 
-use crate::answer::{Answer, bad_request, fail, ok, read_own_json};
+use crate::answer::{ApiResult, api_error, bad_request, ok, read_skep_json};
 use crate::daemon::ApiError;
 use crate::io::engine::read_from_node;
 use crate::swarm::set_labels;
 use crate::{Api, visits};
 
 /// The endpoint where a node reports the state of its DNS ports.
-const PAGE: &str = "dns/answering";
-const PATIENCE: Duration = Duration::from_secs(3);
+const STATUS_ENDPOINT: &str = "dns/answering";
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub async fn answer(api: &Api, method: &str, rest: &[&str], body: Incoming) -> Answer {
+pub async fn handle(api: &Api, method: &str, rest: &[&str], body: Incoming) -> ApiResult {
     match (method, rest) {
         ("GET", []) => list(api).await,
         ("POST", []) => add(api, body).await,
         ("DELETE", [name]) => remove(api, name).await,
-        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
     }
 }
 
 /// `GET /skep/dns/zones`: the zones, and for each node the addresses where it serves them, or why it does not.
-async fn list(api: &Api) -> Answer {
+async fn list(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let zones = zones(&state);
     let nodes = match zones.is_empty() {
         true => Vec::new(),
-        false => ask_all(api, &state).await.into_iter().map(row).collect(),
+        false => query_all_nodes(api, &state).await.into_iter().map(row).collect(),
     };
     ok(&ZoneList { zones, nodes })
 }
 
-fn row((node, answering): (&Node, Result<Answering, String>)) -> ZoneServer {
+fn row((node, answering): (&Node, Result<ZoneServerStatus, String>)) -> ZoneServer {
     let (addresses, problems) = match answering {
         Ok(answering) => (answering.addresses, answering.obstacles),
         Err(error) => (Vec::new(), vec![error]),
@@ -55,19 +57,19 @@ fn row((node, answering): (&Node, Result<Answering, String>)) -> ZoneServer {
 }
 
 /// `POST /skep/dns/zones`
-async fn add(api: &Api, body: Incoming) -> Answer {
-    let AddZone { name } = read_own_json(body).await?;
+async fn add(api: &Api, body: Incoming) -> ApiResult {
+    let AddZone { name } = read_skep_json(body).await?;
     let (_, state) = api.fresh_state().await?;
-    let label = with(&zones(&state), &name).map_err(bad_request)?;
-    if let Some(text) = rival(&state) {
-        return Err(fail(StatusCode::CONFLICT, text));
+    let label = add_zone(&zones(&state), &name).map_err(bad_request)?;
+    if let Some(text) = port_conflict_for_zone(&state) {
+        return Err(api_error(StatusCode::CONFLICT, text));
     }
-    let (mut taken, mut silent) = (Vec::new(), Vec::new());
-    for (node, answering) in ask_all(api, &state).await {
+    let (mut taken, mut unreachable) = (Vec::new(), Vec::new());
+    for (node, answering) in query_all_nodes(api, &state).await {
         let name = node_name(node);
         match answering {
             Ok(answering) => taken.extend(answering.obstacles.iter().map(|text| format!("{name}: {text}"))),
-            Err(error) => silent.push(format!("{name}: {error}")),
+            Err(error) => unreachable.push(format!("{name}: {error}")),
         }
     }
     if !taken.is_empty() {
@@ -75,19 +77,19 @@ async fn add(api: &Api, body: Incoming) -> Answer {
             "nothing was changed, because not every node can answer:\n{}",
             taken.join("\n")
         );
-        return Err(fail(StatusCode::CONFLICT, text));
+        return Err(api_error(StatusCode::CONFLICT, text));
     }
     set_labels(api, vec![(LABEL, Some(label))]).await?;
     ok(&ZoneAdded {
         zone: parse(&name).unwrap_or_default(),
-        not_asked: silent,
+        not_asked: unreachable,
     })
 }
 
 /// `DELETE /skep/dns/zones/NAME`
-async fn remove(api: &Api, name: &str) -> Answer {
+async fn remove(api: &Api, name: &str) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
-    let label = without(&zones(&state), name).map_err(|error| fail(StatusCode::NOT_FOUND, error))?;
+    let label = remove_zone(&zones(&state), name).map_err(|error| api_error(StatusCode::NOT_FOUND, error))?;
     set_labels(api, vec![(LABEL, label)]).await?;
     ok(&ZoneRemoved {
         zone: parse(name).unwrap_or_default(),
@@ -95,25 +97,28 @@ async fn remove(api: &Api, name: &str) -> Answer {
 }
 
 /// Queries all nodes that are not down. The results are sorted by node name, and the errors are shown to users.
-async fn ask_all<'a>(api: &Api, state: &'a ClusterState) -> Vec<(&'a Node, Result<Answering, String>)> {
+async fn query_all_nodes<'a>(
+    api: &Api,
+    state: &'a ClusterState,
+) -> Vec<(&'a Node, Result<ZoneServerStatus, String>)> {
     let nodes = state.ready_nodes();
-    let asked = nodes.map(|node| async move {
-        let answer = timeout(PATIENCE, ask(api, &node.id)).await;
-        let answer = answer.unwrap_or_else(|_| Err("it does not answer".to_string()));
-        (&**node, answer)
+    let queries = nodes.map(|node| async move {
+        let result = timeout(NODE_TIMEOUT, query_node(api, &node.id)).await;
+        let result = result.unwrap_or_else(|_| Err("it does not answer".to_string()));
+        (&**node, result)
     });
-    let mut answers = join_all(asked).await;
-    answers.sort_by(|(one, _), (other, _)| node_name(one).cmp(node_name(other)));
-    answers
+    let mut results = join_all(queries).await;
+    results.sort_by(|(one, _), (other, _)| node_name(one).cmp(node_name(other)));
+    results
 }
 
-async fn ask(api: &Api, node_id: &str) -> Result<Answering, String> {
+async fn query_node(api: &Api, node_id: &str) -> Result<ZoneServerStatus, String> {
     if api.manager_id() == node_id {
         let own = api.daemon.dns_status().await;
         return own.ok_or_else(|| "its network is not up".to_string());
     }
-    let path = format!("/skep/{PAGE}");
-    let response = visits::page(api, node_id, &path).await;
+    let path = format!("/skep/{STATUS_ENDPOINT}");
+    let response = visits::get(api, node_id, &path).await;
     let response = response.map_err(|error: ApiError| error.message)?;
     let body = read_from_node(response.into_body(), &path).await;
     let body = body.map_err(|error| error.to_string())?;

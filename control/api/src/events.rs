@@ -19,20 +19,20 @@ use skep_orchestrator::state::ClusterState;
 use tokio::sync::mpsc;
 
 use crate::Api;
-use crate::answer::{Answer, BoxError, bad_request, channel_body, filters};
+use crate::answer::{ApiResult, BoxError, bad_request, channel_body, filters};
 use crate::core::change::{Event, changes};
 use crate::core::filter::Filters;
 use crate::core::query::Query;
-use crate::core::time::seconds;
-use crate::networks::overlays::twins;
-use crate::pass::{Call, pass_with, stream as pass_stream};
-use log::Span;
+use crate::core::time::parse_timestamp;
+use crate::networks::overlays::known_networks;
+use crate::pass::{ApiRequest, proxy_with_body, stream_response as pass_stream};
+use log::TimeRange;
 
 /// The number of lines buffered for a slow client. A full buffer blocks the Engine's stream. A client that misses more than [`log::HISTORY`] swarm events is disconnected, so that it resubscribes.
-const PENDING: usize = 64;
-const NO_LEADER_PAUSE: Duration = Duration::from_millis(100);
+const CHANNEL_CAPACITY: usize = 64;
+const NO_LEADER_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The max size of a line from the Engine, in bytes.
-const LINE_LIMIT: usize = 4 << 20;
+const MAX_LINE_SIZE: usize = 4 << 20;
 
 const FILTERS: [&str; 15] = [
     "config",
@@ -57,7 +57,7 @@ pub async fn watch(api: Arc<Api>) {
     let work = async {
         let mut manager = None;
         loop {
-            let other = api.daemon.manager_after(manager.as_ref());
+            let other = api.daemon.wait_manager_change(manager.as_ref());
             let now = match &manager {
                 Some(manager) => tokio::select! {
                     now = other => now,
@@ -77,14 +77,14 @@ pub async fn watch(api: Arc<Api>) {
 async fn watch_manager(api: &Api, manager: &Manager) -> Infallible {
     // A manager that has just started must first catch up with the log.
     while manager.barrier().await.is_err() {
-        tokio::time::sleep(NO_LEADER_PAUSE).await;
+        tokio::time::sleep(NO_LEADER_RETRY_DELAY).await;
     }
     let mut states = manager.state();
     let mut seen: Arc<ClusterState> = states.borrow_and_update().clone();
     while states.changed().await.is_ok() {
         let state = states.borrow_and_update().clone();
         for event in changes(&seen, &state, now()) {
-            api.events.tell(event);
+            api.events.publish(event);
         }
         seen = state;
     }
@@ -98,34 +98,34 @@ pub(super) fn now() -> Timestamp {
 }
 
 /// Serves `/events`. The response ends when the Engine's stream does (`until`).
-pub async fn stream(api: &Arc<Api>, mut call: Call, query: &Query) -> Answer {
+pub async fn stream(api: &Arc<Api>, mut call: ApiRequest, query: &Query) -> ApiResult {
     let filters = filters(query, &FILTERS)?;
     let time = |key: &str| match query.get(key) {
         "" => Ok(None),
-        text => match seconds(text) {
+        text => match parse_timestamp(text) {
             Some(time) => Ok(Some(time)),
             None => Err(bad_request(format!("invalid value for {key:?}: {text}"))),
         },
     };
-    let span = Span {
+    let span = TimeRange {
         since: time("since")?,
         until: time("until")?,
     };
-    let known = twins(api.daemon.as_ref());
+    let local_networks = known_networks(api.daemon.as_ref());
     let mut engine_query = query.clone();
     if query.has("filters") {
-        let mut asked = filters.clone();
-        asked.set_if_there("network", |network| known.engine_id(network));
-        engine_query.set("filters", asked.encode());
+        let mut requested = filters.clone();
+        requested.map_values("network", |network| local_networks.engine_id(network));
+        engine_query.set("filters", requested.encode());
     }
     call.query = engine_query.encode();
     call.request.headers_mut().remove("accept");
-    let response = pass_with(api, call, Vec::new()).await?;
+    let response = proxy_with_body(api, call, Vec::new()).await?;
     if response.status() != StatusCode::OK {
         return Ok(pass_stream(response));
     }
     let (mut parts, body) = response.into_parts();
-    let (sender, receiver) = mpsc::channel(PENDING);
+    let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(merge(Arc::clone(api), body, filters, span, sender));
 
     parts.headers.remove(CONTENT_LENGTH);
@@ -141,13 +141,13 @@ async fn merge(
     api: Arc<Api>,
     mut engine: Incoming,
     filters: Filters,
-    span: Span,
+    span: TimeRange,
     sender: mpsc::Sender<Result<Bytes, BoxError>>,
 ) {
-    let (past, mut swarm) = api.events.follow(span);
-    let mut rest = Vec::new();
-    for event in past.iter().filter(|event| event.passes(&filters)) {
-        if sender.send(Ok(line(event))).await.is_err() {
+    let (history, mut swarm) = api.events.subscribe(span);
+    let mut buffer = Vec::new();
+    for event in history.iter().filter(|event| event.matches(&filters)) {
+        if sender.send(Ok(encode_line(event))).await.is_err() {
             return;
         }
     }
@@ -156,8 +156,8 @@ async fn merge(
             () = sender.closed() => return,
             () = api.shutdown.cancelled() => return,
             event = swarm.recv() => match event {
-                Ok(event) if span.holds(event.at) && event.passes(&filters) => {
-                    if sender.send(Ok(line(&event))).await.is_err() {
+                Ok(event) if span.contains(event.at) && event.matches(&filters) => {
+                    if sender.send(Ok(encode_line(&event))).await.is_err() {
                         return;
                     }
                 }
@@ -169,9 +169,9 @@ async fn merge(
             },
             frame = engine.frame() => match frame {
                 Some(Ok(frame)) => {
-                    rest.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
-                    let lines = engine_lines(&api, &mut rest);
-                    if rest.len() > LINE_LIMIT || (!lines.is_empty() && sender.send(Ok(lines)).await.is_err()) {
+                    buffer.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
+                    let lines = take_engine_lines(&api, &mut buffer);
+                    if buffer.len() > MAX_LINE_SIZE || (!lines.is_empty() && sender.send(Ok(lines)).await.is_err()) {
                         return;
                     }
                 }
@@ -185,28 +185,28 @@ async fn merge(
     }
 }
 
-fn line(event: &Event) -> Bytes {
-    let mut text = event.shape().to_string();
+fn encode_line(event: &Event) -> Bytes {
+    let mut text = event.to_json().to_string();
     text.push('\n');
     Bytes::from(text)
 }
 
-/// Takes the complete lines from `rest`. Replaces the ids of local networks, and drops their create and remove events.
-fn engine_lines(api: &Api, rest: &mut Vec<u8>) -> Bytes {
-    let Some(end) = rest.iter().rposition(|byte| *byte == b'\n') else {
+/// Takes the complete lines from `buffer`. Replaces the ids of local networks, and drops their create and remove events.
+fn take_engine_lines(api: &Api, buffer: &mut Vec<u8>) -> Bytes {
+    let Some(end) = buffer.iter().rposition(|byte| *byte == b'\n') else {
         return Bytes::new();
     };
-    let tail = rest.split_off(end + 1);
-    let whole = std::mem::replace(rest, tail);
-    let known = twins(api.daemon.as_ref());
-    if known.is_empty() {
-        return Bytes::from(whole);
+    let tail = buffer.split_off(end + 1);
+    let complete = std::mem::replace(buffer, tail);
+    let local_networks = known_networks(api.daemon.as_ref());
+    if local_networks.is_empty() {
+        return Bytes::from(complete);
     }
-    let mut out = Vec::with_capacity(whole.len());
-    for text in whole.split_inclusive(|byte| *byte == b'\n') {
+    let mut out = Vec::with_capacity(complete.len());
+    for text in complete.split_inclusive(|byte| *byte == b'\n') {
         match serde_json::from_slice(text) {
             Ok(mut event) => {
-                if known.rewrite_event(&mut event) {
+                if local_networks.rewrite_event(&mut event) {
                     out.extend_from_slice(event.to_string().as_bytes());
                     out.push(b'\n');
                 }

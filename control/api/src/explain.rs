@@ -5,29 +5,29 @@ use skep_orchestrator::explain;
 use skep_orchestrator::state::{ClusterState, is_wanted};
 
 use crate::Api;
-use crate::answer::{Answer, fail, ok};
+use crate::answer::{ApiResult, api_error, ok};
 use crate::core::find;
 use crate::events::now;
 
 /// `reference` is a service's name or id, or a task's id, container name or slot name such as `web.3`.
-pub async fn show(api: &Api, reference: &str) -> Answer {
+pub async fn show(api: &Api, reference: &str) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
-    let told = if let Ok(service) = find::service(&state, reference) {
+    let explanations = if let Ok(service) = find::service(&state, reference) {
         explain::service(&state, service, now())
-    } else if let Some(task) = in_slot(&state, reference) {
+    } else if let Some(task) = task_in_slot(&state, reference) {
         vec![explain::task(&state, task, now())]
     } else if let Ok(task) = find::task(&state, reference) {
         vec![explain::task(&state, task, now())]
     } else {
         let text =
             format!("no service or task is called {reference}: 'docker service ps SERVICE' lists tasks");
-        return Err(fail(hyper::StatusCode::NOT_FOUND, text));
+        return Err(api_error(hyper::StatusCode::NOT_FOUND, text));
     };
-    ok(&told)
+    ok(&explanations)
 }
 
 /// The current task of `SERVICE.SLOT`.
-fn in_slot<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Task> {
+fn task_in_slot<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Task> {
     let (name, slot) = reference.rsplit_once('.')?;
     let slot: u64 = slot.parse().ok()?;
     let tasks = state.tasks.values().map(|task| &**task);

@@ -13,41 +13,41 @@ use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::answer::{Answer, BoxError, channel_body, manager, typed};
+use crate::answer::{ApiResult, BoxError, channel_body, require_manager, with_content_type};
 use crate::daemon::ApiError;
 use crate::{Api, visits};
 
 /// The number of line batches buffered for a slow reader. Further batches are dropped.
-const PENDING: usize = 64;
+const CHANNEL_CAPACITY: usize = 64;
 /// How often an empty line is sent. A failed write reveals that the reader has disconnected.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How soon a new node is noticed.
-const LOOK: Duration = Duration::from_secs(1);
+const NODE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before retrying a node that did not respond, or whose stream ended.
-const PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The max size of a line from another node, in bytes.
-const LINE_LIMIT: usize = 1 << 16;
+const MAX_LINE_SIZE: usize = 1 << 16;
 
 /// Complete lines, each a [`Flow`] as JSON. Dropping the receiver ends the subscription.
 pub type Lines = mpsc::Receiver<Bytes>;
 
 /// `GET /skep/flow`
-pub async fn own(api: &Arc<Api>) -> Answer {
-    let (sender, lines) = mpsc::channel(PENDING);
+pub async fn stream_local(api: &Arc<Api>) -> ApiResult {
+    let (sender, lines) = mpsc::channel(CHANNEL_CAPACITY);
     let flows = api.daemon.flows().await?;
-    tokio::spawn(write(flows, sender));
+    tokio::spawn(forward_local(flows, sender));
     Ok(stream(api, lines))
 }
 
 /// `GET /skep/flows`
-pub async fn show(api: &Arc<Api>) -> Answer {
-    Ok(stream(api, all(api)?))
+pub async fn stream_all(api: &Arc<Api>) -> ApiResult {
+    Ok(stream(api, subscribe_all(api)?))
 }
 
 /// Subscribes to the flows of all nodes, including nodes that join later. The stream continues when a node goes away.
-pub fn all(api: &Arc<Api>) -> Result<Lines, ApiError> {
-    manager(api.daemon.membership())?;
-    let (sender, lines) = mpsc::channel(PENDING);
+pub fn subscribe_all(api: &Arc<Api>) -> Result<Lines, ApiError> {
+    require_manager(api.daemon.membership())?;
+    let (sender, lines) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(merge(Arc::clone(api), sender));
     Ok(lines)
 }
@@ -56,14 +56,14 @@ fn stream(api: &Api, mut lines: Lines) -> Response<crate::answer::Body> {
     let (sender, frames) = mpsc::channel::<Result<Bytes, BoxError>>(1);
     let shutdown = api.shutdown.clone();
     tokio::spawn(async move {
-        let mut signs = interval(SIGN_OF_LIFE);
+        let mut keepalive = interval(KEEPALIVE_INTERVAL);
         loop {
             let next = tokio::select! {
                 lines = lines.recv() => match lines {
                     Some(lines) => lines,
                     None => return,
                 },
-                _ = signs.tick() => Bytes::from_static(b"\n"),
+                _ = keepalive.tick() => Bytes::from_static(b"\n"),
                 () = sender.closed() => return,
                 () = shutdown.cancelled() => return,
             };
@@ -72,18 +72,18 @@ fn stream(api: &Api, mut lines: Lines) -> Response<crate::answer::Body> {
             }
         }
     });
-    typed(StatusCode::OK, "application/x-ndjson", channel_body(frames))
+    with_content_type(StatusCode::OK, "application/x-ndjson", channel_body(frames))
 }
 
 /// Encodes this node's flows as lines, until they end or the reader disconnects.
-async fn write(mut flows: broadcast::Receiver<Arc<Vec<Flow>>>, sender: mpsc::Sender<Bytes>) {
+async fn forward_local(mut flows: broadcast::Receiver<Arc<Vec<Flow>>>, sender: mpsc::Sender<Bytes>) {
     loop {
         let batch = tokio::select! {
             batch = flows.recv() => batch,
             () = sender.closed() => return,
         };
         match batch {
-            Ok(batch) => put(&sender, lines_of(&batch)),
+            Ok(batch) => send_or_drop(&sender, encode_lines(&batch)),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
                 tracing::debug!(missed, "a reader of flows was too slow");
             }
@@ -92,7 +92,7 @@ async fn write(mut flows: broadcast::Receiver<Arc<Vec<Flow>>>, sender: mpsc::Sen
     }
 }
 
-fn lines_of(flows: &[Flow]) -> Bytes {
+fn encode_lines(flows: &[Flow]) -> Bytes {
     let mut text = Vec::new();
     for flow in flows {
         match serde_json::to_vec(flow) {
@@ -107,7 +107,7 @@ fn lines_of(flows: &[Flow]) -> Bytes {
 }
 
 /// Flows are samples, so a slow reader may miss some.
-fn put(sender: &mpsc::Sender<Bytes>, lines: Bytes) {
+fn send_or_drop(sender: &mpsc::Sender<Bytes>, lines: Bytes) {
     if !lines.is_empty() && sender.try_send(lines).is_err() {
         tracing::debug!("a reader of flows was too slow, or has gone");
     }
@@ -119,16 +119,16 @@ async fn merge(api: Arc<Api>, sender: mpsc::Sender<Bytes>) {
     loop {
         let ready = ready_nodes(&api);
         readers.retain(|node, (began, reader)| {
-            ready.contains(node) && !(reader.is_finished() && began.elapsed() > PAUSE)
+            ready.contains(node) && !(reader.is_finished() && began.elapsed() > RETRY_DELAY)
         });
         for node in ready {
             readers.entry(node.clone()).or_insert_with(|| {
-                let work = read(Arc::clone(&api), node, sender.clone());
+                let work = read_node(Arc::clone(&api), node, sender.clone());
                 (Instant::now(), AbortOnDropHandle::new(tokio::spawn(work)))
             });
         }
         tokio::select! {
-            () = sleep(LOOK) => {}
+            () = sleep(NODE_POLL_INTERVAL) => {}
             () = sender.closed() => return,
             () = api.shutdown.cancelled() => return,
         }
@@ -137,7 +137,7 @@ async fn merge(api: Arc<Api>, sender: mpsc::Sender<Bytes>) {
 
 /// Empty if this node is no longer a manager.
 fn ready_nodes(api: &Api) -> Vec<String> {
-    let Ok(manager) = manager(api.daemon.membership()) else {
+    let Ok(manager) = require_manager(api.daemon.membership()) else {
         return Vec::new();
     };
     let state = manager.state().borrow().clone();
@@ -145,30 +145,30 @@ fn ready_nodes(api: &Api) -> Vec<String> {
     ready.map(|node| node.id.clone()).collect()
 }
 
-async fn read(api: Arc<Api>, node_id: String, sender: mpsc::Sender<Bytes>) {
+async fn read_node(api: Arc<Api>, node_id: String, sender: mpsc::Sender<Bytes>) {
     let ended = if api.manager_id() == node_id {
         match api.daemon.flows().await {
-            Ok(flows) => return write(flows, sender).await,
+            Ok(flows) => return forward_local(flows, sender).await,
             Err(error) => Err(error),
         }
     } else {
-        read_other(&api, &node_id, &sender).await
+        read_remote(&api, &node_id, &sender).await
     };
     if let Err(error) = ended {
         tracing::debug!(error = %chain(&error), node_id, "cannot read the flows of a node");
     }
 }
 
-async fn read_other(api: &Api, node_id: &str, sender: &mpsc::Sender<Bytes>) -> Result<(), ApiError> {
-    let mut body = visits::page(api, node_id, "/skep/flow").await?.into_body();
-    let mut rest = BytesMut::new();
+async fn read_remote(api: &Api, node_id: &str, sender: &mpsc::Sender<Bytes>) -> Result<(), ApiError> {
+    let mut body = visits::get(api, node_id, "/skep/flow").await?.into_body();
+    let mut buffer = BytesMut::new();
     while let Some(Ok(frame)) = body.frame().await {
         let Ok(data) = frame.into_data() else { continue };
-        rest.extend_from_slice(&data);
-        if let Some(end) = rest.iter().rposition(|byte| *byte == b'\n') {
-            put(sender, whole_lines(rest.split_to(end + 1).freeze()));
+        buffer.extend_from_slice(&data);
+        if let Some(end) = buffer.iter().rposition(|byte| *byte == b'\n') {
+            send_or_drop(sender, strip_keepalives(buffer.split_to(end + 1).freeze()));
         }
-        if rest.len() > LINE_LIMIT {
+        if buffer.len() > MAX_LINE_SIZE {
             break;
         }
     }
@@ -176,7 +176,7 @@ async fn read_other(api: &Api, node_id: &str, sender: &mpsc::Sender<Bytes>) -> R
 }
 
 /// Strips leading empty lines, which are keepalives.
-fn whole_lines(mut lines: Bytes) -> Bytes {
+fn strip_keepalives(mut lines: Bytes) -> Bytes {
     while lines.first() == Some(&b'\n') {
         lines.advance(1);
     }

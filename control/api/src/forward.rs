@@ -8,42 +8,43 @@ use hyper::{Response, StatusCode};
 use skep_orchestrator::state::{node_name, task_name};
 
 use crate::Api;
-use crate::answer::{Answer, bad_request, empty_body, fail};
+use crate::answer::{ApiResult, api_error, bad_request, empty_body};
 use crate::core::query::Query;
-use crate::core::visit::{container_of, forwarded};
-use crate::pass::{Call, bridge};
+use crate::core::visit::{forward_target, task_container_id};
+use crate::pass::{ApiRequest, bridge};
 use crate::visits::{self, Caller};
 
 /// The response header that names the task and its node, for display.
-const TASK: &str = "Skep-Task";
+const TASK_HEADER: &str = "Skep-Task";
 
-pub async fn open(api: &Arc<Api>, reference: &str, query: &Query, call: Call) -> Answer {
+pub async fn open(api: &Arc<Api>, reference: &str, query: &Query, call: ApiRequest) -> ApiResult {
     let port = query.get("port").parse::<u16>();
     let port = port.ok().filter(|port| *port != 0);
     let port = port.ok_or_else(|| bad_request("port must be a number from 1 to 65535"))?;
     // A manager has already resolved the task.
     if let Some(Caller::Manager(_)) = call.request.extensions().get() {
-        return here(api, reference, port, call).await;
+        return open_local(api, reference, port, call).await;
     }
     let (_, state) = api.fresh_state().await?;
     let own_id = api.manager_id();
-    let task = forwarded(&state, reference, &own_id).map_err(|text| fail(StatusCode::NOT_FOUND, text))?;
+    let task =
+        forward_target(&state, reference, &own_id).map_err(|text| api_error(StatusCode::NOT_FOUND, text))?;
     let node = state.nodes.get(&task.node_id);
     let node = node.map_or(task.node_id.as_str(), |node| node_name(node));
-    let place = format!("{} on node {node}", task_name(task));
-    let mut answer = if task.node_id == own_id {
-        let answer = here(api, container_of(task), port, call).await;
-        answer.map_err(|error| fail(StatusCode::BAD_GATEWAY, format!("{place}: {error}")))?
+    let description = format!("{} on node {node}", task_name(task));
+    let mut response = if task.node_id == own_id {
+        let response = open_local(api, task_container_id(task), port, call).await;
+        response.map_err(|error| api_error(StatusCode::BAD_GATEWAY, format!("{description}: {error}")))?
     } else {
         visits::forward(api, &state, task, port, call).await?
     };
-    if let Ok(place) = HeaderValue::from_str(&place) {
-        answer.headers_mut().insert(TASK, place);
+    if let Ok(description) = HeaderValue::from_str(&description) {
+        response.headers_mut().insert(TASK_HEADER, description);
     }
-    Ok(answer)
+    Ok(response)
 }
 
-async fn here(api: &Api, container_id: &str, port: u16, mut call: Call) -> Answer {
+async fn open_local(api: &Api, container_id: &str, port: u16, mut call: ApiRequest) -> ApiResult {
     let client = hyper::upgrade::on(&mut call.request);
     if !call.request.headers().contains_key(UPGRADE) {
         return Err(bad_request("the client must ask for an upgrade to tcp"));
@@ -52,11 +53,11 @@ async fn here(api: &Api, container_id: &str, port: u16, mut call: Call) -> Answe
     bridge(api, client, async move { Ok(task) });
     let mut response = Response::new(empty_body());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    upgrade(response.headers_mut());
+    set_upgrade_headers(response.headers_mut());
     Ok(response)
 }
 
-fn upgrade(headers: &mut HeaderMap) {
+fn set_upgrade_headers(headers: &mut HeaderMap) {
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static("tcp"));
 }

@@ -4,19 +4,19 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use skep_model::{ExposedItem, HostItem, Task, v4};
-use skep_orchestrator::gateway::{no_network, routes};
+use skep_model::{ExposedServiceAssignment, HostResolution, Task, v4};
+use skep_orchestrator::gateway::{no_network_error, routes};
 use skep_orchestrator::state::{ClusterState, serves};
 
 use crate::Api;
-use crate::answer::{Answer, ok};
+use crate::answer::{ApiResult, ok};
 
-pub async fn show(api: &Api) -> Answer {
+pub async fn show(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
-    ok(&page(&state))
+    ok(&gateway_json(&state))
 }
 
-fn page(state: &ClusterState) -> Value {
+fn gateway_json(state: &ClusterState) -> Value {
     let items = routes(state);
     let mut tasks: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
     for task in state.tasks.values().filter(|task| serves(state, task)) {
@@ -24,7 +24,7 @@ fn page(state: &ClusterState) -> Value {
     }
     let services = items.exposed.values();
     let services = services.map(|service| {
-        one(
+        service_json(
             service,
             &tasks.remove(service.service_id.as_str()).unwrap_or_default(),
         )
@@ -47,7 +47,7 @@ fn page(state: &ClusterState) -> Value {
 }
 
 /// Uses the format in which the nodes' gateways receive a service: see `ingress/src/feed.rs`.
-fn one(service: &ExposedItem, tasks: &[&Task]) -> Value {
+fn service_json(service: &ExposedServiceAssignment, tasks: &[&Task]) -> Value {
     let on_overlay = tasks.iter().filter_map(|task| {
         let mut networks = task.networks.iter();
         let network = networks.find(|network| network.network_id == service.network_id)?;
@@ -57,8 +57,8 @@ fn one(service: &ExposedItem, tasks: &[&Task]) -> Value {
     let on_host =
         on_host.map(|task| json!({"task_id": task.task_id, "address": task.address.ip().to_string()}));
     let obstacle = match &service.on_host {
-        Some(on_host) => on_host.obstacle.clone(),
-        None if service.network_id.is_empty() => no_network(&service.name),
+        Some(on_host) => on_host.error.clone(),
+        None if service.network_id.is_empty() => no_network_error(&service.name),
         None => String::new(),
     };
     json!({
@@ -74,12 +74,12 @@ fn one(service: &ExposedItem, tasks: &[&Task]) -> Value {
     })
 }
 
-fn hosts(hosts: &BTreeMap<String, HostItem>) -> Value {
-    let one = |host: &HostItem| json!({"meant": host.meant, "obstacle": host.obstacle});
+fn hosts(hosts: &BTreeMap<String, HostResolution>) -> Value {
+    let host_json = |host: &HostResolution| json!({"meant": host.display_names, "obstacle": host.error});
     Value::Object(
         hosts
             .iter()
-            .map(|(name, host)| (name.clone(), one(host)))
+            .map(|(name, host)| (name.clone(), host_json(host)))
             .collect(),
     )
 }

@@ -7,11 +7,11 @@ use prost::Message;
 use skep_model::{Change, Command};
 
 use crate::Api;
-use crate::answer::{Answer, bad_request, empty, read_bytes};
+use crate::answer::{ApiResult, bad_request, empty, read_bytes};
 
 /// The body is an encoded [`Command`]. Only its change is used.
-pub async fn propose(api: &Api, mut body: Incoming) -> Answer {
-    api.daemon.started().await;
+pub async fn propose(api: &Api, mut body: Incoming) -> ApiResult {
+    api.daemon.wait_started().await;
     let command = Command::decode(read_bytes(&mut body).await?);
     let command = command.map_err(|error| bad_request(format!("the body is not a command: {error}")))?;
     let Some(

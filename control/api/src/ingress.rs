@@ -13,29 +13,31 @@ use skep_model::id::object_id;
 use skep_model::{
     Change, CreateIngressAddress, IngressAddressSpec, MoveIngressAddress, RemoveIngressAddress,
 };
-use skep_orchestrator::network::ingress::bare_text;
+use skep_orchestrator::network::ingress::format_ip;
 use skep_orchestrator::network::{allow, ingress_ipv6};
 use skep_orchestrator::state::{node_name, uses_ingress};
 
 use crate::Api;
-use crate::answer::{Answer, bad_request, empty, json as json_answer, look_up, manager, ok, read_own_json};
+use crate::answer::{
+    ApiResult, bad_request, empty, json as json_answer, look_up, ok, read_skep_json, require_manager,
+};
 use crate::core::find;
 use crate::core::shape::ingress::addresses;
 use crate::swarm::set_label;
 
-pub fn list(api: &Api) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+pub fn list(api: &Api) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let state = manager.state().borrow().clone();
     ok(&addresses(&state))
 }
 
-pub async fn create(api: &Api, body: Incoming) -> Answer {
+pub async fn create(api: &Api, body: Incoming) -> ApiResult {
     let AddAddress {
         address,
         interface,
         constraints,
-    } = read_own_json(body).await?;
-    let manager = manager(api.daemon.membership())?;
+    } = read_skep_json(body).await?;
+    let manager = require_manager(api.daemon.membership())?;
     let id = object_id(rand::random());
     let create = CreateIngressAddress {
         id: id.clone(),
@@ -50,8 +52,8 @@ pub async fn create(api: &Api, body: Incoming) -> Answer {
     json_answer(StatusCode::CREATED, &AddressAdded { id, address })
 }
 
-pub async fn remove(api: &Api, reference: &str) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+pub async fn remove(api: &Api, reference: &str) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let (_, address) = look_up(&manager, |state| find::ingress_address(state, reference)).await?;
     let id = address.id.clone();
     let remove = Change::RemoveIngressAddress(RemoveIngressAddress { id });
@@ -59,9 +61,9 @@ pub async fn remove(api: &Api, reference: &str) -> Answer {
     empty(StatusCode::OK)
 }
 
-pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> Answer {
-    let target: MoveAddress = read_own_json(body).await?;
-    let manager = manager(api.daemon.membership())?;
+pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> ApiResult {
+    let target: MoveAddress = read_skep_json(body).await?;
+    let manager = require_manager(api.daemon.membership())?;
     let (_, address) = look_up(&manager, |state| find::ingress_address(state, reference)).await?;
     let (_, node) = look_up(&manager, |state| find::node(state, &target.node)).await?;
     let change = MoveIngressAddress {
@@ -70,26 +72,28 @@ pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> Answer {
     };
     manager.propose(Change::MoveIngressAddress(change)).await?;
     ok(&AddressMoved {
-        address: bare_text(&address),
+        address: format_ip(&address),
         node: node_name(&node).to_string(),
     })
 }
 
 /// `GET /skep/ingress/allow`: the swarm's default, and the services with a label of their own.
-pub async fn allowed(api: &Api) -> Answer {
+pub async fn allowed(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
-    let default = allow::default(&state);
-    let services = allow::own(&state).into_iter().map(|own| ServiceAllowList {
-        service: own.service.to_string(),
-        allow: words(&own.networks),
-    });
+    let default = allow::default_networks(&state);
+    let services = allow::service_overrides(&state)
+        .into_iter()
+        .map(|own| ServiceAllowList {
+            service: own.service.to_string(),
+            allow: format_networks(&own.networks),
+        });
     ok(&AllowLists {
-        allow: words(&default),
+        allow: format_networks(&default),
         services: services.collect(),
     })
 }
 
-fn words(networks: &[IpNet]) -> Vec<String> {
+fn format_networks(networks: &[IpNet]) -> Vec<String> {
     match networks {
         [] => vec![allow::ALL.to_string()],
         _ => networks.iter().map(ToString::to_string).collect(),
@@ -97,16 +101,16 @@ fn words(networks: &[IpNet]) -> Vec<String> {
 }
 
 /// `POST /skep/ingress/allow`: sets the swarm's label, for which the docker CLI has no option. Responds like `GET`.
-pub async fn allow(api: &Api, body: Incoming) -> Answer {
-    let body: SetAllowList = read_own_json(body).await?;
+pub async fn allow(api: &Api, body: Incoming) -> ApiResult {
+    let body: SetAllowList = read_skep_json(body).await?;
     let networks = allow::parse(&body.allow).map_err(bad_request)?;
-    let value = (!networks.is_empty()).then(|| words(&networks).join(","));
+    let value = (!networks.is_empty()).then(|| format_networks(&networks).join(","));
     set_label(api, allow::LABEL, value).await?;
     allowed(api).await
 }
 
 /// `GET /skep/ingress/ipv6`: the swarm's default, and the result for each service with a port in the routing mesh.
-pub async fn ipv6(api: &Api) -> Answer {
+pub async fn ipv6(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let mut services: Vec<_> = state
         .services
@@ -119,14 +123,14 @@ pub async fn ipv6(api: &Api) -> Answer {
         enabled: ingress_ipv6::is_enabled(&state, service),
     });
     ok(&Ipv6Status {
-        enabled: ingress_ipv6::default(&state),
+        enabled: ingress_ipv6::is_enabled_by_default(&state),
         services: services.collect(),
     })
 }
 
 /// `POST /skep/ingress/ipv6`: sets the swarm's default. Responds like `GET`.
-pub async fn set_ipv6(api: &Api, body: Incoming) -> Answer {
-    let body: SetIpv6 = read_own_json(body).await?;
+pub async fn set_ipv6(api: &Api, body: Incoming) -> ApiResult {
+    let body: SetIpv6 = read_skep_json(body).await?;
     set_label(api, ingress_ipv6::LABEL, Some(body.enabled.to_string())).await?;
     ipv6(api).await
 }

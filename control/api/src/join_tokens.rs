@@ -10,25 +10,27 @@ use skep_manager::token;
 use skep_model::api::tokens::{CreateToken, TokenCreated, TokenInfo};
 use skep_model::duration;
 use skep_model::id::object_id;
-use skep_model::{Change, CreateJoinToken, JoinToken, RemoveJoinToken, Role, Timestamp, Word};
+use skep_model::{Change, CreateJoinToken, JoinToken, RemoveJoinToken, Role, StringEnum, Timestamp};
 
 use crate::Api;
-use crate::answer::{Answer, bad_request, empty, json as json_answer, manager, ok, read_own_json};
-use crate::core::shape::time;
+use crate::answer::{
+    ApiResult, bad_request, empty, json as json_answer, ok, read_skep_json, require_manager,
+};
+use crate::core::shape::format_time;
 use crate::daemon::ApiError;
 
-fn role(word: &str) -> Result<Role, ApiError> {
-    match word {
+fn parse_role(text: &str) -> Result<Role, ApiError> {
+    match text {
         "worker" => Ok(Role::Worker),
         "manager" => Ok(Role::Manager),
         _ => Err(bad_request(format!(
-            "invalid role {word}: expected worker or manager"
+            "invalid role {text}: expected worker or manager"
         ))),
     }
 }
 
 /// The expiry time of a token created now, or 0 for never.
-fn end(expires: Option<&str>) -> Result<Timestamp, ApiError> {
+fn expiry_time(expires: Option<&str>) -> Result<Timestamp, ApiError> {
     let Some(text) = expires else { return Ok(0) };
     match duration::parse(text) {
         Some(time) if time > 0 => Ok(Clock::default().now().saturating_add(time)),
@@ -38,30 +40,30 @@ fn end(expires: Option<&str>) -> Result<Timestamp, ApiError> {
     }
 }
 
-pub async fn list(api: &Api) -> Answer {
+pub async fn list(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let now = Clock::default().now();
     let tokens = state.cluster.iter().flat_map(|cluster| &cluster.join_tokens);
-    let shown = tokens.filter(|token| token.is_valid(now)).map(|token| TokenInfo {
+    let rows = tokens.filter(|token| token.is_valid(now)).map(|token| TokenInfo {
         id: token.id.clone(),
-        role: token.role().word().to_string(),
+        role: token.role().as_str().to_string(),
         uses_left: token.uses_left,
-        created_at: time(token.created_at),
-        expires_at: (token.expires_at != 0).then(|| time(token.expires_at)),
+        created_at: format_time(token.created_at),
+        expires_at: (token.expires_at != 0).then(|| format_time(token.expires_at)),
     });
-    ok(&shown.collect::<Vec<_>>())
+    ok(&rows.collect::<Vec<_>>())
 }
 
 /// Responds with the token, which is not stored anywhere, and the address to join.
-pub async fn create(api: &Api, body: Incoming) -> Answer {
-    let new: CreateToken = read_own_json(body).await?;
-    let (role, expires_at) = (role(&new.role)?, end(new.expires.as_deref())?);
+pub async fn create(api: &Api, body: Incoming) -> ApiResult {
+    let new: CreateToken = read_skep_json(body).await?;
+    let (role, expires_at) = (parse_role(&new.role)?, expiry_time(new.expires.as_deref())?);
     if new.uses == Some(0) {
         return Err(bad_request("a token must have at least one use"));
     }
     let (manager, state) = api.fresh_state().await?;
     let root = state.cluster.as_ref().map_or("", |cluster| &cluster.root_ca_cert);
-    let text = token::make(root, rand::random());
+    let text = token::generate(root, rand::random());
     let record = JoinToken {
         id: object_id(rand::random()),
         role: role as i32,
@@ -70,7 +72,7 @@ pub async fn create(api: &Api, body: Incoming) -> Answer {
         expires_at,
         uses_left: new.uses,
     };
-    let answer = TokenCreated {
+    let response = TokenCreated {
         id: record.id.clone(),
         token: text,
         address: state
@@ -81,11 +83,11 @@ pub async fn create(api: &Api, body: Incoming) -> Answer {
     manager
         .propose(Change::CreateJoinToken(CreateJoinToken { token: record }))
         .await?;
-    json_answer(StatusCode::CREATED, &answer)
+    json_answer(StatusCode::CREATED, &response)
 }
 
-pub async fn remove(api: &Api, id: &str) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+pub async fn remove(api: &Api, id: &str) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let id = id.to_string();
     manager
         .propose(Change::RemoveJoinToken(RemoveJoinToken { id }))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use skep_model::{Code, Labels, ServiceSpec};
-use skep_orchestrator::labels::{Entry, Scope, entries, of_service};
+use skep_orchestrator::labels::{Entry, Scope, entries, service_entries};
 
 use crate::Api;
 use crate::answer::rpc_error;
@@ -20,7 +20,11 @@ pub fn check(api: &Api, scope: Scope, new: &Labels, old: Option<&Labels>) -> Res
 }
 
 pub fn check_service(api: &Api, new: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), ApiError> {
-    check_changes(api, of_service(new), old.into_iter().flat_map(of_service))
+    check_changes(
+        api,
+        service_entries(new),
+        old.into_iter().flat_map(service_entries),
+    )
 }
 
 /// Checks `Labels` in a request for the Engine. The Engine itself refuses malformed JSON.

@@ -64,40 +64,40 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use answer::{Answer, Body, error_answer, fail};
+use answer::{ApiResult, Body, api_error, error_response};
 use context::Api;
 use events::log::EventLog;
 use io::engine::Engine;
-use io::linger::{Lingering, Refused};
-use measures::cache::Measures;
+use io::linger::{Lingering, RefusedFlag};
+use measures::cache::UsageCache;
 use visits::{Caller, Execs};
 use watch::shown::Watch;
 
-pub use self::core::moves::{MoveRow, Proposal, Proposed};
+pub use self::core::moves::{MoveRow, Proposal, ProposedMove};
 pub use daemon::{
     Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member, Membership,
     NodeDaemon,
 };
 pub use logs::container_log;
-pub use measures::measured_by;
-pub use route::is_about_the_swarm;
-pub use visits::Visit;
+pub use measures::fetch_node_usage;
+pub use route::is_swarm_path;
+pub use visits::InboundTunnel;
 pub use volumes::moves::MoveRequest;
 
 /// How long open requests may take to finish at shutdown. Streams in follow mode never end by themselves.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// The error for a request that is still open after [`SHUTDOWN_GRACE`].
-const CUT_OFF: &str = "Skep was stopped or restarted on this node before the request was finished";
+const SHUTDOWN_MESSAGE: &str = "Skep was stopped or restarted on this node before the request was finished";
 
 /// Serves the API on `listener` until `shutdown`. Open requests then get one second to finish before they fail.
 ///
-/// Only `skep relay` connects to `relay`; it first sends the uid of the client that it forwards. `engine_socket` is the Docker Engine's Unix socket, which may be unavailable at any time. `visits` yields reverse tunnels from managers whose clients address a container on this node.
+/// Only `skep relay` connects to `relay`; it first sends the uid of the client that it forwards. `engine_socket` is the Docker Engine's Unix socket, which may be unavailable at any time. `tunnels` yields reverse tunnels from managers whose clients address a container on this node.
 pub async fn serve(
     listener: UnixListener,
     relay: UnixListener,
     daemon: Arc<dyn NodeDaemon>,
     engine_socket: PathBuf,
-    mut visits: mpsc::Receiver<Visit>,
+    mut tunnels: mpsc::Receiver<InboundTunnel>,
     shutdown: CancellationToken,
 ) {
     let api = Arc::new(Api {
@@ -105,13 +105,13 @@ pub async fn serve(
         engine: Engine::new(engine_socket),
         events: EventLog::new(),
         execs: Execs::default(),
-        measures: Measures::default(),
+        measures: UsageCache::default(),
         watch: Watch::default(),
         shutdown: shutdown.clone(),
     });
     let tasks = TaskTracker::new();
     tasks.spawn(events::watch(Arc::clone(&api)));
-    let take = |stream: UnixStream, is_relayed: bool| {
+    let spawn_connection = |stream: UnixStream, is_relayed: bool| {
         if is_relayed {
             tasks.spawn(serve_relayed(Arc::clone(&api), stream));
         } else {
@@ -122,17 +122,19 @@ pub async fn serve(
     loop {
         tokio::select! {
             () = shutdown.cancelled() => break,
-            Some(Visit { line, order }) = visits.recv() => {
+            Some(InboundTunnel { stream: line, request: order }) = tunnels.recv() => {
                 tasks.spawn(serve_connection(Arc::clone(&api), line, Caller::Manager(Arc::new(order))));
             }
-            stream = next_connection(&listener) => take(stream, false),
-            stream = next_connection(&relay) => take(stream, true),
+            stream = next_connection(&listener) => spawn_connection(stream, false),
+            stream = next_connection(&relay) => spawn_connection(stream, true),
         }
     }
     // New clients are refused from now on, and the relay holds their requests for the next agent.
     for (listener, is_relayed) in [(listener, false), (relay, true)] {
         match io::backlog::close(listener) {
-            Ok(waiting) => waiting.into_iter().for_each(|stream| take(stream, is_relayed)),
+            Ok(waiting) => waiting
+                .into_iter()
+                .for_each(|stream| spawn_connection(stream, is_relayed)),
             Err(error) => tracing::warn!(error = %chain(&error), "closing the API socket"),
         }
     }
@@ -153,12 +155,12 @@ async fn serve_relayed(api: Arc<Api>, mut stream: UnixStream) {
 
 /// The progress of a connection's latest request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum RequestStage {
     /// The first request has not been read yet.
     New,
-    Asked,
+    Processing,
     /// The response head is ready. The body may still be streaming.
-    Answered,
+    Responded,
 }
 
 async fn serve_connection<S>(api: Arc<Api>, stream: S, caller: Caller)
@@ -166,19 +168,20 @@ where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let shutdown = api.shutdown.clone();
-    let refused = Refused::default();
+    let refused = RefusedFlag::default();
     let stream = Lingering::new(stream, Arc::clone(&refused));
-    let (stages, mut stage) = tokio::sync::watch::channel(Stage::New);
+    let (stages, mut stage) = tokio::sync::watch::channel(RequestStage::New);
     let cut_off = CancellationToken::new();
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(caller.clone());
-        stages.send_replace(Stage::Asked);
+        stages.send_replace(RequestStage::Processing);
         let (api, refused, stages, cut_off) = (Arc::clone(&api), &refused, &stages, &cut_off);
         async move {
             let response = cut_off.run_until_cancelled(handle(api, request)).await;
-            let response =
-                response.unwrap_or_else(|| error_answer(&fail(StatusCode::SERVICE_UNAVAILABLE, CUT_OFF)));
-            stages.send_replace(Stage::Answered);
+            let response = response.unwrap_or_else(|| {
+                error_response(&api_error(StatusCode::SERVICE_UNAVAILABLE, SHUTDOWN_MESSAGE))
+            });
+            stages.send_replace(RequestStage::Responded);
             let is_refusal = response.status().is_client_error() || response.status().is_server_error();
             refused.store(is_refusal, Ordering::Relaxed);
             Ok::<_, Infallible>(response)
@@ -194,34 +197,34 @@ where
         shutdown.cancelled().await;
         let deadline = Instant::now() + SHUTDOWN_GRACE;
         // hyper would close a new connection without a response, although its request is in flight.
-        drop(timeout_at(deadline, stage.wait_for(|stage| *stage != Stage::New)).await);
+        drop(timeout_at(deadline, stage.wait_for(|stage| *stage != RequestStage::New)).await);
         deadline
     };
     let deadline = tokio::select! {
-        ended = connection.as_mut() => return log_end(ended),
+        ended = connection.as_mut() => return log_connection_end(ended),
         deadline = stopping => deadline,
     };
     connection.as_mut().graceful_shutdown();
     let mut ended = timeout_at(deadline, connection.as_mut()).await;
-    if ended.is_err() && *stage.borrow() == Stage::Asked {
+    if ended.is_err() && *stage.borrow() == RequestStage::Processing {
         cut_off.cancel();
         ended = timeout(SHUTDOWN_GRACE, connection).await;
     }
     if let Ok(ended) = ended {
-        log_end(ended);
+        log_connection_end(ended);
     }
 }
 
-fn log_end(ended: Result<(), hyper::Error>) {
+fn log_connection_end(ended: Result<(), hyper::Error>) {
     if let Err(error) = ended {
         tracing::debug!(error = %chain(&error), "a connection to the API ended");
     }
 }
 
 /// Routes a request. A change to the swarm runs to completion even if the client disconnects, so that it is never left half done.
-async fn answer(api: Arc<Api>, request: Request<Incoming>) -> Answer {
-    let is_change = route::is_change(request.method(), request.uri().path());
-    let work = async move { route::answer(&api, request).await };
+async fn dispatch(api: Arc<Api>, request: Request<Incoming>) -> ApiResult {
+    let is_change = route::is_mutation(request.method(), request.uri().path());
+    let work = async move { route::route_request(&api, request).await };
     if !is_change {
         return work.await;
     }
@@ -231,14 +234,14 @@ async fn answer(api: Arc<Api>, request: Request<Incoming>) -> Answer {
 
 async fn handle(api: Arc<Api>, request: Request<Incoming>) -> Response<Body> {
     let (method, target) = (request.method().clone(), request.uri().clone());
-    let mut response = match answer(Arc::clone(&api), request).await {
+    let mut response = match dispatch(Arc::clone(&api), request).await {
         Ok(response) => response,
         Err(error) => {
             tracing::debug!(%method, %target, status = error.status, error = error.message, "refused");
-            error_answer(&error)
+            error_response(&error)
         }
     };
-    let version = system::advertised_now(&api).to_string();
+    let version = system::advertised_version(&api).to_string();
     let headers = response.headers_mut();
     if let Ok(version) = HeaderValue::from_str(&version) {
         headers.insert("Api-Version", version);

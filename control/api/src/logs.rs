@@ -14,45 +14,50 @@ use skep_manager::ControlError;
 use tokio::sync::mpsc;
 
 use crate::Api;
-use crate::answer::{Answer, bad_request, channel_body, look_up, manager, typed};
+use crate::answer::{ApiResult, bad_request, channel_body, look_up, require_manager, with_content_type};
 use crate::core::find;
 use crate::core::query::Query;
-use crate::core::time::seconds;
+use crate::core::time::parse_timestamp;
 use crate::core::version::ApiVersion;
 use crate::daemon::{ApiError, Membership};
 use follow::{Stopped, follow_all};
-use gather::{Gather, Selector};
+use gather::{LogCollector, Selector};
 
 pub use source::container_log;
 
 /// The number of chunks buffered for a slow client, across all tasks. A full buffer blocks the Engines' streams.
-const PENDING: usize = 32;
+const CHANNEL_CAPACITY: usize = 32;
 /// The first version in which framed logs have their own content type.
-const MULTIPLEXED: ApiVersion = ApiVersion::v1(42);
+const MULTIPLEXED_SINCE: ApiVersion = ApiVersion::v1(42);
 
-pub async fn service(api: &Arc<Api>, reference: &str, version: Option<ApiVersion>, query: &Query) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    checked(query)?;
+pub async fn service(
+    api: &Arc<Api>,
+    reference: &str,
+    version: Option<ApiVersion>,
+    query: &Query,
+) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
+    validate_query(query)?;
     let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
     let tty = service.spec.task.container.tty;
     stream(api, Selector::Service(service.id.clone()), tty, version, query)
 }
 
-pub async fn task(api: &Arc<Api>, reference: &str, version: Option<ApiVersion>, query: &Query) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    checked(query)?;
+pub async fn task(api: &Arc<Api>, reference: &str, version: Option<ApiVersion>, query: &Query) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
+    validate_query(query)?;
     let (_, task) = look_up(&manager, |state| find::task(state, reference)).await?;
     let tty = task.spec.container.tty;
     stream(api, Selector::Task(task.id.clone()), tty, version, query)
 }
 
 /// moby daemon/server/router/swarm/helpers.go swarmLogs and daemon/cluster/services.go ServiceLogs.
-fn checked(query: &Query) -> Result<(), ApiError> {
+fn validate_query(query: &Query) -> Result<(), ApiError> {
     if !query.flag("stdout") && !query.flag("stderr") {
         return Err(bad_request("must specify at least one of 'stdout' or 'stderr'"));
     }
     let since = query.get("since");
-    if !since.is_empty() && seconds(since).is_none() {
+    if !since.is_empty() && parse_timestamp(since).is_none() {
         return Err(bad_request(format!("invalid value for \"since\": {since}")));
     }
     match query.get("tail") {
@@ -71,16 +76,16 @@ fn stream(
     tty: bool,
     version: Option<ApiVersion>,
     query: &Query,
-) -> Answer {
+) -> ApiResult {
     let Membership::Manager(member, manager) = api.daemon.membership() else {
         // This node was a manager a moment ago.
         return Err(ApiError::from(ControlError::Stopped));
     };
-    let (sender, receiver) = mpsc::channel(PENDING);
-    let gather = Gather {
+    let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
+    let collector = LogCollector {
         api: Arc::clone(api),
         manager,
-        own_node: member.node_id,
+        local_node_id: member.node_id,
         selector,
         query: engine_query(query),
         details: query.flag("details"),
@@ -89,14 +94,18 @@ fn stream(
         tty,
         sender,
     };
-    tokio::spawn(run(gather));
+    tokio::spawn(run(collector));
 
-    let content_type = if !tty && version.is_none_or(|version| version >= MULTIPLEXED) {
+    let content_type = if !tty && version.is_none_or(|version| version >= MULTIPLEXED_SINCE) {
         "application/vnd.docker.multiplexed-stream"
     } else {
         "application/vnd.docker.raw-stream"
     };
-    Ok(typed(StatusCode::OK, content_type, channel_body(receiver)))
+    Ok(with_content_type(
+        StatusCode::OK,
+        content_type,
+        channel_body(receiver),
+    ))
 }
 
 /// The query to send to the Engines.
@@ -110,32 +119,32 @@ fn engine_query(query: &Query) -> Query {
         "tail",
         "details",
     ];
-    let mut asked = Query::default();
+    let mut forwarded = Query::default();
     for key in keys.into_iter().filter(|key| query.has(key)) {
-        asked.set(key, query.get(key).to_string());
+        forwarded.set(key, query.get(key).to_string());
     }
-    asked
+    forwarded
 }
 
 /// Runs until all logs have ended or the client disconnects. If this node's manager or API stops first, the client gets an error.
-async fn run(gather: Gather) {
-    let gather = Arc::new(gather);
+async fn run(collector: LogCollector) {
+    let collector = Arc::new(collector);
     let reading = async {
-        if gather.follow {
-            follow_all(&gather).await
+        if collector.follow {
+            follow_all(&collector).await
         } else {
-            gather.read_all().await;
+            collector.read_all().await;
             Ok(())
         }
     };
     let ended = tokio::select! {
         ended = reading => ended,
-        () = gather.sender.closed() => return,
-        () = gather.api.shutdown.cancelled() => Err(Stopped),
+        () = collector.sender.closed() => return,
+        () = collector.api.shutdown.cancelled() => Err(Stopped),
     };
     if let Err(Stopped) = ended {
-        gather
-            .say_incomplete(vec![ControlError::Stopped.to_string()])
+        collector
+            .report_incomplete(vec![ControlError::Stopped.to_string()])
             .await;
     }
 }

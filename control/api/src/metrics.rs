@@ -3,36 +3,38 @@
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use skep_model::api::metrics::{MetricsConfig, SetMetrics};
-use skep_orchestrator::metrics::{ALLOW, LISTEN, allowed, listen, publisher, settings};
+use skep_orchestrator::metrics::{
+    ALLOW_LABEL, LISTEN_LABEL, parse_allowed, parse_listen, service_publishing, settings,
+};
 
 use crate::Api;
-use crate::answer::{Answer, bad_request, fail, ok, read_own_json};
+use crate::answer::{ApiResult, api_error, bad_request, ok, read_skep_json};
 use crate::swarm::set_labels;
 
 /// Responds with the settings that the nodes are about to apply.
-pub async fn switch(api: &Api, body: Incoming) -> Answer {
+pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
     let SetMetrics {
         listen: address,
         allow,
-    } = read_own_json(body).await?;
+    } = read_skep_json(body).await?;
     let address = address
-        .map(|text| listen(&text))
+        .map(|text| parse_listen(&text))
         .transpose()
         .map_err(bad_request)?;
     if let Some(text) = &allow {
-        allowed(text).map_err(bad_request)?;
+        parse_allowed(text).map_err(bad_request)?;
     }
     if let Some(address) = address {
         let (_, state) = api.fresh_state().await?;
-        if let Some(service) = publisher(&state, address.port()) {
+        if let Some(service) = service_publishing(&state, address.port()) {
             let port = address.port();
             let text = format!("service {service} publishes port {port}: choose another one with --listen");
-            return Err(fail(StatusCode::CONFLICT, text));
+            return Err(api_error(StatusCode::CONFLICT, text));
         }
     }
     let labels = [
-        (LISTEN, address.map(|address| address.to_string())),
-        (ALLOW, allow.filter(|_| address.is_some())),
+        (LISTEN_LABEL, address.map(|address| address.to_string())),
+        (ALLOW_LABEL, allow.filter(|_| address.is_some())),
     ];
     let given = labels
         .iter()

@@ -16,28 +16,34 @@ use skep_common::chain;
 use skep_manager::Manager;
 use skep_model::id::object_id;
 use skep_model::{
-    Change, Code, CreateNetwork, NetworkItem, NetworkSpec, OVERLAY, RemoveNetwork, predefined_name,
+    Change, Code, CreateNetwork, NetworkAssignment, NetworkSpec, OVERLAY, RemoveNetwork, predefined_name,
 };
 use skep_orchestrator::labels::Scope;
 
 use crate::answer::{
-    Answer, bad_request, empty, fail, filters, json as json_answer, manager, not_built, ok, parse_json,
-    rpc_error,
+    ApiResult, api_error, bad_request, empty, filters, json as json_answer, not_implemented, ok, parse_json,
+    require_manager, rpc_error,
 };
 use crate::core::container::is_predefined;
 use crate::core::filter::Filters;
 use crate::core::query::Query;
-use crate::core::shape::network::{driver_of, inspect as shown};
+use crate::core::shape::network::{driver_name, inspect as shown};
 use crate::core::{older, unbuilt};
 use crate::daemon::ApiError;
-use crate::io::engine::json_of;
-use crate::pass::{Call, pass, pass_with, stream, take_body};
+use crate::io::engine::read_json_response;
+use crate::pass::{ApiRequest, proxy_request, proxy_with_body, stream_response, take_body};
 use crate::{Api, labels};
-use overlays::{by_prefix, manager_for_scope, surely, twins, used_networks};
+use overlays::{find_overlay, find_overlay_by_prefix, known_networks, manager_for_scope, used_networks};
 
 const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
 
-pub async fn answer(api: &Api, method: &str, segments: &[&str], call: Call, query: &Query) -> Answer {
+pub async fn handle(
+    api: &Api,
+    method: &str,
+    segments: &[&str],
+    call: ApiRequest,
+    query: &Query,
+) -> ApiResult {
     match (method, segments) {
         ("GET", ["networks"]) => list(api, call, query).await,
         ("POST", ["networks", "create"]) => create(api, call).await,
@@ -46,56 +52,56 @@ pub async fn answer(api: &Api, method: &str, segments: &[&str], call: Call, quer
         ("DELETE", ["networks", id]) => remove(api, id, call).await,
         ("POST", ["networks", id, "connect"]) => connect::connect(api, id, call).await,
         ("POST", ["networks", id, "disconnect"]) => connect::disconnect(api, id, call).await,
-        _ => pass(api, call).await,
+        _ => proxy_request(api, call).await,
     }
 }
 
-async fn list(api: &Api, call: Call, query: &Query) -> Answer {
+async fn list(api: &Api, call: ApiRequest, query: &Query) -> ApiResult {
     let filters = filters(query, &FILTERS)?;
-    let response = pass_with(api, call, Vec::new()).await?;
+    let response = proxy_with_body(api, call, Vec::new()).await?;
     if response.status() != StatusCode::OK {
-        return Ok(stream(response));
+        return Ok(stream_response(response));
     }
-    let mut networks: Vec<Value> = json_of(response.into_body(), "/networks").await?;
-    let twins = twins(api.daemon.as_ref());
+    let mut networks: Vec<Value> = read_json_response(response.into_body(), "/networks").await?;
+    let local_networks = known_networks(api.daemon.as_ref());
     networks.retain(|network| {
         network["Id"]
             .as_str()
-            .is_none_or(|id| twins.swarm_id(id).is_none())
+            .is_none_or(|id| local_networks.swarm_id(id).is_none())
     });
     let used = used_networks(api);
-    let ours = twins
+    let ours = local_networks
         .overlays()
-        .filter(|overlay| chosen(overlay, &filters, &used));
+        .filter(|overlay| matches_filters(overlay, &filters, &used));
     networks.extend(ours.map(|overlay| shown(overlay, None)));
     ok(&networks)
 }
 
-fn chosen(overlay: &NetworkItem, filters: &Filters, used: &dyn Fn(&str) -> bool) -> bool {
-    filters.exact("driver", driver_of(overlay))
-        && filters.exact("scope", "swarm")
-        && filters.exact("type", "custom")
-        && filters.any("id", |part| overlay.network_id.contains(part))
-        && filters.any("name", |part| overlay.name.contains(part))
-        && filters.labels("label", &overlay.labels)
-        && filters.any("dangling", |wanted| {
+fn matches_filters(overlay: &NetworkAssignment, filters: &Filters, used: &dyn Fn(&str) -> bool) -> bool {
+    filters.matches_exact("driver", driver_name(overlay))
+        && filters.matches_exact("scope", "swarm")
+        && filters.matches_exact("type", "custom")
+        && filters.matches_any("id", |part| overlay.network_id.contains(part))
+        && filters.matches_any("name", |part| overlay.name.contains(part))
+        && filters.matches_labels("label", &overlay.labels)
+        && filters.matches_any("dangling", |wanted| {
             matches!(wanted, "true" | "1") != used(&overlay.network_id)
         })
 }
 
-async fn create(api: &Api, call: Call) -> Answer {
+async fn create(api: &Api, call: ApiRequest) -> ApiResult {
     let (call, bytes) = take_body(call).await?;
     let mut request: NetworkSpec = parse_json(&bytes)?;
     labels::check(api, Scope::Network, &request.labels, None)?;
     let taken = || {
-        fail(
+        api_error(
             StatusCode::CONFLICT,
             format!("network with name {} already exists", request.name),
         )
     };
     // The swarm creates all overlays. It creates other networks only if the client asks for the scope `swarm`.
     if request.driver != OVERLAY && request.scope != "swarm" {
-        if twins(api.daemon.as_ref())
+        if known_networks(api.daemon.as_ref())
             .overlays()
             .any(|overlay| overlay.name == request.name)
         {
@@ -103,19 +109,19 @@ async fn create(api: &Api, call: Call) -> Answer {
         }
         return create_local(api, call, &bytes, &request).await;
     }
-    if plugin::is_asked_for(&request) {
+    if plugin::uses_plugin_driver(&request) {
         return plugin::create(api, call, bytes.to_vec(), &request).await;
     }
     let manager = match request.driver.as_str() {
-        OVERLAY => manager(api.daemon.membership())?,
+        OVERLAY => require_manager(api.daemon.membership())?,
         _ => manager_for_scope(api)?,
     };
     check_drivers(&request)?;
-    if let Some(feature) = unbuilt::of_network(&request) {
-        return Err(not_built(feature));
+    if let Some(feature) = unbuilt::network_feature(&request) {
+        return Err(not_implemented(feature));
     }
     if !request.name.is_empty() && is_predefined(&request.name) {
-        return Err(fail(
+        return Err(api_error(
             StatusCode::FORBIDDEN,
             format!(
                 "operation is not permitted on predefined {} network",
@@ -123,7 +129,7 @@ async fn create(api: &Api, call: Call) -> Answer {
             ),
         ));
     }
-    if swarm_has(&manager, &request.name).await? || engine_has(api, &request.name).await {
+    if exists_in_swarm(&manager, &request.name).await? || exists_in_engine(api, &request.name).await {
         return Err(taken());
     }
     if request.driver.is_empty() {
@@ -141,23 +147,23 @@ async fn create(api: &Api, call: Call) -> Answer {
 }
 
 /// Creates a network on this node's Engine.
-async fn create_local(api: &Api, call: Call, bytes: &Bytes, request: &NetworkSpec) -> Answer {
-    let engine = api.engine.range().await?.newest;
-    let checked = older::is_left_to_us(call.version, engine, older::ONE_NAME)
-        .then(|| older::with_one_name(bytes))
+async fn create_local(api: &Api, call: ApiRequest, bytes: &Bytes, request: &NetworkSpec) -> ApiResult {
+    let engine = api.engine.version_range().await?.newest;
+    let checked = older::needs_emulation(call.version, engine, older::UNIQUE_NETWORK_NAMES)
+        .then(|| older::with_check_duplicate(bytes))
         .flatten();
     let body = checked.unwrap_or_else(|| bytes.to_vec());
-    if plugin::is_asked_for(request) {
+    if plugin::uses_plugin_driver(request) {
         return plugin::create(api, call, body, request).await;
     }
-    Ok(stream(pass_with(api, call, body).await?))
+    Ok(stream_response(proxy_with_body(api, call, body).await?))
 }
 
 /// The messages are those of moby daemon/network.go and, in daemon/libnetwork, of controller.go and cnmallocator/provider.go.
 fn check_drivers(request: &NetworkSpec) -> Result<(), ApiError> {
     if request.scope == "local" {
         let message = "cannot downgrade network scope for overlay networks";
-        return Err(fail(StatusCode::FORBIDDEN, message));
+        return Err(api_error(StatusCode::FORBIDDEN, message));
     }
     let Some(ipam) = &request.ipam else { return Ok(()) };
     if !matches!(ipam.driver.as_str(), "" | "default") {
@@ -174,7 +180,7 @@ fn check_drivers(request: &NetworkSpec) -> Result<(), ApiError> {
 }
 
 /// Whether the swarm has a network of that name. Another manager may have removed the network a moment ago, or created it.
-async fn swarm_has(manager: &Manager, name: &str) -> Result<bool, ApiError> {
+async fn exists_in_swarm(manager: &Manager, name: &str) -> Result<bool, ApiError> {
     manager.barrier().await?;
     let state = manager.state().borrow().clone();
     Ok(state
@@ -183,11 +189,14 @@ async fn swarm_has(manager: &Manager, name: &str) -> Result<bool, ApiError> {
 }
 
 /// Whether the Engine has a network of that name that does not represent a swarm network. False while the Engine is down.
-async fn engine_has(api: &Api, name: &str) -> bool {
-    let twins = api.daemon.twins();
+async fn exists_in_engine(api: &Api, name: &str) -> bool {
+    let local_networks = api.daemon.local_network_ids();
     match api.engine.get("/networks").await {
         Ok((StatusCode::OK, Value::Array(networks))) => networks.iter().any(|network| {
-            network["Name"] == name && network["Id"].as_str().is_some_and(|id| !twins.contains_key(id))
+            network["Name"] == name
+                && network["Id"]
+                    .as_str()
+                    .is_some_and(|id| !local_networks.contains_key(id))
         }),
         Ok(_) => false,
         Err(error) => {
@@ -197,29 +206,29 @@ async fn engine_has(api: &Api, name: &str) -> bool {
     }
 }
 
-async fn remove(api: &Api, reference: &str, call: Call) -> Answer {
+async fn remove(api: &Api, reference: &str, call: ApiRequest) -> ApiResult {
     if let Some(name) = predefined_name(reference) {
         let message =
             format!("network {reference} ({name}) is a swarm predefined network and cannot be removed");
         return Err(rpc_error(Code::FailedPrecondition, &message));
     }
-    let known = twins(api.daemon.as_ref());
-    if let Some(overlay) = surely(&known, reference) {
+    let local_networks = known_networks(api.daemon.as_ref());
+    if let Some(overlay) = find_overlay(&local_networks, reference) {
         return remove_overlay(api, &overlay.network_id).await;
     }
-    let response = pass(api, call).await;
+    let response = proxy_request(api, call).await;
     if response
         .as_ref()
         .is_ok_and(|response| response.status() == StatusCode::NOT_FOUND)
-        && let Some(overlay) = by_prefix(api, reference).await?
+        && let Some(overlay) = find_overlay_by_prefix(api, reference).await?
     {
         return remove_overlay(api, &overlay.network_id).await;
     }
     response
 }
 
-async fn remove_overlay(api: &Api, id: &str) -> Answer {
-    manager(api.daemon.membership())?
+async fn remove_overlay(api: &Api, id: &str) -> ApiResult {
+    require_manager(api.daemon.membership())?
         .propose(Change::RemoveNetwork(RemoveNetwork { id: id.to_string() }))
         .await?;
     empty(StatusCode::NO_CONTENT)

@@ -8,22 +8,23 @@ use hyper::body::Incoming;
 use hyper::header::USER_AGENT;
 use hyper::{HeaderMap, StatusCode};
 use skep_manager::Manager;
-use skep_model::{Change, Node, NodeSpec, NodeState, RemoveNode, Role, UpdateNode, Word};
+use skep_model::{Change, Node, NodeSpec, NodeState, RemoveNode, Role, StringEnum, UpdateNode};
 use skep_orchestrator::address::Subnets;
 use skep_orchestrator::labels::Scope;
 use skep_orchestrator::state::ClusterState;
 
 use crate::answer::{
-    Answer, bad_request, empty, filters, list_of, look_up, manager, ok, read_json, version_index,
+    ApiResult, bad_request, empty, filters, json_array, look_up, ok, read_json, require_manager,
+    version_index,
 };
 use crate::core::find;
 use crate::core::query::Query;
 use crate::core::shape::Labels;
-use crate::core::shape::node::{ManagerStatus, NodeShape, TlsInfos, node_shape};
+use crate::core::shape::node::{ManagerStatus, NodeDto, TlsInfos, node_dto};
 use crate::{Api, labels};
 
 /// How long a promotion waits for the end of a demotion.
-const DEMOTION: Duration = Duration::from_secs(15);
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Whether the node is a Raft member, or left without being demoted. False for a promoted node whose manager has not started yet.
 pub(super) fn is_manager(node: &Node) -> bool {
@@ -32,40 +33,40 @@ pub(super) fn is_manager(node: &Node) -> bool {
 
 /// A node that left the swarm no longer has a manager address.
 fn is_reachable(manager: &Manager, node: &Node) -> bool {
-    !node.manager_address.is_empty() && manager.reachable(node.raft_id)
+    !node.manager_address.is_empty() && manager.is_reachable(node.raft_id)
 }
 
 /// The kind of client that requests nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Reader {
+pub enum ClientKind {
     /// The `docker` command, which prints any string as a manager's status.
     Cli,
     /// A program, which may know only Swarm's three values.
     Program,
 }
 
-impl Reader {
-    pub fn of(headers: &HeaderMap) -> Reader {
+impl ClientKind {
+    pub fn from_headers(headers: &HeaderMap) -> ClientKind {
         match headers.get(USER_AGENT) {
-            Some(agent) if agent.as_bytes().starts_with(b"Docker-Client/") => Reader::Cli,
-            _ => Reader::Program,
+            Some(agent) if agent.as_bytes().starts_with(b"Docker-Client/") => ClientKind::Cli,
+            _ => ClientKind::Program,
         }
     }
 }
 
-fn shape<'a>(
+fn to_dto<'a>(
     manager: &Manager,
     tls: Option<&'a TlsInfos>,
     subnets: &Subnets,
     node: &Node,
-    reader: Reader,
-) -> NodeShape<'a> {
+    client: ClientKind,
+) -> NodeDto<'a> {
     let leader = manager.leader().borrow().clone();
-    let joining = manager.joining(node.raft_id);
+    let joining = manager.join_progress(node.raft_id);
     let status = is_manager(node).then(|| ManagerStatus {
         leader: leader.is_some_and(|leader| leader.raft_id == node.raft_id),
         reachability: match joining {
-            Some(percent) if reader == Reader::Cli => format!("joining ({percent}%)"),
+            Some(percent) if client == ClientKind::Cli => format!("joining ({percent}%)"),
             Some(_) => "unknown".to_string(),
             None if is_reachable(manager, node) => "reachable".to_string(),
             None => "unreachable".to_string(),
@@ -76,11 +77,11 @@ fn shape<'a>(
     notes.extend(
         joining.map(|percent| format!("joins as a manager, and has copied {percent}% of the swarm's data")),
     );
-    node_shape(node, tls, status, notes)
+    node_dto(node, tls, status, notes)
 }
 
-pub fn list(api: &Api, query: &Query, reader: Reader) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+pub fn list(api: &Api, query: &Query, client: ClientKind) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let filters = filters(
         query,
         &["id", "name", "label", "node.label", "role", "membership"],
@@ -97,35 +98,35 @@ pub fn list(api: &Api, query: &Query, reader: Reader) -> Answer {
     let none = Labels::new();
     let nodes = state.nodes.values().filter(|node| {
         let description = node.description.as_ref();
-        filters.prefix("id", &node.id)
-            && filters.prefix("name", description.map_or("", |d| d.hostname.as_str()))
-            && filters.labels("label", description.map_or(&none, |d| &d.engine_labels))
-            && filters.labels("node.label", &node.spec.labels)
-            && filters.exact("role", node.spec.role().word())
-            && filters.exact("membership", "accepted")
+        filters.matches_prefix("id", &node.id)
+            && filters.matches_prefix("name", description.map_or("", |d| d.hostname.as_str()))
+            && filters.matches_labels("label", description.map_or(&none, |d| &d.engine_labels))
+            && filters.matches_labels("node.label", &node.spec.labels)
+            && filters.matches_exact("role", node.spec.role().as_str())
+            && filters.matches_exact("membership", "accepted")
     });
-    let subnets = Subnets::of(&state);
-    let tls = state.cluster.as_deref().map(TlsInfos::of);
-    list_of(nodes.map(|node| shape(&manager, tls.as_ref(), &subnets, node, reader)))
+    let subnets = Subnets::from_state(&state);
+    let tls = state.cluster.as_deref().map(TlsInfos::new);
+    json_array(nodes.map(|node| to_dto(&manager, tls.as_ref(), &subnets, node, client)))
 }
 
-pub async fn inspect(api: &Api, reference: &str, reader: Reader) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+pub async fn inspect(api: &Api, reference: &str, client: ClientKind) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let (state, node) = look_up(&manager, |state| find::node(state, reference)).await?;
-    let tls = state.cluster.as_deref().map(TlsInfos::of);
-    ok(&shape(
+    let tls = state.cluster.as_deref().map(TlsInfos::new);
+    ok(&to_dto(
         &manager,
         tls.as_ref(),
-        &Subnets::of(&state),
+        &Subnets::from_state(&state),
         &node,
-        reader,
+        client,
     ))
 }
 
-pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -> Answer {
+pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -> ApiResult {
     let spec: NodeSpec = read_json(body).await?;
     let version = version_index(query, "node")?;
-    let manager = manager(api.daemon.membership())?;
+    let manager = require_manager(api.daemon.membership())?;
     let (_, node) = look_up(&manager, |state| find::node(state, reference)).await?;
     labels::check(api, Scope::Node, &spec.labels, Some(&node.spec.labels))?;
     let role = spec.role();
@@ -133,7 +134,7 @@ pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -
         manager.check_removal(node.raft_id).await?;
     }
     if role == Role::Manager && node.spec.role() == Role::Worker {
-        demoted(&manager, &node.id).await;
+        wait_for_demotion(&manager, &node.id).await;
     }
     manager
         .propose(Change::UpdateNode(UpdateNode {
@@ -146,10 +147,10 @@ pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -
 }
 
 /// Waits until a node that was just demoted has left Raft, so that it can be promoted again.
-async fn demoted(manager: &Manager, node_id: &str) {
+async fn wait_for_demotion(manager: &Manager, node_id: &str) {
     let mut state = manager.state();
     let is_done = |state: &Arc<ClusterState>| state.nodes.get(node_id).is_none_or(|node| node.raft_id == 0);
-    if tokio::time::timeout(DEMOTION, state.wait_for(is_done))
+    if tokio::time::timeout(DEMOTION_TIMEOUT, state.wait_for(is_done))
         .await
         .is_err()
     {
@@ -157,8 +158,8 @@ async fn demoted(manager: &Manager, node_id: &str) {
     }
 }
 
-pub async fn remove(api: &Api, reference: &str, query: &Query) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+pub async fn remove(api: &Api, reference: &str, query: &Query) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let (_, node) = look_up(&manager, |state| find::node(state, reference)).await?;
     manager
         .propose(Change::RemoveNode(RemoveNode {

@@ -12,13 +12,13 @@ use skep_common::chain;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::Api;
-use crate::answer::{Answer, Body, empty_body, read_bytes};
+use crate::answer::{ApiResult, Body, empty_body, read_bytes};
 use crate::core::version::{ApiVersion, for_engine};
 use crate::daemon::ApiError;
 use crate::io::engine::EngineError;
 
 /// A request with its target split into version, path and query.
-pub struct Call {
+pub struct ApiRequest {
     /// The version prefix, if the client sent one.
     pub version: Option<ApiVersion>,
     /// The path without the version prefix, as the client encoded it.
@@ -29,16 +29,16 @@ pub struct Call {
 }
 
 /// Forwards a request to the Engine, unchanged except for the version prefix.
-pub async fn pass(api: &Api, call: Call) -> Answer {
-    let target = target(api, call.version, &call.path, &call.query).await?;
+pub async fn proxy_request(api: &Api, call: ApiRequest) -> ApiResult {
+    let target = engine_uri(api, call.version, &call.path, &call.query).await?;
     let (parts, body) = call.request.into_parts();
-    let (request, client) = request_to(target, parts, body.map_err(Into::into).boxed_unsync());
+    let (request, client) = upstream_request(target, parts, body.map_err(Into::into).boxed_unsync());
     let response = api.engine.send(request).await?;
-    Ok(answer_to(api, client, response))
+    Ok(downstream_response(api, client, response))
 }
 
 /// Builds the upstream request from a client's request. Also returns the client's connection, if it can be upgraded.
-pub fn request_to(target: Uri, mut parts: Parts, body: Body) -> (Request<Body>, Option<OnUpgrade>) {
+pub fn upstream_request(target: Uri, mut parts: Parts, body: Body) -> (Request<Body>, Option<OnUpgrade>) {
     let client = parts.extensions.remove::<OnUpgrade>();
     let wants_upgrade = parts.headers.contains_key(UPGRADE);
     let mut request = Request::new(body);
@@ -49,16 +49,24 @@ pub fn request_to(target: Uri, mut parts: Parts, body: Body) -> (Request<Body>, 
 }
 
 /// Converts an upstream response for the client. On an upgrade, bridges both connections.
-pub fn answer_to(api: &Api, client: Option<OnUpgrade>, response: Response<Incoming>) -> Response<Body> {
+pub fn downstream_response(
+    api: &Api,
+    client: Option<OnUpgrade>,
+    response: Response<Incoming>,
+) -> Response<Body> {
     match response.status() {
-        StatusCode::SWITCHING_PROTOCOLS => join(api, client, response),
-        _ => stream(response),
+        StatusCode::SWITCHING_PROTOCOLS => upgrade_response(api, client, response),
+        _ => stream_response(response),
     }
 }
 
 /// Forwards a request with a different body, and without an upgrade.
-pub async fn pass_with(api: &Api, call: Call, body: Vec<u8>) -> Result<Response<Incoming>, ApiError> {
-    let target = target(api, call.version, &call.path, &call.query).await?;
+pub async fn proxy_with_body(
+    api: &Api,
+    call: ApiRequest,
+    body: Vec<u8>,
+) -> Result<Response<Incoming>, ApiError> {
+    let target = engine_uri(api, call.version, &call.path, &call.query).await?;
     let (parts, _) = call.request.into_parts();
     let mut request = Request::new(crate::answer::full_body(body));
     *request.method_mut() = parts.method;
@@ -70,17 +78,22 @@ pub async fn pass_with(api: &Api, call: Call, body: Vec<u8>) -> Result<Response<
 }
 
 /// Converts the Engine's response for the client. Drops the hop-by-hop headers.
-pub fn stream(response: Response<Incoming>) -> Response<Body> {
+pub fn stream_response(response: Response<Incoming>) -> Response<Body> {
     let (mut parts, body) = response.into_parts();
     parts.headers.remove(CONNECTION);
     parts.headers.remove(TRANSFER_ENCODING);
     Response::from_parts(parts, body.map_err(Into::into).boxed_unsync())
 }
 
-async fn target(api: &Api, version: Option<ApiVersion>, path: &str, query: &str) -> Result<Uri, EngineError> {
+async fn engine_uri(
+    api: &Api,
+    version: Option<ApiVersion>,
+    path: &str,
+    query: &str,
+) -> Result<Uri, EngineError> {
     let mut text = String::new();
     if let Some(version) = version {
-        let range = api.engine.range().await?;
+        let range = api.engine.version_range().await?;
         text = format!("/v{}", for_engine(version, range.oldest, range.newest));
     }
     text.push_str(path);
@@ -105,7 +118,11 @@ fn engine_headers(mut headers: HeaderMap, upgrade: bool) -> HeaderMap {
 }
 
 /// Responds with 101, and copies in both directions.
-fn join(api: &Api, client: Option<OnUpgrade>, mut response: Response<Incoming>) -> Response<Body> {
+fn upgrade_response(
+    api: &Api,
+    client: Option<OnUpgrade>,
+    mut response: Response<Incoming>,
+) -> Response<Body> {
     let engine = hyper::upgrade::on(&mut response);
     match client {
         Some(client) => bridge(api, client, async { Ok(TokioIo::new(engine.await?)) }),
@@ -144,7 +161,7 @@ pub fn bridge<S>(
     });
 }
 
-pub(super) async fn take_body(mut call: Call) -> Result<(Call, Bytes), ApiError> {
+pub(super) async fn take_body(mut call: ApiRequest) -> Result<(ApiRequest, Bytes), ApiError> {
     let bytes = read_bytes(call.request.body_mut()).await?;
     Ok((call, bytes))
 }

@@ -9,67 +9,68 @@ use skep_model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload,
 use skep_orchestrator::labels::Scope;
 
 use crate::answer::{
-    Answer, bad_request, decode, empty, fail, filters, json as json_answer, look_up, manager, not_built, ok,
-    parse_value, read_bytes, read_json,
+    ApiResult, api_error, bad_request, decode, empty, filters, json as json_answer, look_up, not_implemented,
+    ok, parse_value, read_bytes, read_json, require_manager,
 };
 use crate::core::query::Query;
-use crate::core::shape::payload::{PayloadShape, payload_shape};
+use crate::core::shape::payload::{PayloadDto, payload_dto};
 use crate::core::version::ApiVersion;
 use crate::core::{find, unbuilt};
-use crate::pass::Call;
+use crate::pass::ApiRequest;
 use crate::{Api, labels};
 
 /// First version with templates.
-const TEMPLATING: ApiVersion = ApiVersion::v1(37);
+const TEMPLATING_SINCE: ApiVersion = ApiVersion::v1(37);
 
 /// `rest` is the path after `/secrets` or `/configs`.
-pub async fn answer(
+pub async fn handle(
     api: &Api,
     kind: PayloadKind,
     method: &str,
     rest: &[&str],
-    call: Call,
+    call: ApiRequest,
     query: &Query,
-) -> Answer {
+) -> ApiResult {
     match (method, rest) {
         ("GET", []) => list(api, kind, query),
         ("POST", ["create"]) => create(api, kind, call.version, call.request.into_body()).await,
         ("GET", [id]) => inspect(api, kind, id).await,
         ("POST", [id, "update"]) => update(api, kind, id, call.request.into_body(), query).await,
         ("DELETE", [id]) => remove(api, kind, id).await,
-        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
     }
 }
 
 /// An object is listed if any id or name filter matches (swarmkit manager/controlapi/secret.go `ListSecrets`).
-fn list(api: &Api, kind: PayloadKind, query: &Query) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+fn list(api: &Api, kind: PayloadKind, query: &Query) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let known: &[&str] = match kind {
         PayloadKind::Secret => &["id", "name", "names", "label"],
         PayloadKind::Config => &["id", "name", "label"],
     };
     let filters = filters(query, known)?;
-    let begins = |key: &str, actual: &str| filters.get(key).iter().any(|wanted| actual.starts_with(wanted));
-    let is_free = ["id", "name", "names"]
+    let has_prefix =
+        |key: &str, actual: &str| filters.get(key).iter().any(|wanted| actual.starts_with(wanted));
+    let is_unfiltered = ["id", "name", "names"]
         .iter()
         .all(|key| filters.get(key).is_empty());
     let state = manager.state().borrow().clone();
     let chosen = state.payloads(kind).values().filter(|payload| {
         let name = &payload.spec.name;
-        let is_meant = is_free
-            || begins("id", &payload.id)
-            || begins("name", name)
+        let is_match = is_unfiltered
+            || has_prefix("id", &payload.id)
+            || has_prefix("name", name)
             || filters.get("names").contains(name);
-        is_meant && filters.labels("label", &payload.spec.labels)
+        is_match && filters.matches_labels("label", &payload.spec.labels)
     });
-    let shapes: Vec<PayloadShape> = chosen.map(|payload| payload_shape(kind, payload)).collect();
-    ok(&shapes)
+    let dtos: Vec<PayloadDto> = chosen.map(|payload| payload_dto(kind, payload)).collect();
+    ok(&dtos)
 }
 
-async fn inspect(api: &Api, kind: PayloadKind, reference: &str) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+async fn inspect(api: &Api, kind: PayloadKind, reference: &str) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let (_, payload) = look_up(&manager, |state| find::payload(state, kind, reference)).await?;
-    ok(&payload_shape(kind, &payload))
+    ok(&payload_dto(kind, &payload))
 }
 
 fn scope(kind: PayloadKind) -> Scope {
@@ -79,19 +80,20 @@ fn scope(kind: PayloadKind) -> Scope {
     }
 }
 
-async fn create(api: &Api, kind: PayloadKind, version: Option<ApiVersion>, mut body: Incoming) -> Answer {
+async fn create(api: &Api, kind: PayloadKind, version: Option<ApiVersion>, mut body: Incoming) -> ApiResult {
     let value = parse_value(&read_bytes(&mut body).await?)?;
     let has_driver = unbuilt::has_secret_driver(&value);
     let spec: PayloadSpec = decode(value)?;
-    if let Some(version) = version.filter(|version| spec.templating.is_some() && *version < TEMPLATING) {
-        let kind = kind.word();
+    if let Some(version) = version.filter(|version| spec.templating.is_some() && *version < TEMPLATING_SINCE)
+    {
+        let kind = kind.as_str();
         return Err(bad_request(format!(
             "{kind} templating is not supported on the specified API version: {version}"
         )));
     }
-    let manager = manager(api.daemon.membership())?;
+    let manager = require_manager(api.daemon.membership())?;
     if has_driver && kind == PayloadKind::Secret {
-        return Err(not_built("a secret driver"));
+        return Err(not_implemented("a secret driver"));
     }
     labels::check(api, scope(kind), &spec.labels, None)?;
     let id = object_id(rand::random());
@@ -104,11 +106,11 @@ async fn create(api: &Api, kind: PayloadKind, version: Option<ApiVersion>, mut b
     json_answer(StatusCode::CREATED, &json!({"ID": id}))
 }
 
-async fn update(api: &Api, kind: PayloadKind, reference: &str, body: Incoming, query: &Query) -> Answer {
+async fn update(api: &Api, kind: PayloadKind, reference: &str, body: Incoming, query: &Query) -> ApiResult {
     let spec: PayloadSpec = read_json(body).await?;
     let version = query.get("version").parse();
-    let version = version.map_err(|_| bad_request(format!("invalid {} version", kind.word())))?;
-    let manager = manager(api.daemon.membership())?;
+    let version = version.map_err(|_| bad_request(format!("invalid {} version", kind.as_str())))?;
+    let manager = require_manager(api.daemon.membership())?;
     let (_, payload) = look_up(&manager, |state| find::payload(state, kind, reference)).await?;
     labels::check(api, scope(kind), &spec.labels, Some(&payload.spec.labels))?;
     let change = UpdatePayload {
@@ -121,8 +123,8 @@ async fn update(api: &Api, kind: PayloadKind, reference: &str, body: Incoming, q
     empty(StatusCode::OK)
 }
 
-async fn remove(api: &Api, kind: PayloadKind, reference: &str) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+async fn remove(api: &Api, kind: PayloadKind, reference: &str) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let (_, payload) = look_up(&manager, |state| find::payload(state, kind, reference)).await?;
     let change = RemovePayload {
         kind: kind.into(),

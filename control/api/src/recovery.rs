@@ -14,41 +14,41 @@ use skep_orchestrator::backup::{Backup, BackupKey, KEY_SECRET};
 use skep_orchestrator::state::ClusterState;
 
 use crate::Api;
-use crate::answer::{Answer, bad_request, fail, full_body, ok, read_own_json, typed};
+use crate::answer::{ApiResult, api_error, bad_request, full_body, ok, read_skep_json, with_content_type};
 use crate::daemon::ApiError;
 use crate::events::now;
 
 /// Larger than any state that managers can send to each other.
-const LARGEST_BACKUP: usize = 2 << 30;
+const MAX_BACKUP_SIZE: usize = 2 << 30;
 
 /// `path` is the part after `/skep/`.
-pub async fn answer(api: &Api, path: &[&str], body: Incoming) -> Answer {
-    api.daemon.started().await;
+pub async fn handle(api: &Api, path: &[&str], body: Incoming) -> ApiResult {
+    api.daemon.wait_started().await;
     match path {
         ["backup"] => backup(api, None).await,
-        ["backup", "own-key"] => backup(api, Some(own_key(body).await?)).await,
+        ["backup", "own-key"] => backup(api, Some(read_client_key(body).await?)).await,
         ["backup", "key"] => key(api, body).await,
         ["restore"] => restore(api, body).await,
-        ["reconnect"] => ok(&api.daemon.reconnect(read_own_json(body).await?).await?),
-        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+        ["reconnect"] => ok(&api.daemon.reconnect(read_skep_json(body).await?).await?),
+        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
     }
 }
 
 fn stored_key(state: &ClusterState) -> Result<Option<BackupKey>, ApiError> {
-    BackupKey::of(state).map_err(|error| {
+    BackupKey::from_state(state).map_err(|error| {
         let text = format!("the secret {KEY_SECRET}: {error}. Remove that secret to get a new key");
-        fail(StatusCode::CONFLICT, text)
+        api_error(StatusCode::CONFLICT, text)
     })
 }
 
 fn no_key() -> ApiError {
     let text =
         "the swarm has no backup key: run `skep backup --show-key`, and keep the key outside of the swarm";
-    fail(StatusCode::CONFLICT, text)
+    api_error(StatusCode::CONFLICT, text)
 }
 
-async fn key(api: &Api, body: Incoming) -> Answer {
-    let KeyRequest { create } = read_own_json(body).await?;
+async fn key(api: &Api, body: Incoming) -> ApiResult {
+    let KeyRequest { create } = read_skep_json(body).await?;
     let (manager, state) = api.fresh_state().await?;
     match stored_key(&state)? {
         Some(key) => {
@@ -76,37 +76,41 @@ async fn key(api: &Api, body: Incoming) -> Answer {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct OwnKeyBody {
+struct ClientKeyBody {
     key: String,
 }
 
 /// `skep migrate undo` supplies its own key, so that reading the state does not change the swarm.
-async fn own_key(body: Incoming) -> Result<BackupKey, ApiError> {
-    let OwnKeyBody { key } = read_own_json(body).await?;
+async fn read_client_key(body: Incoming) -> Result<BackupKey, ApiError> {
+    let ClientKeyBody { key } = read_skep_json(body).await?;
     BackupKey::parse(&key).map_err(|error| bad_request(error.to_string()))
 }
 
 /// The backup contains every change acknowledged before the request. A manager without a leader cannot guarantee that, and refuses.
-async fn backup(api: &Api, own_key: Option<BackupKey>) -> Answer {
+async fn backup(api: &Api, client_key: Option<BackupKey>) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
-    let key = match own_key {
+    let key = match client_key {
         Some(key) => key,
         None => stored_key(&state)?.ok_or_else(no_key)?,
     };
     let backup = Backup {
-        made_at: now(),
+        created_at: now(),
         node_id: api.manager_id(),
         state: ClusterState::clone(&state),
     };
     let sealed = tokio::task::spawn_blocking(move || backup.seal(&key, rand::random())).await;
     let sealed = sealed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-    let file = sealed.map_err(|error| fail(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    Ok(typed(StatusCode::OK, "application/octet-stream", full_body(file)))
+    let file = sealed.map_err(|error| api_error(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    Ok(with_content_type(
+        StatusCode::OK,
+        "application/octet-stream",
+        full_body(file),
+    ))
 }
 
 /// The body is one line of JSON, followed by the backup.
-async fn restore(api: &Api, body: Incoming) -> Answer {
-    let body = Limited::new(body, LARGEST_BACKUP).collect().await;
+async fn restore(api: &Api, body: Incoming) -> ApiResult {
+    let body = Limited::new(body, MAX_BACKUP_SIZE).collect().await;
     let body = body.map_err(|error| bad_request(format!("reading the request body: {error}")))?;
     let body = body.to_bytes();
     let end = body.iter().position(|byte| *byte == b'\n');

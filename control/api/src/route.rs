@@ -8,11 +8,11 @@ use hyper::{Method, Request, StatusCode};
 use serde::Serialize;
 use skep_model::PayloadKind;
 
-use crate::answer::{Answer, bad_request, fail, manager, ok};
+use crate::answer::{ApiResult, api_error, bad_request, ok, require_manager};
 use crate::core::query::{Query, decode};
 use crate::core::version;
-use crate::pass::{Call, pass};
-use crate::visits::{self, Caller, uid_of};
+use crate::pass::{ApiRequest, proxy_request};
+use crate::visits::{self, Caller, caller_uid};
 use crate::{
     Api, containers, cron, dns, events, explain, flows, forward, gateway, import, ingress, join_tokens, logs,
     measures, metrics, networks, nodes, payloads, recovery, services, swarm, system, tasks, ui, upgrade,
@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Parses the request target, and calls the matching handler.
-pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
+pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiResult {
     let uri = request.uri().clone();
     let (version, path) = version::split(uri.path()).map_err(|error| bad_request(error.to_string()))?;
     let raw_query = uri.query().unwrap_or("").to_string();
@@ -31,15 +31,15 @@ pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
         .map(|segment| decode(segment, false))
         .collect();
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
-    let call = Call {
+    let call = ApiRequest {
         version,
         path: path.to_string(),
         query: raw_query,
         request,
     };
     let method = call.request.method().clone();
-    if !answers_at_once(&segments) {
-        api.daemon.started().await;
+    if !is_served_during_startup(&segments) {
+        api.daemon.wait_started().await;
     }
     if let Some(Caller::Manager(order)) = call.request.extensions().get().cloned() {
         visits::check(api, &order, method.as_str(), &segments).await?;
@@ -55,8 +55,8 @@ pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
                 "swarm" | "nodes" | "services" | "tasks" | "secrets" | "configs",
                 ..,
             ],
-        ) => swarm_path(api, method.as_str(), &segments, call, &query).await,
-        (_, ["skep", "ingress", "addresses", ..]) => ingress_path(api, &method, &segments[3..], call).await,
+        ) => route_swarm(api, method.as_str(), &segments, call, &query).await,
+        (_, ["skep", "ingress", "addresses", ..]) => route_ingress(api, &method, &segments[3..], call).await,
         ("GET", ["skep", "ingress", "ipv6"]) => ingress::ipv6(api).await,
         ("POST", ["skep", "ingress", "ipv6"]) => ingress::set_ipv6(api, call.request.into_body()).await,
         ("GET", ["skep", "ingress", "allow"]) => ingress::allowed(api).await,
@@ -65,34 +65,34 @@ pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
         ("POST", ["skep", "swarm", "encrypt"]) => swarm::encrypt(api, call.request.into_body()).await,
         ("GET", ["skep", "gateway"]) => gateway::show(api).await,
         (_, ["skep", "cron", rest @ ..]) => {
-            cron::answer(api, method.as_str(), rest, call.request.into_body()).await
+            cron::handle(api, method.as_str(), rest, call.request.into_body()).await
         }
         (_, ["skep", "dns", "zones", rest @ ..]) => {
-            dns::answer(api, method.as_str(), rest, call.request.into_body()).await
+            dns::handle(api, method.as_str(), rest, call.request.into_body()).await
         }
         ("GET", ["skep", "explain", reference]) => explain::show(api, reference).await,
         ("GET", ["skep", "forward", reference]) => forward::open(api, reference, &query, call).await,
         ("GET", ["skep", "containers"]) => tasks::containers(api, &query).await,
         ("GET", ["skep", "measures"]) => measures::show(api).await,
         (_, ["skep", "volumes", rest @ ..]) => {
-            volumes::everywhere::answer(api, &method, rest, &query, uid_of(&call)).await
+            volumes::everywhere::handle(api, &method, rest, &query, caller_uid(&call)).await
         }
         (_, ["skep", "moves", rest @ ..]) => {
-            volumes::moves::answer(api, method.as_str(), rest, call.request.into_body()).await
+            volumes::moves::handle(api, method.as_str(), rest, call.request.into_body()).await
         }
         ("POST", ["skep", "backups"]) => volumes::backups(api, call).await,
-        ("POST", ["skep", "metrics"]) => metrics::switch(api, call.request.into_body()).await,
-        ("GET", ["skep", "flow"]) => flows::own(api).await,
-        ("GET", ["skep", "flows"]) => flows::show(api).await,
+        ("POST", ["skep", "metrics"]) => metrics::update_settings(api, call.request.into_body()).await,
+        ("GET", ["skep", "flow"]) => flows::stream_local(api).await,
+        ("GET", ["skep", "flows"]) => flows::stream_all(api).await,
         ("GET", ["skep", "watch"]) => watch::stream(api, &query).await,
-        ("POST", ["skep", "ui"]) => ui::switch(api, call.request.into_body()).await,
+        ("POST", ["skep", "ui"]) => ui::update_settings(api, call.request.into_body()).await,
         ("GET", ["skep", "upgrade"]) => upgrade::show(api).await,
         ("POST", ["skep", "upgrade", "finish"]) => upgrade::finish(api).await,
         ("GET", ["skep", "swarm", "tokens"]) => join_tokens::list(api).await,
         ("POST", ["skep", "swarm", "tokens"]) => join_tokens::create(api, call.request.into_body()).await,
         ("DELETE", ["skep", "swarm", "tokens", id]) => join_tokens::remove(api, id).await,
         ("POST", ["skep", "backup" | "restore" | "reconnect", ..]) => {
-            recovery::answer(api, &segments[1..], call.request.into_body()).await
+            recovery::handle(api, &segments[1..], call.request.into_body()).await
         }
         ("POST", ["skep", "import"]) => import::propose(api, call.request.into_body()).await,
         ("GET", ["skep", "status"]) => ok(&api.daemon.status().await),
@@ -100,20 +100,23 @@ pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
         ("GET", ["skep", "measure"]) => ok_or_not_found(api.daemon.measure().await),
         ("GET", ["skep", "dns", "answering"]) => ok_or_not_found(api.daemon.dns_status().await),
         ("GET", ["skep", "inventory", names]) => ok_or_not_found(api.daemon.inventory(names).await),
-        ("GET", ["skep", ..]) => ok_or_not_found(api.daemon.page(&segments[1..].join("/")).await),
-        ("POST", ["skep", ..]) => {
-            ok_or_not_found(api.daemon.order(&segments[1..].join("/")).await.transpose()?)
-        }
-        (_, ["networks", ..]) => networks::answer(api, method.as_str(), &segments, call, &query).await,
-        (_, ["volumes", ..]) => volumes::answer(api, method.as_str(), &segments, call, &query).await,
-        (_, ["containers", ..]) => containers::answer(api, method.as_str(), &segments, call, &query).await,
+        ("GET", ["skep", ..]) => ok_or_not_found(api.daemon.handle_get(&segments[1..].join("/")).await),
+        ("POST", ["skep", ..]) => ok_or_not_found(
+            api.daemon
+                .handle_post(&segments[1..].join("/"))
+                .await
+                .transpose()?,
+        ),
+        (_, ["networks", ..]) => networks::handle(api, method.as_str(), &segments, call, &query).await,
+        (_, ["volumes", ..]) => volumes::handle(api, method.as_str(), &segments, call, &query).await,
+        (_, ["containers", ..]) => containers::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["exec", id, ..]) => visits::exec(api, id, call).await,
-        _ => pass(api, call).await,
+        _ => proxy_request(api, call).await,
     }
 }
 
 /// Whether only Skep can serve this path, because the Docker Engine knows nothing about the swarm.
-pub fn is_about_the_swarm(target: &str) -> bool {
+pub fn is_swarm_path(target: &str) -> bool {
     let path = version::split(target).map_or(target, |(_, path)| path);
     let first = path.split(['/', '?']).find(|segment| !segment.is_empty());
     let ours = [
@@ -123,13 +126,13 @@ pub fn is_about_the_swarm(target: &str) -> bool {
 }
 
 /// Whether a request changes the swarm. Requests only for the Engine do not count: it cancels a pull or a build when the client disconnects.
-pub fn is_change(method: &Method, target: &str) -> bool {
+pub fn is_mutation(method: &Method, target: &str) -> bool {
     let Ok((_, path)) = version::split(target) else {
         return false;
     };
     let mut segments = path.split('/').filter(|segment| !segment.is_empty());
-    let place = (segments.next(), segments.next());
-    let is_of_the_swarm = match place {
+    let prefix = (segments.next(), segments.next());
+    let affects_swarm = match prefix {
         (Some("containers"), Some("create")) => true,
         (Some(first), _) => [
             "swarm", "nodes", "services", "secrets", "configs", "networks", "skep",
@@ -137,11 +140,11 @@ pub fn is_change(method: &Method, target: &str) -> bool {
         .contains(&first),
         (None, _) => false,
     };
-    is_of_the_swarm && !matches!(*method, Method::GET | Method::HEAD)
+    affects_swarm && !matches!(*method, Method::GET | Method::HEAD)
 }
 
 /// The endpoints that depend on the swarm, by the segment after `/skep/`.
-const OF_THE_SWARM: [&str; 17] = [
+const SWARM_ENDPOINTS: [&str; 17] = [
     "alert",
     "backups",
     "containers",
@@ -162,32 +165,38 @@ const OF_THE_SWARM: [&str; 17] = [
 ];
 
 /// Whether the request can be served before the node has started: it does not depend on the swarm, or only reports its status.
-fn answers_at_once(segments: &[&str]) -> bool {
+fn is_served_during_startup(segments: &[&str]) -> bool {
     match segments {
-        ["skep", page, ..] => !OF_THE_SWARM.contains(page),
+        ["skep", endpoint, ..] => !SWARM_ENDPOINTS.contains(endpoint),
         ["skep"] | [] => true,
         [first, ..] => matches!(*first, "_ping" | "version"),
     }
 }
 
-fn ok_or_not_found(response: Option<impl Serialize>) -> Answer {
-    ok(&response.ok_or_else(|| fail(StatusCode::NOT_FOUND, "page not found"))?)
+fn ok_or_not_found(response: Option<impl Serialize>) -> ApiResult {
+    ok(&response.ok_or_else(|| api_error(StatusCode::NOT_FOUND, "page not found"))?)
 }
 
-async fn ingress_path(api: &Api, method: &Method, rest: &[&str], call: Call) -> Answer {
+async fn route_ingress(api: &Api, method: &Method, rest: &[&str], call: ApiRequest) -> ApiResult {
     match (method.as_str(), rest) {
         ("GET", []) => ingress::list(api),
         ("POST", []) => ingress::create(api, call.request.into_body()).await,
         ("DELETE", [address]) => ingress::remove(api, address).await,
         ("POST", [address, "move"]) => ingress::move_to(api, address, call.request.into_body()).await,
-        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
     }
 }
 
-async fn swarm_path(api: &Arc<Api>, method: &str, segments: &[&str], call: Call, query: &Query) -> Answer {
+async fn route_swarm(
+    api: &Arc<Api>,
+    method: &str,
+    segments: &[&str],
+    call: ApiRequest,
+    query: &Query,
+) -> ApiResult {
     if method == "GET" {
         // A read sees every write that any manager has acknowledged, or fails because there is no leader.
-        manager(api.daemon.membership())?.barrier().await?;
+        require_manager(api.daemon.membership())?.barrier().await?;
     }
     match (method, segments) {
         ("GET", ["swarm"]) => swarm::inspect(api),
@@ -197,8 +206,14 @@ async fn swarm_path(api: &Arc<Api>, method: &str, segments: &[&str], call: Call,
         ("POST", ["swarm", "update"]) => swarm::update(api, call.request.into_body(), query).await,
         ("GET", ["swarm", "unlockkey"]) => swarm::unlock_key(api),
         ("POST", ["swarm", "unlock"]) => swarm::unlock(api, call.request.into_body()).await,
-        ("GET", ["nodes"]) => nodes::list(api, query, nodes::Reader::of(call.request.headers())),
-        ("GET", ["nodes", id]) => nodes::inspect(api, id, nodes::Reader::of(call.request.headers())).await,
+        ("GET", ["nodes"]) => nodes::list(
+            api,
+            query,
+            nodes::ClientKind::from_headers(call.request.headers()),
+        ),
+        ("GET", ["nodes", id]) => {
+            nodes::inspect(api, id, nodes::ClientKind::from_headers(call.request.headers())).await
+        }
         ("POST", ["nodes", id, "update"]) => nodes::update(api, id, call.request.into_body(), query).await,
         ("DELETE", ["nodes", id]) => nodes::remove(api, id, query).await,
         ("GET", ["services"]) => services::list(api, call.version, query),
@@ -213,11 +228,11 @@ async fn swarm_path(api: &Arc<Api>, method: &str, segments: &[&str], call: Call,
         ("GET", ["tasks", id]) => tasks::inspect(api, id).await,
         ("GET", ["tasks", id, "logs"]) => logs::task(api, id, call.version, query).await,
         (_, ["secrets", rest @ ..]) => {
-            payloads::answer(api, PayloadKind::Secret, method, rest, call, query).await
+            payloads::handle(api, PayloadKind::Secret, method, rest, call, query).await
         }
         (_, ["configs", rest @ ..]) => {
-            payloads::answer(api, PayloadKind::Config, method, rest, call, query).await
+            payloads::handle(api, PayloadKind::Config, method, rest, call, query).await
         }
-        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
     }
 }

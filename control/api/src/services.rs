@@ -16,69 +16,69 @@ use skep_orchestrator::volume::moves;
 use skep_orchestrator::{defaults, gateway, validate};
 
 use crate::answer::{
-    Answer, bad_request, bool_value, decode, empty, fail, filters, json as json_answer, list_of, look_up,
-    manager, not_built, ok, parse_value, read_bytes, rpc_error, version_index,
+    ApiResult, api_error, bad_request, bool_value, decode, empty, filters, json as json_answer, json_array,
+    look_up, not_implemented, ok, parse_value, read_bytes, require_manager, rpc_error, version_index,
 };
 use crate::core::container::is_predefined;
 use crate::core::query::Query;
-use crate::core::shape::service::ServiceShape;
+use crate::core::shape::service::ServiceDto;
 use crate::core::version::ApiVersion;
 use crate::core::{find, gate, image, names, unbuilt};
 use crate::daemon::ApiError;
 use crate::{Api, labels};
 
 /// First version with `?status`.
-const STATUS: ApiVersion = ApiVersion::v1(41);
+const STATUS_SINCE: ApiVersion = ApiVersion::v1(41);
 
-pub fn list(api: &Api, version: Option<ApiVersion>, query: &Query) -> Answer {
+pub fn list(api: &Api, version: Option<ApiVersion>, query: &Query) -> ApiResult {
     // API versions before 1.41 have no status.
-    let with_status = version.is_none_or(|version| version >= STATUS) && bool_value(query, "status")?;
-    let manager = manager(api.daemon.membership())?;
+    let with_status = version.is_none_or(|version| version >= STATUS_SINCE) && bool_value(query, "status")?;
+    let manager = require_manager(api.daemon.membership())?;
     let filters = filters(query, &["id", "name", "label", "mode", "runtime"])?;
     let state = manager.state().borrow().clone();
     let services = state.services.values().filter(|service| {
-        filters.prefix("id", &service.id)
-            && filters.prefix("name", &service.spec.name)
-            && filters.labels("label", &service.spec.labels)
-            && filters.exact("mode", mode_of(&service.spec))
-            && filters.exact("runtime", "container")
+        filters.matches_prefix("id", &service.id)
+            && filters.matches_prefix("name", &service.spec.name)
+            && filters.matches_labels("label", &service.spec.labels)
+            && filters.matches_exact("mode", mode_of(&service.spec))
+            && filters.matches_exact("runtime", "container")
     });
-    let shapes = services.map(|service| {
-        let mut shape = ServiceShape::from(service.as_ref());
-        shape.service_status = with_status.then(|| ServiceStatus::of(&state, service));
-        shape
+    let dtos = services.map(|service| {
+        let mut dto = ServiceDto::from(service.as_ref());
+        dto.service_status = with_status.then(|| ServiceStatus::new(&state, service));
+        dto
     });
-    list_of(shapes)
+    json_array(dtos)
 }
 
-pub async fn inspect(api: &Api, reference: &str, query: &Query) -> Answer {
+pub async fn inspect(api: &Api, reference: &str, query: &Query) -> ApiResult {
     let with_defaults = bool_value(query, "insertDefaults")?;
-    let manager = manager(api.daemon.membership())?;
+    let manager = require_manager(api.daemon.membership())?;
     let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
-    let mut shape = ServiceShape::from(service.as_ref());
+    let mut dto = ServiceDto::from(service.as_ref());
     if with_defaults {
-        defaults::insert(shape.spec.to_mut());
+        defaults::insert(dto.spec.to_mut());
     }
-    ok(&shape)
+    ok(&dto)
 }
 
 /// Parses a spec according to the client's API version.
 async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<ServiceSpec, ApiError> {
     let value = parse_value(&read_bytes(&mut body).await?)?;
-    if let Some(feature) = unbuilt::of_service(&value) {
-        return Err(not_built(feature));
+    if let Some(feature) = unbuilt::service_feature(&value) {
+        return Err(not_implemented(feature));
     }
     if unbuilt::has_unknown_runtime(&value) {
         return Err(bad_request("unsupported runtime"));
     }
     let mut spec = decode(value)?;
     gate::adjust(version, &mut spec);
-    settle_container(&mut spec)?;
+    normalize_container(&mut spec)?;
     Ok(spec)
 }
 
 /// Refuses swap without a memory limit, and fills in the same values as Swarm (moby daemon/cluster/convert/service.go).
-fn settle_container(spec: &mut ServiceSpec) -> Result<(), ApiError> {
+fn normalize_container(spec: &mut ServiceSpec) -> Result<(), ApiError> {
     let task = &mut spec.task;
     let resources = task.resources.as_ref();
     let memory = resources.and_then(|resources| Some(resources.limits.as_ref()?.memory));
@@ -93,27 +93,27 @@ fn settle_container(spec: &mut ServiceSpec) -> Result<(), ApiError> {
     Ok(())
 }
 
-pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Incoming>) -> Answer {
+pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Incoming>) -> ApiResult {
     let (parts, body) = request.into_parts();
     let spec = read_spec(body, version).await?;
-    let manager = manager(api.daemon.membership())?;
-    let mut spec = checked(api, &manager, spec).await?;
+    let manager = require_manager(api.daemon.membership())?;
+    let mut spec = resolve_spec(api, &manager, spec).await?;
     labels::check_service(api, &spec, None)?;
     spec.task.container.registry_auth = registry_auth(&parts.headers);
     if spec.name.is_empty() {
         let state = manager.state().borrow().clone();
-        spec.name = names::invent(rand::random(), |name| state.service_named(name).is_some());
+        spec.name = names::generate(rand::random(), |name| state.service_named(name).is_some());
     }
     let id = object_id(rand::random());
-    let mut answer = json!({"ID": id});
+    let mut response = json!({"ID": id});
     let warnings = validate::warnings(&spec);
     if !warnings.is_empty() {
-        answer["Warnings"] = json!(warnings);
+        response["Warnings"] = json!(warnings);
     }
     manager
         .propose(Change::CreateService(CreateService { id, spec }))
         .await?;
-    json_answer(StatusCode::CREATED, &answer)
+    json_answer(StatusCode::CREATED, &response)
 }
 
 pub async fn update(
@@ -122,7 +122,7 @@ pub async fn update(
     api_version: Option<ApiVersion>,
     request: Request<Incoming>,
     query: &Query,
-) -> Answer {
+) -> ApiResult {
     let (parts, body) = request.into_parts();
     let spec = read_spec(body, api_version).await?;
     let version = version_index(query, "service")?;
@@ -131,16 +131,16 @@ pub async fn update(
         "previous" => true,
         other => return Err(bad_request(format!("unrecognized rollback option {other}"))),
     };
-    let manager = manager(api.daemon.membership())?;
+    let manager = require_manager(api.daemon.membership())?;
     let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
-    let mut spec = checked(api, &manager, spec).await?;
+    let mut spec = resolve_spec(api, &manager, spec).await?;
     if !rollback {
         labels::check_service(api, &spec, Some(&service.spec))?;
     }
-    allow::keep(&service.spec.labels, &mut spec.labels);
+    allow::carry_over(&service.spec.labels, &mut spec.labels);
     spec.task.container.registry_auth = match registry_auth(&parts.headers) {
         Some(given) => Some(given),
-        None => kept_auth(&service, query.get("registryAuthFrom"))?,
+        None => stored_auth(&service, query.get("registryAuthFrom"))?,
     };
     let state = manager.state().borrow().clone();
     let restored = service.previous_spec.as_ref().filter(|_| rollback);
@@ -158,8 +158,8 @@ pub async fn update(
     ok(&json!({"Warnings": warnings}))
 }
 
-pub async fn remove(api: &Api, reference: &str) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+pub async fn remove(api: &Api, reference: &str) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
     manager
         .propose(Change::RemoveService(RemoveService {
@@ -170,7 +170,7 @@ pub async fn remove(api: &Api, reference: &str) -> Answer {
 }
 
 /// Checks the image's name, and replaces the names of networks by their ids. `apply` checks the rest.
-async fn checked(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
+async fn resolve_spec(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
     let reference = &spec.task.container.image;
     if !reference.is_empty() && !image::is_reference(reference) {
         return Err(rpc_error(
@@ -178,11 +178,11 @@ async fn checked(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Result<
             &format!("ContainerSpec: {reference:?} is not a valid repository/tag"),
         ));
     }
-    if let Some(secret) = gateway::kept_back(&manager.state().borrow(), &spec.task.container) {
+    if let Some(secret) = gateway::forbidden_secret(&manager.state().borrow(), &spec.task.container) {
         let text = format!("secret {secret} is for ordering certificates: no service can use it");
         return Err(rpc_error(Code::InvalidArgument, &text));
     }
-    if let Some(text) = zones::refusal(&manager.state().borrow(), &spec) {
+    if let Some(text) = zones::port_conflict_for_service(&manager.state().borrow(), &spec) {
         return Err(rpc_error(Code::FailedPrecondition, &text));
     }
     for target in spec.task.networks.iter_mut().chain(spec.networks.iter_mut()) {
@@ -193,7 +193,7 @@ async fn checked(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Result<
         let network = match look_up(manager, |state| find::network(state, &target.target)).await {
             Ok((_, network)) => network,
             Err(error) => {
-                target.target = nodes_own(api, &target.target, error).await?;
+                target.target = resolve_predefined_network(api, &target.target, error).await?;
                 continue;
             }
         };
@@ -212,8 +212,12 @@ async fn checked(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Result<
 }
 
 /// Resolves a network of this node's Engine to a swarm id. Services may use only the predefined networks, which every node has (moby daemon/cluster/networks.go populateNetworkID). Returns `unknown` if the Engine has no such network either.
-async fn nodes_own(api: &Api, reference: &str, unknown: ApiError) -> Result<String, ApiError> {
-    let Ok((StatusCode::OK, network)) = api.engine.network(reference).await else {
+async fn resolve_predefined_network(
+    api: &Api,
+    reference: &str,
+    unknown: ApiError,
+) -> Result<String, ApiError> {
+    let Ok((StatusCode::OK, network)) = api.engine.inspect_network(reference).await else {
         return Err(unknown);
     };
     let name = network["Name"].as_str().unwrap_or(reference);
@@ -223,12 +227,12 @@ async fn nodes_own(api: &Api, reference: &str, unknown: ApiError) -> Result<Stri
     if is_predefined(name) {
         let message =
             format!("could not find the corresponding predefined swarm network: network {name} not found");
-        return Err(fail(StatusCode::NOT_FOUND, message));
+        return Err(api_error(StatusCode::NOT_FOUND, message));
     }
     let message = format!(
         "The network {name} cannot be used with services. Only networks scoped to the swarm can be used, such as those created with the overlay driver."
     );
-    Err(fail(StatusCode::FORBIDDEN, message))
+    Err(api_error(StatusCode::FORBIDDEN, message))
 }
 
 fn registry_auth(headers: &HeaderMap) -> Option<String> {
@@ -237,8 +241,8 @@ fn registry_auth(headers: &HeaderMap) -> Option<String> {
 }
 
 /// The stored credentials, for an update that supplies none (moby daemon/cluster/services.go UpdateService).
-fn kept_auth(service: &Arc<skep_model::Service>, from: &str) -> Result<Option<String>, ApiError> {
-    let kept = match from {
+fn stored_auth(service: &Arc<skep_model::Service>, from: &str) -> Result<Option<String>, ApiError> {
+    let spec = match from {
         "" | "spec" => &service.spec,
         "previous-spec" => service
             .previous_spec
@@ -246,5 +250,5 @@ fn kept_auth(service: &Arc<skep_model::Service>, from: &str) -> Result<Option<St
             .ok_or_else(|| bad_request("service does not have a previous spec"))?,
         _ => return Err(bad_request("unsupported registryAuthFrom value")),
     };
-    Ok(kept.task.container.registry_auth.clone())
+    Ok(spec.task.container.registry_auth.clone())
 }

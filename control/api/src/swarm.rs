@@ -10,15 +10,16 @@ use skep_manager::ControlError;
 use skep_manager::{Authority, AuthorityError, UnlockKey, token};
 use skep_model::api::net::{Encryption, SetEncryption};
 use skep_model::{
-    Availability, Change, Cluster, ClusterSpec, Code, Restored, RootRotation, Timestamp, UpdateCluster, Word,
+    Availability, Change, Cluster, ClusterSpec, Code, RestoreInfo, RootRotation, StringEnum, Timestamp,
+    UpdateCluster,
 };
 use skep_orchestrator::labels::Scope;
 use skep_orchestrator::network::{encryption, reach};
-use skep_orchestrator::newest::restored_text;
+use skep_orchestrator::newest::restore_warning;
 
 use crate::answer::{
-    Answer, LOCKED, bad_request, bool_value, decode, empty, fail, manager, not_built, ok, read_json,
-    rpc_error, unavailable, version_index,
+    ApiResult, LOCKED_MESSAGE, api_error, bad_request, bool_value, decode, empty, not_implemented, ok,
+    read_json, require_manager, rpc_error, unavailable, version_index,
 };
 use crate::core::query::Query;
 use crate::core::shape::cluster::ClusterInfo;
@@ -78,25 +79,25 @@ fn check_listen(address: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn availability(text: &str) -> Result<Availability, ApiError> {
+fn parse_availability(text: &str) -> Result<Availability, ApiError> {
     if text.is_empty() {
         return Ok(Availability::Active);
     }
-    Availability::parse(text).ok_or_else(|| bad_request(Availability::refusal(text)))
+    Availability::parse(text).ok_or_else(|| bad_request(Availability::error_message(text)))
 }
 
 /// Responds with the node id as a bare JSON string.
-pub async fn init(api: &Api, body: Incoming) -> Answer {
+pub async fn init(api: &Api, body: Incoming) -> ApiResult {
     let body: InitBody = read_json(body).await?;
-    api.daemon.settled().await;
+    api.daemon.wait_idle().await;
     let membership = api.daemon.membership();
     match &membership {
         _ if !body.force_new_cluster => refuse_if_member(&membership)?,
         Membership::Manager(..) | Membership::Inactive | Membership::Broken { .. } => {}
         // The manager fails to start, for example because its listen address belongs to another host.
         Membership::Pending { error } if !error.is_empty() => {}
-        Membership::Worker(_) if api.daemon.has_kept_store() => {}
-        _ => drop(manager(membership)?),
+        Membership::Worker(_) if api.daemon.has_retained_store() => {}
+        _ => drop(require_manager(membership)?),
     }
     check_listen(&body.listen_addr)?;
     let port = body.data_path_port;
@@ -105,7 +106,7 @@ pub async fn init(api: &Api, body: Incoming) -> Answer {
             "Datapath port number is not in valid range (1024-49151) : {port}"
         )));
     }
-    let mut spec = checked_spec(body.spec)?;
+    let mut spec = parse_spec(body.spec)?;
     labels::check(api, Scope::Swarm, &spec.labels, None)?;
     spec.encryption.auto_lock_managers |= body.auto_lock_managers;
     check_pools(&body.default_addr_pool, body.subnet_size)?;
@@ -118,7 +119,7 @@ pub async fn init(api: &Api, body: Incoming) -> Answer {
             data_path_port: body.data_path_port,
             default_addr_pool: body.default_addr_pool,
             subnet_size: body.subnet_size,
-            availability: availability(&body.availability)?,
+            availability: parse_availability(&body.availability)?,
             force_new_cluster: body.force_new_cluster,
             spec,
         })
@@ -145,9 +146,9 @@ fn check_pools(pools: &[String], size: u32) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn checked_spec(body: Value) -> Result<ClusterSpec, ApiError> {
-    if let Some(feature) = unbuilt::of_swarm(&body) {
-        return Err(not_built(feature));
+fn parse_spec(body: Value) -> Result<ClusterSpec, ApiError> {
+    if let Some(feature) = unbuilt::swarm_feature(&body) {
+        return Err(not_implemented(feature));
     }
     let mut spec: ClusterSpec = decode(if body.is_null() { json!({}) } else { body })?;
     if !matches!(spec.name.as_str(), "" | "default") {
@@ -170,9 +171,9 @@ fn checked_spec(body: Value) -> Result<ClusterSpec, ApiError> {
     Ok(spec)
 }
 
-pub async fn join(api: &Api, body: Incoming) -> Answer {
+pub async fn join(api: &Api, body: Incoming) -> ApiResult {
     let body: JoinBody = read_json(body).await?;
-    api.daemon.settled().await;
+    api.daemon.wait_idle().await;
     refuse_if_member(&api.daemon.membership())?;
     check_listen(&body.listen_addr)?;
     if body.remote_addrs.is_empty() {
@@ -188,15 +189,15 @@ pub async fn join(api: &Api, body: Incoming) -> Answer {
             data_path_addr: body.data_path_addr,
             remote_addrs: body.remote_addrs,
             join_token: body.join_token,
-            availability: availability(&body.availability)?,
+            availability: parse_availability(&body.availability)?,
         })
         .await?;
     empty(StatusCode::OK)
 }
 
-pub async fn leave(api: &Api, query: &Query) -> Answer {
+pub async fn leave(api: &Api, query: &Query) -> ApiResult {
     let force = query.flag("force");
-    api.daemon.settled().await;
+    api.daemon.wait_idle().await;
     match api.daemon.membership() {
         Membership::Inactive => return Err(unavailable("This node is not part of a swarm")),
         Membership::Locked { .. } if !force => {
@@ -210,8 +211,8 @@ pub async fn leave(api: &Api, query: &Query) -> Answer {
     empty(StatusCode::OK)
 }
 
-pub fn inspect(api: &Api) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+pub fn inspect(api: &Api) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let state = manager.state().borrow().clone();
     let cluster = state
         .cluster
@@ -222,18 +223,18 @@ pub fn inspect(api: &Api) -> Answer {
     ok(&value)
 }
 
-pub async fn update(api: &Api, body: Incoming, query: &Query) -> Answer {
+pub async fn update(api: &Api, body: Incoming, query: &Query) -> ApiResult {
     let body: Value = read_json(body).await?;
     let version = version_index(query, "swarm")?;
     let rotates = |key: &str| {
-        let asked = bool_value(query, key);
-        asked.map_err(|_| bad_request(format!("invalid value for {key}: {}", query.get(key))))
+        let value = bool_value(query, key);
+        value.map_err(|_| bad_request(format!("invalid value for {key}: {}", query.get(key))))
     };
     let rotates_worker = rotates("rotateWorkerToken")?;
     let rotates_manager = rotates("rotateManagerToken")?;
     let rotate_unlock_key = rotates("rotateManagerUnlockKey")?;
-    let manager = manager(api.daemon.membership())?;
-    let spec = checked_spec(body)?;
+    let manager = require_manager(api.daemon.membership())?;
+    let spec = parse_spec(body)?;
     manager.barrier().await?;
     let state = manager.state().borrow().clone();
     let cluster = state.cluster.as_ref();
@@ -247,8 +248,8 @@ pub async fn update(api: &Api, body: Incoming, query: &Query) -> Answer {
         Some(cluster) => Some(new_root(cluster)?),
         None => None,
     };
-    let rotated = |asked: bool, old: fn(&Cluster) -> &String| {
-        token::with_new_secret(old(cluster.filter(|_| asked)?), rand::random())
+    let rotated = |value: bool, old: fn(&Cluster) -> &String| {
+        token::with_new_secret(old(cluster.filter(|_| value)?), rand::random())
     };
     manager
         .propose(Change::UpdateCluster(UpdateCluster {
@@ -265,12 +266,12 @@ pub async fn update(api: &Api, body: Incoming, query: &Query) -> Answer {
 }
 
 /// `GET /skep/swarm/encrypt`: what is encrypted, and the names of the networks that are not.
-pub async fn encryption(api: &Api) -> Answer {
+pub async fn encryption(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     ok(&Encryption {
-        always: encryption::is_always(&state),
+        always: encryption::is_always_encrypted(&state),
         allow_public: encryption::allows_public(&state),
-        plain: encryption::plain_networks(&state)
+        plain: encryption::unencrypted_networks(&state)
             .into_iter()
             .map(String::from)
             .collect(),
@@ -278,7 +279,7 @@ pub async fn encryption(api: &Api) -> Answer {
 }
 
 /// `POST /skep/swarm/encrypt`: sets the swarm's label, for which the docker CLI has no option. Responds like `GET`.
-pub async fn encrypt(api: &Api, body: Incoming) -> Answer {
+pub async fn encrypt(api: &Api, body: Incoming) -> ApiResult {
     let body: SetEncryption = read_json(body).await?;
     let value = body.always.then(|| encryption::ALWAYS.to_string());
     let allow_public = body.allow_public.then(|| "on".to_string());
@@ -324,7 +325,7 @@ fn new_root(cluster: &Cluster) -> Result<RootRotation, ApiError> {
         root_pem: cluster.root_ca_cert.clone(),
         root_key_pem: cluster.root_ca_key.clone(),
     };
-    let new = Authority::make().map_err(failed)?;
+    let new = Authority::generate().map_err(failed)?;
     Ok(RootRotation {
         cross_signed: old.cross_sign(&new).map_err(failed)?,
         ca_cert: new.root_pem,
@@ -333,22 +334,22 @@ fn new_root(cluster: &Cluster) -> Result<RootRotation, ApiError> {
 }
 
 /// `{"UnlockKey": ""}` while managers are not locked.
-pub fn unlock_key(api: &Api) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+pub fn unlock_key(api: &Api) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let state = manager.state().borrow().clone();
     let key = state.cluster.as_ref().map_or("", |c| c.unlock_key.as_str());
     ok(&json!({"UnlockKey": key}))
 }
 
 /// moby daemon/cluster/swarm.go UnlockSwarm.
-pub async fn unlock(api: &Api, body: Incoming) -> Answer {
+pub async fn unlock(api: &Api, body: Incoming) -> ApiResult {
     let body: UnlockBody = read_json(body).await?;
-    api.daemon.settled().await;
+    api.daemon.wait_idle().await;
     match api.daemon.membership() {
         Membership::Locked { .. } => {}
-        Membership::Manager(..) => return Err(fail(StatusCode::CONFLICT, "swarm is not locked")),
+        Membership::Manager(..) => return Err(api_error(StatusCode::CONFLICT, "swarm is not locked")),
         other => {
-            manager(other)?;
+            require_manager(other)?;
         }
     }
     let key = UnlockKey::parse(&body.unlock_key).map_err(|error| bad_request(error.to_string()))?;
@@ -357,18 +358,18 @@ pub async fn unlock(api: &Api, body: Incoming) -> Answer {
 }
 
 /// From moby daemon/cluster/swarm.go. Scripts match on the first words.
-const TWO_MANAGERS: &str =
+const TWO_MANAGERS_WARNING: &str =
     "WARNING: Running Swarm in a two-manager configuration. This configuration provides
          no fault tolerance, and poses a high risk to lose control over the cluster.
          Refer to https://docs.docker.com/engine/swarm/admin_guide/ to configure the
          Swarm for fault-tolerance.";
 
 /// How long `docker info` warns that the swarm was recreated from one manager's data, in nanoseconds.
-const LATELY: Timestamp = 24 * 3600 * 1_000_000_000;
+const RESTORE_WARNING_PERIOD: Timestamp = 24 * 3600 * 1_000_000_000;
 
-fn restored_lately(restored: &Restored, now: Timestamp) -> Option<String> {
-    let is_late = now.saturating_sub(restored.at) < LATELY;
-    is_late.then(|| format!("WARNING: {}", restored_text(restored)))
+fn recent_restore_warning(restored: &RestoreInfo, now: Timestamp) -> Option<String> {
+    let is_recent = now.saturating_sub(restored.at) < RESTORE_WARNING_PERIOD;
+    is_recent.then(|| format!("WARNING: {}", restore_warning(restored)))
 }
 
 /// `Swarm` of `/info` (moby api/types/swarm/swarm.go Info).
@@ -385,13 +386,13 @@ pub fn info(api: &Api) -> Value {
 
 fn membership_info(api: &Api) -> Value {
     match api.daemon.membership() {
-        Membership::Inactive => shape("inactive", "", None),
-        Membership::Broken { error } => shape("error", &error, None),
-        Membership::Pending { error } => shape("pending", &error, None),
-        Membership::Locked { .. } => shape("locked", LOCKED, None),
-        Membership::Worker(member) => shape("active", "", Some(&member)),
+        Membership::Inactive => base_info("inactive", "", None),
+        Membership::Broken { error } => base_info("error", &error, None),
+        Membership::Pending { error } => base_info("pending", &error, None),
+        Membership::Locked { .. } => base_info("locked", LOCKED_MESSAGE, None),
+        Membership::Worker(member) => base_info("active", "", Some(&member)),
         Membership::Manager(member, manager) => {
-            let mut info = shape("active", "", Some(&member));
+            let mut info = base_info("active", "", Some(&member));
             let state = manager.state().borrow().clone();
             let managers = state.nodes.values().filter(|node| is_manager(node)).count();
             if let Some(reason) = manager.halted().borrow().clone() {
@@ -407,10 +408,10 @@ fn membership_info(api: &Api) -> Value {
             if let Some(cluster) = &state.cluster {
                 info["Cluster"] = json!(ClusterInfo::from(cluster.as_ref()));
             }
-            let two = (managers == 2).then(|| TWO_MANAGERS.to_string());
+            let two = (managers == 2).then(|| TWO_MANAGERS_WARNING.to_string());
             let restored = state.cluster.as_ref().and_then(|cluster| cluster.restored);
-            let restored = restored.and_then(|restored| restored_lately(&restored, now()));
-            let split = reach::is_split(&state).then(|| format!("WARNING: {}", reach::SPLIT));
+            let restored = restored.and_then(|restored| recent_restore_warning(&restored, now()));
+            let split = reach::is_split(&state).then(|| format!("WARNING: {}", reach::SPLIT_WARNING));
             let warnings: Vec<String> = two.into_iter().chain(restored).chain(split).collect();
             if !warnings.is_empty() {
                 info["Warnings"] = json!(warnings);
@@ -420,7 +421,7 @@ fn membership_info(api: &Api) -> Value {
     }
 }
 
-fn shape(local_state: &str, error: &str, member: Option<&Member>) -> Value {
+fn base_info(local_state: &str, error: &str, member: Option<&Member>) -> Value {
     let managers = member.filter(|member| !member.managers.is_empty()).map(|member| {
         let peers = member
             .managers

@@ -9,21 +9,21 @@ use skep_common::chain;
 use tokio::time::timeout;
 
 use crate::Api;
-use crate::answer::{Answer, full_body, json as json_answer, ok, typed};
-use crate::core::version::{ApiVersion, OLDEST, advertised};
+use crate::answer::{ApiResult, full_body, json as json_answer, ok, with_content_type};
+use crate::core::version::{ApiVersion, MIN_VERSION, advertised};
 use crate::daemon::Membership;
 
 /// How long `/_ping` waits for the Engine's first response. Swarm commands must work without the Engine.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The version reported by `/_ping`, `/version` and the `Api-Version` header. Does not wait for the Engine.
-pub fn advertised_now(api: &Api) -> ApiVersion {
-    advertised(api.engine.last_range().map(|range| range.newest))
+pub fn advertised_version(api: &Api) -> ApiVersion {
+    advertised(api.engine.cached_version_range().map(|range| range.newest))
 }
 
 /// Refreshes the Engine's version range if it is stale. While the Engine is down or hangs, the cached range is used.
 async fn refresh(api: &Api) {
-    match timeout(PATIENCE, api.engine.range()).await {
+    match timeout(ENGINE_TIMEOUT, api.engine.version_range()).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::debug!(error = %chain(&error), "asking the Engine for its version"),
         Err(_) => tracing::debug!("the Engine has not reported its version yet"),
@@ -31,10 +31,10 @@ async fn refresh(api: &Api) {
 }
 
 /// Responds even while the Engine is down: swarm routes still work then, and clients only negotiate the version here.
-pub async fn ping(api: &Api, method: &Method) -> Answer {
+pub async fn ping(api: &Api, method: &Method) -> ApiResult {
     refresh(api).await;
     let body = if method == Method::HEAD { "" } else { "OK" };
-    let mut response = typed(StatusCode::OK, "text/plain; charset=utf-8", full_body(body));
+    let mut response = with_content_type(StatusCode::OK, "text/plain; charset=utf-8", full_body(body));
     let headers = response.headers_mut();
 
     headers.insert(
@@ -64,9 +64,9 @@ fn swarm_header(membership: &Membership) -> &'static str {
     }
 }
 
-pub async fn version(api: &Api) -> Answer {
+pub async fn version(api: &Api) -> ApiResult {
     refresh(api).await;
-    let api_version = advertised_now(api).to_string();
+    let api_version = advertised_version(api).to_string();
     let skep =
         json!({"Name": "Skep", "Version": env!("CARGO_PKG_VERSION"), "Details": {"ApiVersion": api_version}});
     let mut version = match api.engine.get("/version").await {
@@ -83,11 +83,11 @@ pub async fn version(api: &Api) -> Answer {
         }
     };
     version["ApiVersion"] = Value::String(api_version.clone());
-    version["MinAPIVersion"] = Value::String(OLDEST.to_string());
+    version["MinAPIVersion"] = Value::String(MIN_VERSION.to_string());
     if let Some(components) = version["Components"].as_array_mut() {
         for component in components.iter_mut().filter(|c| c["Name"] == "Engine") {
             component["Details"]["ApiVersion"] = Value::String(api_version.clone());
-            component["Details"]["MinAPIVersion"] = Value::String(OLDEST.to_string());
+            component["Details"]["MinAPIVersion"] = Value::String(MIN_VERSION.to_string());
         }
         components.push(skep);
     }
@@ -103,17 +103,17 @@ fn go_arch() -> &'static str {
 }
 
 /// The Engine's response, with Skep's `Swarm` section.
-pub async fn info(api: &Api) -> Answer {
+pub async fn info(api: &Api) -> ApiResult {
     let (status, mut info) = api.engine.get("/info").await?;
     if status != StatusCode::OK {
         return json_answer(status, &info);
     }
     info["Swarm"] = crate::swarm::info(api);
     // The CLI shows only the top-level warnings (moby daemon/server/router/system).
-    if let Some(told) = info["Swarm"]["Warnings"].as_array().cloned() {
+    if let Some(swarm_warnings) = info["Swarm"]["Warnings"].as_array().cloned() {
         match info["Warnings"].as_array_mut() {
-            Some(warnings) => warnings.extend(told),
-            None => info["Warnings"] = Value::Array(told),
+            Some(warnings) => warnings.extend(swarm_warnings),
+            None => info["Warnings"] = Value::Array(swarm_warnings),
         }
     }
     ok(&info)

@@ -4,17 +4,17 @@
 use std::sync::Arc;
 
 use skep_model::api::containers::ContainerInfo;
-use skep_model::{Task, TaskState, Word};
+use skep_model::{StringEnum, Task, TaskState};
 use skep_orchestrator::dirty;
 use skep_orchestrator::state::{By, ClusterState, has_ended, node_name, task_name};
 
 use crate::Api;
-use crate::answer::{Answer, bad_request, filters, look_up, manager, ok};
+use crate::answer::{ApiResult, bad_request, filters, look_up, ok, require_manager};
 use crate::core::find;
 use crate::core::query::Query;
-use crate::core::shape::task::{TaskShape, is_task_state, task_shape};
-use crate::core::shape::time;
-use crate::core::visit::container_of;
+use crate::core::shape::format_time;
+use crate::core::shape::task::{TaskDto, is_task_state, task_dto};
+use crate::core::visit::task_container_id;
 
 const FILTERS: [&str; 8] = [
     "id",
@@ -27,8 +27,8 @@ const FILTERS: [&str; 8] = [
     "_up-to-date",
 ];
 
-pub fn list(api: &Api, query: &Query) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+pub fn list(api: &Api, query: &Query) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let filters = filters(query, &FILTERS)?;
     if let Some(bad) = filters
         .get("desired-state")
@@ -51,20 +51,20 @@ pub fn list(api: &Api, query: &Query) -> Answer {
     };
     let tasks = candidates.into_iter().filter(|task| {
         let among = |ids: &[String], id: &String| ids.is_empty() || ids.contains(id);
-        filters.prefix("id", &task.id)
-            && filters.prefix("name", &task_name(task))
-            && filters.labels("label", &task.service.labels)
+        filters.matches_prefix("id", &task.id)
+            && filters.matches_prefix("name", &task_name(task))
+            && filters.matches_labels("label", &task.service.labels)
             && among(&services, &task.service_id)
             && among(&nodes, &task.node_id)
-            && filters.any("desired-state", |word| {
-                word.eq_ignore_ascii_case(task.desired_state().word())
+            && filters.matches_any("desired-state", |value| {
+                value.eq_ignore_ascii_case(task.desired_state().as_str())
             })
-            && filters.exact("runtime", "container")
+            && filters.matches_exact("runtime", "container")
             && (!filters.has("_up-to-date") || up_to_date(&state, task))
             && !(filters.has("label") && is_leftover(&state, task))
     });
-    let shapes: Vec<TaskShape> = tasks.map(|task| task_shape(&state, task)).collect();
-    ok(&shapes)
+    let dtos: Vec<TaskDto> = tasks.map(|task| task_dto(&state, task)).collect();
+    ok(&dtos)
 }
 
 /// Whether the task has ended and its service is removed. The leader deletes such a task a moment later.
@@ -84,22 +84,22 @@ fn up_to_date(state: &ClusterState, task: &Arc<Task>) -> bool {
 }
 
 /// Lists the task containers of all nodes, sorted by name. Includes stopped ones only with `all`.
-pub async fn containers(api: &Api, query: &Query) -> Answer {
+pub async fn containers(api: &Api, query: &Query) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let wants_all = query.flag("all");
     let tasks = state.tasks.values().filter(|task| {
         let is_wanted = wants_all || task.status.state() == TaskState::Running;
-        is_wanted && !container_of(task).is_empty()
+        is_wanted && !task_container_id(task).is_empty()
     });
-    let mut rows: Vec<ContainerInfo> = tasks.map(|task| container(&state, task)).collect();
+    let mut rows: Vec<ContainerInfo> = tasks.map(|task| container_row(&state, task)).collect();
     rows.sort_by(|one, other| one.name.cmp(&other.name));
     ok(&rows)
 }
 
-fn container(state: &ClusterState, task: &Task) -> ContainerInfo {
+fn container_row(state: &ClusterState, task: &Task) -> ContainerInfo {
     let image = task.spec.container.image.as_str();
     ContainerInfo {
-        id: container_of(task).to_string(),
+        id: task_container_id(task).to_string(),
         name: task_name(task),
         image: image
             .split_once('@')
@@ -109,15 +109,15 @@ fn container(state: &ClusterState, task: &Task) -> ContainerInfo {
             .nodes
             .get(&task.node_id)
             .map(|node| node_name(node).to_string()),
-        state: task.status.state().word().to_string(),
-        since: time(task.status.timestamp),
+        state: task.status.state().as_str().to_string(),
+        since: format_time(task.status.timestamp),
     }
 }
 
-pub async fn inspect(api: &Api, reference: &str) -> Answer {
-    let manager = manager(api.daemon.membership())?;
+pub async fn inspect(api: &Api, reference: &str) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
     let (state, task) = look_up(&manager, |state| find::task(state, reference)).await?;
-    ok(&task_shape(&state, &task))
+    ok(&task_dto(&state, &task))
 }
 
 #[cfg(test)]

@@ -26,34 +26,34 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::sync::DropGuard;
 
-use super::Visit;
+use super::InboundTunnel;
 use super::io::engine::Engine;
 use engine_stub::EngineStub;
 use swarm_stub::{DaemonStub, SwarmStub};
 
 /// A running API server and its client. Dropping it stops everything.
-pub struct Served {
+pub struct TestServer {
     pub dir: TempDir,
     pub client: Engine,
     pub daemon: Arc<DaemonStub>,
     pub swarm: Arc<SwarmStub>,
     pub engine: EngineStub,
     /// Connections from other managers.
-    pub visits: mpsc::Sender<Visit>,
+    pub visits: mpsc::Sender<InboundTunnel>,
     /// Stops the API.
     pub stop: CancellationToken,
     _stop: DropGuard,
 }
 
 /// A manager of a swarm of one ready node.
-pub async fn manager() -> Served {
-    let served = inactive().await;
-    served.daemon.become_manager(&served.swarm);
-    served
+pub async fn manager() -> TestServer {
+    let server = inactive().await;
+    server.daemon.become_manager(&server.swarm);
+    server
 }
 
 /// A node in no swarm.
-pub async fn inactive() -> Served {
+pub async fn inactive() -> TestServer {
     let dir = tempfile::tempdir().unwrap();
     let engine = EngineStub::start(&dir.path().join("engine.sock"));
     let swarm = SwarmStub::new();
@@ -72,7 +72,7 @@ pub async fn inactive() -> Served {
         from_managers,
         stop.clone(),
     ));
-    Served {
+    TestServer {
         client: Engine::new(socket),
         dir,
         daemon,
@@ -84,10 +84,10 @@ pub async fn inactive() -> Served {
     }
 }
 
-impl Served {
+impl TestServer {
     pub async fn call(&self, method: &str, path: &str, body: Option<Value>) -> (u16, Value) {
         let method: Method = method.parse().unwrap();
-        let (status, bytes) = self.client.ask(method, path, body.as_ref()).await.unwrap();
+        let (status, bytes) = self.client.request(method, path, body.as_ref()).await.unwrap();
         (
             status.as_u16(),
             serde_json::from_slice(&bytes).unwrap_or(Value::Null),

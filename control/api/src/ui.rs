@@ -9,24 +9,26 @@ use skep_model::api::ui::SetUi;
 use skep_model::id::object_id;
 use skep_model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload};
 use skep_orchestrator::state::{ClusterState, node_name};
-use skep_orchestrator::ui::{CERTIFICATE, CHANGES, LISTEN, SECRET, certificate, listen};
+use skep_orchestrator::ui::{
+    CERTIFICATE_LABEL, CHANGES_LABEL, LISTEN_LABEL, SECRET_NAME, certificate, parse_listen_address,
+};
 
 use crate::Api;
-use crate::answer::{Answer, bad_request, fail, ok, read_own_json};
+use crate::answer::{ApiResult, api_error, bad_request, ok, read_skep_json};
 use crate::daemon::ApiError;
 use crate::swarm::set_labels;
 
-pub async fn switch(api: &Api, body: Incoming) -> Answer {
-    let switch: SetUi = read_own_json(body).await?;
-    let address = switch.listen.as_deref().map(listen).transpose();
+pub async fn update_settings(api: &Api, body: Incoming) -> ApiResult {
+    let request: SetUi = read_skep_json(body).await?;
+    let address = request.listen.as_deref().map(parse_listen_address).transpose();
     let address = address.map_err(bad_request)?.map(|address| address.to_string());
     let (manager, state) = api.fresh_state().await?;
     let is_on = address.is_some();
     if is_on && certificate(&state).is_none() {
-        create(&manager, &state).await?;
+        create_certificate(&manager, &state).await?;
     }
-    let changes = (is_on && switch.allow_changes).then(|| "on".to_string());
-    set_labels(api, vec![(LISTEN, address), (CHANGES, changes)]).await?;
+    let changes = (is_on && request.allow_changes).then(|| "on".to_string());
+    set_labels(api, vec![(LISTEN_LABEL, address), (CHANGES_LABEL, changes)]).await?;
     if let Some(secret) = certificate(&state).filter(|_| !is_on) {
         let change = RemovePayload {
             kind: PayloadKind::Secret.into(),
@@ -37,20 +39,20 @@ pub async fn switch(api: &Api, body: Incoming) -> Answer {
     ok(&json!({}))
 }
 
-async fn create(manager: &Manager, state: &ClusterState) -> Result<(), ApiError> {
+async fn create_certificate(manager: &Manager, state: &ClusterState) -> Result<(), ApiError> {
     let managers = state.nodes.values().filter(|node| node.raft_id != 0);
     let names = managers.flat_map(|node| [node_name(node).to_string(), node.address.clone()]);
     let own = ["localhost", "127.0.0.1", "::1"].map(String::from);
     let pem = web::certificate(own.into_iter().chain(names)).map_err(|error| {
         let text = format!("make the certificate of the live page: {error}");
-        fail(StatusCode::INTERNAL_SERVER_ERROR, text)
+        api_error(StatusCode::INTERNAL_SERVER_ERROR, text)
     })?;
     let change = CreatePayload {
         kind: PayloadKind::Secret.into(),
         id: object_id(rand::random()),
         spec: PayloadSpec {
-            name: SECRET.to_string(),
-            labels: [(CERTIFICATE.to_string(), String::new())].into(),
+            name: SECRET_NAME.to_string(),
+            labels: [(CERTIFICATE_LABEL.to_string(), String::new())].into(),
             data: pem.into(),
             templating: None,
         },

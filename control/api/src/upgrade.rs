@@ -6,30 +6,30 @@ use skep_orchestrator::level;
 use skep_orchestrator::state::node_name;
 
 use crate::Api;
-use crate::answer::{Answer, ok, rpc_error};
+use crate::answer::{ApiResult, ok, rpc_error};
 
 /// `GET`: the swarm's feature level, and the newest one that each node supports.
-pub async fn show(api: &Api) -> Answer {
+pub async fn show(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let nodes = state.nodes.values();
     let rows = nodes.map(|node| NodeLevel {
         node: node_name(node).to_string(),
-        knows: node.newest_level,
+        knows: node.max_level,
     });
     ok(&UpgradeStatus {
         level: state.level(),
-        common: level::common(&state),
-        due: level::due(&state).map(crate::core::shape::time),
+        common: level::common_level(&state),
+        due: level::auto_raise_at(&state).map(crate::core::shape::format_time),
         nodes: rows.collect(),
     })
 }
 
 /// `POST .../finish`: raises the swarm to the newest level that any node supports. Otherwise fails with the names of the nodes that lack it.
-pub async fn finish(api: &Api) -> Answer {
+pub async fn finish(api: &Api) -> ApiResult {
     let (manager, state) = api.fresh_state().await?;
-    let newest = state.nodes.values().map(|node| node.newest_level).max();
+    let newest = state.nodes.values().map(|node| node.max_level).max();
     let level = newest.unwrap_or(0);
-    let behind = level::behind(&state, level);
+    let behind = level::outdated_nodes(&state, level);
     if !behind.is_empty() {
         let text = format!(
             "feature level {level} needs a newer version of Skep on: {}",

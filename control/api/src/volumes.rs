@@ -7,60 +7,68 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use skep_orchestrator::labels::Scope;
 
-use crate::answer::{Answer, bad_request, filters, not_built, ok, parse_json, read_bytes, read_own_json};
+use crate::answer::{
+    ApiResult, bad_request, filters, not_implemented, ok, parse_json, read_bytes, read_skep_json,
+};
 use crate::core::filter::Filters;
 use crate::core::older::{self, is_anonymous};
 use crate::core::query::{Query, encode};
 use crate::core::shape::Labels;
 use crate::daemon::ApiError;
-use crate::pass::{Call, pass, pass_with, stream};
+use crate::pass::{ApiRequest, proxy_request, proxy_with_body, stream_response};
 use crate::{Api, labels};
 
-pub async fn answer(api: &Api, method: &str, segments: &[&str], call: Call, query: &Query) -> Answer {
+pub async fn handle(
+    api: &Api,
+    method: &str,
+    segments: &[&str],
+    call: ApiRequest,
+    query: &Query,
+) -> ApiResult {
     match (method, segments) {
         ("POST", ["volumes", "create"]) => create(api, call).await,
         ("POST", ["volumes", "prune"]) => prune(api, call, query).await,
-        _ => pass(api, call).await,
+        _ => proxy_request(api, call).await,
     }
 }
 
 /// `POST /skep/backups`. The agent handles it, because only the agent can read the repository.
-pub async fn backups(api: &Api, call: Call) -> Answer {
-    let request = read_own_json(call.request.into_body()).await?;
+pub async fn backups(api: &Api, call: ApiRequest) -> ApiResult {
+    let request = read_skep_json(call.request.into_body()).await?;
     api.fresh_state().await?;
     ok(&api.daemon.backups(request).await?)
 }
 
 /// An older Engine would create a local volume when asked for a cluster volume.
-async fn create(api: &Api, mut call: Call) -> Answer {
+async fn create(api: &Api, mut call: ApiRequest) -> ApiResult {
     let bytes = read_bytes(call.request.body_mut()).await?;
     if let Ok(body) = parse_json::<Value>(&bytes) {
         labels::check_json(api, Scope::Volume, &body)?;
         if body["ClusterVolumeSpec"].is_object() {
-            return Err(not_built("a cluster volume (CSI)"));
+            return Err(not_implemented("a cluster volume (CSI)"));
         }
     }
-    Ok(stream(pass_with(api, call, bytes.to_vec()).await?))
+    Ok(stream_response(proxy_with_body(api, call, bytes.to_vec()).await?))
 }
 
 /// Newer clients expect named volumes to be kept unless they send `all`. An older Engine always removes them.
-async fn prune(api: &Api, mut call: Call, query: &Query) -> Answer {
-    let engine = api.engine.range().await?.newest;
-    if !older::is_left_to_us(call.version, engine, older::NAMED_VOLUMES_STAY) {
-        return pass(api, call).await;
+async fn prune(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
+    let engine = api.engine.version_range().await?.newest;
+    if !older::needs_emulation(call.version, engine, older::PRUNE_KEEPS_NAMED_VOLUMES) {
+        return proxy_request(api, call).await;
     }
     let mut filters = filters(query, &["all", "label", "label!"])?;
     let all = match filters.take("all").as_slice() {
         [] => false,
-        [word] if matches!(word.as_str(), "0" | "false") => false,
-        [word] if matches!(word.as_str(), "1" | "true") => true,
+        [value] if matches!(value.as_str(), "0" | "false") => false,
+        [value] if matches!(value.as_str(), "1" | "true") => true,
         other => return Err(bad_request(format!("invalid filter 'all={other:?}'"))),
     };
     if all {
         let mut query = query.clone();
         query.set("filters", filters.encode());
         call.query = query.encode();
-        return pass(api, call).await;
+        return proxy_request(api, call).await;
     }
     let deleted = prune_anonymous(api, &filters).await?;
     // An older Engine can tell the size only by measuring everything that it stores.
@@ -74,12 +82,12 @@ async fn prune_anonymous(api: &Api, filters: &Filters) -> Result<Vec<String>, Ap
     for volume in unused["Volumes"].as_array().into_iter().flatten() {
         let name = volume["Name"].as_str().unwrap_or("");
         let labels: Labels = serde_json::from_value(volume["Labels"].clone()).unwrap_or_default();
-        if volume["Driver"] != "local" || !is_anonymous(name) || !filters.prunes(&labels) {
+        if volume["Driver"] != "local" || !is_anonymous(name) || !filters.should_prune(&labels) {
             continue;
         }
         // A volume that a container has started to use in the meantime is kept.
         let path = format!("/volumes/{name}");
-        let (status, _) = api.engine.ask(Method::DELETE, &path, None).await?;
+        let (status, _) = api.engine.request(Method::DELETE, &path, None).await?;
         if status == StatusCode::NO_CONTENT {
             deleted.push(name.to_string());
         }

@@ -17,34 +17,34 @@ use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use skep_common::chain;
 use skep_manager::Leader;
 use skep_manager::Manager;
-use skep_model::Measure;
+use skep_model::NodeUsageStats;
 use skep_model::api::ingress::IngressStatus;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::answer::{Answer, BoxError, manager};
+use crate::answer::{ApiResult, BoxError, require_manager};
 use crate::core::latest::Latest;
-use crate::core::live::{Around, Picture, Scene, all, change, draw};
+use crate::core::live::{RuntimeStatus, Snapshot, SnapshotInput, build_snapshot, delta_event, full_event};
 use crate::core::load::{self, Load, load};
 use crate::core::objects::Objects;
 use crate::core::query::Query;
 use crate::core::traffic::{self, Traffic};
 use crate::events::now;
-use crate::visits::own_name;
+use crate::visits::local_node_name;
 use crate::{Api, flows, measures};
-use shown::{Sender, Shown};
+use shown::{DashboardState, Sender};
 
 /// Limits change events to ten per second.
-const GAP: Duration = Duration::from_millis(100);
+const MIN_CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 /// How often load and status are polled.
-const LOAD: Duration = Duration::from_secs(2);
-const TRAFFIC: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const TRAFFIC_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the first snapshot waits for the runtime status.
-const FIRST: Duration = Duration::from_secs(1);
+const INITIAL_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an event may wait for its reader.
-const PATIENCE: Duration = Duration::from_secs(20);
+const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The data that is specific to one reader.
 struct Viewer {
@@ -54,15 +54,15 @@ struct Viewer {
 }
 
 /// `?changes=true` means that the viewer may make changes. This is only a hint for the dashboard; requests are authorized elsewhere.
-pub async fn stream(api: &Arc<Api>, query: &Query) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    let shown = follow(api, &manager);
+pub async fn stream(api: &Arc<Api>, query: &Query) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
+    let updates = subscribe(api, &manager);
     let (sender, receiver) = mpsc::channel(1);
     let viewer = Viewer {
-        node: own_name(api, &manager),
+        node: local_node_name(api, &manager),
         can_change: query.flag("changes"),
     };
-    tokio::spawn(tell(api.shutdown.clone(), shown, sender, viewer));
+    tokio::spawn(send_events(api.shutdown.clone(), updates, sender, viewer));
     let frames = ReceiverStream::new(receiver).map(|event: Bytes| Ok::<_, BoxError>(Frame::data(event)));
     let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
     let headers = response.headers_mut();
@@ -71,75 +71,84 @@ pub async fn stream(api: &Arc<Api>, query: &Query) -> Answer {
     Ok(response)
 }
 
-fn follow(api: &Arc<Api>, manager: &Arc<Manager>) -> watch::Receiver<Shown> {
+fn subscribe(api: &Arc<Api>, manager: &Arc<Manager>) -> watch::Receiver<DashboardState> {
     let mut slot = api.watch.slot();
     if let Some(sender) = &*slot {
         return sender.subscribe();
     }
-    let (sender, receiver) = watch::channel(Shown::default());
+    let (sender, receiver) = watch::channel(DashboardState::default());
     let sender = Arc::new(sender);
     *slot = Some(Arc::clone(&sender));
-    tokio::spawn(look(Arc::clone(api), Arc::clone(manager), sender));
+    tokio::spawn(run_publisher(Arc::clone(api), Arc::clone(manager), sender));
     receiver
 }
 
 /// Publishes updates until no readers are left, or this node stops being a manager.
-async fn look(api: Arc<Api>, manager: Arc<Manager>, shown: Sender) {
-    let around = watch::Sender::new(None);
+async fn run_publisher(api: Arc<Api>, manager: Arc<Manager>, updates: Sender) {
+    let status = watch::Sender::new(None);
     tokio::select! {
-        () = drawn(&manager, around.subscribe(), &shown) => {}
-        () = surroundings(&api, &around) => {}
-        () = loads(&api, &shown) => {}
-        () = traffic(&api, &shown) => {}
-        () = unread(&api, &shown) => {}
+        () = publish_snapshots(&manager, status.subscribe(), &updates) => {}
+        () = poll_status(&api, &status) => {}
+        () = publish_load(&api, &updates) => {}
+        () = publish_traffic(&api, &updates) => {}
+        () = wait_for_no_readers(&api, &updates) => {}
         () = api.shutdown.cancelled() => {}
     }
     // Remaining readers reconnect, and get a new task.
-    api.watch.slot().take_if(|sender| Arc::ptr_eq(sender, &shown));
+    api.watch.slot().take_if(|sender| Arc::ptr_eq(sender, &updates));
 }
 
-async fn unread(api: &Api, shown: &Sender) {
+async fn wait_for_no_readers(api: &Api, updates: &Sender) {
     loop {
-        shown.closed().await;
-        if api.watch.ends(shown) {
+        updates.closed().await;
+        if api.watch.close_if_unused(updates) {
             return;
         }
     }
 }
 
 /// Publishes a snapshot after each change. Returns when the manager stops.
-async fn drawn(manager: &Manager, mut around: watch::Receiver<Option<Arc<Around>>>, shown: &Sender) {
+async fn publish_snapshots(
+    manager: &Manager,
+    mut status: watch::Receiver<Option<Arc<RuntimeStatus>>>,
+    updates: &Sender,
+) {
     let (mut states, mut leader) = (manager.state(), manager.leader());
-    if timeout(FIRST, around.wait_for(Option::is_some)).await.is_err() {
+    if timeout(INITIAL_STATUS_TIMEOUT, status.wait_for(Option::is_some))
+        .await
+        .is_err()
+    {
         tracing::debug!("the first snapshot of the swarm comes without its health");
     }
-    let mut before: Option<(Scene, Latest<Picture>)> = None;
+    let mut before: Option<(SnapshotInput, Latest<Snapshot>)> = None;
     loop {
-        let scene = Scene {
+        let input = SnapshotInput {
             state: states.borrow_and_update().clone(),
             leader: leader
                 .borrow_and_update()
                 .as_ref()
                 .map(|leader: &Leader| leader.node_id.clone()),
-            around: around.borrow_and_update().clone().unwrap_or_default(),
+            status: status.borrow_and_update().clone().unwrap_or_default(),
         };
-        let known = before.as_ref().map(|(scene, picture)| (scene, &*picture.now));
-        let new = draw(&scene, known);
+        let previous = before
+            .as_ref()
+            .map(|(input, snapshot)| (input, &*snapshot.current));
+        let new = build_snapshot(&input, previous);
         let next = match &before {
-            Some((_, picture)) => picture.next(new, changed),
-            None => Some(Latest::first(new)),
+            Some((_, snapshot)) => snapshot.next(new, change_event),
+            None => Some(Latest::new(new)),
         };
         if let Some(next) = &next {
-            shown.send_modify(|shown| shown.picture = Some(next.clone()));
+            updates.send_modify(|updates| updates.snapshot = Some(next.clone()));
         }
         before = next
-            .or(before.map(|(_, picture)| picture))
-            .map(|picture| (scene, picture));
-        sleep(GAP).await;
+            .or(before.map(|(_, snapshot)| snapshot))
+            .map(|snapshot| (input, snapshot));
+        sleep(MIN_CHANGE_INTERVAL).await;
         let changed = tokio::select! {
             changed = states.changed() => changed,
             changed = leader.changed() => changed,
-            changed = around.changed() => changed,
+            changed = status.changed() => changed,
         };
         if changed.is_err() {
             return;
@@ -147,98 +156,98 @@ async fn drawn(manager: &Manager, mut around: watch::Receiver<Option<Arc<Around>
     }
 }
 
-async fn surroundings(api: &Api, around: &watch::Sender<Option<Arc<Around>>>) {
+async fn poll_status(api: &Api, sender: &watch::Sender<Option<Arc<RuntimeStatus>>>) {
     loop {
         let status = api.daemon.status().await;
-        let new = Around {
+        let new = RuntimeStatus {
             health: status.health,
             findings: status.findings,
-            holders: holders(&api.daemon.ingress()),
+            active_nodes: active_nodes(&api.daemon.ingress()),
         };
-        around.send_if_modified(|old| {
+        sender.send_if_modified(|old| {
             let is_new = old.as_deref() != Some(&new);
             if is_new {
                 *old = Some(Arc::new(new));
             }
             is_new
         });
-        sleep(LOAD).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn holders(ingress: &IngressStatus) -> BTreeMap<String, String> {
+fn active_nodes(ingress: &IngressStatus) -> BTreeMap<String, String> {
     let rows = ingress.addresses.iter();
     rows.filter_map(|row| Some((row.ip().to_string(), row.holder.clone()?)))
         .collect()
 }
 
-async fn loads(api: &Api, shown: &Sender) {
-    let mut before: Option<Arc<BTreeMap<String, Measure>>> = None;
-    let mut told = Latest::default();
+async fn publish_load(api: &Api, updates: &Sender) {
+    let mut before: Option<Arc<BTreeMap<String, NodeUsageStats>>> = None;
+    let mut published = Latest::default();
     loop {
-        match measures::all(api).await {
+        match measures::fetch_all(api).await {
             Ok(measured) => {
                 if let Some(before) = &before {
-                    let new = load(before, &measured, Some(&told.now));
-                    if let Some(next) = told.next(new, loaded) {
-                        told = next;
-                        shown.send_modify(|shown| shown.load = told.clone());
+                    let new = load(before, &measured, Some(&published.current));
+                    if let Some(next) = published.next(new, load_event) {
+                        published = next;
+                        updates.send_modify(|updates| updates.load = published.clone());
                     }
                 }
                 before = Some(measured);
             }
-            // The manager is stopping, which `drawn` notices.
+            // The manager is stopping, which `publish_snapshots` notices.
             Err(error) => tracing::debug!(error = %chain(&error), "no load for the live page"),
         }
-        sleep(LOAD).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn traffic(api: &Arc<Api>, shown: &Sender) {
-    let mut seen = Traffic::default();
-    let mut told = Latest::default();
-    let mut seconds = interval(TRAFFIC);
-    while let Ok(mut flows) = flows::all(api) {
+async fn publish_traffic(api: &Arc<Api>, updates: &Sender) {
+    let mut totals = Traffic::default();
+    let mut published = Latest::default();
+    let mut ticker = interval(TRAFFIC_INTERVAL);
+    while let Ok(mut flows) = flows::subscribe_all(api) {
         loop {
             tokio::select! {
                 lines = flows.recv() => match lines {
-                    Some(lines) => seen.add(&lines),
+                    Some(lines) => totals.add(&lines),
                     None => break,
                 },
-                _ = seconds.tick() => if let Some(next) = told.next(seen.look(&told.now), talked) {
-                    told = next;
-                    shown.send_modify(|shown| shown.traffic = told.clone());
+                _ = ticker.tick() => if let Some(next) = published.next(totals.tick(&published.current), traffic_event) {
+                    published = next;
+                    updates.send_modify(|updates| updates.traffic = published.clone());
                 },
             }
         }
-        sleep(LOAD).await;
+        sleep(POLL_INTERVAL).await;
     }
-    // The manager is stopping, which `drawn` notices.
+    // The manager is stopping, which `publish_snapshots` notices.
     std::future::pending().await
 }
 
 /// Sends events until the reader disconnects or stalls.
-async fn tell(
+async fn send_events(
     shutdown: CancellationToken,
-    mut shown: watch::Receiver<Shown>,
+    mut updates: watch::Receiver<DashboardState>,
     sender: mpsc::Sender<Bytes>,
     viewer: Viewer,
 ) {
-    let mut seen = Shown::default();
+    let mut seen = DashboardState::default();
     let work = async {
         loop {
-            let now = shown.borrow_and_update().clone();
-            let events = events(&seen, &now, &viewer);
+            let now = updates.borrow_and_update().clone();
+            let events = pending_events(&seen, &now, &viewer);
             for event in events {
-                if !matches!(timeout(PATIENCE, sender.send(event)).await, Ok(Ok(()))) {
+                if !matches!(timeout(SEND_TIMEOUT, sender.send(event)).await, Ok(Ok(()))) {
                     return;
                 }
             }
             // Nothing is sent before the first snapshot.
-            if now.picture.is_some() {
+            if now.snapshot.is_some() {
                 seen = now;
             }
-            if shown.changed().await.is_err() {
+            if updates.changed().await.is_err() {
                 return;
             }
         }
@@ -250,34 +259,34 @@ async fn tell(
     }
 }
 
-fn events(seen: &Shown, now: &Shown, viewer: &Viewer) -> Vec<Bytes> {
-    let Some(picture) = &now.picture else {
+fn pending_events(seen: &DashboardState, now: &DashboardState, viewer: &Viewer) -> Vec<Bytes> {
+    let Some(snapshot) = &now.snapshot else {
         return Vec::new();
     };
     let first = || {
-        let text = all(&picture.now, self::now(), &viewer.node, viewer.can_change);
+        let text = full_event(&snapshot.current, self::now(), &viewer.node, viewer.can_change);
         Some(event("all", &text))
     };
     let parts = [
-        seen.picture
+        seen.snapshot
             .as_ref()
-            .map_or_else(first, |seen| picture.since(&seen.now, changed)),
-        now.load.since(&seen.load.now, loaded),
-        now.traffic.since(&seen.traffic.now, talked),
+            .map_or_else(first, |seen| snapshot.event_since(&seen.current, change_event)),
+        now.load.event_since(&seen.load.current, load_event),
+        now.traffic.event_since(&seen.traffic.current, traffic_event),
     ];
     parts.into_iter().flatten().collect()
 }
 
-fn changed(old: &Picture, new: &Picture) -> Option<Bytes> {
-    change(old, new, now()).map(|text| event("change", &text))
+fn change_event(old: &Snapshot, new: &Snapshot) -> Option<Bytes> {
+    delta_event(old, new, now()).map(|text| event("change", &text))
 }
 
-fn loaded(old: &Load, new: &Load) -> Option<Bytes> {
-    Some(event("load", &load::change(old, new)))
+fn load_event(old: &Load, new: &Load) -> Option<Bytes> {
+    Some(event("load", &load::delta_event(old, new)))
 }
 
-fn talked(old: &Objects, new: &Objects) -> Option<Bytes> {
-    traffic::change(old, new).map(|text| event("traffic", &text))
+fn traffic_event(old: &Objects, new: &Objects) -> Option<Bytes> {
+    traffic::delta_event(old, new).map(|text| event("traffic", &text))
 }
 
 fn event(name: &str, data: &str) -> Bytes {

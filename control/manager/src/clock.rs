@@ -6,20 +6,20 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 use skep_model::{Nanos, Timestamp};
-use skep_orchestrator::clock::{median, settled};
+use skep_orchestrator::clock::{effective_time, median};
 use tokio::time::Instant;
 
 /// A node's own clock, which may be wrong. Clones share the same offset.
 #[derive(Clone, Debug, Default)]
 pub struct Clock {
-    ahead: Arc<AtomicI64>,
+    offset: Arc<AtomicI64>,
 }
 
 impl Clock {
     /// Unix time in nanoseconds.
     pub fn now(&self) -> Timestamp {
         let system = jiff::Timestamp::now().as_nanosecond() as Timestamp;
-        system.saturating_add(self.ahead.load(Ordering::Relaxed))
+        system.saturating_add(self.offset.load(Ordering::Relaxed))
     }
 
     /// Unix time in seconds.
@@ -29,42 +29,43 @@ impl Clock {
 
     /// Offsets the clock from the system's. Tests use this to simulate clock skew.
     pub fn set_ahead(&self, by: Nanos) {
-        self.ahead.store(by, Ordering::Relaxed);
+        self.offset.store(by, Ordering::Relaxed);
     }
 }
 
 /// The swarm's time as a manager knows it: the median of the managers' clocks. Between comparisons it advances with the monotonic clock, so a wrong step of the wall clock has no effect.
 #[derive(Debug)]
 pub struct SwarmClock {
-    own: Clock,
+    local: Clock,
     /// The last median, and when it was computed.
-    said: Mutex<Option<(Instant, Timestamp)>>,
+    last_median: Mutex<Option<(Instant, Timestamp)>>,
 }
 
 impl SwarmClock {
     pub fn new(own: Clock) -> SwarmClock {
         SwarmClock {
-            own,
-            said: Mutex::new(None),
+            local: own,
+            last_median: Mutex::new(None),
         }
     }
 
     /// This manager's own clock.
-    pub fn own(&self) -> &Clock {
-        &self.own
+    pub fn local(&self) -> &Clock {
+        &self.local
     }
 
     /// Unix time in nanoseconds.
     pub fn now(&self) -> Timestamp {
-        let own = self.own.now();
-        self.expected().map_or(own, |expected| settled(own, expected))
+        let own = self.local.now();
+        self.expected()
+            .map_or(own, |expected| effective_time(own, expected))
     }
 
     /// The last median, plus the time elapsed since.
     fn expected(&self) -> Option<Timestamp> {
-        let (at, time) = (*self.said.lock())?;
-        let passed = Timestamp::try_from(at.elapsed().as_nanos()).unwrap_or(Timestamp::MAX);
-        Some(time.saturating_add(passed))
+        let (at, time) = (*self.last_median.lock())?;
+        let elapsed = Timestamp::try_from(at.elapsed().as_nanos()).unwrap_or(Timestamp::MAX);
+        Some(time.saturating_add(elapsed))
     }
 
     /// Unix time in seconds.
@@ -73,12 +74,12 @@ impl SwarmClock {
     }
 
     /// Updates the time from the clocks of the other managers that responded. On a tie between two halves, the previous time wins.
-    pub fn hear(&self, mut clocks: Vec<Timestamp>) {
-        clocks.push(self.own.now());
+    pub fn update(&self, mut clocks: Vec<Timestamp>) {
+        clocks.push(self.local.now());
         if clocks.len().is_multiple_of(2) {
             clocks.extend(self.expected());
         }
-        *self.said.lock() = median(clocks).map(|time| (Instant::now(), time));
+        *self.last_median.lock() = median(clocks).map(|time| (Instant::now(), time));
     }
 }
 
@@ -93,16 +94,16 @@ mod tests {
         let (own, right) = (Clock::default(), Clock::default());
         let swarm = SwarmClock::new(own.clone());
         let is_right = |swarm: &SwarmClock| swarm.now().abs_diff(right.now()) < HOUR.unsigned_abs() / 2;
-        swarm.hear(vec![right.now(), right.now()]);
+        swarm.update(vec![right.now(), right.now()]);
         for ahead in [-HOUR * 2000, -HOUR, HOUR, HOUR * 2000] {
             own.set_ahead(ahead);
             assert!(is_right(&swarm), "before the others are asked again");
-            swarm.hear(vec![right.now(), right.now()]);
+            swarm.update(vec![right.now(), right.now()]);
             assert!(is_right(&swarm));
-            swarm.hear(vec![right.now()]);
+            swarm.update(vec![right.now()]);
             assert!(is_right(&swarm), "one against one");
         }
-        swarm.hear(vec![]);
+        swarm.update(vec![]);
         assert!(!is_right(&swarm), "who is alone has nothing else");
     }
 }

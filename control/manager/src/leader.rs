@@ -18,7 +18,7 @@
 //! | [`audit`] | hashes of the managers' states | Raft membership |
 //! | [`seen`] | state | the newest committed index, to nodes |
 //! | [`newcomers`] | state, Raft membership | `RemoveNode` |
-//! | [`probe_key`] | state, what nodes acknowledged | `TurnProbeKey` |
+//! | [`probe_key`] | state, what nodes acknowledged | `RotateProbeKey` |
 
 pub mod audit;
 pub mod clocks;
@@ -49,23 +49,23 @@ use tokio::task::JoinSet;
 
 use crate::raft::group::Group;
 use crate::raft::propose::Proposer;
-use crate::raft::pulse::Pulses;
+use crate::raft::pulse::Heartbeats;
 use audit::Audit;
-use dispatcher::{Dispatcher, News};
+use dispatcher::{Dispatcher, NodeEvent};
 use joins::Joins;
 use members::Members;
 
 /// The max number of queued reports. A full queue applies backpressure to the sessions, and so to the nodes.
-const NEWS: usize = 1024;
+const EVENT_QUEUE_CAPACITY: usize = 1024;
 /// A leader without a quorum for this long closes its sessions, so that nodes look for another leader. Longer than the lease, so that a short stall does not end every session.
-const LOST_QUORUM: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(100);
+const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs this manager's leader loops. Idle while another manager leads.
-pub struct Lead {
+pub struct LeaderRunner {
     group: Arc<Group>,
     proposer: Arc<Proposer>,
-    news: Arc<Mutex<mpsc::Receiver<News>>>,
+    events: Arc<Mutex<mpsc::Receiver<NodeEvent>>>,
     pub dispatcher: Arc<Dispatcher>,
     pub members: Arc<Members>,
     pub joins: Arc<Joins>,
@@ -73,24 +73,28 @@ pub struct Lead {
 }
 
 /// Ends the sessions of a term on drop, even if the manager stops during the term. Otherwise a session blocked on the report queue would keep the stopped manager in memory forever.
-struct Sessions<'a>(&'a Dispatcher);
+struct SessionsGuard<'a>(&'a Dispatcher);
 
-impl Drop for Sessions<'_> {
+impl Drop for SessionsGuard<'_> {
     fn drop(&mut self) {
         self.0.end();
     }
 }
 
-impl Lead {
-    pub fn new(proposer: Arc<Proposer>, pulses: Arc<Pulses>) -> Lead {
+impl LeaderRunner {
+    pub fn new(proposer: Arc<Proposer>, heartbeats: Arc<Heartbeats>) -> LeaderRunner {
         let group = proposer.group().clone();
-        let (sender, news) = mpsc::channel(NEWS);
+        let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let dispatcher = Arc::new(Dispatcher::new(sender, group.clock().clone()));
-        let members = Arc::new(Members::new(proposer.clone(), pulses.clone(), dispatcher.clone()));
-        Lead {
-            joins: Arc::new(Joins::new(group.clone(), pulses, members.clone())),
+        let members = Arc::new(Members::new(
+            proposer.clone(),
+            heartbeats.clone(),
+            dispatcher.clone(),
+        ));
+        LeaderRunner {
+            joins: Arc::new(Joins::new(group.clone(), heartbeats, members.clone())),
             audit: Arc::new(Audit::new(proposer.clone(), members.clone())),
-            news: Arc::new(Mutex::new(news)),
+            events: Arc::new(Mutex::new(events)),
             group,
             proposer,
             dispatcher,
@@ -111,15 +115,15 @@ impl Lead {
                 return;
             }
             // A new leader must first apply everything that earlier leaders committed.
-            if self.proposer.barrier().await.is_err() || !self.group.leads() {
-                tokio::time::sleep(LOOK).await;
+            if self.proposer.barrier().await.is_err() || !self.group.is_leader() {
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             tracing::info!(raft_id = own, "this manager leads");
-            self.dispatcher.begin(&mut *self.news.lock().await);
-            let sessions = Sessions(&self.dispatcher);
+            self.dispatcher.begin(&mut *self.events.lock().await);
+            let sessions = SessionsGuard(&self.dispatcher);
             let mut loops = self.start_loops();
-            self.until_lost().await;
+            self.wait_for_leadership_loss().await;
             loops.shutdown().await;
             drop(sessions);
             tracing::info!(raft_id = own, "this manager no longer leads");
@@ -135,21 +139,21 @@ impl Lead {
         loops.spawn(liveness::watch(proposer(), dispatcher()));
         loops.spawn(clocks::watch(proposer(), dispatcher()));
         loops.spawn(reach::watch(proposer(), dispatcher()));
-        loops.spawn(reports::propose(proposer(), dispatcher(), self.news.clone()));
+        loops.spawn(reports::propose(proposer(), dispatcher(), self.events.clone()));
         loops.spawn(repair::repair(group(), members(), self.joins.clone()));
         loops.spawn(rotation::finish(proposer()));
         loops.spawn(upgrade::finish(proposer()));
         loops.spawn(audit::watch(self.audit.clone()));
-        loops.spawn(seen::tell(group(), dispatcher()));
+        loops.spawn(seen::broadcast(group(), dispatcher()));
         loops.spawn(newcomers::remove(group(), members()));
-        loops.spawn(probe_key::renew(proposer(), dispatcher()));
+        loops.spawn(probe_key::rotate(proposer(), dispatcher()));
         loops
     }
 
-    async fn until_lost(&self) {
+    async fn wait_for_leadership_loss(&self) {
         loop {
-            tokio::time::sleep(LOOK).await;
-            if !self.group.is_heard(LOST_QUORUM) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if !self.group.has_quorum_within(QUORUM_LOSS_TIMEOUT) {
                 return;
             }
         }

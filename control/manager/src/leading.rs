@@ -9,10 +9,10 @@ use tokio::time::sleep;
 use crate::{Leader, Manager};
 
 /// Delay before a failed Raft barrier is retried.
-const PAUSE: Duration = Duration::from_millis(500);
+const BARRIER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Runs `work` whenever this node's manager is the leader, and cancels it when leadership is lost. Runs forever.
-pub async fn leading<W: Future<Output = ()>>(
+pub async fn run_while_leader<W: Future<Output = ()>>(
     node_id: &str,
     mut manager: watch::Receiver<Option<Arc<Manager>>>,
     work: impl Fn(Arc<Manager>) -> W,
@@ -43,7 +43,7 @@ async fn lead<W: Future<Output = ()>>(
     while leader.wait_for(leads).await.is_ok() {
         // Apply all entries of the previous leader first.
         if manager.barrier().await.is_err() {
-            sleep(PAUSE).await;
+            sleep(BARRIER_RETRY_DELAY).await;
             continue;
         }
         let mut lost = leader.clone();

@@ -27,47 +27,47 @@ mod run;
 mod server;
 
 // The clock, and a node's identity.
-pub use ca::authority::{Authority, KeyRequest, NODE_LIFE, make_request};
+pub use ca::authority::{Authority, DEFAULT_NODE_CERT_LIFETIME, SigningRequest, generate_csr};
 pub use ca::{Identity, InvalidKey, UnlockKey};
 pub use clock::Clock;
 
 // A node's calls to the managers.
 pub use rpc::channel::Credentials;
-pub use rpc::client::greet::{GreetError, greet};
+pub use rpc::client::greet::{PingError, ping_manager};
 pub use rpc::client::{
-    ClientError, NodeClient, NodeMessage, SessionConfig, SessionEvent, SessionHandle, session,
+    ClientError, NodeClient, NodeMessage, SessionConfig, SessionEvent, SessionHandle, start_session,
 };
 pub use rpc::wire::{LogChunk, LogRequest, TunnelRequest};
 pub use rpc::wire::{NodeStatus, Reachability};
 
 // Connections between two nodes, for the transfer of volumes.
-pub use rpc::line::Line;
+pub use rpc::line::ByteStream;
 pub use rpc::peer::{accept_peer, connect_peer};
 
 // A running manager.
-pub use manager::{Manage, Manager};
+pub use manager::{Manager, ManagerApi};
 pub use node_requests::{LogError, NodeLog};
-pub use raft::group::{Leader, LogFigures};
+pub use raft::group::{Leader, LogStats};
 pub use raft::propose::{ControlError, LOSS_OF_QUORUM};
-pub use raft::witness::{Sight, Witness, observe};
+pub use raft::witness::{Inspector, RaftStatus, observe};
 
 // Creating and joining a swarm, and starting its manager.
 pub use run::alone::force_new_cluster;
-pub use run::error::{JoinError, RunError, WAY_BACK};
-pub use run::files::Facts;
+pub use run::error::{JoinError, RECOVERY_HINT, RunError};
+pub use run::files::MemberInfo;
 pub use run::init::{InitParams, init, new_keys};
 pub use run::join::{JoinParams, join};
-pub use run::promote::{demote, enter, promote};
+pub use run::promote::{demote, join_raft, promote};
 pub use run::restore::restore;
 pub use run::start::RunningManager;
 pub use run::step::Step;
 
 /// A node's stored swarm data.
 pub mod state_dir {
-    pub use crate::run::files::{check_format, store_facts};
-    pub use crate::run::kept::{kept, take_back};
+    pub use crate::run::files::{check_format, store_member_info};
+    pub use crate::run::kept::{list_retained, restore_retained};
     pub use crate::run::lock::relock;
-    pub use crate::run::whole::{MARK, begin, clear, finish, stored, unfinished};
+    pub use crate::run::whole::{MARKER_FILE, begin, clear, finish, load, unfinished_step};
 }
 
 // Keys and tokens, which the API creates.

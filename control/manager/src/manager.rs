@@ -13,28 +13,28 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::leader::dispatcher::Dispatcher;
-use crate::node_requests::{LogError, NodeLog, Orders};
-use crate::raft::group::{Group, Leader, LogFigures};
+use crate::node_requests::{LogError, NodeLog, NodeRequests};
+use crate::raft::group::{Group, Leader, LogStats};
 use crate::raft::health::Health;
 use crate::raft::propose::{ControlError, Proposer};
 use crate::raft::recall;
-use crate::rpc::line::Line;
+use crate::rpc::line::ByteStream;
 
 /// A manager that has just started knows the leader and the reachable members within this time.
-const SETTLING: Duration = Duration::from_secs(6);
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(6);
 
 /// A handle to a running manager.
-pub type Manager = Arc<dyn Manage>;
+pub type Manager = Arc<dyn ManagerApi>;
 
 /// What a running manager does. Tests of the API implement this trait without Raft.
 #[async_trait]
-pub trait Manage: Send + Sync + 'static {
+pub trait ManagerApi: Send + Sync + 'static {
     /// The local applied state and its changes. May lag behind the leader's.
     fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
     /// The leader and its changes. `None` while no leader is reachable.
     fn leader(&self) -> watch::Receiver<Option<Leader>>;
     /// For each node in session: the Raft index up to which it has applied the swarm's state. Empty while another manager leads.
-    fn tables(&self) -> BTreeMap<String, u64>;
+    fn applied_indexes(&self) -> BTreeMap<String, u64>;
     /// Commits a change through the leader and waits until this manager has applied it too.
     async fn propose(&self, change: Change) -> Result<Applied, ControlError>;
     /// As [`Self::propose`], for a decision that this manager has made as the leader. Fails with [`ControlError::NoLeader`] if another
@@ -45,48 +45,48 @@ pub trait Manage: Send + Sync + 'static {
     /// Streams the log of a container on another node, in the Engine's chunks. `query` is for `/containers/{id}/logs`. If the stream ends early, the last item is an error. Dropping the receiver also stops it on the node.
     async fn node_log(&self, node_id: &str, container_id: &str, query: &str) -> Result<NodeLog, LogError>;
     /// Opens a reverse tunnel to another node's API, for requests about one container, or about the node itself if `container_id` is empty. `uid` is the requesting user's, if known. Returns `None` if the node is not available.
-    async fn visit(
+    async fn open_tunnel(
         &self,
         node_id: &str,
         container_id: &str,
         uid: Option<u32>,
-    ) -> Result<Option<Line>, ControlError>;
+    ) -> Result<Option<ByteStream>, ControlError>;
     /// Whether the leader can reach the member (`ManagerStatus.Reachability`).
-    fn reachable(&self, raft_id: RaftId) -> bool;
+    fn is_reachable(&self, raft_id: RaftId) -> bool;
     /// Whether other managers vote, as far as this manager knows.
     fn has_peers(&self) -> bool;
     /// The percentage of the swarm's data that a joining manager has copied. `None`: the manager is not joining.
-    fn joining(&self, raft_id: RaftId) -> Option<u32>;
+    fn join_progress(&self, raft_id: RaftId) -> Option<u32>;
     /// Asks the managers now whether the swarm can go on without one of them. [`ControlError::Refused`] says why not.
     async fn check_removal(&self, raft_id: RaftId) -> Result<(), ControlError>;
-    fn log_figures(&self) -> LogFigures;
+    fn log_stats(&self) -> LogStats;
     /// A warning for users about this running manager, if any.
     fn notice(&self) -> Option<String>;
     /// The address of another reachable manager that leads, or that follows a leader with a quorum.
-    async fn led_elsewhere(&self) -> Option<String>;
+    async fn find_led_peer(&self) -> Option<String>;
     /// Why this manager stopped, if it did (`crate::raft::halt`).
     fn halted(&self) -> watch::Receiver<Option<String>>;
     /// Suggests a `host:port` where another manager may be. This manager tries it while it has no leader.
-    fn look_at(&self, address: &str);
+    fn add_peer_hint(&self, address: &str);
     /// Whether the manager stopped because its disk was not writable. The agent restarts it once the disk is.
-    fn is_stranded(&self) -> bool;
+    fn is_waiting_for_disk(&self) -> bool;
     /// Whether this manager has just started, and does not yet know the leader or which managers are reachable.
-    fn is_settling(&self) -> bool;
+    fn is_starting(&self) -> bool;
 }
 
 /// This node's manager. Delegates each call to the responsible component.
-pub struct Parts {
+pub struct LocalManager {
     pub group: Arc<Group>,
     pub proposer: Arc<Proposer>,
     pub health: Arc<Health>,
-    pub orders: Arc<Orders>,
+    pub node_requests: Arc<NodeRequests>,
     pub dispatcher: Arc<Dispatcher>,
     pub leader: watch::Receiver<Option<Leader>>,
-    pub began: Instant,
+    pub started_at: Instant,
 }
 
 #[async_trait]
-impl Manage for Parts {
+impl ManagerApi for LocalManager {
     fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.group.state()
     }
@@ -95,8 +95,8 @@ impl Manage for Parts {
         self.leader.clone()
     }
 
-    fn tables(&self) -> BTreeMap<String, u64> {
-        self.dispatcher.tables()
+    fn applied_indexes(&self) -> BTreeMap<String, u64> {
+        self.dispatcher.applied_indexes()
     }
 
     async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
@@ -112,20 +112,22 @@ impl Manage for Parts {
     }
 
     async fn node_log(&self, node_id: &str, container_id: &str, query: &str) -> Result<NodeLog, LogError> {
-        self.orders.node_log(node_id, container_id, query).await
+        self.node_requests.node_log(node_id, container_id, query).await
     }
 
-    async fn visit(
+    async fn open_tunnel(
         &self,
         node_id: &str,
         container_id: &str,
         uid: Option<u32>,
-    ) -> Result<Option<Line>, ControlError> {
-        self.orders.visit(node_id, container_id, uid).await
+    ) -> Result<Option<ByteStream>, ControlError> {
+        self.node_requests
+            .open_container_tunnel(node_id, container_id, uid)
+            .await
     }
 
-    fn reachable(&self, raft_id: RaftId) -> bool {
-        self.health.reachable(raft_id)
+    fn is_reachable(&self, raft_id: RaftId) -> bool {
+        self.health.is_reachable(raft_id)
     }
 
     fn has_peers(&self) -> bool {
@@ -135,43 +137,43 @@ impl Manage for Parts {
             .any(|id| id != self.group.raft_id())
     }
 
-    fn joining(&self, raft_id: RaftId) -> Option<u32> {
-        self.health.joining(raft_id)
+    fn join_progress(&self, raft_id: RaftId) -> Option<u32> {
+        self.health.join_progress(raft_id)
     }
 
     async fn check_removal(&self, raft_id: RaftId) -> Result<(), ControlError> {
         self.proposer.check_removal(raft_id).await
     }
 
-    fn log_figures(&self) -> LogFigures {
-        self.group.log_figures()
+    fn log_stats(&self) -> LogStats {
+        self.group.log_stats()
     }
 
     fn notice(&self) -> Option<String> {
         self.proposer.notice()
     }
 
-    async fn led_elsewhere(&self) -> Option<String> {
-        recall::led_elsewhere(&self.group).await
+    async fn find_led_peer(&self) -> Option<String> {
+        recall::find_peer_with_leader(&self.group).await
     }
 
     fn halted(&self) -> watch::Receiver<Option<String>> {
         self.group.halted()
     }
 
-    fn look_at(&self, address: &str) {
-        self.group.peers().dialer().moves().hint(address);
+    fn add_peer_hint(&self, address: &str) {
+        self.group.peers().dialer().overrides().add_hint(address);
     }
 
-    fn is_stranded(&self) -> bool {
-        self.group.is_stranded()
+    fn is_waiting_for_disk(&self) -> bool {
+        self.group.is_waiting_for_disk()
     }
 
-    fn is_settling(&self) -> bool {
+    fn is_starting(&self) -> bool {
         let is_connected = || {
             let others = self.group.membership();
-            self.leader.borrow().is_some() && others.voter_ids().all(|id| self.reachable(id))
+            self.leader.borrow().is_some() && others.voter_ids().all(|id| self.is_reachable(id))
         };
-        self.began.elapsed() < SETTLING && !is_connected()
+        self.started_at.elapsed() < STARTUP_GRACE_PERIOD && !is_connected()
     }
 }

@@ -8,23 +8,23 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::raft::group::Group;
-use crate::raft::propose::{ControlError, Proposer, REQUEST_TIMEOUT, RETRY};
+use crate::raft::propose::{ControlError, Proposer, REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::raft::types::Member;
-use crate::rpc::channel::within;
-use crate::rpc::inbox::Inbox;
-use crate::rpc::line::Line;
+use crate::rpc::channel::request_with_timeout;
+use crate::rpc::inbox::PendingStreams;
+use crate::rpc::line::ByteStream;
 use crate::rpc::wire::{ForwardLogRequest, ForwardResponse, ForwardTunnelRequest, LogRequest, TunnelRequest};
 
 /// Timeout for the leader to forward a request to a node.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a log is incomplete. The texts are those of swarmkit manager/logbroker.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
     #[error("node {0} is not available")]
-    NodeAway(String),
+    NodeUnavailable(String),
     #[error("node {0} disconnected unexpectedly")]
-    Broken(String),
+    Disconnected(String),
     /// The node could not read the log.
     #[error("{0}")]
     Unreadable(String),
@@ -38,59 +38,63 @@ pub enum LogError {
 pub type NodeLog = mpsc::Receiver<Result<Vec<u8>, LogError>>;
 
 /// This manager's pending requests for logs and reverse tunnels from nodes.
-pub struct Orders {
+pub struct NodeRequests {
     group: Arc<Group>,
     proposer: Arc<Proposer>,
-    pub logs: Arc<Inbox<NodeLog>>,
-    pub visits: Arc<Inbox<Line>>,
+    pub logs: Arc<PendingStreams<NodeLog>>,
+    pub tunnels: Arc<PendingStreams<ByteStream>>,
 }
 
-impl Orders {
-    pub fn new(proposer: Arc<Proposer>) -> Orders {
-        Orders {
+impl NodeRequests {
+    pub fn new(proposer: Arc<Proposer>) -> NodeRequests {
+        NodeRequests {
             group: proposer.group().clone(),
             proposer,
             logs: Arc::default(),
-            visits: Arc::default(),
+            tunnels: Arc::default(),
         }
     }
 
-    /// See [`crate::manager::Manage::node_log`].
+    /// See [`crate::manager::ManagerApi::node_log`].
     pub async fn node_log(
         &self,
         node_id: &str,
         container_id: &str,
         query: &str,
     ) -> Result<NodeLog, LogError> {
-        let place = self.logs.wait_for(node_id);
+        let pending = self.logs.register(node_id);
         let request = ForwardLogRequest {
             node_id: node_id.to_string(),
             request: Some(LogRequest {
-                id: place.id().to_string(),
+                id: pending.id().to_string(),
                 container_id: container_id.to_string(),
                 query: query.to_string(),
                 address: self.own_address(),
                 manager_id: self.group.node_id().to_string(),
             }),
         };
-        let told = self.tell_node(|leader| {
+        let delivered = self.forward_to_node(|leader| {
             let (client, request) = (self.group.peers().logs(&leader), request.clone());
-            async move { client?.forward(within(request, ORDER_TIMEOUT)).await }
+            async move {
+                client?
+                    .forward(request_with_timeout(request, FORWARD_TIMEOUT))
+                    .await
+            }
         });
-        let away = || LogError::NodeAway(node_id.to_string());
-        if !told.await.map_err(|_| LogError::NoLeader)? {
-            return Err(away());
+        let unavailable = || LogError::NodeUnavailable(node_id.to_string());
+        if !delivered.await.map_err(|_| LogError::NoLeader)? {
+            return Err(unavailable());
         }
-        place.begun().await.ok_or_else(away)
+        pending.wait().await.ok_or_else(unavailable)
     }
 
-    /// See [`crate::manager::Manage::visit`].
-    pub async fn visit(
+    /// See [`crate::manager::ManagerApi::open_tunnel`].
+    pub async fn open_container_tunnel(
         &self,
         node_id: &str,
         container_id: &str,
         uid: Option<u32>,
-    ) -> Result<Option<Line>, ControlError> {
+    ) -> Result<Option<ByteStream>, ControlError> {
         let order = TunnelRequest {
             container_id: container_id.to_string(),
             uid,
@@ -100,43 +104,51 @@ impl Orders {
     }
 
     /// Asks a node to open a reverse tunnel to this manager, for the purpose given in `order`. Returns `None` if the node is not available.
-    pub async fn open(&self, node_id: &str, order: TunnelRequest) -> Result<Option<Line>, ControlError> {
-        let place = self.visits.wait_for(node_id);
+    pub async fn open(
+        &self,
+        node_id: &str,
+        order: TunnelRequest,
+    ) -> Result<Option<ByteStream>, ControlError> {
+        let pending = self.tunnels.register(node_id);
         let request = ForwardTunnelRequest {
             node_id: node_id.to_string(),
             request: Some(TunnelRequest {
-                id: place.id().to_string(),
+                id: pending.id().to_string(),
                 address: self.own_address(),
                 manager_id: self.group.node_id().to_string(),
                 ..order
             }),
         };
-        let told = self.tell_node(|leader| {
+        let delivered = self.forward_to_node(|leader| {
             let (client, request) = (self.group.peers().visits(&leader), request.clone());
-            async move { client?.forward(within(request, ORDER_TIMEOUT)).await }
+            async move {
+                client?
+                    .forward(request_with_timeout(request, FORWARD_TIMEOUT))
+                    .await
+            }
         });
-        match told.await? {
-            true => Ok(place.begun().await),
+        match delivered.await? {
+            true => Ok(pending.wait().await),
             false => Ok(None),
         }
     }
 
     /// Uses `call` to have the leader forward a request to a node. Returns false if the leader could not deliver it.
-    async fn tell_node<F>(&self, call: impl Fn(Member) -> F + Send + Sync) -> Result<bool, ControlError>
+    async fn forward_to_node<F>(&self, call: impl Fn(Member) -> F + Send + Sync) -> Result<bool, ControlError>
     where
         F: Future<Output = Result<tonic::Response<ForwardResponse>, tonic::Status>> + Send,
     {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
             let leader = self.proposer.wait_leader(deadline).await?;
-            match tokio::time::timeout(ORDER_TIMEOUT, call(leader.member())).await {
+            match tokio::time::timeout(FORWARD_TIMEOUT, call(leader.member())).await {
                 Ok(Ok(reply)) if reply.get_ref().is_leader => return Ok(reply.get_ref().delivered),
                 Ok(Ok(_)) | Ok(Err(_)) | Err(_) => {}
             }
             if Instant::now() > deadline {
                 return Err(ControlError::NoLeader);
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! | type | what it does |
 //! |---|---|
-//! | [`group::Group`] | runs the Raft core, and knows the members and who leads |
-//! | [`pulse::Pulses`] | sends the leader's heartbeats, and finds out which members currently receive them |
+//! | [`group::VolumeGroup`] | runs the Raft core, and knows the members and who leads |
+//! | [`pulse::Heartbeats`] | sends the leader's heartbeats, and finds out which members currently receive them |
 //! | [`propose::Proposer`] | writes and reads through the leader, and transfers leadership |
 //!
 //! Only this module can reach openraft's core. The other files, in reading order:

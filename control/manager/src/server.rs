@@ -20,16 +20,16 @@ use std::time::Duration;
 
 use tonic::{Status, Streaming};
 
-use crate::leader::Lead;
-use crate::node_requests::Orders;
+use crate::leader::LeaderRunner;
+use crate::node_requests::NodeRequests;
 use crate::raft::group::Group;
 use crate::raft::propose::Proposer;
-use crate::raft::pulse::Pulses;
+use crate::raft::pulse::Heartbeats;
 use crate::rpc::gate::Gate;
-use door::Door;
+use door::AdmissionControl;
 
-pub use guard::Guard;
-pub use pulses::serve_pulses;
+pub use guard::Authorizer;
+pub use pulses::serve_heartbeats;
 
 #[cfg(test)]
 pub(crate) use guard::METHODS;
@@ -37,15 +37,15 @@ pub(crate) use guard::METHODS;
 pub use port::{ServerError, bind, serve};
 
 /// State shared by the gRPC services. Each service is implemented on this type, in its own file in `server/`.
-pub struct Desk {
+pub struct ServerState {
     pub group: Arc<Group>,
-    pub pulses: Arc<Pulses>,
+    pub heartbeats: Arc<Heartbeats>,
     pub proposer: Arc<Proposer>,
-    pub orders: Arc<Orders>,
-    pub lead: Arc<Lead>,
-    pub guard: Arc<Guard>,
+    pub node_requests: Arc<NodeRequests>,
+    pub lead: Arc<LeaderRunner>,
+    pub guard: Arc<Authorizer>,
     pub gate: Arc<Gate>,
-    pub door: Arc<Door>,
+    pub admission: Arc<AdmissionControl>,
 }
 
 /// Reads the first message of a node's stream. `missing` is the error text if the message times out or the stream is empty.

@@ -79,7 +79,7 @@ impl fmt::Debug for Address {
 }
 
 /// Parses an address with or without a prefix length, and returns only the IP address.
-pub fn ip_of(text: &str) -> Option<IpAddr> {
+pub fn parse_ip(text: &str) -> Option<IpAddr> {
     Some(text.parse::<Address>().ok()?.ip())
 }
 
@@ -113,8 +113,8 @@ mod tests {
                 address
             );
         }
-        assert_eq!(ip_of("10.0.1.3/24"), ip_of("10.0.1.3"));
-        assert_eq!(ip_of("10.0.1.3/33"), None);
-        assert_eq!(ip_of(""), None);
+        assert_eq!(parse_ip("10.0.1.3/24"), parse_ip("10.0.1.3"));
+        assert_eq!(parse_ip("10.0.1.3/33"), None);
+        assert_eq!(parse_ip(""), None);
     }
 }

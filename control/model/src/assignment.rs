@@ -9,14 +9,14 @@ use prost::{Enumeration, Message};
 mod encoded;
 mod items;
 
-pub use encoded::{EncodedChanges, EncodedItem};
-pub use items::{Assignments, AssignmentsKind, Item, ItemChanges, Items};
+pub use encoded::{EncodedAssignment, EncodedChanges};
+pub use items::{Assignment, AssignmentChanges, Assignments, AssignmentsKind, AssignmentsMessage};
 
 use super::object::*;
 use super::spec::*;
 use crate::address::Address;
 use crate::container::Driver;
-use crate::json::{Labels, Word};
+use crate::json::{Labels, StringEnum};
 use crate::network::IpamConfig;
 use crate::provider::ProviderStatus;
 use crate::shared::Shared;
@@ -24,20 +24,20 @@ use crate::time::{Nanos, Timestamp};
 use crate::trust::ManagerId;
 
 /// The max size of a message between nodes, in bytes. The largest messages are Raft appends with many entries, and a node's complete set of assignments.
-pub const MAX_MESSAGE: usize = 64 << 20;
+pub const MAX_MESSAGE_SIZE: usize = 64 << 20;
 
 /// Proof, signed by a manager, that a log entry was committed. Each node keeps the newest proof that it has received (see `control/src/ca/proof.rs`).
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Seen {
+pub struct CommitProof {
     /// Raft index of a committed entry.
     #[prost(uint64, tag = "1")]
     pub index: u64,
     #[prost(bytes = "vec", tag = "2")]
-    pub seal: Vec<u8>,
+    pub signature: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct SwarmItem {
+pub struct SwarmAssignment {
     #[prost(string, tag = "1")]
     pub cluster_id: String,
     /// The key that nodes sign their probes with.
@@ -74,13 +74,13 @@ pub struct SwarmItem {
     pub clock_ahead_s: i64,
     /// A second probe key, which is accepted but not used for signing. Empty if there is none.
     #[prost(bytes = "vec", tag = "14")]
-    pub other_probe_key: Vec<u8>,
+    pub secondary_probe_key: Vec<u8>,
     /// The swarm's feature level.
     #[prost(uint32, tag = "15")]
     pub level: u32,
     /// The settings of the metrics endpoint, or `None` if metrics are off.
     #[prost(message, optional, tag = "16")]
-    pub metrics: Option<MetricsItem>,
+    pub metrics: Option<MetricsAssignment>,
     /// Whether this node's availability is `drain`.
     #[prost(bool, tag = "17")]
     pub is_drained: bool,
@@ -91,7 +91,7 @@ pub struct SwarmItem {
 
 /// How every node serves metrics for Prometheus (`skep metrics on`).
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct MetricsItem {
+pub struct MetricsAssignment {
     /// The listen address and port, such as `0.0.0.0:7946`.
     #[prost(string, tag = "1")]
     pub listen: String,
@@ -101,7 +101,7 @@ pub struct MetricsItem {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct PeerItem {
+pub struct PeerAssignment {
     #[prost(string, tag = "1")]
     pub node_id: String,
     #[prost(uint32, tag = "2")]
@@ -131,7 +131,7 @@ pub struct PeerItem {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct PublishedItem {
+pub struct PublishedServiceAssignment {
     #[prost(string, tag = "1")]
     pub service_id: String,
     #[prost(message, repeated, tag = "2")]
@@ -158,7 +158,7 @@ pub struct PublishedItem {
     pub allowed: Vec<Address>,
     /// Whether all connections of a client go to the same task (`skep.ingress.affinity`).
     #[prost(bool, tag = "11")]
-    pub by_client: bool,
+    pub client_affinity: bool,
 }
 
 /// How the traffic of a published port is routed (`skep.ingress.mode`).
@@ -173,17 +173,17 @@ pub enum IngressMode {
     Local = 2,
 }
 
-impl Word for IngressMode {
+impl StringEnum for IngressMode {
     const NAME: &'static str = "ingress mode";
-    const WORDS: &'static [(Self, &'static str)] =
+    const VARIANTS: &'static [(Self, &'static str)] =
         &[(Self::Mesh, "mesh"), (Self::Dsr, "dsr"), (Self::Local, "local")];
-    const MAY_BE_EMPTY: bool = false;
-    const IN_ANY_CASE: bool = false;
+    const ALLOW_EMPTY: bool = false;
+    const IGNORE_CASE: bool = false;
 }
 
 /// A floating IP, with the nodes that may hold it and the nodes that grant its lease. The managers do not know which node is active, because the nodes agree on that among themselves.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct IngressAddressItem {
+pub struct IngressAddressAssignment {
     #[prost(string, tag = "1")]
     pub id: String,
     /// The number that identifies the address in probes. Numbers are never reused.
@@ -226,7 +226,7 @@ pub struct PublishedTask {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct NetworkItem {
+pub struct NetworkAssignment {
     #[prost(string, tag = "1")]
     pub network_id: String,
     #[prost(string, tag = "2")]
@@ -260,11 +260,11 @@ pub struct NetworkItem {
     pub config_from: String,
 }
 
-impl NetworkItem {
-    pub fn new(network: &Network, encrypted: bool) -> NetworkItem {
+impl NetworkAssignment {
+    pub fn new(network: &Network, encrypted: bool) -> NetworkAssignment {
         let spec = &network.spec;
         let is_node_local = spec.is_node_local();
-        NetworkItem {
+        NetworkAssignment {
             network_id: network.id.clone(),
             name: spec.name.clone(),
             vni: network.vni,
@@ -300,7 +300,7 @@ impl NetworkItem {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct ServiceItem {
+pub struct ServiceAssignment {
     #[prost(string, tag = "1")]
     pub service_id: String,
     #[prost(string, tag = "2")]
@@ -316,7 +316,7 @@ pub struct ServiceItem {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct EndpointItem {
+pub struct EndpointAssignment {
     /// The id of the task or attachment.
     #[prost(string, tag = "1")]
     pub id: String,
@@ -345,7 +345,7 @@ pub struct EndpointItem {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct TaskItem {
+pub struct TaskAssignment {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(string, tag = "2")]
@@ -389,7 +389,7 @@ pub struct TaskItem {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct AttachmentItem {
+pub struct AttachmentAssignment {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(message, required, tag = "2")]
@@ -406,19 +406,19 @@ pub struct AttachmentItem {
 
 /// The gateway's own service, whose labels are the gateway's settings.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct GatewayItem {
+pub struct GatewayAssignment {
     #[prost(string, tag = "1")]
     pub service_id: String,
     #[prost(btree_map = "string, string", tag = "2")]
     pub labels: Labels,
-    /// The resolved host names of the gateway's labels. See [`ExposedItem::hosts`].
+    /// The resolved host names of the gateway's labels. See [`ExposedServiceAssignment::hosts`].
     #[prost(btree_map = "string, message", tag = "3")]
-    pub hosts: BTreeMap<String, HostItem>,
+    pub hosts: BTreeMap<String, HostResolution>,
 }
 
 /// A service with labels for the gateway.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct ExposedItem {
+pub struct ExposedServiceAssignment {
     #[prost(string, tag = "1")]
     pub service_id: String,
     #[prost(string, tag = "2")]
@@ -434,10 +434,10 @@ pub struct ExposedItem {
     pub stack: String,
     /// The resolved host names of the labels, keyed by lower-case name. Names outside the swarm are omitted.
     #[prost(btree_map = "string, message", tag = "6")]
-    pub hosts: BTreeMap<String, HostItem>,
+    pub hosts: BTreeMap<String, HostResolution>,
     /// How to reach the tasks, if the service is on the network `host`.
     #[prost(message, optional, tag = "7")]
-    pub on_host: Option<OnHost>,
+    pub on_host: Option<HostNetworkBackends>,
     /// The middlewares in the labels that must not resolve to another stack.
     #[prost(string, repeated, tag = "8")]
     pub bound_middlewares: Vec<String>,
@@ -448,7 +448,7 @@ pub struct ExposedItem {
 
 /// The services or containers that a host name in a label resolves to.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct HostItem {
+pub struct HostResolution {
     /// The network on which the gateway reaches the services or containers with this name.
     #[prost(string, tag = "1")]
     pub network_id: String,
@@ -457,21 +457,21 @@ pub struct HostItem {
     pub ids: Vec<String>,
     /// The names of the services or containers in `ids`, for display.
     #[prost(string, tag = "3")]
-    pub meant: String,
+    pub display_names: String,
     /// A user-facing explanation of why the name cannot be used. Empty if it can be used.
     #[prost(string, tag = "4")]
-    pub obstacle: String,
+    pub error: String,
 }
 
 /// How the gateway reaches a service on the network `host`.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct OnHost {
+pub struct HostNetworkBackends {
     /// The tasks that accept new requests.
     #[prost(message, repeated, tag = "1")]
     pub tasks: Vec<HostTask>,
     /// A user-facing explanation of why the gateway must not send requests to the tasks. Empty if it may send them.
     #[prost(string, tag = "2")]
-    pub obstacle: String,
+    pub error: String,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -488,7 +488,7 @@ pub struct HostTask {
 /// A certificate with its key. Like secrets, it is never written to disk on a node.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
-pub struct CertificateItem {
+pub struct CertificateAssignment {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(string, tag = "2")]
@@ -499,7 +499,7 @@ pub struct CertificateItem {
 }
 
 /// Leaves out the key, because debug output ends up in logs.
-impl fmt::Debug for CertificateItem {
+impl fmt::Debug for CertificateAssignment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -512,7 +512,7 @@ impl fmt::Debug for CertificateItem {
 
 /// The gateway's response to an ACME challenge for a domain.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct ChallengeItem {
+pub struct ChallengeAssignment {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(string, tag = "2")]
@@ -523,15 +523,15 @@ pub struct ChallengeItem {
 
 /// A DNS zone that every node serves.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct ZoneItem {
+pub struct ZoneAssignment {
     /// The zone's name in lower case, without a trailing dot.
     #[prost(string, tag = "1")]
     pub name: String,
 }
 
-/// What the DNS zones need to know about a service, besides its [`PublishedItem`].
+/// What the DNS zones need to know about a service, besides its [`PublishedServiceAssignment`].
 #[derive(Clone, PartialEq, Message)]
-pub struct NamedItem {
+pub struct ServiceDnsAssignment {
     #[prost(string, tag = "1")]
     pub service_id: String,
     /// The service's names in each zone.
@@ -552,12 +552,12 @@ pub struct NamedItem {
 
 /// A task that has ended and is still in the swarm's history. The node keeps the task's container and log.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct EndedItem {
+pub struct EndedTaskAssignment {
     #[prost(string, tag = "1")]
     pub task_id: String,
 }
 
-impl TaskItem {
+impl TaskAssignment {
     /// Whether the task is on a network whose addresses the node's Engine allocates.
     pub fn has_node_local_network(&self) -> bool {
         self.networks.iter().any(|network| network.addresses.is_empty())
@@ -577,12 +577,12 @@ impl TaskItem {
     }
 
     /// Whether the task should stop. This is false for the desired state COMPLETE, which tasks of jobs have while they run.
-    pub fn is_leaving(&self) -> bool {
+    pub fn should_stop(&self) -> bool {
         self.desired_state > TaskState::Complete as i32
     }
 
     /// The task's slot, or the node's id for a task without a slot (swarmkit template/context.go, api/naming/naming.go).
-    pub fn place(&self, node_id: &str) -> String {
+    pub fn slot_or_node_id(&self, node_id: &str) -> String {
         match self.slot {
             0 => node_id.to_string(),
             slot => slot.to_string(),
@@ -591,6 +591,11 @@ impl TaskItem {
 
     /// The name that Swarm gives to the task's container.
     pub fn name(&self, node_id: &str) -> String {
-        format!("{}.{}.{}", self.service.name, self.place(node_id), self.id)
+        format!(
+            "{}.{}.{}",
+            self.service.name,
+            self.slot_or_node_id(node_id),
+            self.id
+        )
     }
 }

@@ -1,6 +1,6 @@
 //! The contents of a node's certificate: node id, swarm id, Raft id and time of issue. `core/trust.rs` decides what the node may do.
 
-use crate::{Moment, Role};
+use crate::{LogPosition, Role};
 
 /// The node that a certificate is issued to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,12 +10,12 @@ pub struct Subject {
     /// The node's Raft id, or 0 for a worker.
     pub raft_id: u64,
     /// A log position at which the swarm's state contained this node with this Raft id.
-    pub since: Moment,
+    pub since: LogPosition,
 }
 
 /// The fields of a node certificate that Skep's decisions depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CertNames {
+pub struct CertClaims {
     pub subject: Subject,
     /// The time of issue in Unix seconds, by the swarm's clock.
     pub issued: i64,

@@ -36,12 +36,12 @@ pub struct Command {
     pub change: Option<Change>,
     /// The idempotency key, which distinguishes a retried command from a new command with the same content.
     #[prost(message, optional, tag = "30")]
-    pub ticket: Option<Ticket>,
+    pub request_id: Option<RequestId>,
 }
 
 /// The unique id of a proposed command.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct Ticket {
+pub struct RequestId {
     /// A random number that a manager generates each time it starts.
     #[prost(fixed64, tag = "1")]
     pub proposer: u64,
@@ -50,7 +50,7 @@ pub struct Ticket {
     pub number: u64,
     /// The lowest sequence number whose response the proposer still needs.
     #[prost(uint64, tag = "3")]
-    pub first_waiting: u64,
+    pub first_pending: u64,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -110,7 +110,7 @@ pub enum Change {
     #[prost(message, tag = "28")]
     RemoveJoinToken(RemoveJoinToken),
     #[prost(message, tag = "29")]
-    TurnProbeKey(TurnProbeKey),
+    RotateProbeKey(RotateProbeKey),
     #[prost(message, tag = "31")]
     RunService(RunService),
     #[prost(message, tag = "50")]
@@ -194,12 +194,12 @@ pub struct ForceNewCluster {
     /// The manager's `host:port`.
     #[prost(string, tag = "2")]
     pub manager_address: String,
-    /// The new [`Cluster::seen_key`]. The key is replaced because nodes may hold proofs for log entries that this manager lacks.
+    /// The new [`Cluster::commit_proof_key`]. The key is replaced because nodes may hold proofs for log entries that this manager lacks.
     #[prost(bytes = "vec", tag = "3")]
-    pub seen_key: Vec<u8>,
+    pub commit_proof_key: Vec<u8>,
     /// The generation of a swarm that continued without this manager. The new generation is higher.
     #[prost(uint64, tag = "4")]
-    pub after: u64,
+    pub after_generation: u64,
 }
 
 /// Ends a rotation of the root certificate. Refused while a node lacks a certificate from the new root, or if another rotation has begun.
@@ -257,16 +257,16 @@ pub struct ReportNode {
     #[prost(bytes = "vec", optional, tag = "10")]
     pub issuer_digest: Option<Vec<u8>>,
     #[prost(uint32, optional, tag = "11")]
-    pub newest_level: Option<u32>,
+    pub max_level: Option<u32>,
     #[prost(message, optional, tag = "12")]
-    pub renewed: Option<Renewed>,
+    pub renewed: Option<RenewedKeys>,
     /// Whether the node is leaving the swarm.
     #[prost(bool, tag = "13")]
-    pub leaves: bool,
+    pub is_leaving: bool,
     #[prost(int64, optional, tag = "14")]
     pub clock_ahead_s: Option<i64>,
     #[prost(bool, optional, tag = "15")]
-    pub is_cut_off: Option<bool>,
+    pub is_isolated: Option<bool>,
 }
 
 /// Raises the feature level, whose rules apply to all later commands. Rejected while any node does not support the level.
@@ -278,12 +278,12 @@ pub struct RaiseLevel {
 
 /// The keys of a certificate renewal. Both fields are the SHA-256 of a public key.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Renewed {
+pub struct RenewedKeys {
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
     /// The key of the certificate that the node used to request the renewal.
     #[prost(bytes = "vec", tag = "2")]
-    pub former_key: Vec<u8>,
+    pub previous_key: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -368,7 +368,7 @@ pub enum TaskAction {
     #[prost(message, tag = "2")]
     Assign(AssignTask),
     #[prost(message, tag = "3")]
-    Desire(DesireTask),
+    SetDesiredState(SetDesiredState),
     /// The scheduler's explanation for a task that stays pending.
     #[prost(message, tag = "4")]
     Explain(ExplainTask),
@@ -413,13 +413,13 @@ pub struct CreateTask {
     pub by_update: bool,
     /// Whether the slot's old task keeps running until the new task runs (start-first).
     #[prost(bool, tag = "7")]
-    pub beside: bool,
+    pub start_first: bool,
     /// The task's node, for a service that has one task on each node. Such a task has no slot.
     #[prost(string, tag = "8")]
     pub node_id: String,
     /// Whether the task replaces a running task on an overloaded node (`skep.rebalance`).
     #[prost(bool, tag = "9")]
-    pub moves: bool,
+    pub is_rebalance: bool,
     /// The task's run, for a service with several runs at a time. If absent, the task belongs to the newest run.
     #[prost(uint64, optional, tag = "10")]
     pub job_iteration: Option<u64>,
@@ -437,7 +437,7 @@ pub struct AssignTask {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct DesireTask {
+pub struct SetDesiredState {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(enumeration = "TaskState", tag = "2")]
@@ -474,7 +474,7 @@ pub struct SetUpdateStatus {
     pub version: u64,
     /// The number of slots to replace. Set only when an update begins.
     #[prost(uint64, optional, tag = "4")]
-    pub begins: Option<u64>,
+    pub slots_to_replace: Option<u64>,
     /// Whether to restore the previous spec. The service has no previous spec afterwards.
     #[prost(bool, tag = "5")]
     pub rollback: bool,
@@ -545,7 +545,7 @@ pub struct Applied {
     #[prost(uint64, tag = "1")]
     pub index: u64,
     #[prost(message, optional, tag = "2")]
-    pub refused: Option<Refused>,
+    pub rejection: Option<Rejection>,
     #[prost(uint32, tag = "3")]
     pub node_index: u32,
     #[prost(uint64, tag = "4")]
@@ -556,7 +556,7 @@ pub struct Applied {
 
 /// The reason why a command was rejected without changing anything. `message` is Swarm's text, without the `rpc error: ...` prefix.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Refused {
+pub struct Rejection {
     #[prost(enumeration = "Code", tag = "1")]
     pub code: i32,
     #[prost(string, tag = "2")]

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
-use crate::json::{Labels, Word, Words, base64, is_empty};
+use crate::json::{AsString, Labels, StringEnum, base64, is_empty};
 use crate::payload::{PayloadReference, configs, secrets};
 use crate::time::Nanos;
 
@@ -173,9 +173,9 @@ pub enum SeccompMode {
     Custom = 2,
 }
 
-impl Word for SeccompMode {
+impl StringEnum for SeccompMode {
     const NAME: &'static str = "Seccomp.Mode";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::Default, "default"),
         (Self::Unconfined, "unconfined"),
         (Self::Custom, "custom"),
@@ -197,9 +197,9 @@ pub enum AppArmorMode {
     Disabled = 1,
 }
 
-impl Word for AppArmorMode {
+impl StringEnum for AppArmorMode {
     const NAME: &'static str = "AppArmor.Mode";
-    const WORDS: &'static [(Self, &'static str)] =
+    const VARIANTS: &'static [(Self, &'static str)] =
         &[(Self::Default, "default"), (Self::Disabled, "disabled")];
 }
 
@@ -252,9 +252,9 @@ pub enum MountKind {
     Tmpfs = 2,
 }
 
-impl Word for MountKind {
+impl StringEnum for MountKind {
     const NAME: &'static str = "MountType";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::Bind, "bind"),
         (Self::Volume, "volume"),
         (Self::Tmpfs, "tmpfs"),
@@ -296,9 +296,9 @@ pub enum Propagation {
     Rslave = 6,
 }
 
-impl Word for Propagation {
+impl StringEnum for Propagation {
     const NAME: &'static str = "MountPropagation";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::Default, ""),
         (Self::Private, "private"),
         (Self::Rprivate, "rprivate"),

@@ -4,7 +4,7 @@
 
 use prost::{Enumeration, Message};
 
-use crate::json::Word;
+use crate::json::StringEnum;
 use crate::time::Timestamp;
 
 /// The cron state of a service. Only services with a schedule have one.
@@ -12,7 +12,7 @@ use crate::time::Timestamp;
 pub struct CronStatus {
     /// The latest scheduled time that was handled. Neither this time nor an earlier one is ever handled again. Initially, this is the time at which the schedule took effect.
     #[prost(int64, tag = "1")]
-    pub decided: Timestamp,
+    pub last_handled: Timestamp,
     /// The recent runs, oldest first.
     #[prost(message, repeated, tag = "2")]
     pub runs: Vec<Run>,
@@ -35,7 +35,7 @@ pub struct Run {
     #[prost(int64, tag = "2")]
     pub first_tick: Timestamp,
     #[prost(bool, tag = "3")]
-    pub by_hand: bool,
+    pub is_manual: bool,
     #[prost(enumeration = "RunState", tag = "4")]
     pub state: i32,
     /// When the run started, or 0 if it never started.
@@ -46,7 +46,7 @@ pub struct Run {
     pub ended_at: Timestamp,
     /// Why the run did not complete.
     #[prost(string, tag = "7")]
-    pub text: String,
+    pub message: String,
     /// The `job_iteration` of the run's tasks.
     #[prost(uint64, tag = "8")]
     pub iteration: u64,
@@ -66,9 +66,9 @@ pub enum RunState {
     Missed = 5,
 }
 
-impl Word for RunState {
+impl StringEnum for RunState {
     const NAME: &'static str = "run state";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::Running, "running"),
         (Self::Complete, "complete"),
         (Self::Failed, "failed"),
@@ -96,13 +96,13 @@ pub struct RunService {
     #[prost(uint64, tag = "5")]
     pub iteration: u64,
     #[prost(string, tag = "6")]
-    pub text: String,
+    pub message: String,
     /// What happens to an unfinished run when the next run is due.
     #[prost(enumeration = "Concurrency", tag = "7")]
     pub concurrency: i32,
     /// How many runs the history keeps.
     #[prost(uint32, tag = "8")]
-    pub kept: u32,
+    pub history_limit: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
@@ -116,9 +116,9 @@ pub enum Concurrency {
     Replace = 2,
 }
 
-impl Word for Concurrency {
+impl StringEnum for Concurrency {
     const NAME: &'static str = "concurrency";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::Forbid, "forbid"),
         (Self::Allow, "allow"),
         (Self::Replace, "replace"),

@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::TaskStatus;
-use crate::{Assignments, AssignmentsKind, Items, Managers, Moment, Roster, TaskItem};
+use crate::{
+    Assignments, AssignmentsKind, AssignmentsMessage, LogPosition, Managers, Roster, TaskAssignment,
+};
 
 /// The statuses that this node reports for its tasks, by task id.
 pub type Statuses = Arc<BTreeMap<String, TaskStatus>>;
 
 /// This node's assignments at one Raft index. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Desired {
+pub struct DesiredState {
     /// This node's id; empty while it is in no swarm.
     pub node_id: String,
-    pub items: Arc<Items>,
+    pub items: Arc<Assignments>,
     /// Raft index of the set; 0 before the first set.
     pub index: u64,
     /// A COMPLETE set arrived in this session. Before that, nothing is deleted because it is missing from `items`.
@@ -24,19 +26,19 @@ pub struct Desired {
 /// An update does not apply to this node's set, so the stream must restart.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("assignments apply to index {applies_to}, this node has {have}")]
-pub struct Mismatch {
+pub struct IndexMismatch {
     pub applies_to: u64,
     pub have: u64,
 }
 
-impl Desired {
+impl DesiredState {
     /// Returns the set that results from one message of the stream.
     ///
     /// # Errors
-    /// [`Mismatch`] when the changes belong to another set, or when no COMPLETE set came first.
-    pub fn folded(&self, message: &Assignments) -> Result<Desired, Mismatch> {
+    /// [`IndexMismatch`] when the changes belong to another set, or when no COMPLETE set came first.
+    pub fn apply(&self, message: &AssignmentsMessage) -> Result<DesiredState, IndexMismatch> {
         let complete = message.kind == AssignmentsKind::Complete as i32;
-        let mismatch = Mismatch {
+        let mismatch = IndexMismatch {
             applies_to: message.applies_to,
             have: self.index,
         };
@@ -45,11 +47,11 @@ impl Desired {
         }
         let mut items = match complete {
             true if message.keeps_peers => self.items.kept_peers(),
-            true => Items::default(),
+            true => Assignments::default(),
             false => (*self.items).clone(),
         };
         items.apply(&message.changes);
-        Ok(Desired {
+        Ok(DesiredState {
             node_id: self.node_id.clone(),
             items: Arc::new(items),
             index: message.results_in,
@@ -58,7 +60,7 @@ impl Desired {
     }
 
     /// One of this node's tasks.
-    pub fn task(&self, id: &str) -> Option<&TaskItem> {
+    pub fn task(&self, id: &str) -> Option<&TaskAssignment> {
         self.items.tasks.get(id)
     }
 
@@ -69,7 +71,7 @@ impl Desired {
             .swarm
             .as_ref()
             .filter(|swarm| !swarm.managers.is_empty())?;
-        let at = Moment {
+        let at = LogPosition {
             generation: swarm.generation,
             index: self.index,
         };
@@ -88,7 +90,7 @@ impl Desired {
     }
 
     /// Changes this node's address in the set, without waiting for the managers to confirm it.
-    pub fn move_to(&mut self, address: String) {
+    pub fn set_own_address(&mut self, address: String) {
         if let Some(own) = Arc::make_mut(&mut self.items).peers.get_mut(&self.node_id) {
             own.underlay = address;
         }
@@ -106,39 +108,45 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{NetworkItem, PeerItem};
+    use crate::{NetworkAssignment, PeerAssignment};
 
-    fn items(names: &[u8]) -> Items {
+    fn items(names: &[u8]) -> Assignments {
         let item = |n: &u8| {
-            Items::of(NetworkItem {
+            Assignments::single(NetworkAssignment {
                 network_id: format!("n{}", n % 8),
                 vni: u32::from(*n),
-                ..NetworkItem::default()
+                ..NetworkAssignment::default()
             })
         };
         names.iter().map(item).collect()
     }
 
-    fn message(kind: AssignmentsKind, from: u64, to: u64, old: &Items, new: &Items) -> Assignments {
-        Assignments {
+    fn message(
+        kind: AssignmentsKind,
+        from: u64,
+        to: u64,
+        old: &Assignments,
+        new: &Assignments,
+    ) -> AssignmentsMessage {
+        AssignmentsMessage {
             kind: kind as i32,
             applies_to: from,
             results_in: to,
             changes: old.changes_to(new),
-            ..Assignments::default()
+            ..AssignmentsMessage::default()
         }
     }
 
     proptest! {
         #[test]
         fn incremental_messages_fold_to_the_complete_set(steps in prop::collection::vec(prop::collection::vec(0u8..32, 0..6), 1..6)) {
-            let sets: Vec<Items> = steps.iter().map(|s| items(s)).collect();
-            let first = message(AssignmentsKind::Complete, 0, 1, &Items::default(), &sets[0]);
-            let mut desired = Desired::default().folded(&first).unwrap();
+            let sets: Vec<Assignments> = steps.iter().map(|s| items(s)).collect();
+            let first = message(AssignmentsKind::Complete, 0, 1, &Assignments::default(), &sets[0]);
+            let mut desired = DesiredState::default().apply(&first).unwrap();
             for (n, pair) in sets.windows(2).enumerate() {
                 let n = n as u64 + 1;
                 let next = message(AssignmentsKind::Incremental, n, n + 1, &pair[0], &pair[1]);
-                desired = desired.folded(&next).unwrap();
+                desired = desired.apply(&next).unwrap();
             }
             prop_assert_eq!(&*desired.items, sets.last().unwrap());
             prop_assert_eq!(desired.index, sets.len() as u64);
@@ -147,28 +155,40 @@ mod tests {
 
     #[test]
     fn a_complete_set_keeps_the_peers_only_if_it_says_so() {
-        let peer = Items::of(PeerItem::default());
-        let before = Desired {
-            items: Arc::new(Items::from_iter([peer.clone(), items(&[1])])),
-            ..Desired::default()
+        let peer = Assignments::single(PeerAssignment::default());
+        let before = DesiredState {
+            items: Arc::new(Assignments::from_iter([peer.clone(), items(&[1])])),
+            ..DesiredState::default()
         };
-        let mut complete = message(AssignmentsKind::Complete, 0, 5, &Items::default(), &items(&[2]));
-        assert_eq!(*before.folded(&complete).unwrap().items, items(&[2]));
+        let mut complete = message(
+            AssignmentsKind::Complete,
+            0,
+            5,
+            &Assignments::default(),
+            &items(&[2]),
+        );
+        assert_eq!(*before.apply(&complete).unwrap().items, items(&[2]));
         complete.keeps_peers = true;
         assert_eq!(
-            *before.folded(&complete).unwrap().items,
-            Items::from_iter([peer, items(&[2])])
+            *before.apply(&complete).unwrap().items,
+            Assignments::from_iter([peer, items(&[2])])
         );
     }
 
     #[test]
     fn a_gap_in_the_stream_is_refused() {
-        let complete = message(AssignmentsKind::Complete, 0, 5, &Items::default(), &items(&[1]));
-        let desired = Desired::default().folded(&complete).unwrap();
+        let complete = message(
+            AssignmentsKind::Complete,
+            0,
+            5,
+            &Assignments::default(),
+            &items(&[1]),
+        );
+        let desired = DesiredState::default().apply(&complete).unwrap();
         let gap = message(AssignmentsKind::Incremental, 6, 7, &items(&[1]), &items(&[2]));
         assert_eq!(
-            desired.folded(&gap),
-            Err(Mismatch {
+            desired.apply(&gap),
+            Err(IndexMismatch {
                 applies_to: 6,
                 have: 5
             })
@@ -177,17 +197,17 @@ mod tests {
 
     #[test]
     fn changes_before_a_complete_set_are_refused() {
-        let ledger = Desired {
+        let ledger = DesiredState {
             index: 5,
-            ..Desired::default()
+            ..DesiredState::default()
         };
         let change = message(
             AssignmentsKind::Incremental,
             5,
             6,
-            &Items::default(),
+            &Assignments::default(),
             &items(&[1]),
         );
-        assert!(ledger.folded(&change).is_err());
+        assert!(ledger.apply(&change).is_err());
     }
 }

@@ -11,7 +11,7 @@ pub const ALL_VOLUMES: &str = "*";
 #[serde(default)]
 pub struct Inventory {
     /// The volumes that exist, or that could not be created.
-    pub volumes: BTreeMap<String, Held>,
+    pub volumes: BTreeMap<String, InventoryVolume>,
     /// For each volume, the id of the file system that holds it or would hold it.
     pub disks: BTreeMap<String, u64>,
     /// The bytes that a move may use on each of these file systems.
@@ -20,7 +20,7 @@ pub struct Inventory {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Held {
+pub struct InventoryVolume {
     /// The size on disk. `None` if measuring took too long, or if the data is not local.
     pub bytes: Option<u64>,
     /// Whether the volume has no data on this node.

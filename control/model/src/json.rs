@@ -14,50 +14,50 @@ pub fn is_empty<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// An enum whose values the API writes as strings.
-pub trait Word: Copy + Default + PartialEq + Into<i32> + TryFrom<i32> + 'static {
+pub trait StringEnum: Copy + Default + PartialEq + Into<i32> + TryFrom<i32> + 'static {
     /// The enum's name in the error message for an unknown string.
     const NAME: &'static str;
-    const WORDS: &'static [(Self, &'static str)];
+    const VARIANTS: &'static [(Self, &'static str)];
     /// Whether an absent or empty string means the first variant.
-    const MAY_BE_EMPTY: bool = true;
+    const ALLOW_EMPTY: bool = true;
     /// Whether parsing is case-insensitive.
-    const IN_ANY_CASE: bool = true;
+    const IGNORE_CASE: bool = true;
 
-    fn word(self) -> &'static str {
-        let found = Self::WORDS.iter().find(|(value, _)| *value == self);
-        found.map_or("", |(_, word)| word)
+    fn as_str(self) -> &'static str {
+        let found = Self::VARIANTS.iter().find(|(value, _)| *value == self);
+        found.map_or("", |(_, name)| name)
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let is_meant = |word: &str| match Self::IN_ANY_CASE {
+        let is_match = |word: &str| match Self::IGNORE_CASE {
             true => word.eq_ignore_ascii_case(text),
             false => word == text,
         };
-        if text.is_empty() && Self::MAY_BE_EMPTY {
+        if text.is_empty() && Self::ALLOW_EMPTY {
             return Some(Self::default());
         }
-        let found = Self::WORDS.iter().find(|(_, word)| is_meant(word));
+        let found = Self::VARIANTS.iter().find(|(_, word)| is_match(word));
         found.map(|(value, _)| *value)
     }
 
     /// Returns Swarm's error message for an unknown string.
-    fn refusal(text: &str) -> String {
+    fn error_message(text: &str) -> String {
         format!("invalid {}: {text:?}", Self::NAME)
     }
 }
 
 /// Serializes an enum that prost stores as a number as a string. Use it with `#[serde(with = "AsString::<T>")]`.
-pub struct Words<W>(PhantomData<W>);
+pub struct AsString<W>(PhantomData<W>);
 
-impl<W: Word> Words<W> {
+impl<W: StringEnum> AsString<W> {
     pub fn serialize<S: Serializer>(value: &i32, serializer: S) -> Result<S::Ok, S::Error> {
         let value = W::try_from(*value).unwrap_or_default();
-        serializer.serialize_str(value.word())
+        serializer.serialize_str(value.as_str())
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i32, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let value = W::parse(&text).ok_or_else(|| D::Error::custom(W::refusal(&text)))?;
+        let value = W::parse(&text).ok_or_else(|| D::Error::custom(W::error_message(&text)))?;
         Ok(value.into())
     }
 }

@@ -52,7 +52,7 @@ pub use flow::*;
 pub use import::*;
 pub use ingress::*;
 pub use join_token::*;
-pub use json::{Labels, Word};
+pub use json::{Labels, StringEnum};
 pub use measure::*;
 pub use network::*;
 pub use object::*;

@@ -8,11 +8,11 @@ use crate::Timestamp;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Measure {
+pub struct NodeUsageStats {
     pub at: Timestamp,
-    pub host: HostMeasure,
+    pub host: HostUsageStats,
     /// The statistics of the tasks with a running container, by task id.
-    pub tasks: BTreeMap<String, TaskMeasure>,
+    pub tasks: BTreeMap<String, TaskUsageStats>,
     /// Packets that the node's eBPF programs dropped, by reason.
     pub drops: BTreeMap<String, u64>,
 }
@@ -20,7 +20,7 @@ pub struct Measure {
 /// Sizes are in bytes, times in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct HostMeasure {
+pub struct HostUsageStats {
     pub started_at: Timestamp,
     pub cpus: u32,
     /// The total busy time of all CPUs.
@@ -36,24 +36,24 @@ pub struct HostMeasure {
     pub received: u64,
     pub sent: u64,
     /// The traffic of each network interface, by name.
-    pub cards: BTreeMap<String, CardMeasure>,
+    pub cards: BTreeMap<String, InterfaceUsageStats>,
     /// `read` and `written` are sums over all disks.
     pub read: u64,
     pub written: u64,
     /// The disks that the agent and Docker use, by directory.
-    pub disks: BTreeMap<String, DiskMeasure>,
+    pub disks: BTreeMap<String, DiskUsageStats>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct CardMeasure {
+pub struct InterfaceUsageStats {
     pub received: u64,
     pub sent: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DiskMeasure {
+pub struct DiskUsageStats {
     pub size: u64,
     pub available: u64,
 }
@@ -61,7 +61,7 @@ pub struct DiskMeasure {
 /// Sizes are in bytes, times in nanoseconds. A value is `None` if the kernel does not track it for the container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TaskMeasure {
+pub struct TaskUsageStats {
     pub cpu: Option<u64>,
     /// Memory in use, as `docker stats` counts it: without page cache that the kernel can reclaim at once.
     pub memory: Option<u64>,

@@ -11,9 +11,9 @@ use crate::cluster::ClusterSpec;
 use crate::container::Driver;
 use crate::cron::CronStatus;
 use crate::join_token::JoinToken;
-use crate::json::{Labels, Word};
+use crate::json::{Labels, StringEnum};
 use crate::network::{IpamConfig, NetworkSpec};
-use crate::probe_key::ProbeKeyChange;
+use crate::probe_key::ProbeKeyRotation;
 use crate::provider::ProviderReport;
 use crate::shared::Shared;
 use crate::time::Timestamp;
@@ -81,11 +81,11 @@ pub struct Cluster {
     pub next_level_since: Timestamp,
     /// The 32-byte key that signs each [`super::Seen`], so that nodes cannot forge one.
     #[prost(bytes = "vec", tag = "18")]
-    pub seen_key: Vec<u8>,
+    pub commit_proof_key: Vec<u8>,
     /// The details of the restore, if the swarm was restored from one manager's data.
     #[prost(message, optional, tag = "19")]
-    pub restored: Option<Restored>,
-    /// A counter that increases whenever a manager continues without the other managers. See [`super::trust::Moment`].
+    pub restored: Option<RestoreInfo>,
+    /// A counter that increases whenever a manager continues without the other managers. See [`super::trust::LogPosition`].
     #[prost(uint64, tag = "20")]
     pub generation: u64,
     /// The tokens of `skep swarm token`, in addition to `worker_token` and `manager_token`.
@@ -93,7 +93,7 @@ pub struct Cluster {
     pub join_tokens: Vec<JoinToken>,
     /// The state of the probe key rotation, while one is in progress.
     #[prost(message, optional, tag = "22")]
-    pub probe_key_change: Option<ProbeKeyChange>,
+    pub probe_key_rotation: Option<ProbeKeyRotation>,
     /// Whether a node that knows the probe keys has left or was removed. The key must then be rotated.
     #[prost(bool, tag = "23")]
     pub is_probe_key_exposed: bool,
@@ -104,12 +104,12 @@ pub struct Cluster {
 
 /// When a swarm was restored (`--force-new-cluster`), and how old the data was.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Restored {
+pub struct RestoreInfo {
     #[prost(int64, tag = "1")]
     pub at: Timestamp,
     /// The time of the newest change in the restored data.
     #[prost(int64, tag = "2")]
-    pub newest: Timestamp,
+    pub last_change_at: Timestamp,
 }
 
 /// The new root, which replaces the old root once it has signed every node's certificate (swarmkit api/types.proto RootRotation).
@@ -166,16 +166,16 @@ pub struct Node {
     pub issuer_digest: Vec<u8>,
     /// The highest feature level that the node's version of Skep supports.
     #[prost(uint32, tag = "15")]
-    pub newest_level: u32,
+    pub max_level: u32,
     /// The Raft index of the last change that a user requested.
     #[prost(uint64, tag = "16")]
-    pub asked_version: u64,
+    pub user_version: u64,
     /// SHA-256 of the public key in the node's latest certificate.
     #[prost(bytes = "vec", tag = "17")]
     pub key: Vec<u8>,
     /// SHA-256 of the public key in the node's previous certificate. The node still uses that certificate if the latest never arrived.
     #[prost(bytes = "vec", tag = "18")]
-    pub former_key: Vec<u8>,
+    pub previous_key: Vec<u8>,
     /// Whether the node has announced that it is leaving the swarm permanently.
     #[prost(bool, tag = "19")]
     pub has_left: bool,
@@ -190,10 +190,10 @@ pub struct Node {
     pub join_token: String,
     /// Whether overlay networking fails between this node and most of the nodes that it probes.
     #[prost(bool, tag = "23")]
-    pub is_cut_off: bool,
+    pub is_isolated: bool,
     /// For an imported node, its role in the original Docker swarm. Cleared once its host has joined and opened a session.
     #[prost(enumeration = "Role", optional, tag = "24")]
-    pub awaited_as: Option<i32>,
+    pub imported_role: Option<i32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
@@ -205,9 +205,9 @@ pub enum NodeState {
     Disconnected = 3,
 }
 
-impl Word for NodeState {
+impl StringEnum for NodeState {
     const NAME: &'static str = "node state";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::Unknown, "unknown"),
         (Self::Down, "down"),
         (Self::Ready, "ready"),
@@ -312,7 +312,7 @@ pub struct Service {
     pub job: Option<JobStatus>,
     /// The Raft index of the last change that a user requested.
     #[prost(uint64, tag = "12")]
-    pub asked_version: u64,
+    pub user_version: u64,
     /// The cron state, while the service has a schedule. Such a service also has a `job`, whatever its mode.
     #[prost(message, optional, tag = "13")]
     pub cron: Option<CronStatus>,
@@ -434,7 +434,7 @@ pub struct Task {
     pub failed_at: Timestamp,
     /// When the managers decided that the task should stop; 0 until then.
     #[prost(int64, tag = "19")]
-    pub left_at: Timestamp,
+    pub stop_requested_at: Timestamp,
     /// The iteration of the job that the task belongs to. Such a task has the desired state COMPLETE instead of RUNNING.
     #[prost(uint64, optional, tag = "20")]
     pub job_iteration: Option<u64>,
@@ -453,7 +453,7 @@ pub struct Task {
     pub volume_node: String,
     /// Whether the task replaces a running task on an overloaded node (`skep.rebalance`).
     #[prost(bool, tag = "25")]
-    pub moves: bool,
+    pub is_rebalance: bool,
     /// The swarm's default log driver when the task was created. Absent if the service names a driver.
     #[prost(message, optional, tag = "26")]
     pub default_log_driver: Option<Driver>,
@@ -488,9 +488,9 @@ pub enum TaskState {
     Orphaned = 832,
 }
 
-impl Word for TaskState {
+impl StringEnum for TaskState {
     const NAME: &'static str = "task state";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::New, "new"),
         (Self::Pending, "pending"),
         (Self::Assigned, "assigned"),

@@ -24,7 +24,7 @@ pub enum PayloadKind {
 
 impl PayloadKind {
     /// The kind's name in messages for users.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             PayloadKind::Secret => "secret",
             PayloadKind::Config => "config",
@@ -103,7 +103,7 @@ pub struct RemovePayload {
 /// A secret or config that a node's tasks use. The node keeps this assignment only in memory.
 #[derive(Clone, Message)]
 #[prost(skip_debug)]
-pub struct PayloadItem {
+pub struct PayloadAssignment {
     #[prost(enumeration = "PayloadKind", tag = "1")]
     pub kind: i32,
     #[prost(string, tag = "2")]
@@ -114,21 +114,21 @@ pub struct PayloadItem {
     pub templating: String,
 }
 
-/// The key of a secret or config in [`crate::Items::payloads`].
+/// The key of a secret or config in [`crate::Assignments::payloads`].
 pub fn payload_key(kind: PayloadKind, id: &str) -> String {
-    format!("{}/{id}", kind.word())
+    format!("{}/{id}", kind.as_str())
 }
 
 /// Compares only the kind and id. The data of an id never changes, and assignments are compared on every change of the swarm.
-impl PartialEq for PayloadItem {
-    fn eq(&self, other: &PayloadItem) -> bool {
+impl PartialEq for PayloadAssignment {
+    fn eq(&self, other: &PayloadAssignment) -> bool {
         (self.kind, &self.id) == (other.kind, &other.id)
     }
 }
 
-impl fmt::Debug for PayloadItem {
+impl fmt::Debug for PayloadAssignment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = self.kind().word();
+        let kind = self.kind().as_str();
         write!(
             f,
             "PayloadAssignment({kind} {}, {} bytes)",

@@ -5,13 +5,13 @@ use prost::Message;
 
 /// A probe key rotation in progress. Nodes accept the secondary key, but do not sign with it.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct ProbeKeyChange {
+pub struct ProbeKeyRotation {
     /// The 32-byte secondary key.
     #[prost(bytes = "vec", tag = "1")]
-    pub other: Vec<u8>,
+    pub secondary: Vec<u8>,
     /// Whether nodes already sign with the new key. If not, the secondary key is the new key, which every node must know before any node signs with it. If so, the secondary key is the old key, which is accepted until no node signs with it.
     #[prost(bool, tag = "2")]
-    pub is_taken_over: bool,
+    pub is_new_key_active: bool,
     /// The Raft index of this step. A node has taken the step once its tables have reached this index.
     #[prost(uint64, tag = "3")]
     pub since: u64,
@@ -19,10 +19,10 @@ pub struct ProbeKeyChange {
 
 /// Advances the probe key rotation by one step.
 #[derive(Clone, PartialEq, Message)]
-pub struct TurnProbeKey {
-    /// The [`ProbeKeyChange::since`] of the finished step, or 0 if no rotation is in progress. The command is rejected if the state differs.
+pub struct RotateProbeKey {
+    /// The [`ProbeKeyRotation::since`] of the finished step, or 0 if no rotation is in progress. The command is rejected if the state differs.
     #[prost(uint64, tag = "1")]
-    pub done: u64,
+    pub finished_step: u64,
     /// The new key (32 random bytes). Used only when a rotation begins.
     #[prost(bytes = "vec", tag = "2")]
     pub key: Vec<u8>,

@@ -7,7 +7,7 @@ use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::container::{ContainerSpec, Driver};
-use crate::json::{Labels, Word, Words, is_empty};
+use crate::json::{AsString, Labels, StringEnum, is_empty};
 use crate::shared::Shared;
 use crate::time::Nanos;
 use crate::update::UpdateConfig;
@@ -166,9 +166,9 @@ pub enum RestartCondition {
     None = 2,
 }
 
-impl Word for RestartCondition {
+impl StringEnum for RestartCondition {
     const NAME: &'static str = "RestartCondition";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::Any, "any"),
         (Self::OnFailure, "on-failure"),
         (Self::None, "none"),
@@ -207,7 +207,7 @@ pub struct Spread {
     /// The label to spread tasks over, such as `node.labels.zone`.
     #[prost(string, tag = "1")]
     #[serde(rename = "SpreadDescriptor")]
-    pub over: String,
+    pub descriptor: String,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message, Deserialize, Serialize)]
@@ -255,10 +255,10 @@ pub enum EndpointMode {
     Dnsrr = 1,
 }
 
-impl Word for EndpointMode {
+impl StringEnum for EndpointMode {
     const NAME: &'static str = "resolution mode";
-    const WORDS: &'static [(Self, &'static str)] = &[(Self::Vip, "vip"), (Self::Dnsrr, "dnsrr")];
-    const IN_ANY_CASE: bool = false;
+    const VARIANTS: &'static [(Self, &'static str)] = &[(Self::Vip, "vip"), (Self::Dnsrr, "dnsrr")];
+    const IGNORE_CASE: bool = false;
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Message, Deserialize, Serialize)]
@@ -290,9 +290,9 @@ pub enum Protocol {
     Sctp = 2,
 }
 
-impl Word for Protocol {
+impl StringEnum for Protocol {
     const NAME: &'static str = "Protocol";
-    const WORDS: &'static [(Self, &'static str)] =
+    const VARIANTS: &'static [(Self, &'static str)] =
         &[(Self::Tcp, "tcp"), (Self::Udp, "udp"), (Self::Sctp, "sctp")];
 }
 
@@ -303,9 +303,9 @@ pub enum PublishMode {
     Host = 1,
 }
 
-impl Word for PublishMode {
+impl StringEnum for PublishMode {
     const NAME: &'static str = "PublishMode";
-    const WORDS: &'static [(Self, &'static str)] = &[(Self::Ingress, "ingress"), (Self::Host, "host")];
+    const VARIANTS: &'static [(Self, &'static str)] = &[(Self::Ingress, "ingress"), (Self::Host, "host")];
 }
 
 /// Mirrors `NodeSpec` in moby api/types/swarm/node.go. An update must specify both role and availability.
@@ -333,10 +333,10 @@ pub enum Role {
     Manager = 1,
 }
 
-impl Word for Role {
+impl StringEnum for Role {
     const NAME: &'static str = "Role";
-    const WORDS: &'static [(Self, &'static str)] = &[(Self::Worker, "worker"), (Self::Manager, "manager")];
-    const MAY_BE_EMPTY: bool = false;
+    const VARIANTS: &'static [(Self, &'static str)] = &[(Self::Worker, "worker"), (Self::Manager, "manager")];
+    const ALLOW_EMPTY: bool = false;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
@@ -347,12 +347,12 @@ pub enum Availability {
     Drain = 2,
 }
 
-impl Word for Availability {
+impl StringEnum for Availability {
     const NAME: &'static str = "Availability";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::Active, "active"),
         (Self::Pause, "pause"),
         (Self::Drain, "drain"),
     ];
-    const MAY_BE_EMPTY: bool = false;
+    const ALLOW_EMPTY: bool = false;
 }

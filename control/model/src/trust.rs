@@ -5,7 +5,7 @@ use prost::Message;
 /// A point in the history of a swarm. The generation is compared first, because `--force-new-cluster` may continue from an older log and
 /// reuse its indexes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
-pub struct Moment {
+pub struct LogPosition {
     #[prost(uint64, tag = "1")]
     pub generation: u64,
     /// The Raft index.
@@ -25,7 +25,7 @@ pub struct ManagerId {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Roster {
     #[prost(message, required, tag = "1")]
-    pub at: Moment,
+    pub at: LogPosition,
     #[prost(message, repeated, tag = "2")]
     pub managers: Vec<ManagerId>,
 }

@@ -4,7 +4,7 @@
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
-use crate::json::{Word, Words, is_empty};
+use crate::json::{AsString, StringEnum, is_empty};
 use crate::time::Nanos;
 
 /// A spec's `UpdateConfig` or `RollbackConfig` (moby api/types/swarm/service.go). The default is [`UpdateConfig::standard`].
@@ -48,34 +48,34 @@ pub enum UpdateOrder {
     StartFirst = 1,
 }
 
-impl Word for FailureAction {
+impl StringEnum for FailureAction {
     const NAME: &'static str = "update failure action";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::Pause, "pause"),
         (Self::Continue, "continue"),
         (Self::Rollback, "rollback"),
     ];
-    const IN_ANY_CASE: bool = false;
+    const IGNORE_CASE: bool = false;
 
-    fn refusal(text: &str) -> String {
+    fn error_message(text: &str) -> String {
         format!("unrecognized {} {text}", Self::NAME)
     }
 }
 
-impl Word for UpdateOrder {
+impl StringEnum for UpdateOrder {
     const NAME: &'static str = "update order";
-    const WORDS: &'static [(Self, &'static str)] =
+    const VARIANTS: &'static [(Self, &'static str)] =
         &[(Self::StopFirst, "stop-first"), (Self::StartFirst, "start-first")];
-    const IN_ANY_CASE: bool = false;
+    const IGNORE_CASE: bool = false;
 
-    fn refusal(text: &str) -> String {
+    fn error_message(text: &str) -> String {
         format!("unrecognized {} {text}", Self::NAME)
     }
 }
 
 impl UpdateConfig {
     /// The settings for a spec that has none (swarmkit api/defaults/service.go).
-    pub fn standard() -> UpdateConfig {
+    pub fn swarm_default() -> UpdateConfig {
         UpdateConfig {
             parallelism: 1,
             ..UpdateConfig::default()

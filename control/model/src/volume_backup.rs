@@ -8,14 +8,14 @@ use std::fmt;
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
-use crate::json::Word;
+use crate::json::StringEnum;
 use crate::time::{Nanos, Timestamp};
 use crate::volume_move::RecoveryPoint;
 
 /// The location and credentials of a restic repository. They must never appear in an API response, a log or the assignment cache.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
-pub struct RepositoryItem {
+pub struct RepositoryAssignment {
     /// Either `s3://BUCKET/PREFIX`, or the absolute path of a directory.
     #[prost(string, tag = "1")]
     pub location: String,
@@ -40,7 +40,7 @@ pub struct RepositoryItem {
     pub session_token: String,
 }
 
-impl fmt::Debug for RepositoryItem {
+impl fmt::Debug for RepositoryAssignment {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "RepositoryAssignment({})", self.location)
     }
@@ -50,7 +50,7 @@ impl fmt::Debug for RepositoryItem {
 #[derive(Clone, PartialEq, Message)]
 pub struct BackupRepository {
     #[prost(message, required, tag = "1")]
-    pub item: RepositoryItem,
+    pub config: RepositoryAssignment,
     /// The default schedule for services that do not set their own, or `off`.
     #[prost(string, tag = "2")]
     pub schedule: String,
@@ -79,9 +79,9 @@ pub enum VolumeJobKind {
     Prune = 3,
 }
 
-impl Word for VolumeJobKind {
+impl StringEnum for VolumeJobKind {
     const NAME: &'static str = "kind of job";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::Backup, "backup"),
         (Self::Restore, "restore"),
         (Self::Test, "test"),
@@ -101,9 +101,9 @@ pub enum VolumeJobPhase {
     Failed = 3,
 }
 
-impl Word for VolumeJobPhase {
+impl StringEnum for VolumeJobPhase {
     const NAME: &'static str = "phase of a job";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::Working, "working"),
         (Self::Swapping, "swapping"),
         (Self::Done, "done"),
@@ -144,14 +144,14 @@ pub struct VolumeJob {
 }
 
 impl VolumeJob {
-    pub fn is_open(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.phase() < VolumeJobPhase::Done
     }
 
     /// Returns the first of `volumes` that the job uses, if the job is active and on this node.
-    pub fn shares<'a>(&self, node_id: &str, volumes: &'a [String]) -> Option<&'a String> {
+    pub fn first_shared_volume<'a>(&self, node_id: &str, volumes: &'a [String]) -> Option<&'a String> {
         let shared = volumes.iter().find(|volume| self.volumes.contains(volume));
-        shared.filter(|_| self.is_open() && self.node_id == node_id)
+        shared.filter(|_| self.is_active() && self.node_id == node_id)
     }
 }
 
@@ -211,7 +211,7 @@ pub struct ReportVolumeJob {
 
 /// An active job that this node should run now.
 #[derive(Clone, PartialEq, Message)]
-pub struct VolumeJobItem {
+pub struct VolumeJobAssignment {
     /// The job, without its status.
     #[prost(message, required, tag = "1")]
     pub job: VolumeJob,

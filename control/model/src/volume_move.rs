@@ -5,7 +5,7 @@
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
-use crate::json::Word;
+use crate::json::StringEnum;
 use crate::object::Meta;
 use crate::time::Timestamp;
 
@@ -26,9 +26,9 @@ pub enum MovePhase {
     Failed = 5,
 }
 
-impl Word for MovePhase {
+impl StringEnum for MovePhase {
     const NAME: &'static str = "phase of a move";
-    const WORDS: &'static [(Self, &'static str)] = &[
+    const VARIANTS: &'static [(Self, &'static str)] = &[
         (Self::Waiting, "waiting"),
         (Self::Copying, "copying"),
         (Self::Stopping, "stopping"),
@@ -45,7 +45,7 @@ impl MovePhase {
     }
 
     /// Whether the two nodes may exchange data.
-    pub fn is_under_way(self) -> bool {
+    pub fn is_in_progress(self) -> bool {
         self != MovePhase::Waiting && !self.is_decided()
     }
 }
@@ -125,7 +125,7 @@ pub struct MoveStatus {
     pub error: String,
     /// The volumes in which the node has retained data.
     #[prost(string, repeated, tag = "6")]
-    pub kept: Vec<String>,
+    pub retained: Vec<String>,
     /// The bytes that the source has to read in the current pass.
     #[prost(uint64, tag = "7")]
     pub total_bytes: u64,
@@ -182,7 +182,7 @@ pub struct AdvanceMove {
 
 /// A node's role in a move. The node keeps this assignment until it has cleaned up.
 #[derive(Clone, PartialEq, Message)]
-pub struct MoveItem {
+pub struct MoveAssignment {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(enumeration = "MovePhase", tag = "2")]

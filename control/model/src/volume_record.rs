@@ -32,7 +32,7 @@ pub struct VolumeRecord {
     pub lost_at: Timestamp,
     /// The ids of the nodes that held the data earlier.
     #[prost(string, repeated, tag = "8")]
-    pub left: Vec<String>,
+    pub previous_nodes: Vec<String>,
     /// The slots that are scheduled with the volume, as `SERVICE.SLOT`. Entries outlive their services, so a redeployed stack finds its data.
     #[prost(string, repeated, tag = "9")]
     pub users: Vec<String>,
@@ -89,7 +89,7 @@ impl VolumeRecord {
     }
 
     /// The time of the recorded backup; 0 if there is none.
-    pub fn saved_at(&self) -> Timestamp {
+    pub fn last_backup_at(&self) -> Timestamp {
         self.backup.as_ref().map_or(0, |backup| backup.at)
     }
 }
@@ -106,7 +106,7 @@ pub enum VolumeSource {
     Empty = 2,
     /// Retain the data under another name, and restore the recorded backup.
     Backup = 3,
-    /// Wait for the managers. This value occurs only in a [`VolumeItem`].
+    /// Wait for the managers. This value occurs only in a [`VolumeAssignment`].
     Wait = 4,
 }
 
@@ -199,7 +199,7 @@ impl BackupRef {
 
 /// The data that a node must have under a volume's name before it starts a task on the volume, or reads it for a backup, replication or move.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct VolumeItem {
+pub struct VolumeAssignment {
     #[prost(message, required, tag = "1")]
     pub expected: VolumeMarker,
     #[prost(enumeration = "VolumeSource", tag = "2")]
@@ -212,7 +212,7 @@ pub struct VolumeItem {
     pub resumes: u64,
     /// A user-facing reason why the volume must not be used now, regardless of its marker.
     #[prost(string, tag = "5")]
-    pub blocked: String,
+    pub blocked_reason: String,
     /// See [`VolumeRecord::users`]. Backups store this list.
     #[prost(string, repeated, tag = "6")]
     pub users: Vec<String>,
@@ -223,7 +223,7 @@ pub struct VolumeItem {
 
 /// Requests a [`ReportVolumes`], because the managers' records may be older than the node's data.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct VolumeScanItem {
+pub struct VolumeScanAssignment {
     /// The Raft index of the request.
     #[prost(uint64, tag = "1")]
     pub index: u64,
@@ -235,10 +235,10 @@ pub struct ReportVolumes {
     /// The reporting node. The manager takes the id from the caller's certificate.
     #[prost(string, tag = "1")]
     pub node_id: String,
-    /// The index of the node's [`VolumeScanItem`], or 0.
+    /// The index of the node's [`VolumeScanAssignment`], or 0.
     #[prost(uint64, tag = "2")]
     pub scan: u64,
-    /// The status of each [`VolumeItem`].
+    /// The status of each [`VolumeAssignment`].
     #[prost(message, repeated, tag = "3")]
     pub statuses: Vec<VolumeStatus>,
     /// All markers on the node.

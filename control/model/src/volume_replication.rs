@@ -24,7 +24,7 @@ pub struct VolumeReplication {
     #[prost(string, tag = "4")]
     pub to: String,
     #[prost(int64, tag = "5")]
-    pub every: Nanos,
+    pub interval: Nanos,
     #[prost(int64, tag = "6")]
     pub max_pause: Nanos,
     /// When the standby's data is removed, unless the source is unavailable at that time. 0 while a task needs the replication.
@@ -42,7 +42,7 @@ pub struct VolumeReplication {
     pub standby: ReplicationStatus,
     /// The time between the two newest recovery points that the standby node has reported; 0 before the second.
     #[prost(int64, tag = "11")]
-    pub real_interval: Nanos,
+    pub actual_interval: Nanos,
     /// The recovery points in the standby node's history at which the data had changed, oldest first. The standby node may have more.
     #[prost(int64, repeated, tag = "12")]
     pub recovery_points: Vec<Timestamp>,
@@ -159,7 +159,7 @@ impl fmt::Debug for LeaseTerms {
 #[derive(Clone, PartialEq, Message)]
 pub struct SetReplicationInterval {
     #[prost(int64, tag = "1")]
-    pub every: Nanos,
+    pub interval: Nanos,
 }
 
 /// The leader's planned changes. `apply` skips each change whose precondition no longer holds.
@@ -175,7 +175,7 @@ pub struct PlanReplication {
     pub removed_leases: Vec<String>,
     /// Automatic failovers, which require a revoked lease.
     #[prost(message, repeated, tag = "5")]
-    pub automatic: Vec<VolumeMove>,
+    pub failovers: Vec<VolumeMove>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -209,7 +209,7 @@ pub struct ReportLease {
 
 /// A node's role in a replication.
 #[derive(Clone, PartialEq, Message)]
-pub struct ReplicationItem {
+pub struct ReplicationAssignment {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(bool, tag = "2")]
@@ -222,7 +222,7 @@ pub struct ReplicationItem {
     #[prost(uint32, optional, tag = "5")]
     pub port: Option<u32>,
     #[prost(int64, tag = "6")]
-    pub every: Nanos,
+    pub interval: Nanos,
     #[prost(int64, tag = "7")]
     pub max_pause: Nanos,
     /// Whether replication is paused because a failover needs the standby, a restore is changing the source's data, or the standby node is no longer allowed.
@@ -232,7 +232,7 @@ pub struct ReplicationItem {
 
 /// A node's role in a lease.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
-pub struct LeaseItem {
+pub struct LeaseAssignment {
     #[prost(message, required, tag = "1")]
     pub terms: LeaseTerms,
     /// The IP addresses of the witnesses, by node id. Empty for a witness.
@@ -249,7 +249,7 @@ pub struct LeaseItem {
     pub is_reported: bool,
 }
 
-impl LeaseItem {
+impl LeaseAssignment {
     pub fn is_witness(&self) -> bool {
         self.witnesses.is_empty()
     }

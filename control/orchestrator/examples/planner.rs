@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use peak_alloc::PeakAlloc;
 use serde_json::{Value, json};
 use skep_model::*;
-use skep_orchestrator::failures::FailureMemory;
-use skep_orchestrator::plan::{Plan, Rest, plan};
+use skep_orchestrator::failures::FailureTracker;
+use skep_orchestrator::plan::{Plan, SkipCache, plan};
 use skep_orchestrator::state::ClusterState;
 
 #[global_allocator]
@@ -20,12 +20,12 @@ static ALLOCATED: PeakAlloc = PeakAlloc;
 
 /// Nodes and tasks.
 const SIZES: [(usize, u64); 2] = [(1_000, 30_000), (5_000, 150_000)];
-const TASKS_OF_A_SERVICE: u64 = 1_000;
+const TASKS_PER_SERVICE: u64 = 1_000;
 
 struct Swarm {
     state: ClusterState,
-    failures: FailureMemory,
-    rest: Rest,
+    failures: FailureTracker,
+    rest: SkipCache,
     now: Timestamp,
     ids: u64,
     planning: Duration,
@@ -62,7 +62,7 @@ fn allocated<T>(work: impl FnOnce() -> T) -> (T, usize) {
 
 fn measure(nodes: usize, tasks: u64) -> Value {
     let mut swarm = Swarm::new(nodes);
-    for number in 0..tasks / TASKS_OF_A_SERVICE {
+    for number in 0..tasks / TASKS_PER_SERVICE {
         swarm.service(&format!("s{number}"));
     }
     let begin = Instant::now();
@@ -108,8 +108,8 @@ impl Swarm {
     fn new(nodes: usize) -> Swarm {
         let mut swarm = Swarm {
             state: ClusterState::default(),
-            failures: FailureMemory::default(),
-            rest: Rest::default(),
+            failures: FailureTracker::default(),
+            rest: SkipCache::default(),
             now: 1_000 * SECOND,
             ids: 0,
             planning: Duration::ZERO,
@@ -139,10 +139,10 @@ impl Swarm {
         let command = Command {
             now: self.now,
             change: Some(change),
-            ticket: None,
+            request_id: None,
         };
         let applied = self.state.apply(self.state.index + 1, &command);
-        assert_eq!(applied.refused, None);
+        assert_eq!(applied.rejection, None);
         self.applying += begin.elapsed();
     }
 
@@ -166,13 +166,13 @@ impl Swarm {
             constraints: vec!["node.labels.disk==ssd".to_string()],
             preferences: vec![Preference {
                 spread: Spread {
-                    over: "node.labels.zone".to_string(),
+                    descriptor: "node.labels.zone".to_string(),
                 },
             }],
             ..Placement::default()
         });
         spec.mode = Some(ServiceMode::Replicated(ReplicatedMode {
-            replicas: Some(TASKS_OF_A_SERVICE),
+            replicas: Some(TASKS_PER_SERVICE),
         }));
         let id = name.to_string();
         self.apply(Change::CreateService(CreateService { id, spec }));
@@ -201,7 +201,7 @@ impl Swarm {
                 self.apply(change);
             }
             if !planned && !self.report() {
-                self.rest.begin(Arc::new(self.state.clone()), &plan);
+                self.rest.record(Arc::new(self.state.clone()), &plan);
                 return plan.wake_at;
             }
         }

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv6Net};
 
-pub use book::{AddressBook, Unavailable};
+pub use book::{AddressAllocator, Unavailable};
 
 use skep_model::*;
 
@@ -40,7 +40,7 @@ pub enum Family {
 impl Family {
     pub const ALL: [Family; 2] = [Family::V4, Family::V6];
 
-    pub fn of(address: IpAddr) -> Family {
+    pub fn from_ip(address: IpAddr) -> Family {
         match address {
             IpAddr::V4(_) => Family::V4,
             IpAddr::V6(_) => Family::V6,
@@ -54,18 +54,18 @@ pub fn subnets_of(network: &Network, family: Family) -> impl Iterator<Item = (&I
         .ipam
         .iter()
         .filter_map(|c| Some((c, c.subnet.parse::<IpNet>().ok()?)));
-    parsed.filter(move |(_, subnet)| Family::of(subnet.addr()) == family)
+    parsed.filter(move |(_, subnet)| Family::from_ip(subnet.addr()) == family)
 }
 
-/// Converts an address to a number, for arithmetic. [`numbered`] converts it back.
-fn number(address: IpAddr) -> u128 {
+/// Converts an address to a number, for arithmetic. [`from_u128`] converts it back.
+fn to_u128(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u128::from(u32::from(address)),
         IpAddr::V6(address) => u128::from(address),
     }
 }
 
-fn numbered(family: Family, number: u128) -> Option<IpAddr> {
+fn from_u128(family: Family, number: u128) -> Option<IpAddr> {
     match family {
         Family::V4 => Some(Ipv4Addr::from(u32::try_from(number).ok()?).into()),
         Family::V6 => Some(Ipv6Addr::from(number).into()),
@@ -94,13 +94,13 @@ pub fn overlap(a: &IpNet, b: &IpNet) -> bool {
 }
 
 /// The swarm's floating IPs. No subnet may contain one, because it would become unreachable.
-pub fn ingress(state: &ClusterState) -> impl Iterator<Item = IpAddr> {
+pub fn floating_ips(state: &ClusterState) -> impl Iterator<Item = IpAddr> {
     let addresses = state.ingress_addresses.values();
-    addresses.filter_map(|a| ip_of(&a.spec.address))
+    addresses.filter_map(|a| parse_ip(&a.spec.address))
 }
 
 /// The addresses of all nodes, each with its node's id. A subnet that contains such an address would cut the node off from its peers.
-pub fn underlay(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &str)> {
+pub fn node_addresses(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &str)> {
     state
         .nodes
         .values()
@@ -108,15 +108,15 @@ pub fn underlay(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &str)> {
 }
 
 /// Returns the address ranges that a new subnet must avoid.
-pub fn taken(state: &ClusterState) -> Taken {
-    state.taken.after(&state.nodes, &state.networks)
+pub fn taken(state: &ClusterState) -> SubnetCache {
+    state.subnet_cache.updated(&state.nodes, &state.networks)
 }
 
 /// The swarm's subnets in the order of their addresses, each with the name of its network. No two of them overlap.
 pub struct Subnets<'a>(Vec<(IpNet, &'a str)>);
 
 impl<'a> Subnets<'a> {
-    pub fn of(state: &'a ClusterState) -> Subnets<'a> {
+    pub fn from_state(state: &'a ClusterState) -> Subnets<'a> {
         let mut subnets = subnets(state);
         subnets.sort_unstable_by_key(|(subnet, _)| subnet.network());
         Subnets(subnets)
@@ -126,7 +126,7 @@ impl<'a> Subnets<'a> {
     /// VPN), because they do not show which addresses are really in use.
     pub fn overlaps(&self, node: &Node) -> Vec<String> {
         let mut warnings = BTreeMap::new();
-        for own in local_networks_of(node).filter(is_exact) {
+        for own in local_networks_of(node).filter(is_narrow_route) {
             let first = self
                 .0
                 .partition_point(|(subnet, _)| subnet.broadcast() < own.network());
@@ -136,7 +136,7 @@ impl<'a> Subnets<'a> {
             {
                 warnings
                     .entry(subnet)
-                    .or_insert_with(|| overlap_text(&own, subnet, name));
+                    .or_insert_with(|| overlap_warning(&own, subnet, name));
             }
         }
         warnings.into_values().collect()
@@ -144,12 +144,12 @@ impl<'a> Subnets<'a> {
 }
 
 /// Whether a node's route is so narrow that the addresses in the route are probably in use.
-pub fn is_exact(network: &IpNet) -> bool {
+pub fn is_narrow_route(network: &IpNet) -> bool {
     network.prefix_len() > 8
 }
 
 /// The warning and remedy for a host whose own network overlaps the subnet of a swarm network.
-pub fn overlap_text(own: &IpNet, subnet: &IpNet, name: &str) -> String {
+pub fn overlap_warning(own: &IpNet, subnet: &IpNet, name: &str) -> String {
     format!(
         "its own network {own} overlaps the swarm's network {name} ({subnet}), whose containers do not reach it: make {name} anew with another --subnet"
     )
@@ -164,12 +164,12 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
         .used
         .keys()
         .copied()
-        .chain(ingress(state).map(IpNet::from))
+        .chain(floating_ips(state).map(IpNet::from))
         .collect();
-    let resting: Vec<IpNet> = state
-        .resting
-        .of("")
-        .filter(|(_, rested)| rested.until > now)
+    let quarantined: Vec<IpNet> = state
+        .quarantined
+        .in_network("")
+        .filter(|(_, entry)| entry.until > now)
         .map(|(subnet, _)| subnet)
         .collect();
     let local: Vec<IpNet> = taken.local.keys().copied().collect();
@@ -178,8 +178,8 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
     let narrow: Vec<IpNet> = local.iter().filter(is_narrow).copied().collect();
     [local, narrow, Vec::new()].iter().find_map(|local| {
         let avoid: Vec<IpNet> = avoid.iter().chain(local).copied().collect();
-        let with_resting: Vec<IpNet> = avoid.iter().chain(&resting).copied().collect();
-        first_gap(&pools, size, &with_resting).or_else(|| first_gap(&pools, size, &avoid))
+        let with_quarantined: Vec<IpNet> = avoid.iter().chain(&quarantined).copied().collect();
+        first_gap(&pools, size, &with_quarantined).or_else(|| first_gap(&pools, size, &avoid))
     })
 }
 
@@ -187,15 +187,15 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
 /// last remaining /16 of the default pool.
 pub fn ingress_subnet(state: &ClusterState) -> String {
     let mut avoid: Vec<IpNet> = taken(state).local.keys().copied().collect();
-    avoid.extend(underlay(state).map(|(address, _)| IpNet::from(address)));
+    avoid.extend(node_addresses(state).map(|(address, _)| IpNet::from(address)));
     // A route that covers the whole pool cannot be avoided.
     avoid.retain(|net| net.prefix_len() > 8);
-    let of_pool = (0..=255).rev().map(|part| format!("10.{part}.0.0/16"));
+    let candidates = (0..=255).rev().map(|part| format!("10.{part}.0.0/16"));
     let free = |text: &String| {
         let subnet = text.parse::<IpNet>();
         subnet.is_ok_and(|subnet| !avoid.iter().any(|other| overlap(&subnet, other)))
     };
-    of_pool
+    candidates
         .into_iter()
         .find(free)
         .unwrap_or_else(|| DEFAULT_INGRESS_SUBNET.to_string())
@@ -224,23 +224,25 @@ fn pools(state: &ClusterState, family: Family) -> (Vec<IpNet>, u8) {
 /// Finds the first subnet with the given prefix length in the pools that overlaps nothing in `avoid`. The search visits each network once, so its cost depends on the number of networks, not on the size of a pool.
 fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> {
     pools.iter().find_map(|pool| {
-        let family = Family::of(pool.addr());
-        let others = avoid.iter().filter(|other| Family::of(other.addr()) == family);
+        let family = Family::from_ip(pool.addr());
+        let others = avoid
+            .iter()
+            .filter(|other| Family::from_ip(other.addr()) == family);
         let mut others: Vec<(u128, u128)> = others
-            .map(|other| (number(other.network()), number(other.broadcast())))
+            .map(|other| (to_u128(other.network()), to_u128(other.broadcast())))
             .collect();
         // A stable sort is used because it is fast on nearly sorted input.
         others.sort();
         // Compare inclusive ends, because the address after a node's IPv6 network may overflow 128 bits.
         let host_bits = (1_u128 << pool.max_prefix_len().saturating_sub(prefix_len)) - 1;
-        let mut at = number(pool.network());
+        let mut at = to_u128(pool.network());
         for (first, last) in others {
             if last >= at && first <= at.saturating_add(host_bits) {
                 at = (last | host_bits).checked_add(1)?;
             }
         }
-        let fits = at.saturating_add(host_bits) <= number(pool.broadcast());
-        IpNet::new(numbered(family, at).filter(|_| fits)?, prefix_len).ok()
+        let fits = at.saturating_add(host_bits) <= to_u128(pool.broadcast());
+        IpNet::new(from_u128(family, at).filter(|_| fits)?, prefix_len).ok()
     })
 }
 
@@ -274,7 +276,7 @@ pub fn is_routable(subnet: &Ipv6Net) -> bool {
 
 /// The first usable address of a subnet. This is the default address of the network's gateway.
 pub fn first_host(subnet: &IpNet) -> Option<IpAddr> {
-    numbered(Family::of(subnet.addr()), number(subnet.network()) + 1)
+    from_u128(Family::from_ip(subnet.addr()), to_u128(subnet.network()) + 1)
 }
 
 /// Whether an endpoint in the subnet may use the address. In IPv6, a subnet's first address is reserved for routers (RFC 4291, 2.6.1).

@@ -6,23 +6,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost::Message;
-use skep_model::{Applied, Code, Ticket};
+use skep_model::{Applied, Code, RequestId};
 
 use crate::refusal::refuse;
 
 /// The maximum number of tracked proposers. A manager becomes a new proposer each time it starts. Above the limit, the least recently active proposer is evicted.
-const PROPOSERS: usize = 256;
+const MAX_PROPOSERS: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Answers(BTreeMap<u64, Proposer>);
+pub struct ResponseCache(BTreeMap<u64, Proposer>);
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Proposer {
     /// The Raft index of the proposer's last command.
     index: u64,
     /// The number of the oldest command whose response the proposer still needs.
-    first_waiting: u64,
-    answers: BTreeMap<u64, Arc<Applied>>,
+    first_pending: u64,
+    responses: BTreeMap<u64, Arc<Applied>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -32,28 +32,28 @@ pub struct ProposerRecord {
     #[prost(uint64, tag = "2")]
     index: u64,
     #[prost(uint64, tag = "3")]
-    first_waiting: u64,
+    first_pending: u64,
     #[prost(message, repeated, tag = "4")]
-    answers: Vec<Answered>,
+    responses: Vec<CachedResponse>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Answered {
+struct CachedResponse {
     #[prost(uint64, tag = "1")]
     number: u64,
     #[prost(message, required, tag = "2")]
     applied: Applied,
 }
 
-impl Answers {
+impl ResponseCache {
     /// Returns a response if the command was already applied or its proposer gave up waiting. Returns `None` if the command is new.
-    pub fn find(&self, ticket: Ticket) -> Option<Applied> {
-        let proposer = self.0.get(&ticket.proposer)?;
-        if let Some(applied) = proposer.answers.get(&ticket.number) {
+    pub fn find(&self, request_id: RequestId) -> Option<Applied> {
+        let proposer = self.0.get(&request_id.proposer)?;
+        if let Some(applied) = proposer.responses.get(&request_id.number) {
             return Some(Applied::clone(applied));
         }
-        (ticket.number < proposer.first_waiting).then(|| Applied {
-            refused: Some(refuse(
+        (request_id.number < proposer.first_pending).then(|| Applied {
+            rejection: Some(refuse(
                 Code::Unavailable,
                 "nobody waits for this command any more",
             )),
@@ -61,46 +61,48 @@ impl Answers {
         })
     }
 
-    pub fn keep(&mut self, ticket: Ticket, applied: &Applied) {
-        let proposer = self.0.entry(ticket.proposer).or_default();
+    pub fn insert(&mut self, request_id: RequestId, applied: &Applied) {
+        let proposer = self.0.entry(request_id.proposer).or_default();
         proposer.index = applied.index;
-        proposer.first_waiting = proposer.first_waiting.max(ticket.first_waiting);
-        proposer.answers = proposer.answers.split_off(&proposer.first_waiting);
-        proposer.answers.insert(ticket.number, Arc::new(applied.clone()));
-        if self.0.len() > PROPOSERS {
-            let silent = self.0.iter().min_by_key(|(_, proposer)| proposer.index);
-            if let Some(id) = silent.map(|(id, _)| *id) {
+        proposer.first_pending = proposer.first_pending.max(request_id.first_pending);
+        proposer.responses = proposer.responses.split_off(&proposer.first_pending);
+        proposer
+            .responses
+            .insert(request_id.number, Arc::new(applied.clone()));
+        if self.0.len() > MAX_PROPOSERS {
+            let oldest = self.0.iter().min_by_key(|(_, proposer)| proposer.index);
+            if let Some(id) = oldest.map(|(id, _)| *id) {
                 self.0.remove(&id);
             }
         }
     }
 
     pub fn records(&self) -> Vec<ProposerRecord> {
-        let answered = |(number, applied): (&u64, &Arc<Applied>)| Answered {
+        let to_record = |(number, applied): (&u64, &Arc<Applied>)| CachedResponse {
             number: *number,
             applied: Applied::clone(applied),
         };
         let record = |(id, proposer): (&u64, &Proposer)| ProposerRecord {
             id: *id,
             index: proposer.index,
-            first_waiting: proposer.first_waiting,
-            answers: proposer.answers.iter().map(answered).collect(),
+            first_pending: proposer.first_pending,
+            responses: proposer.responses.iter().map(to_record).collect(),
         };
         self.0.iter().map(record).collect()
     }
 }
 
-impl FromIterator<ProposerRecord> for Answers {
-    fn from_iter<I: IntoIterator<Item = ProposerRecord>>(records: I) -> Answers {
-        let answered = |answered: Answered| (answered.number, Arc::new(answered.applied));
+impl FromIterator<ProposerRecord> for ResponseCache {
+    fn from_iter<I: IntoIterator<Item = ProposerRecord>>(records: I) -> ResponseCache {
+        let cached = |cached: CachedResponse| (cached.number, Arc::new(cached.applied));
         let proposer = |record: ProposerRecord| {
             let proposer = Proposer {
                 index: record.index,
-                first_waiting: record.first_waiting,
-                answers: record.answers.into_iter().map(answered).collect(),
+                first_pending: record.first_pending,
+                responses: record.responses.into_iter().map(cached).collect(),
             };
             (record.id, proposer)
         };
-        Answers(records.into_iter().map(proposer).collect())
+        ResponseCache(records.into_iter().map(proposer).collect())
     }
 }

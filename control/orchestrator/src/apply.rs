@@ -25,50 +25,53 @@ mod volume_replication;
 
 use skep_model::*;
 
-use crate::refusal::{blocked, refuse};
+use crate::refusal::{failed_precondition, refuse};
 use crate::state::ClusterState;
-use entry::{Answer, At};
+use entry::{ApplyContext, ApplyResult};
 
 impl ClusterState {
     /// Applies the log entry at `index`. A duplicate command changes nothing and gets the same response as the first attempt.
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
         self.index = index;
-        if let Some(known) = command.ticket.and_then(|ticket| self.answers.find(ticket)) {
-            return known;
+        if let Some(cached) = command
+            .request_id
+            .and_then(|request_id| self.responses.find(request_id))
+        {
+            return cached;
         }
         let applied = self.apply_new(index, command);
-        if let Some(ticket) = command.ticket {
-            self.answers.keep(ticket, &applied);
+        if let Some(request_id) = command.request_id {
+            self.responses.insert(request_id, &applied);
         }
         applied
     }
 
     fn apply_new(&mut self, index: u64, command: &Command) -> Applied {
-        let at = At {
+        let at = ApplyContext {
             index,
             now: command.now,
         };
-        let answer = match &command.change {
-            Some(change) => self.change(at, change),
+        let result = match &command.change {
+            Some(change) => self.apply_change(at, change),
             // An unknown command does not get here, because it makes the manager halt (`control/src/raft/halt.rs`).
             None => Err(refuse(Code::Unimplemented, "the command is empty")),
         };
-        match answer {
+        match result {
             Ok(applied) => {
-                self.resting.expire(at.now);
+                self.quarantined.expire(at.now);
                 Applied { index, ..applied }
             }
             Err(refused) => Applied {
                 index,
-                refused: Some(refused),
+                rejection: Some(refused),
                 ..Applied::default()
             },
         }
     }
 
-    fn change(&mut self, at: At, change: &Change) -> Answer {
+    fn apply_change(&mut self, at: ApplyContext, change: &Change) -> ApplyResult {
         if self.cluster.is_none() && !matches!(change, Change::InitCluster(_)) {
-            return Err(blocked("the swarm is not initialized"));
+            return Err(failed_precondition("the swarm is not initialized"));
         }
         match change {
             Change::InitCluster(c) => cluster::init(self, at, c),
@@ -77,7 +80,7 @@ impl ClusterState {
                 moves::abandon(self, at);
                 volume_backups::abandon(self, at);
                 volume_replication::abandon(self);
-                volume_records::reports::state_restored(self, at);
+                volume_records::reports::on_state_restored(self, at);
             }),
             Change::FinishRootRotation(c) => cluster::finish_rotation(self, at, c),
             Change::CreateNode(c) => node::create(self, at, c),
@@ -104,7 +107,7 @@ impl ClusterState {
             Change::RemovePayload(c) => payload::remove(self, c),
             Change::CreateJoinToken(c) => join_token::create(self, at, c),
             Change::RemoveJoinToken(c) => join_token::remove(self, at, c),
-            Change::TurnProbeKey(c) => probe_key::turn(self, at, c),
+            Change::RotateProbeKey(c) => probe_key::rotate(self, at, c),
             Change::RunService(c) => cron::run(self, at, c),
             Change::StartMoves(c) => moves::start(self, at, c),
             Change::CancelMove(c) => moves::cancel(self, at, c),

@@ -2,7 +2,7 @@
 //!
 //! Nodes receive nothing else from the state.
 //!
-//! [`assign`] defines the assignments of one node, and reads the whole state to do so. The leader serves thousands of nodes, so it uses a [`catalog::Catalog`], which must produce the same result. Add new kinds of assignments to `common_items` or `volume_items`, which both implementations share.
+//! [`assign`] defines the assignments of one node, and reads the whole state to do so. The leader serves thousands of nodes, so it uses a [`catalog::Catalog`], which must produce the same result. Add new kinds of assignments to `common_assignments` or `volume_assignments`, which both implementations share.
 
 pub mod catalog;
 mod names;
@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::*;
 
 use super::state::*;
-use crate::network::allow::Limits;
-use crate::network::encryption::{self, Partners};
+use crate::network::allow::AllowLists;
+use crate::network::encryption::{self, EncryptionPeers};
 use crate::network::ports::fill_dynamic;
 use crate::network::{affinity, ingress, ingress_ipv6, sources, zones};
 use crate::volume::local::{self, is_live};
@@ -40,55 +40,60 @@ pub fn is_withdrawn(task: &Task) -> bool {
 /// - A node gets the identities of its volumes, and its backup and restore jobs. It gets the repository's secrets only for these jobs.
 ///
 /// The result is empty if the node does not exist.
-pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Items {
-    let mut items = Items::default();
+pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Assignments {
+    let mut items = Assignments::default();
     let (Some(node), Some(cluster)) = (state.nodes.get(node_id), &state.cluster) else {
         return items;
     };
     let hosted = hosted_networks(state, node_id);
-    items.put(own_swarm(swarm(state, cluster), node));
-    let partners = Partners::of(state, &hosted);
+    items.put(with_node_fields(swarm_assignment(state, cluster), node));
+    let partners = EncryptionPeers::new(state, &hosted);
     for peer in state.nodes.values() {
-        let keys_are_shown = peer.id != node_id && partners.contain(&peer.id);
-        items.put(with_keys(&self::peer(peer), keys_are_shown));
+        let include_keys = peer.id != node_id && partners.contains(&peer.id);
+        items.put(with_keys(&self::peer_assignment(peer), include_keys));
     }
     for network in hosted.values() {
-        items.put(network_item(state, network));
+        items.put(network_assignment(state, network));
     }
     let is_hosted = |network_id: &str| hosted.contains_key(network_id);
     for service in state.services.values() {
-        published(state, service)
+        published_assignment(state, service)
             .into_iter()
             .for_each(|item| items.put(item));
-        let shown = services(state, service).filter(|item| is_hosted(&item.network_id));
-        shown.for_each(|item| items.put(item));
+        let visible = service_assignments(state, service).filter(|item| is_hosted(&item.network_id));
+        visible.for_each(|item| items.put(item));
     }
-    let of_tasks = state.tasks.values().flat_map(|task| endpoints(state, task));
-    let of_attachments = state.attachments.values().filter_map(|one| endpoint(state, one));
-    let shown = of_tasks
-        .chain(of_attachments)
+    let from_tasks = state.tasks.values().flat_map(|task| task_endpoints(state, task));
+    let from_attachments = state
+        .attachments
+        .values()
+        .filter_map(|one| attachment_endpoint(state, one));
+    let visible = from_tasks
+        .chain(from_attachments)
         .filter(|item| is_hosted(&item.network_id));
-    shown.for_each(|item| items.put(item));
+    visible.for_each(|item| items.put(item));
     for task in state.tasks.by(By::Node, node_id) {
-        self::task(state, task, released)
+        self::task_assignment(state, task, released)
             .into_iter()
             .for_each(|item| items.put(item));
-        ended(task).into_iter().for_each(|item| items.put(item));
+        ended_task_assignment(task)
+            .into_iter()
+            .for_each(|item| items.put(item));
     }
     if live_tasks(state, node_id).any(runs_gateway) {
-        items.extend([gateway::items(state)]);
+        items.extend([gateway::assignments(state)]);
     }
     items.extend([
-        common_items(state),
-        needs(state, node_id),
-        volume_items(state, node_id),
+        common_assignments(state),
+        dependencies(state, node_id),
+        volume_assignments(state, node_id),
     ]);
     items
 }
 
 /// Assignments that are the same for all nodes. The leader builds them once for each state.
-fn common_items(state: &ClusterState) -> Items {
-    let mut items = zones::items(state);
+fn common_assignments(state: &ClusterState) -> Assignments {
+    let mut items = zones::assignments(state);
     ingress_addresses(state)
         .into_iter()
         .for_each(|item| items.put(item));
@@ -96,26 +101,26 @@ fn common_items(state: &ClusterState) -> Items {
 }
 
 /// A node's volume assignments. They may depend on anything in the state, so the leader builds them for each node and each state. This must be very cheap for a node that has none.
-fn volume_items(state: &ClusterState, node_id: &str) -> Items {
-    let mut items = backups::items::items(state, node_id);
+fn volume_assignments(state: &ClusterState, node_id: &str) -> Assignments {
+    let mut items = backups::items::assignments(state, node_id);
     items.extend([
-        replication::items::items(state, node_id),
-        records::items::items(state, node_id),
+        replication::items::assignments(state, node_id),
+        records::items::assignments(state, node_id),
     ]);
-    moves::items(state, node_id)
+    moves::assignments(state, node_id)
         .into_iter()
         .for_each(|item| items.put(item));
     items
 }
 
 /// The secrets and configs of the node's tasks, and the node's attachments.
-fn needs(state: &ClusterState, node_id: &str) -> Items {
-    let mut items = Items::default();
+fn dependencies(state: &ClusterState, node_id: &str) -> Assignments {
+    let mut items = Assignments::default();
     for task in live_tasks(state, node_id) {
-        payload::items(state, task).for_each(|item| items.put(item));
+        payload::assignments(state, task).for_each(|item| items.put(item));
     }
     for attachment in state.attachments.by(By::Node, node_id) {
-        items.put(AttachmentItem {
+        items.put(AttachmentAssignment {
             id: attachment.id.clone(),
             network: attachment.network.clone(),
             container_id: attachment.container_id.clone(),
@@ -135,25 +140,28 @@ fn live_tasks<'a>(state: &'a ClusterState, node_id: &str) -> impl Iterator<Item 
 }
 
 /// The network attachments of the node's live tasks and plain containers.
-fn attached<'a>(state: &'a ClusterState, node_id: &str) -> impl Iterator<Item = &'a NetworkAttachment> {
-    let of_tasks = live_tasks(state, node_id).flat_map(|t| t.networks.iter());
-    of_tasks.chain(state.attachments.by(By::Node, node_id).map(|a| &a.network))
+fn network_attachments<'a>(
+    state: &'a ClusterState,
+    node_id: &str,
+) -> impl Iterator<Item = &'a NetworkAttachment> {
+    let task_attachments = live_tasks(state, node_id).flat_map(|t| t.networks.iter());
+    task_attachments.chain(state.attachments.by(By::Node, node_id).map(|a| &a.network))
 }
 
 fn hosted_networks<'a>(state: &'a ClusterState, node_id: &str) -> BTreeMap<&'a str, &'a Network> {
-    attached(state, node_id)
+    network_attachments(state, node_id)
         .filter_map(|n| state.networks.get(&n.network_id))
         .map(|n| (n.id.as_str(), &**n))
         .collect()
 }
 
-/// The swarm assignment that all nodes share. [`own_swarm`] adds the fields that differ between nodes.
-fn swarm(state: &ClusterState, cluster: &Cluster) -> SwarmItem {
+/// The swarm assignment that all nodes share. [`with_node_fields`] adds the fields that differ between nodes.
+fn swarm_assignment(state: &ClusterState, cluster: &Cluster) -> SwarmAssignment {
     let managers = state
         .nodes
         .values()
         .filter(|n| n.raft_id != 0 && !n.manager_address.is_empty());
-    SwarmItem {
+    SwarmAssignment {
         cluster_id: cluster.id.clone(),
         probe_key: cluster.probe_key.clone(),
         data_path_port: cluster.data_path_port,
@@ -163,19 +171,19 @@ fn swarm(state: &ClusterState, cluster: &Cluster) -> SwarmItem {
         mesh_encrypted: encryption::is_mesh_encrypted(state),
         manager_ids: trust::manager_ids(state),
         generation: cluster.generation,
-        other_probe_key: cluster
-            .probe_key_change
+        secondary_probe_key: cluster
+            .probe_key_rotation
             .as_ref()
-            .map_or_else(Vec::new, |change| change.other.clone()),
+            .map_or_else(Vec::new, |change| change.secondary.clone()),
         level: state.level(),
         metrics: metrics::settings(&cluster.spec.labels),
         allow_public: encryption::allows_public(state),
-        ..SwarmItem::default()
+        ..SwarmAssignment::default()
     }
 }
 
-fn own_swarm(swarm: SwarmItem, node: &Node) -> SwarmItem {
-    SwarmItem {
+fn with_node_fields(swarm: SwarmAssignment, node: &Node) -> SwarmAssignment {
+    SwarmAssignment {
         self_node_id: node.id.clone(),
         self_index: node.index,
         raft_id: node.raft_id,
@@ -185,9 +193,9 @@ fn own_swarm(swarm: SwarmItem, node: &Node) -> SwarmItem {
     }
 }
 
-fn with_keys(peer: &PeerItem, keys_are_shown: bool) -> PeerItem {
+fn with_keys(peer: &PeerAssignment, include_keys: bool) -> PeerAssignment {
     let mut peer = peer.clone();
-    if !keys_are_shown {
+    if !include_keys {
         peer.tunnel_keys = Vec::new();
     }
     peer
@@ -197,14 +205,14 @@ fn with_keys(peer: &PeerItem, keys_are_shown: bool) -> PeerItem {
 const SITE_LABEL: &str = "skep.network.site";
 
 /// Builds a node's peer assignment, including its WireGuard keys. [`with_keys`] removes them for nodes that do not need them.
-fn peer(node: &Node) -> PeerItem {
+fn peer_assignment(node: &Node) -> PeerAssignment {
     let description = node.description.as_ref();
     let underlay = if node.data_path_address.is_empty() {
         &node.address
     } else {
         &node.data_path_address
     };
-    PeerItem {
+    PeerAssignment {
         node_id: node.id.clone(),
         index: node.index,
         underlay: underlay.clone(),
@@ -220,13 +228,13 @@ fn peer(node: &Node) -> PeerItem {
 
 /// Whether the task is starting. Such a task is not yet behind a VIP. Other nodes must still know its address, or they would
 /// drop its first packets as forged.
-fn starts(state: &ClusterState, task: &Task) -> bool {
-    let on_its_way = (TaskState::Assigned as i32..TaskState::Running as i32).contains(&task.status.state);
-    on_its_way && is_wanted(task) && state.may_run(&task.node_id)
+fn is_starting(state: &ClusterState, task: &Task) -> bool {
+    let in_startup = (TaskState::Assigned as i32..TaskState::Running as i32).contains(&task.status.state);
+    in_startup && is_wanted(task) && state.may_run(&task.node_id)
 }
 
 /// Returns `None` if the service publishes no port through the routing mesh.
-fn published(state: &ClusterState, service: &Service) -> Option<PublishedItem> {
+fn published_assignment(state: &ClusterState, service: &Service) -> Option<PublishedServiceAssignment> {
     if !uses_ingress(&service.ports) {
         return None;
     }
@@ -249,7 +257,7 @@ fn published(state: &ClusterState, service: &Service) -> Option<PublishedItem> {
             draining,
         })
     });
-    Some(PublishedItem {
+    Some(PublishedServiceAssignment {
         service_id: service.id.clone(),
         ports: ports.cloned().collect(),
         rows: service.rows,
@@ -259,16 +267,16 @@ fn published(state: &ClusterState, service: &Service) -> Option<PublishedItem> {
         mode: ingress::mode_of(&service.spec).unwrap_or(IngressMode::Mesh) as i32,
         ingress_address: ingress::scope_of(service).map(Address::from),
         has_ipv6,
-        allowed: Limits::read(state).of(&service.spec.labels),
-        by_client: affinity::is_by_client(&service.spec),
+        allowed: AllowLists::from_state(state).for_labels(&service.spec.labels),
+        client_affinity: affinity::is_by_client(&service.spec),
     })
 }
 
-fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressItem> {
+fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressAssignment> {
     if state.ingress_addresses.is_empty() {
         return Vec::new();
     }
-    let asked: BTreeSet<_> = state
+    let dedicated_ips: BTreeSet<_> = state
         .services
         .values()
         .filter_map(|s| ingress::scope_of(s))
@@ -288,7 +296,7 @@ fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressItem> {
             Some((*owner, status))
         });
         let own: Address = address.spec.address.parse().ok()?;
-        Some(IngressAddressItem {
+        Some(IngressAddressAssignment {
             id: address.id.clone(),
             index: address.index,
             address: own,
@@ -296,7 +304,7 @@ fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressItem> {
             epoch: address.epoch,
             owners: address.owners.clone(),
             observers: address.observers.clone(),
-            dedicated: asked.contains(&own.ip()),
+            dedicated: dedicated_ips.contains(&own.ip()),
             provider: provider.collect(),
         })
     };
@@ -307,24 +315,29 @@ fn node_index(state: &ClusterState, node_id: &str) -> u32 {
     state.nodes.get(node_id).map_or(0, |n| n.index)
 }
 
-pub fn network_item(state: &ClusterState, network: &Network) -> NetworkItem {
-    NetworkItem::new(network, encryption::is_encrypted(state, network))
+pub fn network_assignment(state: &ClusterState, network: &Network) -> NetworkAssignment {
+    NetworkAssignment::new(network, encryption::is_encrypted(state, network))
 }
 
 /// Returns one assignment for each overlay network of the service.
-fn services<'a>(state: &'a ClusterState, service: &'a Service) -> impl Iterator<Item = ServiceItem> {
+fn service_assignments<'a>(
+    state: &'a ClusterState,
+    service: &'a Service,
+) -> impl Iterator<Item = ServiceAssignment> {
     let is_overlay = |id: &str| state.networks.get(id).is_some_and(|n| !n.spec.is_node_local());
-    let asked = networks_of(&service.spec).iter();
-    asked.filter(move |asked| is_overlay(&asked.target)).map(|asked| {
-        let vips = service.vips.iter().filter(|v| v.network_id == asked.target);
-        ServiceItem {
-            service_id: service.id.clone(),
-            network_id: asked.target.clone(),
-            name: service.spec.name.clone(),
-            vips: vips.map(|v| v.address).collect(),
-            aliases: asked.aliases.clone(),
-        }
-    })
+    let requested = networks_of(&service.spec).iter();
+    requested
+        .filter(move |requested| is_overlay(&requested.target))
+        .map(|requested| {
+            let vips = service.vips.iter().filter(|v| v.network_id == requested.target);
+            ServiceAssignment {
+                service_id: service.id.clone(),
+                network_id: requested.target.clone(),
+                name: service.spec.name.clone(),
+                vips: vips.map(|v| v.address).collect(),
+                aliases: requested.aliases.clone(),
+            }
+        })
 }
 
 fn is_endpoint(state: &ClusterState, on: &NetworkAttachment) -> bool {
@@ -336,21 +349,21 @@ fn is_endpoint(state: &ClusterState, on: &NetworkAttachment) -> bool {
 }
 
 /// Returns one endpoint for each network on which other nodes must know the task.
-fn endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointItem> {
-    let Some(draining) = in_tables(state, task).or_else(|| starts(state, task).then_some(true)) else {
+fn task_endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointAssignment> {
+    let Some(draining) = in_tables(state, task).or_else(|| is_starting(state, task).then_some(true)) else {
         return Vec::new();
     };
-    let names = names::of_task(state, task);
-    let item = |network: &NetworkAttachment| EndpointItem {
+    let names = names::task_dns_names(state, task);
+    let item = |network: &NetworkAttachment| EndpointAssignment {
         id: task.id.clone(),
         network_id: network.network_id.clone(),
         service_id: task.service_id.clone(),
-        sources: sources::of_task(state, task),
+        sources: sources::task_sources(state, task),
         addresses: network.addresses.clone(),
         node_index: node_index(state, &task.node_id),
         names: names.clone(),
         draining,
-        resolves_early: task.status.resolves_early && starts(state, task),
+        resolves_early: task.status.resolves_early && is_starting(state, task),
     };
     task.networks
         .iter()
@@ -359,10 +372,10 @@ fn endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointItem> {
         .collect()
 }
 
-fn endpoint(state: &ClusterState, attachment: &Attachment) -> Option<EndpointItem> {
+fn attachment_endpoint(state: &ClusterState, attachment: &Attachment) -> Option<EndpointAssignment> {
     let network = &attachment.network;
     let short_id = attachment.container_id.get(..12).map(str::to_string);
-    (state.may_run(&attachment.node_id) && is_endpoint(state, network)).then(|| EndpointItem {
+    (state.may_run(&attachment.node_id) && is_endpoint(state, network)).then(|| EndpointAssignment {
         id: attachment.id.clone(),
         network_id: network.network_id.clone(),
         service_id: String::new(),
@@ -375,16 +388,16 @@ fn endpoint(state: &ClusterState, attachment: &Attachment) -> Option<EndpointIte
     })
 }
 
-fn ended(task: &Task) -> Option<EndedItem> {
+fn ended_task_assignment(task: &Task) -> Option<EndedTaskAssignment> {
     let is_kept = is_assigned(task) && has_ended(task) && task.desired_state < TaskState::Remove as i32;
-    is_kept.then(|| EndedItem {
+    is_kept.then(|| EndedTaskAssignment {
         task_id: task.id.clone(),
     })
 }
 
 /// Describes a task for its node, unless the task has no node or has ended. An unwanted task that never received connections may be
 /// stopped at once (`released`).
-fn task(state: &ClusterState, task: &Task, released: &BTreeSet<String>) -> Option<TaskItem> {
+fn task_assignment(state: &ClusterState, task: &Task, released: &BTreeSet<String>) -> Option<TaskAssignment> {
     if !is_live(task) {
         return None;
     }
@@ -398,7 +411,7 @@ fn task(state: &ClusterState, task: &Task, released: &BTreeSet<String>) -> Optio
         &mut ports,
         task.status.ports.iter().map(|port| port.published_port),
     );
-    Some(TaskItem {
+    Some(TaskAssignment {
         id: task.id.clone(),
         service_id: task.service_id.clone(),
         service: task.service.clone(),
@@ -407,7 +420,7 @@ fn task(state: &ClusterState, task: &Task, released: &BTreeSet<String>) -> Optio
         desired_state: task.desired_state,
         networks: task.networks.clone(),
         ports,
-        observed_state: observed(task),
+        observed_state: observed_state(task),
         released: !is_wanted(task) && (task.withdrawn_at == 0 || released.contains(&task.id)),
         drain: service.map_or(0, |s| match local::is_stopped_by_move(state, task) {
             true => rollout::drain_for_move(&s.spec),
@@ -417,7 +430,7 @@ fn task(state: &ClusterState, task: &Task, released: &BTreeSet<String>) -> Optio
         generic: task.generic.clone(),
         default_log_driver: task.default_log_driver.clone(),
         allowed: match has_host_port {
-            true => Limits::read(state).of(labels),
+            true => AllowLists::from_state(state).for_labels(labels),
             false => Vec::new(),
         },
         node_hostname: node

@@ -9,7 +9,7 @@ use skep_model::id::object_id;
 use skep_model::*;
 
 /// The status message of an awaited node.
-pub const MESSAGE: &str =
+pub const STATUS_MESSAGE: &str =
     "the host has not joined since the move from Docker Swarm: `skep migrate status` shows how";
 
 /// Derives the join token with which a host takes over the migrated node `node_id`. The token looks like any other join token.
@@ -25,8 +25,8 @@ pub fn join_token(manager_token: &str, node_id: &str) -> String {
 /// the node as a manager.
 ///
 /// A node awaits its host until the first session opens, so the host can retry a failed join.
-pub fn open_role(node: &Node) -> Option<Role> {
+pub fn claimable_role(node: &Node) -> Option<Role> {
     let is_joining = !node.manager_address.is_empty();
-    let role = Role::try_from(node.awaited_as.filter(|_| !is_joining)?).ok()?;
+    let role = Role::try_from(node.imported_role.filter(|_| !is_joining)?).ok()?;
     Some(role.max(node.spec.role()))
 }

@@ -2,7 +2,7 @@
 //! backup from a newer version of Skep. `restore.rs` adapts the state when a backup is restored.
 //!
 //! A file consists of a header line, a nonce, the encrypted content, and the SHA-256 of these three parts. Later formats must keep
-//! `FIRST_WORDS` and the checksum. The key is stored as a swarm secret, so all managers use the same key, and autolock protects it.
+//! `MAGIC` and the checksum. The key is stored as a swarm secret, so all managers use the same key, and autolock protects it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -18,16 +18,16 @@ use crate::state::ClusterState;
 /// The name of the secret that holds the key.
 pub const KEY_SECRET: &str = "skep-backup-key";
 /// Every backup begins with these bytes, whatever its format.
-pub const FIRST_WORDS: &[u8] = b"skep backup ";
-const FIRST_LINE: &[u8] = b"skep backup 2\n";
+pub const MAGIC: &[u8] = b"skep backup ";
+const HEADER: &[u8] = b"skep backup 2\n";
 const KEY_PREFIX: &str = "SKEPKEY-1-";
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     #[error("this is no backup key: a backup key is {KEY_PREFIX} followed by 43 characters")]
-    NoKey,
+    InvalidKey,
     #[error("this file was not written by `skep backup`")]
-    NoBackup,
+    NotABackup,
     #[error("the backup is damaged or incomplete: its checksum is wrong. Use another copy")]
     Damaged,
     #[error(
@@ -37,12 +37,12 @@ pub enum BackupError {
     #[error(
         "this version of Skep cannot read the format of the backup: install the version that made the backup"
     )]
-    Format,
+    UnsupportedFormat,
     #[error(
         "the swarm of the backup is at feature level {level}, and this version of Skep supports level {newest} at most: install a \
          newer version on this host"
     )]
-    Level { level: u32, newest: u32 },
+    UnsupportedLevel { level: u32, newest: u32 },
     #[error("read the swarm's state in the backup")]
     State(#[from] SnapshotError),
     #[error("the backup does not contain the manager that made it")]
@@ -64,11 +64,11 @@ impl BackupKey {
         let encoded = text.trim().strip_prefix(KEY_PREFIX);
         let bytes = encoded.and_then(|encoded| STANDARD_NO_PAD.decode(encoded).ok());
         let key = bytes.and_then(|bytes| bytes.try_into().ok());
-        key.map(BackupKey::new).ok_or(BackupError::NoKey)
+        key.map(BackupKey::new).ok_or(BackupError::InvalidKey)
     }
 
     /// Reads the backup key from the swarm's secret. Returns `None` before the first backup. Fails if the secret holds no valid key.
-    pub fn of(state: &ClusterState) -> Result<Option<BackupKey>, BackupError> {
+    pub fn from_state(state: &ClusterState) -> Result<Option<BackupKey>, BackupError> {
         let mut secrets = state.secrets.values();
         let secret = secrets.find(|secret| secret.spec.name == KEY_SECRET);
         secret
@@ -87,7 +87,7 @@ impl BackupKey {
 
 /// The decrypted content of a backup.
 pub struct Backup {
-    pub made_at: Timestamp,
+    pub created_at: Timestamp,
     /// The manager that made the backup. The host that restores the backup takes this manager's place.
     pub node_id: String,
     pub state: ClusterState,
@@ -97,7 +97,7 @@ pub struct Backup {
 #[derive(Clone, PartialEq, Message)]
 struct Content {
     #[prost(int64, tag = "1")]
-    made_at: Timestamp,
+    created_at: Timestamp,
     #[prost(string, tag = "2")]
     node_id: String,
     /// The feature level is stored outside of `state`, because an older version may be unable to decode `state`.
@@ -111,28 +111,28 @@ impl Backup {
     /// Encrypts the backup and returns the bytes of the file. `nonce` must be random.
     pub fn seal(&self, key: &BackupKey, nonce: [u8; 24]) -> Result<Vec<u8>, BackupError> {
         let content = Content {
-            made_at: self.made_at,
+            created_at: self.created_at,
             node_id: self.node_id.clone(),
             level: self.state.level(),
             state: snapshot::encode(&self.state),
         };
-        let sealed = key.cipher().seal(nonce, FIRST_LINE, &content.encode_to_vec());
+        let sealed = key.cipher().seal(nonce, HEADER, &content.encode_to_vec());
         let sealed = sealed.ok_or(BackupError::TooLarge)?;
-        Ok(with_checksum([FIRST_LINE, &nonce, &sealed].concat()))
+        Ok(with_checksum([HEADER, &nonce, &sealed].concat()))
     }
 
     /// Decrypts and parses a backup file. `newest` is the highest feature level that this version of Skep supports.
     pub fn open(file: &[u8], key: &BackupKey, newest: u32) -> Result<Backup, BackupError> {
         let (nonce, sealed) = check(file)?.split_first_chunk().ok_or(BackupError::Damaged)?;
-        let plain = key.cipher().open(*nonce, FIRST_LINE, sealed);
+        let plain = key.cipher().open(*nonce, HEADER, sealed);
         let plain = plain.ok_or(BackupError::WrongKey)?;
         let content = Content::decode(plain.as_slice()).map_err(SnapshotError::from)?;
         let level = content.level;
         if level > newest {
-            return Err(BackupError::Level { level, newest });
+            return Err(BackupError::UnsupportedLevel { level, newest });
         }
         Ok(Backup {
-            made_at: content.made_at,
+            created_at: content.created_at,
             node_id: content.node_id,
             state: snapshot::decode(&content.state)?,
         })
@@ -141,13 +141,13 @@ impl Backup {
 
 /// Checks the header and checksum of a backup file. This check needs no key. Returns the nonce followed by the encrypted content.
 pub fn check(file: &[u8]) -> Result<&[u8], BackupError> {
-    if !file.starts_with(FIRST_WORDS) {
-        return Err(BackupError::NoBackup);
+    if !file.starts_with(MAGIC) {
+        return Err(BackupError::NotABackup);
     }
     let parts = file.split_last_chunk::<SHA256_OUTPUT_LEN>();
-    let whole = parts.filter(|(body, sum)| digest(&SHA256, body).as_ref() == sum.as_slice());
-    let (body, _) = whole.ok_or(BackupError::Damaged)?;
-    body.strip_prefix(FIRST_LINE).ok_or(BackupError::Format)
+    let verified = parts.filter(|(body, sum)| digest(&SHA256, body).as_ref() == sum.as_slice());
+    let (body, _) = verified.ok_or(BackupError::Damaged)?;
+    body.strip_prefix(HEADER).ok_or(BackupError::UnsupportedFormat)
 }
 
 fn with_checksum(mut body: Vec<u8>) -> Vec<u8> {
@@ -175,7 +175,7 @@ mod tests {
             ..Cluster::default()
         };
         let backup = Backup {
-            made_at: 5,
+            created_at: 5,
             node_id: "n1".to_string(),
             state: ClusterState {
                 cluster: Some(Arc::new(cluster)),
@@ -194,13 +194,13 @@ mod tests {
         assert!(!String::from_utf8_lossy(&file()).contains("root's key"));
         let typed = BackupKey::parse(&format!(" {}\r\n", key().text())).unwrap();
         let backup = Backup::open(&file(), &typed, 3).unwrap();
-        assert_eq!((backup.made_at, backup.node_id.as_str()), (5, "n1"));
+        assert_eq!((backup.created_at, backup.node_id.as_str()), (5, "n1"));
         assert_eq!(backup.state.cluster.unwrap().root_ca_key, "the root's key");
         let other = BackupKey::new([8; 32]);
         assert!(matches!(refusal(&file(), &other, 3), BackupError::WrongKey));
         for text in ["", "SKEPKEY-1-AAAA", &key().text().replace("SKEP", "SWM")] {
             assert!(
-                matches!(BackupKey::parse(text), Err(BackupError::NoKey)),
+                matches!(BackupKey::parse(text), Err(BackupError::InvalidKey)),
                 "{text}"
             );
         }
@@ -214,7 +214,7 @@ mod tests {
             flipped[at] ^= 1;
             for damaged in [&flipped[..], &whole[..at]] {
                 match refusal(damaged, &key(), 3) {
-                    BackupError::NoBackup if at < FIRST_WORDS.len() => {}
+                    BackupError::NotABackup if at < MAGIC.len() => {}
                     BackupError::Damaged => {}
                     other => panic!("byte {at}: {other}"),
                 }
@@ -225,14 +225,23 @@ mod tests {
     #[test]
     fn a_backup_of_a_newer_version_is_refused() {
         let refused = refusal(&file(), &key(), 2);
-        assert!(matches!(refused, BackupError::Level { level: 3, newest: 2 }));
+        assert!(matches!(
+            refused,
+            BackupError::UnsupportedLevel { level: 3, newest: 2 }
+        ));
         let later = with_checksum(b"skep backup 3\nanything".to_vec());
-        assert!(matches!(refusal(&later, &key(), 3), BackupError::Format));
+        assert!(matches!(
+            refusal(&later, &key(), 3),
+            BackupError::UnsupportedFormat
+        ));
     }
 
     #[test]
     fn a_backup_of_a_development_build_is_refused() {
         let file = with_checksum(b"skep backup 1\nanything".to_vec());
-        assert!(matches!(refusal(&file, &key(), 3), BackupError::Format));
+        assert!(matches!(
+            refusal(&file, &key(), 3),
+            BackupError::UnsupportedFormat
+        ));
     }
 }

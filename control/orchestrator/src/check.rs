@@ -14,33 +14,33 @@ use crate::{labels, payload, size, validate};
 
 /// # Errors
 /// The command is invalid. The message tells the user why.
-pub fn change(change: &Change) -> Result<(), Refused> {
+pub fn validate_change(change: &Change) -> Result<(), Rejection> {
     size::check(change)?;
     match change {
-        Change::InitCluster(c) => cluster(&c.cluster.spec),
-        Change::UpdateCluster(c) => c.spec.as_ref().map_or(Ok(()), cluster),
+        Change::InitCluster(c) => validate_cluster(&c.cluster.spec),
+        Change::UpdateCluster(c) => c.spec.as_ref().map_or(Ok(()), validate_cluster),
         Change::CreateNode(c) if c.node.id.is_empty() => Err(invalid("node id must be provided")),
-        Change::CreateService(c) => service(&c.spec),
+        Change::CreateService(c) => validate_service(&c.spec),
         Change::ImportService(c) => {
             let mut specs = c.service.previous_spec.iter().chain([&c.service.spec]);
-            specs.try_for_each(service)
+            specs.try_for_each(validate_service)
         }
         // A rollback needs no check, because the previous spec was already accepted.
-        Change::UpdateService(c) if !c.rollback => service(&c.spec),
-        Change::CreateNetwork(c) => network::spec(&c.spec),
-        Change::CreateIngressAddress(c) => ingress::spec(&c.spec),
+        Change::UpdateService(c) if !c.rollback => validate_service(&c.spec),
+        Change::CreateNetwork(c) => network::validate_spec(&c.spec),
+        Change::CreateIngressAddress(c) => ingress::validate_spec(&c.spec),
         Change::CreatePayload(c) => payload::check_spec(c.kind(), &c.spec),
         _ => Ok(()),
     }
 }
 
-fn cluster(spec: &ClusterSpec) -> Result<(), Refused> {
+fn validate_cluster(spec: &ClusterSpec) -> Result<(), Rejection> {
     labels::entries(labels::Scope::Swarm, &spec.labels)
         .try_for_each(labels::Entry::check_value)
         .map_err(invalid)
 }
 
-fn service(spec: &ServiceSpec) -> Result<(), Refused> {
+fn validate_service(spec: &ServiceSpec) -> Result<(), Rejection> {
     validate::service(spec)?;
     size::check_service(spec)
 }

@@ -6,9 +6,9 @@ use skep_model::{Nanos, SECOND, Timestamp};
 /// A node uses its own clock if that clock differs from the expected time by at most this much.
 const TOLERANCE: Nanos = 5 * SECOND;
 /// The smallest clock difference that is reported, in seconds.
-const WORTH_TELLING: i64 = 60;
+const SKEW_WARN_SECS: i64 = 60;
 /// The warning about a clock is cleared when the difference falls below this many seconds. The lower threshold prevents flapping.
-const GONE: i64 = 45;
+const SKEW_CLEAR_SECS: i64 = 45;
 
 /// The median of the clocks. With an even number of clocks, the later of the two middle times wins. The reason is that an expired
 /// certificate does more harm than a certificate that lasts too long.
@@ -19,7 +19,7 @@ pub fn median(mut times: Vec<Timestamp>) -> Option<Timestamp> {
 
 /// Returns the node's `own` time if it is close to `expected`, and otherwise returns `expected`. `expected` is the last median of all
 /// clocks, plus the time that has passed since then.
-pub fn settled(own: Timestamp, expected: Timestamp) -> Timestamp {
+pub fn effective_time(own: Timestamp, expected: Timestamp) -> Timestamp {
     if own.abs_diff(expected) <= TOLERANCE.unsigned_abs() {
         own
     } else {
@@ -29,9 +29,9 @@ pub fn settled(own: Timestamp, expected: Timestamp) -> Timestamp {
 
 /// Returns how far `own` is ahead of the median of the other clocks. A negative result means that `own` is behind. `clocks` must be
 /// sorted and include `own`. The result is 0 if `own` lies between the two middle values, or if there is no other clock.
-pub fn ahead(clocks: &[i64], own: i64) -> i64 {
-    let place = clocks.partition_point(|clock| *clock < own);
-    let other = |n: usize| clocks.get(n + usize::from(n >= place)).copied();
+pub fn skew(clocks: &[i64], own: i64) -> i64 {
+    let position = clocks.partition_point(|clock| *clock < own);
+    let other = |n: usize| clocks.get(n + usize::from(n >= position)).copied();
     let last = clocks.len().saturating_sub(2);
     match (other(last / 2), other(last.div_ceil(2))) {
         (Some(low), Some(high)) => own.saturating_sub(own.clamp(low, high)),
@@ -41,19 +41,19 @@ pub fn ahead(clocks: &[i64], own: i64) -> i64 {
 
 /// Decides whether a node's stored clock difference needs an update. `recorded` is the stored value and `now` is the measured value,
 /// both in seconds. Returns the new value to store, or `None` to keep the old value. A value of 0 means that the clock is about right.
-pub fn news(recorded: i64, now: i64) -> Option<i64> {
-    let now = if now.abs() < GONE || (recorded == 0 && now.abs() < WORTH_TELLING) {
+pub fn skew_update(recorded: i64, now: i64) -> Option<i64> {
+    let now = if now.abs() < SKEW_CLEAR_SECS || (recorded == 0 && now.abs() < SKEW_WARN_SECS) {
         0
     } else {
         now
     };
-    let step = WORTH_TELLING.max(recorded.abs() / 10);
-    let is_news = (now == 0) != (recorded == 0) || now.abs_diff(recorded) >= step.unsigned_abs();
-    is_news.then_some(now)
+    let step = SKEW_WARN_SECS.max(recorded.abs() / 10);
+    let has_changed = (now == 0) != (recorded == 0) || now.abs_diff(recorded) >= step.unsigned_abs();
+    has_changed.then_some(now)
 }
 
 /// Formats a clock difference as the end of a sentence that begins with "the clock is". Returns `None` if the difference is 0.
-pub fn text(ahead_s: i64) -> Option<String> {
+pub fn format_skew(ahead_s: i64) -> Option<String> {
     let minutes = (ahead_s.unsigned_abs() + 30) / 60;
     let amount = match (minutes / 1440, minutes / 60 % 24, minutes % 60) {
         (0, 0, minutes) => format!("{minutes} min"),
@@ -78,36 +78,36 @@ mod tests {
         assert_eq!(median(vec![1_000, 7, 8]), Some(8));
         assert_eq!(median(vec![-1_000, 7, 8]), Some(7));
         let hour = 3600 * SECOND;
-        assert_eq!(settled(hour + SECOND, hour), hour + SECOND);
-        assert_eq!(settled(4 * hour, hour), hour);
-        assert_eq!(settled(i64::MIN, hour), hour);
+        assert_eq!(effective_time(hour + SECOND, hour), hour + SECOND);
+        assert_eq!(effective_time(4 * hour, hour), hour);
+        assert_eq!(effective_time(i64::MIN, hour), hour);
     }
 
     #[test]
     fn the_one_that_is_wrong_is_named() {
-        assert_eq!(ahead(&[9_000], 9_000), 0);
+        assert_eq!(skew(&[9_000], 9_000), 0);
         let two = [0, 9_000];
-        assert_eq!((ahead(&two, 9_000), ahead(&two, 0)), (9_000, -9_000));
+        assert_eq!((skew(&two, 9_000), skew(&two, 0)), (9_000, -9_000));
         let three = [0, 1, 9_000];
-        assert_eq!(three.map(|own| ahead(&three, own)), [-1, 0, 8_999]);
+        assert_eq!(three.map(|own| skew(&three, own)), [-1, 0, 8_999]);
         let four = [-90, 0, 0, 9_000];
-        assert_eq!(four.map(|own| ahead(&four, own)), [-90, 0, 0, 9_000]);
+        assert_eq!(four.map(|own| skew(&four, own)), [-90, 0, 0, 9_000]);
     }
 
     #[test]
     fn a_difference_is_told_once() {
-        assert_eq!(news(0, 59), None);
-        assert_eq!(news(0, -60), Some(-60));
-        assert_eq!(news(60, 50), None);
-        assert_eq!(news(60, 44), Some(0));
-        assert_eq!(news(10_800, 10_860), None);
-        assert_eq!(news(10_800, -10_800), Some(-10_800));
+        assert_eq!(skew_update(0, 59), None);
+        assert_eq!(skew_update(0, -60), Some(-60));
+        assert_eq!(skew_update(60, 50), None);
+        assert_eq!(skew_update(60, 44), Some(0));
+        assert_eq!(skew_update(10_800, 10_860), None);
+        assert_eq!(skew_update(10_800, -10_800), Some(-10_800));
     }
 
     #[test]
     fn people_read_days_hours_and_minutes() {
-        assert_eq!(text(0), None);
-        let told = |ahead_s| text(ahead_s).unwrap();
+        assert_eq!(format_skew(0), None);
+        let told = |ahead_s| format_skew(ahead_s).unwrap();
         assert_eq!(told(89), "1 min ahead of most others: set it");
         assert_eq!(told(-10_800), "3 h 0 min behind most others: set it");
         assert_eq!(told(90 * 86_400), "90 d 0 h ahead of most others: set it");
@@ -125,15 +125,15 @@ mod tests {
             if wrong.len() < right.len() - 1 {
                 let mut clocks = all;
                 clocks.sort_unstable();
-                prop_assert!(ahead(&clocks, right[0]).abs() <= 2000);
+                prop_assert!(skew(&clocks, right[0]).abs() <= 2000);
             }
         }
 
         /// The same difference is reported only once.
         #[test]
         fn telling_ends(recorded in -1_000_000i64..1_000_000, now in -1_000_000i64..1_000_000) {
-            if let Some(next) = news(recorded, now) {
-                prop_assert_eq!(news(next, now), None);
+            if let Some(next) = skew_update(recorded, now) {
+                prop_assert_eq!(skew_update(next, now), None);
             }
         }
     }

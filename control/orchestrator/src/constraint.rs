@@ -45,7 +45,7 @@ pub const KNOWN_KEYS: &str = "node.id, node.hostname, node.ip, node.role, node.p
 /// Parses one constraint and refuses unknown keys. Swarm accepts an unknown key, although no node can meet such a constraint.
 pub fn parse_known(text: &str) -> Result<Constraint, String> {
     let constraint = parse(text)?;
-    if value(&constraint.key, &Node::default()).is_some() {
+    if node_value(&constraint.key, &Node::default()).is_some() {
         return Ok(constraint);
     }
     let key = &constraint.key;
@@ -84,12 +84,12 @@ pub fn all_met(constraints: &[Constraint], node: &Node) -> bool {
 }
 
 /// Returns the first constraint that the node does not meet, and the value that the node has for that constraint's key.
-pub fn unmet<'a>(texts: &'a [String], node: &'a Node) -> Option<(&'a str, &'a str)> {
+pub fn first_unmet<'a>(texts: &'a [String], node: &'a Node) -> Option<(&'a str, &'a str)> {
     let mut texts = texts.iter().map(|text| (text, parse(text)));
     let (text, constraint) = texts.find(|(_, parsed)| !parsed.as_ref().is_ok_and(|c| c.is_met(node)))?;
     let has = constraint
         .ok()
-        .and_then(|constraint| value(&constraint.key, node));
+        .and_then(|constraint| node_value(&constraint.key, node));
     Some((text, has.unwrap_or_default()))
 }
 
@@ -104,12 +104,12 @@ impl Constraint {
     }
 
     pub fn is_met(&self, node: &Node) -> bool {
-        let Some(value) = value(&self.key, node) else {
+        let Some(value) = node_value(&self.key, node) else {
             return false;
         };
         match self.key.to_ascii_lowercase().as_str() {
             "node.ip" => self.compare_address(value),
-            "node.platform.arch" => self.compare(&[value, common_arch(value)]),
+            "node.platform.arch" => self.compare(&[value, normalize_arch(value)]),
             _ => self.compare(&[value]),
         }
     }
@@ -133,7 +133,7 @@ impl Constraint {
 }
 
 /// Returns the node's value for a constraint key or preference key. A missing value gives "", and an unknown key gives `None`.
-pub fn value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
+pub fn node_value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
     let description = node.description.as_ref();
     let platform = description.and_then(|d| d.platform.as_ref());
     match key.to_ascii_lowercase().as_str() {
@@ -164,7 +164,7 @@ fn label_value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
 }
 
 /// Translates the kernel's name of an architecture into the name that registries use.
-pub fn common_arch(arch: &str) -> &str {
+pub fn normalize_arch(arch: &str) -> &str {
     match arch {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

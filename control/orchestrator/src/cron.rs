@@ -12,14 +12,14 @@ use crate::labels::{Entry, Scope, duration, entries};
 use crate::state::ClusterState;
 use schedule::Schedule;
 
-pub const SCHEDULE: &str = "skep.cron.schedule";
+pub const SCHEDULE_LABEL: &str = "skep.cron.schedule";
 /// This label sets the time zone of a service's schedule. On the swarm, the same label sets the default for all services.
-pub const TIMEZONE: &str = "skep.cron.timezone";
-const CONCURRENCY: &str = "skep.cron.concurrency";
-const DEADLINE: &str = "skep.cron.deadline";
-const HISTORY: &str = "skep.cron.history";
+pub const TIMEZONE_LABEL: &str = "skep.cron.timezone";
+const CONCURRENCY_LABEL: &str = "skep.cron.concurrency";
+const DEADLINE_LABEL: &str = "skep.cron.deadline";
+const HISTORY_LABEL: &str = "skep.cron.history";
 /// If the swarm has this label, Skep obeys the swarm-cronjob labels of services.
-pub const ADOPTS: &str = "skep.cron.swarm-cronjob";
+pub const SWARM_CRONJOB_LABEL: &str = "skep.cron.swarm-cronjob";
 
 /// By default, a run may start at most this late. Without a limit, a nightly job could run at noon after an outage at night.
 const DEFAULT_DEADLINE: Nanos = 3600 * 1_000_000_000;
@@ -35,13 +35,13 @@ pub struct Settings {
 }
 
 /// Returns a service's unparsed schedule and time zone, or `None` if the service has no schedule. `apply` reads no other cron label.
-pub fn asked<'a>(swarm: &'a Labels, labels: &'a Labels) -> Option<[&'a str; 2]> {
+pub fn raw_schedule<'a>(swarm: &'a Labels, labels: &'a Labels) -> Option<[&'a str; 2]> {
     let text = |name: &str| labels.get(name).map(String::as_str);
-    let zone = swarm.get(TIMEZONE).map_or("", String::as_str);
-    if let Some(schedule) = text(SCHEDULE) {
-        return Some([schedule, text(TIMEZONE).unwrap_or(zone)]);
+    let zone = swarm.get(TIMEZONE_LABEL).map_or("", String::as_str);
+    if let Some(schedule) = text(SCHEDULE_LABEL) {
+        return Some([schedule, text(TIMEZONE_LABEL).unwrap_or(zone)]);
     }
-    let is_on = text("swarm.cronjob.enable").is_some_and(is_true) && swarm.contains_key(ADOPTS);
+    let is_on = text("swarm.cronjob.enable").is_some_and(is_true) && swarm.contains_key(SWARM_CRONJOB_LABEL);
     let schedule = text("swarm.cronjob.schedule").filter(|_| is_on)?;
     Some([schedule, zone])
 }
@@ -63,10 +63,10 @@ pub fn swarm_labels(state: &ClusterState) -> Labels {
 /// # Errors
 /// A label is invalid. The message names the label and the reason.
 pub fn settings(swarm: &Labels, labels: &Labels) -> Result<Settings, String> {
-    let [text, zone] = asked(swarm, labels).ok_or("it has no schedule")?;
-    let is_own = labels.contains_key(SCHEDULE);
+    let [text, zone] = raw_schedule(swarm, labels).ok_or("it has no schedule")?;
+    let is_own = labels.contains_key(SCHEDULE_LABEL);
     let name = if is_own {
-        SCHEDULE
+        SCHEDULE_LABEL
     } else {
         "swarm.cronjob.schedule"
     };
@@ -87,14 +87,16 @@ pub fn settings(swarm: &Labels, labels: &Labels) -> Result<Settings, String> {
     }
     let options = entries(Scope::Service, labels);
     options
-        .filter(|entry| [CONCURRENCY, DEADLINE, HISTORY].contains(&entry.key))
+        .filter(|entry| [CONCURRENCY_LABEL, DEADLINE_LABEL, HISTORY_LABEL].contains(&entry.key))
         .try_for_each(Entry::check_value)?;
-    let concurrency = labels.get(CONCURRENCY).and_then(|text| Concurrency::parse(text));
-    let history = labels.get(HISTORY).and_then(|text| text.parse().ok());
+    let concurrency = labels
+        .get(CONCURRENCY_LABEL)
+        .and_then(|text| Concurrency::parse(text));
+    let history = labels.get(HISTORY_LABEL).and_then(|text| text.parse().ok());
     Ok(Settings {
         schedule,
         concurrency: concurrency.unwrap_or(Concurrency::Forbid),
-        deadline: duration(labels, DEADLINE).unwrap_or(DEFAULT_DEADLINE),
+        deadline: duration(labels, DEADLINE_LABEL).unwrap_or(DEFAULT_DEADLINE),
         history: history.unwrap_or(DEFAULT_HISTORY),
     })
 }
@@ -113,17 +115,17 @@ pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
     };
     // Services written for swarm-cronjob have zero replicas, so that they run only on schedule. A label gives the real number.
     let labelled = spec.labels.get("swarm.cronjob.replicas");
-    let labelled = labelled.filter(|_| !spec.labels.contains_key(SCHEDULE));
+    let labelled = labelled.filter(|_| !spec.labels.contains_key(SCHEDULE_LABEL));
     let count = labelled.map_or(replicas, |text| text.parse().ok());
     Some(same(count.unwrap_or(1).max(1)))
 }
 
 /// Warnings for cron labels that have no effect because the service has no schedule.
 pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
-    let is_alone = !spec.labels.contains_key(SCHEDULE);
+    let has_no_schedule = !spec.labels.contains_key(SCHEDULE_LABEL);
     let labels = spec.labels.keys();
-    let labels = labels.filter(move |key| is_alone && key.starts_with("skep.cron."));
-    labels.map(|label| format!("label {label} has no effect without {SCHEDULE}"))
+    let labels = labels.filter(move |key| has_no_schedule && key.starts_with("skep.cron."));
+    labels.map(|label| format!("label {label} has no effect without {SCHEDULE_LABEL}"))
 }
 
 /// Whether the service runs the swarm-cronjob image and is not scaled to zero.

@@ -16,7 +16,7 @@ pub const RESTART_DELAY: Nanos = 5 * SECOND;
 pub fn insert(spec: &mut ServiceSpec) {
     insert_into_task(&mut spec.task);
     for config in [&mut spec.update, &mut spec.rollback] {
-        let config = config.get_or_insert_with(UpdateConfig::standard);
+        let config = config.get_or_insert_with(UpdateConfig::swarm_default);
         config.monitor = rollout::monitor(config);
     }
 }

@@ -37,37 +37,37 @@ fn same_networks(service: &Service, task: &Task) -> bool {
         return true;
     }
     let first = usize::from(uses_ingress(&task.ports));
-    let of_task = task.networks.iter().skip(first);
-    let asked = networks_of(&service.spec).iter();
-    of_task
+    let task_networks = task.networks.iter().skip(first);
+    let requested = networks_of(&service.spec).iter();
+    task_networks
         .map(|n| (&n.network_id, &n.aliases))
-        .eq(asked.map(|n| (&n.target, &n.aliases)))
+        .eq(requested.map(|n| (&n.target, &n.aliases)))
 }
 
-fn same_template(asked: &TaskSpec, task: &Task, node: Option<&Node>) -> bool {
-    if *asked == *task.spec {
+fn same_template(desired: &TaskSpec, task: &Task, node: Option<&Node>) -> bool {
+    if *desired == *task.spec {
         return true;
     }
-    let (mut asked, mut made) = (asked.clone(), TaskSpec::clone(&task.spec));
-    defaults::insert_into_task(&mut asked);
-    defaults::insert_into_task(&mut made);
+    let (mut desired, mut actual) = (desired.clone(), TaskSpec::clone(&task.spec));
+    defaults::insert_into_task(&mut desired);
+    defaults::insert_into_task(&mut actual);
     let state = task.status.state;
     if (TaskState::Ready as i32..=TaskState::Running as i32).contains(&state) {
-        asked
+        desired
             .container
             .registry_auth
-            .clone_from(&made.container.registry_auth);
+            .clone_from(&actual.container.registry_auth);
     }
-    if asked.placement != made.placement {
-        let met = node.is_some_and(|node| meets(asked.placement.as_ref(), node));
+    if desired.placement != actual.placement {
+        let met = node.is_some_and(|node| meets_constraints(desired.placement.as_ref(), node));
         if met {
-            asked.placement.clone_from(&made.placement);
+            desired.placement.clone_from(&actual.placement);
         }
     }
-    asked == made
+    desired == actual
 }
 
-fn meets(placement: Option<&Placement>, node: &Node) -> bool {
+fn meets_constraints(placement: Option<&Placement>, node: &Node) -> bool {
     let texts = placement.map_or(&[][..], |p| &p.constraints);
     constraint::parse_all(texts).is_some_and(|all| constraint::all_met(&all, node))
 }

@@ -1,7 +1,7 @@
 //! Formats durations for users.
 
 /// Formats a rough duration for users, such as `5 min`.
-pub fn age(seconds: i64) -> String {
+pub fn format_age(seconds: i64) -> String {
     match seconds.max(0) {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ ..7200 => format!("{} min", seconds / 60),

@@ -8,22 +8,22 @@ use serde::{Deserialize, Serialize};
 use skep_model::*;
 
 use super::state::*;
-use crate::overview::Counted;
-use crate::plan::schedule::why::{Answer, Reason, answers};
+use crate::overview::ServiceTasks;
+use crate::plan::schedule::why::{NodeExplanation, Reason, explain_nodes};
 use crate::{constraint, faults};
 
 /// One finding of `skep explain`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Explained {
+pub struct Explanation {
     pub text: String,
     /// A command or advice that fixes the problem. Empty if nothing is wrong.
     pub remedy: String,
     /// For each node, the reasons why it cannot take the task. Set only if the task is waiting for a node.
-    pub nodes: Vec<Answer>,
+    pub nodes: Vec<NodeExplanation>,
 }
 
-fn say(text: impl Into<String>, remedy: impl Into<String>) -> Explained {
-    Explained {
+fn explanation(text: impl Into<String>, remedy: impl Into<String>) -> Explanation {
+    Explanation {
         text: text.into(),
         remedy: remedy.into(),
         nodes: Vec::new(),
@@ -31,48 +31,48 @@ fn say(text: impl Into<String>, remedy: impl Into<String>) -> Explained {
 }
 
 /// Lists the service's health issues (`core/faults.rs`), or a summary if there are none. Then lists the problems of the service's tasks. A problem that several tasks share is reported once.
-pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<Explained> {
-    let counted = Counted::of(state, service);
-    let faults = faults::of_service(state, &counted).into_iter();
+pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<Explanation> {
+    let counted = ServiceTasks::from_state(state, service);
+    let faults = faults::find_for_service(state, &counted).into_iter();
     let mut all: Vec<_> = faults
-        .map(|fault| say(fault.finding.text, fault.finding.remedy))
+        .map(|fault| explanation(fault.finding.text, fault.finding.remedy))
         .collect();
     if all.is_empty() {
-        all.push(say(summary(&counted), ""));
+        all.push(explanation(summary(&counted), ""));
     }
-    let mut places: BTreeMap<Place, &Task> = BTreeMap::new();
+    let mut latest_tasks: BTreeMap<SlotKey, &Task> = BTreeMap::new();
     for task in counted.tasks {
         let age = |task: &Task| (is_wanted(task), task.meta.created_at);
-        let known = places.entry(place_of(task)).or_insert(task);
-        if age(task) > age(known) {
-            *known = task;
+        let other = latest_tasks.entry(slot_key_of(task)).or_insert(task);
+        if age(task) > age(other) {
+            *other = task;
         }
     }
     let lacks = |task: &&&Task| !is_completed(task) && task.desired_state < TaskState::Remove as i32;
-    for told in places.values().filter(lacks).filter(|t| !runs(t)) {
-        let told = task(state, told, now);
-        let is_known = |known: &Explained| {
-            (&known.remedy, &known.nodes) == (&told.remedy, &told.nodes)
-                && reason_of(known) == reason_of(&told)
+    for entry in latest_tasks.values().filter(lacks).filter(|t| !is_running(t)) {
+        let entry = task(state, entry, now);
+        let is_known = |other: &Explanation| {
+            (&other.remedy, &other.nodes) == (&entry.remedy, &entry.nodes)
+                && reason_of(other) == reason_of(&entry)
         };
         if !all.iter().skip(1).any(is_known) {
-            all.push(told);
+            all.push(entry);
         }
     }
-    all.extend(left_out(state, service, &places));
+    all.extend(excluded_nodes(state, service, &latest_tasks));
     all
 }
 
 /// The text of a finding without its first word, which is the task's name.
-fn reason_of(told: &Explained) -> &str {
-    told.text.split_once(' ').map_or("", |(_, reason)| reason)
+fn reason_of(entry: &Explanation) -> &str {
+    entry.text.split_once(' ').map_or("", |(_, reason)| reason)
 }
 
-fn runs(task: &Task) -> bool {
+fn is_running(task: &Task) -> bool {
     is_wanted(task) && task.status.state == TaskState::Running as i32 && !task.status.unhealthy
 }
 
-fn summary(counted: &Counted) -> String {
+fn summary(counted: &ServiceTasks) -> String {
     let (spec, running) = (&counted.service.spec, counted.status.running_tasks);
     let name = &spec.name;
     match mode_of(spec) {
@@ -85,7 +85,11 @@ fn summary(counted: &Counted) -> String {
 }
 
 /// For a global service, lists the nodes that get no task because they do not meet the service's constraints.
-fn left_out(state: &ClusterState, service: &Service, places: &BTreeMap<Place, &Task>) -> Option<Explained> {
+fn excluded_nodes(
+    state: &ClusterState,
+    service: &Service,
+    latest_tasks: &BTreeMap<SlotKey, &Task>,
+) -> Option<Explanation> {
     let is_global = matches!(
         service.spec.mode,
         Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
@@ -93,11 +97,11 @@ fn left_out(state: &ClusterState, service: &Service, places: &BTreeMap<Place, &T
     let texts = service.spec.task.placement.as_ref();
     let texts = texts.map_or(&[][..], |placement| &placement.constraints);
     let nodes = state.nodes.values().filter(|node| is_global && !node.has_left);
-    let nodes = nodes.filter(|node| !places.contains_key(&Place::Node(&node.id)));
-    let nodes: Vec<Answer> = nodes
+    let nodes = nodes.filter(|node| !latest_tasks.contains_key(&SlotKey::Node(&node.id)));
+    let nodes: Vec<NodeExplanation> = nodes
         .filter_map(|node| {
-            let (text, _) = constraint::unmet(texts, node)?;
-            Some(Answer {
+            let (text, _) = constraint::first_unmet(texts, node)?;
+            Some(NodeExplanation {
                 node: node_name(node).to_string(),
                 reasons: vec![Reason {
                     text: format!("it does not meet {text}"),
@@ -106,7 +110,7 @@ fn left_out(state: &ClusterState, service: &Service, places: &BTreeMap<Place, &T
             })
         })
         .collect();
-    (!nodes.is_empty()).then(|| Explained {
+    (!nodes.is_empty()).then(|| Explanation {
         text: "these nodes are to have no task:".to_string(),
         remedy: String::new(),
         nodes,
@@ -114,63 +118,63 @@ fn left_out(state: &ClusterState, service: &Service, places: &BTreeMap<Place, &T
 }
 
 /// Names a task for the user: `web.3`, or `web@n2` if the task has no slot.
-fn title(state: &ClusterState, task: &Task) -> String {
+fn display_name(state: &ClusterState, task: &Task) -> String {
     let name = &task.service.name;
-    match place_of(task) {
-        Place::Slot(slot) => format!("{name}.{slot}"),
-        Place::Node(id) => format!(
+    match slot_key_of(task) {
+        SlotKey::Slot(slot) => format!("{name}.{slot}"),
+        SlotKey::Node(id) => format!(
             "{name}@{}",
             state.nodes.get(id).map_or(id, |node| node_name(node))
         ),
     }
 }
 
-pub fn task(state: &ClusterState, task: &Task, now: Timestamp) -> Explained {
-    let title = title(state, task);
+pub fn task(state: &ClusterState, task: &Task, now: Timestamp) -> Explanation {
+    let title = display_name(state, task);
     let node = state.nodes.get(&task.node_id);
     let host = node.map_or("a node that was removed", |node| node_name(node));
     let lost = node.is_none_or(|node| node.state() == NodeState::Down);
     if has_ended(task) || is_evicted(task) {
-        return ended(state, task, &title, host);
+        return explain_ended(state, task, &title, host);
     }
     if !is_wanted(task) {
-        let place = if task.node_id.is_empty() {
+        let location = if task.node_id.is_empty() {
             String::new()
         } else {
             format!(" on {host}")
         };
-        return say(
-            format!("{title} is being stopped{place}: the service no longer wants it"),
+        return explanation(
+            format!("{title} is being stopped{location}: the service no longer wants it"),
             "",
         );
     }
     match task.status.state() {
-        TaskState::New => say(
+        TaskState::New => explanation(
             format!("{title} has no address: one of its networks is full"),
             "docker network inspect shows which; make one with a larger --subnet, or remove tasks from it",
         ),
-        TaskState::Pending => pending(state, task, &title, now),
-        _ if lost => say(
+        TaskState::Pending => explain_pending(state, task, &title, now),
+        _ if lost => explanation(
             format!("{title} is on {host}, which is down"),
             format!("start {host} again; another task takes its place meanwhile"),
         ),
-        TaskState::Running if task.status.unhealthy => say(
+        TaskState::Running if task.status.unhealthy => explanation(
             format!("{title} runs on {host}, but its health check fails"),
             format!("docker service logs {}", task.id),
         ),
-        TaskState::Running => say(format!("{title} runs on {host}"), ""),
-        _ if task.desired_state == TaskState::Ready as i32 => waiting(task, &title, now),
-        _ => say(
+        TaskState::Running => explanation(format!("{title} runs on {host}"), ""),
+        _ if task.desired_state == TaskState::Ready as i32 => explain_waiting(task, &title, now),
+        _ => explanation(
             format!("{title} is starting on {host}: {}", task.status.message),
             format!("if that takes long, look at {host}: skep doctor"),
         ),
     }
 }
 
-fn pending(state: &ClusterState, task: &Task, title: &str, now: Timestamp) -> Explained {
-    let nodes = answers(state, task, now);
+fn explain_pending(state: &ClusterState, task: &Task, title: &str, now: Timestamp) -> Explanation {
+    let nodes = explain_nodes(state, task, now);
     let fits = nodes.iter().any(|node| node.reasons.is_empty());
-    Explained {
+    Explanation {
         text: match fits {
             true => format!("{title} is about to get a node"),
             false => format!("{title} waits for a node, and none can take it:"),
@@ -181,23 +185,23 @@ fn pending(state: &ClusterState, task: &Task, title: &str, now: Timestamp) -> Ex
 }
 
 /// Explains a task that is ready but may not start yet.
-fn waiting(task: &Task, title: &str, now: Timestamp) -> Explained {
+fn explain_waiting(task: &Task, title: &str, now: Timestamp) -> Explanation {
     let left = (task.start_not_before - now + SECOND - 1).div_euclid(SECOND);
     match left {
-        1.. => say(
+        1.. => explanation(
             format!(
                 "{title} starts in {left} s: the one before it failed, and the restart delay is not over"
             ),
             format!("docker service ps --no-trunc {} shows why", task.service.name),
         ),
-        _ => say(format!("{title} starts when the task before it has stopped"), ""),
+        _ => explanation(format!("{title} starts when the task before it has stopped"), ""),
     }
 }
 
-fn ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> Explained {
+fn explain_ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> Explanation {
     let successors = state.tasks.values().filter(|other| {
         other.service_id == task.service_id
-            && place_of(other) == place_of(task)
+            && slot_key_of(other) == slot_key_of(task)
             && other.meta.created_at > task.meta.created_at
     });
     let then = match (successors.count(), is_completed(task)) {
@@ -208,12 +212,12 @@ fn ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> Explaine
     let err = &task.status.err;
     let logs = format!("docker service logs {}", task.id);
     match task.status.state() {
-        TaskState::Complete => say(
+        TaskState::Complete => explanation(
             format!("{title} is complete: it ended with exit code 0 on {host}{then}"),
             "",
         ),
-        TaskState::Shutdown => say(format!("{title} was stopped on {host}{then}"), ""),
-        TaskState::Orphaned => say(
+        TaskState::Shutdown => explanation(format!("{title} was stopped on {host}{then}"), ""),
+        TaskState::Orphaned => explanation(
             format!("{title} was given up with {host}, which was away for too long{then}"),
             "",
         ),
@@ -223,15 +227,15 @@ fn ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> Explaine
                 .container
                 .as_ref()
                 .and_then(|container| container.exit_code);
-            let (meaning, remedy) = meaning(err, code, &task.service.name);
+            let (meaning, remedy) = diagnose(err, code, &task.service.name);
             let remedy = if remedy.is_empty() { logs } else { remedy };
-            say(format!("{title} failed on {host}: {err}{meaning}{then}"), remedy)
+            explanation(format!("{title} failed on {host}: {err}{meaning}{then}"), remedy)
         }
     }
 }
 
 /// Returns the usual cause of a task's error, and a remedy.
-fn meaning(err: &str, code: Option<i64>, service: &str) -> (&'static str, String) {
+fn diagnose(err: &str, code: Option<i64>, service: &str) -> (&'static str, String) {
     let is = |part: &str| err.to_ascii_lowercase().contains(part);
     let update = |option: &str| format!("docker service update {option} {service}");
     match code {

@@ -10,20 +10,20 @@ use skep_model::*;
 use crate::state::{ClusterState, Records};
 
 /// The scheduler remembers a task's failure for this long.
-const WINDOW: Nanos = 5 * 60 * 1_000_000_000;
+const FAILURE_WINDOW: Nanos = 5 * 60 * 1_000_000_000;
 /// The scheduler avoids a node after this many tasks of one service have failed there.
-const THRESHOLD: usize = 5;
+const FAILURE_THRESHOLD: usize = 5;
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct FailureMemory {
+pub struct FailureTracker {
     /// The failures are keyed by task id, so that each task counts once.
     failures: BTreeMap<String, Failure>,
     /// The tasks of the last state that was observed.
-    seen: Records<Task>,
+    last_tasks: Records<Task>,
 }
 
 /// The number of recent task failures, keyed by (service id, spec version) and then by node id.
-pub type ByVersion<'a> = BTreeMap<(&'a str, u64), BTreeMap<&'a str, usize>>;
+pub type FailureCounts<'a> = BTreeMap<(&'a str, u64), BTreeMap<&'a str, usize>>;
 
 #[derive(Clone, Debug, PartialEq)]
 struct Failure {
@@ -33,11 +33,11 @@ struct Failure {
     at: Timestamp,
 }
 
-impl FailureMemory {
+impl FailureTracker {
     /// Remembers the failed tasks found in `state`, and forgets old failures. Call this before each [`crate::plan::plan`]. Observing
     /// the same state twice changes nothing.
     pub fn observe(&mut self, state: &ClusterState, now: Timestamp) {
-        let seen = std::mem::replace(&mut self.seen, Records::clone(&state.tasks));
+        let seen = std::mem::replace(&mut self.last_tasks, Records::clone(&state.tasks));
         for task in seen.changes_to(&state.tasks).filter_map(|(_, _, new)| new) {
             let status = task.status.state();
             let failed = status == TaskState::Failed || status == TaskState::Rejected;
@@ -50,20 +50,21 @@ impl FailureMemory {
                 });
             }
         }
-        self.failures.retain(|_, failure| failure.at + WINDOW > now);
+        self.failures
+            .retain(|_, failure| failure.at + FAILURE_WINDOW > now);
     }
 
     /// Counts the recent failures on each node. Nodes below the threshold are left out.
-    pub fn by_version(&self, now: Timestamp) -> ByVersion<'_> {
-        let mut counts = ByVersion::new();
-        for failure in self.failures.values().filter(|f| f.at + WINDOW > now) {
-            let of_version = counts
+    pub fn by_version(&self, now: Timestamp) -> FailureCounts<'_> {
+        let mut counts = FailureCounts::new();
+        for failure in self.failures.values().filter(|f| f.at + FAILURE_WINDOW > now) {
+            let by_node = counts
                 .entry((failure.service_id.as_str(), failure.spec_version))
                 .or_default();
-            *of_version.entry(failure.node_id.as_str()).or_default() += 1;
+            *by_node.entry(failure.node_id.as_str()).or_default() += 1;
         }
-        for of_version in counts.values_mut() {
-            of_version.retain(|_, count| *count >= THRESHOLD);
+        for by_node in counts.values_mut() {
+            by_node.retain(|_, count| *count >= FAILURE_THRESHOLD);
         }
         counts
     }

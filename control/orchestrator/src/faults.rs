@@ -8,16 +8,16 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::api::finding::Finding;
-use skep_model::{DiskMeasure, Node, NodeState, Run, RunState, SECOND, TaskState, VolumeRecord};
+use skep_model::{DiskUsageStats, Node, NodeState, Run, RunState, SECOND, TaskState, VolumeRecord};
 
 use crate::cron::{settings, swarm_labels};
-use crate::duration::age;
-use crate::overview::{Counted, managers, members, quorum, services};
+use crate::duration::format_age;
+use crate::overview::{ServiceTasks, managers, members, quorum, services};
 use crate::state::{ClusterState, is_wanted, node_name};
 use crate::volume::backups::due;
 use crate::volume::backups::policy::{ConsistencyGroup, Policy};
 use crate::volume::local::record;
-use crate::volume::replication::failover::way_out;
+use crate::volume::replication::failover::recovery_advice;
 use crate::{labels, level};
 
 const RULES: &[Rule] = &[
@@ -27,48 +27,48 @@ const RULES: &[Rule] = &[
     Rule::Many(|state, _| labels_have_no_effect(state)),
     Rule::Routes(routes_are_broken),
     Rule::Node(|node, _| node_is_down(node)),
-    Rule::Node(node_is_troubled),
+    Rule::Node(node_reports_problem),
     Rule::Node(|node, facts| disk_is_full(&node.id, node_name(node), facts.disks.get(&node.id)?)),
-    Rule::Certificate(certificate_ends),
+    Rule::Certificate(certificate_expires),
     Rule::Volumes(backup_is_missing),
     Rule::Many(volumes::find),
     Rule::Many(replication::find),
     Rule::Swarm(|state, _| password_is_unconfirmed(state)),
     Rule::Swarm(|state, _| prune_failed(state)),
-    Rule::Swarm(managers_are_silent),
+    Rule::Swarm(managers_are_unreachable),
     Rule::Swarm(level_rises),
 ];
 
 /// A rule. The variant says which kind of object the rule checks.
 enum Rule {
-    Service(fn(&ClusterState, &Counted) -> Option<Fault>),
-    Node(fn(&Node, &Facts) -> Option<Fault>),
-    Certificate(fn(&str, &Certificate, &Facts) -> Option<Fault>),
-    Routes(fn(&str, &[String]) -> Option<Fault>),
-    Volumes(fn(&ClusterState, &Node, &ConsistencyGroup, &Facts) -> Option<Fault>),
+    Service(fn(&ClusterState, &ServiceTasks) -> Option<HealthIssue>),
+    Node(fn(&Node, &Observations) -> Option<HealthIssue>),
+    Certificate(fn(&str, &Certificate, &Observations) -> Option<HealthIssue>),
+    Routes(fn(&str, &[String]) -> Option<HealthIssue>),
+    Volumes(fn(&ClusterState, &Node, &ConsistencyGroup, &Observations) -> Option<HealthIssue>),
     /// Takes the current time in nanoseconds, and returns findings with the objects that they concern.
     Many(fn(&ClusterState, i64) -> Vec<(String, Finding)>),
-    Swarm(fn(&ClusterState, &Facts) -> Option<Fault>),
+    Swarm(fn(&ClusterState, &Observations) -> Option<HealthIssue>),
 }
 
-/// A disk counts as nearly full when its free space is below both `size / DISK_PART` and [`DISK_BYTES`].
-pub const DISK_PART: u64 = 10;
-pub const DISK_BYTES: u64 = 5 << 30;
+/// A disk counts as nearly full when its free space is below both `size / DISK_PART` and [`DISK_MIN_FREE_BYTES`].
+pub const DISK_FREE_DIVISOR: u64 = 10;
+pub const DISK_MIN_FREE_BYTES: u64 = 5 << 30;
 /// A certificate is reported when less than `1 / CERTIFICATE_PART` of its lifetime remains. Renewal starts when a third remains.
-pub const CERTIFICATE_PART: i64 = 6;
+pub const CERT_LIFETIME_DIVISOR: i64 = 6;
 /// A certificate is never reported while it is valid for more than this many seconds.
-pub const CERTIFICATE_S: i64 = 14 * DAY;
+pub const CERT_WARN_SECS: i64 = 14 * DAY;
 /// Users get a warning this many seconds before the feature level rises automatically.
-const LEVEL_NOTICE_S: i64 = 2 * DAY;
+const LEVEL_NOTICE_SECS: i64 = 2 * DAY;
 const DAY: i64 = 24 * 3600;
 
 /// The input that the rules need in addition to the swarm's state.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub struct Observations {
     /// The current time in Unix seconds.
     pub now: i64,
     /// The Raft ids of the managers that respond.
-    pub answering: BTreeSet<u64>,
+    pub reachable_managers: BTreeSet<u64>,
     /// The disks of each node, keyed by node id. Nodes that were not measured are absent.
     pub disks: BTreeMap<String, Disks>,
     /// The certificates that the gateway uses, keyed by the names that they cover.
@@ -78,49 +78,49 @@ pub struct Facts {
 }
 
 /// A node's disks, each keyed by the path of a directory on that disk.
-pub type Disks = BTreeMap<String, DiskMeasure>;
+pub type Disks = BTreeMap<String, DiskUsageStats>;
 
 /// A certificate of the gateway. Times are Unix seconds.
 #[derive(Clone, Debug, Default)]
 pub struct Certificate {
     /// The name under which the certificate is stored.
-    pub title: String,
-    pub begin: i64,
-    pub end: i64,
+    pub name: String,
+    pub not_before: i64,
+    pub not_after: i64,
     /// True if Skep orders the next certificate itself. False if the user must provide the next certificate.
-    pub is_ordered: bool,
+    pub is_auto_renewed: bool,
     /// The error from ordering the replacement certificate.
     pub order_error: Option<String>,
 }
 
 /// A finding about one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct HealthIssue {
     pub finding: Finding,
     /// The name of a service or certificate, or the id of a node. This value and the finding's id together identify the issue.
     pub object: String,
     /// A number that changes whenever the swarm makes progress in fixing the issue.
-    pub step: u64,
+    pub progress: u64,
     /// A minor issue is shown but triggers no alert.
     pub is_minor: bool,
 }
 
-impl Fault {
-    pub fn new(object: &str, finding: Finding) -> Fault {
-        Fault {
+impl HealthIssue {
+    pub fn new(object: &str, finding: Finding) -> HealthIssue {
+        HealthIssue {
             finding,
             object: object.to_string(),
-            step: 0,
+            progress: 0,
             is_minor: false,
         }
     }
 
-    pub fn is(&self, id: &str, object: &str) -> bool {
+    pub fn matches(&self, id: &str, object: &str) -> bool {
         self.finding.id == id && self.object == object
     }
 }
 
-pub fn find(state: &ClusterState, facts: &Facts) -> Vec<Fault> {
+pub fn find(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
     let (services, mut found) = (services(state), Vec::new());
     for rule in RULES {
         match rule {
@@ -136,13 +136,13 @@ pub fn find(state: &ClusterState, facts: &Facts) -> Vec<Fault> {
             }
             Rule::Volumes(rule) => {
                 for node in members(state).filter(|_| state.backup_repository.is_some()) {
-                    let groups = Policy::of(state, &node.id).groups;
+                    let groups = Policy::for_node(state, &node.id).groups;
                     found.extend(groups.iter().filter_map(|group| rule(state, node, group, facts)));
                 }
             }
             Rule::Many(rule) => {
                 let findings = rule(state, facts.now.saturating_mul(SECOND)).into_iter();
-                found.extend(findings.map(|(object, finding)| Fault::new(&object, finding)));
+                found.extend(findings.map(|(object, finding)| HealthIssue::new(&object, finding)));
             }
             Rule::Swarm(rule) => found.extend(rule(state, facts)),
         }
@@ -151,7 +151,7 @@ pub fn find(state: &ClusterState, facts: &Facts) -> Vec<Fault> {
 }
 
 /// Applies all service rules to one service.
-pub fn of_service(state: &ClusterState, counted: &Counted) -> Vec<Fault> {
+pub fn find_for_service(state: &ClusterState, counted: &ServiceTasks) -> Vec<HealthIssue> {
     let found = RULES.iter().filter_map(|rule| match rule {
         Rule::Service(rule) => rule(state, counted),
         _ => None,
@@ -159,33 +159,33 @@ pub fn of_service(state: &ClusterState, counted: &Counted) -> Vec<Fault> {
     found.collect()
 }
 
-fn lacks_tasks(state: &ClusterState, counted: &Counted) -> Option<Fault> {
+fn lacks_tasks(state: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue> {
     let (running, wanted) = (counted.status.running_tasks, counted.expected_tasks());
-    if running >= wanted || !counted.runs_always() {
+    if running >= wanted || !counted.is_long_running() {
         return None;
     }
-    let (name, reason) = (&counted.service.spec.name, failure(counted));
-    let why = reason.unwrap_or("still starting");
-    let (why, remedy) = match awaited_node(state, counted) {
+    let (name, reason) = (&counted.service.spec.name, last_task_error(counted));
+    let cause = reason.unwrap_or("still starting");
+    let (cause, remedy) = match down_data_node(state, counted) {
         Some(node) => (
-            format!("{why}. Its data is on {}, which is down", node_name(node)),
-            way_out(state, &node.id),
+            format!("{cause}. Its data is on {}, which is down", node_name(node)),
+            recovery_advice(state, &node.id),
         ),
-        None => (why.to_string(), format!("docker service ps --no-trunc {name}")),
+        None => (cause.to_string(), format!("docker service ps --no-trunc {name}")),
     };
-    let text = format!("service {name} runs {running} of {wanted} tasks: {why}");
+    let text = format!("service {name} runs {running} of {wanted} tasks: {cause}");
     let finding = match running {
         0 if reason.is_some() => Finding::error("service", text, remedy),
         _ => Finding::warning("service", text, remedy),
     };
-    Some(Fault {
-        step: counted.replaced().map_or(0, |count| 1 + count),
-        ..Fault::new(name, finding)
+    Some(HealthIssue {
+        progress: counted.replaced().map_or(0, |count| 1 + count),
+        ..HealthIssue::new(name, finding)
     })
 }
 
 /// The node that has the data of a waiting task, if that node is down.
-fn awaited_node<'a>(state: &'a ClusterState, counted: &Counted) -> Option<&'a Node> {
+fn down_data_node<'a>(state: &'a ClusterState, counted: &ServiceTasks) -> Option<&'a Node> {
     let waiting = counted
         .tasks
         .iter()
@@ -195,26 +195,26 @@ fn awaited_node<'a>(state: &'a ClusterState, counted: &Counted) -> Option<&'a No
         state
             .volume_moves
             .values()
-            .any(|of| of.from == node.id && !of.phase().is_decided())
+            .any(|volume_move| volume_move.from == node.id && !volume_move.phase().is_decided())
     };
     nodes
-        .find(|node| is_down(node) && node.awaited_as.is_none() && !is_taken_over(node))
+        .find(|node| is_down(node) && node.imported_role.is_none() && !is_taken_over(node))
         .map(|node| &**node)
 }
 
-fn update_failed(_: &ClusterState, counted: &Counted) -> Option<Fault> {
+fn update_failed(_: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue> {
     let service = counted.service;
     let (name, status) = (&service.spec.name, service.update_status.as_ref()?);
     // Only an automatic rollback drops the previous spec. A manual rollback is not an issue, because the user requested it.
-    let by_itself = service.previous_spec.is_none();
-    let (what, said) = match status.state.as_str() {
-        _ if !counted.runs_always() => return None,
+    let is_automatic = service.previous_spec.is_none();
+    let (what, message) = match status.state.as_str() {
+        _ if !counted.is_long_running() => return None,
         "paused" => ("is paused", status.message.as_str()),
         "rollback_paused" => ("failed, and the rollback is paused", status.message.as_str()),
-        "rollback_started" | "rollback_completed" if by_itself => ("failed and was rolled back", ""),
+        "rollback_started" | "rollback_completed" if is_automatic => ("failed and was rolled back", ""),
         _ => return None,
     };
-    let text = match failure(counted).unwrap_or(said) {
+    let text = match last_task_error(counted).unwrap_or(message) {
         "" => format!("the update of service {name} {what}"),
         reason => format!("the update of service {name} {what}: {reason}"),
     };
@@ -222,11 +222,11 @@ fn update_failed(_: &ClusterState, counted: &Counted) -> Option<Fault> {
     if status.state == "paused" {
         remedy.push_str(&format!(", or docker service rollback {name}"));
     }
-    Some(Fault::new(name, Finding::warning("update", text, remedy)))
+    Some(HealthIssue::new(name, Finding::warning("update", text, remedy)))
 }
 
 /// The error of the service's newest failed task.
-fn failure<'a>(counted: &Counted<'a>) -> Option<&'a str> {
+fn last_task_error<'a>(counted: &ServiceTasks<'a>) -> Option<&'a str> {
     let tasks = counted.tasks.iter().copied();
     let failed =
         tasks.filter(|task| !task.status.err.is_empty() && task.status.state() != TaskState::Running);
@@ -236,7 +236,7 @@ fn failure<'a>(counted: &Counted<'a>) -> Option<&'a str> {
 }
 
 /// Reports a service whose schedule is invalid, or whose last run failed or was missed.
-fn run_failed(state: &ClusterState, counted: &Counted) -> Option<Fault> {
+fn run_failed(state: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue> {
     let (spec, cron) = (&counted.service.spec, counted.service.cron.as_ref()?);
     // Find the latest run that has a result. Running and skipped runs have no result.
     let has_result = |run: &&Run| ![RunState::Running, RunState::Skipped].contains(&run.state());
@@ -244,7 +244,7 @@ fn run_failed(state: &ClusterState, counted: &Counted) -> Option<Fault> {
     let text = match (settings(&swarm_labels(state), &spec.labels), last) {
         (Err(error), _) => format!("service {name} never runs: {error}"),
         (_, Some(run)) if run.state() == RunState::Failed => {
-            format!("the last run of service {name} failed: {}", run.text)
+            format!("the last run of service {name} failed: {}", run.message)
         }
         (_, Some(run)) if run.state() == RunState::Missed => {
             format!("service {name} missed its last run: no manager led the swarm in time")
@@ -252,7 +252,7 @@ fn run_failed(state: &ClusterState, counted: &Counted) -> Option<Fault> {
         _ => return None,
     };
     let remedy = format!("skep cron history {name}");
-    Some(Fault::new(name, Finding::warning("cron", text, remedy)))
+    Some(HealthIssue::new(name, Finding::warning("cron", text, remedy)))
 }
 
 fn labels_have_no_effect(state: &ClusterState) -> Vec<(String, Finding)> {
@@ -266,9 +266,9 @@ fn labels_have_no_effect(state: &ClusterState) -> Vec<(String, Finding)> {
     findings.collect()
 }
 
-fn routes_are_broken(service: &str, errors: &[String]) -> Option<Fault> {
+fn routes_are_broken(service: &str, errors: &[String]) -> Option<HealthIssue> {
     let text = format!("service {service}: {}", errors.first()?);
-    Some(Fault::new(
+    Some(HealthIssue::new(
         service,
         Finding::warning("gateway-route", text, "skep gateway ls"),
     ))
@@ -278,9 +278,9 @@ fn is_down(node: &Node) -> bool {
     [NodeState::Down, NodeState::Disconnected].contains(&node.state())
 }
 
-fn node_is_down(node: &Node) -> Option<Fault> {
+fn node_is_down(node: &Node) -> Option<HealthIssue> {
     let name = node_name(node);
-    let (text, remedy) = match node.awaited_as {
+    let (text, remedy) = match node.imported_role {
         Some(_) => (
             format!("node {name} has not come over from Docker Swarm yet"),
             "skep migrate status".to_string(),
@@ -290,32 +290,35 @@ fn node_is_down(node: &Node) -> Option<Fault> {
             format!("start it again, or remove it: docker node rm {name}"),
         ),
     };
-    is_down(node).then(|| Fault::new(&node.id, Finding::warning("node-down", text, remedy)))
+    is_down(node).then(|| HealthIssue::new(&node.id, Finding::warning("node-down", text, remedy)))
 }
 
 /// Reports a problem that the node itself has found.
-fn node_is_troubled(node: &Node, _: &Facts) -> Option<Fault> {
+fn node_reports_problem(node: &Node, _: &Observations) -> Option<HealthIssue> {
     let name = node_name(node);
     let text = format!("node {name} says: {}", node.message);
     let finding = Finding::warning("node", text, format!("run skep doctor on {name}"));
-    (!node.message.is_empty() && !is_down(node)).then(|| Fault::new(&node.id, finding))
+    (!node.message.is_empty() && !is_down(node)).then(|| HealthIssue::new(&node.id, finding))
 }
 
 /// Reports the fullest disk of a node if that disk is nearly full. This rule needs no swarm state, so workers apply it too.
-pub fn disk_is_full(node_id: &str, name: &str, disks: &Disks) -> Option<Fault> {
-    let is_full = |disk: &DiskMeasure| disk.available < DISK_BYTES.min(disk.size / DISK_PART);
+pub fn disk_is_full(node_id: &str, name: &str, disks: &Disks) -> Option<HealthIssue> {
+    let is_full =
+        |disk: &DiskUsageStats| disk.available < DISK_MIN_FREE_BYTES.min(disk.size / DISK_FREE_DIVISOR);
     let full = disks.iter().filter(|(_, disk)| is_full(disk));
-    let (folder, disk) = full.min_by_key(|(_, disk)| disk.available)?;
+    let (dir, disk) = full.min_by_key(|(_, disk)| disk.available)?;
     let [left, size] = [disk.available, disk.size].map(|bytes| bytes as f64 / f64::from(1 << 30));
-    let text =
-        format!("the disk of {folder} on node {name} is nearly full: {left:.1} of {size:.0} GB are left");
+    let text = format!("the disk of {dir} on node {name} is nearly full: {left:.1} of {size:.0} GB are left");
     let remedy = format!("docker system prune on {name}, or a larger disk");
-    Some(Fault::new(node_id, Finding::warning("disk-full", text, remedy)))
+    Some(HealthIssue::new(
+        node_id,
+        Finding::warning("disk-full", text, remedy),
+    ))
 }
 
-fn certificate_ends(names: &str, certificate: &Certificate, facts: &Facts) -> Option<Fault> {
-    let (title, left) = (&certificate.title, certificate.end - facts.now);
-    if left >= CERTIFICATE_S.min((certificate.end - certificate.begin) / CERTIFICATE_PART) {
+fn certificate_expires(names: &str, certificate: &Certificate, facts: &Observations) -> Option<HealthIssue> {
+    let (title, left) = (&certificate.name, certificate.not_after - facts.now);
+    if left >= CERT_WARN_SECS.min((certificate.not_after - certificate.not_before) / CERT_LIFETIME_DIVISOR) {
         return None;
     }
     let mut text = match left {
@@ -326,7 +329,7 @@ fn certificate_ends(names: &str, certificate: &Certificate, facts: &Facts) -> Op
     if let Some(error) = &certificate.order_error {
         text.push_str(&format!(", and ordering a new one fails: {error}"));
     }
-    let remedy = match certificate.is_ordered {
+    let remedy = match certificate.is_auto_renewed {
         true => "skep gateway certificate ls".to_string(),
         false => format!("skep gateway certificate set {title} --cert FILE --key FILE"),
     };
@@ -334,7 +337,7 @@ fn certificate_ends(names: &str, certificate: &Certificate, facts: &Facts) -> Op
         ..=0 => Finding::error("gateway-certificate", text, remedy),
         _ => Finding::warning("gateway-certificate", text, remedy),
     };
-    Some(Fault::new(title, finding))
+    Some(HealthIssue::new(title, finding))
 }
 
 /// Reports volumes whose last backup failed, or whose next backup is long overdue.
@@ -342,8 +345,8 @@ fn backup_is_missing(
     state: &ClusterState,
     node: &Node,
     group: &ConsistencyGroup,
-    facts: &Facts,
-) -> Option<Fault> {
+    facts: &Observations,
+) -> Option<HealthIssue> {
     let (first, name) = (group.volumes.first()?, node_name(node));
     let volumes = Vec::from_iter(group.volumes.iter().cloned()).join(", ");
     let records: Vec<_> = group
@@ -352,7 +355,7 @@ fn backup_is_missing(
         .map(|volume| record(state, &node.id, volume))
         .collect();
     let is_late =
-        due::due_at(state, &node.id, group).is_some_and(|at| (at + due::GRACE) / SECOND < facts.now);
+        due::due_at(state, &node.id, group).is_some_and(|at| (at + due::GRACE_PERIOD) / SECOND < facts.now);
     let what = match records
         .iter()
         .flatten()
@@ -367,36 +370,36 @@ fn backup_is_missing(
     };
     let text = match records
         .iter()
-        .map(|record| record.map_or(0, VolumeRecord::saved_at))
+        .map(|record| record.map_or(0, VolumeRecord::last_backup_at))
         .min()?
     {
         0 => format!("{what}. There is no backup yet"),
         at => format!(
             "{what}. The newest backup is {} old",
-            age(facts.now - at / SECOND)
+            format_age(facts.now - at / SECOND)
         ),
     };
     let remedy = format!(
         "fix the cause (skep volume repository changes the place or the key); then skep volume backup {first} --node {name}"
     );
-    Some(Fault::new(
+    Some(HealthIssue::new(
         &format!("{name}/{first}"),
         Finding::warning("volume-backup", text, remedy),
     ))
 }
 
-fn password_is_unconfirmed(state: &ClusterState) -> Option<Fault> {
+fn password_is_unconfirmed(state: &ClusterState) -> Option<HealthIssue> {
     let text = "nobody has confirmed that the password of the backups is kept outside of the swarm. Without it, the backups are lost with the swarm";
     let remedy = "skep volume password; if you no longer have it: skep volume password --new";
     let is_open = !state.backup_repository.as_ref()?.unconfirmed_password.is_empty();
-    is_open.then(|| Fault::new("swarm", Finding::warning("volume-password", text, remedy)))
+    is_open.then(|| HealthIssue::new("swarm", Finding::warning("volume-password", text, remedy)))
 }
 
-fn prune_failed(state: &ClusterState) -> Option<Fault> {
+fn prune_failed(state: &ClusterState) -> Option<HealthIssue> {
     let error = &state.backup_repository.as_ref()?.prune_error;
     let text = format!("old backups of volumes could not be removed: {error}");
     (!error.is_empty()).then(|| {
-        Fault::new(
+        HealthIssue::new(
             "swarm",
             Finding::warning("volume-prune", text, "skep volume prune"),
         )
@@ -404,28 +407,28 @@ fn prune_failed(state: &ClusterState) -> Option<Fault> {
 }
 
 /// Reports unreachable managers. The issue is minor if the swarm could lose one more manager and keep its quorum.
-fn managers_are_silent(state: &ClusterState, facts: &Facts) -> Option<Fault> {
-    let (count, needed) = quorum(state, &facts.answering);
-    let silent = managers(state).filter(|node| !facts.answering.contains(&node.raft_id));
-    let names = silent.map(node_name).collect::<Vec<_>>().join(", ");
+fn managers_are_unreachable(state: &ClusterState, facts: &Observations) -> Option<HealthIssue> {
+    let (count, needed) = quorum(state, &facts.reachable_managers);
+    let unreachable = managers(state).filter(|node| !facts.reachable_managers.contains(&node.raft_id));
+    let names = unreachable.map(node_name).collect::<Vec<_>>().join(", ");
     let (good, all) = (count.good, count.all);
     let text = format!("{good} of {all} managers answer, and changes need {needed}. Silent: {names}");
     let remedy = "start them again, or make others managers: docker node promote";
-    (good < all).then(|| Fault {
+    (good < all).then(|| HealthIssue {
         is_minor: good > needed,
-        ..Fault::new("", Finding::warning("managers", text, remedy))
+        ..HealthIssue::new("", Finding::warning("managers", text, remedy))
     })
 }
 
 /// Warns that the feature level will soon rise automatically. After that, no node can go back to the previous version.
-fn level_rises(state: &ClusterState, facts: &Facts) -> Option<Fault> {
-    let left = level::due(state)? / 1_000_000_000 - facts.now;
-    let (from, to, hours) = (state.level(), level::common(state), left.max(0) / 3600);
+fn level_rises(state: &ClusterState, facts: &Observations) -> Option<HealthIssue> {
+    let left = level::auto_raise_at(state)? / 1_000_000_000 - facts.now;
+    let (from, to, hours) = (state.level(), level::common_level(state), left.max(0) / 3600);
     let text = format!(
         "the swarm's feature level rises from {from} to {to} by itself in {hours} h, and no node can go back to the previous version of Skep after that"
     );
     let remedy = "skep upgrade finish; or install the previous version on one node to wait longer";
-    (left <= LEVEL_NOTICE_S).then(|| Fault::new("swarm", Finding::warning("level", text, remedy)))
+    (left <= LEVEL_NOTICE_SECS).then(|| HealthIssue::new("swarm", Finding::warning("level", text, remedy)))
 }
 
 #[cfg(test)]

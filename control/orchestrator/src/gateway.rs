@@ -14,22 +14,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::*;
 
 use super::state::*;
-use hosts::{Directory, stack_of};
+use hosts::{HostIndex, stack_of};
 
 /// The service with this image is the gateway. Nodes build the image themselves.
 pub const IMAGE: &str = "skep-own:gateway";
 /// If this gateway label is false, the gateway serves any service with router labels, even without `traefik.enable=true`. A gateway
 /// without this label is strict, so removing the label exposes no service.
-pub const STRICT: &str = "skep.gateway.strict";
+pub const STRICT_LABEL: &str = "skep.gateway.strict";
 /// This label marks a secret that holds a gateway certificate and its private key.
-pub const CERTIFICATE: &str = "skep.gateway.certificate";
+pub const CERTIFICATE_LABEL: &str = "skep.gateway.certificate";
 /// This label marks a config that holds the key authorization for an ACME challenge (RFC 8555, 8.1). The label's value is the domain.
-pub const CHALLENGE: &str = "skep.gateway.challenge";
+pub const CHALLENGE_LABEL: &str = "skep.gateway.challenge";
 /// This label marks a secret that holds the swarm's ACME account. The label's value is the address of the ACME server. The secret
 /// never leaves the managers.
-pub const ACCOUNT: &str = "skep.gateway.account";
+pub const ACCOUNT_LABEL: &str = "skep.gateway.account";
 /// This label marks a secret that holds the private key for a pending certificate order. The label's value lists the ordered names.
-pub const ORDER: &str = "skep.gateway.order";
+pub const ORDER_LABEL: &str = "skep.gateway.order";
 
 /// These labels choose the network on which the gateway reaches a service. They are in order of precedence. The `traefik.*` names come
 /// from Traefik's pkg/provider/docker/config.go.
@@ -39,10 +39,10 @@ const NETWORK_LABELS: [&str; 3] = [
     "traefik.docker.network",
 ];
 /// The prefixes of the labels that the gateway reads.
-const READ: [&str; 2] = [OWN, "traefik."];
-const OWN: &str = "skep.http.";
-const SHARED: &str = "skep.http.middlewares.";
-const ROUTERS: &str = "traefik.http.routers.";
+const LABEL_PREFIXES: [&str; 2] = [SKEP_HTTP_PREFIX, "traefik."];
+const SKEP_HTTP_PREFIX: &str = "skep.http.";
+const MIDDLEWARES_PREFIX: &str = "skep.http.middlewares.";
+const TRAEFIK_ROUTERS_PREFIX: &str = "traefik.http.routers.";
 
 pub fn is_gateway(spec: &ServiceSpec) -> bool {
     spec.task.container.image == IMAGE
@@ -57,22 +57,31 @@ pub fn gateway(state: &ClusterState) -> Option<&Service> {
     state.services.marked(By::Gateway).next().map(|s| &**s)
 }
 
-/// Whether Traefik labels need `traefik.enable=true` to take effect (see [`STRICT`]). Also true if the gateway is off.
+/// Whether Traefik labels need `traefik.enable=true` to take effect (see [`STRICT_LABEL`]). Also true if the gateway is off.
 pub fn is_strict(state: &ClusterState) -> bool {
-    let value = gateway(state).and_then(|gateway| label(&gateway.spec.labels, STRICT));
+    let value = gateway(state).and_then(|gateway| label(&gateway.spec.labels, STRICT_LABEL));
     !matches!(value, Some("0" | "f" | "F" | "false" | "FALSE" | "False"))
 }
 
 /// Whether a service's labels ask for a route. The gateway applies the same rules in `ingress/src/core/labels.rs`.
 pub fn is_exposed(labels: &Labels, is_strict: bool) -> bool {
-    let has_own = labels.keys().any(|key| begins(key, OWN) && !begins(key, SHARED));
+    let has_own = labels.keys().any(|key| {
+        starts_with_ignore_case(key, SKEP_HTTP_PREFIX) && !starts_with_ignore_case(key, MIDDLEWARES_PREFIX)
+    });
     has_own
-        || is_enabled(labels).unwrap_or_else(|| !is_strict && labels.keys().any(|key| begins(key, ROUTERS)))
+        || is_enabled(labels).unwrap_or_else(|| {
+            !is_strict
+                && labels
+                    .keys()
+                    .any(|key| starts_with_ignore_case(key, TRAEFIK_ROUTERS_PREFIX))
+        })
 }
 
 /// Whether routers may use the middlewares that are defined in this service's labels.
-fn lends_middlewares(labels: &Labels, is_strict: bool) -> bool {
-    let has_own = labels.keys().any(|key| begins(key, OWN));
+fn exports_middlewares(labels: &Labels, is_strict: bool) -> bool {
+    let has_own = labels
+        .keys()
+        .any(|key| starts_with_ignore_case(key, SKEP_HTTP_PREFIX));
     has_own || is_enabled(labels).unwrap_or(!is_strict)
 }
 
@@ -81,7 +90,7 @@ fn is_enabled(labels: &Labels) -> Option<bool> {
 }
 
 /// Compares the start of a label's key, ignoring case.
-pub(super) fn begins(key: &str, prefix: &str) -> bool {
+pub(super) fn starts_with_ignore_case(key: &str, prefix: &str) -> bool {
     key.get(..prefix.len())
         .is_some_and(|start| start.eq_ignore_ascii_case(prefix))
 }
@@ -98,35 +107,35 @@ fn label<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
 /// prefix. The default is the service's first overlay network.
 pub fn network_of<'a>(state: &'a ClusterState, spec: &ServiceSpec) -> Option<&'a Network> {
     let networks = networks_of(spec).iter();
-    let networks = networks.filter_map(|asked| state.networks.get(&asked.target));
+    let networks = networks.filter_map(|attachment| state.networks.get(&attachment.target));
     let networks: Vec<&Network> = networks
         .map(|network| &**network)
         .filter(|network| !network.spec.is_node_local())
         .collect();
     let hint = NETWORK_LABELS.iter().find_map(|label| spec.labels.get(*label));
     let stack = stack_of(spec);
-    let is_meant = |network: &&&Network| {
+    let matches_hint = |network: &&&Network| {
         let name = &network.spec.name;
         hint.is_some_and(|hint| name == hint || *name == format!("{stack}_{hint}"))
     };
-    networks.iter().find(is_meant).or(networks.first()).copied()
+    networks.iter().find(matches_hint).or(networks.first()).copied()
 }
 
 /// The error text for a service that has a route but is on no overlay network.
-pub fn no_network(service: &str) -> String {
+pub fn no_network_error(service: &str) -> String {
     format!("service {service} is on no overlay network: add one with 'docker service update --network-add'")
 }
 
 /// The networks that gateway tasks must join to reach their backends. Backends include authentication services that labels refer to.
-pub fn routed(state: &ClusterState) -> BTreeSet<&str> {
+pub fn required_networks(state: &ClusterState) -> BTreeSet<&str> {
     let is_strict = is_strict(state);
-    let mut networks = of_routes(state, is_strict);
-    let directory = directory(state, networks.clone());
+    let mut networks = route_networks(state, is_strict);
+    let directory = build_host_index(state, networks.clone());
     for service in state.services.values() {
         let spec = &service.spec;
         let hosts = match is_gateway(spec) {
-            true => directory.of_gateway(spec),
-            false if lends_middlewares(&spec.labels, is_strict) => directory.of_service(service),
+            true => directory.resolve_for_gateway(spec),
+            false if exports_middlewares(&spec.labels, is_strict) => directory.resolve_for_service(service),
             false => continue,
         };
         let theirs = hosts
@@ -137,7 +146,7 @@ pub fn routed(state: &ClusterState) -> BTreeSet<&str> {
     networks
 }
 
-fn of_routes(state: &ClusterState, is_strict: bool) -> BTreeSet<&str> {
+fn route_networks(state: &ClusterState, is_strict: bool) -> BTreeSet<&str> {
     let exposed = state.services.values().map(|service| &service.spec);
     let exposed = exposed.filter(|spec| !is_gateway(spec) && is_exposed(&spec.labels, is_strict));
     exposed
@@ -147,25 +156,25 @@ fn of_routes(state: &ClusterState, is_strict: bool) -> BTreeSet<&str> {
 
 /// Builds the index of host names for `networks`. Adds the networks that gateway tasks are still on, because the gateway's resolver
 /// sees those networks too.
-fn directory<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> Directory<'a> {
+fn build_host_index<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> HostIndex<'a> {
     let tasks = state.tasks.marked(By::Gateway).filter(|task| !has_ended(task));
     networks.extend(
         tasks
             .flat_map(|task| &task.networks)
             .map(|network| network.network_id.as_str()),
     );
-    Directory::new(state, networks)
+    HostIndex::new(state, networks)
 }
 
 /// Whether a service or container other than the gateway uses the network. The gateway stays on a network while anything else
 /// uses it, so open connections survive the removal of a route.
-pub fn is_inhabited(state: &ClusterState, network_id: &str) -> bool {
-    let asks =
+pub fn is_network_in_use(state: &ClusterState, network_id: &str) -> bool {
+    let uses_network =
         |spec: &ServiceSpec| !is_gateway(spec) && networks_of(spec).iter().any(|on| on.target == network_id);
     state
         .services
         .by(By::Network, network_id)
-        .any(|service| asks(&service.spec))
+        .any(|service| uses_network(&service.spec))
         || state.attachments.by(By::Network, network_id).next().is_some()
         || state
             .tasks
@@ -175,39 +184,39 @@ pub fn is_inhabited(state: &ClusterState, network_id: &str) -> bool {
 
 /// Describes the gateway and every service that has gateway labels. Services without a route are included, so that
 /// `skep gateway on --dry-run` can try other settings.
-pub fn routes(state: &ClusterState) -> Items {
-    let mut items = Items::default();
-    let directory = directory(state, of_routes(state, is_strict(state)));
+pub fn routes(state: &ClusterState) -> Assignments {
+    let mut items = Assignments::default();
+    let directory = build_host_index(state, route_networks(state, is_strict(state)));
     if let Some(gateway) = gateway(state) {
-        items.put(GatewayItem {
+        items.put(GatewayAssignment {
             service_id: gateway.id.clone(),
             labels: gateway.spec.labels.clone(),
-            hosts: directory.of_gateway(&gateway.spec),
+            hosts: directory.resolve_for_gateway(&gateway.spec),
         });
     }
     let mesh_ports = LazyCell::new(|| on_host::mesh_ports(state));
     for service in state.services.values() {
-        let (spec, labels) = (&service.spec, read(&service.spec.labels));
+        let (spec, labels) = (&service.spec, gateway_labels(&service.spec.labels));
         if labels.is_empty() || is_gateway(spec) {
             continue;
         }
         let is_on_host = on_host::is_on_host(state, spec);
         let network = network_of(state, spec).filter(|_| is_exposed(&labels, false));
-        let obstacle = is_on_host.then(|| on_host::obstacle(spec, &mesh_ports));
-        items.put(ExposedItem {
+        let conflict = is_on_host.then(|| on_host::port_conflict(spec, &mesh_ports));
+        items.put(ExposedServiceAssignment {
             service_id: service.id.clone(),
             name: spec.name.clone(),
             labels,
             network_id: network.map(|network| network.id.clone()).unwrap_or_default(),
             stack: stack_of(spec).to_string(),
-            hosts: directory.of_service(service),
+            hosts: directory.resolve_for_service(service),
             bound_middlewares: bound_names(service, RouteNameKind::Middleware),
             bound_load_balancers: bound_names(service, RouteNameKind::LoadBalancer),
-            on_host: obstacle.map(|obstacle| OnHost {
+            on_host: conflict.map(|conflict| HostNetworkBackends {
                 tasks: serving(state, &service.id)
-                    .filter_map(|task| on_host::task(state, task))
+                    .filter_map(|task| on_host::host_task(state, task))
                     .collect(),
-                obstacle: obstacle.unwrap_or_default(),
+                error: conflict.unwrap_or_default(),
             }),
         });
     }
@@ -220,11 +229,11 @@ fn bound_names(service: &Service, kind: RouteNameKind) -> Vec<String> {
 }
 
 /// Builds the assignments for a node that runs a gateway task: routes, certificates, and responses to ACME challenges.
-pub fn items(state: &ClusterState) -> Items {
+pub fn assignments(state: &ClusterState) -> Assignments {
     let mut items = routes(state);
     for secret in state.secrets.values() {
-        if secret.spec.labels.contains_key(CERTIFICATE) {
-            items.put(CertificateItem {
+        if secret.spec.labels.contains_key(CERTIFICATE_LABEL) {
+            items.put(CertificateAssignment {
                 id: secret.id.clone(),
                 name: secret.spec.name.clone(),
                 pem: secret.spec.data.clone(),
@@ -232,8 +241,8 @@ pub fn items(state: &ClusterState) -> Items {
         }
     }
     for config in state.configs.values() {
-        if let Some(domain) = config.spec.labels.get(CHALLENGE) {
-            items.put(ChallengeItem {
+        if let Some(domain) = config.spec.labels.get(CHALLENGE_LABEL) {
+            items.put(ChallengeAssignment {
                 id: config.id.clone(),
                 domain: domain.clone(),
                 authorization: String::from_utf8_lossy(&config.spec.data).into_owned(),
@@ -244,19 +253,23 @@ pub fn items(state: &ClusterState) -> Items {
 }
 
 /// No task may get a secret that holds the key of an ACME account or order. If the spec refers to one, returns that secret's name.
-pub fn kept_back<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Option<&'a str> {
-    let asked = spec.secrets.iter();
-    let mut asked = asked.filter_map(|reference| state.secrets.get(&reference.id));
-    let secret = asked.find(|secret| {
+pub fn forbidden_secret<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Option<&'a str> {
+    let referenced = spec.secrets.iter();
+    let mut referenced = referenced.filter_map(|reference| state.secrets.get(&reference.id));
+    let secret = referenced.find(|secret| {
         let labels = &secret.spec.labels;
-        labels.contains_key(ACCOUNT) || labels.contains_key(ORDER)
+        labels.contains_key(ACCOUNT_LABEL) || labels.contains_key(ORDER_LABEL)
     });
     secret.map(|secret| secret.spec.name.as_str())
 }
 
 /// Selects the labels that the gateway reads, ignoring the case of their keys.
-fn read(labels: &BTreeMap<String, String>) -> Labels {
-    let is_read = |key: &str| READ.iter().any(|prefix| begins(key, prefix));
+fn gateway_labels(labels: &BTreeMap<String, String>) -> Labels {
+    let is_read = |key: &str| {
+        LABEL_PREFIXES
+            .iter()
+            .any(|prefix| starts_with_ignore_case(key, prefix))
+    };
     let labels = labels.iter().filter(|(key, _)| is_read(key));
     labels.map(|(key, value)| (key.clone(), value.clone())).collect()
 }

@@ -7,14 +7,14 @@ use skep_model::*;
 
 use crate::labels;
 use crate::placement::AFFINITY_LABEL;
-use crate::state::{By, ClusterState, Place, place_of};
+use crate::state::{By, ClusterState, SlotKey, slot_key_of};
 
 /// A migration starts all services at once. For this long, a task may fail because a service that it needs is still starting.
 pub const STARTUP_PERIOD: Nanos = 600 * SECOND;
 
 /// The node on which the task must start.
 pub fn pinned_node<'a>(state: &'a ClusterState, task: &Task) -> Option<&'a str> {
-    let pin = pin(state.services.get(&task.service_id)?, place_of(task))?;
+    let pin = find_pin(state.services.get(&task.service_id)?, slot_key_of(task))?;
     state.nodes.contains_key(&pin.node_id).then_some(&pin.node_id)
 }
 
@@ -28,26 +28,26 @@ pub fn is_available(state: &ClusterState, node: &Node, task: &Task) -> bool {
 }
 
 /// Whether the next task in this slot is still pinned. For a global service, each node is a slot.
-pub fn is_pinned(state: &ClusterState, service: &Service, place: Place, now: Timestamp) -> bool {
+pub fn is_pinned(state: &ClusterState, service: &Service, slot: SlotKey, now: Timestamp) -> bool {
     // Tasks that ran in Docker Swarm have no start-up period.
     let has_started = |task: &Task| {
         task.startup_until != 0 && task.ran_at != 0 && (task.failed_at == 0 || now >= task.startup_until)
     };
-    pin(service, place).is_some()
+    find_pin(service, slot).is_some()
         && !state
             .tasks
             .by(By::Service, &service.id)
-            .any(|task| place_of(task) == place && has_started(task))
+            .any(|task| slot_key_of(task) == slot && has_started(task))
 }
 
 /// Removes the slot's pin if it has ended. Call this before the slot gets a new task.
-pub(super) fn expire_pin(state: &mut ClusterState, service: &Service, place: Place, now: Timestamp) {
-    if pin(service, place).is_some()
-        && !is_pinned(state, service, place, now)
+pub(super) fn expire_pin(state: &mut ClusterState, service: &Service, slot: SlotKey, now: Timestamp) {
+    if find_pin(service, slot).is_some()
+        && !is_pinned(state, service, slot, now)
         && let Some(mut service) = state.services.edit(&service.id)
         && let Some(import) = &mut service.import
     {
-        import.pins.retain(|pin| !is_for(pin, place));
+        import.pins.retain(|pin| !pin_matches(pin, slot));
     }
 }
 
@@ -61,7 +61,7 @@ pub(super) fn begin_startup(state: &mut ClusterState, service_id: &str, now: Tim
     else {
         return 0;
     };
-    if import.startup_until != 0 && state.nodes.values().all(|node| node.awaited_as.is_none()) {
+    if import.startup_until != 0 && state.nodes.values().all(|node| node.imported_role.is_none()) {
         return import.startup_until;
     }
     let until = now.saturating_add(STARTUP_PERIOD);
@@ -71,19 +71,19 @@ pub(super) fn begin_startup(state: &mut ClusterState, service_id: &str, now: Tim
     until
 }
 
-fn pin<'a>(service: &'a Service, place: Place) -> Option<&'a ImportPin> {
+fn find_pin<'a>(service: &'a Service, slot: SlotKey) -> Option<&'a ImportPin> {
     let pin = service
         .import
         .as_ref()?
         .pins
         .iter()
-        .find(|pin| is_for(pin, place))?;
+        .find(|pin| pin_matches(pin, slot))?;
     (labels::flag(&service.spec.labels, AFFINITY_LABEL) != Some(false)).then_some(pin)
 }
 
-fn is_for(pin: &ImportPin, place: Place) -> bool {
+fn pin_matches(pin: &ImportPin, place: SlotKey) -> bool {
     match place {
-        Place::Slot(slot) => pin.slot == slot,
-        Place::Node(id) => pin.node_id == id,
+        SlotKey::Slot(slot) => pin.slot == slot,
+        SlotKey::Node(id) => pin.node_id == id,
     }
 }

@@ -20,7 +20,7 @@ fn mark(by: By, is_marked: bool) -> Option<Key<'static>> {
     is_marked.then(|| key(by, ""))
 }
 
-fn name(name: &str) -> Key<'static> {
+fn name_key(name: &str) -> Key<'static> {
     (By::Name, name.to_ascii_lowercase().into())
 }
 
@@ -48,7 +48,7 @@ impl Indexed for Task {
 
 impl Indexed for Service {
     fn keys(&self) -> Vec<Key<'_>> {
-        let mut keys = vec![name(&self.spec.name)];
+        let mut keys = vec![name_key(&self.spec.name)];
         keys.extend(
             networks_of(&self.spec)
                 .iter()
@@ -80,7 +80,7 @@ impl Indexed for Network {
     fn keys(&self) -> Vec<Key<'_>> {
         mark(By::Ingress, self.spec.ingress)
             .into_iter()
-            .chain([name(&self.spec.name), (By::Vni, self.vni.to_string().into())])
+            .chain([name_key(&self.spec.name), (By::Vni, self.vni.to_string().into())])
             .collect()
     }
 }
@@ -97,12 +97,15 @@ impl Indexed for Attachment {
 impl Indexed for VolumeRecord {
     fn keys(&self) -> Vec<Key<'_>> {
         let replicas = self.replicas.iter().map(|replica| &replica.node_id);
-        let nodes = [&self.node_id].into_iter().chain(&self.left).chain(replicas);
+        let nodes = [&self.node_id]
+            .into_iter()
+            .chain(&self.previous_nodes)
+            .chain(replicas);
         let mut keys = vec![key(By::Name, &self.name)];
         keys.extend(nodes.map(|id| key(By::Node, id)));
         keys.extend(self.users.iter().map(|user| key(By::Service, user)));
         keys.extend(mark(By::Unavailable, self.state().is_unavailable()));
-        keys.extend(mark(By::Moved, !self.left.is_empty()));
+        keys.extend(mark(By::Moved, !self.previous_nodes.is_empty()));
         keys
     }
 }

@@ -12,7 +12,7 @@ mod value;
 use skep_model::{Labels, Nanos, ServiceSpec};
 use strsim::osa_distance;
 
-use crate::gateway::{begins, is_gateway};
+use crate::gateway::{is_gateway, starts_with_ignore_case};
 use crate::state::{ClusterState, node_name};
 pub use scope::Scope;
 pub use table::{LABELS, Label};
@@ -20,13 +20,13 @@ pub use value::parse_networks;
 
 const PREFIX: &str = "skep.";
 /// Longer keys get no suggestion, because comparing them is slow.
-const MAX_COMPARED_KEY: usize = 128;
+const MAX_SUGGESTION_KEY_LEN: usize = 128;
 /// The max number of labels in the warnings about one object.
 const MAX_WARNINGS: usize = 5;
 
 fn find(key: &str) -> Option<&'static Label> {
     LABELS.iter().find(|label| match label.name.strip_suffix('*') {
-        Some(prefix) => begins(key, prefix),
+        Some(prefix) => starts_with_ignore_case(key, prefix),
         None => label.name == key,
     })
 }
@@ -59,7 +59,7 @@ pub fn entries(scope: Scope, labels: &Labels) -> impl Iterator<Item = Entry<'_>>
 }
 
 /// The labels of a service, of its containers and of its volumes.
-pub fn of_service(spec: &ServiceSpec) -> impl Iterator<Item = Entry<'_>> {
+pub fn service_entries(spec: &ServiceSpec) -> impl Iterator<Item = Entry<'_>> {
     let scope = if is_gateway(spec) {
         Scope::Gateway
     } else {
@@ -80,7 +80,7 @@ impl Entry<'_> {
     /// The key begins with `skep.`, and is unknown or belongs on another kind of object.
     pub fn check_key(self) -> Result<(), String> {
         let key = self.key;
-        if !begins(key, PREFIX) {
+        if !starts_with_ignore_case(key, PREFIX) {
             return Ok(());
         }
         let Some(label) = find(key) else {
@@ -121,7 +121,7 @@ impl Entry<'_> {
 
 /// The known key that is most similar to `key`, or else one with the same last part.
 fn suggestion(key: &str) -> Option<String> {
-    if key.len() > MAX_COMPARED_KEY {
+    if key.len() > MAX_SUGGESTION_KEY_LEN {
         return None;
     }
     let key = key.to_ascii_lowercase();
@@ -146,7 +146,7 @@ pub fn warnings<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Vec<String> {
 /// Warns about Traefik labels on containers. They are not refused, because a Traefik that watches containers reads them.
 pub fn traefik_warning(spec: &ServiceSpec) -> Option<String> {
     let mut keys = spec.task.container.labels.keys();
-    let key = keys.find(|key| begins(key, "traefik.") && !spec.labels.contains_key(*key))?;
+    let key = keys.find(|key| starts_with_ignore_case(key, "traefik.") && !spec.labels.contains_key(*key))?;
     Some(format!(
         "the gateway ignores the container label {key}: {}",
         Scope::Service.advice()
@@ -163,7 +163,7 @@ pub fn stored_warnings(state: &ClusterState) -> Vec<(String, String)> {
     };
     let has_gateway = crate::gateway::gateway(state).is_some();
     for spec in state.services.values().map(|service| &service.spec) {
-        let mut all = warnings(of_service(spec));
+        let mut all = warnings(service_entries(spec));
         all.extend(traefik_warning(spec).filter(|_| has_gateway));
         add("service", &spec.name, all);
     }

@@ -9,20 +9,20 @@
 
 use skep_model::*;
 
-use crate::refusal::blocked;
+use crate::refusal::failed_precondition;
 use crate::state::{ClusterState, node_name};
 
 /// The newest level that this version supports. A new swarm starts at this level.
-pub const NEWEST: u32 = 1;
+pub const LATEST: u32 = 1;
 /// The level of a simulated next version, for tests of upgrades. An agent supports it only with the hidden option `--newest-level`.
-pub const TEST_ONLY: u32 = NEWEST + 1;
+pub const TEST_ONLY: u32 = LATEST + 1;
 /// The only feature of [`TEST_ONLY`]: a network may have this name.
 pub const TEST_ONLY_NETWORK: &str = "skep-test-only-feature";
 /// The level rises automatically once all nodes have supported the next level for this long.
 pub const AUTO_RAISE_DELAY: Nanos = 7 * 24 * 3600 * 1_000_000_000;
 
 /// The level that introduced a command or its fields. The match has no wildcard, so that each new command must name its level.
-fn needed(change: &Change) -> u32 {
+fn required_level(change: &Change) -> u32 {
     match change {
         Change::CreateNetwork(c) if c.spec.name == TEST_ONLY_NETWORK => TEST_ONLY,
         Change::InitCluster(_)
@@ -54,7 +54,7 @@ fn needed(change: &Change) -> u32 {
         | Change::RemovePayload(_)
         | Change::CreateJoinToken(_)
         | Change::RemoveJoinToken(_)
-        | Change::TurnProbeKey(_)
+        | Change::RotateProbeKey(_)
         | Change::StartMoves(_)
         | Change::CancelMove(_)
         | Change::ReportMove(_)
@@ -76,14 +76,14 @@ fn needed(change: &Change) -> u32 {
 
 /// # Errors
 /// The command needs a higher level than the swarm has.
-pub fn check(state: &ClusterState, change: &Change) -> Result<(), Refused> {
-    let needed = needed(change);
+pub fn check(state: &ClusterState, change: &Change) -> Result<(), Rejection> {
+    let needed = required_level(change);
     let level = state.level();
     // The first command of a swarm sets the level, so no level can be required yet.
     if needed <= level || state.cluster.is_none() {
         return Ok(());
     }
-    Err(blocked(format!(
+    Err(failed_precondition(format!(
         "this needs feature level {needed}, and the swarm is at level {level}: install the new version on every node, then run 'skep upgrade finish'"
     )))
 }
@@ -92,29 +92,29 @@ pub fn check(state: &ClusterState, change: &Change) -> Result<(), Refused> {
 ///
 /// # Errors
 /// The node's version is too old. The error says what to do.
-pub fn admits(state: &ClusterState, newest: u32) -> Result<(), Refused> {
+pub fn check_node_version(state: &ClusterState, newest: u32) -> Result<(), Rejection> {
     let level = state.level();
     if newest >= level {
         return Ok(());
     }
-    Err(blocked(format!(
+    Err(failed_precondition(format!(
         "the swarm is at feature level {level}, which this node's version of Skep does not support: install a newer version on it"
     )))
 }
 
-pub fn behind(state: &ClusterState, level: u32) -> Vec<&str> {
-    let behind = state.nodes.values().filter(|node| node.newest_level < level);
+pub fn outdated_nodes(state: &ClusterState, level: u32) -> Vec<&str> {
+    let behind = state.nodes.values().filter(|node| node.max_level < level);
     behind.map(|node| node_name(node)).collect()
 }
 
 /// The newest level that every node supports.
-pub fn common(state: &ClusterState) -> u32 {
-    let known = state.nodes.values().map(|node| node.newest_level);
-    known.min().unwrap_or(0)
+pub fn common_level(state: &ClusterState) -> u32 {
+    let levels = state.nodes.values().map(|node| node.max_level);
+    levels.min().unwrap_or(0)
 }
 
 /// The time at which the level will rise automatically. `None` while some node does not support the next level.
-pub fn due(state: &ClusterState) -> Option<Timestamp> {
+pub fn auto_raise_at(state: &ClusterState) -> Option<Timestamp> {
     let since = state.cluster.as_ref()?.next_level_since;
     (since != 0).then(|| since + AUTO_RAISE_DELAY)
 }

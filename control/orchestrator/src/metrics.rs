@@ -9,22 +9,22 @@ use crate::network::allow;
 use crate::state::ClusterState;
 
 /// These labels are set on the swarm, not on a service.
-pub const LISTEN: &str = "skep.metrics.listen";
-pub const ALLOW: &str = "skep.metrics.allow";
+pub const LISTEN_LABEL: &str = "skep.metrics.listen";
+pub const ALLOW_LABEL: &str = "skep.metrics.allow";
 
 /// Docker Swarm uses TCP port 7946 between its nodes, but Skep uses only UDP port 7946. So the TCP port is free for metrics, and
 /// former Swarm hosts already have it open in their firewalls.
 pub const DEFAULT_PORT: u16 = 7946;
 /// By default, only private networks (RFC 1918, 6598, 4193) may read the metrics.
-pub const PRIVATE: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7";
+pub const PRIVATE_NETWORKS: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7";
 
 /// Reads the metrics settings. `None` means that metrics are off. Invalid labels also give `None`, so nobody gets access by mistake.
-pub fn settings(swarm: &Labels) -> Option<MetricsItem> {
-    let listen = listen(swarm.get(LISTEN)?).ok()?;
-    let allow = swarm.get(ALLOW).map_or(PRIVATE, String::as_str);
-    Some(MetricsItem {
+pub fn settings(swarm: &Labels) -> Option<MetricsAssignment> {
+    let listen = parse_listen(swarm.get(LISTEN_LABEL)?).ok()?;
+    let allow = swarm.get(ALLOW_LABEL).map_or(PRIVATE_NETWORKS, String::as_str);
+    Some(MetricsAssignment {
         listen: listen.to_string(),
-        allowed: allowed(allow).ok()?,
+        allowed: parse_allowed(allow).ok()?,
     })
 }
 
@@ -32,7 +32,7 @@ pub fn settings(swarm: &Labels) -> Option<MetricsItem> {
 ///
 /// # Errors
 /// The address is invalid. The message tells the user why.
-pub fn listen(text: &str) -> Result<SocketAddr, String> {
+pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     let port = text.trim_start_matches(':').parse::<u16>().ok();
     let any = port.map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
     let address = any.or_else(|| text.parse().ok()).ok_or_else(|| {
@@ -55,7 +55,7 @@ pub fn listen(text: &str) -> Result<SocketAddr, String> {
 ///
 /// # Errors
 /// The list is invalid. The message tells the user why.
-pub fn allowed(text: &str) -> Result<Vec<Address>, String> {
+pub fn parse_allowed(text: &str) -> Result<Vec<Address>, String> {
     let networks = allow::parse(text)?;
     if networks.is_empty() {
         let everybody = [
@@ -71,7 +71,7 @@ pub fn allowed(text: &str) -> Result<Vec<Address>, String> {
 }
 
 /// Finds a service that publishes this TCP port. Clients would reach that service instead of the metrics.
-pub fn publisher(state: &ClusterState, port: u16) -> Option<&str> {
+pub fn service_publishing(state: &ClusterState, port: u16) -> Option<&str> {
     let mut services = state.services.values();
     let publishes = |service: &&std::sync::Arc<Service>| {
         let mut ports = service.ports.iter();
@@ -93,28 +93,35 @@ mod tests {
 
     #[test]
     fn an_address_of_one_node_is_refused() {
-        assert_eq!(listen("9100").unwrap().to_string(), "0.0.0.0:9100");
-        assert_eq!(listen("[::]:7946").unwrap().to_string(), "[::]:7946");
-        assert!(listen("192.0.2.1:7946").unwrap_err().contains("belongs to one"));
-        assert!(listen("7946/tcp").unwrap_err().contains("'7946/tcp'"));
-        assert!(listen("0").is_err());
+        assert_eq!(parse_listen("9100").unwrap().to_string(), "0.0.0.0:9100");
+        assert_eq!(parse_listen("[::]:7946").unwrap().to_string(), "[::]:7946");
+        assert!(
+            parse_listen("192.0.2.1:7946")
+                .unwrap_err()
+                .contains("belongs to one")
+        );
+        assert!(parse_listen("7946/tcp").unwrap_err().contains("'7946/tcp'"));
+        assert!(parse_listen("0").is_err());
     }
 
     #[test]
     fn nobody_is_let_in_by_mistake() {
         assert_eq!(settings(&labels(&[])), None);
-        let item = settings(&labels(&[(LISTEN, "0.0.0.0:7946")])).unwrap();
-        let lets_in = |item: &MetricsItem, ip: &str| {
+        let item = settings(&labels(&[(LISTEN_LABEL, "0.0.0.0:7946")])).unwrap();
+        let lets_in = |item: &MetricsAssignment, ip: &str| {
             let ip: IpAddr = ip.parse().unwrap();
             item.allowed.iter().any(|network| network.net().contains(&ip))
         };
         assert!(lets_in(&item, "192.168.1.9") && lets_in(&item, "fd00::1"));
         assert!(!lets_in(&item, "203.0.113.5") && !lets_in(&item, "2001:db8::1"));
         assert_eq!(
-            settings(&labels(&[(LISTEN, "0.0.0.0:7946"), (ALLOW, "friends")])),
+            settings(&labels(&[
+                (LISTEN_LABEL, "0.0.0.0:7946"),
+                (ALLOW_LABEL, "friends")
+            ])),
             None
         );
-        let all = settings(&labels(&[(LISTEN, "0.0.0.0:7946"), (ALLOW, "all")])).unwrap();
+        let all = settings(&labels(&[(LISTEN_LABEL, "0.0.0.0:7946"), (ALLOW_LABEL, "all")])).unwrap();
         assert!(lets_in(&all, "203.0.113.5") && lets_in(&all, "2001:db8::1"));
     }
 }

@@ -7,7 +7,7 @@ use skep_model::*;
 use crate::state::ClusterState;
 
 /// A node that never opened a session is removed this long after it was marked down.
-pub const PATIENCE: Nanos = 3600 * 1_000_000_000;
+pub const FIRST_SESSION_TIMEOUT: Nanos = 3600 * 1_000_000_000;
 
 /// The ids of the nodes to remove. Excludes the Raft `members`, and migrated nodes that still wait for their host (`awaited.rs`).
 ///
@@ -19,13 +19,13 @@ pub fn overdue<'a>(
     members: &'a BTreeSet<u64>,
     now: Timestamp,
 ) -> impl Iterator<Item = &'a str> {
-    let never_came =
+    let never_connected =
         |node: &Node| !node.had_session && node.state() == NodeState::Down && node.down_since != 0;
     let nodes = state.nodes.values().filter(move |node| {
-        never_came(node)
-            && node.awaited_as.is_none()
+        never_connected(node)
+            && node.imported_role.is_none()
             && !members.contains(&node.raft_id)
-            && now - node.down_since >= PATIENCE
+            && now - node.down_since >= FIRST_SESSION_TIMEOUT
     });
     nodes.map(|node| node.id.as_str())
 }

@@ -1,14 +1,14 @@
 //! Builds the warning that users see after `docker swarm init --force-new-cluster`: "this swarm was made anew from the data of one
 //! manager". The warning gives the age of that data. `control/src/api/swarm.rs` decides how long `docker info` shows the warning.
 
-use skep_model::{Meta, Restored, Timestamp};
+use skep_model::{Meta, RestoreInfo, Timestamp};
 
 use crate::state::ClusterState;
 
 const MINUTE: Timestamp = 60_000_000_000;
 
 /// The time of the latest change to any record, or 0 for an empty state.
-pub fn newest(state: &ClusterState) -> Timestamp {
+pub fn last_modified(state: &ClusterState) -> Timestamp {
     let payloads = state.secrets.values().chain(state.configs.values());
     let all = [
         latest(state.cluster.iter().map(|record| &record.meta)),
@@ -22,8 +22,8 @@ pub fn newest(state: &ClusterState) -> Timestamp {
 }
 
 /// Warns users that the swarm was restored from one manager's data, and says how old that data was.
-pub fn restored_text(restored: &Restored) -> String {
-    let minutes = restored.at.saturating_sub(restored.newest).max(0) / MINUTE;
+pub fn restore_warning(restored: &RestoreInfo) -> String {
+    let minutes = restored.at.saturating_sub(restored.last_change_at).max(0) / MINUTE;
     let age = match (minutes / 60 / 24, minutes / 60 % 24, minutes % 60) {
         (0, 0, minutes) => format!("{minutes} min"),
         (0, hours, minutes) => format!("{hours} h {minutes} min"),
@@ -46,9 +46,9 @@ mod tests {
     #[test]
     fn the_age_of_what_was_restored_is_told_in_two_units() {
         let text = |minutes: i64| {
-            restored_text(&Restored {
+            restore_warning(&RestoreInfo {
                 at: minutes * MINUTE,
-                newest: 0,
+                last_change_at: 0,
             })
         };
         for (minutes, age) in [(0, "0 min"), (61, "1 h 1 min"), (1500, "1 d 1 h")] {

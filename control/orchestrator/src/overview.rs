@@ -7,7 +7,7 @@ use serde::Serialize;
 use skep_model::api::status::{Count, Overview};
 use skep_model::{Node, NodeState, RestartCondition, Service, ServiceMode, Task, TaskState};
 
-use crate::state::{By, ClusterState, is_completed, is_job, is_wanted, takes_place};
+use crate::state::{By, ClusterState, is_completed, is_job, is_wanted, occupies_slot};
 
 /// The task counts that `docker service ls` shows in the column REPLICAS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -19,8 +19,8 @@ pub struct ServiceStatus {
 }
 
 impl ServiceStatus {
-    /// The counts of [`Counted::of`]. Reads no tasks for a replicated service, because most tasks are history.
-    pub fn of(state: &ClusterState, service: &Service) -> ServiceStatus {
+    /// The counts of [`ServiceTasks::of`]. Reads no tasks for a replicated service, because most tasks are history.
+    pub fn new(state: &ClusterState, service: &Service) -> ServiceStatus {
         match &service.spec.mode {
             Some(ServiceMode::Replicated(mode)) if service.cron.is_none() && service.job.is_none() => {
                 ServiceStatus {
@@ -29,28 +29,28 @@ impl ServiceStatus {
                     completed_tasks: 0,
                 }
             }
-            _ => Counted::of(state, service).status,
+            _ => ServiceTasks::from_state(state, service).status,
         }
     }
 }
 
 /// A service with its tasks and their counts.
-pub struct Counted<'a> {
+pub struct ServiceTasks<'a> {
     pub service: &'a Service,
     pub tasks: Vec<&'a Task>,
     pub status: ServiceStatus,
 }
 
-impl<'a> Counted<'a> {
+impl<'a> ServiceTasks<'a> {
     /// Counts the tasks of one service.
-    pub fn of(state: &'a ClusterState, service: &'a Service) -> Counted<'a> {
+    pub fn from_state(state: &'a ClusterState, service: &'a Service) -> ServiceTasks<'a> {
         let tasks = state.tasks.by(By::Service, &service.id);
-        Counted::new(service, tasks.map(|task| &**task).collect())
+        ServiceTasks::new(service, tasks.map(|task| &**task).collect())
     }
 
     /// Counts tasks like swarmkit (manager/controlapi/service.go `ListServiceStatuses`). For a job, only the current iteration counts.
     /// A task counts as running only while it is wanted, because a task on a dead node keeps the state RUNNING forever.
-    fn new(service: &'a Service, tasks: Vec<&'a Task>) -> Counted<'a> {
+    fn new(service: &'a Service, tasks: Vec<&'a Task>) -> ServiceTasks<'a> {
         let iteration = service.job.map(|job| job.iteration);
         let present = tasks.iter().filter(|task| task.job_iteration == iteration);
         let count = |counts: fn(&Task) -> bool| present.clone().filter(|task| counts(task)).count() as u64;
@@ -60,12 +60,12 @@ impl<'a> Counted<'a> {
                 Some(ServiceMode::Replicated(mode)) if service.cron.is_none() => mode.replicas.unwrap_or(1),
                 Some(ServiceMode::ReplicatedJob(job)) => job.max_concurrent,
                 // For global and scheduled services, count the wanted tasks. A scheduled service wants tasks only during a run.
-                Some(_) => count(takes_place),
+                Some(_) => count(occupies_slot),
                 None => 1,
             },
             completed_tasks: count(is_completed),
         };
-        Counted {
+        ServiceTasks {
             service,
             tasks,
             status,
@@ -73,7 +73,7 @@ impl<'a> Counted<'a> {
     }
 
     /// Whether the service's tasks should run all the time. False for jobs and scheduled services.
-    pub fn runs_always(&self) -> bool {
+    pub fn is_long_running(&self) -> bool {
         !is_job(&self.service.spec) && self.service.cron.is_none()
     }
 
@@ -103,11 +103,11 @@ impl<'a> Counted<'a> {
 }
 
 /// Counts the tasks of all services.
-pub fn services(state: &ClusterState) -> Vec<Counted<'_>> {
+pub fn services(state: &ClusterState) -> Vec<ServiceTasks<'_>> {
     state
         .services
         .values()
-        .map(|service| Counted::of(state, service))
+        .map(|service| ServiceTasks::from_state(state, service))
         .collect()
 }
 
@@ -122,23 +122,23 @@ pub fn managers(state: &ClusterState) -> impl Iterator<Item = &Node> {
 }
 
 /// Counts the managers, and also returns the size of a quorum. `reachable` holds the Raft ids of the managers that respond.
-pub fn quorum(state: &ClusterState, answering: &BTreeSet<u64>) -> (Count, u64) {
-    let count = Count::of(managers(state), |node| answering.contains(&node.raft_id));
+pub fn quorum(state: &ClusterState, reachable: &BTreeSet<u64>) -> (Count, u64) {
+    let count = Count::tally(managers(state), |node| reachable.contains(&node.raft_id));
     (count, count.all / 2 + 1)
 }
 
 /// Counts nodes, managers, services and tasks. `reachable` holds the Raft ids of the managers that respond.
-pub fn overview(state: &ClusterState, answering: &BTreeSet<u64>) -> Overview {
-    let steady = services(state).into_iter().filter(Counted::runs_always);
-    let count = |counted: Counted| Count {
+pub fn overview(state: &ClusterState, reachable: &BTreeSet<u64>) -> Overview {
+    let steady = services(state).into_iter().filter(ServiceTasks::is_long_running);
+    let count = |counted: ServiceTasks| Count {
         good: counted.status.running_tasks,
         all: counted.expected_tasks(),
     };
     let counts: Vec<Count> = steady.map(count).collect();
     Overview {
-        nodes: Count::of(members(state), |node| node.state() == NodeState::Ready),
-        managers: quorum(state, answering).0,
-        services: Count::of(&counts, |count| count.good >= count.all),
+        nodes: Count::tally(members(state), |node| node.state() == NodeState::Ready),
+        managers: quorum(state, reachable).0,
+        services: Count::tally(&counts, |count| count.good >= count.all),
         tasks: Count {
             good: counts.iter().map(|count| count.good).sum(),
             all: counts.iter().map(|count| count.all).sum(),

@@ -8,7 +8,7 @@ use skep_model::*;
 use crate::refusal::invalid;
 use crate::state::ClusterState;
 
-const MAX_NAME: usize = 64;
+const MAX_NAME_LEN: usize = 64;
 
 /// A secret or config must be smaller than this many bytes (swarmkit api/validation/secrets.go, manager/controlapi/config.go).
 fn size_limit(kind: PayloadKind) -> usize {
@@ -19,21 +19,21 @@ fn size_limit(kind: PayloadKind) -> usize {
 }
 
 /// Checks the name and size of a secret or config. Does not check templates: a task reports template errors when it uses the data.
-pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Refused> {
+pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Rejection> {
     let name = spec.name.as_bytes();
     let (Some(first), Some(last)) = (name.first(), name.last()) else {
         return Err(invalid("name must be provided"));
     };
     let inner = |b: &u8| b.is_ascii_alphanumeric() || b"-_.".contains(b);
     let is_name = first.is_ascii_alphanumeric() && last.is_ascii_alphanumeric() && name.iter().all(inner);
-    if name.len() > MAX_NAME || !is_name {
+    if name.len() > MAX_NAME_LEN || !is_name {
         return Err(invalid(
             "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]",
         ));
     }
     let limit = size_limit(kind);
     if spec.data.is_empty() || spec.data.len() >= limit {
-        let kind = kind.word();
+        let kind = kind.as_str();
         return Err(invalid(format!(
             "{kind} data must be larger than 0 and less than {limit} bytes"
         )));
@@ -43,25 +43,25 @@ pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Refused> 
 
 /// Checks that each reference to a secret or config is complete and has its own target file (swarmkit manager/controlapi/service.go
 /// `validateSecretRefsSpec`).
-pub fn check_targets(spec: &ContainerSpec) -> Result<(), Refused> {
+pub fn check_targets(spec: &ContainerSpec) -> Result<(), Rejection> {
     let mut targets: BTreeMap<(PayloadKind, &str), &str> = BTreeMap::new();
     for (kind, reference) in references(spec) {
-        let word = kind.word();
+        let kind_name = kind.as_str();
         if reference.id.is_empty() || reference.name.is_empty() {
-            return Err(invalid(format!("malformed {word} reference")));
+            return Err(invalid(format!("malformed {kind_name} reference")));
         }
         let Some(file) = &reference.file else {
-            let text = format!("malformed {word} reference, no target provided");
+            let text = format!("malformed {kind_name} reference, no target provided");
             return Err(invalid(text));
         };
         if file.name.is_empty() {
             return Err(invalid(format!(
-                "malformed file {word} reference, invalid target file name provided"
+                "malformed file {kind_name} reference, invalid target file name provided"
             )));
         }
         if let Some(other) = targets.insert((kind, &file.name), &reference.name) {
             return Err(invalid(format!(
-                "{word} references '{other}' and '{}' have a conflicting target: '{}'",
+                "{kind_name} references '{other}' and '{}' have a conflicting target: '{}'",
                 reference.name, file.name
             )));
         }
@@ -76,7 +76,7 @@ pub fn references(spec: &ContainerSpec) -> impl Iterator<Item = (PayloadKind, &P
 
 /// Checks that each referenced secret and config exists and has the expected name (swarmkit manager/controlapi/service.go
 /// `checkSecretExistence`).
-pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<(), Refused> {
+pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<(), Rejection> {
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
         let is_there = |r: &PayloadReference| {
             let found = state.payloads(kind).get(&r.id);
@@ -88,7 +88,7 @@ pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<()
             .collect();
         if !missing.is_empty() {
             let many = if missing.len() == 1 { "" } else { "s" };
-            let text = format!("{}{many} not found: {}", kind.word(), missing.join(", "));
+            let text = format!("{}{many} not found: {}", kind.as_str(), missing.join(", "));
             return Err(invalid(text));
         }
     }
@@ -96,11 +96,11 @@ pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<()
 }
 
 /// The secrets and configs that a node needs for a task. Leaves out any that were removed after the task was created.
-pub fn items(state: &ClusterState, task: &Task) -> impl Iterator<Item = PayloadItem> {
+pub fn assignments(state: &ClusterState, task: &Task) -> impl Iterator<Item = PayloadAssignment> {
     references(&task.spec.container).filter_map(|(kind, reference)| {
         let payload = state.payloads(kind).get(&reference.id)?;
         let templating = payload.spec.templating.as_ref();
-        Some(PayloadItem {
+        Some(PayloadAssignment {
             kind: kind as i32,
             id: payload.id.clone(),
             data: payload.spec.data.clone(),

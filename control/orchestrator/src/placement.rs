@@ -31,9 +31,10 @@ pub fn is_rebalanced(service: &Service) -> bool {
 
 /// Whether the service's tasks must stay on the nodes that hold their local volumes.
 pub fn stays_with_data(service: &Service) -> bool {
-    let is_asked = labels::flag(&service.spec.labels, AFFINITY_LABEL) != Some(false);
-    is_asked
-        && (has_local_data(&service.spec.task) || bind_mounts::named(&service.spec.labels).next().is_some())
+    let has_affinity = labels::flag(&service.spec.labels, AFFINITY_LABEL) != Some(false);
+    has_affinity
+        && (has_local_data(&service.spec.task)
+            || bind_mounts::from_labels(&service.spec.labels).next().is_some())
 }
 
 /// Whether the task mounts a named volume of the local driver. That volume's data exists on only one node. A volume with driver

@@ -3,7 +3,7 @@
 //!
 //! A plan is only data. The leader proposes its steps, and plans again until no step is left.
 //!
-//! A round is level-triggered: it reads the state, not the changes. [`Rest`] only lets a round skip idle services.
+//! A round is level-triggered: it reads the state, not the changes. [`SkipCache`] only lets a round skip idle services.
 
 mod enforce;
 mod gateway;
@@ -24,14 +24,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::*;
 
 use super::state::*;
-use crate::address::AddressBook;
-use crate::failures::FailureMemory;
-use rest::News;
-pub use rest::Rest;
+use crate::address::AddressAllocator;
+use crate::failures::FailureTracker;
+use rest::DirtyServices;
+pub use rest::SkipCache;
 pub use round::Plan;
-use round::{MAX_ROUND, Round, Services, Slots};
+use round::{MAX_STEPS_PER_ROUND, Round, Services, Slots};
 
-/// Plans one round. The plan creates, updates, schedules and deletes tasks, and ranks the nodes for each floating IP. `new_id` generates object ids. `skip_cache` says which services can be skipped. `Rest::default()` skips no service.
+/// Plans one round. The plan creates, updates, schedules and deletes tasks, and ranks the nodes for each floating IP. `new_id` generates object ids. `skip_cache` says which services can be skipped. `SkipCache::default()` skips no service.
 ///
 /// `state` must hold everything that was committed before this leader's term. Otherwise the plan could repeat an earlier leader's
 /// decisions. (Even then, `apply` never lets a slot have two wanted tasks.)
@@ -39,11 +39,11 @@ pub fn plan(
     state: &ClusterState,
     now: Timestamp,
     new_id: &mut dyn FnMut() -> String,
-    failures: &FailureMemory,
-    rest: &Rest,
+    failures: &FailureTracker,
+    skip_cache: &SkipCache,
 ) -> Plan {
-    let news = rest.news(state, now);
-    let (services, waiting) = read(state, &news);
+    let dirty = skip_cache.dirty_services(state, now);
+    let (services, waiting) = collect_tasks(state, &dirty);
     let mut round = Round {
         state,
         now,
@@ -56,49 +56,49 @@ pub fn plan(
         service_id: "",
         job_iteration: None,
     };
-    for (service_id, at) in rest.waking(&news) {
+    for (service_id, at) in skip_cache.pending_wakeups(&dirty) {
         round.service_id = service_id;
         round.wake_at(at);
     }
     for (service_id, slots) in &services.0 {
         round.service_id = service_id;
         match state.services.get(*service_id) {
-            Some(service) => orchestrate::service(&mut round, service, slots),
+            Some(service) => orchestrate::reconcile(&mut round, service, slots),
             None => orchestrate::remove_all(&mut round, slots),
         }
     }
-    let without_tasks = news
+    let without_tasks = dirty
         .services(state)
         .into_iter()
         .filter(|s| !services.0.contains_key(s.id.as_str()));
     for service in without_tasks {
         round.service_id = &service.id;
-        orchestrate::service(&mut round, service, &Slots::new());
+        orchestrate::reconcile(&mut round, service, &Slots::new());
     }
     moves::advance(&mut round);
     restart::start_waiting(&mut round, &services);
     enforce::enforce(
         &mut round,
         &services,
-        news.is_everywhere() || rest.have_nodes_changed(state),
+        dirty.is_all() || skip_cache.have_nodes_changed(state),
     );
-    rebalance::rebalance(&mut round, &services, failures, &rest.loads);
+    rebalance::rebalance(&mut round, &services, failures, &skip_cache.loads);
     round.service_id = "";
     gateway::connect(&mut round);
     allocate(&mut round, &waiting);
-    schedule::schedule(&mut round, &waiting, failures, &rest.loads);
+    schedule::schedule(&mut round, &waiting, failures, &skip_cache.loads);
     reap::reap(&mut round, &services);
-    round.plan.steps.truncate(MAX_ROUND);
+    round.plan.steps.truncate(MAX_STEPS_PER_ROUND);
     round.plan
 }
 
 /// Returns the tasks of the `dirty` services, which need planning. Also returns every task that is waiting for an address or a node.
-fn read<'a>(state: &'a ClusterState, news: &News<'a>) -> (Services<'a>, Vec<&'a Task>) {
+fn collect_tasks<'a>(state: &'a ClusterState, dirty: &DirtyServices<'a>) -> (Services<'a>, Vec<&'a Task>) {
     let mut services: BTreeMap<&str, Slots> = BTreeMap::new();
     let waiting = state.tasks.marked(By::Waiting).map(|task| &**task).collect();
-    for task in news.tasks(state) {
+    for task in dirty.tasks(state) {
         let slots = services.entry(&task.service_id).or_default();
-        slots.entry(place_of(task)).or_default().push(task);
+        slots.entry(slot_key_of(task)).or_default().push(task);
     }
     for slot in services.values_mut().flat_map(|slots| slots.values_mut()) {
         slot.sort_by_key(|t| (t.meta.created_at, &t.id));
@@ -116,7 +116,7 @@ fn allocate(round: &mut Round, waiting: &[&Task]) {
     if waiting.is_empty() {
         return;
     }
-    let mut book = AddressBook::new(round.state, round.now);
+    let mut book = AddressAllocator::new(round.state, round.now);
     for task in waiting {
         let networks: Option<Vec<&Network>> = task
             .networks
@@ -124,21 +124,21 @@ fn allocate(round: &mut Round, waiting: &[&Task]) {
             .map(|n| round.state.networks.get(&n.network_id).map(|n| &**n))
             .collect();
         let Some(networks) = networks else { continue };
-        if book.has_room(networks.iter().copied()) {
+        if book.has_free_addresses(networks.iter().copied()) {
             for network in networks {
-                book.take(network);
+                book.allocate(network);
             }
-            round.step(TaskAction::Allocate(task.id.clone()));
+            round.add_step(TaskAction::Allocate(task.id.clone()));
         }
     }
-    let rested = round
+    let quarantine = round
         .state
-        .resting
+        .quarantined
         .values()
-        .filter(|rested| rested.is_held() && rested.until > round.now)
-        .map(|rested| rested.until)
+        .filter(|quarantine| quarantine.is_held() && quarantine.until > round.now)
+        .map(|quarantine| quarantine.until)
         .min();
-    if let Some(until) = rested {
+    if let Some(until) = quarantine {
         round.wake_at(until);
     }
 }

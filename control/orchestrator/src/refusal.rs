@@ -1,35 +1,35 @@
 //! Builds the errors with which validation and `apply` refuse a change. The API maps each error's [`Code`] to an HTTP status.
 
-use skep_model::{Code, Refused};
+use skep_model::{Code, Rejection};
 
-pub fn refuse(code: Code, message: impl Into<String>) -> Refused {
-    Refused {
+pub fn refuse(code: Code, message: impl Into<String>) -> Rejection {
+    Rejection {
         code: code as i32,
         message: message.into(),
     }
 }
 
-pub fn invalid(message: impl Into<String>) -> Refused {
+pub fn invalid(message: impl Into<String>) -> Rejection {
     refuse(Code::InvalidArgument, message)
 }
 
 /// The request is valid, but the swarm's current state does not allow it.
-pub fn blocked(message: impl Into<String>) -> Refused {
+pub fn failed_precondition(message: impl Into<String>) -> Rejection {
     refuse(Code::FailedPrecondition, message)
 }
 
-pub fn not_found(kind: &str, name: &str) -> Refused {
+pub fn not_found(kind: &str, name: &str) -> Rejection {
     refuse(Code::NotFound, format!("{kind} {name} not found"))
 }
 
-pub fn exists(kind: &str, name: &str) -> Refused {
+pub fn name_conflict(kind: &str, name: &str) -> Rejection {
     refuse(
         Code::AlreadyExists,
         format!("name conflicts with an existing object: {kind} {name} already exists"),
     )
 }
 
-/// Like [`exists`], for the objects for which Swarm uses a shorter message.
-pub fn duplicate(kind: &str, name: &str) -> Refused {
+/// Like [`name_conflict`], for the objects for which Swarm uses a shorter message.
+pub fn duplicate(kind: &str, name: &str) -> Rejection {
     refuse(Code::AlreadyExists, format!("{kind} {name} already exists"))
 }

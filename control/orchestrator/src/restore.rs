@@ -39,13 +39,13 @@ pub fn take_over(
     let change = Change::ForceNewCluster(ForceNewCluster {
         node_id: backup.node_id.clone(),
         manager_address: host.manager_address.clone(),
-        seen_key,
-        after: 0,
+        commit_proof_key: seen_key,
+        after_generation: 0,
     });
     let command = Command {
         now,
         change: Some(change),
-        ticket: None,
+        request_id: None,
     };
     // `apply` refuses this command only if the swarm or the node is missing. The next statement checks for both cases.
     state.apply(state.index + INDEX_GAP, &command);
@@ -59,7 +59,7 @@ pub fn take_over(
         cluster.next_level_since = now;
     }
     // A swarm that was migrated from Docker Swarm has never run on Skep, so it needs no warning about the age of its data.
-    if node.awaited_as.take().is_some() {
+    if node.imported_role.take().is_some() {
         cluster.restored = None;
     }
     // Give the node a new Raft id, so that the lost host's certificate no longer counts as a manager certificate.
@@ -71,12 +71,12 @@ pub fn take_over(
     node.address.clone_from(&host.address);
     node.data_path_address.clone_from(&host.data_path_address);
     node.description = Some(host.description.clone());
-    node.newest_level = host.newest_level;
-    (node.key, node.former_key) = (key, Vec::new());
+    node.max_level = host.newest_level;
+    (node.key, node.previous_key) = (key, Vec::new());
     node.trust_digest = root::digest(&root::trusted(cluster));
     node.issuer_digest = root::digest(root::signing(cluster));
     // The host has not reported yet whether it can take tasks.
     (node.state, node.down_since) = (NodeState::Unknown as i32, 0);
-    (node.message, node.is_cut_off, node.clock_ahead_s) = (String::new(), false, 0);
+    (node.message, node.is_isolated, node.clock_ahead_s) = (String::new(), false, 0);
     Ok(state)
 }

@@ -27,7 +27,7 @@ pub fn config(service: &Service) -> UpdateConfig {
     } else {
         service.spec.update
     };
-    config.unwrap_or_else(UpdateConfig::standard)
+    config.unwrap_or_else(UpdateConfig::swarm_default)
 }
 
 /// How long a new task is monitored. If the task ends within this time, the update counts it as failed.
@@ -65,6 +65,6 @@ pub fn drain_for_move(spec: &ServiceSpec) -> Nanos {
 pub fn runs_when_listening(spec: &ServiceSpec) -> bool {
     let start_first = spec.update.is_some_and(|u| u.order() == UpdateOrder::StartFirst);
     let mut published = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
-    let is_asked = published.any(|port| port.protocol() == Protocol::Tcp);
-    (start_first || is_asked) && spec.task.container.healthcheck.is_none()
+    let publishes_tcp = published.any(|port| port.protocol() == Protocol::Tcp);
+    (start_first || publishes_tcp) && spec.task.container.healthcheck.is_none()
 }

@@ -38,25 +38,25 @@ impl<K, V> SharedMap<K, V> {
     pub fn iter(&self) -> Iter<'_, K, V> {
         Iter {
             links: self.root.as_slice(),
-            above: Vec::new(),
+            stack: Vec::new(),
         }
     }
 
-    pub fn keys(&self) -> Halves<'_, K, V, K> {
+    pub fn keys(&self) -> Projection<'_, K, V, K> {
         self.iter().map(|(key, _)| key)
     }
 
-    pub fn values(&self) -> Halves<'_, K, V, V> {
+    pub fn values(&self) -> Projection<'_, K, V, V> {
         self.iter().map(|(_, value)| value)
     }
 
     /// The entries from the first key for which `is_before` is false. `is_before` must be false for all later keys too.
-    pub fn after(&self, is_before: impl Fn(&K) -> bool) -> Iter<'_, K, V> {
+    pub fn iter_from(&self, is_before: impl Fn(&K) -> bool) -> Iter<'_, K, V> {
         self.seek(|link| is_before(link.last_entry().0))
     }
 
-    /// The entries from the first key whose prefix is at least `prefix`. Faster than [`Self::after`], because no key is read.
-    pub fn at_least(&self, prefix: Prefix) -> Iter<'_, K, V> {
+    /// The entries from the first key whose prefix is at least `prefix`. Faster than [`Self::iter_from`], because no key is read.
+    pub fn iter_from_prefix(&self, prefix: Prefix) -> Iter<'_, K, V> {
         self.seek(|link| link.last < prefix)
     }
 
@@ -130,7 +130,7 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
             last: key.prefix(),
             node: Arc::new(Node::Entry(key, value)),
         };
-        let old = self.change(|top| tree::insert(top, entry));
+        let old = self.modify_root(|top| tree::insert(top, entry));
         self.len += usize::from(old.is_none());
         old.map(|old| old.last_entry().1.clone())
     }
@@ -141,19 +141,19 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
     {
         self.get(key)?;
         self.len -= 1;
-        let old = self.change(|top| tree::remove(top, key.prefix(), key));
+        let old = self.modify_root(|top| tree::remove(top, key.prefix(), key));
         Some(old.last_entry().1.clone())
     }
 
     /// Runs `change` on a list that holds the root. Then adds or removes levels, so that the root has at least two children or is a single entry.
-    fn change<T>(&mut self, change: impl FnOnce(&mut Vec<Link<K, V>>) -> T) -> T {
+    fn modify_root<T>(&mut self, change: impl FnOnce(&mut Vec<Link<K, V>>) -> T) -> T {
         let mut top = Vec::from_iter(self.root.take());
         let result = change(&mut top);
         self.root = match top.len() {
             0 | 1 => top.pop(),
             _ => Some(Link::branch(top)),
         };
-        while let Some([only]) = self.root.as_ref().map(Link::below) {
+        while let Some([only]) = self.root.as_ref().map(Link::children) {
             self.root = Some(only.clone());
         }
         result
@@ -211,20 +211,20 @@ impl<K: Ord, T> SharedMap<K, Arc<T>> {
 }
 
 /// An iterator over the keys or the values. An `impl Iterator` would keep the map borrowed until the end of its scope.
-pub type Halves<'a, K, V, T> = std::iter::Map<Iter<'a, K, V>, fn((&'a K, &'a V)) -> &'a T>;
+pub type Projection<'a, K, V, T> = std::iter::Map<Iter<'a, K, V>, fn((&'a K, &'a V)) -> &'a T>;
 
 pub struct Iter<'a, K, V> {
     /// The links that are left in the current branch.
     links: &'a [Link<K, V>],
     /// The remaining links of the ancestor branches. No element is empty.
-    above: Vec<&'a [Link<K, V>]>,
+    stack: Vec<&'a [Link<K, V>]>,
 }
 
 impl<'a, K, V> Iter<'a, K, V> {
     /// The next link, which is then the first of `links`. `None` at the end of the map.
     fn front(&mut self) -> Option<&'a Link<K, V>> {
         if self.links.is_empty() {
-            self.links = self.above.pop()?;
+            self.links = self.stack.pop()?;
         }
         self.links.first()
     }
@@ -234,14 +234,14 @@ impl<'a, K, V> Iter<'a, K, V> {
         let Some((first, rest)) = self
             .links
             .split_first()
-            .filter(|(first, _)| !first.below().is_empty())
+            .filter(|(first, _)| !first.children().is_empty())
         else {
             return false;
         };
         if !rest.is_empty() {
-            self.above.push(rest);
+            self.stack.push(rest);
         }
-        self.links = first.below();
+        self.links = first.children();
         true
     }
 }
@@ -270,7 +270,7 @@ impl<K, V> Clone for Iter<'_, K, V> {
     fn clone(&self) -> Self {
         Iter {
             links: self.links,
-            above: self.above.clone(),
+            stack: self.stack.clone(),
         }
     }
 }

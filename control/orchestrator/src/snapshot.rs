@@ -10,12 +10,12 @@ use prost::Message;
 use skep_model::*;
 
 use crate::answers::ProposerRecord;
-use crate::state::{ClusterState, Rested, Taken};
+use crate::state::{ClusterState, Quarantine, SubnetCache};
 
 /// The version of the snapshot format. Raise it if older versions of Skep would misread a new snapshot.
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 /// The tag of `Snapshot::tasks`.
-const TASKS: u32 = 6;
+const TASKS_TAG: u32 = 6;
 
 #[derive(Clone, PartialEq, Message)]
 struct Snapshot {
@@ -42,7 +42,7 @@ struct Snapshot {
     #[prost(uint32, tag = "11")]
     last_vni: u32,
     #[prost(message, repeated, tag = "12")]
-    resting: Vec<Resting>,
+    quarantined: Vec<QuarantineRecord>,
     #[prost(message, repeated, tag = "13")]
     ingress_addresses: Vec<IngressAddress>,
     #[prost(uint32, tag = "14")]
@@ -52,7 +52,7 @@ struct Snapshot {
     #[prost(message, repeated, tag = "16")]
     configs: Vec<Payload>,
     #[prost(message, repeated, tag = "17")]
-    answers: Vec<ProposerRecord>,
+    responses: Vec<ProposerRecord>,
     #[prost(message, repeated, tag = "30")]
     volume_moves: Vec<VolumeMove>,
     #[prost(message, optional, tag = "32")]
@@ -72,7 +72,7 @@ struct Snapshot {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Resting {
+struct QuarantineRecord {
     #[prost(string, tag = "1")]
     network_id: String,
     /// An address, or the subnet of a removed network.
@@ -88,23 +88,23 @@ struct Resting {
 pub enum SnapshotError {
     #[error("snapshot does not decode")]
     Decode(#[from] prost::DecodeError),
-    #[error("snapshot has format {0}, this version reads format {FORMAT}")]
+    #[error("snapshot has format {0}, this version reads format {FORMAT_VERSION}")]
     Format(u32),
 }
 
 /// Encodes the state. Records are ordered by id, so equal states give equal bytes.
 pub fn encode(state: &ClusterState) -> Vec<u8> {
-    let resting = state
-        .resting
+    let quarantined = state
+        .quarantined
         .iter()
-        .map(|((network_id, address), rested)| Resting {
+        .map(|((network_id, address), quarantine)| QuarantineRecord {
             network_id: network_id.clone(),
             address: (*address).into(),
-            until: rested.until,
-            held_on: rested.held_on.clone(),
+            until: quarantine.until,
+            held_on: quarantine.held_on.clone(),
         });
     let mut bytes = Snapshot {
-        format: FORMAT,
+        format: FORMAT_VERSION,
         index: state.index,
         cluster: state.cluster.as_deref().cloned(),
         nodes: records(&state.nodes),
@@ -114,7 +114,7 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
     .encode_to_vec();
     // The tasks are most of a large state, so they are not copied first. The fields stay in the order of their tags.
     for task in state.tasks.values() {
-        prost::encoding::message::encode(TASKS, &**task, &mut bytes);
+        prost::encoding::message::encode(TASKS_TAG, &**task, &mut bytes);
     }
     let rest = Snapshot {
         networks: records(&state.networks),
@@ -122,12 +122,12 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         last_node_index: state.last_node_index,
         last_raft_id: state.last_raft_id,
         last_vni: state.last_vni,
-        resting: resting.collect(),
+        quarantined: quarantined.collect(),
         ingress_addresses: records(&state.ingress_addresses),
         last_ingress_index: state.last_ingress_index,
         secrets: records(&state.secrets),
         configs: records(&state.configs),
-        answers: state.answers.records(),
+        responses: state.responses.records(),
         volume_moves: records(&state.volume_moves),
         volumes: records(&state.volumes),
         volume_scans: state.volume_scans.clone(),
@@ -148,7 +148,7 @@ fn records<'a, T: Clone + 'a>(by_id: impl IntoIterator<Item = (&'a String, &'a A
 
 pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
     let mut snapshot = Snapshot::decode(bytes)?;
-    if snapshot.format != FORMAT {
+    if snapshot.format != FORMAT_VERSION {
         return Err(SnapshotError::Format(snapshot.format));
     }
     share_specs(&mut snapshot.tasks);
@@ -163,24 +163,24 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
         last_node_index: snapshot.last_node_index,
         last_raft_id: snapshot.last_raft_id,
         last_vni: snapshot.last_vni,
-        resting: snapshot
-            .resting
+        quarantined: snapshot
+            .quarantined
             .into_iter()
             .map(|r| {
-                let rested = Rested {
+                let quarantine = Quarantine {
                     until: r.until,
                     held_on: r.held_on,
                 };
-                ((r.network_id, r.address.net()), rested)
+                ((r.network_id, r.address.net()), quarantine)
             })
             .collect(),
         ingress_addresses: by_id(snapshot.ingress_addresses, |a| &a.id),
         last_ingress_index: snapshot.last_ingress_index,
         secrets: by_id(snapshot.secrets, |s| &s.id),
         configs: by_id(snapshot.configs, |c| &c.id),
-        taken: Taken::default(),
-        answers: snapshot.answers.into_iter().collect(),
-        volume_moves: by_id(snapshot.volume_moves, |of| &of.id),
+        subnet_cache: SubnetCache::default(),
+        responses: snapshot.responses.into_iter().collect(),
+        volume_moves: by_id(snapshot.volume_moves, |volume_move| &volume_move.id),
         volumes: by_id(snapshot.volumes, |volume| &volume.id),
         volume_scans: snapshot.volume_scans,
         backup_repository: snapshot.backup_repository.map(Arc::new),

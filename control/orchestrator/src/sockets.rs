@@ -2,7 +2,7 @@
 //! container see the swarm. With the label `skep.docker-socket=engine`, it gets the Docker Engine's socket.
 
 /// The paths at which clients expect Docker's socket.
-const PLAIN: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
+const DEFAULT_PATHS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 /// If this label has the value `engine`, the container gets the Docker Engine's socket instead of Skep's socket.
 pub const LABEL: &str = "skep.docker-socket";
 
@@ -14,13 +14,13 @@ pub struct Sockets {
 
 impl Sockets {
     /// Returns the socket to mount instead of `source`. Returns `None` if `source` is not Docker's socket or is already the right one.
-    pub fn in_place_of(&self, source: &str, label: Option<&str>) -> Option<&str> {
+    pub fn replacement_for(&self, source: &str, label: Option<&str>) -> Option<&str> {
         let wanted = if label == Some("engine") {
             &self.engine
         } else {
             &self.skep
         };
-        (PLAIN.contains(&source) && !PLAIN.contains(&wanted.as_str())).then_some(wanted)
+        (DEFAULT_PATHS.contains(&source) && !DEFAULT_PATHS.contains(&wanted.as_str())).then_some(wanted)
     }
 }
 
@@ -36,15 +36,18 @@ mod tests {
         };
         let beside = sockets("/run/skep/docker.sock", "/var/run/docker.sock");
         assert_eq!(
-            beside.in_place_of("/run/docker.sock", None),
+            beside.replacement_for("/run/docker.sock", None),
             Some("/run/skep/docker.sock")
         );
-        assert_eq!(beside.in_place_of("/var/run/docker.sock", Some("engine")), None);
-        assert_eq!(beside.in_place_of("/srv", None), None);
-        let taken = sockets("/var/run/docker.sock", "/run/docker-engine/docker.sock");
-        assert_eq!(taken.in_place_of("/run/docker.sock", Some("skep")), None);
         assert_eq!(
-            taken.in_place_of("/var/run/docker.sock", Some("engine")),
+            beside.replacement_for("/var/run/docker.sock", Some("engine")),
+            None
+        );
+        assert_eq!(beside.replacement_for("/srv", None), None);
+        let taken = sockets("/var/run/docker.sock", "/run/docker-engine/docker.sock");
+        assert_eq!(taken.replacement_for("/run/docker.sock", Some("skep")), None);
+        assert_eq!(
+            taken.replacement_for("/var/run/docker.sock", Some("engine")),
             Some("/run/docker-engine/docker.sock")
         );
     }

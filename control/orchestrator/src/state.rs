@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::answers::Answers;
-pub use crate::resting::{LOST_REST, REST, Rested, RestingAddresses};
+use crate::answers::ResponseCache;
+pub use crate::resting::{LOST_QUARANTINE_PERIOD, QUARANTINE_PERIOD, Quarantine, QuarantinedAddresses};
 pub use crate::shared_map::Records;
 pub use crate::table::{By, Table};
-pub use crate::taken::Taken;
+pub use crate::taken::SubnetCache;
 use skep_model::*;
 
 /// The whole state of the swarm at one Raft index. Copies of the state share their memory, so the state is cheap to clone and publish
@@ -38,12 +38,12 @@ pub struct ClusterState {
     pub last_vni: u32,
     /// The last index that was assigned to an ingress address. It never decreases.
     pub last_ingress_index: u32,
-    /// Recently freed addresses, by network id. [`Rested`] says when each may be reused. Subnets of removed networks are listed here
+    /// Recently freed addresses, by network id. [`Quarantine`] says when each may be reused. Subnets of removed networks are listed here
     /// too, with an empty network id.
-    pub resting: RestingAddresses,
+    pub quarantined: QuarantinedAddresses,
     /// A cache, which may be out of date. Read it through `address::taken`.
-    pub taken: Taken,
-    pub answers: Answers,
+    pub subnet_cache: SubnetCache,
+    pub responses: ResponseCache,
     pub volume_moves: BTreeMap<String, Arc<VolumeMove>>,
     pub volumes: Table<VolumeRecord>,
     /// The nodes that have not reported their volumes yet, each with the Raft index of the request.
@@ -121,9 +121,9 @@ impl ClusterState {
         predefined_name(network_id).is_some() || network.is_some_and(|network| network.spec.is_node_local())
     }
 
-    pub(crate) fn rest(&mut self, network_id: &str, address: Address, rested: Rested) {
+    pub(crate) fn quarantine(&mut self, network_id: &str, address: Address, quarantine: Quarantine) {
         let key = (network_id.to_string(), address.ip().into());
-        self.resting.insert(key, rested);
+        self.quarantined.insert(key, quarantine);
     }
 }
 
@@ -182,23 +182,23 @@ pub fn node_name(node: &Node) -> &str {
 /// number. Tasks of global services have slot 0, and so does the first task of a replicated job.
 pub fn task_name(task: &Task) -> String {
     let slot = task.slot.to_string();
-    let place = if task.slot == 0 { &task.node_id } else { &slot };
-    format!("{}.{place}.{}", task.service.name, task.id)
+    let slot_or_node = if task.slot == 0 { &task.node_id } else { &slot };
+    format!("{}.{slot_or_node}.{}", task.service.name, task.id)
 }
 
 /// Identifies a task's slot within its service. A task's replacement has the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place<'a> {
+pub enum SlotKey<'a> {
     Slot(u64),
     /// The id of the node, for a task of a global service or global job.
     Node(&'a str),
 }
 
-pub fn place_of(task: &Task) -> Place<'_> {
+pub fn slot_key_of(task: &Task) -> SlotKey<'_> {
     if task.preassigned {
-        Place::Node(&task.node_id)
+        SlotKey::Node(&task.node_id)
     } else {
-        Place::Slot(task.slot)
+        SlotKey::Slot(task.slot)
     }
 }
 
@@ -218,13 +218,13 @@ pub fn is_completed(task: &Task) -> bool {
 }
 
 /// Whether the task occupies its slot, so that no other task may be created there. In a global service, the task occupies its node.
-pub fn takes_place(task: &Task) -> bool {
+pub fn occupies_slot(task: &Task) -> bool {
     is_wanted(task) && !is_completed(task)
 }
 
 /// Whether the task has ended, which means that its observed state is past RUNNING.
 pub fn has_ended(task: &Task) -> bool {
-    observed(task) > TaskState::Running as i32
+    observed_state(task) > TaskState::Running as i32
 }
 
 /// Whether the constraint enforcer has rejected the task, but the task's node has not stopped it yet.
@@ -233,7 +233,7 @@ pub fn is_evicted(task: &Task) -> bool {
 }
 
 /// The task's real state on its node. This differs from `status.state` for an evicted task, which shows REJECTED while it still runs.
-pub fn observed(task: &Task) -> i32 {
+pub fn observed_state(task: &Task) -> i32 {
     if is_evicted(task) {
         task.evicted_from
     } else {
@@ -250,11 +250,11 @@ pub fn holds_addresses(task: &Task) -> bool {
 /// draining, and `Some(false)` otherwise. The tables hold only running tasks on nodes that are not down. A task that was told to stop
 /// before it ran is never added. DNS also has some starting tasks: see [`TaskStatus::resolves_early`].
 pub fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
-    let runs = observed(task) == TaskState::Running as i32 && state.may_run(&task.node_id);
+    let runs = observed_state(task) == TaskState::Running as i32 && state.may_run(&task.node_id);
     let draining = !is_wanted(task) || is_evicted(task);
-    let shown = runs && (!draining || task.withdrawn_at != 0);
+    let is_listed = runs && (!draining || task.withdrawn_at != 0);
     // An unhealthy task drains too, because it is about to be stopped.
-    shown.then_some(draining || task.status.unhealthy)
+    is_listed.then_some(draining || task.status.unhealthy)
 }
 
 /// Whether new connections go to the task.

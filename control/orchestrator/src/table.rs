@@ -101,7 +101,7 @@ impl<T: Indexed> Table<T> {
         text: &str,
     ) -> impl Iterator<Item = (&'a Key, &'a Option<Arc<T>>)> + Clone + use<'a, T> {
         let (hash, text) = (hash(by, text), Box::<str>::from(text));
-        let found = self.index.at_least((hash, 0));
+        let found = self.index.iter_from_prefix((hash, 0));
         let found = found.take_while(move |(key, _)| key.hash == hash);
         found.filter(move |(key, _)| key.by == by && key.text == text)
     }

@@ -13,9 +13,9 @@ use crate::shared_map::Records;
 /// The reference count of each IP network.
 type Counts = Arc<BTreeMap<IpNet, usize>>;
 
-/// A cache that is derived from an earlier state, and never persisted. The result of [`Taken::after`] does not depend on which state that was.
+/// A cache that is derived from an earlier state, and never persisted. The result of [`SubnetCache::after`] does not depend on which state that was.
 #[derive(Clone, Default)]
-pub struct Taken {
+pub struct SubnetCache {
     nodes: Records<Node>,
     networks: Records<Network>,
     /// The subnets of the swarm's networks, and the addresses of its nodes.
@@ -25,16 +25,16 @@ pub struct Taken {
     pub(super) local: Counts,
 }
 
-impl Taken {
+impl SubnetCache {
     /// Returns the cache for these nodes and networks. Reads only those that have changed.
-    pub fn after(&self, nodes: &Records<Node>, networks: &Records<Network>) -> Taken {
+    pub fn updated(&self, nodes: &Records<Node>, networks: &Records<Network>) -> SubnetCache {
         let (mut used, mut local) = (self.used.clone(), self.local.clone());
-        follow(&mut used, &self.networks, networks, parsed_subnets);
-        follow(&mut used, &self.nodes, nodes, |node| {
+        update_counts(&mut used, &self.networks, networks, parsed_subnets);
+        update_counts(&mut used, &self.nodes, nodes, |node| {
             addresses_of(node).map(IpNet::from)
         });
-        follow(&mut local, &self.nodes, nodes, local_networks_of);
-        Taken {
+        update_counts(&mut local, &self.nodes, nodes, local_networks_of);
+        SubnetCache {
             nodes: nodes.clone(),
             networks: networks.clone(),
             used,
@@ -66,18 +66,18 @@ pub fn local_networks_of(node: &Node) -> impl Iterator<Item = IpNet> {
     texts.filter_map(|text| text.parse().ok())
 }
 
-fn follow<'a, T, I: Iterator<Item = IpNet>>(
+fn update_counts<'a, T, I: Iterator<Item = IpNet>>(
     counts: &mut Counts,
     old: &'a Records<T>,
     new: &'a Records<T>,
-    named: impl Fn(&'a T) -> I,
+    networks_of: impl Fn(&'a T) -> I,
 ) {
     for (_, old, new) in old.changes_to(new) {
         let counts = Arc::make_mut(counts);
-        for net in new.into_iter().flat_map(|object| named(object)) {
+        for net in new.into_iter().flat_map(|object| networks_of(object)) {
             *counts.entry(net).or_default() += 1;
         }
-        for net in old.into_iter().flat_map(|object| named(object)) {
+        for net in old.into_iter().flat_map(|object| networks_of(object)) {
             if let Some(count @ 2..) = counts.remove(&net) {
                 counts.insert(net, count - 1);
             }
@@ -86,13 +86,13 @@ fn follow<'a, T, I: Iterator<Item = IpNet>>(
 }
 
 /// Always true, so that the cache does not affect the comparison of states.
-impl PartialEq for Taken {
-    fn eq(&self, _: &Taken) -> bool {
+impl PartialEq for SubnetCache {
+    fn eq(&self, _: &SubnetCache) -> bool {
         true
     }
 }
 
-impl fmt::Debug for Taken {
+impl fmt::Debug for SubnetCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SubnetCache")
     }
@@ -108,7 +108,7 @@ mod tests {
         /// A manager that has started from a snapshot has no cache, and must choose the same subnets as the others.
         #[test]
         fn the_cache_does_not_change_the_result(steps in prop::collection::vec((0..5_u8, 0..3_u8, 0..3_u8), 0..40)) {
-            let (mut nodes, mut networks, mut cache) = <(Records<Node>, Records<Network>, Taken)>::default();
+            let (mut nodes, mut networks, mut cache) = <(Records<Node>, Records<Network>, SubnetCache)>::default();
             for (step, id, part) in steps {
                 let (id, subnet) = (id.to_string(), format!("10.{part}.0.0/16"));
                 match step {
@@ -123,9 +123,9 @@ mod tests {
                     }
                     2 => drop(nodes.remove(&id)),
                     3 => drop(networks.remove(&id)),
-                    _ => cache = cache.after(&nodes, &networks),
+                    _ => cache = cache.updated(&nodes, &networks),
                 }
-                let (fresh, cached) = (Taken::default().after(&nodes, &networks), cache.after(&nodes, &networks));
+                let (fresh, cached) = (SubnetCache::default().updated(&nodes, &networks), cache.updated(&nodes, &networks));
                 prop_assert_eq!((cached.used, cached.local), (fresh.used, fresh.local));
             }
         }

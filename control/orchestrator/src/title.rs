@@ -3,7 +3,7 @@
 use skep_model::*;
 
 /// Describes a change that a user asked for. Returns `None` for the swarm's internal changes, such as plans and reports.
-pub fn title(change: &Change) -> Option<String> {
+pub fn describe(change: &Change) -> Option<String> {
     let payload = |kind: i32| match PayloadKind::try_from(kind) {
         Ok(PayloadKind::Secret) => "secret",
         Ok(PayloadKind::Config) | Err(_) => "config",
@@ -30,9 +30,9 @@ pub fn title(change: &Change) -> Option<String> {
 }
 
 /// Describes the first `limit` commands, and counts the rest: `create config a, create config b and 3 more`.
-pub fn titles<'a>(commands: impl Iterator<Item = &'a Command>, limit: usize) -> String {
+pub fn summarize<'a>(commands: impl Iterator<Item = &'a Command>, limit: usize) -> String {
     let all: Vec<String> = commands
-        .filter_map(|command| title(command.change.as_ref()?))
+        .filter_map(|command| describe(command.change.as_ref()?))
         .collect();
     let named = all.iter().take(limit).cloned().collect::<Vec<_>>().join(", ");
     match all.len() {
@@ -50,7 +50,7 @@ mod tests {
         Command {
             now: 0,
             change: Some(change),
-            ticket: None,
+            request_id: None,
         }
     }
 
@@ -64,10 +64,13 @@ mod tests {
         let own = command(Change::PlanTasks(PlanTasks::default()));
         let all = [network("a"), own.clone(), network("b"), network("c")];
         assert_eq!(
-            titles(all.iter(), 2),
+            summarize(all.iter(), 2),
             "create network a, create network b and 1 more"
         );
-        assert_eq!(titles(all[..3].iter(), 2), "create network a, create network b");
-        assert_eq!(titles([own].iter(), 2), "no change that anybody asked for");
+        assert_eq!(
+            summarize(all[..3].iter(), 2),
+            "create network a, create network b"
+        );
+        assert_eq!(summarize([own].iter(), 2), "no change that anybody asked for");
     }
 }

@@ -23,7 +23,7 @@ pub enum Access {
     /// Any caller, even without a certificate.
     Anyone,
     /// Any node, including one that has announced that it is leaving.
-    Leaver,
+    LeavingNode,
     Node,
     Manager,
     /// Any manager, including a new one that is not yet in the local state.
@@ -38,15 +38,15 @@ pub enum Denied {
     #[error("the node left the swarm: it can join again")]
     Left,
     #[error("this manager has not heard of the node yet")]
-    Early,
+    NotYetKnown,
     #[error("the node is no manager of this swarm, or no longer one")]
-    NoManager,
+    NotManager,
     #[error(
         "the node's certificate ended on {} and it is {} by the clock here: correct the wrong clock",
         date(*.not_after),
         date(*.now)
     )]
-    Ended { not_after: i64, now: i64 },
+    Expired { not_after: i64, now: i64 },
     #[error("the node's certificate ended on {}, and the node was given another since", date(*.0))]
     Replaced(i64),
 }
@@ -60,15 +60,15 @@ fn date(unix_s: i64) -> String {
 pub struct View<'a> {
     pub state: &'a ClusterState,
     /// The list of managers that this node received when it became a manager. It is used until the local state has caught up.
-    pub told: &'a Roster,
+    pub initial_roster: &'a Roster,
     /// Whether the caller is a Raft member, as far as this manager knows.
     pub is_member: bool,
     /// The current time in Unix seconds.
     pub now: i64,
 }
 
-pub fn moment(state: &ClusterState) -> Moment {
-    Moment {
+pub fn log_position(state: &ClusterState) -> LogPosition {
+    LogPosition {
         generation: state.cluster.as_ref().map_or(0, |cluster| cluster.generation),
         index: state.index,
     }
@@ -87,28 +87,28 @@ pub fn manager_ids(state: &ClusterState) -> Vec<ManagerId> {
 
 pub fn roster(state: &ClusterState) -> Roster {
     Roster {
-        at: moment(state),
+        at: log_position(state),
         managers: manager_ids(state),
     }
 }
 
 /// Checks that a certificate belongs to a manager. A node may have become a manager after this list was made. That node is trusted
 /// until its certificate expires. `now` is in Unix seconds.
-pub fn check_manager(roster: &Roster, names: &CertNames, now: i64) -> Result<(), Denied> {
+pub fn check_manager(roster: &Roster, names: &CertClaims, now: i64) -> Result<(), Denied> {
     let subject = &names.subject;
     let is_listed = |id: &ManagerId| id.node_id == subject.node_id && id.raft_id == subject.raft_id;
     match subject.raft_id {
-        0 => Err(Denied::NoManager),
+        0 => Err(Denied::NotManager),
         _ if roster.managers.iter().any(is_listed) => Ok(()),
-        _ if subject.since > roster.at => lasts(names, now),
-        _ => Err(Denied::NoManager),
+        _ if subject.since > roster.at => check_expiry(names, now),
+        _ => Err(Denied::NotManager),
     }
 }
 
-fn lasts(names: &CertNames, now: i64) -> Result<(), Denied> {
+fn check_expiry(names: &CertClaims, now: i64) -> Result<(), Denied> {
     let not_after = names.not_after;
     if not_after < now {
-        Err(Denied::Ended { not_after, now })
+        Err(Denied::Expired { not_after, now })
     } else {
         Ok(())
     }
@@ -116,30 +116,38 @@ fn lasts(names: &CertNames, now: i64) -> Result<(), Denied> {
 
 impl View<'_> {
     /// Checks that the caller may use a method that requires `access`. `names` must come from a certificate of this swarm.
-    pub fn admit(&self, names: &CertNames, access: Access) -> Result<(), Denied> {
-        let is_news = names.subject.since > moment(self.state);
+    pub fn admit(&self, names: &CertClaims, access: Access) -> Result<(), Denied> {
+        let is_newer_than_state = names.subject.since > log_position(self.state);
         let node = self.state.nodes.get(&names.subject.node_id);
-        let node = node.ok_or(if is_news { Denied::Early } else { Denied::Removed });
+        let node = node.ok_or(if is_newer_than_state {
+            Denied::NotYetKnown
+        } else {
+            Denied::Removed
+        });
         match access {
             Access::Anyone => Ok(()),
-            Access::Leaver => self.counts(node?, names),
+            Access::LeavingNode => self.check_certificate(node?, names),
             Access::Node if node?.has_left => Err(Denied::Left),
-            Access::Node => self.counts(node?, names),
-            Access::Member if self.told.at > moment(self.state) => check_manager(self.told, names, self.now),
-            Access::Manager | Access::Member if node.is_ok_and(|n| self.is_manager(n, &names.subject)) => {
-                self.counts(node?, names)
+            Access::Node => self.check_certificate(node?, names),
+            Access::Member if self.initial_roster.at > log_position(self.state) => {
+                check_manager(self.initial_roster, names, self.now)
             }
-            Access::Manager if is_news => Err(Denied::Early),
-            Access::Member if is_news && names.subject.raft_id != 0 => lasts(names, self.now),
-            Access::Manager | Access::Member => Err(node.err().unwrap_or(Denied::NoManager)),
+            Access::Manager | Access::Member if node.is_ok_and(|n| self.is_manager(n, &names.subject)) => {
+                self.check_certificate(node?, names)
+            }
+            Access::Manager if is_newer_than_state => Err(Denied::NotYetKnown),
+            Access::Member if is_newer_than_state && names.subject.raft_id != 0 => {
+                check_expiry(names, self.now)
+            }
+            Access::Manager | Access::Member => Err(node.err().unwrap_or(Denied::NotManager)),
         }
     }
 
     /// Returns the highest access that the caller's certificate grants, or `None` if the caller is no longer in the swarm.
-    pub fn level(&self, names: &CertNames) -> Option<Access> {
-        let levels = [Access::Member, Access::Node, Access::Leaver];
+    pub fn highest_access(&self, names: &CertClaims) -> Option<Access> {
+        let levels = [Access::Member, Access::Node, Access::LeavingNode];
         let served = levels.into_iter().find(|level| self.admit(names, *level).is_ok());
-        let is_early = || self.admit(names, Access::Node) == Err(Denied::Early);
+        let is_early = || self.admit(names, Access::Node) == Err(Denied::NotYetKnown);
         served.or_else(|| is_early().then_some(Access::Anyone))
     }
 
@@ -151,18 +159,18 @@ impl View<'_> {
 
     /// Whether the certificate belongs to a host that `skep restore` has replaced. A restore gives the node a new Raft id in a new
     /// generation. The lost host must not come back as the same node.
-    fn is_of_lost_host(&self, node: &Node, subject: &Subject) -> bool {
-        let is_older = subject.since.generation < moment(self.state).generation;
+    fn is_from_replaced_host(&self, node: &Node, subject: &Subject) -> bool {
+        let is_older = subject.since.generation < log_position(self.state).generation;
         is_older && subject.raft_id != 0 && node.raft_id > subject.raft_id
     }
 
     /// Accepts a certificate if it is the node's latest known certificate, if it is newer than this state, or if it has not expired.
-    fn counts(&self, node: &Node, names: &CertNames) -> Result<(), Denied> {
-        let is_last = names.key == node.key || names.key == node.former_key;
-        if !is_last && self.is_of_lost_host(node, &names.subject) {
+    fn check_certificate(&self, node: &Node, names: &CertClaims) -> Result<(), Denied> {
+        let is_last = names.key == node.key || names.key == node.previous_key;
+        if !is_last && self.is_from_replaced_host(node, &names.subject) {
             return Err(Denied::Removed);
         }
-        if is_last || names.subject.since > moment(self.state) || names.not_after >= self.now {
+        if is_last || names.subject.since > log_position(self.state) || names.not_after >= self.now {
             Ok(())
         } else {
             Err(Denied::Replaced(names.not_after))

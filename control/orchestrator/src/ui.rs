@@ -9,14 +9,14 @@ use skep_model::Payload;
 use crate::state::ClusterState;
 
 /// This swarm label has the address and port on which each manager serves the dashboard. Without the label, the dashboard is off.
-pub const LISTEN: &str = "skep.ui.listen";
+pub const LISTEN_LABEL: &str = "skep.ui.listen";
 /// If this swarm label is present, `skep ui` may create links that allow changes.
-pub const CHANGES: &str = "skep.ui.changes";
+pub const CHANGES_LABEL: &str = "skep.ui.changes";
 /// This label marks the secret that holds the dashboard's certificate and key.
-pub const CERTIFICATE: &str = "skep.ui.certificate";
+pub const CERTIFICATE_LABEL: &str = "skep.ui.certificate";
 /// The name of the secret with the dashboard's certificate and key.
-pub const SECRET: &str = "skep-ui";
-const PORT: u16 = 2378;
+pub const SECRET_NAME: &str = "skep-ui";
+const DEFAULT_PORT: u16 = 2378;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -34,22 +34,22 @@ pub fn settings(state: &ClusterState) -> Result<Option<Settings>, String> {
     let Some(cluster) = &state.cluster else {
         return Ok(None);
     };
-    let Some(text) = cluster.spec.labels.get(LISTEN) else {
+    let Some(text) = cluster.spec.labels.get(LISTEN_LABEL) else {
         return Ok(None);
     };
-    let listen = listen(text).map_err(|error| format!("label {LISTEN}: {error}"))?;
+    let listen = parse_listen_address(text).map_err(|error| format!("label {LISTEN_LABEL}: {error}"))?;
     let secret = certificate(state).ok_or("its certificate was removed: 'skep ui on' makes a new one")?;
     let pem = String::from_utf8(secret.spec.data.to_vec());
     Ok(Some(Settings {
         listen,
-        allows_changes: cluster.spec.labels.contains_key(CHANGES),
+        allows_changes: cluster.spec.labels.contains_key(CHANGES_LABEL),
         pem: pem.map_err(|_| format!("the secret {} is no text", secret.spec.name))?,
     }))
 }
 
 pub fn certificate(state: &ClusterState) -> Option<&Payload> {
     let mut secrets = state.secrets.values();
-    let found = secrets.find(|secret| secret.spec.labels.contains_key(CERTIFICATE));
+    let found = secrets.find(|secret| secret.spec.labels.contains_key(CERTIFICATE_LABEL));
     found.map(|secret| &**secret)
 }
 
@@ -57,18 +57,19 @@ pub fn certificate(state: &ClusterState) -> Option<&Payload> {
 ///
 /// # Errors
 /// The text has neither form, or its port is 0.
-pub fn listen(text: &str) -> Result<SocketAddr, String> {
+pub fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
     if text.is_empty() {
-        return Ok((Ipv4Addr::LOCALHOST, PORT).into());
+        return Ok((Ipv4Addr::LOCALHOST, DEFAULT_PORT).into());
     }
     let bare = text.trim_start_matches('[').trim_end_matches(']');
-    let address = text
-        .parse::<SocketAddr>()
-        .or_else(|_| bare.parse::<IpAddr>().map(|address| (address, PORT).into()));
+    let address = text.parse::<SocketAddr>().or_else(|_| {
+        bare.parse::<IpAddr>()
+            .map(|address| (address, DEFAULT_PORT).into())
+    });
     match address {
         Ok(address) if address.port() != 0 => Ok(address),
         _ => Err(format!(
-            "{text:?} is no address and port: expected e.g. 192.0.2.1:{PORT}, or 0.0.0.0 for all addresses of each manager"
+            "{text:?} is no address and port: expected e.g. 192.0.2.1:{DEFAULT_PORT}, or 0.0.0.0 for all addresses of each manager"
         )),
     }
 }
@@ -83,7 +84,7 @@ mod tests {
 
     #[test]
     fn it_listens_where_it_is_told() {
-        let read = |text| listen(text).map(|address| address.to_string());
+        let read = |text| parse_listen_address(text).map(|address| address.to_string());
         assert_eq!(read("").unwrap(), "127.0.0.1:2378");
         assert_eq!(read("0.0.0.0").unwrap(), "0.0.0.0:2378");
         assert_eq!(read("192.0.2.1:8443").unwrap(), "192.0.2.1:8443");
@@ -100,13 +101,16 @@ mod tests {
         cluster
             .spec
             .labels
-            .insert(LISTEN.to_string(), "127.0.0.1:1".to_string());
+            .insert(LISTEN_LABEL.to_string(), "127.0.0.1:1".to_string());
         let mut state = ClusterState::default();
         assert_eq!(settings(&state), Ok(None));
         state.cluster = Some(Arc::new(cluster));
         assert!(settings(&state).unwrap_err().contains("skep ui on"));
         let mut secret = Payload::default();
-        secret.spec.labels.insert(CERTIFICATE.to_string(), String::new());
+        secret
+            .spec
+            .labels
+            .insert(CERTIFICATE_LABEL.to_string(), String::new());
         secret.spec.data = "pem".into();
         state.secrets.insert("s".to_string(), Arc::new(secret));
         let settings = settings(&state).unwrap().unwrap();

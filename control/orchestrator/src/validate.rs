@@ -17,13 +17,13 @@ mod container;
 const MIN_NANO_CPUS: i64 = 1_000_000;
 /// The smallest memory limit or reservation, in bytes.
 const MIN_MEMORY: i64 = 4 * 1024 * 1024;
-const MAX_NAME: usize = 63;
+const MAX_NAME_LEN: usize = 63;
 /// The scheduler recurses once for each `--placement-pref`, so their number must not exhaust the leader's stack.
 const MAX_PREFERENCES: usize = 32;
 
 /// Checks a service or network name. It must match `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$` and have at most 63 characters (swarmkit
 /// manager/controlapi/common.go).
-pub fn name(name: &str) -> Result<(), Refused> {
+pub fn name(name: &str) -> Result<(), Rejection> {
     if name.is_empty() {
         return Err(invalid("meta: name must be provided"));
     }
@@ -33,18 +33,19 @@ pub fn name(name: &str) -> Result<(), Refused> {
     if !ends.iter().flatten().all(|b| b.is_ascii_alphanumeric()) || !bytes.iter().all(inner) {
         return Err(invalid("name must be valid as a DNS name component"));
     }
-    if name.len() > MAX_NAME {
+    if name.len() > MAX_NAME_LEN {
         return Err(invalid("name must be 63 characters or fewer"));
     }
     Ok(())
 }
 
-pub fn service(spec: &ServiceSpec) -> Result<(), Refused> {
+pub fn service(spec: &ServiceSpec) -> Result<(), Rejection> {
     name(&spec.name)?;
     task(&spec.task)?;
-    let container = template::spec::on_some_node(spec).map_err(|error| invalid(error.to_string()))?;
+    let container =
+        template::spec::expand_with_placeholders(spec).map_err(|error| invalid(error.to_string()))?;
     container::check(&container)?;
-    labels::of_service(spec)
+    labels::service_entries(spec)
         .try_for_each(labels::Entry::check_value)
         .map_err(invalid)?;
     mode(spec)?;
@@ -69,7 +70,7 @@ pub fn service(spec: &ServiceSpec) -> Result<(), Refused> {
 }
 
 /// Follows swarmkit manager/controlapi/service.go `validateMode` and `validateJob`.
-fn mode(spec: &ServiceSpec) -> Result<(), Refused> {
+fn mode(spec: &ServiceSpec) -> Result<(), Rejection> {
     let is_negative = |number: u64| i64::try_from(number).is_err();
     match &spec.mode {
         Some(ServiceMode::Replicated(mode)) if mode.replicas.is_some_and(is_negative) => {
@@ -89,7 +90,7 @@ fn mode(spec: &ServiceSpec) -> Result<(), Refused> {
     Ok(())
 }
 
-fn task(spec: &TaskSpec) -> Result<(), Refused> {
+fn task(spec: &TaskSpec) -> Result<(), Rejection> {
     if let Some(r) = &spec.resources {
         let limits = r.limits.as_ref().map(|l| (l.nano_cpus, l.memory));
         let reservations = r.reservations.as_ref().map(|l| (l.nano_cpus, l.memory));
@@ -106,9 +107,9 @@ fn task(spec: &TaskSpec) -> Result<(), Refused> {
     payload::check_targets(&spec.container)
 }
 
-fn resources(nano_cpus: i64, memory: i64) -> Result<(), Refused> {
+fn resources(nano_cpus: i64, memory: i64) -> Result<(), Rejection> {
     if nano_cpus != 0 && nano_cpus < MIN_NANO_CPUS {
-        let cpus = go_number(nano_cpus as f64 / 1e9);
+        let cpus = format_go_float(nano_cpus as f64 / 1e9);
         return Err(invalid(format!(
             "invalid cpu value {cpus}: Must be at least 0.001"
         )));
@@ -122,7 +123,7 @@ fn resources(nano_cpus: i64, memory: i64) -> Result<(), Refused> {
 }
 
 /// Formats a number as Go's `%g` does. Numbers below 0.0001, and numbers of a million or more, get an exponent.
-fn go_number(number: f64) -> String {
+fn format_go_float(number: f64) -> String {
     let size = number.abs();
     if size != 0.0 && !(1e-4..1e6).contains(&size) {
         let text = format!("{number:e}");
@@ -136,7 +137,7 @@ fn go_number(number: f64) -> String {
     number.to_string()
 }
 
-fn restart(policy: &RestartPolicy) -> Result<(), Refused> {
+fn restart(policy: &RestartPolicy) -> Result<(), Rejection> {
     if policy.delay.is_some_and(|d| d < 0) {
         return Err(invalid("TaskSpec: restart-delay cannot be negative"));
     }
@@ -146,7 +147,7 @@ fn restart(policy: &RestartPolicy) -> Result<(), Refused> {
     Ok(())
 }
 
-fn placement(placement: &Placement) -> Result<(), Refused> {
+fn placement(placement: &Placement) -> Result<(), Rejection> {
     if placement.preferences.len() > MAX_PREFERENCES {
         return Err(invalid(format!(
             "a service can have at most {MAX_PREFERENCES} placement preferences"
@@ -164,8 +165,8 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
     let spread = placement
         .map_or(&[][..], |p| &p.preferences)
         .iter()
-        .map(|p| &p.spread.over);
-    let unknown = spread.filter(|key| constraint::value(key, &Node::default()).is_none());
+        .map(|p| &p.spread.descriptor);
+    let unknown = spread.filter(|key| constraint::node_value(key, &Node::default()).is_none());
     let preferences = unknown.map(|key| {
         format!(
             "placement preference spread={key} has no effect: only {} can be spread over",
@@ -178,13 +179,13 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
     preferences
         .chain(servers)
         .chain(cron::warnings(spec))
-        .chain(labels::warnings(labels::of_service(spec)))
+        .chain(labels::warnings(labels::service_entries(spec)))
         .chain(labels::traefik_warning(spec))
         .collect()
 }
 
 /// Follows swarmkit manager/controlapi/service.go `validateUpdate`. The errors say "update" even for rollback settings.
-fn update(config: &UpdateConfig) -> Result<(), Refused> {
+fn update(config: &UpdateConfig) -> Result<(), Rejection> {
     if config.delay < 0 {
         return Err(invalid("TaskSpec: update-delay cannot be negative"));
     }
@@ -199,7 +200,7 @@ fn update(config: &UpdateConfig) -> Result<(), Refused> {
     Ok(())
 }
 
-fn endpoint(spec: &EndpointSpec) -> Result<(), Refused> {
+fn endpoint(spec: &EndpointSpec) -> Result<(), Rejection> {
     let mut published = BTreeSet::new();
     for port in &spec.ports {
         let ingress = port.publish_mode() == PublishMode::Ingress;
@@ -241,7 +242,7 @@ mod tests {
             (-1.0, "-1"),
         ];
         for (number, text) in numbers {
-            assert_eq!(go_number(number), text);
+            assert_eq!(format_go_float(number), text);
         }
     }
 

@@ -59,7 +59,7 @@ fn exchange(catalog: &Catalog, query: &[u8], transport: Transport) -> (Message, 
     (Message::from_vec(&bytes).unwrap(), bytes.len())
 }
 
-fn ask(name: &str, kind: RecordType) -> Message {
+fn resolve(name: &str, kind: RecordType) -> Message {
     exchange(
         &build(zones()),
         &query(name, kind).to_vec().unwrap(),
@@ -76,11 +76,11 @@ fn data(records: &[Record]) -> Vec<String> {
 
 #[test]
 fn addresses_by_family_in_any_case() {
-    let reply = ask("wEb.Swarm.example.LAN.", RecordType::A);
+    let reply = resolve("wEb.Swarm.example.LAN.", RecordType::A);
     assert_eq!(data(&reply.answers), ["192.0.2.1", "192.0.2.2"]);
     assert_eq!(reply.answers[0].name.to_ascii(), "wEb.Swarm.example.LAN.");
     assert_eq!(
-        data(&ask("web.swarm.example.lan.", RecordType::AAAA).answers),
+        data(&resolve("web.swarm.example.lan.", RecordType::AAAA).answers),
         ["2001:db8::1"]
     );
 }
@@ -102,7 +102,7 @@ fn many_additionals_do_not_truncate_the_response() {
 
 #[test]
 fn ports_come_with_their_addresses() {
-    let reply = ask("_http._tcp.web.swarm.example.lan.", RecordType::SRV);
+    let reply = resolve("_http._tcp.web.swarm.example.lan.", RecordType::SRV);
     assert_eq!(data(&reply.answers), ["0 0 8080 web.swarm.example.lan."]);
     assert_eq!(reply.additionals.len(), 3);
 }
@@ -110,7 +110,7 @@ fn ports_come_with_their_addresses() {
 #[test]
 fn what_is_not_there_may_be_kept_for_a_moment() {
     let code = |name, kind| {
-        let reply = ask(name, kind);
+        let reply = resolve(name, kind);
         let is_soa = |record: &Record| record.record_type() == RecordType::SOA && record.ttl == TTL_S;
         assert!(
             reply.answers.is_empty() && reply.authorities.iter().all(is_soa),
@@ -137,13 +137,13 @@ fn what_is_not_there_may_be_kept_for_a_moment() {
 
 #[test]
 fn a_zone_says_who_answers_for_it() {
-    let reply = ask("swarm.example.lan.", RecordType::NS);
+    let reply = resolve("swarm.example.lan.", RecordType::NS);
     assert_eq!(data(&reply.answers), ["skep-dns.swarm.example.lan."]);
     assert_eq!(data(&reply.additionals), ["192.0.2.1"]);
-    assert_eq!(ask("swarm.example.lan.", RecordType::SOA).answers.len(), 1);
+    assert_eq!(resolve("swarm.example.lan.", RecordType::SOA).answers.len(), 1);
     for kind in [RecordType::AXFR, RecordType::IXFR] {
         assert_eq!(
-            ask("swarm.example.lan.", kind).metadata.response_code,
+            resolve("swarm.example.lan.", kind).metadata.response_code,
             ResponseCode::Refused
         );
     }

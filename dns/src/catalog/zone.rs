@@ -31,7 +31,7 @@ pub struct Zone {
     origin: LowerName,
     names: Names,
     /// A counter that seeds the shuffling of addresses.
-    turn: AtomicU64,
+    shuffle_seed: AtomicU64,
 }
 
 impl Zone {
@@ -39,7 +39,7 @@ impl Zone {
         Ok(Zone {
             origin: Name::from_ascii(format!("{origin}."))?.into(),
             names,
-            turn: AtomicU64::new(0),
+            shuffle_seed: AtomicU64::new(0),
         })
     }
 
@@ -80,7 +80,7 @@ impl Zone {
             _ => false,
         };
         let mut addresses: Vec<IpAddr> = entry.addresses.iter().filter(fits).copied().collect();
-        shuffle(&mut addresses, self.turn.fetch_add(1, Ordering::Relaxed));
+        shuffle(&mut addresses, self.shuffle_seed.fetch_add(1, Ordering::Relaxed));
         addresses.into_iter().map(RData::from).collect()
     }
 

@@ -14,7 +14,7 @@ pub const TTL_S: u32 = 2;
 
 /// The queried record type, reduced to the cases that the table distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum QueryKind {
     A,
     Aaaa,
     /// Every address, of either family.
@@ -27,16 +27,16 @@ pub enum Kind {
 
 /// A query, in the form that the table needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum TableQuery {
     /// A lookup by name. The name may be in any case, and has no trailing dot.
-    Name { name: String, kind: Kind },
+    Name { name: String, kind: QueryKind },
     /// A reverse lookup (PTR).
     Reverse(IpAddr),
 }
 
 /// The result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum LookupResult {
     /// The name's addresses. The list is never empty.
     Addresses(Vec<IpAddr>),
     /// The result of a reverse lookup, as `name.network`.
@@ -51,23 +51,24 @@ pub enum Answer {
 }
 
 /// Resolves a query of the client at `client`. `seed` determines the order if there are several addresses.
-pub fn answer(table: &Table, client: IpAddr, question: &Question, turn: u64) -> Answer {
+pub fn lookup(table: &Table, client: IpAddr, query: &TableQuery, seed: u64) -> LookupResult {
     let Some(client) = table.clients.get(&client.to_canonical()) else {
-        return Answer::Refused;
+        return LookupResult::Refused;
     };
     // A container's own DNS server is queried from inside the container, so this reaches nothing that the container cannot reach.
-    let may_forward = !client.internal_only || client.own.is_some();
-    let found = match question {
-        Question::Name {
-            kind: Kind::Other, ..
+    let may_forward = !client.internal_only || client.resolver.is_some();
+    let found = match query {
+        TableQuery::Name {
+            kind: QueryKind::Other,
+            ..
         } if may_forward => None,
-        Question::Name { name, kind } => find_name(table, client, name, *kind, turn),
-        Question::Reverse(address) => find_address(table, client, *address),
+        TableQuery::Name { name, kind } => find_name(table, client, name, *kind, seed),
+        TableQuery::Reverse(address) => find_address(table, client, *address),
     };
     match found {
         Some(answer) => answer,
-        None if may_forward => Answer::Forward,
-        None => Answer::NxDomain,
+        None if may_forward => LookupResult::Forward,
+        None => LookupResult::NxDomain,
     }
 }
 
@@ -75,14 +76,14 @@ fn zones<'a>(table: &'a Table, client: &'a Client) -> impl Iterator<Item = &'a Z
     client.networks.iter().filter_map(|id| table.networks.get(id))
 }
 
-fn find_name(table: &Table, client: &Client, name: &str, kind: Kind, turn: u64) -> Option<Answer> {
+fn find_name(table: &Table, client: &Client, name: &str, kind: QueryKind, seed: u64) -> Option<LookupResult> {
     let name = name.to_ascii_lowercase();
-    let whole = std::iter::once((name.as_str(), None));
+    let unsplit = std::iter::once((name.as_str(), None));
     let split = name
         .rmatch_indices('.')
         .map(|(at, _)| (&name[..at], Some(&name[at + 1..])));
     let mut known = false;
-    for (name, network) in whole.chain(split) {
+    for (name, network) in unsplit.chain(split) {
         let linked = client.networks.iter().filter_map(|id| {
             let target = client.links.get(id)?.get(name)?;
             Some((table.networks.get(id)?, target.as_str()))
@@ -95,14 +96,14 @@ fn find_name(table: &Table, client: &Client, name: &str, kind: Kind, turn: u64) 
                 continue;
             };
             known = true;
-            addresses.retain(|address| fits(kind, address));
+            addresses.retain(|address| matches_kind(kind, address));
             if !addresses.is_empty() {
-                shuffle(&mut addresses, turn);
-                return Some(Answer::Addresses(addresses));
+                shuffle(&mut addresses, seed);
+                return Some(LookupResult::Addresses(addresses));
             }
         }
         if known {
-            return Some(Answer::NoData);
+            return Some(LookupResult::NoData);
         }
     }
     None
@@ -121,25 +122,25 @@ fn addresses_of(zone: &Zone, client: &Client, name: &str) -> Option<Vec<IpAddr>>
     Some(running.iter().copied().chain(starting).collect())
 }
 
-fn fits(kind: Kind, address: &IpAddr) -> bool {
+fn matches_kind(kind: QueryKind, address: &IpAddr) -> bool {
     match kind {
-        Kind::A => address.is_ipv4(),
-        Kind::Aaaa => address.is_ipv6(),
-        Kind::Any => true,
-        Kind::Mx | Kind::Other => false,
+        QueryKind::A => address.is_ipv4(),
+        QueryKind::Aaaa => address.is_ipv6(),
+        QueryKind::Any => true,
+        QueryKind::Mx | QueryKind::Other => false,
     }
 }
 
-fn find_address(table: &Table, client: &Client, address: IpAddr) -> Option<Answer> {
+fn find_address(table: &Table, client: &Client, address: IpAddr) -> Option<LookupResult> {
     zones(table, client).find_map(|zone| {
         let name = zone.reverse.get(&address)?;
-        Some(Answer::Name(format!("{name}.{}", zone.name)))
+        Some(LookupResult::Name(format!("{name}.{}", zone.name)))
     })
 }
 
 /// Fisher-Yates shuffle. A rotation would not be enough: the successor of a dead address would get all of its clients.
-pub fn shuffle(addresses: &mut [IpAddr], turn: u64) {
-    let mut state = turn;
+pub fn shuffle(addresses: &mut [IpAddr], seed: u64) {
+    let mut state = seed;
     for last in (1..addresses.len()).rev() {
         // splitmix64, which maps consecutive seeds to unrelated numbers.
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -59,7 +59,9 @@ impl Cache {
 
     /// Caches an answer if it is cacheable. If the cache is full of unexpired entries, the new answer is dropped: the entries expire within `MAX_AGE`, and a flood of random names must not evict useful ones.
     pub fn put(&mut self, query: &Query, message: &Message, now: Duration) {
-        let Some(age) = age(message) else { return };
+        let Some(age) = cache_duration(message) else {
+            return;
+        };
         let key = key(query);
         if self.entries.len() >= self.capacity && !self.entries.contains_key(&key) {
             self.entries.retain(|_, entry| now < entry.expires);
@@ -88,7 +90,7 @@ fn key(query: &Query) -> Query {
     key
 }
 
-fn age(message: &Message) -> Option<Duration> {
+fn cache_duration(message: &Message) -> Option<Duration> {
     let records = message.answers.len() + message.authorities.len() + message.additionals.len();
     if message.metadata.truncation || records > MAX_RECORDS {
         return None;

@@ -7,16 +7,16 @@ use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, Res
 use hickory_proto::rr::rdata::{A, AAAA, PTR};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
-use super::answer::{Answer, Kind, Question, TTL_S, answer};
+use super::answer::{LookupResult, QueryKind, TTL_S, TableQuery, lookup};
 use crate::table::Table;
 
 /// The UDP payload size that avoids fragmentation (DNS flag day 2020), in bytes. This server also advertises it with EDNS.
 pub const UDP_PAYLOAD: u16 = 1232;
 /// Max query size in bytes. Real queries are far shorter. A longer datagram is truncated, and then rejected as malformed.
-pub const MAX_QUERY: usize = 4096;
+pub const MAX_QUERY_SIZE: usize = 4096;
 const HEADER_LEN: usize = 12;
 /// Size of the shortest record in bytes: the root name, type, class, TTL and length.
-const LEAST_RECORD: usize = 11;
+const MIN_RECORD_SIZE: usize = 11;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
@@ -26,7 +26,7 @@ pub enum Transport {
 
 /// What to do with a received message.
 #[derive(Debug)]
-pub enum Step {
+pub enum Action {
     /// The message is not a query. Responding could enable reflection attacks or start a loop.
     Ignore,
     Reply(Vec<u8>),
@@ -41,11 +41,15 @@ pub struct Request {
     has_edns: bool,
     limit: u16,
     /// Whether this server offers recursion to the client.
-    recurses: bool,
+    recursion_available: bool,
 }
 
 /// Parses a query. The error holds the error reply to send, or `None` if the message is not a query.
-pub(crate) fn read(bytes: &[u8], transport: Transport, recurses: bool) -> Result<Request, Option<Vec<u8>>> {
+pub(crate) fn parse_query(
+    bytes: &[u8],
+    transport: Transport,
+    recursion_available: bool,
+) -> Result<Request, Option<Vec<u8>>> {
     let header = bytes.first_chunk::<HEADER_LEN>().ok_or(None)?;
     if header[2] & 0x80 != 0 {
         return Err(None);
@@ -53,11 +57,11 @@ pub(crate) fn read(bytes: &[u8], transport: Transport, recurses: bool) -> Result
     let malformed = || Some(bare_reply(header, ResponseCode::FormErr));
     // Check the counts before parsing, because the parser allocates for as many questions and records as the header claims.
     let count = |at: usize| usize::from(u16::from_be_bytes([header[at], header[at + 1]]));
-    if count(4) != 1 || (count(6) + count(8) + count(10)) * LEAST_RECORD > bytes.len() {
+    if count(4) != 1 || (count(6) + count(8) + count(10)) * MIN_RECORD_SIZE > bytes.len() {
         return Err(malformed());
     }
     let message = Message::from_vec(bytes).map_err(|_| malformed())?;
-    let request = Request::new(&message, transport, recurses).ok_or_else(malformed)?;
+    let request = Request::new(&message, transport, recursion_available).ok_or_else(malformed)?;
     let code = if message.version() > 0 {
         ResponseCode::BADVERS
     } else if message.metadata.op_code != OpCode::Query {
@@ -67,7 +71,7 @@ pub(crate) fn read(bytes: &[u8], transport: Transport, recurses: bool) -> Result
     } else {
         return Ok(request);
     };
-    Err(Some(request.refuse(code)))
+    Err(Some(request.empty_reply(code)))
 }
 
 /// The EDNS record of all messages that this server sends.
@@ -78,31 +82,31 @@ pub(crate) fn edns() -> Edns {
 }
 
 /// Returns an empty reply with the TC bit, which makes the client retry over TCP. It is never longer than the query. Returns `None` if the query would fail over TCP too, or if its name is compressed, which would make the reply longer.
-pub fn ask_by_tcp(bytes: &[u8]) -> Option<Vec<u8>> {
-    let request = read(bytes, Transport::Udp, false).ok()?;
+pub fn truncated_reply(bytes: &[u8]) -> Option<Vec<u8>> {
+    let request = parse_query(bytes, Transport::Udp, false).ok()?;
     let mut message = request.response(ResponseCode::NoError);
     message.metadata.truncation = true;
     Some(request.encode(message)).filter(|reply| reply.len() <= bytes.len())
 }
 
 /// Whether a reply is a header-only FORMERR.
-pub fn says_malformed(reply: &[u8]) -> bool {
+pub fn is_format_error(reply: &[u8]) -> bool {
     reply.len() == HEADER_LEN && reply[3] == ResponseCode::FormErr.low()
 }
 
 /// Answers the query in `bytes` from the table, or says that it must be forwarded. `seed` determines the order of the addresses.
-pub fn respond(table: &Table, client: IpAddr, bytes: &[u8], transport: Transport, turn: u64) -> Step {
-    let request = match read(bytes, transport, true) {
+pub fn respond(table: &Table, client: IpAddr, bytes: &[u8], transport: Transport, seed: u64) -> Action {
+    let request = match parse_query(bytes, transport, true) {
         Ok(request) => request,
-        Err(reply) => return reply.map_or(Step::Ignore, Step::Reply),
+        Err(reply) => return reply.map_or(Action::Ignore, Action::Reply),
     };
-    match answer(table, client, &question(&request.query), turn) {
-        Answer::Addresses(addresses) => Step::Reply(request.addresses(&addresses)),
-        Answer::Name(name) => Step::Reply(request.pointer(&name)),
-        Answer::NoData => Step::Reply(request.refuse(ResponseCode::NoError)),
-        Answer::NxDomain => Step::Reply(request.refuse(ResponseCode::NXDomain)),
-        Answer::Refused => Step::Reply(request.refuse(ResponseCode::Refused)),
-        Answer::Forward => Step::Forward(request),
+    match lookup(table, client, &to_table_query(&request.query), seed) {
+        LookupResult::Addresses(addresses) => Action::Reply(request.addresses(&addresses)),
+        LookupResult::Name(name) => Action::Reply(request.pointer(&name)),
+        LookupResult::NoData => Action::Reply(request.empty_reply(ResponseCode::NoError)),
+        LookupResult::NxDomain => Action::Reply(request.empty_reply(ResponseCode::NXDomain)),
+        LookupResult::Refused => Action::Reply(request.empty_reply(ResponseCode::Refused)),
+        LookupResult::Forward => Action::Forward(request),
     }
 }
 
@@ -116,30 +120,30 @@ fn bare_reply(header: &[u8; HEADER_LEN], code: ResponseCode) -> Vec<u8> {
     reply
 }
 
-fn question(query: &Query) -> Question {
+fn to_table_query(query: &Query) -> TableQuery {
     if query.query_type() == RecordType::PTR
         && let Ok(net) = query.name().parse_arpa_name()
         && net.prefix_len() == net.max_prefix_len()
     {
-        return Question::Reverse(net.addr());
+        return TableQuery::Reverse(net.addr());
     }
     let kind = match query.query_type() {
-        RecordType::A => Kind::A,
-        RecordType::AAAA => Kind::Aaaa,
-        RecordType::ANY => Kind::Any,
-        RecordType::MX => Kind::Mx,
-        _ => Kind::Other,
+        RecordType::A => QueryKind::A,
+        RecordType::AAAA => QueryKind::Aaaa,
+        RecordType::ANY => QueryKind::Any,
+        RecordType::MX => QueryKind::Mx,
+        _ => QueryKind::Other,
     };
     // `to_ascii` escapes special bytes, including a dot within a label, so the text cannot match a different name.
     let mut name = query.name().to_ascii();
     if name.ends_with('.') {
         name.pop();
     }
-    Question::Name { name, kind }
+    TableQuery::Name { name, kind }
 }
 
 impl Request {
-    fn new(message: &Message, transport: Transport, recurses: bool) -> Option<Self> {
+    fn new(message: &Message, transport: Transport, recursion_available: bool) -> Option<Self> {
         let query = message.queries.first()?.clone();
         let limit = match transport {
             Transport::Udp => message.max_payload().min(UDP_PAYLOAD),
@@ -150,7 +154,7 @@ impl Request {
             query,
             has_edns: message.edns.is_some(),
             limit,
-            recurses,
+            recursion_available,
         })
     }
 
@@ -190,7 +194,7 @@ impl Request {
     }
 
     /// Returns a reply with a response code and no records.
-    pub fn refuse(&self, code: ResponseCode) -> Vec<u8> {
+    pub fn empty_reply(&self, code: ResponseCode) -> Vec<u8> {
         let mut message = self.response(code);
         message.metadata.authoritative = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
         self.encode(message)
@@ -223,7 +227,7 @@ impl Request {
         let mut message = Message::response(self.metadata.id, self.metadata.op_code);
         message.metadata = Metadata::response_from_request(&self.metadata);
         // Without this bit, glibc treats an empty answer as a lame delegation and asks the next server.
-        message.metadata.recursion_available = self.recurses;
+        message.metadata.recursion_available = self.recursion_available;
         message.metadata.response_code = code;
         message.add_query(self.query.clone());
         if self.has_edns {

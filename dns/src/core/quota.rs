@@ -8,50 +8,50 @@ use std::time::Duration;
 use skep_common::limiter::Source;
 
 /// Max queries per second from one client. Caching resolvers send far fewer.
-const RATE: u64 = 500;
+const CLIENT_RATE: u64 = 500;
 /// Max full UDP responses per second to all clients of a /24 or /48. This stops an attacker from flooding a network by spoofing many of its addresses.
-const RATE_OF_NETWORK: u64 = 5000;
+const NETWORK_RATE: u64 = 5000;
 /// The burst size, in seconds' worth of the rate.
 const BURST_S: u64 = 2;
 /// Max number of clients that are tracked.
-const MOST: usize = 10_000;
+const MAX_CLIENTS: usize = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    Answer,
+    Respond,
     /// Send only a truncated reply. It gives a spoofing attacker no amplification, and a real client retries over TCP.
-    SayLess,
+    Truncate,
     Ignore,
 }
 
 /// The remaining quota of each client. `now` is always the time since an arbitrary fixed point.
 #[derive(Debug, Default)]
 pub struct Quota {
-    datagrams: Buckets<RATE>,
-    networks: Buckets<RATE_OF_NETWORK>,
-    connections: Buckets<RATE>,
+    datagrams: Buckets<CLIENT_RATE>,
+    networks: Buckets<NETWORK_RATE>,
+    connections: Buckets<CLIENT_RATE>,
 }
 
 impl Quota {
     /// Counts a UDP query, and decides how to respond.
-    pub fn ask(&mut self, client: Source, now: Duration) -> Verdict {
-        let bucket = self.datagrams.of(client, now);
+    pub fn check_udp(&mut self, client: Source, now: Duration) -> Verdict {
+        let bucket = self.datagrams.bucket(client, now);
         if !bucket.spend(1) {
-            bucket.says_less = !bucket.says_less;
-            return match bucket.says_less {
-                true => Verdict::SayLess,
+            bucket.last_truncated = !bucket.last_truncated;
+            return match bucket.last_truncated {
+                true => Verdict::Truncate,
                 false => Verdict::Ignore,
             };
         }
-        match self.networks.of(client.network(), now).spend(1) {
-            true => Verdict::Answer,
-            false => Verdict::SayLess,
+        match self.networks.bucket(client.network(), now).spend(1) {
+            true => Verdict::Respond,
+            false => Verdict::Truncate,
         }
     }
 
     /// Charges a client's TCP quota for work that is worth `cost` queries. Returns false if the client has to wait.
-    pub fn spend(&mut self, client: Source, questions: u64, now: Duration) -> bool {
-        self.connections.of(client, now).spend(questions)
+    pub fn spend(&mut self, client: Source, cost: u64, now: Duration) -> bool {
+        self.connections.bucket(client, now).spend(cost)
     }
 }
 
@@ -62,49 +62,50 @@ struct Buckets<const PER_SECOND: u64>(HashMap<Source, Bucket>);
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     /// The remaining tokens. One token is a millionth of a query.
-    left: u64,
-    at: Duration,
+    tokens: u64,
+    updated_at: Duration,
     /// Whether the last query above the quota got a truncated reply.
-    says_less: bool,
+    last_truncated: bool,
 }
 
-const QUESTION: u64 = 1_000_000;
+const TOKENS_PER_QUERY: u64 = 1_000_000;
 
 impl<const PER_SECOND: u64> Buckets<PER_SECOND> {
-    const FULL: u64 = PER_SECOND * BURST_S * QUESTION;
+    const CAPACITY: u64 = PER_SECOND * BURST_S * TOKENS_PER_QUERY;
 
-    fn of(&mut self, source: Source, now: Duration) -> &mut Bucket {
-        if self.0.len() >= MOST {
-            self.forget(now);
+    fn bucket(&mut self, source: Source, now: Duration) -> &mut Bucket {
+        if self.0.len() >= MAX_CLIENTS {
+            self.evict(now);
         }
         let bucket = self.0.entry(source).or_insert(Bucket {
-            left: Self::FULL,
-            at: now,
-            says_less: false,
+            tokens: Self::CAPACITY,
+            updated_at: now,
+            last_truncated: false,
         });
-        (bucket.left, bucket.at) = (Self::left(bucket, now), now);
+        (bucket.tokens, bucket.updated_at) = (Self::tokens_at(bucket, now), now);
         bucket
     }
 
-    fn left(bucket: &Bucket, now: Duration) -> u64 {
-        let micros = u64::try_from(now.saturating_sub(bucket.at).as_micros()).unwrap_or(u64::MAX);
+    fn tokens_at(bucket: &Bucket, now: Duration) -> u64 {
+        let micros = u64::try_from(now.saturating_sub(bucket.updated_at).as_micros()).unwrap_or(u64::MAX);
         let gained = micros.saturating_mul(PER_SECOND);
-        bucket.left.saturating_add(gained).min(Self::FULL)
+        bucket.tokens.saturating_add(gained).min(Self::CAPACITY)
     }
 
     /// Evicts the clients whose buckets are full again. If that frees too little, the source addresses are spoofed, and all clients are evicted.
-    fn forget(&mut self, now: Duration) {
-        self.0.retain(|_, bucket| Self::left(bucket, now) < Self::FULL);
-        if self.0.len() > MOST / 2 {
+    fn evict(&mut self, now: Duration) {
+        self.0
+            .retain(|_, bucket| Self::tokens_at(bucket, now) < Self::CAPACITY);
+        if self.0.len() > MAX_CLIENTS / 2 {
             self.0.clear();
         }
     }
 }
 
 impl Bucket {
-    fn spend(&mut self, questions: u64) -> bool {
-        let left = self.left.checked_sub(questions * QUESTION);
-        self.left = left.unwrap_or(self.left);
+    fn spend(&mut self, cost: u64) -> bool {
+        let left = self.tokens.checked_sub(cost * TOKENS_PER_QUERY);
+        self.tokens = left.unwrap_or(self.tokens);
         left.is_some()
     }
 }
@@ -125,42 +126,45 @@ mod tests {
     fn count(verdicts: impl Iterator<Item = Verdict>) -> (u64, u64) {
         let verdicts: Vec<Verdict> = verdicts.collect();
         let of = |kind| verdicts.iter().filter(|verdict| **verdict == kind).count() as u64;
-        (of(Verdict::Answer), of(Verdict::SayLess))
+        (of(Verdict::Respond), of(Verdict::Truncate))
     }
 
     #[test]
     fn a_flood_gets_few_answers_and_others_get_all() {
         let mut quota = Quota::default();
-        let mut asked = |client, times, now| count((0..times).map(|_| quota.ask(source(client), now)));
-        assert_eq!(asked(1, 3000, START), (BURST_S * RATE, 1000));
+        let mut asked = |client, times, now| count((0..times).map(|_| quota.check_udp(source(client), now)));
+        assert_eq!(asked(1, 3000, START), (BURST_S * CLIENT_RATE, 1000));
         assert_eq!(asked(2, 100, START), (100, 0));
-        assert_eq!(asked(1, 3000, Duration::from_secs(1)).0, RATE);
+        assert_eq!(asked(1, 3000, Duration::from_secs(1)).0, CLIENT_RATE);
     }
 
     #[test]
     fn datagrams_in_a_client_s_name_leave_its_connections_alone() {
         let mut quota = Quota::default();
-        assert_eq!(count((0..3000).map(|_| quota.ask(source(1), START))).1, 1000);
-        assert!(quota.spend(source(1), BURST_S * RATE, START));
+        assert_eq!(
+            count((0..3000).map(|_| quota.check_udp(source(1), START))).1,
+            1000
+        );
+        assert!(quota.spend(source(1), BURST_S * CLIENT_RATE, START));
         assert!(!quota.spend(source(1), 1, START));
-        assert!(quota.spend(source(1), RATE, Duration::from_secs(1)));
+        assert!(quota.spend(source(1), CLIENT_RATE, Duration::from_secs(1)));
     }
 
     #[test]
     fn a_network_cannot_be_flooded_through_its_many_addresses() {
         let mut quota = Quota::default();
         let subnet = |n| IpAddr::from(Ipv6Addr::new(0x2001, 0xdb8, 0, n, 0, 0, 0, 1)).into();
-        let answered = count((0..30_000).map(|n| quota.ask(subnet(n), START)));
-        assert_eq!(answered, (BURST_S * RATE_OF_NETWORK, 20_000));
-        assert_eq!(quota.ask(source(1), START), Verdict::Answer);
+        let answered = count((0..30_000).map(|n| quota.check_udp(subnet(n), START)));
+        assert_eq!(answered, (BURST_S * NETWORK_RATE, 20_000));
+        assert_eq!(quota.check_udp(source(1), START), Verdict::Respond);
     }
 
     #[test]
     fn forged_senders_take_no_more_memory() {
         let mut quota = Quota::default();
-        for n in 0..3 * MOST as u32 {
-            quota.ask(source(n << 8), START);
-            assert!(quota.datagrams.0.len() <= MOST && quota.networks.0.len() <= MOST);
+        for n in 0..3 * MAX_CLIENTS as u32 {
+            quota.check_udp(source(n << 8), START);
+            assert!(quota.datagrams.0.len() <= MAX_CLIENTS && quota.networks.0.len() <= MAX_CLIENTS);
         }
     }
 }

@@ -11,19 +11,19 @@ use crate::table::Table;
 /// Max replies that one listener caches. When the limit is reached, the cache is cleared.
 const MAX_REPLIES: usize = 256;
 /// Max size of a query whose reply is cached, in bytes. An ordinary lookup is shorter.
-const MAX_QUERY: usize = 128;
-const ID: usize = 2;
+const MAX_CACHED_QUERY_SIZE: usize = 128;
+const ID_LEN: usize = 2;
 
 /// Caches encoded replies, keyed by client and by the query without its id.
 #[derive(Debug, Default)]
-pub struct Replies {
+pub struct ReplyCache {
     /// The table that the replies came from. The reference is weak, because each idle listener would otherwise keep an old table in memory.
     table: Weak<Table>,
     count: usize,
-    kept: HashMap<IpAddr, HashMap<Vec<u8>, Vec<u8>>>,
+    entries: HashMap<IpAddr, HashMap<Vec<u8>, Vec<u8>>>,
 }
 
-impl Replies {
+impl ReplyCache {
     fn is_for(&self, table: &Arc<Table>) -> bool {
         std::ptr::eq(self.table.as_ptr(), Arc::as_ptr(table))
     }
@@ -33,15 +33,15 @@ impl Replies {
         if !self.is_for(table) {
             return None;
         }
-        let (id, question) = query.split_at_checked(ID)?;
-        let mut reply = self.kept.get(&client)?.get(question)?.clone();
-        reply.get_mut(..ID)?.copy_from_slice(id);
+        let (id, question) = query.split_at_checked(ID_LEN)?;
+        let mut reply = self.entries.get(&client)?.get(question)?.clone();
+        reply.get_mut(..ID_LEN)?.copy_from_slice(id);
         Some(reply)
     }
 
     /// Caches a reply if it came from the table and would be the same next time.
     pub fn put(&mut self, table: &Arc<Table>, client: IpAddr, query: &[u8], reply: &[u8]) {
-        if query.len() > MAX_QUERY || !is_lasting(reply) {
+        if query.len() > MAX_CACHED_QUERY_SIZE || !is_cacheable(reply) {
             return;
         }
         if !self.is_for(table) || self.count >= MAX_REPLIES {
@@ -50,14 +50,16 @@ impl Replies {
                 ..Self::default()
             };
         }
-        let of_client = self.kept.entry(client).or_default();
-        let is_new = of_client.insert(query[ID..].to_vec(), reply.to_vec()).is_none();
+        let client_entries = self.entries.entry(client).or_default();
+        let is_new = client_entries
+            .insert(query[ID_LEN..].to_vec(), reply.to_vec())
+            .is_none();
         self.count += usize::from(is_new);
     }
 }
 
 /// Whether a reply is authoritative (so not from upstream) and has at most one answer. Several answers are shuffled for each query.
-fn is_lasting(reply: &[u8]) -> bool {
+fn is_cacheable(reply: &[u8]) -> bool {
     reply.len() > 8 && reply[2] & 4 != 0 && reply[6] == 0 && reply[7] <= 1
 }
 
@@ -74,7 +76,7 @@ mod tests {
 
     #[test]
     fn the_same_question_has_the_same_reply_under_its_own_id() {
-        let (table, mut replies) = (Arc::new(Table::default()), Replies::default());
+        let (table, mut replies) = (Arc::new(Table::default()), ReplyCache::default());
         replies.put(&table, CLIENT, &[0, 1, 9, 9], &reply(0x84, 1));
         let again = replies.get(&table, CLIENT, &[3, 4, 9, 9]).expect("kept");
         assert_eq!((&again[..2], &again[2..]), (&[3, 4][..], &reply(0x84, 1)[2..]));
@@ -89,7 +91,7 @@ mod tests {
     #[test]
     fn another_table_knows_none_of_them() {
         let (table, other) = (Arc::new(Table::default()), Arc::new(Table::default()));
-        let mut replies = Replies::default();
+        let mut replies = ReplyCache::default();
         replies.put(&table, CLIENT, &[0, 1, 9, 9], &reply(0x84, 1));
         assert_eq!(replies.get(&other, CLIENT, &[0, 1, 9, 9]), None);
         replies.put(&other, CLIENT, &[0, 1, 8, 8], &reply(0x84, 0));
@@ -99,7 +101,7 @@ mod tests {
 
     #[test]
     fn what_may_change_and_what_is_too_much_is_not_kept() {
-        let (table, mut replies) = (Arc::new(Table::default()), Replies::default());
+        let (table, mut replies) = (Arc::new(Table::default()), ReplyCache::default());
         for (flags, answers) in [(0x80, 1), (0x84, 2)] {
             replies.put(&table, CLIENT, &[0, 1, 9, 9], &reply(flags, answers));
             assert_eq!(replies.get(&table, CLIENT, &[0, 1, 9, 9]), None);
@@ -108,6 +110,6 @@ mod tests {
             let [high, low] = number.to_be_bytes();
             replies.put(&table, CLIENT, &[0, 1, high, low], &reply(0x84, 1));
         }
-        assert_eq!((replies.count, replies.kept[&CLIENT].len()), (1, 1));
+        assert_eq!((replies.count, replies.entries[&CLIENT].len()), (1, 1));
     }
 }

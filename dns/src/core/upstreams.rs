@@ -3,11 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// Same as MAXNS in glibc and musl, which also ignore further servers.
-const MAX: usize = 3;
+const MAX_SERVERS: usize = 3;
 const PORT: u16 = 53;
 
 /// Returns the first three name servers of a resolv.conf, in order (resolv.conf(5)). Loopback servers are kept, because the forwarder runs on the node itself. Scoped IPv6 addresses and invalid addresses are skipped.
-pub fn upstreams(resolv_conf: &str) -> Vec<SocketAddr> {
+pub fn parse_nameservers(resolv_conf: &str) -> Vec<SocketAddr> {
     resolv_conf
         .lines()
         .filter_map(|line| {
@@ -24,7 +24,7 @@ pub fn upstreams(resolv_conf: &str) -> Vec<SocketAddr> {
             }
         })
         .map(|address| SocketAddr::new(address, PORT))
-        .take(MAX)
+        .take(MAX_SERVERS)
         .collect()
 }
 
@@ -40,6 +40,6 @@ mod tests {
         let expected: Vec<SocketAddr> = ["192.0.2.1:53", "[::1]:53", "127.0.0.1:53"]
             .map(|text| text.parse().unwrap())
             .into();
-        assert_eq!(upstreams(text), expected);
+        assert_eq!(parse_nameservers(text), expected);
     }
 }

@@ -7,22 +7,22 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::core::message::MAX_QUERY;
+use crate::core::message::MAX_QUERY_SIZE;
 
 /// Timeout for reading the next complete query, and for writing a reply.
-pub const IDLE: Duration = Duration::from_secs(10);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn read_query(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let reading = async {
         let length = usize::from(stream.read_u16().await?);
-        if length > MAX_QUERY {
+        if length > MAX_QUERY_SIZE {
             return Err(io::Error::new(ErrorKind::InvalidData, "the query is too long"));
         }
         let mut query = vec![0; length];
         stream.read_exact(&mut query).await?;
         Ok(query)
     };
-    timeout(IDLE, reading).await?
+    timeout(IDLE_TIMEOUT, reading).await?
 }
 
 pub async fn write_reply(stream: &mut (impl AsyncWrite + Unpin), reply: &[u8]) -> io::Result<()> {
@@ -31,7 +31,7 @@ pub async fn write_reply(stream: &mut (impl AsyncWrite + Unpin), reply: &[u8]) -
         stream.write_all(&[&length.to_be_bytes(), reply].concat()).await?;
         stream.flush().await
     };
-    timeout(IDLE, writing).await?
+    timeout(IDLE_TIMEOUT, writing).await?
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use hickory_server::zone_handler::Catalog;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
-use skep_common::limiter::{Limits, Place, Places};
+use skep_common::limiter::{FairLimiter, FairPermit, Limits};
 use skep_common::{accept, chain};
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -21,11 +21,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
-use super::frames::{IDLE, read_query, write_reply};
+use super::frames::{IDLE_TIMEOUT, read_query, write_reply};
 use super::send_buffer;
-use super::udp::{BATCH, ERROR_PAUSE, send};
+use super::udp::{BATCH_SIZE, ERROR_RETRY_DELAY, send};
 use crate::catalog;
-use crate::core::message::{MAX_QUERY, Transport, ask_by_tcp, says_malformed};
+use crate::core::message::{MAX_QUERY_SIZE, Transport, is_format_error, truncated_reply};
 use crate::core::quota::{Quota, Verdict};
 
 #[cfg(test)]
@@ -34,23 +34,23 @@ mod tests;
 const PORT: u16 = 53;
 const TLS_PORT: u16 = 853;
 /// The connection limits, which all addresses and both ports share.
-const CONNECTIONS: Limits = Limits {
-    in_all: 512,
-    of_one: 32,
+const CONNECTION_LIMITS: Limits = Limits {
+    max_total: 512,
+    max_per_client: 32,
     grace: Duration::ZERO,
 };
 const BACKLOG: i32 = 1024;
 /// A TLS handshake is charged as this many queries.
-const HANDSHAKE: u64 = 5;
+const HANDSHAKE_COST: u64 = 5;
 /// How long a throttled connection waits before it checks its client's quota again.
-const THROTTLE: Duration = Duration::from_millis(100);
+const THROTTLE_DELAY: Duration = Duration::from_millis(100);
 /// Ports below this one belong to servers.
 const FIRST_CLIENT_PORT: u16 = 1024;
 
 /// A port could not be bound on an address.
 #[derive(Debug, thiserror::Error)]
 #[error("bind port {port}/{transport} of {address}: {source}")]
-pub struct Busy {
+pub struct BindError {
     pub address: IpAddr,
     pub port: u16,
     /// `tcp` or `udp`.
@@ -70,10 +70,10 @@ impl Sockets {
     ///
     /// # Errors
     /// Another process has one of the ports.
-    pub fn bind(address: IpAddr) -> Result<Sockets, Busy> {
+    pub fn bind(address: IpAddr) -> Result<Sockets, BindError> {
         let bind = |port, kind| {
             let transport = if kind == Type::DGRAM { "udp" } else { "tcp" };
-            let busy = |source| Busy {
+            let busy = |source| BindError {
                 address,
                 port,
                 transport,
@@ -89,14 +89,18 @@ impl Sockets {
     }
 
     /// Serves on these sockets until the returned tasks are dropped. Call this within a tokio runtime.
-    pub fn serve(self, answers: &Arc<Answers>, tls: Arc<ServerConfig>) -> io::Result<JoinSet<Infallible>> {
+    pub fn serve(
+        self,
+        responder: &Arc<Responder>,
+        tls: Arc<ServerConfig>,
+    ) -> io::Result<JoinSet<Infallible>> {
         let mut tasks = JoinSet::new();
-        tasks.spawn(datagrams(UdpSocket::from_std(self.udp)?, Arc::clone(answers)));
+        tasks.spawn(serve_udp(UdpSocket::from_std(self.udp)?, Arc::clone(responder)));
         for (listener, tls) in [(self.tcp, None), (self.tls, Some(TlsAcceptor::from(tls)))] {
-            tasks.spawn(connections(
+            tasks.spawn(serve_tcp(
                 TcpListener::from_std(listener)?,
                 tls,
-                Arc::clone(answers),
+                Arc::clone(responder),
             ));
         }
         Ok(tasks)
@@ -126,76 +130,76 @@ fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
     Ok(socket)
 }
 
-async fn datagrams(socket: UdpSocket, answers: Arc<Answers>) -> Infallible {
-    let mut buffer = vec![0; MAX_QUERY];
+async fn serve_udp(socket: UdpSocket, responder: Arc<Responder>) -> Infallible {
+    let mut buffer = vec![0; MAX_QUERY_SIZE];
     loop {
-        if let Err(error) = batch(&socket, &answers, &mut buffer).await {
+        if let Err(error) = handle_batch(&socket, &responder, &mut buffer).await {
             warn!(error = %chain(&error), "receive a DNS query from outside");
-            sleep(ERROR_PAUSE).await;
+            sleep(ERROR_RETRY_DELAY).await;
         }
         // Yield, so that a UDP flood does not starve the TCP connections.
         yield_now().await;
     }
 }
 
-async fn batch(socket: &UdpSocket, answers: &Answers, buffer: &mut [u8]) -> io::Result<()> {
+async fn handle_batch(socket: &UdpSocket, responder: &Responder, buffer: &mut [u8]) -> io::Result<()> {
     socket.readable().await?;
-    for _ in 0..BATCH {
+    for _ in 0..BATCH_SIZE {
         let (length, client) = match socket.try_recv_from(buffer) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => break,
             received => received?,
         };
-        if let Some(reply) = answers.to_datagram(client, &buffer[..length]).await {
+        if let Some(reply) = responder.reply_udp(client, &buffer[..length]).await {
             send(socket, client, &reply);
         }
     }
     Ok(())
 }
 
-async fn connections(listener: TcpListener, tls: Option<TlsAcceptor>, answers: Arc<Answers>) -> Infallible {
-    let talk = |stream, client| {
-        let place = answers.places.take(client);
-        let (tls, answers) = (tls.clone(), Arc::clone(&answers));
+async fn serve_tcp(listener: TcpListener, tls: Option<TlsAcceptor>, responder: Arc<Responder>) -> Infallible {
+    let handle_connection = |stream, client| {
+        let slot = responder.slots.acquire(client);
+        let (tls, responder) = (tls.clone(), Arc::clone(&responder));
         async move {
             let connection = Connection {
-                answers: &answers,
+                responder: &responder,
                 client,
-                place: &place,
+                slot: &slot,
             };
-            if let Some(Err(error)) = place.hold(connection.run(stream, tls)).await {
+            if let Some(Err(error)) = slot.run_until_evicted(connection.run(stream, tls)).await {
                 debug!(%client, error = %chain(&error), "a DNS connection from outside ended");
             }
         }
     };
-    accept(&listener, &mut JoinSet::new(), talk).await
+    accept(&listener, &mut JoinSet::new(), handle_connection).await
 }
 
 struct Connection<'a> {
-    answers: &'a Answers,
+    responder: &'a Responder,
     client: IpAddr,
-    place: &'a Place,
+    slot: &'a FairPermit,
 }
 
 impl Connection<'_> {
     async fn run(&self, stream: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let Some(tls) = tls else {
-            return self.answer(stream).await;
+            return self.serve_queries(stream).await;
         };
         let handshake = async {
-            self.wait_for_quota(HANDSHAKE).await;
+            self.wait_for_quota(HANDSHAKE_COST).await;
             tls.accept(stream).await
         };
-        self.answer(timeout(IDLE, handshake).await??).await
+        self.serve_queries(timeout(IDLE_TIMEOUT, handshake).await??).await
     }
 
-    async fn answer(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    async fn serve_queries(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
         loop {
             let query = read_query(&mut stream).await?;
             self.wait_for_quota(1).await;
-            let reply = self.answers.reply(self.client, &query, Transport::Tcp).await;
+            let reply = self.responder.reply(self.client, &query, Transport::Tcp).await;
             let reply = reply.ok_or(ErrorKind::InvalidData)?;
-            self.place.renew();
+            self.slot.renew();
             write_reply(&mut stream, &reply).await?;
             // Yield, so that a client that pipelines many queries does not starve the others.
             yield_now().await;
@@ -203,46 +207,49 @@ impl Connection<'_> {
     }
 
     /// Delays a client that is above its quota. Refusing would be worse, because a resolver passes a refusal on to its own clients.
-    async fn wait_for_quota(&self, questions: u64) {
-        while !self.answers.spend(self.client, questions) {
-            sleep(THROTTLE).await;
+    async fn wait_for_quota(&self, cost: u64) {
+        while !self.responder.spend(self.client, cost) {
+            sleep(THROTTLE_DELAY).await;
         }
     }
 }
 
 /// The state that all sockets share.
-pub struct Answers {
+pub struct Responder {
     catalog: watch::Receiver<Arc<Catalog>>,
     quota: Mutex<Quota>,
-    places: Places,
+    slots: FairLimiter,
     started: Instant,
 }
 
-impl Answers {
-    pub fn new(catalog: watch::Receiver<Arc<Catalog>>) -> Answers {
-        Answers {
+impl Responder {
+    pub fn new(catalog: watch::Receiver<Arc<Catalog>>) -> Responder {
+        Responder {
             catalog,
             quota: Mutex::default(),
-            places: Places::new(CONNECTIONS),
+            slots: FairLimiter::new(CONNECTION_LIMITS),
             started: Instant::now(),
         }
     }
 
-    fn spend(&self, client: IpAddr, questions: u64) -> bool {
+    fn spend(&self, client: IpAddr, cost: u64) -> bool {
         self.quota
             .lock()
-            .spend(client.into(), questions, self.started.elapsed())
+            .spend(client.into(), cost, self.started.elapsed())
     }
 
-    async fn to_datagram(&self, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
-        let verdict = self.quota.lock().ask(client.ip().into(), self.started.elapsed());
+    async fn reply_udp(&self, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
+        let verdict = self
+            .quota
+            .lock()
+            .check_udp(client.ip().into(), self.started.elapsed());
         let reply = match verdict {
-            Verdict::Answer => self.reply(client.ip(), query, Transport::Udp).await?,
-            Verdict::SayLess => ask_by_tcp(query)?,
+            Verdict::Respond => self.reply(client.ip(), query, Transport::Udp).await?,
+            Verdict::Truncate => truncated_reply(query)?,
             Verdict::Ignore => return None,
         };
         // After one forged datagram, this server and a server of another protocol would send each other errors forever.
-        let may_loop = client.port() < FIRST_CLIENT_PORT && says_malformed(&reply);
+        let may_loop = client.port() < FIRST_CLIENT_PORT && is_format_error(&reply);
         (!may_loop).then_some(reply)
     }
 

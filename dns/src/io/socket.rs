@@ -12,37 +12,39 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socket, so
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::oneshot;
 
-use crate::table::Inside;
+use crate::table::ContainerResolver;
 
 /// The SO_MARK ("skdn") of queries that this server sends from inside a container's namespace. The rules there that redirect the container's queries to this server skip packets with this mark.
-pub const INSIDE_MARK: u32 = 0x736b_646e;
+pub const CONTAINER_QUERY_MARK: u32 = 0x736b_646e;
 
 /// A name server, and the network namespace from which it is queried.
 #[derive(Clone, Copy, Debug)]
 pub enum Target<'a> {
-    Here(SocketAddr),
-    Inside(&'a Inside),
+    Host(SocketAddr),
+    Container(&'a ContainerResolver),
 }
 
 impl Target<'_> {
     pub fn address(self) -> SocketAddr {
         match self {
-            Self::Here(address) => address,
-            Self::Inside(server) => server.address,
+            Self::Host(address) => address,
+            Self::Container(server) => server.address,
         }
     }
 
     /// Opens a connected UDP socket, which receives only from this server.
     pub async fn udp(self) -> io::Result<UdpSocket> {
         let socket = match self {
-            Self::Here(address) => {
+            Self::Host(address) => {
                 let any: IpAddr = match address {
                     SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
                     SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
                 };
                 UdpSocket::bind((any, 0)).await?
             }
-            Self::Inside(server) => UdpSocket::from_std(open(server, SockType::Datagram).await?.into())?,
+            Self::Container(server) => {
+                UdpSocket::from_std(open_in_namespace(server, SockType::Datagram).await?.into())?
+            }
         };
         socket.connect(self.address()).await?;
         Ok(socket)
@@ -50,9 +52,9 @@ impl Target<'_> {
 
     pub async fn tcp(self) -> io::Result<TcpStream> {
         match self {
-            Self::Here(address) => TcpStream::connect(address).await,
-            Self::Inside(server) => {
-                let socket = open(server, SockType::Stream).await?;
+            Self::Host(address) => TcpStream::connect(address).await,
+            Self::Container(server) => {
+                let socket = open_in_namespace(server, SockType::Stream).await?;
                 TcpSocket::from_std_stream(socket.into())
                     .connect(server.address)
                     .await
@@ -62,17 +64,17 @@ impl Target<'_> {
 }
 
 /// Opens a socket in the container's namespace. This uses a short-lived thread, because a thread stays in the namespace that it has entered. The socket stays in that namespace too.
-async fn open(server: &Inside, kind: SockType) -> io::Result<OwnedFd> {
+async fn open_in_namespace(server: &ContainerResolver, kind: SockType) -> io::Result<OwnedFd> {
     let (sender, made) = oneshot::channel();
     let server = server.clone();
     thread::Builder::new()
         .name("dns-inside".to_string())
         // A send error is ignored: the receiver is gone if the query has timed out.
-        .spawn(move || drop(sender.send(make(&server, kind))))?;
+        .spawn(move || drop(sender.send(enter_and_open(&server, kind))))?;
     made.await.map_err(io::Error::other)?
 }
 
-fn make(server: &Inside, kind: SockType) -> io::Result<OwnedFd> {
+fn enter_and_open(server: &ContainerResolver, kind: SockType) -> io::Result<OwnedFd> {
     setns(File::open(&server.namespace)?, CloneFlags::CLONE_NEWNET)?;
     let family = match server.address {
         SocketAddr::V4(_) => AddressFamily::Inet,
@@ -80,6 +82,6 @@ fn make(server: &Inside, kind: SockType) -> io::Result<OwnedFd> {
     };
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket(family, kind, flags, None)?;
-    setsockopt(&socket, sockopt::Mark, &INSIDE_MARK)?;
+    setsockopt(&socket, sockopt::Mark, &CONTAINER_QUERY_MARK)?;
     Ok(socket)
 }

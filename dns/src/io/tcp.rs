@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_common::limiter::{Limits, Place, Places};
+use skep_common::limiter::{FairLimiter, FairPermit, Limits};
 use skep_common::{accept, chain};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -16,11 +16,11 @@ use tracing::debug;
 
 use super::frames::{read_query, write_reply};
 use crate::core::message::Transport;
-use crate::service::{First, Origin, Service};
+use crate::service::{Origin, Resolution, Service};
 
-pub const CONNECTIONS: Limits = Limits {
-    in_all: 256,
-    of_one: 32,
+pub const CONNECTION_LIMITS: Limits = Limits {
+    max_total: 256,
+    max_per_client: 32,
     grace: Duration::ZERO,
 };
 
@@ -28,38 +28,39 @@ pub const CONNECTIONS: Limits = Limits {
 pub async fn serve(
     listener: TcpListener,
     service: Arc<Service>,
-    places: Places,
+    slots: FairLimiter,
     origin: Origin,
     stop: CancellationToken,
 ) {
     let mut open = JoinSet::new();
-    let talk = |stream, source| {
+    let handle_connection = |stream, source| {
         let client = origin.client(source);
-        let (place, service, stop) = (places.take(client), Arc::clone(&service), stop.clone());
+        let (slot, service, stop) = (slots.acquire(client), Arc::clone(&service), stop.clone());
         async move {
-            let answering = answer(stream, client, &place, &service, &stop);
-            if let Some(Err(error)) = place.hold(answering).await {
+            let answering = serve_connection(stream, client, &slot, &service, &stop);
+            if let Some(Err(error)) = slot.run_until_evicted(answering).await {
                 debug!(%client, error = %chain(&error), "a DNS connection ended");
             }
         }
     };
-    stop.run_until_cancelled(accept(&listener, &mut open, talk)).await;
+    stop.run_until_cancelled(accept(&listener, &mut open, handle_connection))
+        .await;
     while open.join_next().await.is_some() {}
 }
 
-async fn answer(
+async fn serve_connection(
     mut stream: TcpStream,
     client: IpAddr,
-    place: &Place,
+    slot: &FairPermit,
     service: &Service,
     stop: &CancellationToken,
 ) -> io::Result<()> {
     while let Some(query) = stop.run_until_cancelled(read_query(&mut stream)).await {
-        place.renew();
+        slot.renew();
         let reply = match service.begin(client, &query?, Transport::Tcp) {
-            First::Nothing => break,
-            First::Reply(reply) => reply,
-            First::Pending(question) => question.finish().await,
+            Resolution::Ignore => break,
+            Resolution::Reply(reply) => reply,
+            Resolution::Pending(pending) => pending.finish().await,
         };
         write_reply(&mut stream, &reply).await?;
     }

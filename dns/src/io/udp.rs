@@ -12,35 +12,35 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use super::upstream::PENDING;
-use crate::core::message::{MAX_QUERY, Transport};
-use crate::core::replies::Replies;
-use crate::service::{First, Origin, Service};
+use super::upstream::PENDING_LIMITS;
+use crate::core::message::{MAX_QUERY_SIZE, Transport};
+use crate::core::replies::ReplyCache;
+use crate::service::{Origin, Resolution, Service};
 
 /// Delay before the socket is read again after an error, so that a persistent error does not cause a busy loop.
-pub const ERROR_PAUSE: Duration = Duration::from_millis(50);
+pub const ERROR_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Max queries to handle in a row before yielding to other tasks.
-pub const BATCH: usize = 64;
+pub const BATCH_SIZE: usize = 64;
 
 /// Serves until `stop` is cancelled, then finishes the pending upstream queries. Only upstream queries get their own task, and admission control bounds their number.
 pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, stop: CancellationToken) {
     let socket = Arc::new(socket);
     let mut pending = JoinSet::new();
-    let mut buffer = vec![0; MAX_QUERY];
-    let mut replies = Replies::default();
+    let mut buffer = vec![0; MAX_QUERY_SIZE];
+    let mut replies = ReplyCache::default();
     loop {
         let ready = tokio::select! {
             () = stop.cancelled() => break,
             Some(done) = pending.join_next() => {
-                report(done);
+                log_panic(done);
                 continue;
             }
             // Bound the tasks: those that lost their slot must end before a flood starts more.
-            ready = socket.readable(), if pending.len() < 2 * PENDING.in_all => ready,
+            ready = socket.readable(), if pending.len() < 2 * PENDING_LIMITS.max_total => ready,
         };
         if let Err(error) = ready.and_then(|()| {
-            batch(
+            handle_batch(
                 &socket,
                 &service,
                 &origin,
@@ -50,27 +50,27 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, sto
             )
         }) {
             warn!(error = %chain(&error), "receive a DNS query over UDP");
-            tokio::time::sleep(ERROR_PAUSE).await;
+            tokio::time::sleep(ERROR_RETRY_DELAY).await;
         }
         // Waiting for readiness never yields while queries keep coming. Without this, each flooding container would occupy a thread.
         tokio::task::coop::consume_budget().await;
     }
     while let Some(done) = pending.join_next().await {
-        report(done);
+        log_panic(done);
     }
 }
 
-/// Handles up to [`BATCH`] queries that are waiting on the socket.
-fn batch(
+/// Handles up to [`BATCH_SIZE`] queries that are waiting on the socket.
+fn handle_batch(
     socket: &Arc<UdpSocket>,
     service: &Service,
     origin: &Origin,
-    replies: &mut Replies,
+    replies: &mut ReplyCache,
     buffer: &mut [u8],
     pending: &mut JoinSet<()>,
 ) -> io::Result<()> {
     let table = service.table();
-    for _ in 0..BATCH {
+    for _ in 0..BATCH_SIZE {
         let (length, client) = match socket.try_recv_from(buffer) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => break,
             received => received?,
@@ -82,14 +82,14 @@ fn batch(
             continue;
         }
         match service.begin(address, query, Transport::Udp) {
-            First::Nothing => {}
-            First::Reply(reply) => {
+            Resolution::Ignore => {}
+            Resolution::Reply(reply) => {
                 send(socket, client, &reply);
                 replies.put(&table, address, query, &reply);
             }
-            First::Pending(question) => {
+            Resolution::Pending(query_bytes) => {
                 let socket = Arc::clone(socket);
-                pending.spawn(async move { send(&socket, client, &question.finish().await) });
+                pending.spawn(async move { send(&socket, client, &query_bytes.finish().await) });
             }
         }
     }
@@ -104,7 +104,7 @@ pub fn send(socket: &UdpSocket, client: SocketAddr, reply: &[u8]) {
 }
 
 /// Logs a panic in a query's task. It loses only that query, but it is a bug.
-fn report(done: Result<(), tokio::task::JoinError>) {
+fn log_panic(done: Result<(), tokio::task::JoinError>) {
     if let Err(error) = done
         && error.is_panic()
     {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, ResponseCode};
 use parking_lot::{Mutex, MutexGuard};
-use skep_common::limiter::{Limits, Place, Places};
+use skep_common::limiter::{FairLimiter, FairPermit, Limits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -20,19 +20,19 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::core::cache::Cache;
 use crate::core::message::Request;
 use crate::io::socket::Target;
-use crate::table::Inside;
+use crate::table::ContainerResolver;
 
 /// Timeout for all attempts of one query together. It is below the 5 s after which glibc retries.
-const DEADLINE: Duration = Duration::from_secs(4);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout per server in each round. Every server is queried once per round.
-const ROUNDS: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(2000)];
+const ROUND_TIMEOUTS: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(2000)];
 /// Timeout for a container's own server, which may first have to time out one of its upstreams (Docker's does after 4 s).
-const INSIDE_DEADLINE: Duration = Duration::from_secs(5);
+const CONTAINER_RESOLVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits for pending upstream queries. The grace period is one round, because a query that is unanswered by then will probably stay so.
-pub const PENDING: Limits = Limits {
-    in_all: 512,
-    of_one: 64,
-    grace: ROUNDS[0],
+pub const PENDING_LIMITS: Limits = Limits {
+    max_total: 512,
+    max_per_client: 64,
+    grace: ROUND_TIMEOUTS[0],
 };
 const CACHE_ENTRIES: usize = 1024;
 
@@ -62,19 +62,19 @@ pub struct Upstream {
     servers: watch::Receiver<Vec<SocketAddr>>,
     /// This server's own address. It is never queried, even if it is listed as an upstream.
     own: SocketAddr,
-    kept: Mutex<Kept>,
+    cache: Mutex<ServerCache>,
     started: Instant,
-    places: Places,
+    slots: FairLimiter,
 }
 
 /// The cached answers, and the list of servers that they came from.
 #[derive(Debug)]
-struct Kept {
+struct ServerCache {
     servers: Vec<SocketAddr>,
     cache: Cache,
 }
 
-impl Kept {
+impl ServerCache {
     fn new(servers: Vec<SocketAddr>) -> Self {
         Self {
             servers,
@@ -84,10 +84,10 @@ impl Kept {
 }
 
 /// The outcome of an exchange over UDP.
-enum Received {
-    Answer(Message),
+enum UdpOutcome {
+    Response(Message),
     /// The response was truncated, or did not preserve the name's case. Retry over TCP, where responses cannot be spoofed.
-    AskByTcp,
+    RetryOverTcp,
 }
 
 impl Upstream {
@@ -95,47 +95,49 @@ impl Upstream {
         Self {
             servers,
             own,
-            kept: Mutex::new(Kept::new(Vec::new())),
+            cache: Mutex::new(ServerCache::new(Vec::new())),
             started: Instant::now(),
-            places: Places::new(PENDING),
+            slots: FairLimiter::new(PENDING_LIMITS),
         }
     }
 
     pub fn cached(&self, request: &Request) -> Option<Message> {
-        self.kept().cache.get(request.query(), self.started.elapsed())
+        self.lock_cache()
+            .cache
+            .get(request.query(), self.started.elapsed())
     }
 
     /// Locks the cache. Clears it first if the servers have changed, because other servers may know other names.
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        let mut kept = self.kept.lock();
+    fn lock_cache(&self) -> MutexGuard<'_, ServerCache> {
+        let mut cache = self.cache.lock();
         let servers = self.servers.borrow();
-        if kept.servers != *servers {
-            *kept = Kept::new(servers.clone());
+        if cache.servers != *servers {
+            *cache = ServerCache::new(servers.clone());
         }
         drop(servers);
-        kept
+        cache
     }
 
     /// Takes a slot for a pending query. This may evict another pending query.
-    pub fn admit(&self, client: IpAddr) -> Place {
-        self.places.take(client)
+    pub fn admit(&self, client: IpAddr) -> FairPermit {
+        self.slots.acquire(client)
     }
 
     /// Queries the servers in order, for up to two rounds, and caches the answer briefly.
     ///
     /// # Errors
-    /// Returns the last server's error if none answered within [`DEADLINE`]. A REFUSED or SERVFAIL response is returned only if no other server gives a better one.
+    /// Returns the last server's error if none answered within [`QUERY_TIMEOUT`]. A REFUSED or SERVFAIL response is returned only if no other server gives a better one.
     pub async fn resolve(&self, request: &Request) -> Result<Message, UpstreamError> {
-        let end = Instant::now() + DEADLINE;
+        let end = Instant::now() + QUERY_TIMEOUT;
         let mut last = Err(UpstreamError::NoServer);
-        let servers = self.kept().servers.clone();
-        for patience in ROUNDS {
+        let servers = self.lock_cache().servers.clone();
+        for server_timeout in ROUND_TIMEOUTS {
             for &server in servers.iter().filter(|server| **server != self.own) {
-                let until = end.min(Instant::now() + patience);
-                let answer = timeout_at(until, exchange(Target::Here(server), request)).await;
-                match answer.unwrap_or(Err(UpstreamError::Timeout { server })) {
+                let until = end.min(Instant::now() + server_timeout);
+                let response = timeout_at(until, exchange(Target::Host(server), request)).await;
+                match response.unwrap_or(Err(UpstreamError::Timeout { server })) {
                     Ok(message) if is_final(&message) => {
-                        self.keep(&servers, request, &message);
+                        self.store(&servers, request, &message);
                         return Ok(message);
                     }
                     Ok(message) => last = Ok(message),
@@ -155,10 +157,10 @@ impl Upstream {
     }
 
     /// Caches an answer, unless the list of servers has changed meanwhile.
-    fn keep(&self, servers: &[SocketAddr], request: &Request, message: &Message) {
-        let mut kept = self.kept();
-        if kept.servers == servers {
-            kept.cache.put(request.query(), message, self.started.elapsed());
+    fn store(&self, servers: &[SocketAddr], request: &Request, message: &Message) {
+        let mut cache = self.lock_cache();
+        if cache.servers == servers {
+            cache.cache.put(request.query(), message, self.started.elapsed());
         }
     }
 }
@@ -166,11 +168,18 @@ impl Upstream {
 /// Queries a container's own server. That server has its own upstreams, and retries them itself.
 ///
 /// # Errors
-/// Fails if the server does not respond within [`INSIDE_DEADLINE`].
-pub async fn ask_inside(server: &Inside, request: &Request) -> Result<Message, UpstreamError> {
-    let asked = timeout(INSIDE_DEADLINE, exchange(Target::Inside(server), request)).await;
+/// Fails if the server does not respond within [`CONTAINER_RESOLVER_TIMEOUT`].
+pub async fn query_container_resolver(
+    server: &ContainerResolver,
+    request: &Request,
+) -> Result<Message, UpstreamError> {
+    let result = timeout(
+        CONTAINER_RESOLVER_TIMEOUT,
+        exchange(Target::Container(server), request),
+    )
+    .await;
     let server = server.address;
-    asked.unwrap_or(Err(UpstreamError::Timeout { server }))
+    result.unwrap_or(Err(UpstreamError::Timeout { server }))
 }
 
 fn is_final(message: &Message) -> bool {
@@ -184,16 +193,16 @@ async fn exchange(target: Target<'_>, request: &Request) -> Result<Message, Upst
     let server = target.address();
     let mut name = request.query().name().clone();
     // Do not randomize the case inside a container. Nobody can spoof a response there, and Docker has matched names case-sensitively.
-    if matches!(target, Target::Here(_)) {
+    if matches!(target, Target::Host(_)) {
         name.randomize_label_case();
     }
-    let question = request.for_upstream(rand::random(), name);
-    let bytes = question
+    let query = request.for_upstream(rand::random(), name);
+    let bytes = query
         .to_vec()
         .map_err(|source| UpstreamError::Encode { server, source })?;
-    match exchange_udp(target, &question, &bytes).await {
-        Ok(Received::Answer(message)) => Ok(message),
-        Ok(Received::AskByTcp) => exchange_tcp(target, &question, &bytes).await,
+    match exchange_udp(target, &query, &bytes).await {
+        Ok(UdpOutcome::Response(message)) => Ok(message),
+        Ok(UdpOutcome::RetryOverTcp) => exchange_tcp(target, &query, &bytes).await,
         Err(source) => Err(UpstreamError::Exchange {
             server,
             transport: "UDP",
@@ -202,7 +211,7 @@ async fn exchange(target: Target<'_>, request: &Request) -> Result<Message, Upst
     }
 }
 
-async fn exchange_udp(target: Target<'_>, question: &Message, bytes: &[u8]) -> io::Result<Received> {
+async fn exchange_udp(target: Target<'_>, query: &Message, bytes: &[u8]) -> io::Result<UdpOutcome> {
     let socket = target.udp().await?;
     socket.send(bytes).await?;
     let mut buffer = vec![0; usize::from(u16::MAX)];
@@ -211,51 +220,47 @@ async fn exchange_udp(target: Target<'_>, question: &Message, bytes: &[u8]) -> i
         let Ok(message) = Message::from_vec(&buffer[..length]) else {
             continue;
         };
-        if !fits(question, &message) {
+        if !is_response_to(query, &message) {
             continue;
         }
-        let same_case = message.queries[0].name().eq_case(question.queries[0].name());
+        let same_case = message.queries[0].name().eq_case(query.queries[0].name());
         if message.metadata.truncation || !same_case {
-            return Ok(Received::AskByTcp);
+            return Ok(UdpOutcome::RetryOverTcp);
         }
-        return Ok(Received::Answer(message));
+        return Ok(UdpOutcome::Response(message));
     }
 }
 
-async fn exchange_tcp(
-    target: Target<'_>,
-    question: &Message,
-    bytes: &[u8],
-) -> Result<Message, UpstreamError> {
+async fn exchange_tcp(target: Target<'_>, query: &Message, bytes: &[u8]) -> Result<Message, UpstreamError> {
     let server = target.address();
-    let answer = talk_tcp(target, bytes)
+    let response = round_trip_tcp(target, bytes)
         .await
         .map_err(|source| UpstreamError::Exchange {
             server,
             transport: "TCP",
             source,
         })?;
-    match Message::from_vec(&answer) {
-        Ok(message) if fits(question, &message) => Ok(message),
+    match Message::from_vec(&response) {
+        Ok(message) if is_response_to(query, &message) => Ok(message),
         _ => Err(UpstreamError::Mismatch { server }),
     }
 }
 
-async fn talk_tcp(target: Target<'_>, bytes: &[u8]) -> io::Result<Vec<u8>> {
+async fn round_trip_tcp(target: Target<'_>, bytes: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = target.tcp().await?;
     let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
     let mut framed = length.to_be_bytes().to_vec();
     framed.extend_from_slice(bytes);
     stream.write_all(&framed).await?;
     let length = stream.read_u16().await?;
-    let mut answer = vec![0; usize::from(length)];
-    stream.read_exact(&mut answer).await?;
-    Ok(answer)
+    let mut response = vec![0; usize::from(length)];
+    stream.read_exact(&mut response).await?;
+    Ok(response)
 }
 
 /// Whether `message` is the response to this query. Names are compared case-insensitively.
-fn fits(question: &Message, message: &Message) -> bool {
+fn is_response_to(query: &Message, message: &Message) -> bool {
     message.metadata.message_type == MessageType::Response
-        && message.metadata.id == question.metadata.id
-        && message.queries == question.queries
+        && message.metadata.id == query.metadata.id
+        && message.queries == query.queries
 }

@@ -9,39 +9,39 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_manager::leading::leading;
+use skep_manager::leading::run_while_leader;
 use skep_manager::{Clock, Manager};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use work::Work;
+use work::Controller;
 
 pub mod core;
 pub mod io;
 mod work;
 
 /// How long state changes are collected before a pass. They come in bursts, and most do not concern certificates.
-const GATHER: Duration = Duration::from_millis(500);
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(500);
 
 /// Manages certificates whenever this node is the leader. Never returns.
 pub async fn run(node_id: String, manager: watch::Receiver<Option<Arc<Manager>>>, clock: Clock) {
-    leading(&node_id, manager, |manager| {
-        work(Work::new(manager, clock.clone()))
+    run_while_leader(&node_id, manager, |manager| {
+        reconcile_loop(Controller::new(manager, clock.clone()))
     })
     .await;
 }
 
-async fn work(mut work: Work) {
+async fn reconcile_loop(mut work: Controller) {
     let mut state = work.state();
     loop {
         state.mark_unchanged();
-        let pause = work.pass().await;
-        if pause > GATHER {
+        let delay = work.reconcile().await;
+        if delay > DEBOUNCE_DELAY {
             tokio::select! {
                 changed = state.changed() => if changed.is_err() { return },
-                () = sleep(pause) => {}
+                () = sleep(delay) => {}
             }
         }
-        sleep(pause.min(GATHER)).await;
+        sleep(delay.min(DEBOUNCE_DELAY)).await;
     }
 }

@@ -15,40 +15,40 @@ use skep_orchestrator::state::ClusterState;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::core::certificate::{Unfit, join};
+use crate::core::certificate::{CertificateError, bundle};
 use crate::core::names::{Names, title};
-use crate::core::plan::{Scene, Step, plan};
+use crate::core::plan::{PlanInput, Step, plan};
 use crate::core::progress::Progress;
 use crate::core::renewal::{Renewal, Renewals};
 use crate::core::settings::{Policy, Server, policy};
-use crate::core::stand::{Move, PATIENCE, Refusal, followed, next};
-use crate::core::stock::{Known, Order, Stock, stock};
-use crate::core::turns::{self, Try};
-use crate::core::wanted::{table, wanted};
+use crate::core::stand::{ORDER_TIMEOUT, OrderAction, OrderFailure, gateway_applied_index, next_action};
+use crate::core::stock::{Inventory, Order, ParseCache, read_inventory};
+use crate::core::turns::{self, Attempt};
+use crate::core::wanted::{desired_certificates, routing_table};
 use crate::io::acme::{Acme, AcmeError};
-use shelf::Shelf;
+use shelf::CertificateStore;
 
 mod shelf;
 
 /// The time between two passes while no order is in flight. A state change starts a pass immediately.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// The time between two passes while an order is in flight.
-const BUSY: Duration = Duration::from_millis(200);
+const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often an order is polled while it waits for the server or a gateway.
-const ASK: Duration = Duration::from_secs(1);
+const ORDER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait after all nodes have a challenge response, because their gateways receive it slightly later.
-const SETTLE: Duration = Duration::from_secs(1);
+const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// How long a server is not contacted after it has failed.
-const QUIET: Duration = Duration::from_secs(60);
-/// How long an order is skipped after an error. Longer than [`QUIET`], so that other orders go first afterwards.
-const SET_ASIDE: Duration = Duration::from_secs(70);
+const SERVER_BACKOFF: Duration = Duration::from_secs(60);
+/// How long an order is skipped after an error. Longer than [`SERVER_BACKOFF`], so that other orders go first afterwards.
+const ORDER_BACKOFF: Duration = Duration::from_secs(70);
 /// The time between two batches of renewal info queries. A new leader must query every certificate.
-const RENEWALS: Duration = Duration::from_secs(5);
+const RENEWAL_QUERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Seconds until renewal info is requested again, if the server provided none.
-const UNANSWERED: i64 = 6 * 3600;
+const RENEWAL_INFO_RETRY_DELAY: i64 = 6 * 3600;
 
 #[derive(Debug, thiserror::Error)]
-enum WorkError {
+enum StepError {
     #[error(transparent)]
     Acme(#[from] AcmeError),
     /// The next pass plans again.
@@ -57,59 +57,59 @@ enum WorkError {
     #[error("make a key, or a request with it")]
     Key(#[from] rcgen::Error),
     #[error("the ACME server gave a certificate that cannot be used: {0}")]
-    Unfit(#[from] Unfit),
+    InvalidCertificate(#[from] CertificateError),
     #[error(
         "the ACME server gave a certificate that is for other names, or not valid now: is the clock of the managers right?"
     )]
-    Other,
-    #[error("the order did not end within {} minutes", PATIENCE / 60)]
-    Endless,
+    WrongCertificate,
+    #[error("the order did not end within {} minutes", ORDER_TIMEOUT / 60)]
+    TimedOut,
     #[error("{}", .0.text)]
-    Lost(Refusal),
+    OrderFailed(OrderFailure),
 }
 
 /// The certificate controller. It lives for one term as leader.
-pub struct Work {
+pub struct Controller {
     manager: Arc<Manager>,
     clock: Clock,
-    shelf: Shelf,
+    store: CertificateStore,
     acme: Option<Acme>,
     table: Option<Table>,
-    known: Known,
+    parse_cache: ParseCache,
     renewals: Renewals,
     /// The orders that were recently sent to the server. `None` before the first pass.
-    tries: Option<Vec<Try>>,
+    attempts: Option<Vec<Attempt>>,
     /// When each order is polled next, by order id.
-    due: BTreeMap<String, Instant>,
+    next_poll: BTreeMap<String, Instant>,
     /// Ids of the orders whose challenge responses all nodes had at the last poll.
-    answered: BTreeSet<String>,
-    quiet_until: Instant,
+    propagated: BTreeSet<String>,
+    backoff_until: Instant,
 }
 
 /// The inputs of one pass.
-struct View {
+struct PassContext {
     state: Arc<ClusterState>,
-    stock: Stock,
+    inventory: Inventory,
     server: Option<Server>,
-    followed: Option<u64>,
+    applied_index: Option<u64>,
     /// Unix seconds.
     now: i64,
 }
 
-impl Work {
-    pub fn new(manager: Arc<Manager>, clock: Clock) -> Work {
-        Work {
-            shelf: Shelf::new(manager.clone()),
+impl Controller {
+    pub fn new(manager: Arc<Manager>, clock: Clock) -> Controller {
+        Controller {
+            store: CertificateStore::new(manager.clone()),
             manager,
             clock,
             acme: None,
             table: None,
-            known: Known::new(),
+            parse_cache: ParseCache::new(),
             renewals: Renewals::new(),
-            tries: None,
-            due: BTreeMap::new(),
-            answered: BTreeSet::new(),
-            quiet_until: Instant::now(),
+            attempts: None,
+            next_poll: BTreeMap::new(),
+            propagated: BTreeSet::new(),
+            backoff_until: Instant::now(),
         }
     }
 
@@ -118,87 +118,94 @@ impl Work {
     }
 
     /// Takes each step that is possible now. Returns how long to wait for the next pass.
-    pub async fn pass(&mut self) -> Duration {
+    pub async fn reconcile(&mut self) -> Duration {
         let state = self.manager.state().borrow().clone();
         let Some(gateway) = gateway(&state) else {
-            return IDLE;
+            return IDLE_INTERVAL;
         };
         let server = match policy(&state, gateway) {
             Policy::Order(server) => Some(server),
             Policy::Off => None,
-            Policy::Hindered(_) => return IDLE,
+            Policy::Blocked(_) => return IDLE_INTERVAL,
         };
-        self.table = table(&state, self.table.as_ref());
-        let wanted = self.table.as_ref().map(wanted).unwrap_or_default();
-        let view = View {
-            stock: stock(&state, &mut self.known),
-            followed: followed(&state, &self.manager.tables()),
+        self.table = routing_table(&state, self.table.as_ref());
+        let wanted = self.table.as_ref().map(desired_certificates).unwrap_or_default();
+        let view = PassContext {
+            inventory: read_inventory(&state, &mut self.parse_cache),
+            applied_index: gateway_applied_index(&state, &self.manager.applied_indexes()),
             server,
             now: self.clock.now_s(),
             state,
         };
         let renewals = self.renewals.clone();
-        let tries = self
-            .tries
-            .get_or_insert_with(|| turns::recalled(&view.stock, &wanted));
-        tries.retain(|tried| tried.counts(view.now));
-        let tries = tries.clone();
-        let steps = plan(&Scene {
+        let attempts = self
+            .attempts
+            .get_or_insert_with(|| turns::recover_attempts(&view.inventory, &wanted));
+        attempts.retain(|attempt| attempt.is_in_window(view.now));
+        let attempts = attempts.clone();
+        let steps = plan(&PlanInput {
             now: view.now,
             server: view.server.as_ref().map(|server| server.url.as_str()),
-            wanted: &wanted,
-            tries: &tries,
-            stock: &view.stock,
+            desired: &wanted,
+            attempts: &attempts,
+            inventory: &view.inventory,
             renewals: &renewals,
-            followed: view.followed,
+            applied_index: view.applied_index,
         });
-        let is_busy = steps.iter().any(|step| !matches!(step, Step::Ask { .. }));
-        let longest = if steps.is_empty() { IDLE } else { RENEWALS };
+        let is_busy = steps
+            .iter()
+            .any(|step| !matches!(step, Step::QueryRenewal { .. }));
+        let max_delay = if steps.is_empty() {
+            IDLE_INTERVAL
+        } else {
+            RENEWAL_QUERY_INTERVAL
+        };
         for step in steps {
-            if let Err(error) = self.take(&view, step).await {
+            if let Err(error) = self.execute(&view, step).await {
                 tracing::warn!(error = %chain(&error), "a step towards a certificate");
             }
         }
-        self.pause(&view, is_busy, longest)
+        self.next_delay(&view, is_busy, max_delay)
     }
 
-    fn pause(&self, view: &View, is_busy: bool, longest: Duration) -> Duration {
-        let quiet = self.quiet_until.saturating_duration_since(Instant::now());
+    fn next_delay(&self, view: &PassContext, is_busy: bool, max_delay: Duration) -> Duration {
+        let backoff = self.backoff_until.saturating_duration_since(Instant::now());
         if is_busy {
-            return quiet.max(BUSY);
+            return backoff.max(BUSY_INTERVAL);
         }
         let next = view
-            .stock
+            .inventory
             .orders
             .iter()
             .map(|order| order.progress.next_at - view.now);
         let next = next.filter_map(|seconds| u64::try_from(seconds).ok()).min();
-        next.map_or(IDLE, Duration::from_secs).clamp(BUSY, longest)
+        next.map_or(IDLE_INTERVAL, Duration::from_secs)
+            .clamp(BUSY_INTERVAL, max_delay)
     }
 
-    async fn take(&mut self, view: &View, step: Step<'_>) -> Result<(), WorkError> {
+    async fn execute(&mut self, view: &PassContext, step: Step<'_>) -> Result<(), StepError> {
         if let Step::Remove { kind, id, reason } = step {
-            self.due.remove(id);
-            self.answered.remove(id);
-            return Ok(self.shelf.remove(&view.state, kind, id, reason).await?);
+            self.next_poll.remove(id);
+            self.propagated.remove(id);
+            return Ok(self.store.remove(&view.state, kind, id, reason).await?);
         }
         let Some(server) = view
             .server
             .as_ref()
-            .filter(|_| Instant::now() >= self.quiet_until)
+            .filter(|_| Instant::now() >= self.backoff_until)
         else {
             return Ok(());
         };
         match step {
             Step::Remove { .. } => Ok(()),
-            Step::Begin { names } => self.begin(&names, &Progress::begun(&server.url)).await,
+            Step::Begin { names } => self.begin(&names, &Progress::new(&server.url)).await,
             Step::Split { order, parts } => {
                 for (names, progress) in &parts {
                     self.begin(names, progress).await?;
                 }
                 let reason = "its names are ordered apart";
                 Ok(self
-                    .shelf
+                    .store
                     .remove(&view.state, PayloadKind::Secret, &order.id, reason)
                     .await?)
             }
@@ -207,104 +214,126 @@ impl Work {
                 owner,
                 replaces,
             } => {
-                self.tries.get_or_insert_default().push(Try {
+                self.attempts.get_or_insert_default().push(Attempt {
                     at: self.clock.now_s(),
                     owner: owner.to_string(),
                     names: order.names.clone(),
                 });
-                self.due.remove(&order.id);
+                self.next_poll.remove(&order.id);
                 let placed = self.place(view, server, &order.names, replaces).await;
                 match placed {
-                    Ok(url) => Ok(self.note(order, &order.progress.placed(&url, view.now)).await?),
-                    Err(error) => self.fail(view, order, error).await,
+                    Ok(url) => Ok(self
+                        .save_progress(order, &order.progress.placed(&url, view.now))
+                        .await?),
+                    Err(error) => self.record_failure(view, order, error).await,
                 }
             }
             Step::Advance { order } => {
-                if self.due.get(&order.id).is_some_and(|due| Instant::now() < *due) {
+                if self
+                    .next_poll
+                    .get(&order.id)
+                    .is_some_and(|due| Instant::now() < *due)
+                {
                     return Ok(());
                 }
                 let advanced = self.advance(view, server, order).await;
-                let pause = match &advanced {
-                    Ok(pause) => *pause,
-                    Err(WorkError::Control(_)) => ASK,
-                    Err(_) => SET_ASIDE,
+                let delay = match &advanced {
+                    Ok(delay) => *delay,
+                    Err(StepError::Control(_)) => ORDER_POLL_INTERVAL,
+                    Err(_) => ORDER_BACKOFF,
                 };
-                self.due.insert(order.id.clone(), Instant::now() + pause);
+                self.next_poll.insert(order.id.clone(), Instant::now() + delay);
                 match advanced {
                     Ok(_) => Ok(()),
-                    Err(error) => self.fail(view, order, error).await,
+                    Err(error) => self.record_failure(view, order, error).await,
                 }
             }
-            Step::Ask { secret, certificate } => self.ask(view, server, secret, certificate).await,
+            Step::QueryRenewal { secret, certificate } => {
+                self.query_renewal(view, server, secret, certificate).await
+            }
         }
     }
 
-    async fn begin(&self, names: &Names, progress: &Progress) -> Result<(), WorkError> {
+    async fn begin(&self, names: &Names, progress: &Progress) -> Result<(), StepError> {
         let key = KeyPair::generate()?.serialize_pem();
-        Ok(self.shelf.begin(names, key, progress).await?)
+        Ok(self.store.create_order(names, key, progress).await?)
     }
 
     async fn place(
         &mut self,
-        view: &View,
+        view: &PassContext,
         server: &Server,
         names: &Names,
         replaces: Option<&str>,
-    ) -> Result<String, WorkError> {
+    ) -> Result<String, StepError> {
         let acme = self.acme(view, server).await?;
-        Ok(acme.place(names, replaces).await?)
+        Ok(acme.place_order(names, replaces).await?)
     }
 
     /// Takes one step of a placed order. Returns how long to wait for the next step.
-    async fn advance(&mut self, view: &View, server: &Server, order: &Order) -> Result<Duration, WorkError> {
-        let is_late = view.now - order.progress.tried_at > PATIENCE;
+    async fn advance(
+        &mut self,
+        view: &PassContext,
+        server: &Server,
+        order: &Order,
+    ) -> Result<Duration, StepError> {
+        let is_late = view.now - order.progress.tried_at > ORDER_TIMEOUT;
         let url = &order.progress.url;
         // Attempts alternate between ports 80 and 443, because a firewall may block either.
         let by_tls = order.progress.failures % 2 == 1;
-        let stand = self.acme(view, server).await?.look(url, by_tls).await;
-        let stand = match stand {
-            Err(_) if is_late => return Err(WorkError::Endless),
-            stand => stand?,
+        let state = self.acme(view, server).await?.poll_order(url, by_tls).await;
+        let state = match state {
+            Err(_) if is_late => return Err(StepError::TimedOut),
+            state => state?,
         };
-        match next(&stand, &view.stock.answers, view.followed) {
+        match next_action(&state, &view.inventory.challenge_responses, view.applied_index) {
             // A certificate that was issued while no manager ran is still fetched.
-            Move::Wait | Move::Post(_) | Move::Tell | Move::Finalize if is_late => {
-                return Err(WorkError::Endless);
+            OrderAction::Wait | OrderAction::Publish(_) | OrderAction::Validate | OrderAction::Finalize
+                if is_late =>
+            {
+                return Err(StepError::TimedOut);
             }
-            Move::Wait => return Ok(ASK),
-            Move::Post(proofs) => {
-                for proof in proofs {
-                    self.shelf.answer(&server.url, proof).await?;
+            OrderAction::Wait => return Ok(ORDER_POLL_INTERVAL),
+            OrderAction::Publish(challenges) => {
+                for challenge in challenges {
+                    self.store.publish_challenge(&server.url, challenge).await?;
                 }
             }
-            Move::Tell if self.answered.insert(order.id.clone()) => return Ok(SETTLE),
-            Move::Tell => {
-                self.acme(view, server).await?.tell(url, by_tls).await?;
-                return Ok(ASK);
+            OrderAction::Validate if self.propagated.insert(order.id.clone()) => {
+                return Ok(PROPAGATION_DELAY);
             }
-            Move::Finalize => {
+            OrderAction::Validate => {
+                self.acme(view, server)
+                    .await?
+                    .request_validation(url, by_tls)
+                    .await?;
+                return Ok(ORDER_POLL_INTERVAL);
+            }
+            OrderAction::Finalize => {
                 let mut request = CertificateParams::new(order.names.iter().cloned().collect::<Vec<_>>())?;
                 request.distinguished_name = DistinguishedName::new();
-                let request = request.serialize_request(&KeyPair::from_pem(&key(order))?)?;
+                let request = request.serialize_request(&KeyPair::from_pem(&private_key(order))?)?;
                 self.acme(view, server)
                     .await?
                     .finalize(url, request.der())
                     .await?;
             }
-            Move::Fetch => self.fetch(view, server, order).await?,
-            Move::Fail(error) => return Err(WorkError::Lost(error.clone())),
+            OrderAction::Fetch => self.fetch(view, server, order).await?,
+            OrderAction::Fail(error) => return Err(StepError::OrderFailed(error.clone())),
         }
         Ok(Duration::ZERO)
     }
 
     /// Downloads and stores the certificate. The next plan then removes the order.
-    async fn fetch(&mut self, view: &View, server: &Server, order: &Order) -> Result<(), WorkError> {
+    async fn fetch(&mut self, view: &PassContext, server: &Server, order: &Order) -> Result<(), StepError> {
         let chain = self.acme(view, server).await?.fetch(&order.progress.url).await?;
-        let (pem, certificate) = join(&chain, &key(order))?;
+        let (pem, certificate) = bundle(&chain, &private_key(order))?;
         if !order.names.is_subset(&certificate.names) || self.clock.now_s() >= certificate.not_after {
-            return Err(WorkError::Other);
+            return Err(StepError::WrongCertificate);
         }
-        self.shelf.certificate(&order.names, pem, &server.url).await?;
+        self.store
+            .save_certificate(&order.names, pem, &server.url)
+            .await?;
         if let Some(acme) = &mut self.acme {
             acme.forget(&order.progress.url);
         }
@@ -316,35 +345,35 @@ impl Work {
         Ok(())
     }
 
-    async fn ask(
+    async fn query_renewal(
         &mut self,
-        view: &View,
+        view: &PassContext,
         server: &Server,
         secret: &str,
         certificate: &str,
-    ) -> Result<(), WorkError> {
-        let asked = self.acme(view, server).await?.renewal(certificate).await;
-        let (window, pause) = match &asked {
-            Ok(Some((window, pause))) => (Some(*window), *pause),
-            Ok(None) | Err(_) => (None, UNANSWERED),
+    ) -> Result<(), StepError> {
+        let result = self.acme(view, server).await?.renewal_info(certificate).await;
+        let (window, delay) = match &result {
+            Ok(Some((window, delay))) => (Some(*window), *delay),
+            Ok(None) | Err(_) => (None, RENEWAL_INFO_RETRY_DELAY),
         };
         // Without a new window, the previous window still counts.
         let window = window.or_else(|| self.renewals.get(secret)?.window);
-        let ask_at = view.now.saturating_add(pause);
+        let refresh_at = view.now.saturating_add(delay);
         self.renewals
-            .insert(secret.to_string(), Renewal { window, ask_at });
-        Ok(asked.map(drop)?)
+            .insert(secret.to_string(), Renewal { window, refresh_at });
+        Ok(result.map(drop)?)
     }
 
     /// Returns the account with this server, and creates it if there is none.
-    async fn acme(&mut self, view: &View, server: &Server) -> Result<&mut Acme, WorkError> {
+    async fn acme(&mut self, view: &PassContext, server: &Server) -> Result<&mut Acme, StepError> {
         let acme = match self.acme.take().filter(|acme| acme.server() == server) {
             Some(acme) => acme,
-            None => match self.shelf.account(&view.state, server) {
+            None => match self.store.account(&view.state, server) {
                 Some(account) => Acme::open(server, &account, self.clock.clone()).await?,
                 None => {
                     let (acme, account) = Acme::register(server, self.clock.clone()).await?;
-                    self.shelf.register(server, account).await?;
+                    self.store.save_account(server, account).await?;
                     acme
                 }
             },
@@ -353,35 +382,40 @@ impl Work {
     }
 
     /// Records why an order is stuck. If the server refused the order, it has failed. Otherwise it continues later.
-    async fn fail(&mut self, view: &View, order: &Order, error: WorkError) -> Result<(), WorkError> {
+    async fn record_failure(
+        &mut self,
+        view: &PassContext,
+        order: &Order,
+        error: StepError,
+    ) -> Result<(), StepError> {
         let error = match error {
-            WorkError::Control(error) => return Err(error.into()),
+            StepError::Control(error) => return Err(error.into()),
             error => error,
         };
         let (text, now) = (chain(&error), self.clock.now_s());
         tracing::warn!(names = title(&order.names), error = text, "order a certificate");
-        let (mut is_lost, mut retry_at) = (true, None);
-        if let WorkError::Acme(error) = &error {
+        let (mut is_final, mut retry_at) = (true, None);
+        if let StepError::Acme(error) = &error {
             retry_at = error.retry_at();
-            is_lost = error.is_refusal() || !order.progress.is_under_way();
-            if error.is_general() {
-                self.quiet_until = Instant::now() + QUIET;
+            is_final = error.is_refusal() || !order.progress.is_in_flight();
+            if error.affects_all_orders() {
+                self.backoff_until = Instant::now() + SERVER_BACKOFF;
                 self.acme = None;
             }
-            if error.is_no_account() {
-                self.shelf
-                    .forget_account(&view.state, &order.progress.server)
+            if error.is_unknown_account() {
+                self.store
+                    .remove_account(&view.state, &order.progress.server)
                     .await?;
             }
         }
-        let progress = if is_lost {
-            self.answered.remove(&order.id);
+        let progress = if is_final {
+            self.propagated.remove(&order.id);
             if let Some(acme) = &mut self.acme {
                 acme.forget(&order.progress.url);
             }
             let refused = match &error {
-                WorkError::Lost(refusal) => Some(refusal.names.clone()),
-                WorkError::Acme(error) if error.is_about_names() => Some(Names::new()),
+                StepError::OrderFailed(refusal) => Some(refusal.names.clone()),
+                StepError::Acme(error) if error.is_about_names() => Some(Names::new()),
                 _ => None,
             };
             Progress {
@@ -394,18 +428,18 @@ impl Work {
                 ..order.progress.clone()
             }
         };
-        self.note(order, &progress).await
+        self.save_progress(order, &progress).await
     }
 
-    async fn note(&self, order: &Order, progress: &Progress) -> Result<(), WorkError> {
+    async fn save_progress(&self, order: &Order, progress: &Progress) -> Result<(), StepError> {
         if *progress != order.progress {
-            self.shelf.note(order, progress).await?;
+            self.store.save_progress(order, progress).await?;
         }
         Ok(())
     }
 }
 
 /// The key of the order's certificate, in PEM.
-fn key(order: &Order) -> String {
+fn private_key(order: &Order) -> String {
     String::from_utf8_lossy(&order.spec.data).into_owned()
 }

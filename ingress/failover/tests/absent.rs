@@ -10,11 +10,11 @@ use nix::sched::{CloneFlags, unshare};
 use skep_failover::{DEFAULT_PORT, Held, Keys, Peer, ProbeConfig, Sink, Watched, start};
 use tokio::sync::watch;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-struct Deaf;
+struct NoopSink;
 
-impl Sink for Deaf {
+impl Sink for NoopSink {
     fn silent(&mut self, _: u32) {}
 
     fn mark(&mut self, _: u32, _: bool) {}
@@ -49,7 +49,7 @@ fn refused_datagrams() -> u64 {
 fn probes_for_dead_nodes_leave_room_for_the_living() {
     enter_empty_network();
     let living = UdpSocket::bind("192.0.2.1:0").unwrap();
-    living.set_read_timeout(Some(PATIENCE)).unwrap();
+    living.set_read_timeout(Some(TIMEOUT)).unwrap();
     let dead = (3..=16).map(|last| SocketAddr::from(([192, 0, 2, last], DEFAULT_PORT)));
     let addresses = [living.local_addr().unwrap()].into_iter().chain(dead);
     let peers = (2..)
@@ -64,7 +64,7 @@ fn probes_for_dead_nodes_leave_room_for_the_living() {
         bind: ([192, 0, 2, 1], DEFAULT_PORT).into(),
         self_index: 1,
     };
-    let _probe = start(config, watched, Box::new(Deaf)).unwrap();
+    let _probe = start(config, watched, Box::new(NoopSink)).unwrap();
     // Each of 30 rounds sends a probe and an echo. ARP gives up after as many rounds.
     for _ in 0..60 {
         living.recv(&mut [0; 2048]).unwrap();

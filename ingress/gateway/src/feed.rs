@@ -1,5 +1,5 @@
 //! The messages between a node's agent and its gateway. The agent sends the *feed*: routed services, their tasks, certificates and
-//! settings. It sends the whole feed again whenever something changes. The gateway replies with a [`Word`] message.
+//! settings. It sends the whole feed again whenever something changes. The gateway replies with a [`GatewayMessage`] message.
 //!
 //! After an upgrade, the new agent still talks to old gateway processes. So fields may be added, but never changed or removed.
 
@@ -20,7 +20,7 @@ pub struct Feed {
     pub settings: Labels,
     /// The resolved host names that appear in `settings`.
     pub hosts: Hosts,
-    pub services: Vec<Exposed>,
+    pub services: Vec<ExposedService>,
     pub certificates: Vec<Certificate>,
     pub challenges: Vec<Challenge>,
 }
@@ -28,7 +28,7 @@ pub struct Feed {
 /// A service whose labels define a route.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Exposed {
+pub struct ExposedService {
     pub id: String,
     pub name: String,
     /// The name of the service's stack. Empty if the service belongs to no stack.
@@ -95,7 +95,7 @@ pub struct Challenge {
 
 /// The upper bounds of the buckets in [`Counts::durations`], in microseconds. The bounds must not change, because older gateways use them
 /// too.
-pub const BOUNDS: [u64; 13] = [
+pub const DURATION_BUCKETS: [u64; 13] = [
     1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 5_000_000,
     10_000_000,
 ];
@@ -103,7 +103,7 @@ pub const BOUNDS: [u64; 13] = [
 /// A message from a gateway to its agent, sent as one line of JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Word {
+pub struct GatewayMessage {
     /// Whether this message confirms that the gateway has applied the last [`Feed`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub applied: bool,
@@ -112,13 +112,13 @@ pub struct Word {
     pub problems: Vec<String>,
     /// The request counters since the last report. A router can appear several times.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub counted: Vec<Counted>,
+    pub counted: Vec<RouterCounts>,
 }
 
 /// The request counters of one router.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Counted {
+pub struct RouterCounts {
     /// The router's name. `router` and `service` are empty for requests that match no router.
     pub router: String,
     /// The name of the swarm's service.
@@ -131,8 +131,8 @@ pub struct Counted {
 pub struct Counts {
     /// The number of responses, by the first digit of the status (1 to 5).
     pub answers: [u64; 5],
-    /// A histogram of the time until the response ends. It has the buckets of [`BOUNDS`] and an overflow bucket. Upgraded connections (WebSocket) are not counted.
-    pub durations: [u64; BOUNDS.len() + 1],
+    /// A histogram of the time until the response ends. It has the buckets of [`DURATION_BUCKETS`] and an overflow bucket. Upgraded connections (WebSocket) are not counted.
+    pub durations: [u64; DURATION_BUCKETS.len() + 1],
     /// The sum of all durations.
     pub microseconds: u64,
     /// The total size of the request bodies, in bytes.
@@ -143,10 +143,10 @@ pub struct Counts {
 
 impl Counts {
     pub fn add(&mut self, other: &Counts) {
-        let places = self.answers.iter_mut().chain(&mut self.durations);
+        let counters = self.answers.iter_mut().chain(&mut self.durations);
         let others = other.answers.iter().chain(&other.durations);
-        for (place, number) in places.zip(others) {
-            *place = place.saturating_add(*number);
+        for (counter, number) in counters.zip(others) {
+            *counter = counter.saturating_add(*number);
         }
         self.microseconds = self.microseconds.saturating_add(other.microseconds);
         self.received = self.received.saturating_add(other.received);

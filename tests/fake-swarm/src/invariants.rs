@@ -6,12 +6,12 @@ use ipnet::IpNet;
 use prost::Message;
 use skep_model::*;
 use skep_orchestrator::assign::assign;
-use skep_orchestrator::faults::{self, Facts};
+use skep_orchestrator::faults::{self, Observations};
 use skep_orchestrator::state::{ClusterState, holds_addresses, replicas_of};
 use skep_orchestrator::{address, explain, overview, snapshot};
 
 /// No swarm has the memory for a service with more tasks.
-const TOO_MANY: u64 = 1_000_000;
+const MAX_TASKS: u64 = 1_000_000;
 
 /// The leader creates every task that a service asks for, so an unbounded number would use up the memory of all managers.
 pub fn check_demand(state: &ClusterState) {
@@ -20,7 +20,7 @@ pub fn check_demand(state: &ClusterState) {
             Some(ServiceMode::ReplicatedJob(job)) => job.max_concurrent.min(job.total_completions),
             _ => replicas_of(&service.spec),
         };
-        assert!(tasks < TOO_MANY, "a service may have too many tasks: {tasks}");
+        assert!(tasks < MAX_TASKS, "a service may have too many tasks: {tasks}");
     }
 }
 
@@ -31,9 +31,9 @@ pub fn check(state: &ClusterState, now: Timestamp) {
     for node_id in state.nodes.keys() {
         check_items(state, node_id);
     }
-    let facts = Facts {
+    let facts = Observations {
         now: now / 1_000_000_000,
-        ..Facts::default()
+        ..Observations::default()
     };
     faults::find(state, &facts);
     overview::overview(state, &BTreeSet::new());
@@ -76,12 +76,12 @@ fn check_addresses(state: &ClusterState) {
 fn check_items(state: &ClusterState, node_id: &str) {
     let items = assign(state, node_id, &BTreeSet::new());
     assert!(items.tasks.keys().all(|id| state.tasks[id].node_id == node_id));
-    let sent = Assignments {
-        changes: Items::default().changes_to(&items),
-        ..Assignments::default()
+    let sent = AssignmentsMessage {
+        changes: Assignments::default().changes_to(&items),
+        ..AssignmentsMessage::default()
     };
-    let received = Assignments::decode(&*sent.encode_to_vec()).expect("a node can read its items");
-    let mut known = Items::default();
+    let received = AssignmentsMessage::decode(&*sent.encode_to_vec()).expect("a node can read its items");
+    let mut known = Assignments::default();
     known.apply(&received.changes);
     assert!(known == items, "a node gets other items than were meant");
 }

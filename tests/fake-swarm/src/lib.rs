@@ -8,8 +8,8 @@ use prost::Message;
 use skep_fuzz::reach;
 use skep_model::*;
 use skep_orchestrator::assign::assign;
-use skep_orchestrator::failures::FailureMemory;
-use skep_orchestrator::plan::{Rest, plan};
+use skep_orchestrator::failures::FailureTracker;
+use skep_orchestrator::plan::{SkipCache, plan};
 use skep_orchestrator::state::{ClusterState, has_ended, is_assigned};
 use skep_orchestrator::{check, level};
 
@@ -18,15 +18,15 @@ pub const MANAGER: &str = "node1aaaaaaaaaaaaaaaaaaaa";
 pub const WORKER: &str = "node2aaaaaaaaaaaaaaaaaaaa";
 pub const SECOND: Nanos = 1_000_000_000;
 /// The planners get this many rounds after a change. A long update does not finish in them.
-const ROUNDS: usize = 6;
+const MAX_ROUNDS: usize = 6;
 /// No more tasks are created once the swarm has this many, because each input must be quick.
-const TASKS: usize = 12;
+const MAX_TASKS: usize = 12;
 
 #[derive(Clone)]
 pub struct World {
     pub state: ClusterState,
     pub now: Timestamp,
-    failures: FailureMemory,
+    failures: FailureTracker,
     ids: u32,
 }
 
@@ -36,11 +36,11 @@ impl World {
         let mut world = World {
             state: ClusterState::default(),
             now: 1_795_507_200 * SECOND,
-            failures: FailureMemory::default(),
+            failures: FailureTracker::default(),
             ids: 0,
         };
         for change in first_changes() {
-            assert_eq!(world.commit(change).refused, None);
+            assert_eq!(world.commit(change).rejection, None);
         }
         world
     }
@@ -48,7 +48,7 @@ impl World {
     /// Applies a change, and lets the swarm act on it.
     pub fn commit(&mut self, change: Change) -> Applied {
         let applied = self.apply(change);
-        if applied.refused.is_none() {
+        if applied.rejection.is_none() {
             self.settle();
         }
         applied
@@ -56,12 +56,12 @@ impl World {
 
     /// Applies a change, and does nothing else.
     pub fn apply(&mut self, change: Change) -> Applied {
-        let checked = check::change(&change);
+        let checked = check::validate_change(&change);
         if let Err(refused) = checked.and_then(|()| level::check(&self.state, &change)) {
             reach("refused by a check");
             let refused = Some(refused);
             return Applied {
-                refused,
+                rejection: refused,
                 ..Applied::default()
             };
         }
@@ -70,13 +70,13 @@ impl World {
         let entry = Command {
             now,
             change,
-            ticket: None,
+            request_id: None,
         }
         .encode_to_vec();
         let command = Command::decode(&*entry).expect("every manager can read the entry");
         let before = self.state.clone();
         let applied = self.state.apply(before.index + 1, &command);
-        if applied.refused.is_some() {
+        if applied.rejection.is_some() {
             reach("refused by apply");
             let index = self.state.index;
             assert!(
@@ -104,7 +104,7 @@ impl World {
     }
 
     pub fn settle(&mut self) {
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_ROUNDS {
             self.failures.observe(&self.state, self.now);
             let ids = &mut self.ids;
             let mut new_id = || {
@@ -116,10 +116,10 @@ impl World {
                 self.now,
                 &mut new_id,
                 &self.failures,
-                &Rest::default(),
+                &SkipCache::default(),
             );
-            let is_crowded = plan.steps.len() > 4 * TASKS;
-            let mut room = TASKS.saturating_sub(self.state.tasks.len());
+            let is_crowded = plan.steps.len() > 4 * MAX_TASKS;
+            let mut room = MAX_TASKS.saturating_sub(self.state.tasks.len());
             plan.steps.retain(|step| {
                 let creates = matches!(step.action, Some(TaskAction::Create(_)));
                 let is_kept = !creates || room > 0;
@@ -130,7 +130,7 @@ impl World {
             for change in plan.changes() {
                 self.apply(change);
             }
-            self.obey();
+            self.report_desired_states();
             if self.state.index == index || is_crowded {
                 return;
             }
@@ -138,7 +138,7 @@ impl World {
     }
 
     /// Each node reports that its tasks have the state that its assignments ask for.
-    fn obey(&mut self) {
+    fn report_desired_states(&mut self) {
         self.report(|task| {
             let goal = match task.desired_state() {
                 TaskState::Ready => TaskState::Ready,
@@ -172,7 +172,7 @@ impl World {
     }
 
     /// Returns the node's assignments.
-    pub fn items(&self, node_id: &str) -> Items {
+    pub fn items(&self, node_id: &str) -> Assignments {
         assign(&self.state, node_id, &BTreeSet::new())
     }
 }
@@ -208,7 +208,7 @@ fn node(id: &str, hostname: &str, address: &str) -> Node {
         description: Some(description(hostname)),
         state: NodeState::Ready as i32,
         had_session: true,
-        newest_level: level::NEWEST,
+        max_level: level::LATEST,
         ..Node::default()
     }
 }
@@ -251,7 +251,7 @@ fn first_changes() -> Vec<Change> {
     manager.manager_address = "192.0.2.1:2377".to_string();
     let cluster = Cluster {
         id: "cluster".to_string(),
-        level: level::NEWEST,
+        level: level::LATEST,
         mesh_seed: 7,
         ..Cluster::default()
     };

@@ -7,7 +7,7 @@ mod protobuf;
 mod source;
 mod text;
 
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 
 use source::Source;
 
@@ -26,7 +26,7 @@ pub enum Format {
 }
 
 /// Returns one of the `known` inputs after a few changes. `words` is the target's dictionary.
-pub fn mutate(format: Format, known: &[Vec<u8>], words: &[String], chance: &mut Chance) -> Vec<u8> {
+pub fn mutate(format: Format, known: &[Vec<u8>], words: &[String], chance: &mut SeededRng) -> Vec<u8> {
     let mut source = Source::new(chance, words);
     let mut input = source.pick(known).clone();
     for _ in 0..*source.pick(&[1, 1, 2, 2, 3, 4, 8]) {
@@ -86,7 +86,7 @@ mod tests {
 
     fn mutations(format: Format, input: &[u8], words: &[&str]) -> Vec<Vec<u8>> {
         let words: Vec<String> = words.iter().map(ToString::to_string).collect();
-        let mut chance = Chance::new(1);
+        let mut chance = SeededRng::new(1);
         let known = [input.to_vec()];
         Vec::from_iter((0..2000).map(|_| mutate(format, &known, &words, &mut chance)))
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 
 use crate::mutate::{Format, mutate};
 use crate::worker::{Outcome, Report, Run, Worker};
@@ -120,7 +120,7 @@ impl Target {
     fn explain(&self, Failure { input, why }: &Failure, seed: u64) -> String {
         let hash = input
             .iter()
-            .fold(0, |hash, byte| Chance::new(hash ^ u64::from(*byte)).number());
+            .fold(0, |hash, byte| SeededRng::new(hash ^ u64::from(*byte)).next_u64());
         let file = std::env::temp_dir().join(format!("skep-fuzz-{}-{hash:016x}", self.name));
         std::fs::write(&file, input).expect("save the failing input");
         format!(
@@ -170,7 +170,7 @@ impl Fuzzer<'_> {
             return self.known.clone();
         }
         let Target { format, words, .. } = self.target;
-        let mut chance = Chance::new(seed);
+        let mut chance = SeededRng::new(seed);
         let one = |_| mutate(*format, &self.known, words, &mut chance);
         (0..self.target.inputs_per_seed).map(one).collect()
     }

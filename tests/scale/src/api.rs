@@ -14,14 +14,14 @@ use serde_json::{Value, json};
 use skep_manager::Clock;
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::nodes::ASKED_AT;
+use crate::nodes::REQUESTED_AT_LABEL;
 
 /// The name of the Engine's socket in a manager's folder.
 pub const ENGINE: &str = "engine.sock";
-pub const SERVICES_OF_STACK: usize = 3;
+pub const SERVICES_PER_STACK: usize = 3;
 pub const REPLICAS: usize = 10;
 /// This many stacks publish a port through the routing mesh. Every node receives all tasks behind these ports.
-const PUBLISHED: usize = 10;
+const PUBLISHED_STACKS: usize = 10;
 
 #[derive(Clone)]
 pub struct Api(pub PathBuf);
@@ -39,7 +39,7 @@ impl Api {
             body.to_string()
         };
         let stream = UnixStream::connect(&self.0).await?;
-        let answer = skep_common::http::speak(stream, request.body(body)?).await?;
+        let answer = skep_common::http::send_request(stream, request.body(body)?).await?;
         let status = answer.status();
         let body = answer.collect().await?.to_bytes();
         ensure!(
@@ -60,8 +60,8 @@ impl Api {
         let network = json!({"Name": format!("stack{stack}_default"), "Driver": "overlay", "Labels": labels});
         let network = self.json("POST", "/networks/create", &network).await?;
         let mut ids = Vec::new();
-        for number in 0..SERVICES_OF_STACK {
-            let ports = (stack < PUBLISHED && number == 0)
+        for number in 0..SERVICES_PER_STACK {
+            let ports = (stack < PUBLISHED_STACKS && number == 0)
                 .then(|| json!([{"TargetPort": 80, "PublishedPort": 8000 + stack}]));
             let spec = json!({
                 "Name": format!("stack{stack}_app{number}"),
@@ -73,7 +73,7 @@ impl Api {
                     "ContainerSpec": {
                         "Image": "registry.example/shop/app:1.2.3",
                         "Env": ["LOG_LEVEL=info", "DATABASE_URL=postgres://db/shop"],
-                        "Labels": {ASKED_AT: Clock::default().now().to_string()},
+                        "Labels": {REQUESTED_AT_LABEL: Clock::default().now().to_string()},
                     },
                     "Resources": {"Reservations": {"NanoCPUs": 100_000_000, "MemoryBytes": 128 << 20}},
                     "Networks": [{"Target": network["Id"], "Aliases": [format!("app{number}")]}],
@@ -94,16 +94,17 @@ impl Api {
     pub async fn update(&self, id: &str) -> Result<()> {
         let now = Clock::default().now();
         let mut service = self.json("GET", &format!("/services/{id}"), &Value::Null).await?;
-        service["Spec"]["TaskTemplate"]["ContainerSpec"]["Labels"][ASKED_AT] = now.to_string().into();
+        service["Spec"]["TaskTemplate"]["ContainerSpec"]["Labels"][REQUESTED_AT_LABEL] =
+            now.to_string().into();
         let path = format!("/services/{id}/update?version={}", service["Version"]["Index"]);
         self.call("POST", &path, &service["Spec"]).await.map(drop)
     }
 }
 
 /// Serves an Engine that has no objects.
-pub fn serve_engine(folder: &Path) -> Result<()> {
-    let listener = UnixListener::bind(folder.join(ENGINE))?;
-    let answer = async |request: Request<_>| match request.uri().path().ends_with("/networks") {
+pub fn serve_engine(dir: &Path) -> Result<()> {
+    let listener = UnixListener::bind(dir.join(ENGINE))?;
+    let response = async |request: Request<_>| match request.uri().path().ends_with("/networks") {
         true => Response::builder().body("[]".to_string()),
         false => Response::builder()
             .status(StatusCode::NOT_FOUND)
@@ -112,7 +113,7 @@ pub fn serve_engine(folder: &Path) -> Result<()> {
     tokio::spawn(async move {
         loop {
             let stream = TokioIo::new(skep_common::next_connection(&listener).await);
-            tokio::spawn(http1::Builder::new().serve_connection(stream, service_fn(answer)));
+            tokio::spawn(http1::Builder::new().serve_connection(stream, service_fn(response)));
         }
     });
     Ok(())

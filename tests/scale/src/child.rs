@@ -50,12 +50,12 @@ impl Child {
         })
     }
 
-    pub async fn ask<T: DeserializeOwned>(&mut self, question: &impl Serialize) -> Result<T> {
-        let line = serde_json::to_string(question)? + "\n";
+    pub async fn request<T: DeserializeOwned>(&mut self, message: &impl Serialize) -> Result<T> {
+        let line = serde_json::to_string(message)? + "\n";
         self.questions.write_all(line.as_bytes()).await?;
-        let answer = self.answers.next_line().await?;
-        let answer = answer.with_context(|| format!("process {} has ended", self.pid))?;
-        Ok(serde_json::from_str(&answer)?)
+        let response = self.answers.next_line().await?;
+        let response = response.with_context(|| format!("process {} has ended", self.pid))?;
+        Ok(serde_json::from_str(&response)?)
     }
 
     /// Sends SIGKILL, and does not wait.
@@ -73,12 +73,12 @@ impl Parent {
     }
 
     /// `None`: the parent has ended.
-    pub async fn question<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
+    pub async fn next_request<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
         let line = self.0.next_line().await?;
         Ok(line.map(|line| serde_json::from_str(&line)).transpose()?)
     }
 
-    pub fn answer(&self, answer: &impl Serialize) -> Result<()> {
+    pub fn respond(&self, answer: &impl Serialize) -> Result<()> {
         println!("{}", serde_json::to_string(answer)?);
         Ok(())
     }

@@ -9,12 +9,12 @@ use serde_json::Value;
 use skep_api::*;
 use skep_manager::*;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
-use skep_model::{Flow, Items};
+use skep_model::{Assignments, Flow};
 use skep_orchestrator::sockets::Sockets;
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
 
-pub struct OnlyManager {
+pub struct ManagerOnlyDaemon {
     pub member: Member,
     pub manager: Arc<Manager>,
 }
@@ -27,23 +27,23 @@ fn refused<T>() -> Result<T, ApiError> {
 }
 
 #[async_trait]
-impl NodeDaemon for OnlyManager {
+impl NodeDaemon for ManagerOnlyDaemon {
     fn membership(&self) -> Membership {
         Membership::Manager(self.member.clone(), self.manager.clone())
     }
 
-    async fn manager_after(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>> {
+    async fn wait_manager_change(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>> {
         match known {
             None => Some(self.manager.clone()),
             Some(_) => std::future::pending().await,
         }
     }
 
-    async fn started(&self) {}
+    async fn wait_started(&self) {}
 
-    async fn settled(&self) {}
+    async fn wait_idle(&self) {}
 
-    fn has_kept_store(&self) -> bool {
+    fn has_retained_store(&self) -> bool {
         false
     }
 
@@ -75,11 +75,11 @@ impl NodeDaemon for OnlyManager {
         Vec::new()
     }
 
-    fn items(&self) -> Arc<Items> {
+    fn assignments(&self) -> Arc<Assignments> {
         Arc::default()
     }
 
-    fn twins(&self) -> Arc<BTreeMap<String, String>> {
+    fn local_network_ids(&self) -> Arc<BTreeMap<String, String>> {
         Arc::default()
     }
 
@@ -93,7 +93,7 @@ impl NodeDaemon for OnlyManager {
         refused()
     }
 
-    async fn attached(&self, _: &str, _: &str) -> Result<(), ApiError> {
+    async fn confirm_attachment(&self, _: &str, _: &str) -> Result<(), ApiError> {
         refused()
     }
 
@@ -109,7 +109,7 @@ impl NodeDaemon for OnlyManager {
         Sockets::default()
     }
 
-    async fn page(&self, _: &str) -> Option<Value> {
+    async fn handle_get(&self, _: &str) -> Option<Value> {
         None
     }
 
@@ -117,7 +117,7 @@ impl NodeDaemon for OnlyManager {
         refused()
     }
 
-    async fn order(&self, _: &str) -> Option<Result<Value, ApiError>> {
+    async fn handle_post(&self, _: &str) -> Option<Result<Value, ApiError>> {
         None
     }
 }

@@ -28,7 +28,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> Result<()> {
-    // Return empty pages at once, as `keep_little` does in the agent.
+    // Return empty pages at once, as `purge_eagerly` does in the agent.
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
     // The managers' own warnings, without those of openraft about the leader that the run kills.

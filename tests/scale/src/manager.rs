@@ -19,8 +19,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::child::Parent;
-use crate::daemon::OnlyManager;
-use crate::nodes::{Papers, greeting};
+use crate::daemon::ManagerOnlyDaemon;
+use crate::nodes::{NodeCredentials, node_status};
 
 pub const ROLE: &str = "manager";
 pub const SOCKET: &str = "api.sock";
@@ -40,15 +40,15 @@ pub struct Invitation {
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum Question {
-    /// Adds this many workers to the swarm. The response is a list of [`Papers`].
+pub enum ControlRequest {
+    /// Adds this many workers to the swarm. The response is a list of [`NodeCredentials`].
     Enroll(u32),
-    /// The response is a [`Census`].
+    /// The response is a [`StateCounts`].
     Count,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Census {
+pub struct StateCounts {
     pub leads: bool,
     /// Workers only, because the run kills a manager.
     pub nodes_down: usize,
@@ -62,22 +62,27 @@ pub struct Census {
 
 pub async fn run() -> Result<()> {
     let mut parent = Parent::listen();
-    let start: Start = parent.question().await?.context("the parent has ended")?;
+    let start: Start = parent.next_request().await?.context("the parent has ended")?;
     let running = begin(&start).await?;
     let cluster = state(&running).cluster.clone();
     let cluster = cluster.context("the manager has no state")?;
     serve_api(&start.folder, &running)?;
     tokio::spawn(stay_ready(&running));
-    parent.answer(&Invitation {
+    parent.respond(&Invitation {
         address: running.advertise.clone(),
         token: cluster.manager_token.clone(),
     })?;
-    while let Some(question) = parent.question().await? {
+    while let Some(question) = parent.next_request().await? {
         match question {
-            Question::Count => parent.answer(&count(&running))?,
-            Question::Enroll(count) => {
+            ControlRequest::Count => parent.respond(&count(&running))?,
+            ControlRequest::Enroll(count) => {
                 let enrolled = stream::iter(0..count).map(|number| enroll(&running, &cluster, number));
-                parent.answer(&enrolled.buffered(128).try_collect::<Vec<Papers>>().await?)?;
+                parent.respond(
+                    &enrolled
+                        .buffered(128)
+                        .try_collect::<Vec<NodeCredentials>>()
+                        .await?,
+                )?;
             }
         }
     }
@@ -102,7 +107,7 @@ async fn begin(start: &Start) -> Result<RunningManager> {
             data_path_address: String::new(),
             description: NodeDescription::default(),
             availability: Availability::Drain,
-            newest_level: level::NEWEST,
+            newest_level: level::LATEST,
             clock: Clock::default(),
         };
         return Ok(init(&folder, listen, &advertise, params).await?.0);
@@ -112,7 +117,7 @@ async fn begin(start: &Start) -> Result<RunningManager> {
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Drain,
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         clock: Clock::default(),
     };
     let remotes = std::slice::from_ref(address);
@@ -125,8 +130,8 @@ async fn begin(start: &Start) -> Result<RunningManager> {
     }
 }
 
-fn serve_api(folder: &Path, running: &RunningManager) -> Result<()> {
-    let daemon = OnlyManager {
+fn serve_api(dir: &Path, running: &RunningManager) -> Result<()> {
+    let daemon = ManagerOnlyDaemon {
         member: Member {
             node_id: running.identity.node_id.clone(),
             cluster_id: running.identity.cluster_id.clone(),
@@ -136,10 +141,10 @@ fn serve_api(folder: &Path, running: &RunningManager) -> Result<()> {
         manager: Arc::new(running.manager.clone()),
     };
     tokio::spawn(serve(
-        UnixListener::bind(folder.join(SOCKET))?,
-        UnixListener::bind(folder.join("relay.sock"))?,
+        UnixListener::bind(dir.join(SOCKET))?,
+        UnixListener::bind(dir.join("relay.sock"))?,
         Arc::new(daemon),
-        folder.join(crate::api::ENGINE),
+        dir.join(crate::api::ENGINE),
         mpsc::channel(1).1,
         CancellationToken::new(),
     ));
@@ -157,25 +162,28 @@ fn stay_ready(running: &RunningManager) -> impl Future<Output = ()> + use<> {
     };
     let hello = NodeStatus {
         address: LOOPBACK.to_string(),
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         ..NodeStatus::default()
     };
-    crate::nodes::work(session(SessionConfig { credentials, hello }), Arc::default())
+    crate::nodes::work(
+        start_session(SessionConfig { credentials, hello }),
+        Arc::default(),
+    )
 }
 
 /// Does what a join does, without the limit on joins from one address.
-async fn enroll(running: &RunningManager, cluster: &Cluster, number: u32) -> Result<Papers> {
-    let (key_pem, request) = make_request()?;
-    let request = KeyRequest::read(&request)?;
-    let (id, hello) = (object_id(rand::random()), greeting(number));
+async fn enroll(running: &RunningManager, cluster: &Cluster, number: u32) -> Result<NodeCredentials> {
+    let (key_pem, request) = generate_csr()?;
+    let request = SigningRequest::from_pem(&request)?;
+    let (id, hello) = (object_id(rand::random()), node_status(number));
     let node = Node {
         id: id.clone(),
         address: hello.address,
         data_path_address: hello.data_path_address,
         description: hello.description,
         state: NodeState::Unknown as i32,
-        newest_level: hello.newest_level,
-        key: request.key(),
+        max_level: hello.newest_level,
+        key: request.key_digest(),
         trust_digest: root::digest(&cluster.root_ca_cert),
         issuer_digest: root::digest(&cluster.root_ca_cert),
         ..Node::default()
@@ -188,21 +196,26 @@ async fn enroll(running: &RunningManager, cluster: &Cluster, number: u32) -> Res
         node_id: id,
         cluster_id: cluster.id.clone(),
         raft_id: 0,
-        since: trust::moment(&state(running)),
+        since: trust::log_position(&state(running)),
     };
     let authority = Authority {
         root_pem: cluster.root_ca_cert.clone(),
         root_key_pem: cluster.root_ca_key.clone(),
     };
-    Ok(Papers {
+    Ok(NodeCredentials {
         number,
-        cert_pem: authority.sign(&request, &subject, running.clock().now_s(), NODE_LIFE)?,
+        cert_pem: authority.sign(
+            &request,
+            &subject,
+            running.clock().now_s(),
+            DEFAULT_NODE_CERT_LIFETIME,
+        )?,
         key_pem,
         root_pem: authority.root_pem,
     })
 }
 
-fn count(running: &RunningManager) -> Census {
+fn count(running: &RunningManager) -> StateCounts {
     let state = state(running);
     let is_current = |task: &Task| {
         let service = state.services.get(&task.service_id);
@@ -212,7 +225,7 @@ fn count(running: &RunningManager) -> Census {
     let live = state.tasks.values().filter(|task| !has_ended(task));
     let (current, in_transit): (Vec<_>, Vec<_>) = live.partition(|task| is_current(task));
     let leader = running.manager.leader().borrow().clone();
-    Census {
+    StateCounts {
         leads: leader.is_some_and(|leader| leader.raft_id == running.raft_id),
         nodes_down: state
             .nodes

@@ -9,16 +9,16 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{interval, sleep};
 
-use crate::api::{Api, REPLICAS, SERVICES_OF_STACK};
+use crate::api::{Api, REPLICAS, SERVICES_PER_STACK};
 use crate::swarm::Swarm;
-use crate::usage::{fsync_ms, spread};
+use crate::usage::{fsync_ms, percentiles};
 
 /// How many stacks are deployed at a time.
 const DEPLOYERS: usize = 32;
 /// The max number of updates in flight.
 const UPDATERS: usize = 256;
 /// The pause between two requests for a list.
-const BETWEEN_LISTS: Duration = Duration::from_millis(500);
+const LIST_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What to measure.
 #[derive(Deserialize)]
@@ -39,10 +39,10 @@ pub async fn run(load: &Load) -> Result<Value> {
         load.nodes > 0 && load.updates_per_s > 0,
         "a run needs nodes and updates"
     );
-    let folder = tempfile::tempdir_in(&load.folder)?;
-    let tasks = load.nodes as usize * SERVICES_OF_STACK * REPLICAS;
-    let mut figures = json!({"nodes": load.nodes, "tasks": tasks, "fsync_ms": fsync_ms(folder.path())?});
-    let mut swarm = Swarm::start(folder.path(), load.is_pinned).await?;
+    let dir = tempfile::tempdir_in(&load.folder)?;
+    let tasks = load.nodes as usize * SERVICES_PER_STACK * REPLICAS;
+    let mut figures = json!({"nodes": load.nodes, "tasks": tasks, "fsync_ms": fsync_ms(dir.path())?});
+    let mut swarm = Swarm::start(dir.path(), load.is_pinned).await?;
     figures["cores"] = json!({"managers": swarm.cores[0], "nodes": swarm.cores[1]});
     // The figures of the finished phases tell much about a failure.
     if let Err(error) = phases(&mut swarm, load, tasks, &mut figures).await {
@@ -78,9 +78,9 @@ async fn phases(swarm: &mut Swarm, load: &Load, tasks: usize, figures: &mut Valu
     swarm.until_settled(tasks).await?;
     figures["updates"] = swarm.end(phase).await?;
     figures["updates"]["asking_s"] = asking_s.into();
-    figures["updates"]["answer_ms"] = spread(answers);
-    figures["updates"]["service_ls_ms"] = spread(service_ls);
-    figures["updates"]["node_ls_ms"] = spread(node_ls);
+    figures["updates"]["answer_ms"] = percentiles(answers);
+    figures["updates"]["service_ls_ms"] = percentiles(service_ls);
+    figures["updates"]["node_ls_ms"] = percentiles(node_ls);
 
     figures["failover"] = kill_leader(swarm, load.nodes).await?;
     Ok(())
@@ -107,7 +107,7 @@ async fn list(api: &Api, services: &mut Vec<f64>, nodes: &mut Vec<f64>) -> Resul
             let began = Instant::now();
             api.call("GET", path, &Value::Null).await?;
             times.push(began.elapsed().as_secs_f64() * 1e3);
-            sleep(BETWEEN_LISTS).await;
+            sleep(LIST_INTERVAL).await;
         }
     }
 }

@@ -18,29 +18,29 @@ use crate::child::Parent;
 
 pub const ROLE: &str = "nodes";
 /// The label of a container that says when its service was created or updated, in nanoseconds since 1970.
-pub const ASKED_AT: &str = "asked-at";
+pub const REQUESTED_AT_LABEL: &str = "asked-at";
 /// The pause between the starts of two nodes.
 const STAGGER: Duration = Duration::from_millis(4);
 
 /// The credentials that a node has after its join.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Papers {
+pub struct NodeCredentials {
     pub number: u32,
     pub cert_pem: String,
     pub key_pem: String,
     pub root_pem: String,
 }
 
-/// The first request. Each later request is `null`. Each response is a [`Tally`].
+/// The first request. Each later request is `null`. Each response is a [`NodeStats`].
 #[derive(Serialize, Deserialize)]
 pub struct Start {
     pub managers: Vec<String>,
-    pub nodes: Vec<Papers>,
+    pub nodes: Vec<NodeCredentials>,
 }
 
 /// What the nodes have received since the last response.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Tally {
+pub struct NodeStats {
     /// The number of sessions that have received their complete assignments.
     pub complete_sets: u64,
     /// The encoded size of all assignments, without TLS and HTTP/2.
@@ -51,8 +51,8 @@ pub struct Tally {
 
 pub async fn run() -> Result<()> {
     let mut parent = Parent::listen();
-    let start: Start = parent.question().await?.context("the parent has ended")?;
-    let tally = Arc::new(Mutex::new(Tally::default()));
+    let start: Start = parent.next_request().await?.context("the parent has ended")?;
+    let tally = Arc::new(Mutex::new(NodeStats::default()));
     let managers = watch::Sender::new(Managers::from(start.managers));
     for (turn, papers) in (0..).zip(start.nodes) {
         let identity = Identity::from_pem(papers.cert_pem, papers.key_pem, papers.root_pem);
@@ -63,25 +63,25 @@ pub async fn run() -> Result<()> {
                 managers: managers.subscribe(),
                 clock: Clock::default(),
             },
-            hello: greeting(papers.number),
+            hello: node_status(papers.number),
         };
         let tally = tally.clone();
         tokio::spawn(async move {
             tokio::time::sleep(STAGGER * turn).await;
-            work(session(config), tally).await;
+            work(start_session(config), tally).await;
         });
     }
     loop {
         let taken = std::mem::take(&mut *tally.lock());
-        parent.answer(&taken)?;
-        if parent.question::<()>().await?.is_none() {
+        parent.respond(&taken)?;
+        if parent.next_request::<()>().await?.is_none() {
             return Ok(());
         }
     }
 }
 
 /// Returns the status of the node with this number. Nothing is ever sent to its address, which is reserved for benchmarks (RFC 2544).
-pub fn greeting(number: u32) -> NodeStatus {
+pub fn node_status(number: u32) -> NodeStatus {
     let address = Ipv4Addr::from(u32::from(Ipv4Addr::new(198, 18, 0, 1)) + number).to_string();
     let description = NodeDescription {
         hostname: format!("node{number}"),
@@ -96,13 +96,13 @@ pub fn greeting(number: u32) -> NodeStatus {
         description: Some(description),
         data_path_address: address.clone(),
         address,
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         ..NodeStatus::default()
     }
 }
 
 /// Plays one node for as long as its session client runs.
-pub async fn work(mut client: SessionHandle, tally: Arc<Mutex<Tally>>) {
+pub async fn work(mut client: SessionHandle, tally: Arc<Mutex<NodeStats>>) {
     let mut known = BTreeSet::new();
     while let Some(event) = client.events.recv().await {
         let SessionEvent::Assignments(set) = event else {
@@ -114,7 +114,8 @@ pub async fn work(mut client: SessionHandle, tally: Arc<Mutex<Tally>>) {
             tally.complete_sets += u64::from(set.kind() == AssignmentsKind::Complete);
             tally.bytes += set.encoded_len() as u64;
             let new = tasks.values().filter(|task| known.insert(task.id.clone()));
-            let asked = new.filter_map(|task| task.spec.container.labels.get(ASKED_AT)?.parse().ok());
+            let asked =
+                new.filter_map(|task| task.spec.container.labels.get(REQUESTED_AT_LABEL)?.parse().ok());
             tally
                 .delays_ms
                 .extend(asked.map(|at: Timestamp| (now - at) as f64 / 1e6));
@@ -133,8 +134,8 @@ pub async fn work(mut client: SessionHandle, tally: Arc<Mutex<Tally>>) {
 }
 
 /// The state that the task reaches, if the managers do not know that state yet.
-fn report(task: &TaskItem, now: Timestamp) -> Option<TaskReport> {
-    let state = match task.is_leaving() {
+fn report(task: &TaskAssignment, now: Timestamp) -> Option<TaskReport> {
+    let state = match task.should_stop() {
         true if task.released => TaskState::Shutdown as i32,
         true => return None,
         false => task.desired_state,

@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 
 use crate::api::{Api, serve_engine};
 use crate::child::{Child, cores};
-use crate::manager::{self, Census, Invitation, Question};
-use crate::nodes::{self, Papers, Tally};
-use crate::usage::{Usage, load, spread};
+use crate::manager::{self, ControlRequest, Invitation, StateCounts};
+use crate::nodes::{self, NodeCredentials, NodeStats};
+use crate::usage::{Usage, load_average, percentiles};
 
 const MANAGERS: usize = 3;
-const NODES_OF_PROCESS: usize = 2500;
+const NODES_PER_PROCESS: usize = 2500;
 /// A run gives up if one wait takes longer.
-const PATIENCE: Duration = Duration::from_secs(300);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub struct Manager {
     pub process: Child,
@@ -30,7 +30,7 @@ pub struct Swarm {
     /// The cores of the managers, and the cores of the nodes. Empty lists mean all cores.
     pub cores: [Vec<usize>; 2],
     /// What the nodes have received in this phase.
-    tally: Tally,
+    tally: NodeStats,
 }
 
 /// The beginning of a phase of a run.
@@ -56,7 +56,7 @@ impl Swarm {
             serve_engine(&folder)?;
             let api = Api(folder.join(manager::SOCKET));
             let mut process = Child::start(manager::ROLE, &cores[0])?;
-            let own: Invitation = process.ask(&manager::Start { folder, invitation }).await?;
+            let own: Invitation = process.request(&manager::Start { folder, invitation }).await?;
             managers.push(Manager {
                 process,
                 api,
@@ -68,14 +68,17 @@ impl Swarm {
             managers,
             nodes: Vec::new(),
             cores,
-            tally: Tally::default(),
+            tally: NodeStats::default(),
         })
     }
 
     /// Adds workers, and waits until each has its assignments.
     pub async fn add_nodes(&mut self, count: u32) -> Result<()> {
-        let papers: Vec<Papers> = self.managers[0].process.ask(&Question::Enroll(count)).await?;
-        for share in papers.chunks(NODES_OF_PROCESS) {
+        let papers: Vec<NodeCredentials> = self.managers[0]
+            .process
+            .request(&ControlRequest::Enroll(count))
+            .await?;
+        for share in papers.chunks(NODES_PER_PROCESS) {
             let start = nodes::Start {
                 managers: self
                     .managers
@@ -85,22 +88,22 @@ impl Swarm {
                 nodes: share.to_vec(),
             };
             let mut process = Child::start(nodes::ROLE, &self.cores[1])?;
-            let tally = process.ask(&start).await?;
+            let tally = process.request(&start).await?;
             self.add(tally);
             self.nodes.push(process);
         }
         self.until_complete_sets(count).await
     }
 
-    fn add(&mut self, tally: Tally) {
+    fn add(&mut self, tally: NodeStats) {
         self.tally.complete_sets += tally.complete_sets;
         self.tally.bytes += tally.bytes;
         self.tally.delays_ms.extend(tally.delays_ms);
     }
 
-    async fn hear_nodes(&mut self) -> Result<()> {
+    async fn collect_node_stats(&mut self) -> Result<()> {
         for number in 0..self.nodes.len() {
-            let tally = self.nodes[number].ask(&()).await?;
+            let tally = self.nodes[number].request(&()).await?;
             self.add(tally);
         }
         Ok(())
@@ -112,19 +115,19 @@ impl Swarm {
         while self.tally.complete_sets < u64::from(count) {
             let got = self.tally.complete_sets;
             ensure!(
-                began.elapsed() < PATIENCE,
+                began.elapsed() < WAIT_TIMEOUT,
                 "only {got} of {count} nodes have got their items"
             );
             tokio::time::sleep(Duration::from_millis(100)).await;
-            self.hear_nodes().await?;
+            self.collect_node_stats().await?;
         }
         Ok(())
     }
 
     /// Counting costs CPU time, so this asks the last manager, whose figures are not reported.
-    async fn census(&mut self) -> Result<Census> {
+    async fn state_counts(&mut self) -> Result<StateCounts> {
         let last = self.managers.len() - 1;
-        self.managers[last].process.ask(&Question::Count).await
+        self.managers[last].process.request(&ControlRequest::Count).await
     }
 
     /// Waits until so many tasks run with the newest specs, and all other tasks have ended.
@@ -132,12 +135,12 @@ impl Swarm {
         let began = Instant::now();
         loop {
             let asked = Instant::now();
-            let census = self.census().await?;
+            let census = self.state_counts().await?;
             if (census.current, census.in_transit) == (tasks, 0) {
                 return Ok(());
             }
             ensure!(
-                began.elapsed() < PATIENCE,
+                began.elapsed() < WAIT_TIMEOUT,
                 "the swarm does not come to rest: {census:?}"
             );
             tokio::time::sleep(
@@ -152,24 +155,35 @@ impl Swarm {
         let began = Instant::now();
         loop {
             for (number, manager) in self.managers.iter_mut().enumerate() {
-                if manager.process.ask::<Census>(&Question::Count).await?.leads {
+                if manager
+                    .process
+                    .request::<StateCounts>(&ControlRequest::Count)
+                    .await?
+                    .leads
+                {
                     return Ok(number);
                 }
             }
-            ensure!(began.elapsed() < PATIENCE, "no manager leads");
+            ensure!(began.elapsed() < WAIT_TIMEOUT, "no manager leads");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
     fn usage(&self) -> Result<(Vec<Usage>, f64)> {
-        let managers = self.managers.iter().map(|manager| Usage::of(manager.process.pid));
-        let nodes = self.nodes.iter().map(|process| Ok(Usage::of(process.pid)?.cpu_s));
+        let managers = self
+            .managers
+            .iter()
+            .map(|manager| Usage::for_pid(manager.process.pid));
+        let nodes = self
+            .nodes
+            .iter()
+            .map(|process| Ok(Usage::for_pid(process.pid)?.cpu_s));
         Ok((managers.collect::<Result<_>>()?, nodes.sum::<Result<f64>>()?))
     }
 
     pub fn begin(&mut self, name: &str) -> Result<Phase> {
         eprintln!("    {name}");
-        self.tally = Tally::default();
+        self.tally = NodeStats::default();
         let (managers, nodes_cpu_s) = self.usage()?;
         Ok(Phase {
             began: Instant::now(),
@@ -182,7 +196,7 @@ impl Swarm {
     pub async fn end(&mut self, phase: Phase) -> Result<Value> {
         let seconds = phase.began.elapsed().as_secs_f64();
         let (managers, nodes_cpu_s) = self.usage()?;
-        self.hear_nodes().await?;
+        self.collect_node_stats().await?;
         let used = |number: usize| {
             let (before, now): (Usage, Usage) = (phase.managers[number], managers[number]);
             json!({
@@ -193,16 +207,16 @@ impl Swarm {
             })
         };
         let leader = self.leader().await?;
-        let census = self.census().await?;
+        let census = self.state_counts().await?;
         let figures = json!({
             "seconds": seconds,
-            "load": load()?,
+            "load": load_average()?,
             "leader": used(leader),
             "follower": used(usize::from(leader == 0)),
             "nodes_cpu_s": nodes_cpu_s - phase.nodes_cpu_s,
             "sent_mib": self.tally.bytes as f64 / 1048576.0,
             "new_sessions": self.tally.complete_sets,
-            "task_delay_ms": spread(std::mem::take(&mut self.tally.delays_ms)),
+            "task_delay_ms": percentiles(std::mem::take(&mut self.tally.delays_ms)),
             "nodes_down": census.nodes_down,
             "stored_tasks": census.tasks,
         });

@@ -20,7 +20,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    pub fn of(pid: u32) -> Result<Usage> {
+    pub fn for_pid(pid: u32) -> Result<Usage> {
         let read = |file: &str| {
             let path = format!("/proc/{pid}/{file}");
             fs::read_to_string(&path).context(path)
@@ -53,24 +53,24 @@ fn field(text: &str, name: &str) -> Result<f64> {
 }
 
 /// The number of threads that ran or waited for a core, on average over the last minute.
-pub fn load() -> Result<f64> {
+pub fn load_average() -> Result<f64> {
     field(&fs::read_to_string("/proc/loadavg")?, "")
 }
 
-/// The milliseconds that it takes to append 4 KiB to a file in the folder and to sync the file, as a [`spread`].
-pub fn fsync_ms(folder: &Path) -> Result<Value> {
-    let mut file = tempfile::tempfile_in(folder)?;
+/// The milliseconds that it takes to append 4 KiB to a file in the folder and to sync the file, as a [`percentiles`].
+pub fn fsync_ms(dir: &Path) -> Result<Value> {
+    let mut file = tempfile::tempfile_in(dir)?;
     let once = |_| {
         let began = Instant::now();
         file.write_all(&[1; 4096])?;
         file.sync_data()?;
         Ok(began.elapsed().as_secs_f64() * 1e3)
     };
-    Ok(spread((0..50).map(once).collect::<Result<_>>()?))
+    Ok(percentiles((0..50).map(once).collect::<Result<_>>()?))
 }
 
 /// The count, the median, the 99th percentile and the maximum. Percentiles are taken by the nearest rank.
-pub fn spread(mut values: Vec<f64>) -> Value {
+pub fn percentiles(mut values: Vec<f64>) -> Value {
     values.sort_by(f64::total_cmp);
     let at = |percent: usize| values.get((values.len() * percent).div_ceil(100).max(1) - 1);
     json!({"count": values.len(), "p50": at(50), "p99": at(99), "max": at(100)})

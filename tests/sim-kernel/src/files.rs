@@ -8,18 +8,18 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 use skep_sim::scheduler::Wait;
 
-use super::{HostId, Inode, block, own, real, with};
+use super::{HostId, Inode, block, current_process, real, with};
 
-/// Loses writes to the files in `folder` that were not synced: all of them, or a random choice.
-pub fn cut_power(host: HostId, folder: &Path, chance: &mut Chance) {
-    let loses_all = chance.one_in(2);
-    for entry in fs::read_dir(folder).unwrap() {
+/// Loses writes to the files in `dir` that were not synced: all of them, or a random choice.
+pub fn cut_power(host: HostId, dir: &Path, rng: &mut SeededRng) {
+    let loses_all = rng.one_in(2);
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            cut_power(host, &path, chance);
+            cut_power(host, &path, rng);
             continue;
         }
         let file = File::options().write(true).open(&path).unwrap();
@@ -29,7 +29,7 @@ pub fn cut_power(host: HostId, folder: &Path, chance: &mut Chance) {
             (disk.synced.contains(&inode), disk.overwritten.remove(&inode))
         });
         for (offset, bytes) in overwritten.iter().flatten().rev() {
-            if loses_all || chance.one_in(2) {
+            if loses_all || rng.one_in(2) {
                 file.write_all_at(bytes, *offset).unwrap();
             }
         }
@@ -64,7 +64,7 @@ fn inode_of(file: c_int) -> Inode {
 /// redb changes its file with this function. All other files are written once and then renamed.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn pwrite64(file: c_int, bytes: *const c_void, length: usize, offset: i64) -> isize {
-    if let Some((_, host)) = own() {
+    if let Some((_, host)) = current_process() {
         let (inode, mut former) = (inode_of(file), vec![0_u8; length]);
         // SAFETY: the buffer has that length. Bytes beyond the end of the file stay zero.
         unsafe { libc::pread64(file, former.as_mut_ptr().cast(), length, offset) };
@@ -84,7 +84,7 @@ unsafe extern "C" fn pwrite64(file: c_int, bytes: *const c_void, length: usize, 
 
 #[unsafe(no_mangle)]
 extern "C" fn fsync(file: c_int) -> c_int {
-    let Some((_, host)) = own() else {
+    let Some((_, host)) = current_process() else {
         // SAFETY: the call takes no pointers.
         return unsafe { real(libc::SYS_fsync, &[file as usize]) as c_int };
     };

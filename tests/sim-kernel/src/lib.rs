@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 use skep_sim::scheduler::{Process, Scheduler, Thread, Wait};
 
 pub use skep_sim_macros::test;
@@ -32,7 +32,7 @@ static KERNEL: Mutex<Option<Kernel>> = Mutex::new(None);
 
 thread_local! {
     /// `None` for a thread outside of the simulation, and while a thread is inside the kernel.
-    static OWN: Cell<Option<Thread>> = const { Cell::new(None) };
+    static CURRENT_THREAD: Cell<Option<Thread>> = const { Cell::new(None) };
 }
 
 pub struct Kernel {
@@ -45,7 +45,7 @@ pub struct Kernel {
     turns: BTreeMap<Thread, Turn>,
     /// The threads that somebody may still join, by `pthread_t`.
     handles: BTreeMap<libc::pthread_t, Thread>,
-    entropy: Chance,
+    entropy: SeededRng,
     dials: u32,
     routing: Routing,
 }
@@ -81,8 +81,8 @@ enum Routing {
 }
 
 /// Begins the simulation. The calling thread belongs to the test's own process.
-pub fn begin(mut chance: Chance) {
-    let mut scheduler = Scheduler::new(Chance::new(chance.number()));
+pub fn begin(mut rng: SeededRng) {
+    let mut scheduler = Scheduler::new(SeededRng::new(rng.next_u64()));
     let process = scheduler.add_process();
     let thread = scheduler.add_thread(process);
     *KERNEL.lock() = Some(Kernel {
@@ -92,18 +92,18 @@ pub fn begin(mut chance: Chance) {
         starting: None,
         turns: BTreeMap::from([(thread, Turn::default())]),
         handles: BTreeMap::new(),
-        entropy: chance,
+        entropy: rng,
         dials: 0,
         routing: Routing::Network,
     });
-    OWN.set(Some(thread));
+    CURRENT_THREAD.set(Some(thread));
 }
 
 /// Runs `work` inside the kernel, with the calling thread. `None`: the thread is outside of the simulation.
 fn enter<T>(work: impl FnOnce(&mut Kernel, Thread) -> T) -> Option<T> {
-    let thread = OWN.take()?;
+    let thread = CURRENT_THREAD.take()?;
     let result = KERNEL.lock().as_mut().map(|kernel| work(kernel, thread));
-    OWN.set(Some(thread));
+    CURRENT_THREAD.set(Some(thread));
     result
 }
 
@@ -117,7 +117,7 @@ pub fn now() -> Duration {
 }
 
 /// The process and the host of the calling thread. `None` for the test's own threads.
-pub fn own() -> Option<(Process, HostId)> {
+pub fn current_process() -> Option<(Process, HostId)> {
     enter(|kernel, thread| kernel.owner(thread)).flatten()
 }
 
@@ -158,7 +158,7 @@ fn block(wait: Wait, limit: Option<Duration>) -> bool {
         next.give();
         own.wait();
     }
-    enter(|kernel, thread| kernel.scheduler.is_late(thread)) == Some(true)
+    enter(|kernel, thread| kernel.scheduler.has_timed_out(thread)) == Some(true)
 }
 
 fn readable(files: &[i32]) -> Vec<i32> {
@@ -198,7 +198,7 @@ impl Turn {
 }
 
 /// The address of the C library's own version of a function.
-fn in_library(name: &std::ffi::CStr) -> usize {
+fn libc_symbol(name: &std::ffi::CStr) -> usize {
     // SAFETY: the name ends with a zero.
     let address = unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr()) };
     assert!(!address.is_null(), "the C library has no {name:?}");
@@ -214,7 +214,7 @@ unsafe fn real(number: libc::c_long, arguments: &[usize]) -> libc::c_long {
     // A `OnceLock` would wait by a futex, and so call this function.
     static SYSCALL: AtomicUsize = AtomicUsize::new(0);
     if SYSCALL.load(Ordering::Relaxed) == 0 {
-        SYSCALL.store(in_library(c"syscall"), Ordering::Relaxed);
+        SYSCALL.store(libc_symbol(c"syscall"), Ordering::Relaxed);
     }
     let mut all = [0; 6];
     all[..arguments.len()].copy_from_slice(arguments);

@@ -8,7 +8,7 @@ use libc::{sockaddr, sockaddr_in, socklen_t};
 use skep_sim::scheduler::Process;
 use socket2::SockAddr;
 
-use super::{Routing, own, real, with};
+use super::{Routing, current_process, real, with};
 
 /// The name of the socket that gets all connections.
 pub const NETWORK: &str = "network";
@@ -46,7 +46,7 @@ unsafe fn simulated(socket: c_int, address: *const sockaddr) -> Option<(Process,
     let address = unsafe {
         (c_int::from((*address).sa_family) == libc::AF_INET).then(|| *address.cast::<sockaddr_in>())?
     };
-    let (process, _) = own().filter(|_| is_unix(socket))?;
+    let (process, _) = current_process().filter(|_| is_unix(socket))?;
     let ip = Ipv4Addr::from(u32::from_be(address.sin_addr.s_addr));
     Some((process, SocketAddrV4::new(ip, u16::from_be(address.sin_port))))
 }
@@ -81,7 +81,7 @@ fn call_with_name(number: libc::c_long, socket: c_int, name: &str) -> c_int {
 extern "C" fn socket(domain: c_int, kind: c_int, protocol: c_int) -> c_int {
     let is_tcp =
         domain == libc::AF_INET && kind & !(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC) == libc::SOCK_STREAM;
-    let (domain, protocol) = match is_tcp && own().is_some() {
+    let (domain, protocol) = match is_tcp && current_process().is_some() {
         true => (libc::AF_UNIX, 0),
         false => (domain, protocol),
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use libc::{pthread_attr_t, pthread_t, timespec};
 use skep_sim::scheduler::{Thread, Wait};
 
-use super::{OWN, Turn, block, enter, in_library, real};
+use super::{CURRENT_THREAD, Turn, block, enter, libc_symbol, real};
 
 /// The Unix time at which each simulation begins: 2027-01-01.
 const EPOCH_S: i64 = 1_798_761_600;
@@ -18,7 +18,7 @@ const UPTIME: Duration = Duration::from_secs(1_000_000);
 type Main = extern "C" fn(*mut c_void) -> *mut c_void;
 
 fn is_simulated() -> bool {
-    OWN.get().is_some()
+    CURRENT_THREAD.get().is_some()
 }
 
 fn monotonic() -> Option<Duration> {
@@ -33,7 +33,7 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut timespec) 
     };
     let mut seconds = now.as_secs() as i64;
     if clock == libc::CLOCK_REALTIME {
-        let ahead = super::own().map_or(0, |(_, host)| {
+        let ahead = super::current_process().map_or(0, |(_, host)| {
             super::with(|kernel| kernel.machine(host).clock_ahead_s)
         });
         seconds += EPOCH_S - UPTIME.as_secs() as i64 + ahead;
@@ -74,7 +74,7 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: c_uint) ->
     let filled = enter(|kernel, _| {
         for at in 0..length {
             // SAFETY: the caller gives room for so many bytes.
-            unsafe { buffer.add(at).write(kernel.entropy.number() as u8) };
+            unsafe { buffer.add(at).write(kernel.entropy.next_u64() as u8) };
         }
     });
     match filled {
@@ -167,7 +167,7 @@ unsafe extern "C" fn pthread_create(
 ) -> c_int {
     type Create = unsafe extern "C" fn(*mut pthread_t, *const pthread_attr_t, Main, *mut c_void) -> c_int;
     // SAFETY: this is the signature of pthread_create(3).
-    let create: Create = unsafe { std::mem::transmute(in_library(c"pthread_create")) };
+    let create: Create = unsafe { std::mem::transmute(libc_symbol(c"pthread_create")) };
     let simulated = enter(|kernel, parent| {
         let process = kernel.starting.take();
         let process = process.unwrap_or(kernel.scheduler.process_of(parent));
@@ -198,7 +198,7 @@ extern "C" fn run(start: *mut c_void) -> *mut c_void {
     // SAFETY: `pthread_create` has made the box for this thread.
     let start = unsafe { Box::from_raw(start.cast::<Start>()) };
     start.turn.wait();
-    OWN.set(Some(start.thread));
+    CURRENT_THREAD.set(Some(start.thread));
     // The thread keeps its turn while its thread-local values are dropped. glibc calls the destructors of keys after those.
     let key = KEY.get_or_init(|| {
         let mut key = 0;
@@ -220,7 +220,7 @@ extern "C" fn end(_: *mut c_void) {
         kernel.turns.remove(&thread);
         kernel.next_turn()
     });
-    OWN.set(None);
+    CURRENT_THREAD.set(None);
     next.expect("this thread belongs to the simulation").give();
 }
 
@@ -232,7 +232,7 @@ unsafe extern "C" fn pthread_join(handle: pthread_t, result: *mut *mut c_void) -
     // SAFETY: this is the signature of pthread_join(3), with the caller's arguments.
     unsafe {
         let join: unsafe extern "C" fn(pthread_t, *mut *mut c_void) -> c_int =
-            std::mem::transmute(in_library(c"pthread_join"));
+            std::mem::transmute(libc_symbol(c"pthread_join"));
         join(handle, result)
     }
 }

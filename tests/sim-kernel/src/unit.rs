@@ -6,17 +6,17 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 use skep_sim::scheduler::Thread;
 
-use crate::{OWN, Routing, begin, enter};
+use crate::{CURRENT_THREAD, Routing, begin, enter};
 
 /// This variable is set in the child process.
-const CHILD: &str = "SKEP_SIM_CHILD";
+const CHILD_VAR: &str = "SKEP_SIM_CHILD";
 /// This variable chooses the order of threads and all random numbers. The default is 0.
-const SEED: &str = "SKEP_SIM_SEED";
+const SEED_VAR: &str = "SKEP_SIM_SEED";
 /// The exit code of a child whose test has passed. The code 0 could also mean that no test has the given name.
-const PASSED: i32 = 42;
+const PASSED_EXIT_CODE: i32 = 42;
 /// The timeout of a test, in simulated time.
 const TIMEOUT: Duration = Duration::from_secs(900);
 /// The number is fixed, so that a test takes the same steps on every machine.
@@ -31,20 +31,20 @@ thread_local! {
 ///
 /// Simulated threads cannot share a process with other tests: a real thread that releases a global lock would not wake them.
 pub fn isolate(test: impl FnOnce()) {
-    if std::env::var_os(CHILD).is_none() {
+    if std::env::var_os(CHILD_VAR).is_none() {
         return run_child();
     }
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).expect("end with the parent process");
-    let seed = std::env::var(SEED).map_or(Ok(0), |text| text.parse());
-    let seed = seed.unwrap_or_else(|error| panic!("{SEED} is not a number: {error}"));
-    begin(Chance::new(seed));
+    let seed = std::env::var(SEED_VAR).map_or(Ok(0), |text| text.parse());
+    let seed = seed.unwrap_or_else(|error| panic!("{SEED_VAR} is not a number: {error}"));
+    begin(SeededRng::new(seed));
     enter(|kernel, thread| {
         kernel.hosts.insert(kernel.scheduler.process_of(thread), 0);
         kernel.routing = Routing::Loopback;
     });
-    TEST_THREAD.set(OWN.take());
+    TEST_THREAD.set(CURRENT_THREAD.take());
     test();
-    std::process::exit(PASSED);
+    std::process::exit(PASSED_EXIT_CODE);
 }
 
 fn run_child() {
@@ -55,7 +55,7 @@ fn run_child() {
     let (output, writer) = std::io::pipe().expect("create a pipe");
     let mut child = Command::new("/proc/self/exe")
         .args(["--exact", name, "--include-ignored", "--nocapture", "--quiet"])
-        .env(CHILD, "1")
+        .env(CHILD_VAR, "1")
         .env("TMPDIR", temp_dir.path())
         .stdout(writer.try_clone().expect("duplicate the pipe"))
         .stderr(writer)
@@ -68,7 +68,7 @@ fn run_child() {
     }
     let status = child.wait().expect("wait for the child");
     assert!(
-        status.code() == Some(PASSED),
+        status.code() == Some(PASSED_EXIT_CODE),
         "the simulated test failed ({status})"
     );
 }
@@ -95,7 +95,7 @@ struct Simulated;
 
 impl Simulated {
     fn enter() -> Simulated {
-        OWN.set(Some(
+        CURRENT_THREAD.set(Some(
             TEST_THREAD.take().expect("`block_on` runs inside `isolate`"),
         ));
         Simulated
@@ -104,7 +104,7 @@ impl Simulated {
 
 impl Drop for Simulated {
     fn drop(&mut self) {
-        TEST_THREAD.set(OWN.take());
+        TEST_THREAD.set(CURRENT_THREAD.take());
     }
 }
 

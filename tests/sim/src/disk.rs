@@ -58,13 +58,13 @@ struct State {
 
 /// Whether a step fails on a full disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Room {
+enum SpaceNeed {
     Needed,
     NotNeeded,
 }
 
 impl State {
-    fn failure(&mut self, path: &Path, room: Room) -> Option<io::Error> {
+    fn failure(&mut self, path: &Path, room: SpaceNeed) -> Option<io::Error> {
         let applies = |fault: &&mut Fault| path.to_string_lossy().contains(fault.path);
         let fault = self.fault.as_mut().filter(applies)?;
         if fault.after > 0 {
@@ -72,7 +72,7 @@ impl State {
             return None;
         }
         let code = match fault.failure {
-            Failure::Full if room == Room::NotNeeded => return None,
+            Failure::Full if room == SpaceNeed::NotNeeded => return None,
             Failure::Full => ENOSPC,
             Failure::Broken => {
                 self.fault = None;
@@ -84,14 +84,14 @@ impl State {
     }
 
     /// Begins a step. The caller changes the image afterwards.
-    fn step(&mut self, path: &Path, room: Room) -> io::Result<()> {
+    fn step(&mut self, path: &Path, room: SpaceNeed) -> io::Result<()> {
         self.history.push(self.image.clone());
         self.failure(path, room).map_or(Ok(()), Err)
     }
 
     /// A write that fails writes its first half.
     fn write(&mut self, path: &Path, inode: Inode, offset: usize, data: &[u8]) -> io::Result<()> {
-        let outcome = self.step(path, Room::Needed);
+        let outcome = self.step(path, SpaceNeed::Needed);
         let count = if outcome.is_ok() {
             data.len()
         } else {
@@ -102,7 +102,7 @@ impl State {
     }
 
     fn sync(&mut self, path: &Path, inode: Inode) -> io::Result<()> {
-        let outcome = self.step(path, Room::Needed);
+        let outcome = self.step(path, SpaceNeed::Needed);
         let file = self.image.file_mut(inode)?;
         match outcome {
             Ok(()) => file.sync(),
@@ -116,7 +116,7 @@ impl State {
             self.remove(&path.join(entry))?;
         }
         let name = self.image.name(path)?;
-        self.step(path, Room::NotNeeded)?;
+        self.step(path, SpaceNeed::NotNeeded)?;
         self.image.change(vec![(name, None)]);
         Ok(())
     }
@@ -126,7 +126,7 @@ impl SimDisk {
     /// Mounts an image under a new root, until the disk is dropped.
     pub fn new(image: Image) -> Arc<SimDisk> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        simulate(|path| SimDisk::holding(path).map(|disk| disk as Arc<dyn Disk>));
+        simulate(|path| SimDisk::for_path(path).map(|disk| disk as Arc<dyn Disk>));
         let disk = Arc::new(SimDisk {
             root: Path::new(ROOTS).join(NEXT.fetch_add(1, Ordering::Relaxed).to_string()),
             state: Mutex::new(State {
@@ -143,7 +143,7 @@ impl SimDisk {
     }
 
     /// The simulated disk that holds a path. `None` for a path of the real file system.
-    pub fn holding(path: &Path) -> Option<Arc<SimDisk>> {
+    pub fn for_path(path: &Path) -> Option<Arc<SimDisk>> {
         let number = path.strip_prefix(ROOTS).ok()?.iter().next()?;
         DISKS.lock().get(&Path::new(ROOTS).join(number))?.upgrade()
     }
@@ -195,7 +195,7 @@ impl SimDisk {
         let inode = match state.image.find(path) {
             Ok(inode) => inode,
             Err(_) => {
-                state.step(path, Room::Needed)?;
+                state.step(path, SpaceNeed::Needed)?;
                 state.image.create_file(path)?
             }
         };
@@ -236,15 +236,15 @@ impl Disk for SimDisk {
         Ok(state.image.file(inode).map_or(0, |file| file.cached.len as u64))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
         let state = self.state.lock();
-        let names = state.image.entries(state.image.find(self.inside(folder)?)?);
-        Ok(names.iter().map(|name| folder.join(name)).collect())
+        let names = state.image.entries(state.image.find(self.inside(dir)?)?);
+        Ok(names.iter().map(|name| dir.join(name)).collect())
     }
 
     fn create(&self, path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
         let (path, mut state) = (self.inside(path)?, self.state.lock());
-        state.step(path, Room::Needed)?;
+        state.step(path, SpaceNeed::Needed)?;
         let inode = state.image.create_file(path)?;
         state.write(path, inode, 0, content)?;
         if durable {
@@ -253,9 +253,9 @@ impl Disk for SimDisk {
         Ok(())
     }
 
-    fn create_folder(&self, path: &Path) -> io::Result<()> {
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
         let (path, mut state) = (self.inside(path)?, self.state.lock());
-        state.step(path, Room::Needed)?;
+        state.step(path, SpaceNeed::Needed)?;
         state.image.create_folder(path).map(drop)
     }
 
@@ -273,7 +273,7 @@ impl Disk for SimDisk {
             (state.image.name(from)?, None),
             (state.image.name(to)?, Some(inode)),
         ];
-        state.step(to, Room::NotNeeded)?;
+        state.step(to, SpaceNeed::NotNeeded)?;
         state.image.change(change);
         Ok(())
     }
@@ -284,15 +284,15 @@ impl Disk for SimDisk {
         state.remove(path)
     }
 
-    fn remove_folder(&self, path: &Path) -> io::Result<()> {
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         self.state.lock().remove(self.inside(path)?)
     }
 
-    fn sync_folder(&self, path: &Path) -> io::Result<()> {
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let (path, mut state) = (self.inside(path)?, self.state.lock());
-        let folder = state.image.find(path)?;
-        state.step(path, Room::Needed)?;
-        state.image.sync_folder(folder);
+        let dir = state.image.find(path)?;
+        state.step(path, SpaceNeed::Needed)?;
+        state.image.sync_folder(dir);
         Ok(())
     }
 }
@@ -327,7 +327,7 @@ impl SimFile {
 
     pub fn set_size(&self, size: u64) -> io::Result<()> {
         let mut state = self.disk.state.lock();
-        state.step(&self.path, Room::Needed)?;
+        state.step(&self.path, SpaceNeed::Needed)?;
         state.image.file_mut(self.inode)?.set_len(size as usize);
         Ok(())
     }

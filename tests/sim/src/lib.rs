@@ -1,4 +1,4 @@
-//! Tools for tests that one seed drives: random numbers ([`Chance`]), a runner for seeds that keeps totals ([`search`]), a
+//! Tools for tests that one seed drives: random numbers ([`SeededRng`]), a runner for seeds that keeps totals ([`search`]), a
 //! simulated disk ([`SimDisk`]), and a [`scheduler`] for threads on a simulated clock. Also chooses ports for test servers
 //! ([`free_address`]). Only tests depend on this crate. `docs/testing.md` describes the tests.
 
@@ -8,8 +8,8 @@ mod port;
 pub mod scheduler;
 mod search;
 
-pub use chance::Chance;
+pub use chance::SeededRng;
 pub use disk::image::{Crash, Image};
 pub use disk::{Failure, Fault, SimDisk, SimFile};
 pub use port::free_address;
-pub use search::{search, totals_folder};
+pub use search::{search, totals_dir};

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::chance::Chance;
+use crate::chance::SeededRng;
 
 pub type Thread = usize;
 pub type Process = usize;
 
 /// More steps than this at one instant indicate a busy loop.
-const BUSY: u64 = 200_000;
+const MAX_STEPS_PER_INSTANT: u64 = 200_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
@@ -44,7 +44,7 @@ struct Waiter {
 }
 
 #[derive(Default)]
-struct Life {
+struct ProcessState {
     /// How the process is paused, and since when.
     paused: Option<(Pause, Duration)>,
     is_dead: bool,
@@ -53,9 +53,9 @@ struct Life {
 }
 
 pub struct Scheduler {
-    chance: Chance,
+    chance: SeededRng,
     now: Duration,
-    processes: Vec<Life>,
+    processes: Vec<ProcessState>,
     threads: BTreeMap<Thread, Waiter>,
     last_thread: Thread,
     steps: u64,
@@ -65,7 +65,7 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    pub fn new(chance: Chance) -> Scheduler {
+    pub fn new(chance: SeededRng) -> Scheduler {
         Scheduler {
             chance,
             now: Duration::ZERO,
@@ -98,7 +98,7 @@ impl Scheduler {
     }
 
     pub fn add_process(&mut self) -> Process {
-        self.processes.push(Life::default());
+        self.processes.push(ProcessState::default());
         self.processes.len() - 1
     }
 
@@ -128,7 +128,7 @@ impl Scheduler {
     }
 
     /// Whether the thread's last wait ended at its deadline.
-    pub fn is_late(&self, thread: Thread) -> bool {
+    pub fn has_timed_out(&self, thread: Thread) -> bool {
         self.threads[&thread].is_late
     }
 
@@ -191,7 +191,7 @@ impl Scheduler {
                 self.wake(Wait::Readable(*file), usize::MAX);
             }
             if files.is_empty() {
-                self.pass_time();
+                self.advance_clock();
             }
         }
     }
@@ -204,13 +204,13 @@ impl Scheduler {
     fn count_step(&mut self, thread: Thread) {
         self.steps += 1;
         assert!(
-            self.steps - self.steps_before < BUSY,
+            self.steps - self.steps_before < MAX_STEPS_PER_INSTANT,
             "a loop runs without ever waiting"
         );
-        self.digest = Chance::new(self.digest ^ self.now.as_nanos() as u64).number() ^ thread as u64;
+        self.digest = SeededRng::new(self.digest ^ self.now.as_nanos() as u64).next_u64() ^ thread as u64;
     }
 
-    fn pass_time(&mut self) {
+    fn advance_clock(&mut self) {
         let due = |waiter: &Waiter| {
             Some(
                 waiter
@@ -240,7 +240,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn two_processes() -> (Scheduler, [(Process, Thread); 2]) {
-        let mut scheduler = Scheduler::new(Chance::new(0));
+        let mut scheduler = Scheduler::new(SeededRng::new(0));
         let both = [(); 2].map(|()| {
             let process = scheduler.add_process();
             (process, scheduler.add_thread(process))
@@ -257,7 +257,7 @@ mod tests {
         assert_eq!(scheduler.now(), Duration::ZERO);
         scheduler.block(reader, Wait::Readable(7), None);
         assert_eq!(scheduler.next(|_| Vec::new()), sleeper);
-        assert!(scheduler.now() == SECOND && scheduler.is_late(sleeper));
+        assert!(scheduler.now() == SECOND && scheduler.has_timed_out(sleeper));
     }
 
     #[test]

@@ -4,12 +4,12 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The first seed. Without [`SECONDS`], the only seed.
-const SEED: &str = "SKEP_SEARCH_SEED";
+/// The first seed. Without [`SECONDS_VAR`], the only seed.
+const SEED_VAR: &str = "SKEP_SEARCH_SEED";
 /// How long the search goes on.
-const SECONDS: &str = "SKEP_SEARCH_SECONDS";
+const SECONDS_VAR: &str = "SKEP_SEARCH_SECONDS";
 /// The folder with the totals of earlier runs.
-const TOTALS: &str = "SKEP_SEARCH_TOTALS";
+const TOTALS_VAR: &str = "SKEP_SEARCH_TOTALS";
 
 /// Calls `run` for each seed. `run` returns the number of cases that it checked, and panics if it finds a fault. The command that
 /// repeats the seed is then printed.
@@ -17,8 +17,8 @@ const TOTALS: &str = "SKEP_SEARCH_TOTALS";
 /// The test that calls this function must be named `search_<topic>_<part>`. In an ordinary test run, the seeds are `usual`. A run for
 /// a given time continues at the seed where the last such run stopped, and adds to its totals.
 pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u64) -> u64) {
-    let (chosen, limit) = (number(SEED), number(SECONDS).map(Duration::from_secs));
-    let file = totals_folder().map(|folder| folder.join(format!("{topic}-{part}")));
+    let (chosen, limit) = (number(SEED_VAR), number(SECONDS_VAR).map(Duration::from_secs));
+    let file = totals_dir().map(|folder| folder.join(format!("{topic}-{part}")));
     let before = file.as_deref().map_or_else(Totals::default, Totals::read);
     let seeds = match (chosen, limit) {
         (None, None) => usual,
@@ -28,7 +28,7 @@ pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u6
     let (first, begin) = (seeds.start, Instant::now());
     let mut now = Totals::default();
     for seed in seeds {
-        let _running = Running { topic, part, seed };
+        let _running = SeedGuard { topic, part, seed };
         now.cases += run(seed);
         now.seeds += 1;
         now.seconds = begin.elapsed().as_secs();
@@ -46,9 +46,9 @@ pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u6
 }
 
 /// The folder with the totals of earlier runs, if this run adds to them. A search may keep more figures there.
-pub fn totals_folder() -> Option<PathBuf> {
-    let adds = number(SEED).is_none() && number(SECONDS).is_some();
-    std::env::var_os(TOTALS).filter(|_| adds).map(PathBuf::from)
+pub fn totals_dir() -> Option<PathBuf> {
+    let adds = number(SEED_VAR).is_none() && number(SECONDS_VAR).is_some();
+    std::env::var_os(TOTALS_VAR).filter(|_| adds).map(PathBuf::from)
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -60,15 +60,15 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 /// Prints how to repeat a seed if the seed panics.
-struct Running<'a> {
+struct SeedGuard<'a> {
     topic: &'a str,
     part: &'a str,
     seed: u64,
 }
 
-impl Drop for Running<'_> {
+impl Drop for SeedGuard<'_> {
     fn drop(&mut self) {
-        let Running { topic, part, seed } = self;
+        let SeedGuard { topic, part, seed } = self;
         if std::thread::panicking() {
             eprintln!(
                 "Seed {seed} failed. To repeat it: cargo xtask test {topic} --part {part} --seed {seed}"

@@ -19,7 +19,7 @@ const RELEASES: [(&str, &str, Option<&str>); 3] = [
 ];
 /// A host with Docker, as users have it before they install Skep. Tests that need firewalld or sshd switch them on.
 const PACKAGES: &str = "apt,systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,curl,docker.io,iptables,nftables,util-linux,firewalld,openssh-server";
-const DEADLINE: Duration = Duration::from_secs(900);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Returns the path of the root file system. Builds it if none exists with these packages.
 pub fn make() -> Result<PathBuf> {
@@ -45,7 +45,7 @@ pub fn make() -> Result<PathBuf> {
     if mirror.is_some() {
         mmdebstrap.arg("--components=main,universe");
     }
-    command::run(mmdebstrap.arg(name).arg(&tree).args(*mirror), DEADLINE)?.ok()?;
+    command::run(mmdebstrap.arg(name).arg(&tree).args(*mirror), BUILD_TIMEOUT)?.ok()?;
     fs::write(&note, wanted).with_context(|| format!("write {}", note.display()))?;
     tree.canonicalize().context("the tree")
 }

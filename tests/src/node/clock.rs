@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::{COMMAND_DEADLINE, Node};
-use crate::space::Space;
+use super::{COMMAND_TIMEOUT, Node};
+use crate::space::Namespaces;
 use crate::{client, command, http};
 
 impl Node {
@@ -36,14 +36,14 @@ impl Node {
         Ok(self.settings.run.data()?.join(&self.name).join("clock"))
     }
 
-    pub(super) fn install_clock(&self, space: &Space) -> Result<()> {
+    pub(super) fn install_clock(&self, space: &Namespaces) -> Result<()> {
         if !self.clock_file()?.exists() {
             self.set_clock(0)?;
         }
         // libfaketime names files in /dev/shm after the process id, which is not unique among nodes.
         let mut mount = space.command("mount");
         mount.args(["-t", "tmpfs", "tmpfs", "/dev/shm"]);
-        command::run(&mut mount, COMMAND_DEADLINE)?.ok().map(drop)
+        command::run(&mut mount, COMMAND_TIMEOUT)?.ok().map(drop)
     }
 
     /// The words to put before a command, so that the command uses the node's clock.

@@ -4,14 +4,14 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::{COMMAND_DEADLINE, Node};
-use crate::client::Load;
+use super::{COMMAND_TIMEOUT, Node};
+use crate::client::Background;
 use crate::command::{self, Output};
 
 impl Node {
     /// Runs the stock docker CLI against this node's agent. A non-zero exit code is not an error.
     pub fn docker(&self, arguments: &[&str]) -> Result<Output> {
-        command::run(&mut self.docker_command(arguments), COMMAND_DEADLINE)
+        command::run(&mut self.docker_command(arguments), COMMAND_TIMEOUT)
     }
 
     /// Like [`Self::docker`], but returns only the standard output, and fails if the command failed.
@@ -31,7 +31,7 @@ impl Node {
 
     /// Runs the docker CLI directly against the node's Engine.
     pub fn engine(&self, arguments: &[&str]) -> Result<Output> {
-        command::run(&mut docker_cli(&self.engine_host(), arguments), COMMAND_DEADLINE)
+        command::run(&mut docker_cli(&self.engine_host(), arguments), COMMAND_TIMEOUT)
     }
 
     /// Runs `skep` on the node, and returns its standard output. Fails if the command failed.
@@ -41,12 +41,12 @@ impl Node {
 
     /// Like [`Self::skep`], but a non-zero exit code is not an error.
     pub fn skep_output(&self, arguments: &[&str]) -> Result<Output> {
-        command::run(&mut self.skep_command(arguments)?, COMMAND_DEADLINE)
+        command::run(&mut self.skep_command(arguments)?, COMMAND_TIMEOUT)
     }
 
     /// Starts `skep` on the node in the background. Dropping the result kills it.
-    pub fn start_skep(&self, arguments: &[&str]) -> Result<Load> {
-        Load::spawn(self.skep_command(arguments)?)
+    pub fn start_skep(&self, arguments: &[&str]) -> Result<Background> {
+        Background::spawn(self.skep_command(arguments)?)
     }
 
     /// The command that [`Self::skep`] runs.
@@ -60,7 +60,7 @@ impl Node {
     /// Runs a program on the node itself.
     pub fn exec(&self, arguments: &[&str]) -> Result<Output> {
         let (program, rest) = arguments.split_first().context("no program given")?;
-        command::run(self.space()?.command(program).args(rest), COMMAND_DEADLINE)
+        command::run(self.space()?.command(program).args(rest), COMMAND_TIMEOUT)
     }
 
     /// Runs skep-testbox on the node itself.
@@ -70,22 +70,22 @@ impl Node {
     }
 
     /// Starts a program on the node in the background. Dropping the result kills it.
-    pub fn start_program(&self, arguments: &[&str]) -> Result<Load> {
+    pub fn start_program(&self, arguments: &[&str]) -> Result<Background> {
         let (program, rest) = arguments.split_first().context("no program given")?;
         let mut command = self.space()?.command(program);
         command.args(rest);
-        Load::spawn(command)
+        Background::spawn(command)
     }
 
     /// Like [`Self::start_program`], for skep-testbox.
-    pub fn start_testbox(&self, arguments: &[&str]) -> Result<Load> {
+    pub fn start_testbox(&self, arguments: &[&str]) -> Result<Background> {
         let program = self.settings.testbox.display().to_string();
         self.start_program(&[&[program.as_str()], arguments].concat())
     }
 
     /// Starts skep-testbox in a container of the node in the background. It ends by itself.
-    pub fn start_inside(&self, container: &str, arguments: &[&str]) -> Result<Load> {
-        Load::spawn(self.docker_command(&[&["exec", container, "skep-testbox"], arguments].concat()))
+    pub fn start_inside(&self, container: &str, arguments: &[&str]) -> Result<Background> {
+        Background::spawn(self.docker_command(&[&["exec", container, "skep-testbox"], arguments].concat()))
     }
 }
 

@@ -9,8 +9,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::{COMMAND_DEADLINE, Node};
-use crate::space::Space;
+use super::{COMMAND_TIMEOUT, Node};
+use crate::space::Namespaces;
 use crate::{command, wait};
 
 /// Without barriers, an fsync does not wait for the host's disk. Data counts as stored once the loop device has it.
@@ -62,16 +62,16 @@ impl Node {
         self.exec(&["rm", "/run/disk/fill"])?.ok().map(drop)
     }
 
-    pub(super) fn mount_disk(&self, space: &Space) -> Result<()> {
+    pub(super) fn mount_disk(&self, space: &Namespaces) -> Result<()> {
         let image: PathBuf = self.settings.run.data()?.join(&self.name).join("disk");
         // The kernel unmounts a dead node's disk in the background. Until then, mount would return the file system that was shut down.
-        wait::until("the release of the node's disk", COMMAND_DEADLINE, || {
+        wait::until("the release of the node's disk", COMMAND_TIMEOUT, || {
             let mut list = Command::new("losetup");
-            let devices = command::run(list.arg("--associated").arg(&image), COMMAND_DEADLINE)?.ok()?;
+            let devices = command::run(list.arg("--associated").arg(&image), COMMAND_TIMEOUT)?.ok()?;
             Ok(devices.is_empty().then_some(()))
         })?;
         let mut mount = space.command("sh");
         mount.args(["-ec", MOUNT]).arg(&image);
-        command::run(&mut mount, COMMAND_DEADLINE)?.ok().map(drop)
+        command::run(&mut mount, COMMAND_TIMEOUT)?.ok().map(drop)
     }
 }

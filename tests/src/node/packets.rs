@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result};
 
-use super::{COMMAND_DEADLINE, Node};
+use super::{COMMAND_TIMEOUT, Node};
 use crate::command;
 
 impl Node {
@@ -19,7 +19,7 @@ impl Node {
         static TABLES: AtomicUsize = AtomicUsize::new(0);
         let table = format!("bridge drops{}", TABLES.fetch_add(1, Ordering::Relaxed));
         let nft =
-            |script: String| command::run(self.switch.command("nft").arg(script), COMMAND_DEADLINE)?.ok();
+            |script: String| command::run(self.switch.command("nft").arg(script), COMMAND_TIMEOUT)?.ok();
         let share = match percent {
             100.. => String::new(),
             _ => format!("numgen random mod 100 < {percent}"),

@@ -12,8 +12,8 @@ use serde::Deserialize;
 use super::Node;
 use crate::{http, wait};
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const REQUEST_DEADLINE: Duration = Duration::from_secs(20);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The response of one member. Only the leader has `index` and `applied`.
 #[derive(Debug, Deserialize)]
@@ -35,7 +35,7 @@ impl Node {
             return Ok(());
         }
         let mut wanted = None;
-        let applied = wait::until("the swarm's state on all nodes", PATIENCE, || {
+        let applied = wait::until("the swarm's state on all nodes", APPLY_TIMEOUT, || {
             let members = self.progress_of_members()?;
             let leader = members.iter().max_by_key(|member| member.index);
             let (index, applied) = leader
@@ -59,9 +59,9 @@ impl Node {
             let socket = entry?.path().join("docker.sock");
             if UnixStream::connect(&socket).is_ok() {
                 let host = format!("unix://{}", socket.display());
-                let answer = http::request_at(&host, "GET", "/skep/progress", None, REQUEST_DEADLINE)?;
-                ensure!(answer.status == 200, "{host}: {}", answer.message()?);
-                members.extend(serde_json::from_slice::<Option<Progress>>(&answer.body)?);
+                let response = http::request_at(&host, "GET", "/skep/progress", None, REQUEST_TIMEOUT)?;
+                ensure!(response.status == 200, "{host}: {}", response.message()?);
+                members.extend(serde_json::from_slice::<Option<Progress>>(&response.body)?);
             }
         }
         Ok(members)

@@ -15,17 +15,17 @@ use crate::json::unix_ms;
 const FLOWS: usize = 16;
 
 /// How long to wait for responses after the last request.
-const DRAIN: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shorter gaps are scheduling noise.
-const LEAST_GAP: Duration = Duration::from_millis(20);
+const MIN_GAP: Duration = Duration::from_millis(20);
 
 /// The gaps between responses.
 #[derive(Default)]
 struct Gaps {
     longest: Duration,
     longest_began: u128,
-    /// All gaps of at least [`LEAST_GAP`] as JSON: the start (Unix time) and the length, in ms.
+    /// All gaps of at least [`MIN_GAP`] as JSON: the start (Unix time) and the length, in ms.
     listed: Vec<String>,
 }
 
@@ -34,7 +34,7 @@ impl Gaps {
         if gap > self.longest {
             (self.longest, self.longest_began) = (gap, began);
         }
-        if gap >= LEAST_GAP {
+        if gap >= MIN_GAP {
             self.listed.push(format!("[{began},{}]", gap.as_millis()));
         }
     }
@@ -61,7 +61,7 @@ pub fn answers(arguments: &Arguments<'_>) -> Result<(), String> {
     let (mut last, mut gaps) = (begin, Gaps::default());
     loop {
         let now = begin.elapsed();
-        if now >= length + DRAIN || (now >= length && answered >= asked) {
+        if now >= length + DRAIN_TIMEOUT || (now >= length && answered >= asked) {
             break;
         }
         let due = interval * asked;

@@ -53,7 +53,7 @@ pub fn arp(arguments: &Arguments<'_>) -> Result<(), String> {
         }
         let mut frame = [0; 2048];
         while let Ok(length) = socket::recv(packets.as_raw_fd(), &mut frame, MsgFlags::empty()) {
-            if let Some(said) = said(&frame[..length])
+            if let Some(said) = parse_claim(&frame[..length])
                 && addresses.contains(&said.address)
             {
                 println!(
@@ -70,7 +70,7 @@ pub fn arp(arguments: &Arguments<'_>) -> Result<(), String> {
 }
 
 #[derive(Debug, PartialEq)]
-struct Said {
+struct ArpClaim {
     address: Ipv4Addr,
     mac: String,
     /// Whether this is a gratuitous request or a broadcast reply.
@@ -78,7 +78,7 @@ struct Said {
 }
 
 /// Reads an Ethernet frame with an ARP packet (RFC 826) in which somebody claims an address.
-fn said(frame: &[u8]) -> Option<Said> {
+fn parse_claim(frame: &[u8]) -> Option<ArpClaim> {
     if frame.get(12..14)? != ETHERTYPE_ARP {
         return None;
     }
@@ -90,7 +90,7 @@ fn said(frame: &[u8]) -> Option<Said> {
         return None;
     }
     let mac: Vec<String> = arp[8..14].iter().map(|byte| format!("{byte:02x}")).collect();
-    Some(Said {
+    Some(ArpClaim {
         address,
         mac: mac.join(":"),
         announcement: gratuitous || frame[..6] == [0xff; 6],
@@ -111,16 +111,16 @@ mod tests {
     #[test]
     fn answers_and_announcements_are_told_from_questions() {
         let claim = |announcement| {
-            Some(Said {
+            Some(ArpClaim {
                 address: Ipv4Addr::new(10, 0, 0, 7),
                 mac: "02:00:00:00:00:01".to_string(),
                 announcement,
             })
         };
-        assert_eq!(said(&frame(2, 2, 9)), claim(false));
-        assert_eq!(said(&frame(0xff, 2, 7)), claim(true));
-        assert_eq!(said(&frame(0xff, 1, 7)), claim(true));
-        assert_eq!(said(&frame(0xff, 1, 9)), None);
-        assert_eq!(said(&frame(2, 2, 9)[..41]), None);
+        assert_eq!(parse_claim(&frame(2, 2, 9)), claim(false));
+        assert_eq!(parse_claim(&frame(0xff, 2, 7)), claim(true));
+        assert_eq!(parse_claim(&frame(0xff, 1, 7)), claim(true));
+        assert_eq!(parse_claim(&frame(0xff, 1, 9)), None);
+        assert_eq!(parse_claim(&frame(2, 2, 9)[..41]), None);
     }
 }

@@ -10,7 +10,7 @@ use crate::json::{self, failure, unix_ms};
 use crate::resolve::parse_address;
 
 /// A connect that takes longer has lost its first SYN, which TCP retransmits after 1 s.
-const LATE: Duration = Duration::from_millis(500);
+const LATE_THRESHOLD: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 struct Summary {
@@ -62,7 +62,7 @@ fn note(summary: &Mutex<Summary>, number: u32, unix_ms: u128, took: Duration, er
     }
     let mut summary = summary.lock();
     summary.failed += usize::from(error.is_some());
-    summary.late += usize::from(error.is_none() && took > LATE);
+    summary.late += usize::from(error.is_none() && took > LATE_THRESHOLD);
     if took > summary.slowest {
         (summary.slowest, summary.slowest_unix_ms) = (took, unix_ms);
     }

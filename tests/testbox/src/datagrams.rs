@@ -13,7 +13,7 @@ use nix::sys::socket::{
     SockaddrIn6, recvmsg, sendmsg, setsockopt, sockopt,
 };
 
-/// A socket that [`answer`] can serve.
+/// A socket that [`serve`] can serve.
 pub fn bind(port: u16) -> Result<UdpSocket, String> {
     let socket = UdpSocket::bind(("0.0.0.0", port)).map_err(|error| format!("bind UDP {port}: {error}"))?;
     setsockopt(&socket, sockopt::Ipv4PacketInfo, &true).map_err(|error| format!("IP_PKTINFO: {error}"))?;
@@ -21,7 +21,7 @@ pub fn bind(port: u16) -> Result<UdpSocket, String> {
 }
 
 /// Responds to each datagram with the text that `who` returns for its sender, until the process exits.
-pub fn answer(socket: &UdpSocket, who: impl Fn(SocketAddr) -> String) {
+pub fn serve(socket: &UdpSocket, who: impl Fn(SocketAddr) -> String) {
     loop {
         match receive(socket) {
             Ok((Some(client), asked)) => {
@@ -42,7 +42,7 @@ pub fn answer(socket: &UdpSocket, who: impl Fn(SocketAddr) -> String) {
 }
 
 /// Answers IPv6 datagrams until an error occurs. The route chooses the source address of a reply.
-pub fn answer_ipv6(port: u16, who: impl Fn(SocketAddr) -> String) -> std::io::Result<()> {
+pub fn serve_ipv6(port: u16, who: impl Fn(SocketAddr) -> String) -> std::io::Result<()> {
     let fd = socket::socket(AddressFamily::Inet6, SockType::Datagram, SockFlag::empty(), None)?;
     setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
     socket::bind(
@@ -72,11 +72,16 @@ fn receive(socket: &UdpSocket) -> nix::Result<(Option<SockaddrIn>, Option<in_pkt
     Ok((message.address, asked))
 }
 
-fn send(socket: &UdpSocket, text: &[u8], client: SockaddrIn, asked: Option<in_pktinfo>) -> nix::Result<()> {
+fn send(
+    socket: &UdpSocket,
+    text: &[u8],
+    client: SockaddrIn,
+    destination: Option<in_pktinfo>,
+) -> nix::Result<()> {
     // The route chooses the interface.
-    let from = asked.map(|asked| in_pktinfo {
+    let from = destination.map(|destination| in_pktinfo {
         ipi_ifindex: 0,
-        ..asked
+        ..destination
     });
     let from: Vec<ControlMessage<'_>> = from.iter().map(ControlMessage::Ipv4PacketInfo).collect();
     sendmsg(
@@ -97,7 +102,7 @@ mod tests {
     fn the_answer_comes_from_the_address_that_was_asked() {
         let server = bind(0).unwrap();
         let port = server.local_addr().unwrap().port();
-        std::thread::spawn(move || answer(&server, |client| client.to_string()));
+        std::thread::spawn(move || serve(&server, |client| client.to_string()));
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         client
             .set_read_timeout(Some(std::time::Duration::from_secs(5)))

@@ -62,7 +62,7 @@ fn report(number: usize, started: Duration, took: Duration, result: Result<(u16,
 }
 
 /// Sequential requests stop after this many failures.
-const FAILURES: usize = 3;
+const MAX_FAILURES: usize = 3;
 
 /// Starts one request every interval, each on a thread of its own, so that a slow one delays none. SIGTERM ends that early.
 fn schedule<F>(arguments: &Arguments<'_>, request: F) -> Result<(), String>
@@ -85,7 +85,7 @@ where
         let mut failures = 0;
         for number in 0..count {
             failures += usize::from(one(number));
-            if failures == FAILURES {
+            if failures == MAX_FAILURES {
                 break;
             }
         }
@@ -116,7 +116,7 @@ pub fn get(arguments: &Arguments<'_>) -> Result<(), String> {
 fn request(target: &Target, timeout: Duration) -> std::io::Result<(u16, String)> {
     let deadline = Instant::now() + timeout;
     let mut connection = open(target, timeout)?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut chunk = [0; 4096];
     loop {
         // A read timeout restarts with each read, but the deadline applies to the whole request.
@@ -127,16 +127,16 @@ fn request(target: &Target, timeout: Duration) -> std::io::Result<(u16, String)>
         connection.set_read_timeout(Some(left))?;
         match connection.read(&mut chunk)? {
             0 => break,
-            length => answer.extend_from_slice(&chunk[..length]),
+            length => response.extend_from_slice(&chunk[..length]),
         }
     }
-    let answer = String::from_utf8_lossy(&answer);
-    let status = answer
+    let response = String::from_utf8_lossy(&response);
+    let status = response
         .split_whitespace()
         .nth(1)
         .and_then(|text| text.parse().ok());
     let status = status.ok_or(ErrorKind::UnexpectedEof)?;
-    let body = answer
+    let body = response
         .split_once("\r\n\r\n")
         .map(|(_, body)| body.to_string())
         .unwrap_or_default();
@@ -144,7 +144,7 @@ fn request(target: &Target, timeout: Duration) -> std::io::Result<(u16, String)>
 }
 
 /// Checks that the socket's peer address is the dialed one, even if the data plane has redirected the socket.
-fn is_called(found: SocketAddr, dialed: SocketAddr) -> std::io::Result<()> {
+fn check_peer_address(found: SocketAddr, dialed: SocketAddr) -> std::io::Result<()> {
     if found == dialed {
         return Ok(());
     }
@@ -155,7 +155,7 @@ fn is_called(found: SocketAddr, dialed: SocketAddr) -> std::io::Result<()> {
 
 fn open(target: &Target, timeout: Duration) -> std::io::Result<TcpStream> {
     let mut connection = TcpStream::connect_timeout(&target.address, timeout)?;
-    is_called(connection.peer_addr()?, target.address)?;
+    check_peer_address(connection.peer_addr()?, target.address)?;
     connection.set_write_timeout(Some(timeout))?;
     write!(
         connection,
@@ -215,8 +215,8 @@ pub fn udp(arguments: &Arguments<'_>) -> Result<(), String> {
         socket.send(b"who are you?")?;
         let mut buffer = [0; 2048];
         let (length, from) = socket.recv_from(&mut buffer)?;
-        is_called(from, address)?;
-        is_called(socket.peer_addr()?, address)?;
+        check_peer_address(from, address)?;
+        check_peer_address(socket.peer_addr()?, address)?;
         Ok((200, String::from_utf8_lossy(&buffer[..length]).into_owned()))
     })
 }

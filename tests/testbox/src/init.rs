@@ -16,7 +16,7 @@ use nix::sys::wait::wait;
 use crate::arguments::Arguments;
 
 /// The new /run and /sys are assembled here before they replace the old ones. The file system here is private to this mount namespace.
-const STAGE: &str = "/mnt";
+const STAGING_DIR: &str = "/mnt";
 
 /// Runs as process 1 of new mount, network, UTS and PID namespaces.
 pub fn init(arguments: &Arguments<'_>) -> Result<(), String> {
@@ -24,7 +24,7 @@ pub fn init(arguments: &Arguments<'_>) -> Result<(), String> {
     let outside_pid = fs::read_link("/proc/self").map_err(|error| format!("/proc/self: {error}"))?;
     let name = arguments.value("--name").ok_or("init: --name is missing")?;
     // The pipe stays open until this process dies, and no other process has it.
-    let _cable = arguments.value("--cable").map(hold_cable).transpose()?;
+    let _cable = arguments.value("--cable").map(open_liveness_pipe).transpose()?;
     attach("proc", "/proc", "proc")?;
     if let Some(run) = arguments.value("--run") {
         new_sys()?;
@@ -55,7 +55,7 @@ pub fn init(arguments: &Arguments<'_>) -> Result<(), String> {
 }
 
 /// Opens the named pipe whose closing tells the switch that this node has died. It is opened for reading and writing, because the reader may not exist yet.
-fn hold_cable(path: &str) -> Result<fs::File, String> {
+fn open_liveness_pipe(path: &str) -> Result<fs::File, String> {
     let both = fs::OpenOptions::new().read(true).write(true).open(path);
     both.map_err(|error| format!("{path}: {error}"))
 }
@@ -97,26 +97,26 @@ fn make_directory(path: &Path) -> Result<(), String> {
 
 /// Moves the staged mount to `path`, which frees the staging directory.
 fn replace(path: &str) -> Result<(), String> {
-    bind(STAGE, path)?;
-    umount2(STAGE, MntFlags::MNT_DETACH).map_err(|error| format!("unmount {STAGE}: {error}"))
+    bind(STAGING_DIR, path)?;
+    umount2(STAGING_DIR, MntFlags::MNT_DETACH).map_err(|error| format!("unmount {STAGING_DIR}: {error}"))
 }
 
 /// A /sys that shows this network namespace's interfaces, with the machine's cgroups and a bpffs of
 /// the node's own.
 fn new_sys() -> Result<(), String> {
-    attach("sysfs", STAGE, "sysfs")?;
-    bind("/sys/fs/cgroup", &format!("{STAGE}/fs/cgroup"))?;
-    attach("bpf", &format!("{STAGE}/fs/bpf"), "bpf")?;
+    attach("sysfs", STAGING_DIR, "sysfs")?;
+    bind("/sys/fs/cgroup", &format!("{STAGING_DIR}/fs/cgroup"))?;
+    attach("bpf", &format!("{STAGING_DIR}/fs/bpf"), "bpf")?;
     replace("/sys")
 }
 
 /// An empty /run, with the node's directory of the run (seen from outside as well) as /run/skep.
 fn new_run(run: &Path) -> Result<(), String> {
-    attach("tmpfs", STAGE, "tmpfs")?;
-    let stage = Path::new(STAGE);
+    attach("tmpfs", STAGING_DIR, "tmpfs")?;
+    let stage = Path::new(STAGING_DIR);
     for directory in ["skep", "lock", "docker/plugins"] {
         make_directory(&stage.join(directory))?;
     }
-    bind(&run.display().to_string(), &format!("{STAGE}/skep"))?;
+    bind(&run.display().to_string(), &format!("{STAGING_DIR}/skep"))?;
     replace("/run")
 }

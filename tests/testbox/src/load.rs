@@ -10,7 +10,7 @@ pub mod target;
 
 use std::time::Duration;
 
-use self::cpu::{cpu, pin};
+use self::cpu::{cpu_time, pin};
 use self::run::{Options, Outcome};
 use crate::arguments::Arguments;
 use crate::resolve::parse_address;
@@ -27,7 +27,7 @@ pub fn load(arguments: &Arguments<'_>) -> Result<(), String> {
     // A name server is not one of our targets, so it does not report its CPU time.
     let ours = kind != "questions";
     let before = if ours {
-        target::ask(options.address)?.cpu
+        target::fetch_report(options.address)?.cpu
     } else {
         Duration::ZERO
     };
@@ -42,11 +42,11 @@ pub fn load(arguments: &Arguments<'_>) -> Result<(), String> {
         )),
     }?;
     let after = if ours {
-        target::ask(options.address)?.cpu
+        target::fetch_report(options.address)?.cpu
     } else {
         Duration::ZERO
     };
-    print(outcome, cpu()? + after.saturating_sub(before));
+    print(outcome, cpu_time()? + after.saturating_sub(before));
     Ok(())
 }
 
@@ -59,14 +59,14 @@ fn print(mut outcome: Outcome, cpu: Duration) {
         outcome.bytes,
         outcome.failed,
         cpu.as_secs_f64(),
-        share(&outcome.times, 500),
-        share(&outcome.times, 990),
-        share(&outcome.times, 999),
+        percentile_us(&outcome.times, 500),
+        percentile_us(&outcome.times, 990),
+        percentile_us(&outcome.times, 999),
     );
 }
 
 /// Returns the percentile `of_thousand`/1000 in microseconds, or 0 for an empty list.
-fn share(sorted: &[Duration], of_thousand: usize) -> f64 {
+fn percentile_us(sorted: &[Duration], of_thousand: usize) -> f64 {
     let rank = (sorted.len() * of_thousand).div_ceil(1000).max(1);
     sorted.get(rank - 1).map_or(0.0, |time| time.as_secs_f64() * 1e6)
 }
@@ -80,7 +80,7 @@ mod tests {
     fn every_kind_arrives_and_is_counted() {
         let target = target::Target::bind("127.0.0.77".parse().unwrap(), 0).unwrap();
         let address = target.address().unwrap();
-        std::thread::spawn(move || target.answer_all());
+        std::thread::spawn(move || target.serve_forever());
         let options = Options {
             address,
             flows: 2,
@@ -118,14 +118,14 @@ mod tests {
             length: Duration::from_millis(10),
         };
         assert!(talk::requests(&options).is_err() && talk::stream(&options).is_err());
-        assert!(target::ask(options.address).is_err());
+        assert!(target::fetch_report(options.address).is_err());
     }
 
     #[test]
     fn shares_are_times_that_were_measured() {
         let times: Vec<Duration> = (1..=1000).map(Duration::from_micros).collect();
-        let shares = [500, 990, 999].map(|part| share(&times, part).round());
+        let shares = [500, 990, 999].map(|part| percentile_us(&times, part).round());
         assert_eq!(shares, [500.0, 990.0, 999.0]);
-        assert_eq!(share(&[], 500), 0.0);
+        assert_eq!(percentile_us(&[], 500), 0.0);
     }
 }

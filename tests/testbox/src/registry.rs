@@ -34,7 +34,7 @@ pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
         let connection = connection.map_err(|error| format!("accept: {error}"))?;
         let registry = Arc::clone(&registry);
         std::thread::spawn(move || {
-            if let Err(error) = registry.answer(connection) {
+            if let Err(error) = registry.handle(connection) {
                 eprintln!("connection ended: {error}");
             }
         });
@@ -43,7 +43,7 @@ pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
 }
 
 impl Registry {
-    fn answer(&self, mut connection: TcpStream) -> std::io::Result<()> {
+    fn handle(&self, mut connection: TcpStream) -> std::io::Result<()> {
         connection.set_read_timeout(Some(Duration::from_secs(30)))?;
         let mut reader = BufReader::new(connection.try_clone()?);
         if reader.fill_buf()?.first() == Some(&TLS_HANDSHAKE) {

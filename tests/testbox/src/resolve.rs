@@ -46,12 +46,12 @@ pub fn resolve(arguments: &Arguments<'_>) -> Result<(), String> {
             print(name, &now);
             last = Some(now);
         }
-        std::thread::sleep(WATCH_PAUSE);
+        std::thread::sleep(WATCH_INTERVAL);
     }
     Ok(())
 }
 
-const WATCH_PAUSE: Duration = Duration::from_millis(20);
+const WATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 fn print(name: &str, addresses: &[IpAddr]) {
     let list: Vec<String> = addresses
@@ -178,7 +178,7 @@ pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
         };
         let found = table.iter().find(|(name, _)| name.eq_ignore_ascii_case(question));
         let code = if found.is_some() { 0 } else { 3 };
-        let mut answer = vec![
+        let mut response = vec![
             buffer[0],
             buffer[1],
             0x81,
@@ -192,13 +192,13 @@ pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
             0,
             0,
         ];
-        answer.extend_from_slice(question);
+        response.extend_from_slice(question);
         if let Some((_, address)) = found {
-            answer.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4]);
-            answer.extend_from_slice(&address.octets());
+            response.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4]);
+            response.extend_from_slice(&address.octets());
         }
         socket
-            .send_to(&answer, client)
+            .send_to(&response, client)
             .map_err(|error| format!("answer to {client}: {error}"))?;
     }
 }
@@ -223,10 +223,10 @@ mod tests {
     #[test]
     fn an_answer_of_the_server_is_read_by_the_client() {
         let question = query("web.example", A, [1, 2]).unwrap();
-        let mut answer = vec![1, 2, 0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0];
-        answer.extend_from_slice(&question[12..]);
-        answer.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4, 10, 0, 0, 2]);
-        assert_eq!(parse(&answer), Ok(vec![Ipv4Addr::new(10, 0, 0, 2).into()]));
+        let mut response = vec![1, 2, 0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0];
+        response.extend_from_slice(&question[12..]);
+        response.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4, 10, 0, 0, 2]);
+        assert_eq!(parse(&response), Ok(vec![Ipv4Addr::new(10, 0, 0, 2).into()]));
     }
 
     #[test]

@@ -18,24 +18,24 @@ pub fn serve(address: &str, port: u16) -> Result<(), String> {
     let socket = datagrams::bind(port)?;
     if address == "::" {
         std::thread::spawn(move || {
-            datagrams::answer_ipv6(port, |client| who(client, None))
+            datagrams::serve_ipv6(port, |client| server_info(client, None))
                 .inspect_err(|error| eprintln!("UDP over IPv6: {error}"))
         });
     }
-    stop_when_told()?;
+    exit_on_sigterm()?;
     println!("serving on port {port}");
-    answer_all(listener, socket);
+    serve_forever(listener, socket);
     Ok(())
 }
 
 /// Serves for as long as the process lives.
-pub fn answer_all(listener: TcpListener, socket: UdpSocket) {
-    std::thread::spawn(move || datagrams::answer(&socket, |client| who(client, None)));
+pub fn serve_forever(listener: TcpListener, socket: UdpSocket) {
+    std::thread::spawn(move || datagrams::serve(&socket, |client| server_info(client, None)));
     for connection in listener.incoming() {
         match connection {
             Ok(connection) => {
                 std::thread::spawn(move || {
-                    if let Err(error) = answer(connection) {
+                    if let Err(error) = handle(connection) {
                         eprintln!("connection ended: {error}");
                     }
                 });
@@ -46,7 +46,7 @@ pub fn answer_all(listener: TcpListener, socket: UdpSocket) {
 }
 
 /// Exits on SIGTERM. As PID 1 of a container, the process would ignore the signal without a handler, and every stop would take the whole grace period.
-pub fn stop_when_told() -> Result<(), String> {
+pub fn exit_on_sigterm() -> Result<(), String> {
     let signals = signal_hook::iterator::Signals::new([signal_hook::consts::SIGTERM]);
     let mut signals = signals.map_err(|error| format!("SIGTERM: {error}"))?;
     std::thread::spawn(move || {
@@ -58,7 +58,7 @@ pub fn stop_when_told() -> Result<(), String> {
     Ok(())
 }
 
-fn who(client: SocketAddr, local: Option<SocketAddr>) -> String {
+fn server_info(client: SocketAddr, local: Option<SocketAddr>) -> String {
     let local = local.map(|address| address.ip().to_canonical().to_string());
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let task = std::env::var("TASK").unwrap_or_default();
@@ -72,7 +72,7 @@ fn who(client: SocketAddr, local: Option<SocketAddr>) -> String {
     )
 }
 
-fn answer(mut connection: TcpStream) -> std::io::Result<()> {
+fn handle(mut connection: TcpStream) -> std::io::Result<()> {
     connection.set_read_timeout(Some(Duration::from_secs(30)))?;
     let client = connection.peer_addr()?;
     let local = connection.local_addr().ok();
@@ -87,11 +87,11 @@ fn answer(mut connection: TcpStream) -> std::io::Result<()> {
     if ["ECHO", "IDLE", "STREAM"].contains(&kind) {
         connection.set_read_timeout(None)?;
         connection.set_nodelay(true)?;
-        writeln!(connection, "{}", who(client, local))?;
+        writeln!(connection, "{}", server_info(client, local))?;
         let rate = words.next().and_then(|word| word.parse().ok());
         return match kind {
-            "ECHO" => answer_lines(connection, reader, |line| line.to_string()),
-            "IDLE" => answer_lines(connection, reader, |_| "still here\n".to_string()),
+            "ECHO" => respond_to_lines(connection, reader, |line| line.to_string()),
+            "IDLE" => respond_to_lines(connection, reader, |_| "still here\n".to_string()),
             _ => numbered_lines(connection, rate.unwrap_or(DEFAULT_RATE)),
         };
     }
@@ -109,7 +109,7 @@ fn answer(mut connection: TcpStream) -> std::io::Result<()> {
     }
     let body = match path.ends_with("/request") {
         true => request.clone() + &headers,
-        false => who(client, local) + "\n",
+        false => server_info(client, local) + "\n",
     };
     write!(
         connection,
@@ -128,7 +128,7 @@ fn value<'a>(headers: &'a str, name: &str) -> Option<&'a str> {
 /// The bytes per second if a client gives no rate.
 const DEFAULT_RATE: usize = 100_000;
 
-fn answer_lines(
+fn respond_to_lines(
     mut connection: TcpStream,
     mut reader: BufReader<TcpStream>,
     answer: impl Fn(&str) -> String,

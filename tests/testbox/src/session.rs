@@ -27,7 +27,7 @@ pub fn session(arguments: &Arguments<'_>) -> Result<(), String> {
     let begin = Instant::now();
     let mut flows: Vec<Flow> = Vec::with_capacity(count);
     let mut failed = 0;
-    while flows.len() < count && failed < FAILURES {
+    while flows.len() < count && failed < MAX_FAILURES {
         let flow = Flow::open(flows.len(), &options);
         failed += usize::from(flow.ended());
         flows.push(flow);
@@ -38,7 +38,7 @@ pub fn session(arguments: &Arguments<'_>) -> Result<(), String> {
     );
     // The time spent on opening the other sessions is no gap.
     flows.iter_mut().for_each(|flow| flow.begin(Instant::now()));
-    keep(&mut flows, &options, |_| {
+    run_flows(&mut flows, &options, |_| {
         begin.elapsed() >= length || stop.load(Ordering::Relaxed)
     })?;
     for flow in &flows {
@@ -48,7 +48,7 @@ pub fn session(arguments: &Arguments<'_>) -> Result<(), String> {
 }
 
 /// Opening stops after this many failures, because each may take the whole timeout.
-const FAILURES: usize = 5;
+const MAX_FAILURES: usize = 5;
 
 fn options(arguments: &Arguments<'_>) -> Result<Options, String> {
     let kind = arguments.value("--kind").unwrap_or("echo");
@@ -63,7 +63,11 @@ fn options(arguments: &Arguments<'_>) -> Result<Options, String> {
     })
 }
 
-fn keep(flows: &mut [Flow], options: &Options, should_end: impl Fn(&[Flow]) -> bool) -> Result<(), String> {
+fn run_flows(
+    flows: &mut [Flow],
+    options: &Options,
+    should_end: impl Fn(&[Flow]) -> bool,
+) -> Result<(), String> {
     let mut end = None;
     let mut buffer = vec![0; 65536];
     loop {
@@ -79,7 +83,9 @@ fn keep(flows: &mut [Flow], options: &Options, should_end: impl Fn(&[Flow]) -> b
             return Ok(());
         }
         let due = living.iter().filter_map(|flow| flow.due()).min();
-        let pause = due.map_or(PAUSE, |due| due.saturating_duration_since(now).min(PAUSE));
+        let pause = due.map_or(MAX_POLL_TIMEOUT, |due| {
+            due.saturating_duration_since(now).min(MAX_POLL_TIMEOUT)
+        });
         let ready = ready(&living, pause)?;
         let living = flows.iter_mut().filter(|flow| !flow.ended());
         for (flow, _) in living.zip(ready).filter(|(_, ready)| *ready) {
@@ -103,7 +109,7 @@ fn ready(flows: &[&Flow], pause: Duration) -> Result<Vec<bool>, String> {
 }
 
 /// The longest wait: SIGTERM and the end of the time are noticed this late.
-const PAUSE: Duration = Duration::from_millis(50);
+const MAX_POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
 fn print(flow: &Flow, kind: Kind) {
     println!(
@@ -149,7 +155,7 @@ mod tests {
         flows.iter_mut().for_each(|flow| flow.begin(Instant::now()));
         let begin = Instant::now();
         let is_done = |flow: &Flow| matches!(kind, Kind::Idle) || flow.ended() || flow.exchanges >= 5;
-        keep(&mut flows, &options, |flows| {
+        run_flows(&mut flows, &options, |flows| {
             flows.iter().all(is_done) || begin.elapsed() > TIMEOUT
         })
         .unwrap();
@@ -162,7 +168,7 @@ mod tests {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let tcp = listener.local_addr().unwrap();
         let udp = socket.local_addr().unwrap();
-        std::thread::spawn(move || serve::answer_all(listener, socket));
+        std::thread::spawn(move || serve::serve_forever(listener, socket));
         let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
         let source = Some(IpAddr::from([127, 0, 0, 9]));
         for (kind, target, source, least) in [

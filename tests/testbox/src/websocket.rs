@@ -14,9 +14,9 @@ use crate::json;
 use crate::resolve::parse_address;
 
 /// The delay between a response and the next message.
-const PAUSE: Duration = Duration::from_millis(50);
+const MESSAGE_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout for a response. A packet that is lost when an address moves is retransmitted within a second.
-const GRACE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens `--count` sessions, says how many are open, keeps them for `--seconds` and prints a line for each.
 pub fn websocket(arguments: &Arguments<'_>) -> Result<(), String> {
@@ -29,7 +29,7 @@ pub fn websocket(arguments: &Arguments<'_>) -> Result<(), String> {
     println!("{{\"event\":\"open\",\"opened\":{count}}}");
     let end = Instant::now() + length;
     let threads = sessions.into_iter();
-    let threads = threads.map(|session| std::thread::spawn(move || keep(session, end)));
+    let threads = threads.map(|session| std::thread::spawn(move || run_session(session, end)));
     // All threads are started before the first one is joined.
     for thread in threads.collect::<Vec<_>>() {
         let (messages, error) = thread.join().map_err(|_| "a session panicked".to_string())?;
@@ -41,9 +41,9 @@ pub fn websocket(arguments: &Arguments<'_>) -> Result<(), String> {
 
 fn open(target: SocketAddr, host: &str) -> Result<WebSocket<TcpStream>, String> {
     let failed = |error: &dyn std::fmt::Display| format!("open a session with {target}: {error}");
-    let stream = TcpStream::connect_timeout(&target, GRACE).map_err(|error| failed(&error))?;
+    let stream = TcpStream::connect_timeout(&target, RESPONSE_TIMEOUT).map_err(|error| failed(&error))?;
     stream
-        .set_read_timeout(Some(GRACE))
+        .set_read_timeout(Some(RESPONSE_TIMEOUT))
         .map_err(|error| failed(&error))?;
     let session = tungstenite::client(format!("ws://{host}/websocket"), stream);
     session
@@ -52,17 +52,17 @@ fn open(target: SocketAddr, host: &str) -> Result<WebSocket<TcpStream>, String> 
 }
 
 /// Returns the number of echoed messages, and the error that ended the session.
-fn keep(mut session: WebSocket<TcpStream>, end: Instant) -> (u64, Option<Error>) {
+fn run_session(mut session: WebSocket<TcpStream>, end: Instant) -> (u64, Option<Error>) {
     let mut messages = 0;
     while Instant::now() < end {
         let text = messages.to_string();
-        let answer = session
+        let response = session
             .send(Message::text(text.as_str()))
             .and_then(|()| session.read());
-        match answer {
-            Ok(answer) if answer.to_text().is_ok_and(|answer| answer == text) => messages += 1,
-            Ok(answer) => {
-                let text = format!("another message came back: {answer:?}");
+        match response {
+            Ok(response) if response.to_text().is_ok_and(|response| response == text) => messages += 1,
+            Ok(response) => {
+                let text = format!("another message came back: {response:?}");
                 return (
                     messages,
                     Some(std::io::Error::new(ErrorKind::InvalidData, text).into()),
@@ -70,7 +70,7 @@ fn keep(mut session: WebSocket<TcpStream>, end: Instant) -> (u64, Option<Error>)
             }
             Err(error) => return (messages, Some(error)),
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(MESSAGE_INTERVAL);
     }
     (messages, None)
 }

@@ -10,22 +10,22 @@ mod stage;
 use std::time::Duration;
 
 use rcgen::{CertificateParams, KeyPair};
-use skep_acme::core::certificate::{join, read};
+use skep_acme::core::certificate::{bundle, read};
 use skep_acme::core::names::{from_title, title};
-use skep_acme::core::shown::Row;
-use skep_acme::core::stock::{ACME, IMPORTED};
-use skep_orchestrator::gateway::CERTIFICATE;
+use skep_acme::core::shown::CertificateRow;
+use skep_acme::core::stock::{ACME_LABEL, IMPORTED};
+use skep_orchestrator::gateway::CERTIFICATE_LABEL;
 use skep_orchestrator::state::ClusterState;
 
-use stage::Stage;
+use stage::Fixture;
 
 const HTTPS: &str = "traefik.http.routers.web.tls";
 const RULE: &str = "traefik.http.routers.web.rule";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn services_get_the_certificates_that_their_routers_want() {
-    let stage = Stage::start(1).await;
-    stage
+    let fixture = Fixture::start(1).await;
+    fixture
         .serve(
             "web",
             &[
@@ -39,7 +39,7 @@ async fn services_get_the_certificates_that_their_routers_want() {
         "traefik.http.routers.more.tls.domains[0].sans",
         "d.example.com,e.example.com",
     );
-    stage
+    fixture
         .serve(
             "more",
             &[
@@ -49,7 +49,7 @@ async fn services_get_the_certificates_that_their_routers_want() {
             ],
         )
         .await;
-    let certificates = stage.certificates(3).await;
+    let certificates = fixture.certificates(3).await;
     let names: Vec<String> = certificates
         .iter()
         .map(|pem| title(&read(pem.as_bytes()).unwrap().names))
@@ -63,25 +63,25 @@ async fn services_get_the_certificates_that_their_routers_want() {
         ]
     );
     for pem in &certificates {
-        join(pem, pem).expect("the key fits");
+        bundle(pem, pem).expect("the key fits");
         assert_eq!(pem.matches("BEGIN CERTIFICATE").count(), 2, "the chain is there");
     }
-    stage
+    fixture
         .until("nothing is left of the orders", |state| {
             let labels = state
                 .configs
                 .values()
                 .flat_map(|config| config.spec.labels.keys());
-            state.secrets.len() == 4 && !labels.into_iter().any(|label| label == ACME)
+            state.secrets.len() == 4 && !labels.into_iter().any(|label| label == ACME_LABEL)
         })
         .await;
-    assert_eq!(stage.orders(), 3);
+    assert_eq!(fixture.orders(), 3);
 }
 
 /// The gateway receives the challenge response late, and the leader dies meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_goes_on_with_the_same_order() {
-    let mut stage = Stage::start(2).await;
+    let mut stage = Fixture::start(2).await;
     stage
         .serve("web", &[(RULE, "Host(`a.example.com`)"), (HTTPS, "true")])
         .await;
@@ -91,7 +91,7 @@ async fn the_next_leader_goes_on_with_the_same_order() {
             state
                 .configs
                 .values()
-                .any(|config| config.spec.labels.contains_key(ACME))
+                .any(|config| config.spec.labels.contains_key(ACME_LABEL))
         })
         .await;
     // This is long enough for a leader that does not wait for gateways.
@@ -117,7 +117,7 @@ async fn the_next_leader_goes_on_with_the_same_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_that_fails_keeps_no_other_from_its_certificate() {
-    let stage = Stage::start(6).await;
+    let stage = Fixture::start(6).await;
     let greedy = [
         ("traefik.http.routers.greedy.rule", "Host(`own.example.com`)"),
         ("traefik.http.routers.greedy.tls.domains[0].main", "a.example.com"),
@@ -155,12 +155,12 @@ async fn a_name_that_fails_keeps_no_other_from_its_certificate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failure_is_told_and_the_next_try_takes_the_other_port() {
-    let stage = Stage::start(3).await;
+    let stage = Fixture::start(3).await;
     stage.close_http();
     stage
         .serve("web", &[(RULE, "Host(`a.example.com`)"), (HTTPS, "true")])
         .await;
-    let failed = |rows: Vec<Row>| rows.into_iter().find(|row| row.state == "failed");
+    let failed = |rows: Vec<CertificateRow>| rows.into_iter().find(|row| row.state == "failed");
     stage
         .until("the order has failed", |state| {
             failed(stage.rows(state)).is_some()
@@ -177,18 +177,18 @@ async fn a_failure_is_told_and_the_next_try_takes_the_other_port() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_cannot_be_reached_is_named() {
-    let mut stage = Stage::start(5).await;
-    stage.stop_server();
-    stage
+    let mut fixture = Fixture::start(5).await;
+    fixture.stop_server();
+    fixture
         .serve("web", &[(RULE, "Host(`a.example.com`)"), (HTTPS, "true")])
         .await;
-    let failed = |row: &Row| row.state == "failed";
-    stage
+    let failed = |row: &CertificateRow| row.state == "failed";
+    fixture
         .until("the order has failed", |state| {
-            stage.rows(state).iter().any(failed)
+            fixture.rows(state).iter().any(failed)
         })
         .await;
-    let rows = stage.rows(&stage.state());
+    let rows = fixture.rows(&fixture.state());
     assert!(
         rows[0].error.contains("https://127.0.51.5:14000/dir: "),
         "{rows:?}"
@@ -201,26 +201,30 @@ async fn a_server_that_cannot_be_reached_is_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_certificate_is_replaced_by_a_new_one() {
-    let stage = Stage::start(4).await;
+    let fixture = Fixture::start(4).await;
     let key = KeyPair::generate().unwrap();
     let mut old = CertificateParams::new(["a.example.com".to_string()]).unwrap();
     let day = Duration::from_secs(24 * 3600);
     let today = std::time::SystemTime::now();
     (old.not_before, old.not_after) = ((today - 70 * day).into(), (today + 20 * day).into());
-    let (old, _) = join(&old.self_signed(&key).unwrap().pem(), &key.serialize_pem()).unwrap();
-    stage
-        .secret("old", &old, &[(CERTIFICATE, "a.example.com"), (ACME, IMPORTED)])
+    let (old, _) = bundle(&old.self_signed(&key).unwrap().pem(), &key.serialize_pem()).unwrap();
+    fixture
+        .secret(
+            "old",
+            &old,
+            &[(CERTIFICATE_LABEL, "a.example.com"), (ACME_LABEL, IMPORTED)],
+        )
         .await;
-    stage
+    fixture
         .serve("web", &[(RULE, "Host(`a.example.com`)"), (HTTPS, "true")])
         .await;
-    stage
+    fixture
         .until("the old one has gone", |state| !state.secrets.contains_key("old"))
         .await;
-    let new = stage.certificates(1).await;
+    let new = fixture.certificates(1).await;
     assert_eq!(
         read(new[0].as_bytes()).unwrap().names,
         from_title("a.example.com")
     );
-    assert_eq!(stage.orders(), 1);
+    assert_eq!(fixture.orders(), 1);
 }

@@ -10,17 +10,17 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ServerConfig, ServerConnection};
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 #[derive(Clone, Debug)]
-pub struct Answers(watch::Receiver<Desired>);
+pub struct ChallengeResponses(watch::Receiver<DesiredState>);
 
-impl Answers {
-    pub fn new(told: watch::Receiver<Desired>) -> Answers {
-        Answers(told)
+impl ChallengeResponses {
+    pub fn new(desired: watch::Receiver<DesiredState>) -> ChallengeResponses {
+        ChallengeResponses(desired)
     }
 
     fn find(&self, is_meant: impl Fn(&str, &str) -> bool) -> Option<String> {
@@ -33,7 +33,7 @@ impl Answers {
     }
 }
 
-pub async fn serve_http(address: SocketAddr, answers: Answers) {
+pub async fn serve_http(address: SocketAddr, answers: ChallengeResponses) {
     let listener = TcpListener::bind(address).await.unwrap();
     loop {
         let (mut stream, _) = listener.accept().await.unwrap();
@@ -43,12 +43,12 @@ pub async fn serve_http(address: SocketAddr, answers: Answers) {
         let token = request
             .strip_prefix("GET /.well-known/acme-challenge/")
             .and_then(|rest| rest.split(' ').next());
-        let answer =
-            token.and_then(|token| answers.find(|_, answer| answer.split('.').next() == Some(token)));
-        let text = match answer {
-            Some(answer) => format!(
-                "HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{answer}",
-                answer.len()
+        let response =
+            token.and_then(|token| answers.find(|_, response| response.split('.').next() == Some(token)));
+        let text = match response {
+            Some(response) => format!(
+                "HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{response}",
+                response.len()
             ),
             None => "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".to_string(),
         };
@@ -56,7 +56,7 @@ pub async fn serve_http(address: SocketAddr, answers: Answers) {
     }
 }
 
-pub async fn serve_tls(address: SocketAddr, answers: Answers) {
+pub async fn serve_tls(address: SocketAddr, answers: ChallengeResponses) {
     let config = ServerConfig::builder_with_provider(Arc::new(default_provider()));
     let config = config
         .with_safe_default_protocol_versions()
@@ -78,11 +78,11 @@ pub async fn serve_tls(address: SocketAddr, answers: Answers) {
     }
 }
 
-impl ResolvesServerCert for Answers {
+impl ResolvesServerCert for ChallengeResponses {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name()?.to_string();
-        let answer = self.find(|domain, _| domain == name)?;
-        let digest = ring::digest::digest(&ring::digest::SHA256, answer.as_bytes());
+        let response = self.find(|domain, _| domain == name)?;
+        let digest = ring::digest::digest(&ring::digest::SHA256, response.as_bytes());
         let key = KeyPair::generate().ok()?;
         let mut certificate = CertificateParams::new([name]).ok()?;
         certificate.custom_extensions = vec![CustomExtension::new_acme_identifier(digest.as_ref())];

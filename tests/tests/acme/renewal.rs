@@ -15,7 +15,7 @@ use skep_acme::core::settings::Server;
 use skep_acme::io::acme::Acme;
 use skep_manager::Clock;
 
-const ANSWER: &str = r#"{
+const RESPONSE: &str = r#"{
   "suggestedWindow": {"start": "2025-01-02T04:00:00Z", "end": "2025-01-03T04:00:00Z"},
   "explanationURL": "https://acme.example.com/docs/ari"
 }"#;
@@ -48,7 +48,7 @@ async fn the_server_says_when_to_renew() {
         .unwrap();
     let pages = [
         ("/directory".to_string(), directory.to_string()),
-        (format!("/renewal/{CERTIFICATE}"), ANSWER.to_string()),
+        (format!("/renewal/{CERTIFICATE}"), RESPONSE.to_string()),
     ];
     std::thread::spawn(move || serve(&listener, &Arc::new(config), &pages));
 
@@ -57,10 +57,10 @@ async fn the_server_says_when_to_renew() {
     let acme = Acme::open(&server, account.to_string().as_bytes(), Clock::default())
         .await
         .unwrap();
-    let (window, pause) = acme.renewal(CERTIFICATE).await.unwrap().unwrap();
+    let (window, pause) = acme.renewal_info(CERTIFICATE).await.unwrap().unwrap();
     assert_eq!(window, (1_735_790_400, 1_735_876_800));
     assert!((21_500..=21_600).contains(&pause), "{pause}");
-    let error = acme.renewal("x.y").await.unwrap_err();
+    let error = acme.renewal_info("x.y").await.unwrap_err();
     assert!(error.to_string().contains("when to renew"), "{error}");
 }
 

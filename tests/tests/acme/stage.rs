@@ -6,35 +6,35 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_acme::core::shown::{Row, certificates};
+use skep_acme::core::shown::{CertificateRow, certificates};
 use skep_acme::run;
 use skep_manager::{
     Clock, Credentials, InitParams, Manager, NodeMessage, NodeStatus, RunningManager, SessionConfig,
-    SessionEvent, init, session,
+    SessionEvent, init, start_session,
 };
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use skep_model::*;
 use skep_orchestrator::gateway::IMAGE;
 use skep_orchestrator::level;
 use skep_orchestrator::state::ClusterState;
 use skep_tests::AcmeServer;
-use skep_tests::acme::Place;
+use skep_tests::acme::AcmeEndpoints;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::proofs::{Answers, serve_http, serve_tls};
+use crate::proofs::{ChallengeResponses, serve_http, serve_tls};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const HTTP: u16 = 5002;
 const HTTPS: u16 = 5001;
 
-pub struct Stage {
+pub struct Fixture {
     pub clock: Clock,
     acme: Option<AcmeServer>,
     node_id: String,
     manager: watch::Sender<Option<Arc<Manager>>>,
-    told: watch::Receiver<Desired>,
+    told: watch::Receiver<DesiredState>,
     held: watch::Sender<bool>,
     http: JoinHandle<()>,
     leader: JoinHandle<()>,
@@ -42,23 +42,23 @@ pub struct Stage {
     _folder: tempfile::TempDir,
 }
 
-impl Stage {
+impl Fixture {
     /// `number` must be different for each test.
-    pub async fn start(number: u8) -> Stage {
+    pub async fn start(number: u8) -> Fixture {
         let address = Ipv4Addr::new(127, 0, 51, number);
-        let place = Place {
+        let place = AcmeEndpoints {
             address,
             names_lead_to: address,
             http: HTTP,
             https: HTTPS,
         };
         let acme = AcmeServer::start(place, |program| Command::new(program)).unwrap();
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let listen = TcpListener::bind((address, 0)).unwrap().local_addr().unwrap();
-        let (running, identity) = init(folder.path(), listen, &listen.to_string(), params(listen))
+        let (running, identity) = init(dir.path(), listen, &listen.to_string(), params(listen))
             .await
             .unwrap();
-        let (told, hears) = watch::channel(Desired::default());
+        let (told, hears) = watch::channel(DesiredState::default());
         let held = watch::Sender::new(false);
         let credentials = Credentials {
             identity: watch::channel(identity.clone()).1,
@@ -71,13 +71,13 @@ impl Stage {
             clock: Clock::default(),
         };
         tokio::spawn(node(credentials, listen, told, held.subscribe()));
-        let answers = Answers::new(hears.clone());
+        let answers = ChallengeResponses::new(hears.clone());
         let http = tokio::spawn(serve_http((address, HTTP).into(), answers.clone()));
         tokio::spawn(serve_tls((address, HTTPS).into(), answers));
         let manager = watch::Sender::new(Some(Arc::new(running.manager.clone())));
         let clock = Clock::default();
         let (roots, url) = (acme.roots().to_string(), acme.url());
-        let stage = Stage {
+        let fixture = Fixture {
             leader: tokio::spawn(run(identity.node_id.clone(), manager.subscribe(), clock.clone())),
             clock,
             acme: Some(acme),
@@ -87,17 +87,17 @@ impl Stage {
             held,
             http,
             _running: running,
-            _folder: folder,
+            _folder: dir,
         };
-        stage.payload(PayloadKind::Config, "roots", &roots, &[]).await;
-        stage
+        fixture.payload(PayloadKind::Config, "roots", &roots, &[]).await;
+        fixture
             .service(
                 "gate",
                 IMAGE,
                 &[("skep.gateway.acme", &url), ("skep.gateway.acme-ca", "roots")],
             )
             .await;
-        stage
+        fixture
     }
 
     async fn propose(&self, change: Change) {
@@ -182,14 +182,14 @@ impl Stage {
     }
 
     /// As in `skep gateway certificate ls`.
-    pub fn rows(&self, state: &ClusterState) -> Vec<Row> {
+    pub fn rows(&self, state: &ClusterState) -> Vec<CertificateRow> {
         certificates(state, self.clock.now_s()).certificates
     }
 
     pub async fn until(&self, what: &str, is_so: impl Fn(&ClusterState) -> bool) {
         let manager = self.manager.borrow().clone().unwrap();
         let mut state = manager.state();
-        let reached = timeout(PATIENCE, state.wait_for(|state| is_so(state))).await;
+        let reached = timeout(TIMEOUT, state.wait_for(|state| is_so(state))).await;
         if reached.is_err() {
             panic!(
                 "not in time: {what}. {:#?}\n{}",
@@ -202,8 +202,8 @@ impl Stage {
     /// Waits until the gateway has `count` certificates, and returns their names.
     pub async fn certificates(&self, count: usize) -> Vec<String> {
         let mut told = self.told.clone();
-        let has_all = |desired: &Desired| desired.items.certificates.len() == count;
-        let Ok(desired) = timeout(PATIENCE, told.wait_for(has_all)).await else {
+        let has_all = |desired: &DesiredState| desired.items.certificates.len() == count;
+        let Ok(desired) = timeout(TIMEOUT, told.wait_for(has_all)).await else {
             panic!(
                 "no {count} certificates: {:#?}\n{}",
                 self.rows(&self.state()),
@@ -249,20 +249,20 @@ fn params(listen: SocketAddr) -> InitParams {
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Active,
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         clock: Clock::default(),
     }
 }
 
 /// Reports the node's new tasks as running.
-fn running(desired: &Desired) -> Vec<TaskReport> {
+fn running(desired: &DesiredState) -> Vec<TaskReport> {
     let state = TaskState::Running as i32;
     let new = desired
         .items
         .tasks
         .values()
         .filter(|task| task.observed_state < state);
-    let report = |task: &TaskItem| TaskReport {
+    let report = |task: &TaskAssignment| TaskReport {
         task_id: task.id.clone(),
         status: TaskStatus {
             state,
@@ -276,21 +276,21 @@ fn running(desired: &Desired) -> Vec<TaskReport> {
 async fn node(
     credentials: Credentials,
     listen: SocketAddr,
-    told: watch::Sender<Desired>,
+    told: watch::Sender<DesiredState>,
     mut held: watch::Receiver<bool>,
 ) {
     let hello = NodeStatus {
         description: Some(NodeDescription::default()),
         address: listen.ip().to_string(),
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         ..NodeStatus::default()
     };
-    let mut handle = session(SessionConfig { credentials, hello });
+    let mut handle = start_session(SessionConfig { credentials, hello });
     loop {
         tokio::select! {
             event = handle.events.recv() => match event {
                 Some(SessionEvent::Assignments(message)) => {
-                    let desired = told.borrow().folded(&message).unwrap();
+                    let desired = told.borrow().apply(&message).unwrap();
                     let reports = running(&desired);
                     told.send_replace(desired);
                     if !reports.is_empty() {

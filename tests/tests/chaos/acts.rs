@@ -12,10 +12,10 @@ use super::world::Role::{Manager, Outside, Worker};
 use super::world::World;
 
 /// How long a majority may take to accept a write.
-const ELECTION: Duration = Duration::from_secs(60);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn play(world: &mut World) -> Result<()> {
-    spoil_a_link(world)?;
+    degrade_one_link(world)?;
     let managers = world.with(&[Manager]);
     let (outside, workers) = (world.with(&[Outside]), world.with(&[Worker]));
     // One manager stays.
@@ -39,7 +39,7 @@ fn sh(node: &Node, script: &str) -> Result<()> {
 }
 
 /// Makes the link of one node slow and lossy, and restores all other links.
-fn spoil_a_link(world: &mut World) -> Result<()> {
+fn degrade_one_link(world: &mut World) -> Result<()> {
     let spoiled = world.below(world.roles.len());
     let (mbit, loss) = ([8, 20, 100][world.below(3)], world.below(3));
     println!("    {}: {mbit} Mbit/s, {loss} % loss", world.node(spoiled).name());
@@ -138,19 +138,19 @@ fn leave(world: &mut World, going: &[usize]) -> Result<()> {
 fn kill(world: &mut World, managers: &[usize]) -> Result<()> {
     let node = world.node(managers[0]);
     println!("    {} is killed", node.name());
-    node.cut_behind()?;
+    node.cut_keeping_carrier()?;
     node.stop_agent(Signal::SIGKILL)?;
     if managers.len() > 2 {
         let label = format!("round={}", world.below(1 << 20));
         let (other, id) = (world.node(managers[1]), world.id(managers[1])?);
-        let (_, took) = until("a write of the majority", ELECTION, || {
+        let (_, took) = until("a write of the majority", ELECTION_TIMEOUT, || {
             other
                 .docker_ok(&["node", "update", "--label-add", &label, &id])
                 .map(Some)
         })?;
         println!("    the others write after {took:.1?}");
     }
-    node.heal_behind()?;
+    node.heal_keeping_carrier()?;
     node.start_agent()
 }
 

@@ -14,7 +14,7 @@ use skep_tests::{Cluster, client, swarm};
 use world::World;
 
 const NODES: usize = 4;
-const PAUSE: Duration = Duration::from_secs(3);
+const ROUND_DELAY: Duration = Duration::from_secs(3);
 
 fn number(variable: &str) -> Result<Option<u64>> {
     let text = std::env::var(variable).ok();
@@ -30,7 +30,7 @@ fn main() -> Result<()> {
     let seed = number("SKEP_CHAOS_SEED")?.unwrap_or(client::unix_ms() as u64);
     let cluster = Cluster::builder("chaos").nodes(NODES).build()?;
     println!("SKEP_CHAOS_SEED={seed}, logs in {}", cluster.logs().display());
-    swarm::form_with(&cluster, 3)?;
+    swarm::form_with_managers(&cluster, 3)?;
     let mut world = World::new(&cluster, seed)?;
     let begin = Instant::now();
     let mut round = 0;
@@ -41,7 +41,7 @@ fn main() -> Result<()> {
         played
             .and_then(|()| world.write())
             .with_context(|| format!("round {round} of SKEP_CHAOS_SEED={seed}"))?;
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(ROUND_DELAY);
     }
     println!("{round} rounds in {:.0?}", begin.elapsed());
     Ok(())

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use skep_tests::{Cluster, Node, until};
 
 /// A new manager copies the state over a slow link in this time.
-const PATIENCE: Duration = Duration::from_secs(180);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 /// The state has this many large configs. Each round replaces the oldest config.
 const CONFIGS: usize = 16;
 const CONFIG_BYTES: usize = 900 << 10;
@@ -81,16 +81,16 @@ impl<'a> World<'a> {
 
     /// Waits until the swarm has a leader, and each node is what the managers say.
     pub fn settle(&mut self) -> Result<()> {
-        let (roles, took) = until("a settled swarm", PATIENCE, || {
+        let (roles, took) = until("a settled swarm", SETTLE_TIMEOUT, || {
             sleep(Duration::from_secs(1));
-            self.look().map(Some)
+            self.observed_roles().map(Some)
         })?;
         println!("    settled after {took:.0?}");
         self.roles = roles;
         Ok(())
     }
 
-    fn look(&self) -> Result<Vec<Role>> {
+    fn observed_roles(&self) -> Result<Vec<Role>> {
         let format =
             "{{.Swarm.LocalNodeState}} {{.Swarm.ControlAvailable}} {{.Swarm.NodeID}} {{.Swarm.Error}}";
         let mut nodes = Vec::new();

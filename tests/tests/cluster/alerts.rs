@@ -8,7 +8,7 @@ use serde_json::Value;
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, Webhook, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[(
     "what_is_wrong_is_told_once_and_its_end_too",
@@ -19,8 +19,8 @@ const SECRET: &str = "T0PS3CR3T";
 const TOKEN: &str = "B34R3R-70K3N";
 
 /// `state text` of each alert that was sent.
-fn told(webhook: &Webhook) -> Vec<String> {
-    let taken = webhook.taken();
+fn received_alerts(webhook: &Webhook) -> Vec<String> {
+    let taken = webhook.received();
     let alerts = taken
         .iter()
         .flat_map(|message| message["alerts"].as_array().into_iter().flatten());
@@ -31,8 +31,8 @@ fn told(webhook: &Webhook) -> Vec<String> {
 }
 
 fn wait_for(webhook: &Webhook, wanted: &str) -> Result<()> {
-    let (_, took) = until(wanted, PATIENCE, || {
-        let told = told(webhook);
+    let (_, took) = until(wanted, DEFAULT_TIMEOUT, || {
+        let told = received_alerts(webhook);
         let found = told.iter().filter(|text| text.starts_with(wanted)).count();
         ensure!(found <= 1, "it was sent twice: {told:?}");
         ensure!(found == 1, "{told:?}");
@@ -60,7 +60,7 @@ fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
         let answer = node.skep(&["alert", "test"])?;
         ensure!(answer.contains(r"answered 200: ok, ... \u001b[2J"), "{answer}");
     }
-    let taken = webhook.taken();
+    let taken = webhook.received();
     let text = taken.last().and_then(|message| message["text"].as_str());
     ensure!(
         taken.len() == 3 && text.is_some_and(|text| text.contains("node3")),
@@ -72,7 +72,7 @@ fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
     ensure!(error.contains(r"ok, ... \u001b[2J"), "{error}");
     let nowhere = ["--constraint", "node.labels.no==where", "--detach", "skep-test"];
     first.docker_ok(&[&["service", "create", "--name", "stuck"], &nowhere[..]].concat())?;
-    swarm::wait_for_finding(second, "alerts", PATIENCE)?;
+    swarm::wait_for_finding(second, "alerts", DEFAULT_TIMEOUT)?;
     webhook.set_status(200);
     let begun = "firing service stuck runs 0 of 1 tasks";
     wait_for(&webhook, begun)?;
@@ -91,7 +91,7 @@ fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
         .docker_ok(&["service", "rm", "stuck"]);
     let ended = removed.and_then(|_| wait_for(&webhook, "resolved service stuck"));
     leader.start_agent()?;
-    swarm::wait_for_nodes(first, 3, PATIENCE)?;
+    swarm::wait_for_nodes(first, 3, DEFAULT_TIMEOUT)?;
     ended?;
     wait_for(&webhook, begun)?;
 
@@ -103,7 +103,7 @@ fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
 }
 
 fn shows_it(node: &Node) -> Result<()> {
-    let (_, _) = until("skep alert ls", PATIENCE, || {
+    let (_, _) = until("skep alert ls", DEFAULT_TIMEOUT, || {
         let text = node.skep(&["alert", "ls", "--output", "json"])?;
         let shown: Value = serde_json::from_str(&text)?;
         let mut faults = shown["faults"].as_array().into_iter().flatten();
@@ -119,7 +119,7 @@ fn shows_it(node: &Node) -> Result<()> {
 
 /// `skep status`, `doctor`, `explain` and the dashboard show the alert's text and remedy. The metrics have its name.
 fn all_places_agree(node: &Node, webhook: &Webhook) -> Result<()> {
-    let taken = webhook.taken();
+    let taken = webhook.received();
     let alerts = taken.iter().filter_map(|message| message["alerts"].as_array());
     let alert = alerts.flatten().find(|alert| {
         alert["id"]
@@ -156,7 +156,7 @@ fn all_places_agree(node: &Node, webhook: &Webhook) -> Result<()> {
         "http://docker/skep/watch",
     ];
     node.skep(&["metrics", "on"])?;
-    let agreed = until("the same words in all places", PATIENCE, || {
+    let agreed = until("the same words in all places", DEFAULT_TIMEOUT, || {
         for (place, shown) in [
             ("status", node.skep(&["status", "--all"])?),
             ("doctor", node.skep_output(&["doctor"])?.stdout),

@@ -16,8 +16,8 @@ use skep_tests::small_disk::on_a_small_disk;
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, command, swarm, until, workspace};
 
-use super::PATIENCE;
-use watch::Watch;
+use super::DEFAULT_TIMEOUT;
+use watch::AlertCollector;
 
 pub const TESTS: &[Test<Cluster>] = &[
     (
@@ -28,19 +28,19 @@ pub const TESTS: &[Test<Cluster>] = &[
 ];
 
 /// The size of the disk that is filled. The gateway's program is on it, too.
-const MEGABYTES: usize = 512;
+const DISK_SIZE_MB: usize = 512;
 const ADDRESS: &str = "192.168.50.100";
 
 fn alerts_are_silent_while_all_is_well(_: &Cluster) -> Result<()> {
     let cases = workspace().join("tests/tests/cluster/alert_rules/quiet.yml");
     let mut promtool = std::process::Command::new("promtool");
     promtool.args(["test", "rules"]).arg(cases);
-    command::run(&mut promtool, PATIENCE)?.ok().map(drop)
+    command::run(&mut promtool, DEFAULT_TIMEOUT)?.ok().map(drop)
 }
 
 /// The role of each node. Commands go to the first node.
 #[derive(Clone, Copy)]
-struct Parts<'a> {
+struct Roles<'a> {
     first: &'a Node,
     /// Its disk is filled, and it loses its Docker Engine.
     full: &'a Node,
@@ -48,7 +48,7 @@ struct Parts<'a> {
     cut: &'a Node,
 }
 
-fn parts(cluster: &Cluster) -> Result<Parts<'_>> {
+fn assign_roles(cluster: &Cluster) -> Result<Roles<'_>> {
     let first = cluster.node(1);
     let nodes = swarm::nodes(first)?;
     let leads = |node: &&Node| {
@@ -60,45 +60,45 @@ fn parts(cluster: &Cluster) -> Result<Parts<'_>> {
         true => (cluster.node(2), cluster.node(3)),
         false => (cluster.node(3), cluster.node(2)),
     };
-    Ok(Parts { first, full, cut })
+    Ok(Roles { first, full, cut })
 }
 
 fn each_alert_has_its_cause(cluster: &Cluster) -> Result<()> {
-    let parts = parts(cluster)?;
+    let parts = assign_roles(cluster)?;
     let first = parts.first;
     first.skep(&["metrics", "on"])?;
     let gateway = first.start_skep(&["gateway", "on"])?;
     first.skep(&["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
     made::healthy_services(first)?;
-    let processors = made::own_processors(first)?;
+    let processors = made::fake_cpu_stats(first)?;
     gateway.output()?;
-    swarm::wait_for_replicas(first, "skep-gateway", "3/3", PATIENCE)?;
-    made::short_life(parts)?;
-    let watch = Watch::start(cluster)?;
+    swarm::wait_for_replicas(first, "skep-gateway", "3/3", DEFAULT_TIMEOUT)?;
+    made::short_lived_certificate(parts)?;
+    let watch = AlertCollector::start(cluster)?;
     watch.is_silent()?;
-    on_a_small_disk(parts.full, MEGABYTES, || {
-        swarm::wait_for_nodes(first, 3, PATIENCE)?;
+    on_a_small_disk(parts.full, DISK_SIZE_MB, || {
+        swarm::wait_for_nodes(first, 3, DEFAULT_TIMEOUT)?;
         with_a_leader(cluster, parts, &watch)?;
         without_a_leader(cluster, parts, &watch)?;
-        watch.has_heard_each_rule()
+        watch.ensure_each_rule_fired()
     })?;
     drop(processors);
     made::clean(cluster, first)
 }
 
 /// Injects all faults at once, because each alert takes some time to fire.
-fn with_a_leader(cluster: &Cluster, parts: Parts, watch: &Watch) -> Result<()> {
-    let Parts { first, full, cut } = parts;
+fn with_a_leader(cluster: &Cluster, parts: Roles, watch: &AlertCollector) -> Result<()> {
+    let Roles { first, full, cut } = parts;
     made::move_address(parts)?;
     made::cut_off(parts)?;
     let filled = made::fill_slowly(full)?;
     let packets = made::packets_for_nobody(cluster, first)?;
-    made::work_on_the_host(first)?;
+    made::fake_host_load(first)?;
     made::bad_services(first)?;
     made::certificate(cluster, first)?;
     let (cut, full) = (cut.name(), full.name());
     parts.full.without_dockerd(|| {
-        watch.says(
+        watch.wait_for_alerts(
             &[
                 "SkepServiceLacksTasks stuck",
                 "SkepServiceFails failing",
@@ -132,28 +132,28 @@ fn with_a_leader(cluster: &Cluster, parts: Parts, watch: &Watch) -> Result<()> {
         )
     })?;
     drop((filled, packets));
-    made::mend(parts)?;
+    made::repair(parts)?;
     watch.has_ended()
 }
 
 /// The managers fail one after the other, and a schedule is due while nobody leads.
-fn without_a_leader(cluster: &Cluster, parts: Parts, watch: &Watch) -> Result<()> {
-    let Parts { first, full, cut } = parts;
+fn without_a_leader(cluster: &Cluster, parts: Roles, watch: &AlertCollector) -> Result<()> {
+    let Roles { first, full, cut } = parts;
     let due = made::due_in(first, Duration::from_secs(8))?;
     for node in [cut, full] {
         node.stop_agent(Signal::SIGKILL)?;
     }
-    watch.says(&["SkepNoLeader"], &[])?;
+    watch.wait_for_alerts(&["SkepNoLeader"], &[])?;
     first.stop_agent(Signal::SIGKILL)?;
-    watch.says(&["SkepNoManager"], &[])?;
-    until("a run that is too late", PATIENCE, || {
+    watch.wait_for_alerts(&["SkepNoManager"], &[])?;
+    until("a run that is too late", DEFAULT_TIMEOUT, || {
         Ok((due.elapsed()? > Duration::from_secs(2)).then_some(()))
     })?;
     for node in &cluster.nodes {
         node.start_agent()?;
     }
-    swarm::wait_for_nodes(first, 3, PATIENCE)?;
-    watch.says(&["SkepRunFailed late"], &["service late missed its last run"])?;
+    swarm::wait_for_nodes(first, 3, DEFAULT_TIMEOUT)?;
+    watch.wait_for_alerts(&["SkepRunFailed late"], &["service late missed its last run"])?;
     first.skep(&["cron", "run", "late"])?;
     watch.has_ended()
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, Output, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
     ("a_healthy_node_has_no_findings", a_healthy_node_has_no_findings),
@@ -119,7 +119,7 @@ fn a_healthy_node_has_no_findings(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     sh(node, CLOCK)?;
     // Tasks of the tests before may still be starting.
-    let (status, _) = until("a healthy swarm", PATIENCE, || {
+    let (status, _) = until("a healthy swarm", DEFAULT_TIMEOUT, || {
         let status = node.skep(&["status"])?;
         ensure!(status.lines().next() == Some("healthy"), "{status}");
         Ok(Some(status))
@@ -154,7 +154,7 @@ fn packets_that_rp_filter_drops_are_found(cluster: &Cluster) -> Result<()> {
     sh(node, &format!("ip link del wrong; echo {before} >{strict}"))?;
     let names = names?;
     ensure!(names.contains(&"rp-filter".to_string()), "{names:?}");
-    swarm::wait_for_nodes(node, 3, PATIENCE)?;
+    swarm::wait_for_nodes(node, 3, DEFAULT_TIMEOUT)?;
     Ok(())
 }
 
@@ -243,7 +243,7 @@ fn a_network_that_does_not_come_up(node: &Node) -> Result<()> {
         &["service", "ps", "--no-trunc", "web"][..],
         &["node", "inspect", "self"],
     ] {
-        let ((), took) = until("the reason", PATIENCE, || {
+        let ((), took) = until("the reason", DEFAULT_TIMEOUT, || {
             let text = node.docker_ok(command)?;
             ensure!(text.contains(reason), "{command:?}: {text}");
             Ok(Some(()))
@@ -266,8 +266,8 @@ fn a_network_that_does_not_come_up(node: &Node) -> Result<()> {
         "{names:?}"
     );
     sh(node, "mount -t bpf bpf /sys/fs/bpf")?;
-    swarm::wait_for_replicas(node, "web", "1/1", PATIENCE)?;
-    until("a healthy node", PATIENCE, || {
+    swarm::wait_for_replicas(node, "web", "1/1", DEFAULT_TIMEOUT)?;
+    until("a healthy node", DEFAULT_TIMEOUT, || {
         expect(node, &[], &[])?;
         Ok(Some(()))
     })?;
@@ -281,7 +281,7 @@ fn a_port_that_somebody_has(node: &Node) -> Result<()> {
         .ok()?;
     node.docker_ok(&["service", "update", "--detach", "--publish-add", "8080:80", "web"])?;
     let finds = |names: &[&str]| {
-        until("what the doctor finds", PATIENCE, || {
+        until("what the doctor finds", DEFAULT_TIMEOUT, || {
             expect(node, &[], names)?;
             Ok(Some(()))
         })
@@ -300,7 +300,7 @@ fn forwarding_that_stays_off(node: &Node) -> Result<()> {
         node,
         &format!("echo 0 >/run/off; mount --bind -o ro /run/off {setting}"),
     )?;
-    let told = until("a remedy for ip_forward", PATIENCE, || {
+    let told = until("a remedy for ip_forward", DEFAULT_TIMEOUT, || {
         let status = node.skep(&["status", "--all"])?;
         ensure!(status.contains("sysctl -w net.ipv4.ip_forward=1"), "{status}");
         Ok(Some(()))

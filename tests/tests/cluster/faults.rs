@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, Reply, client, command, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
     ("a_killed_container_is_replaced", a_killed_container_is_replaced),
@@ -39,7 +39,7 @@ fn ids(cluster: &Cluster) -> Result<BTreeSet<String>> {
 fn none_failed(replies: &[Reply]) -> Result<()> {
     for reply in replies {
         reply
-            .seen()
+            .server_info()
             .with_context(|| format!("sent at {} ms", reply.at_ms))?;
     }
     Ok(())
@@ -51,7 +51,7 @@ fn a_killed_container_is_replaced(cluster: &Cluster) -> Result<()> {
         .find(|task| task.node == 2)
         .context("no task on node2")?;
     cluster.node(2).docker_ok(&["kill", &victim.name])?;
-    let ((), took) = until("a replacement", PATIENCE, || {
+    let ((), took) = until("a replacement", DEFAULT_TIMEOUT, || {
         let now = ids(cluster)?;
         Ok((now.len() == 6 && !now.contains(&victim.id)).then_some(()))
     })?;
@@ -102,13 +102,13 @@ fn an_agent_that_restarts_adopts_its_containers(cluster: &Cluster) -> Result<()>
         node.stop_agent(signal)?;
         std::thread::sleep(Duration::from_millis(500));
         node.start_agent()?;
-        swarm::wait_for_nodes(cluster.node(1), 3, PATIENCE)?;
+        swarm::wait_for_nodes(cluster.node(1), 3, DEFAULT_TIMEOUT)?;
         none_failed(&load.finish()?).with_context(|| format!("during {signal}"))?;
         ensure!(ids(cluster)? == before, "containers changed after {signal}");
     }
     let dumps = node.exec(&["sh", "-c", CORES])?.ok()?;
     ensure!(dumps.is_empty(), "the agent's memory is on the disk: {dumps}");
-    swarm::wait_for_replicas(cluster.node(1), "web", "6/6", PATIENCE)?;
+    swarm::wait_for_replicas(cluster.node(1), "web", "6/6", DEFAULT_TIMEOUT)?;
     Ok(())
 }
 
@@ -133,8 +133,8 @@ fn a_manager_that_was_cut_off_does_not_topple_the_leader(cluster: &Cluster) -> R
         .context("the leader")?;
     victim.cut()?;
     std::thread::sleep(Duration::from_secs(6));
-    let is_said = swarm::wait_for_finding(victim, "session", PATIENCE);
-    let is_advised = until("a remedy for its own network", PATIENCE, || {
+    let is_said = swarm::wait_for_finding(victim, "session", DEFAULT_TIMEOUT);
+    let is_advised = until("a remedy for its own network", DEFAULT_TIMEOUT, || {
         let status = victim.skep(&["status", "--all"])?;
         ensure!(status.contains("fix the network of this node first"), "{status}");
         Ok(Some(()))
@@ -146,12 +146,12 @@ fn a_manager_that_was_cut_off_does_not_topple_the_leader(cluster: &Cluster) -> R
         ensure!(leader(cluster, witness.number())? == before, "the leader changed");
         std::thread::sleep(Duration::from_millis(200));
     }
-    swarm::wait_for_nodes(witness, 3, PATIENCE)?;
+    swarm::wait_for_nodes(witness, 3, DEFAULT_TIMEOUT)?;
     Ok(())
 }
 
 fn a_killed_node_costs_no_request(cluster: &Cluster) -> Result<()> {
-    swarm::wait_for_replicas(cluster.node(1), "web", "6/6", PATIENCE)?;
+    swarm::wait_for_replicas(cluster.node(1), "web", "6/6", DEFAULT_TIMEOUT)?;
     let mut loads = Vec::new();
     for number in [1, 2] {
         let url = format!("http://{}:8080/", cluster.node(number).address());
@@ -165,12 +165,12 @@ fn a_killed_node_costs_no_request(cluster: &Cluster) -> Result<()> {
     std::thread::sleep(Duration::from_secs(1));
     cluster.node(3).kill_now()?;
     let killed = client::unix_ms();
-    let ((), moved) = until("six tasks on two nodes", PATIENCE, || {
+    let ((), moved) = until("six tasks on two nodes", DEFAULT_TIMEOUT, || {
         Ok((swarm::containers(cluster, "web")?.len() == 6).then_some(()))
     })?;
     println!("    tasks moved after {moved:.1?}");
     // The new tasks get requests, too.
-    swarm::wait_for_replicas(cluster.node(1), "web", "6/6", PATIENCE)?;
+    swarm::wait_for_replicas(cluster.node(1), "web", "6/6", DEFAULT_TIMEOUT)?;
     std::thread::sleep(Duration::from_secs(1));
     for load in loads {
         let replies = load.stop()?;
@@ -188,7 +188,7 @@ fn a_killed_node_costs_no_request(cluster: &Cluster) -> Result<()> {
         "{rows:?}"
     );
     for finding in ["node-down", "managers"] {
-        swarm::wait_for_finding(cluster.node(1), finding, PATIENCE)?;
+        swarm::wait_for_finding(cluster.node(1), finding, DEFAULT_TIMEOUT)?;
     }
     Ok(())
 }
@@ -196,12 +196,12 @@ fn a_killed_node_costs_no_request(cluster: &Cluster) -> Result<()> {
 fn a_node_that_comes_back_serves_again(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(3);
     node.revive()?;
-    swarm::wait_for_nodes(cluster.node(1), 3, PATIENCE)?;
+    swarm::wait_for_nodes(cluster.node(1), 3, DEFAULT_TIMEOUT)?;
     let url = format!("http://{}:8080/", node.address());
-    until("node3 serves the published port", PATIENCE, || {
+    until("node3 serves the published port", DEFAULT_TIMEOUT, || {
         Ok(cluster.client.get(&url, 1)?[0].ok.then_some(()))
     })?;
-    swarm::wait_for_replicas(node, "web", "6/6", PATIENCE)?;
+    swarm::wait_for_replicas(node, "web", "6/6", DEFAULT_TIMEOUT)?;
     let all = swarm::containers(cluster, "web")?;
     ensure!(all.len() == 6, "old containers were not removed: {all:?}");
     Ok(())

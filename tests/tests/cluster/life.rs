@@ -16,7 +16,7 @@ use nix::sys::signal::Signal;
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, swarm, until, wait};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<()>] = &[(
     "a_node_lives_through_changes_and_leaves_nothing",
@@ -50,7 +50,7 @@ fn a_node_lives_through_changes_and_leaves_nothing(_: &()) -> Result<()> {
         "skep-test",
     ];
     node.docker_ok(&stubborn)?;
-    swarm::wait_for_replicas(node, "stubborn", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(node, "stubborn", "1/1", DEFAULT_TIMEOUT)?;
     changes_of_the_engine_are_seen(node)?;
     a_dead_agent_holds_nobody_up(node)?;
     a_mount_that_hangs_holds_no_other_task_up(&cluster)?;
@@ -101,7 +101,7 @@ fn remapped_users_read_their_secrets(node: &Node) -> Result<()> {
     let create = "service create --quiet --detach --name reader --network app --secret source=key,mode=0400 \
                   --config source=key,target=/key,uid=7,gid=8,mode=0400 skep-test";
     node.docker_ok(&create.split_whitespace().collect::<Vec<_>>())?;
-    swarm::wait_for_replicas(node, "reader", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(node, "reader", "1/1", DEFAULT_TIMEOUT)?;
     let id = node.docker_ok(&["ps", "--quiet", "--filter", "name=reader"])?;
     let stat = "stat -c %u:%g /run/secrets/key /key /etc/resolv.conf";
     let script = format!("set -e; grep -q 100000 /proc/self/uid_map; cat /run/secrets/key; {stat}");
@@ -146,7 +146,7 @@ socketserver.ThreadingUnixStreamServer("/run/docker/plugins/shelf.sock", Driver)
         "{{json .Description.Engine.Plugins}}",
         "self",
     ];
-    until("the new volume driver", PATIENCE, || {
+    until("the new volume driver", DEFAULT_TIMEOUT, || {
         let shown = node.docker_ok(&plugins)?;
         ensure!(shown.contains("shelf"), "{shown}");
         Ok(Some(()))
@@ -179,7 +179,7 @@ fn a_mount_that_hangs_holds_no_other_task_up(cluster: &Cluster) -> Result<()> {
     let create = "service create --quiet --detach --name stuck --restart-condition none \
         --mount type=volume,source=far,target=/data,volume-driver=shelf,volume-nocopy skep-test";
     node.docker_ok(&create.split_whitespace().collect::<Vec<_>>())?;
-    until("the mount", PATIENCE, || {
+    until("the mount", DEFAULT_TIMEOUT, || {
         node.exec(&["ls", "/run/shelf"])?.ok().map(Some)
     })?;
     node.stop_agent(Signal::SIGKILL)?;
@@ -187,7 +187,7 @@ fn a_mount_that_hangs_holds_no_other_task_up(cluster: &Cluster) -> Result<()> {
     let running = || node.docker_ok(&["ps", "--quiet", "--filter", "name=stubborn"]);
     let killed = running()?;
     node.docker_ok(&["kill", &killed])?;
-    until("the replacement of a killed task", PATIENCE, || {
+    until("the replacement of a killed task", DEFAULT_TIMEOUT, || {
         Ok(Some(running()?).filter(|id| !id.is_empty() && *id != killed))
     })?;
     node.exec(&["touch", "/run/shelf/up"])?.ok()?;
@@ -209,12 +209,12 @@ fn is_reached_at(cluster: &Cluster, address: Ipv4Addr) -> Result<()> {
     let node = cluster.node(1);
     let format = "{{.Status.State}} {{.Status.Addr}} {{.ManagerStatus.Addr}}";
     let wanted = format!("ready {address} {address}:2377");
-    until("the new address", PATIENCE, || {
+    until("the new address", DEFAULT_TIMEOUT, || {
         let shown = node.docker_ok(&["node", "inspect", "--format", format, "self"])?;
         ensure!(shown == wanted, "{shown}");
         Ok(Some(()))
     })?;
-    until("an answer at the new address", PATIENCE, || {
+    until("an answer at the new address", DEFAULT_TIMEOUT, || {
         let url = format!("http://{address}:{PORT}/");
         let answers = cluster.client.get(&url, 1)?;
         Ok(answers[0].ok.then_some(()))
@@ -225,7 +225,7 @@ fn is_reached_at(cluster: &Cluster, address: Ipv4Addr) -> Result<()> {
 /// Sends an init or a leave, and disconnects as soon as the state directory shows that the agent has begun it.
 fn interrupted(node: &Node, path: &str, body: &str) -> Result<()> {
     let state = PathBuf::from(format!("/proc/{}/root/var/lib/skep", node.agent()?.pid));
-    let files = || [skep_manager::state_dir::MARK, "node.json"].map(|name| state.join(name).exists());
+    let files = || [skep_manager::state_dir::MARKER_FILE, "node.json"].map(|name| state.join(name).exists());
     let before = files();
     let host = node.docker_host();
     let socket = host.strip_prefix("unix://").context("no Unix socket")?;
@@ -235,7 +235,7 @@ fn interrupted(node: &Node, path: &str, body: &str) -> Result<()> {
         "POST {path} HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     )?;
-    wait::every(Duration::from_millis(5), path, PATIENCE, || {
+    wait::every(Duration::from_millis(5), path, DEFAULT_TIMEOUT, || {
         Ok((files() != before).then_some(()))
     })?;
     Ok(())
@@ -245,7 +245,7 @@ fn leaves_at_once(node: &Node) -> Result<()> {
     // A leave that waited for this task would exceed the timeout of the command.
     let create = "service create --quiet --detach --name lasting --stop-signal SIGURG --stop-grace-period 1h skep-test";
     node.docker_ok(&create.split_whitespace().collect::<Vec<_>>())?;
-    swarm::wait_for_replicas(node, "lasting", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(node, "lasting", "1/1", DEFAULT_TIMEOUT)?;
     let retries = plugin_retries(node)?;
     let begin = Instant::now();
     interrupted(node, "/swarm/leave?force=1", "")?;

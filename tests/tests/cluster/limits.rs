@@ -14,7 +14,7 @@ use skep_tests::runs::Process;
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
     ("a_name_in_use_is_refused", a_name_in_use_is_refused),
@@ -83,7 +83,7 @@ fn objects(node: &Node) -> Result<String> {
 
 /// Waits until the tasks of `service` show all of `words` in state or error.
 fn wait_for_task_error(node: &Node, service: &str, words: &[&str]) -> Result<()> {
-    until(&format!("{service}: {words:?}"), PATIENCE, || {
+    until(&format!("{service}: {words:?}"), DEFAULT_TIMEOUT, || {
         let format = "{{.CurrentState}} {{.Error}}";
         let text = node.docker_ok(&["service", "ps", "--no-trunc", "--format", format, service])?;
         if words.iter().all(|word| text.contains(word)) {
@@ -149,7 +149,7 @@ fn a_port_that_a_process_holds_is_said_and_not_taken(cluster: &Cluster) -> Resul
 
 fn held_port(cluster: &Cluster, node: &Node) -> Result<()> {
     let url = format!("http://{}:8085/", node.address());
-    until("the holder answers", PATIENCE, || {
+    until("the holder answers", DEFAULT_TIMEOUT, || {
         Ok(cluster.client.get(&url, 1)?[0].ok.then_some(()))
     })?;
     node.docker_ok(&[
@@ -164,18 +164,18 @@ fn held_port(cluster: &Cluster, node: &Node) -> Result<()> {
         "8085:80",
         "skep-test",
     ])?;
-    swarm::wait_for_replicas(node, "late", "3/3", PATIENCE)
+    swarm::wait_for_replicas(node, "late", "3/3", DEFAULT_TIMEOUT)
         .or_else(|_| wait_for_task_error(node, "late", &["8085"]).map(|()| Duration::ZERO))?;
     // The process keeps its port, the other nodes serve the service.
     ensure!(
-        cluster.client.get(&url, 1)?[0].seen()?.hostname == node.name(),
+        cluster.client.get(&url, 1)?[0].server_info()?.hostname == node.name(),
         "the service took the port silently"
     );
     let other = format!("http://{}:8085/", cluster.node(2).address());
-    until("the other nodes serve", PATIENCE, || {
+    until("the other nodes serve", DEFAULT_TIMEOUT, || {
         Ok(cluster.client.get(&other, 1)?[0].ok.then_some(()))
     })?;
-    let said = until("the held port is said", PATIENCE, || {
+    let output = until("the held port is said", DEFAULT_TIMEOUT, || {
         let mut text = node.docker_ok(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "late"])?;
         text += &node.docker_ok(&["node", "inspect", "--format", "{{.Status.Message}}", "node1"])?;
         if text.contains("8085") {
@@ -185,7 +185,7 @@ fn held_port(cluster: &Cluster, node: &Node) -> Result<()> {
         }
     });
     remove_service(node, "late")?;
-    said.map(|_| ())
+    output.map(|_| ())
 }
 
 fn an_unknown_image_is_the_tasks_error(cluster: &Cluster) -> Result<()> {
@@ -346,7 +346,7 @@ fn the_agent_is_ready_before_the_engine_answers(cluster: &Cluster) -> Result<()>
     let directory = directory.path();
     let engine = UnixListener::bind(directory.join("engine.sock"))?;
     let systemd = UnixDatagram::bind(directory.join("notify.sock"))?;
-    systemd.set_read_timeout(Some(PATIENCE))?;
+    systemd.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
     let mut command = cluster
         .node(1)
         .space()?
@@ -398,11 +398,11 @@ fn ready_without_an_answer(systemd: &UnixDatagram, engine: &UnixListener) -> Res
     Ok(())
 }
 
-fn hung_up(mut question: UnixStream) -> Result<bool> {
-    question.set_nonblocking(true)?;
+fn hung_up(mut request: UnixStream) -> Result<bool> {
+    request.set_nonblocking(true)?;
     let mut text = [0; 4096];
     loop {
-        match question.read(&mut text) {
+        match request.read(&mut text) {
             Ok(0) => return Ok(true),
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),

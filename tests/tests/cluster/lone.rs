@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<()>] = &[(
     "a_swarm_is_locked_and_goes_on_alone",
@@ -45,7 +45,7 @@ fn a_swarm_is_locked_and_goes_on_alone(_: &()) -> Result<()> {
         "--default-addr-pool-mask-length",
         "27",
     ];
-    swarm::form_by(&cluster, 2, &pools)?;
+    swarm::form_with_options(&cluster, 2, &pools)?;
     let (one, two) = (cluster.node(1), cluster.node(2));
     subnets_run_out(one)?;
     one.docker_ok(&[
@@ -57,7 +57,7 @@ fn a_swarm_is_locked_and_goes_on_alone(_: &()) -> Result<()> {
         "web",
         "skep-test",
     ])?;
-    swarm::wait_for_replicas(one, "web", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(one, "web", "1/1", DEFAULT_TIMEOUT)?;
     is_locked_and_unlocked(one)?;
     goes_on_alone(one, two)?;
     goes_back_to_what_it_had(one, two)?;
@@ -94,12 +94,12 @@ fn is_locked_and_unlocked(node: &Node) -> Result<()> {
     let key = node.docker_ok(&["swarm", "unlock-key", "--rotate", "--quiet"])?;
     ensure!(key != first);
     // The lock is applied shortly after the spec changes. A start before that is still unlocked, or needs the first key.
-    until("a locked manager", PATIENCE, || {
+    until("a locked manager", DEFAULT_TIMEOUT, || {
         node.restart_agent()?;
         ensure!(local_state(node)? == "locked");
         let error = unlock(node, &first)?;
         if error.trim().is_empty() {
-            swarm::wait_for_nodes(node, 2, PATIENCE)?;
+            swarm::wait_for_nodes(node, 2, DEFAULT_TIMEOUT)?;
         }
         ensure!(
             error.contains("swarm could not be unlocked: invalid key provided"),
@@ -111,20 +111,20 @@ fn is_locked_and_unlocked(node: &Node) -> Result<()> {
     ensure!(error.contains(LOCKED), "{error}");
     let error = node.docker(&["swarm", "leave"])?.refused()?;
     ensure!(error.contains("Swarm is encrypted and locked."), "{error}");
-    swarm::wait_for_finding(node, "locked", PATIENCE)?;
+    swarm::wait_for_finding(node, "locked", DEFAULT_TIMEOUT)?;
 
     let error = unlock(node, &key)?;
     ensure!(error.trim().is_empty(), "{error}");
-    swarm::wait_for_nodes(node, 2, PATIENCE)?;
+    swarm::wait_for_nodes(node, 2, DEFAULT_TIMEOUT)?;
     let error = node.docker(&["swarm", "unlock"])?.refused()?;
     ensure!(error.contains("swarm is not locked"), "{error}");
     node.docker_ok(&["swarm", "update", "--autolock=false"])?;
-    until("a manager that is not locked", PATIENCE, || {
+    until("a manager that is not locked", DEFAULT_TIMEOUT, || {
         node.restart_agent()?;
         ensure!(local_state(node)? == "active");
         Ok(Some(()))
     })?;
-    swarm::wait_for_nodes(node, 2, PATIENCE)?;
+    swarm::wait_for_nodes(node, 2, DEFAULT_TIMEOUT)?;
     Ok(())
 }
 
@@ -133,12 +133,12 @@ fn goes_on_alone(one: &Node, two: &Node) -> Result<()> {
     ensure!(error.contains("the swarm works"), "{error}");
     two.kill()?;
     let text = "The swarm does not have a leader. It's possible that too few managers are online.";
-    until("the lost quorum", PATIENCE, || {
+    until("the lost quorum", DEFAULT_TIMEOUT, || {
         let error = one.docker(&["service", "ls"])?.refused()?;
         ensure!(error.contains(text), "{error}");
         Ok(Some(()))
     })?;
-    swarm::wait_for_finding(one, "leader", PATIENCE)?;
+    swarm::wait_for_finding(one, "leader", DEFAULT_TIMEOUT)?;
     let error = one
         .docker(&["service", "create", "--detach", "skep-test"])?
         .refused()?;
@@ -152,21 +152,21 @@ fn goes_on_alone(one: &Node, two: &Node) -> Result<()> {
         "--advertise-addr",
         &one.address().to_string(),
     ])?;
-    swarm::wait_for_replicas(one, "web", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(one, "web", "1/1", DEFAULT_TIMEOUT)?;
     let rows = swarm::nodes(one)?;
     let managers = rows.iter().filter(|[_, _, role]| !role.is_empty()).count();
     ensure!(managers == 1, "{rows:?}");
     // The other one comes back as a worker of this swarm.
     two.revive()?;
-    swarm::wait_for_nodes(one, 2, PATIENCE)?;
-    until("a worker", PATIENCE, || {
+    swarm::wait_for_nodes(one, 2, DEFAULT_TIMEOUT)?;
+    until("a worker", DEFAULT_TIMEOUT, || {
         let error = two.docker(&["node", "ls"])?.refused()?;
         ensure!(error.contains("Worker nodes can't be used"), "{error}");
         Ok(Some(()))
     })?;
     // A manager that leaves is shown as having left.
     one.docker_ok(&["node", "promote", two.name()])?;
-    until("two managers", PATIENCE, || {
+    until("two managers", DEFAULT_TIMEOUT, || {
         let rows = swarm::nodes(two)?;
         let managers = rows.iter().filter(|[_, _, role]| !role.is_empty()).count();
         ensure!(managers == 2, "{rows:?}");
@@ -174,11 +174,15 @@ fn goes_on_alone(one: &Node, two: &Node) -> Result<()> {
     })?;
     leaves_while_nobody_leads(one, two)?;
     let row = [two.name(), "Down", "Unreachable"].map(ToString::to_string);
-    until("the one that left as down and unreachable", PATIENCE, || {
-        let rows = swarm::nodes(one)?;
-        ensure!(rows.contains(&row), "{rows:?}");
-        Ok(Some(()))
-    })?;
+    until(
+        "the one that left as down and unreachable",
+        DEFAULT_TIMEOUT,
+        || {
+            let rows = swarm::nodes(one)?;
+            ensure!(rows.contains(&row), "{rows:?}");
+            Ok(Some(()))
+        },
+    )?;
     one.docker_ok(&["node", "rm", two.name()])?;
     ensure!(swarm::nodes(one)?.len() == 1);
     Ok(())
@@ -188,7 +192,7 @@ fn goes_on_alone(one: &Node, two: &Node) -> Result<()> {
 fn leaves_while_nobody_leads(one: &Node, two: &Node) -> Result<()> {
     one.stop_agent(Signal::SIGKILL)?;
     let says = |text: &str| {
-        until(text, PATIENCE, || {
+        until(text, DEFAULT_TIMEOUT, || {
             let error = two.docker_ok(&["info", "--format", "{{.Swarm.Error}}"])?;
             ensure!(error.contains(text), "{error}");
             Ok(Some(()))
@@ -212,25 +216,25 @@ fn goes_back_to_what_it_had(one: &Node, two: &Node) -> Result<()> {
     let token = one.docker_ok(&["swarm", "join-token", "--quiet", "manager"])?;
     let address = format!("{}:2377", one.address());
     two.docker_ok(&["swarm", "join", "--token", token.trim(), &address])?;
-    swarm::wait_for_nodes(one, 2, PATIENCE)?;
+    swarm::wait_for_nodes(one, 2, DEFAULT_TIMEOUT)?;
     // The task may still be moving from the node that was removed.
-    swarm::wait_for_replicas(one, "web", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(one, "web", "1/1", DEFAULT_TIMEOUT)?;
     let force = ["swarm", "init", "--force-new-cluster"];
     one.kill()?;
     two.docker_ok(&force)?;
     one.revive()?;
     until(
         "what the manager had is kept while the swarm works",
-        PATIENCE,
+        DEFAULT_TIMEOUT,
         || {
             let error = one.docker(&force)?.refused()?;
             ensure!(error.contains("the swarm works"), "{error}");
             Ok(Some(()))
         },
     )?;
-    swarm::wait_for_finding(one, "kept-data", PATIENCE)?;
+    swarm::wait_for_finding(one, "kept-data", DEFAULT_TIMEOUT)?;
     two.docker_ok(&["swarm", "leave", "--force"])?;
-    until("the former manager is one again", PATIENCE, || {
+    until("the former manager is one again", DEFAULT_TIMEOUT, || {
         one.docker(&force)?.ok()?;
         Ok(Some(()))
     })?;
@@ -240,12 +244,12 @@ fn goes_back_to_what_it_had(one: &Node, two: &Node) -> Result<()> {
             .any(|[name, _, role]| name == one.name() && role == "Leader"),
         "{rows:?}"
     );
-    until("a session with the node's own manager", PATIENCE, || {
+    until("a session with the node's own manager", DEFAULT_TIMEOUT, || {
         let status: serde_json::Value = serde_json::from_str(&one.skep(&["status", "--output", "json"])?)?;
         let session = &status["swarm"]["session"];
         ensure!(session["manager"] == address, "{session}");
         Ok(Some(()))
     })?;
-    swarm::wait_for_replicas(one, "web", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(one, "web", "1/1", DEFAULT_TIMEOUT)?;
     Ok(())
 }

@@ -25,7 +25,7 @@ use anyhow::Result;
 use skep_tests::{Cluster, suite};
 
 /// The timeout for anything whose speed is not under test.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     // The layer `basics` sets this variable. These tests need only the tools of the demo.
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
             || Ok(()),
             &[life::TESTS, rescue::TESTS, passing::TESTS, &moves::full::tests()].concat(),
         );
-        let moves = suite::run_with_reset(moves::Site::build, moves::Site::mend, &moves::tests());
+        let moves = suite::run_with_reset(moves::Fixture::build, moves::Fixture::reset, &moves::tests());
         [lone.join().unwrap_or(ExitCode::FAILURE), others, moves]
     });
     suite::all([shared, lone, others, moves])

@@ -14,11 +14,11 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::{Node, suite};
 
-pub use self::site::Site;
+pub use self::site::Fixture;
 use self::site::{Move, Step};
 
 /// The last test leaves a node off.
-pub fn tests() -> [suite::Test<Site>; 5] {
+pub fn tests() -> [suite::Test<Fixture>; 5] {
     [
         ("backups_restore_databases", backups::in_a_folder),
         ("copies_go_back_and_take_over", replication::replication),
@@ -53,18 +53,18 @@ const IN_CI: [Case; 2] = [
     (Role::Target, Kill::Node, Step::Sending),
 ];
 
-fn plain(site: &Site) -> Result<()> {
-    let (source, target) = site.source_and_target()?;
+fn plain(fixture: &Fixture) -> Result<()> {
+    let (source, target) = fixture.source_and_target()?;
     source.skep(&["volume", "move", "postgres", "--to", target.name(), "--yes"])?;
-    site.check_service(target)?;
-    let done = site.wait_for("the end of the move", |of| of.is_finished)?;
+    fixture.check_service(target)?;
+    let done = fixture.wait_for("the end of the move", |of| of.is_finished)?;
     ensure!(done.kept.len() == site::DATABASES.len(), "{done:?}");
-    site.check_leftovers(target)
+    fixture.check_leftovers(target)
 }
 
-fn full_disk(site: &Site) -> Result<()> {
+fn full_disk(fixture: &Fixture) -> Result<()> {
     const DISK: &str = "/var/lib/docker/volumes";
-    let (source, target) = site.source_and_target()?;
+    let (source, target) = fixture.source_and_target()?;
     let sh = |script: &str| target.exec(&["sh", "-ec", script])?.ok();
     sh(&format!(
         "mkdir /run/disk; mount -t tmpfs -o size=200m tmpfs /run/disk; cp -a {DISK}/. /run/disk
@@ -76,34 +76,34 @@ fn full_disk(site: &Site) -> Result<()> {
         ensure!(refusal.contains("has no room"), "{refusal}");
 
         sh(&format!("mount -o remount,size=1g {DISK}"))?;
-        site.begin(target, Step::Copying)?;
+        fixture.begin(target, Step::Copying)?;
         sh(&format!("mount -o remount,size=200m {DISK}"))?;
-        site.release(target)?;
-        let done = site.wait_for("the end of the move", |of| of.is_finished)?;
+        fixture.release(target)?;
+        let done = fixture.wait_for("the end of the move", |of| of.is_finished)?;
         ensure!(
             done.phase == "failed" && done.error.contains("disk is full"),
             "{done:?}"
         );
-        site.check_service(source)?;
-        site.check_leftovers(source)
+        fixture.check_service(source)?;
+        fixture.check_leftovers(source)
     })();
     sh(&format!("umount --lazy {DISK}"))?;
     result
 }
 
-fn kills(site: &Site) -> Result<()> {
+fn kills(fixture: &Fixture) -> Result<()> {
     let cases = chosen_cases();
     ensure!(!cases.is_empty(), "SKEP_MOVE_FAULTS selects no case");
     let mut failed = Vec::new();
     for (number, case) in cases.iter().enumerate() {
         // The last case leaves its node off, because the cluster is not needed any more.
         let comes_back = cases != IN_CI || number + 1 < cases.len();
-        match kill_during_move(site, *case, comes_back) {
+        match kill_during_move(fixture, *case, comes_back) {
             Ok(done) => println!("    {}: {} {}", name(*case), done.phase, done.error),
             Err(error) => {
                 println!("    {}: FAILED: {error:#}", name(*case));
                 failed.push(format!("{}: {error:#}", name(*case)));
-                site.mend().with_context(|| failed.join("\n"))?;
+                fixture.reset().with_context(|| failed.join("\n"))?;
             }
         }
     }
@@ -133,27 +133,27 @@ fn chosen_cases() -> Vec<Case> {
     cases
 }
 
-fn kill_during_move(site: &Site, (role, kill, step): Case, comes_back: bool) -> Result<Move> {
+fn kill_during_move(fixture: &Fixture, (role, kill, step): Case, comes_back: bool) -> Result<Move> {
     if role == Role::Leader {
-        site.part_leader_from_data()?;
+        fixture.separate_leader_from_data()?;
     }
-    let (source, target) = site.source_and_target()?;
+    let (source, target) = fixture.source_and_target()?;
     let victim: &Node = match role {
         Role::Source => source,
         Role::Target => target,
-        Role::Leader => site.leader()?,
+        Role::Leader => fixture.leader()?,
     };
-    site.begin(target, step)?;
+    fixture.begin(target, step)?;
     match kill {
         Kill::Agent => victim.stop_agent(Signal::SIGKILL)?,
         Kill::Node => victim.kill()?,
     }
-    site.release(target)?;
+    fixture.release(target)?;
     if kill == Kill::Agent {
         victim.start_agent()?;
     }
 
-    let decided = site.wait_for("a decision", Move::is_decided)?;
+    let decided = fixture.wait_for("a decision", Move::is_decided)?;
     let is_down = decided.error.contains(&format!("{} is down", victim.name()));
     if kill == Kill::Node && role != Role::Leader && step != Step::Moved {
         ensure!(decided.phase == "failed" && is_down, "{decided:?}");
@@ -167,15 +167,17 @@ fn kill_during_move(site: &Site, (role, kill, step): Case, comes_back: bool) -> 
     let home = if decided.phase == "moved" { target } else { source };
     if kill == Kill::Node {
         if home.is_alive() {
-            site.check_service(home).context("while the killed node is off")?;
+            fixture
+                .check_service(home)
+                .context("while the killed node is off")?;
         }
         if !comes_back {
             return Ok(decided);
         }
         victim.start()?;
     }
-    site.wait_for("the end of the move", |of| of.is_finished)?;
-    site.check_service(home)?;
-    site.check_leftovers(home)?;
+    fixture.wait_for("the end of the move", |of| of.is_finished)?;
+    fixture.check_service(home)?;
+    fixture.check_leftovers(home)?;
     Ok(decided)
 }

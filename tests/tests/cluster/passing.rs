@@ -6,47 +6,47 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use skep_tests::client::{Load, count_by_host, replies};
+use skep_tests::client::{Background, count_by_host, replies};
 use skep_tests::cluster::agent_binary;
 use skep_tests::suite::Test;
-use skep_tests::{Cluster, Node, Output, Seen, SessionKind, swarm, until};
+use skep_tests::{Cluster, Node, Output, ServerInfo, SessionKind, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<()>] = &[("hosts_pass_ports_on", hosts_pass_ports_on)];
 
 /// Moves from Docker Swarm to Skep during the test. Both swarms publish it from the start.
-const MOVING: u16 = 8080;
+const MIGRATING_PORT: u16 = 8080;
 /// Ports in host mode, one in each swarm.
-const OF_DOCKER: u16 = 8081;
-const OF_SKEP: u16 = 8082;
+const DOCKER_PORT: u16 = 8081;
+const SKEP_PORT: u16 = 8082;
 /// A second address of the client, which no rule allows.
-const STRANGER: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 249);
+const BLOCKED_CLIENT: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 249);
 const SERVICE: &str = "docker service create --quiet --detach --no-resolve-image --mode global --hostname 'old-{{.Node.Hostname}}' \
     --stop-grace-period 0s";
 
-struct Stage {
+struct Fixture {
     /// The agents of the hosts in Swarm mode, which end before the cluster.
-    agents: Vec<Load>,
+    agents: Vec<Background>,
     cluster: Cluster,
 }
 
 fn hosts_pass_ports_on(_: &()) -> Result<()> {
-    let mut stage = Stage::build()?;
-    stage.rules_become_a_list().context("DOCKER-USER")?;
-    stage
+    let mut fixture = Fixture::build()?;
+    fixture.rules_become_a_list().context("DOCKER-USER")?;
+    fixture
         .docker_answers_through_skep()
         .context("from Skep to Docker Swarm")?;
-    stage.a_dead_host_is_skipped().context("a dead host")?;
-    stage.the_port_moves().context("the change of sides")?;
-    stage
+    fixture.a_dead_host_is_skipped().context("a dead host")?;
+    fixture.the_port_moves().context("the change of sides")?;
+    fixture
         .skep_answers_through_docker()
         .context("from Docker Swarm to Skep")?;
-    stage
+    fixture
         .strangers_stay_out()
         .context("a client that is not allowed")?;
-    stage.rules_come_back().context("after a loss of all rules")?;
-    stage.nothing_is_left().context("the end")
+    fixture.rules_come_back().context("after a loss of all rules")?;
+    fixture.nothing_is_left().context("the end")
 }
 
 /// In these scripts, `docker` reaches the node's Engine.
@@ -60,7 +60,7 @@ fn publish(port: u16, mode: &str) -> Vec<String> {
 }
 
 /// The harness would wait for the API, which an agent in forwarding-only mode does not serve.
-fn start_agent(node: &Node) -> Result<Load> {
+fn start_agent(node: &Node) -> Result<Background> {
     let (skep, log) = (agent_binary()?, node.log("agent"));
     let script = format!("exec {} agent >>{} 2>&1", skep.display(), log.display());
     node.start_program(&["sh", "-c", &script])
@@ -68,16 +68,19 @@ fn start_agent(node: &Node) -> Result<Load> {
 
 /// Sends a request as `skep migrate run` does, and returns the response.
 fn order(node: &Node, order: &Value) -> Result<Value> {
-    let said = sh(
+    let output = sh(
         node,
         &format!("echo '{order}' | {} migrate serve", agent_binary()?.display()),
     )?;
-    let (_, answer) = said.split_once(": ").with_context(|| said.clone())?;
+    let (_, answer) = output.split_once(": ").with_context(|| output.clone())?;
     serde_json::from_str::<Result<Value, String>>(answer)?.map_err(anyhow::Error::msg)
 }
 
-fn seen(output: &Output) -> Result<Seen> {
-    replies(output)?.first().context("no request was made")?.seen()
+fn server_info(output: &Output) -> Result<ServerInfo> {
+    replies(output)?
+        .first()
+        .context("no request was made")?
+        .server_info()
 }
 
 /// The commands of the test client for one TCP request and one datagram.
@@ -88,13 +91,13 @@ fn requests(address: Ipv4Addr, port: u16) -> [[String; 2]; 2] {
     ]
 }
 
-impl Stage {
-    fn build() -> Result<Stage> {
+impl Fixture {
+    fn build() -> Result<Fixture> {
         let cluster = Cluster::builder("passing").nodes(3).build()?;
         let [one, two, three] = [1, 2, 3].map(|number| cluster.node(number));
         let client = cluster.client.address();
         one.docker_ok(&["swarm", "init", "--advertise-addr", &one.address().to_string()])?;
-        let mut options = [publish(MOVING, "ingress"), publish(OF_SKEP, "host")].concat();
+        let mut options = [publish(MIGRATING_PORT, "ingress"), publish(SKEP_PORT, "host")].concat();
         options.extend([
             "--hostname=new".to_string(),
             format!("--label=skep.ingress.allow={client}"),
@@ -127,15 +130,15 @@ impl Stage {
             &format!("docker swarm join --token {token} {}", two.address()),
         )?;
         // Docker binds only one published port for each port of a task.
-        for (name, port) in [("old", MOVING), ("other", OF_DOCKER)] {
+        for (name, port) in [("old", MIGRATING_PORT), ("other", DOCKER_PORT)] {
             let ports = publish(port, "host").join(" ");
             sh(two, &format!("{SERVICE} --name {name} {ports} skep-test"))?;
         }
         let agents = vec![start_agent(two)?, start_agent(three)?];
-        let stage = Stage { agents, cluster };
+        let stage = Fixture { agents, cluster };
         for number in [2, 3] {
-            stage.wait_for(number, MOVING, "old-", client)?;
-            stage.wait_for(number, OF_DOCKER, "old-", client)?;
+            stage.wait_for(number, MIGRATING_PORT, "old-", client)?;
+            stage.wait_for(number, DOCKER_PORT, "old-", client)?;
         }
         Ok(stage)
     }
@@ -153,9 +156,13 @@ impl Stage {
             format!("{}/32", self.cluster.client.address()),
         );
         let mut ports = Vec::new();
-        for (number, to) in [(MOVING, serving), (OF_DOCKER, &[2, 3][..]), (OF_SKEP, &[1][..])] {
+        for (number, to) in [
+            (MIGRATING_PORT, serving),
+            (DOCKER_PORT, &[2, 3][..]),
+            (SKEP_PORT, &[1][..]),
+        ] {
             ports.extend(["tcp", "udp"].map(|protocol| {
-                json!({"protocol": protocol, "number": number, "from": hosts, "to": addresses(to), "allowed": [allowed], "needs_address": number != MOVING})
+                json!({"protocol": protocol, "number": number, "from": hosts, "to": addresses(to), "allowed": [allowed], "needs_address": number != MIGRATING_PORT})
             }));
         }
         let mut warnings = Vec::new();
@@ -171,15 +178,16 @@ impl Stage {
     /// Waits until the client's requests to a port of the node reach a task whose host name begins with `task`, and that task sees
     /// `source`. Returns the host name.
     fn wait_for(&self, number: usize, port: u16, task: &str, source: Ipv4Addr) -> Result<String> {
-        let (name, _) = until(&format!("port {port} of node {number}"), PATIENCE, || {
+        let (name, _) = until(&format!("port {port} of node {number}"), DEFAULT_TIMEOUT, || {
             let mut name = String::new();
             for [kind, to] in requests(self.address(number), port) {
-                let seen = seen(
-                    &self
-                        .cluster
-                        .client
-                        .testbox(&[&kind, &to, "--timeout-ms", "1000"])?,
-                )?;
+                let seen =
+                    server_info(
+                        &self
+                            .cluster
+                            .client
+                            .testbox(&[&kind, &to, "--timeout-ms", "1000"])?,
+                    )?;
                 ensure!(
                     seen.hostname.starts_with(task) && seen.client == source.to_string(),
                     "{kind}: {seen:?}"
@@ -195,7 +203,7 @@ impl Stage {
     fn answers_own_processes(&self, number: usize, port: u16, task: &str) -> Result<()> {
         let addresses = [Ipv4Addr::LOCALHOST, self.address(number)];
         for [kind, to] in addresses.into_iter().flat_map(|address| requests(address, port)) {
-            let seen = seen(&self.cluster.node(number).testbox(&[&kind, &to])?)
+            let seen = server_info(&self.cluster.node(number).testbox(&[&kind, &to])?)
                 .with_context(|| format!("{kind} {to}"))?;
             ensure!(seen.hostname.starts_with(task), "{kind} {to}: {seen:?}");
         }
@@ -215,14 +223,14 @@ impl Stage {
     /// The rules in `DOCKER-USER` do not allow the first node's address.
     fn docker_answers_through_skep(&self) -> Result<()> {
         self.set(&[2, 3, 1], &[2, 3])?;
-        self.wait_for(1, MOVING, "old-", self.address(1))?;
-        self.wait_for(1, OF_DOCKER, "old-", self.cluster.client.address())?;
-        self.answers_own_processes(1, MOVING, "old-")?;
-        self.answers_own_processes(1, OF_DOCKER, "old-")
+        self.wait_for(1, MIGRATING_PORT, "old-", self.address(1))?;
+        self.wait_for(1, DOCKER_PORT, "old-", self.cluster.client.address())?;
+        self.answers_own_processes(1, MIGRATING_PORT, "old-")?;
+        self.answers_own_processes(1, DOCKER_PORT, "old-")
     }
 
     fn a_dead_host_is_skipped(&self) -> Result<()> {
-        let task = self.wait_for(1, MOVING, "old-", self.address(1))?;
+        let task = self.wait_for(1, MIGRATING_PORT, "old-", self.address(1))?;
         let (dead, other) = if task.ends_with('2') {
             (2, "old-node3")
         } else {
@@ -231,9 +239,9 @@ impl Stage {
         // Only the first node misses the host, so Docker Swarm keeps its tasks.
         let rule = format!("PREROUTING -t raw -s {} -j DROP", self.address(1));
         sh(self.cluster.node(dead), &format!("iptables -I {rule}"))?;
-        self.wait_for(1, MOVING, other, self.address(1))?;
+        self.wait_for(1, MIGRATING_PORT, other, self.address(1))?;
         sh(self.cluster.node(dead), &format!("iptables -D {rule}"))?;
-        self.wait_for(1, MOVING, &task, self.address(1)).map(drop)
+        self.wait_for(1, MIGRATING_PORT, &task, self.address(1)).map(drop)
     }
 
     fn the_port_moves(&self) -> Result<()> {
@@ -245,17 +253,17 @@ impl Stage {
             (2, SessionKind::Echo),
             (2, SessionKind::Udp),
         ] {
-            let address = format!("{}:{MOVING}", self.address(number));
-            sessions.push(client.start_sessions(&address, kind, 1, PATIENCE * 10, pause)?);
+            let address = format!("{}:{MIGRATING_PORT}", self.address(number));
+            sessions.push(client.start_sessions(&address, kind, 1, DEFAULT_TIMEOUT * 10, pause)?);
         }
-        let url = |number: usize| format!("http://{}:{MOVING}/", self.address(number));
-        let loads = [1, 2, 3].map(|number| client.start_get(&url(number), 100_000, pause, PATIENCE));
+        let url = |number: usize| format!("http://{}:{MIGRATING_PORT}/", self.address(number));
+        let loads = [1, 2, 3].map(|number| client.start_get(&url(number), 100_000, pause, DEFAULT_TIMEOUT));
         self.set(&[2, 3], &[1])?;
-        self.wait_for(1, MOVING, "old-", self.address(1))?;
-        let through_second = seen(&client.testbox(&["get", &url(2)])?)?;
+        self.wait_for(1, MIGRATING_PORT, "old-", self.address(1))?;
+        let through_second = server_info(&client.testbox(&["get", &url(2)])?)?;
         ensure!(through_second.hostname == "new", "{through_second:?}");
         self.set(&[1], &[1])?;
-        self.wait_for(1, MOVING, "new", client.address())?;
+        self.wait_for(1, MIGRATING_PORT, "new", client.address())?;
         for load in loads {
             count_by_host(&load?.stop()?).context("requests during the change")?;
         }
@@ -270,24 +278,31 @@ impl Stage {
 
     /// The service's allow list does not have the second node's address.
     fn skep_answers_through_docker(&self) -> Result<()> {
-        self.wait_for(2, MOVING, "new", self.address(2))?;
-        self.wait_for(2, OF_SKEP, "new", self.cluster.client.address())?;
-        self.answers_own_processes(2, MOVING, "new")
+        self.wait_for(2, MIGRATING_PORT, "new", self.address(2))?;
+        self.wait_for(2, SKEP_PORT, "new", self.cluster.client.address())?;
+        self.answers_own_processes(2, MIGRATING_PORT, "new")
     }
 
     fn strangers_stay_out(&self) -> Result<()> {
         let client = &self.cluster.client;
         client
-            .exec(&["ip", "address", "add", &format!("{STRANGER}/24"), "dev", "eth0"])?
+            .exec(&[
+                "ip",
+                "address",
+                "add",
+                &format!("{BLOCKED_CLIENT}/24"),
+                "dev",
+                "eth0",
+            ])?
             .ok()?;
         let route = |verb: &str, number: usize| {
             let command = format!(
-                "ip route {verb} {}/32 dev eth0 src {STRANGER}",
+                "ip route {verb} {}/32 dev eth0 src {BLOCKED_CLIENT}",
                 self.address(number)
             );
             client.exec(&["sh", "-c", &command])?.ok()
         };
-        for (number, port) in [(1, OF_DOCKER), (2, MOVING)] {
+        for (number, port) in [(1, DOCKER_PORT), (2, MIGRATING_PORT)] {
             route("add", number)?;
             for [kind, to] in requests(self.address(number), port) {
                 let replies = replies(&client.testbox(&[&kind, &to, "--timeout-ms", "300"])?)?;
@@ -308,13 +323,13 @@ impl Stage {
         )?;
         node.filter_sources(true)?;
         self.agents.push(start_agent(node)?);
-        self.wait_for(2, MOVING, "new", self.address(2))?;
+        self.wait_for(2, MIGRATING_PORT, "new", self.address(2))?;
         let warnings = Value::from(self.set(&[2], &[1])?).to_string();
         ensure!(warnings.contains("port 8082/tcp is not passed on"), "{warnings}");
         let replies = self
             .cluster
             .client
-            .get(&format!("http://{}:{OF_SKEP}/", self.address(2)), 1)?;
+            .get(&format!("http://{}:{SKEP_PORT}/", self.address(2)), 1)?;
         ensure!(replies[0].error == "refused", "{replies:?}");
         node.filter_sources(false)
     }
@@ -323,11 +338,11 @@ impl Stage {
     fn nothing_is_left(&mut self) -> Result<()> {
         drop(self.agents.pop());
         let three = self.cluster.node(3);
-        until("the small mode", PATIENCE, || {
+        until("the small mode", DEFAULT_TIMEOUT, || {
             Ok((!three.docker(&["info"])?.success()).then_some(()))
         })?;
         sh(three, "docker swarm leave")?;
-        until("the full agent", PATIENCE, || {
+        until("the full agent", DEFAULT_TIMEOUT, || {
             Ok(three.docker(&["info"])?.success().then_some(()))
         })?;
         self.agents.clear();

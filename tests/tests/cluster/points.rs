@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, client, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const BEFORE: &[Test<Cluster>] = &[
     ("a_swarm_of_three_managers_forms", a_swarm_of_three_managers_forms),
@@ -110,7 +110,7 @@ fn every_node_serves_the_published_port(cluster: &Cluster) -> Result<()> {
             let mut hosts = BTreeSet::new();
             for reply in &replies {
                 let seen = reply
-                    .seen()
+                    .server_info()
                     .with_context(|| format!("{} {}", arguments[0], node.name()))?;
                 ensure!(
                     seen.client == cluster.client.address().to_string(),
@@ -138,7 +138,7 @@ fn the_node_itself_reaches_the_published_port(cluster: &Cluster) -> Result<()> {
                 let what = || format!("{} {host}:8080 on {}", arguments[0], node.name());
                 let replies = client::replies(&node.testbox(&arguments)?)?;
                 client::count_by_host(&replies).with_context(what)?;
-                let seen = replies[0].seen().with_context(what)?;
+                let seen = replies[0].server_info().with_context(what)?;
                 ensure!(
                     seen.client == node.address().to_string(),
                     "{}: the server saw {}",
@@ -189,7 +189,7 @@ fn the_vip_reaches_all_tasks_from_every_node(cluster: &Cluster) -> Result<()> {
             .iter()
             .find(|task| task.node == number)
             .context("no task on the node")?;
-        ensure!(swarm::ask(node, &from.name, "http://web/", 120)? == expected);
+        ensure!(swarm::responding_hosts(node, &from.name, "http://web/", 120)? == expected);
         // ICMP echo of the VIP and of a task elsewhere.
         let elsewhere = swarm::resolve(node, &from.name, "tasks.web")?;
         let vip = swarm::resolve(node, &from.name, "web")?;
@@ -213,15 +213,15 @@ fn the_vip_reaches_all_tasks_from_every_node(cluster: &Cluster) -> Result<()> {
 fn scale_and_remove_leave_nothing(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     node.docker_ok(&["service", "scale", "web=2"])?;
-    swarm::wait_for_replicas(node, "web", "2/2", PATIENCE)?;
-    until("two containers", PATIENCE, || {
+    swarm::wait_for_replicas(node, "web", "2/2", DEFAULT_TIMEOUT)?;
+    until("two containers", DEFAULT_TIMEOUT, || {
         Ok((swarm::containers(cluster, "web")?.len() == 2).then_some(()))
     })?;
     let names = node.docker_ok(&["service", "ls", "--quiet"])?;
     for service in names.lines() {
         node.docker_ok(&["service", "rm", service])?;
     }
-    until("removal of all containers", PATIENCE, || {
+    until("removal of all containers", DEFAULT_TIMEOUT, || {
         for node in cluster.nodes.iter().filter(|node| node.is_alive()) {
             let left = node
                 .engine(&["ps", "-aq", "--filter", "label=com.docker.swarm.task"])?
@@ -230,7 +230,7 @@ fn scale_and_remove_leave_nothing(cluster: &Cluster) -> Result<()> {
         }
         Ok(Some(()))
     })?;
-    until("removal of the network", PATIENCE, || {
+    until("removal of the network", DEFAULT_TIMEOUT, || {
         node.docker_ok(&["network", "rm", "app"]).map(Some)
     })?;
     node.wait_until_all_applied()?;

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
     (
@@ -24,17 +24,17 @@ pub const TESTS: &[Test<Cluster>] = &[
     ),
 ];
 
-const CLOSED: &str = "table inet closed { chain input { type filter hook input priority 0;
+const CLOSED_PORT_RULES: &str = "table inet closed { chain input { type filter hook input priority 0;
     udp dport 4789 drop; udp dport 7946 ip saddr 192.168.50.1 drop; }; }";
 /// Simulates a network with a smaller MTU, whose routers report it only to TCP.
-const NARROW: &str = "table inet narrow { chain input { type filter hook input priority 0;
+const SMALL_MTU_RULES: &str = "table inet narrow { chain input { type filter hook input priority 0;
     udp dport 4789 meta length > 1400 drop; }; }";
 const ON_NODE3: &str = "--constraint=node.hostname==node3";
 
 /// Runs a cleanup script on drop, however the test ends.
-struct Undone<'a>(&'a Node, &'a str);
+struct Cleanup<'a>(&'a Node, &'a str);
 
-impl Drop for Undone<'_> {
+impl Drop for Cleanup<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.0.exec(&["sh", "-c", self.1]).and_then(|output| output.ok()) {
             println!("    {}: {}: {error:#}", self.0.name(), self.1);
@@ -51,7 +51,7 @@ fn message(cluster: &Cluster, node: &Node) -> Result<String> {
 /// Waits until the node's message in `docker node inspect` contains all `parts`, or is empty if `parts` is empty.
 fn wait_for_message(cluster: &Cluster, node: &Node, parts: &[&str]) -> Result<()> {
     let what = format!("{}: {}", node.name(), parts.join(", and "));
-    let (_, took) = until(&what, PATIENCE, || {
+    let (_, took) = until(&what, DEFAULT_TIMEOUT, || {
         let message = message(cluster, node)?;
         ensure!(parts.iter().all(|part| message.contains(part)), "{message:?}");
         ensure!(!parts.is_empty() || message.is_empty(), "{message:?}");
@@ -67,8 +67,8 @@ fn a_host_behind_a_closed_port_is_named_and_gets_no_tasks(cluster: &Cluster) -> 
         .node(1)
         .docker_ok(&["network", "create", "--driver", "overlay", "reach"])?;
     let before = swarm::create(cluster, "before", &[ON_NODE3, "--network=reach"], "1/1")?;
-    closed.exec(&["nft", CLOSED])?.ok()?;
-    let rules = Undone(closed, "nft delete table inet closed");
+    closed.exec(&["nft", CLOSED_PORT_RULES])?.ok()?;
+    let rules = Cleanup(closed, "nft delete table inet closed");
     let vxlan =
         "node3 (192.168.50.3) does not receive UDP 4789 from node1 (192.168.50.1) and node2 (192.168.50.2)";
     let probes = "node3 (192.168.50.3) does not receive UDP 7946 from node1 (192.168.50.1)";
@@ -82,7 +82,7 @@ fn a_host_behind_a_closed_port_is_named_and_gets_no_tasks(cluster: &Cluster) -> 
     // Each node reports the fault once, and blames no other node.
     for node in &cluster.nodes {
         // A manager takes the status from its own state, which may be behind that of the first node.
-        until("the fault in the status", PATIENCE, || {
+        until("the fault in the status", DEFAULT_TIMEOUT, || {
             let status = node.skep(&["status", "--all"])?;
             let told = |text: &str| status.matches(text).count() == 1;
             ensure!(told("receive UDP 4789") && told("receive UDP 7946"), "{status}");
@@ -101,8 +101,8 @@ fn a_host_behind_a_closed_port_is_named_and_gets_no_tasks(cluster: &Cluster) -> 
         "{tested}"
     );
     // The next fault appears once the first one is fixed.
-    closed.exec(&["nft", NARROW])?.ok()?;
-    let narrow = Undone(closed, "nft delete table inet narrow");
+    closed.exec(&["nft", SMALL_MTU_RULES])?.ok()?;
+    let narrow = Cleanup(closed, "nft delete table inet narrow");
     drop(rules);
     let large = "full-size packets from node1 (192.168.50.1) and node2 (192.168.50.2) do not arrive on node3";
     wait_for_message(cluster, closed, &[large])?;
@@ -110,7 +110,7 @@ fn a_host_behind_a_closed_port_is_named_and_gets_no_tasks(cluster: &Cluster) -> 
     for node in &cluster.nodes {
         wait_for_message(cluster, node, &[])?;
     }
-    swarm::wait_for_replicas(cluster.node(1), "there", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(cluster.node(1), "there", "1/1", DEFAULT_TIMEOUT)?;
     swarm::remove(cluster, &["before", "there", "elsewhere"])?;
     cluster.node(1).docker_ok(&["network", "rm", "reach"])?;
     Ok(())
@@ -137,7 +137,7 @@ fn is_avoided(cluster: &Cluster, before: &[swarm::TaskContainer]) -> Result<()> 
     cluster
         .node(1)
         .docker_ok(&[&there[..], &["--network=reach", "skep-test"]].concat())?;
-    until("the reason why a task waits", PATIENCE, || {
+    until("the reason why a task waits", DEFAULT_TIMEOUT, || {
         let format = "{{.CurrentState}} {{.Error}}";
         let rows =
             cluster
@@ -168,7 +168,7 @@ fn a_subnet_that_a_host_uses_for_itself_is_named(cluster: &Cluster) -> Result<()
     swarm::create(cluster, "twice", &[ON_NODE3, "--network=twice"], "1/1")?;
     let link = "ip link add lan type bridge && ip address add 10.77.0.1/25 dev lan && ip link set lan up";
     node.exec(&["sh", "-c", link])?.ok()?;
-    let link = Undone(node, "ip link delete lan");
+    let link = Cleanup(node, "ip link delete lan");
     let text = "own network 10.77.0.0/25 overlaps the swarm's network twice (10.77.0.0/24)";
     wait_for_message(cluster, node, &[text])?;
     let warnings = node.docker_ok(&["info", "--format", "{{json .Warnings}}"])?;
@@ -220,7 +220,7 @@ fn skep_test_network_tries_everything_and_leaves_nothing(cluster: &Cluster) -> R
         let row = output.lines().find(|line| line.trim_start().starts_with(node));
         ensure!(row.is_some_and(|row| row.matches("3/3").count() == 4), "{output}");
     }
-    until("removal of all that it made", PATIENCE, || {
+    until("removal of all that it made", DEFAULT_TIMEOUT, || {
         let now = inventory(cluster)?;
         ensure!(now == before, "{before:?} became {now:?}");
         Ok(Some(()))

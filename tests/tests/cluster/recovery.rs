@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::{Cluster, Node, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 use super::life::readdress;
 
 const SPARE: [Ipv4Addr; 2] = [Ipv4Addr::new(192, 168, 50, 35), Ipv4Addr::new(192, 168, 50, 36)];
@@ -47,20 +47,20 @@ fn sh(node: &Node, script: &str) -> Result<String> {
 /// Checks that the swarm knows the manager by `address`, and that all `tasks` of the service respond there and have their secret.
 fn serves_at(cluster: &Cluster, manager: &Node, address: Ipv4Addr, tasks: usize) -> Result<()> {
     let format = "{{.Status.State}} {{.Status.Addr}} {{.ManagerStatus.Addr}}";
-    until(&format!("the manager at {address}"), PATIENCE, || {
+    until(&format!("the manager at {address}"), DEFAULT_TIMEOUT, || {
         let shown = manager.docker_ok(&["node", "inspect", "--format", format, "self"])?;
         ensure!(shown == format!("ready {address} {address}:2377"), "{shown}");
         Ok(Some(()))
     })?;
     until(
         &format!("answers of {tasks} tasks at {address}"),
-        PATIENCE,
+        DEFAULT_TIMEOUT,
         || {
             let running = swarm::containers(cluster, "shop")?;
             ensure!(running.len() == tasks, "{running:?}");
             let answers = cluster.client.get(&format!("http://{address}:8126/"), 8)?;
             for task in running {
-                let mut seen = answers.iter().filter_map(|answer| answer.seen().ok());
+                let mut seen = answers.iter().filter_map(|answer| answer.server_info().ok());
                 ensure!(
                     seen.any(|seen| seen.hostname == task.hostname()),
                     "no answer of {task:?}"
@@ -75,7 +75,7 @@ fn serves_at(cluster: &Cluster, manager: &Node, address: Ipv4Addr, tasks: usize)
 }
 
 fn status_says(node: &Node, advice: &str) -> Result<()> {
-    until(&format!("the advice {advice}"), PATIENCE, || {
+    until(&format!("the advice {advice}"), DEFAULT_TIMEOUT, || {
         let status = node.skep(&["status", "--output", "json"])?;
         ensure!(status.contains(advice), "{status}");
         Ok(Some(()))
@@ -110,7 +110,7 @@ fn managers_that_all_moved_meet_again(cluster: &Cluster) -> Result<()> {
 
 fn a_backup_is_restored_at_another_address(cluster: &Cluster, folder: &Path) -> Result<()> {
     let (one, two) = (cluster.node(1), cluster.node(2));
-    swarm::demote(one, two, PATIENCE)?;
+    swarm::demote(one, two, DEFAULT_TIMEOUT)?;
     let (file, key_file) = (folder.join("swarm.backup"), folder.join("key"));
     let (file, key_file) = (text(&file)?, text(&key_file)?);
     let refused = |node: &Node, arguments: &[&str], reason: &str| {
@@ -142,7 +142,7 @@ fn a_backup_is_restored_at_another_address(cluster: &Cluster, folder: &Path) -> 
     readdress(one, LAST, SPARE[0])?;
     let said = one.skep(&restore)?;
     ensure!(said.contains(&format!("reconnect {}:2377", SPARE[0])), "{said}");
-    until("the worker finds the manager", PATIENCE, || {
+    until("the worker finds the manager", DEFAULT_TIMEOUT, || {
         let status: serde_json::Value = serde_json::from_str(&two.skep(&["status", "--output", "json"])?)?;
         let session = &status["swarm"]["session"];
         ensure!(session["manager"] == format!("{}:2377", SPARE[0]), "{session}");

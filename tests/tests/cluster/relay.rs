@@ -17,7 +17,7 @@ use skep_tests::runs::Process;
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, client, swarm};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[(
     "plain_docker_commands_reach_skep_and_without_it_the_engine",
@@ -54,7 +54,7 @@ fn tells_who_asks(cluster: &Cluster, node: &Node, socket: &Path) -> Result<()> {
     let mut docker = Command::new("docker");
     docker.arg("--host").arg(format!("unix://{}", socket.display()));
     docker.args(["exec", &task.name, "true"]).uid(USER);
-    command::run(docker.env("DOCKER_CONFIG", "/nonexistent"), PATIENCE)?.ok()?;
+    command::run(docker.env("DOCKER_CONFIG", "/nonexistent"), DEFAULT_TIMEOUT)?.ok()?;
     let until = (client::unix_ms() / 1000 + 1).to_string();
     let filters = ["--filter", "event=access", "--since", &since, "--until", &until];
     let events = node.docker_ok(&[&["events"], &filters[..]].concat())?;
@@ -69,7 +69,7 @@ fn with_and_without_the_agent(cluster: &Cluster, node: &Node, socket: &Path) -> 
     let docker = |arguments: &[&str]| -> Result<Output> {
         let mut docker = Command::new("docker");
         docker.arg("--host").arg(format!("unix://{}", socket.display()));
-        command::run(docker.args(arguments), PATIENCE)
+        command::run(docker.args(arguments), DEFAULT_TIMEOUT)
     };
     let services = docker(&["service", "ls", "--quiet"])?.ok()?;
     ensure!(
@@ -99,7 +99,7 @@ fn with_and_without_the_agent(cluster: &Cluster, node: &Node, socket: &Path) -> 
     };
     let result = stopped();
     node.start_agent()?;
-    swarm::wait_for_nodes(cluster.node(1), 3, PATIENCE)?;
+    swarm::wait_for_nodes(cluster.node(1), 3, DEFAULT_TIMEOUT)?;
     result?;
     ensure!(
         docker(&["service", "ls", "--quiet"])?.ok()? == services,

@@ -7,7 +7,7 @@ use skep_tests::cluster::agent_binary;
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<()>] = &[("a_docker_swarm_is_rescued", a_docker_swarm_is_rescued)];
 
@@ -23,7 +23,7 @@ fn sh(node: &Node, script: &str) -> Result<String> {
 }
 
 fn has_seen(node: &Node, expected: &str) -> Result<()> {
-    until("the secret in the volume", PATIENCE, || {
+    until("the secret in the volume", DEFAULT_TIMEOUT, || {
         let seen = sh(node, "cat /var/lib/docker/volumes/data/_data/seen")?;
         ensure!(seen == expected, "{seen:?}");
         Ok(Some(()))
@@ -70,10 +70,14 @@ fn old_swarm(cluster: &Cluster) -> Result<String> {
     sh(one, DATABASE)?;
     has_seen(two, "swordfish")?;
     sh(one, &format!("docker node update --label-add disk=big {second}"))?;
-    until("Docker's managers know that the task runs", PATIENCE, || {
-        let state = sh(one, "docker service ps --format '{{.CurrentState}}' db")?;
-        Ok(state.starts_with("Running").then_some(()))
-    })?;
+    until(
+        "Docker's managers know that the task runs",
+        DEFAULT_TIMEOUT,
+        || {
+            let state = sh(one, "docker service ps --format '{{.CurrentState}}' db")?;
+            Ok(state.starts_with("Running").then_some(()))
+        },
+    )?;
     sh(
         one,
         &format!("docker node update --availability active {}", one.name()),
@@ -145,7 +149,7 @@ fn a_docker_swarm_is_rescued(_: &()) -> Result<()> {
         "--with-unconfirmed",
         "--accept-loss=changes",
     ])?;
-    let status = until("the database waits for its volume", PATIENCE, || {
+    let status = until("the database waits for its volume", DEFAULT_TIMEOUT, || {
         let status = one.skep(&["migrate", "status"])?;
         ensure!(status.contains("no data of the task's local volumes"), "{status}");
         Ok(Some(status))
@@ -157,7 +161,7 @@ fn a_docker_swarm_is_rescued(_: &()) -> Result<()> {
     let line = format!("swarm join {}", line.context("no line to join with")?);
     let join: Vec<&str> = line.split(' ').collect();
     two.docker_ok(&join)?;
-    swarm::wait_for_nodes(one, 2, PATIENCE)?;
+    swarm::wait_for_nodes(one, 2, DEFAULT_TIMEOUT)?;
     has_seen(two, "swordfishswordfish")?;
     let now = one.docker_ok(&["node", "inspect", "--format", NODES, one.name(), two.name()])?;
     ensure!(now == nodes, "before:\n{nodes}\nnow:\n{now}");

@@ -12,7 +12,7 @@ use skep_tests::session::Sessions;
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, Session, SessionKind, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
     (
@@ -34,11 +34,11 @@ pub const TESTS: &[Test<Cluster>] = &[
 ];
 
 /// Even a brief outage causes a longer gap, because TCP waits 0.2 s, then 0.4 s, then 0.8 s. The data plane's own tests count lost packets. Here the machine is busy starting agents.
-const LONGEST_GAP_MS: u64 = 1000;
+const MAX_GAP_MS: u64 = 1000;
 /// The kernel stops an interface for some milliseconds to give it its first clsact qdisc.
-const LONGEST_GAP_OF_QDISC_MS: u64 = 2000;
+const MAX_QDISC_GAP_MS: u64 = 2000;
 /// Sessions go on for this long after the new agent has written its tables.
-const AFTERMATH: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// Opens sessions from the client to all tasks through node 1, and from a container on node 1 to the VIP.
 fn start(cluster: &Cluster, length: Duration) -> Result<Vec<Sessions>> {
@@ -47,7 +47,7 @@ fn start(cluster: &Cluster, length: Duration) -> Result<Vec<Sessions>> {
         .find(|task| task.node == 1)
         .context("no task on node1")?;
     // An earlier test may have restarted the agent a moment ago.
-    until("the DNS of node1", PATIENCE, || {
+    until("the DNS of node1", DEFAULT_TIMEOUT, || {
         swarm::resolve(cluster.node(1), &inside.name, "web").map(Some)
     })?;
     let address = format!("{}:8080", cluster.node(1).address());
@@ -75,12 +75,12 @@ fn start(cluster: &Cluster, length: Duration) -> Result<Vec<Sessions>> {
 
 /// Does `change` under sessions, which must all go on. Returns their longest gap in ms.
 fn under_sessions(cluster: &Cluster, what: &str, change: impl Fn() -> Result<()>) -> Result<u64> {
-    let sessions = start(cluster, 3 * PATIENCE)?;
+    let sessions = start(cluster, 3 * DEFAULT_TIMEOUT)?;
     sleep(Duration::from_secs(1));
     change()?;
-    swarm::wait_for_nodes(cluster.node(1), 3, PATIENCE)?;
-    swarm::wait_for_replicas(cluster.node(1), "web", "6/6", PATIENCE)?;
-    sleep(AFTERMATH);
+    swarm::wait_for_nodes(cluster.node(1), 3, DEFAULT_TIMEOUT)?;
+    swarm::wait_for_replicas(cluster.node(1), "web", "6/6", DEFAULT_TIMEOUT)?;
+    sleep(SETTLE_TIME);
     sessions.iter().try_for_each(Sessions::end)?;
     let mut all: Vec<Session> = Vec::new();
     for started in sessions {
@@ -135,7 +135,7 @@ fn has_short_gaps(limit_ms: u64, changes: impl FnOnce() -> Result<Vec<u64>>) -> 
 fn sessions_outlive_agents_that_are_restarted(cluster: &Cluster) -> Result<()> {
     // An agent that starts slowly looks like this, too: its probe port is open, and nothing answers there.
     let pause = || cluster.node(2).pause_agent(Duration::from_secs(2));
-    has_short_gaps(LONGEST_GAP_MS, || {
+    has_short_gaps(MAX_GAP_MS, || {
         Ok(vec![
             under_sessions(cluster, "node2 paused", pause)?,
             under_sessions(cluster, "node1 restarted", || cluster.node(1).restart_agent())?,
@@ -153,7 +153,7 @@ fn sessions_outlive_agents_that_are_killed_and_stay_away(cluster: &Cluster) -> R
             node.start_agent()
         })
     };
-    has_short_gaps(LONGEST_GAP_MS, || cluster.nodes[..2].iter().map(kill).collect())
+    has_short_gaps(MAX_GAP_MS, || cluster.nodes[..2].iter().map(kill).collect())
 }
 
 fn the_only_task_gets_connections_while_its_agent_is_away(cluster: &Cluster) -> Result<()> {
@@ -171,7 +171,7 @@ fn the_only_task_gets_connections_while_its_agent_is_away(cluster: &Cluster) -> 
     let inside = tasks.iter().find(|task| task.node == 1);
     let inside = &inside.context("no task on node1")?.name;
     let url = format!("http://{}:8097/", entry.address());
-    until("the task answers", PATIENCE, || {
+    until("the task answers", DEFAULT_TIMEOUT, || {
         Ok(cluster
             .client
             .get(&url, 1)?
@@ -182,16 +182,16 @@ fn the_only_task_gets_connections_while_its_agent_is_away(cluster: &Cluster) -> 
     let (pause, timeout) = (Duration::from_millis(20), Duration::from_secs(5));
     let outside = cluster.client.start_get(&url, 100_000, pause, timeout)?;
     away.stop_agent(Signal::SIGTERM)?;
-    let asked = until("node2 is avoided", PATIENCE, || {
+    let asked = until("node2 is avoided", DEFAULT_TIMEOUT, || {
         Ok((swarm::resolve(entry, inside, "tasks.web")?.len() < tasks.len()).then_some(()))
     })
-    .and_then(|_| swarm::ask(entry, inside, "http://only/", 5))
-    .and_then(|_| swarm::ask(entry, inside, "http://tasks.only/", 5));
+    .and_then(|_| swarm::responding_hosts(entry, inside, "http://only/", 5))
+    .and_then(|_| swarm::responding_hosts(entry, inside, "http://tasks.only/", 5));
     away.start_agent()?;
-    swarm::wait_for_nodes(entry, 3, PATIENCE)?;
+    swarm::wait_for_nodes(entry, 3, DEFAULT_TIMEOUT)?;
     let replies = outside.stop()?;
     swarm::remove(cluster, &["only"])?;
-    swarm::wait_for_replicas(entry, "web", "6/6", PATIENCE)?;
+    swarm::wait_for_replicas(entry, "web", "6/6", DEFAULT_TIMEOUT)?;
     let failed: Vec<_> = replies.iter().filter(|reply| !reply.ok).collect();
     ensure!(
         failed.is_empty(),
@@ -221,5 +221,5 @@ fn sessions_outlive_a_change_to_clsact_and_back(cluster: &Cluster) -> Result<()>
         Ok(gap)
     };
     let all: [&[&str]; 3] = [&["--attach", "clsact"], &["--attach", "auto"], &[]];
-    has_short_gaps(LONGEST_GAP_OF_QDISC_MS, || all.into_iter().map(restart).collect())
+    has_short_gaps(MAX_QDISC_GAP_MS, || all.into_iter().map(restart).collect())
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, client, network, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cluster>] = &[
     (
@@ -36,7 +36,7 @@ pub const TESTS: &[Test<Cluster>] = &[
 ];
 
 /// The CLI watches a service for this long after the service has converged. `points.rs` tests the default of 5 s.
-const BRIEFLY: &str = "--update-monitor=1s";
+const SHORT_MONITOR: &str = "--update-monitor=1s";
 
 fn an_attachable_network_takes_plain_containers(cluster: &Cluster) -> Result<()> {
     let first = cluster.node(1);
@@ -44,7 +44,7 @@ fn an_attachable_network_takes_plain_containers(cluster: &Cluster) -> Result<()>
     first.docker_ok(&[
         "service",
         "create",
-        BRIEFLY,
+        SHORT_MONITOR,
         "--name",
         "api",
         "--network",
@@ -55,7 +55,7 @@ fn an_attachable_network_takes_plain_containers(cluster: &Cluster) -> Result<()>
     for node in &cluster.nodes {
         let name = format!("tool-{}", node.name());
         node.docker_ok(&["run", "-d", "--name", &name, "--network", "tools", "skep-test"])?;
-        ensure!(swarm::ask(node, &name, "http://api/", 3)?.len() == 1);
+        ensure!(swarm::responding_hosts(node, &name, "http://api/", 3)?.len() == 1);
         let shown = node.docker_ok(&[
             "network",
             "inspect",
@@ -67,7 +67,7 @@ fn an_attachable_network_takes_plain_containers(cluster: &Cluster) -> Result<()>
     }
     first.wait_until_all_applied()?;
     // Each container is reached by its name, from another node.
-    let answered = swarm::ask(cluster.node(2), "tool-node2", "http://tool-node3/", 3)?;
+    let answered = swarm::responding_hosts(cluster.node(2), "tool-node2", "http://tool-node3/", 3)?;
     let expected =
         cluster
             .node(3)
@@ -77,7 +77,7 @@ fn an_attachable_network_takes_plain_containers(cluster: &Cluster) -> Result<()>
         node.docker_ok(&["rm", "-f", &format!("tool-{}", node.name())])?;
     }
     first.docker_ok(&["service", "rm", "api"])?;
-    until("removal of the network", PATIENCE, || {
+    until("removal of the network", DEFAULT_TIMEOUT, || {
         first.docker_ok(&["network", "rm", "tools"]).map(Some)
     })?;
     Ok(())
@@ -89,7 +89,7 @@ fn networks_do_not_meet(cluster: &Cluster) -> Result<()> {
     node.docker_ok(&[
         "service",
         "create",
-        BRIEFLY,
+        SHORT_MONITOR,
         "--name",
         "stranger",
         "--network",
@@ -125,7 +125,7 @@ fn networks_do_not_meet(cluster: &Cluster) -> Result<()> {
         );
     }
     node.docker_ok(&["service", "rm", "stranger"])?;
-    until("removal of the network", PATIENCE, || {
+    until("removal of the network", DEFAULT_TIMEOUT, || {
         node.docker_ok(&["network", "rm", "other"]).map(Some)
     })?;
     Ok(())
@@ -148,7 +148,7 @@ fn a_network_that_is_made_again_at_once_is_a_new_one(cluster: &Cluster) -> Resul
         node.docker_ok(&[
             "service",
             "create",
-            BRIEFLY,
+            SHORT_MONITOR,
             "--name",
             &name,
             "--replicas",
@@ -160,7 +160,7 @@ fn a_network_that_is_made_again_at_once_is_a_new_one(cluster: &Cluster) -> Resul
         let errors = node.docker_ok(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", &name])?;
         ensure!(errors.trim().is_empty(), "round {round}: {errors}");
         node.docker_ok(&["service", "rm", &name])?;
-        until("removal of the network", PATIENCE, || {
+        until("removal of the network", DEFAULT_TIMEOUT, || {
             node.docker_ok(&["network", "rm", "again"]).map(Some)
         })?;
     }
@@ -173,13 +173,13 @@ fn containers_reach_the_outside_and_its_names(cluster: &Cluster) -> Result<()> {
         .client
         .start(&["names", &format!("www.example {outside}"), "--listen", &outside])?;
     let server = cluster.client.start(&["serve", "--port", "80"])?;
-    until("the start of both servers", PATIENCE, || {
+    until("the start of both servers", DEFAULT_TIMEOUT, || {
         cluster
             .client
             .testbox(&["resolve", "www.example", "--server", &outside])?
             .ok()?;
         cluster.client.get(&format!("http://{outside}/"), 1)?[0]
-            .seen()
+            .server_info()
             .map(Some)
     })?;
     let tasks = swarm::containers(cluster, "web")?;
@@ -190,7 +190,7 @@ fn containers_reach_the_outside_and_its_names(cluster: &Cluster) -> Result<()> {
             .context("no task on the node")?;
         let node = cluster.node(number);
         let output = node.docker(&["exec", &task.name, "skep-testbox", "get", "http://www.example/"])?;
-        let seen = client::replies(&output)?[0].seen()?;
+        let seen = client::replies(&output)?[0].server_info()?;
         ensure!(
             seen.client == node.address().to_string(),
             "masqueraded as {}",
@@ -232,7 +232,7 @@ fn a_vip_without_tasks_refuses_at_once(cluster: &Cluster) -> Result<()> {
     node.docker_ok(&[
         "service",
         "create",
-        BRIEFLY,
+        SHORT_MONITOR,
         "--name",
         "empty",
         "--network",
@@ -244,7 +244,7 @@ fn a_vip_without_tasks_refuses_at_once(cluster: &Cluster) -> Result<()> {
         "skep-test",
     ])?;
     node.docker_ok(&["service", "scale", "empty=0"])?;
-    until("no task", PATIENCE, || {
+    until("no task", DEFAULT_TIMEOUT, || {
         Ok(swarm::containers(cluster, "empty")?.is_empty().then_some(()))
     })?;
     let task = swarm::containers(cluster, "web")?
@@ -253,7 +253,7 @@ fn a_vip_without_tasks_refuses_at_once(cluster: &Cluster) -> Result<()> {
         .context("web has no task")?;
     let get = ["exec", &task.name, "skep-testbox", "get", "http://empty/"];
     // The time of one request may include a pause of the client.
-    until("refusals at once", PATIENCE, || {
+    until("refusals at once", DEFAULT_TIMEOUT, || {
         let inside = client::replies(&cluster.node(task.node).docker(&get)?)?;
         let outside = cluster
             .client
@@ -275,7 +275,7 @@ fn an_update_replaces_every_task(cluster: &Cluster) -> Result<()> {
     node.docker_ok(&[
         "service",
         "create",
-        BRIEFLY,
+        SHORT_MONITOR,
         "--name",
         "app2",
         "--network",
@@ -304,7 +304,7 @@ fn an_update_replaces_every_task(cluster: &Cluster) -> Result<()> {
             "get",
             "http://127.0.0.1/",
         ])?;
-        ensure!(client::replies(&output)?[0].seen()?.task == "new");
+        ensure!(client::replies(&output)?[0].server_info()?.task == "new");
     }
     node.docker_ok(&["service", "rm", "app2"])?;
     Ok(())

@@ -10,7 +10,7 @@ use skep_tests::{Cluster, Node, client, http, swarm};
 use crate::services::{API, INGRESS_ADDRESS, PORT, Services, WEB};
 
 const LISTS: [&str; 5] = ["/nodes", "/services", "/tasks", "/configs", "/secrets"];
-const DEADLINE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a wave needs to know of a healthy cluster. Nodes are named by their numbers.
 #[derive(Clone, Debug, Default)]
@@ -21,7 +21,7 @@ pub struct Healthy {
 }
 
 /// Checks once. The error says what is not right yet.
-pub fn look(cluster: &Cluster, managers: &[Node], promised: &Services) -> Result<Healthy> {
+pub fn check_once(cluster: &Cluster, managers: &[Node], promised: &Services) -> Result<Healthy> {
     let lists = lists(&managers[0])?;
     let [nodes, services, tasks, ..] = &lists;
     let leader = check_nodes(cluster, nodes)?;
@@ -151,7 +151,7 @@ fn check_containers<'a>(
         "GET",
         "/containers/json?all=1",
         None,
-        DEADLINE,
+        REQUEST_TIMEOUT,
     )?
     .json()?;
     let mut missing: BTreeSet<&str> = running.map(|task| text(&task["ID"])).collect();
@@ -251,7 +251,7 @@ fn check_network(cluster: &Cluster, healthy: &Healthy) -> Result<()> {
         client::count_by_host(&replies).with_context(|| format!("the published port on {address}"))?;
     }
     for (number, container) in &healthy.web {
-        swarm::ask(cluster.node(*number), container, &format!("http://{API}/"), 8)
+        swarm::responding_hosts(cluster.node(*number), container, &format!("http://{API}/"), 8)
             .with_context(|| format!("the overlay network on node{number}"))?;
     }
     Ok(())

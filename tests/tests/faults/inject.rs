@@ -7,14 +7,14 @@ use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
 use skep_tests::{Node, http, wait};
 
-use crate::PATIENCE;
+use crate::RECOVERY_TIMEOUT;
 use crate::healed::Healthy;
 use crate::schedule::{Fault, Kind};
 
 /// A program that does not answer within this time counts as silent.
-const SILENCE: Duration = Duration::from_millis(200);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// A node is still recovering for about this long after its start. A repeated fault comes within this time.
-const RECOVERY: Duration = Duration::from_secs(2);
+const RECOVERY_TIME: Duration = Duration::from_secs(2);
 
 /// `nodes` are ordered by their positions. `hold` is called while the fault is active, and returns when it should end.
 ///
@@ -30,7 +30,7 @@ pub fn inject(
     let mut has_effect = false;
     let mut hold_silent = |socket: &str| {
         // On a loaded machine, some threads of a process run on for a moment after SIGSTOP.
-        let ping = || Ok(http::request_at(socket, "GET", "/_ping", None, SILENCE).err());
+        let ping = || Ok(http::request_at(socket, "GET", "/_ping", None, RESPONSE_TIMEOUT).err());
         has_effect = wait::until("silence", Duration::from_secs(5), ping).is_ok();
         hold()
     };
@@ -44,7 +44,7 @@ pub fn inject(
             for round in 1..=3 {
                 node.stop_agent(Signal::SIGKILL)?;
                 node.start_agent()?;
-                sleep(fault.length.min(RECOVERY) * round / 3);
+                sleep(fault.length.min(RECOVERY_TIME) * round / 3);
             }
             node.stop_agent(Signal::SIGKILL)?;
             hold_silent(&agent).and(node.start_agent())?;
@@ -59,7 +59,7 @@ pub fn inject(
             if fault.kind == Kind::TwoPowerCuts {
                 node.cut_power()?;
                 node.start()?;
-                sleep(fault.length.min(RECOVERY));
+                sleep(fault.length.min(RECOVERY_TIME));
             }
             node.cut_power()?;
             hold().and(node.start())?;
@@ -87,10 +87,15 @@ pub fn inject(
 
 /// Waits until the agent reports this offset. Another fault may keep the agent from answering for a while.
 fn shows_clock(node: &Node, ahead_s: i64) -> Result<()> {
-    let shown = wait::every(Duration::from_millis(500), "the agent's clock", PATIENCE, || {
-        let actual = node.clock_ahead_s(Duration::from_secs(10))?;
-        Ok((actual.abs_diff(ahead_s) < 10).then_some(()))
-    });
+    let shown = wait::every(
+        Duration::from_millis(500),
+        "the agent's clock",
+        RECOVERY_TIMEOUT,
+        || {
+            let actual = node.clock_ahead_s(Duration::from_secs(10))?;
+            Ok((actual.abs_diff(ahead_s) < 10).then_some(()))
+        },
+    );
     shown.map(drop)
 }
 

@@ -19,17 +19,17 @@ use anyhow::{Context, Result};
 
 use run::{OPERATIONS, Run};
 use schedule::Schedule;
-use tally::Tally;
+use tally::Counters;
 
 /// The longest that an election or the healing of the cluster may take, on a machine with far too much load.
-const PATIENCE: Duration = Duration::from_secs(180);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 /// A void run is repeated, up to this many runs of one seed in all. So a harness that injects nothing cannot pass.
-const ATTEMPTS: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 #[test]
 fn search_faults_cluster() {
     skep_sim::search("faults", "cluster", 0..1, |seed| {
-        let schedule = Schedule::of(seed);
+        let schedule = Schedule::from_seed(seed);
         match valid_run(seed, &schedule) {
             Ok(operations) => operations as u64,
             Err(error) => panic!("seed {seed}: {error:#}\nThe schedule has {schedule}"),
@@ -39,7 +39,7 @@ fn search_faults_cluster() {
 
 /// Runs the seed until a run is not void. Returns the number of operations that this run checked.
 fn valid_run(seed: u64, schedule: &Schedule) -> Result<usize> {
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_ATTEMPTS {
         println!("seed {seed}");
         let mut run = Run::start(schedule.managers, schedule.workers, seed)?;
         for (number, wave) in (1..).zip(&schedule.waves) {
@@ -58,15 +58,15 @@ fn valid_run(seed: u64, schedule: &Schedule) -> Result<usize> {
             return Ok(tally.get(OPERATIONS));
         }
         println!("  VOID, and does not count: {}", run.void.join("; "));
-        let mut tally = Tally::default();
+        let mut tally = Counters::default();
         tally.add("void runs", 1);
         add_to_totals(&tally)?;
     }
-    anyhow::bail!("all {ATTEMPTS} runs were void")
+    anyhow::bail!("all {MAX_ATTEMPTS} runs were void")
 }
 
-fn add_to_totals(tally: &Tally) -> Result<()> {
-    if let Some(folder) = skep_sim::totals_folder() {
+fn add_to_totals(tally: &Counters) -> Result<()> {
+    if let Some(folder) = skep_sim::totals_dir() {
         println!(
             "  all runs: {}",
             tally.add_to_file(&folder.join("faults-tally.json"))?

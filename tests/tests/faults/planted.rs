@@ -25,7 +25,7 @@ fn planted_faults_are_reported() -> Result<()> {
     node.engine(&["run", "--detach", "--name", "stray", "skep-test"])?
         .ok()?;
     expect(
-        healed::look(&run.cluster, run.managers(), &run.services),
+        healed::check_once(&run.cluster, run.managers(), &run.services),
         "orphan container",
     )?;
     node.engine(&["rm", "--force", "stray"])?.ok()?;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use parking_lot::Mutex;
 use serde_json::json;
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 use skep_tests::{Node, http};
 
 use crate::history::{self, Event, INITIAL, Operation, Outcome, Value};
@@ -18,8 +18,8 @@ use crate::history::{self, Event, INITIAL, Operation, Outcome, Value};
 const REGISTERS: usize = 3;
 /// Each manager has one client for each of these deadlines. The first client gives up early, which cancels its request in the agent.
 /// The second waits longer than the agent does, and so gets the agent's own errors.
-pub const DEADLINES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
-const PAUSE: Duration = Duration::from_millis(150);
+pub const CLIENT_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
+const REQUEST_INTERVAL: Duration = Duration::from_millis(150);
 
 struct Register {
     name: String,
@@ -42,8 +42,8 @@ impl Registers {
         for number in 0..REGISTERS {
             let name = format!("register{number}");
             let spec = json!({"Name": name, "Labels": {"value": INITIAL.to_string()}, "Data": "eA=="});
-            let answer = http::request(manager, "POST", "/configs/create", Some(&spec))?;
-            ensure!(answer.status == 201, "create {name}: {}", answer.message()?);
+            let response = http::request(manager, "POST", "/configs/create", Some(&spec))?;
+            ensure!(response.status == 201, "create {name}: {}", response.message()?);
             let seen = content(&http::get(manager, &format!("/configs/{name}"))?)?;
             registers.push(Register {
                 name,
@@ -66,15 +66,15 @@ impl Registers {
 
     /// Runs one client until `stop` is set. Fails only for an answer that no fault explains.
     pub fn run_client(&self, node: &Node, deadline: Duration, seed: u64, stop: &AtomicBool) -> Result<()> {
-        let mut chance = Chance::new(seed);
+        let mut rng = SeededRng::new(seed);
         while !stop.load(Ordering::Relaxed) {
-            let register = chance.pick(&self.registers);
-            if chance.below(5) < 3 {
+            let register = rng.pick(&self.registers);
+            if rng.below(5) < 3 {
                 self.read(register, node, deadline)?;
             } else {
                 self.swap(register, node, deadline)?;
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(REQUEST_INTERVAL);
         }
         Ok(())
     }
@@ -82,11 +82,11 @@ impl Registers {
     /// Returns whether the read was answered.
     fn read(&self, register: &Register, node: &Node, deadline: Duration) -> Result<bool> {
         let (began, path) = (self.now(), format!("/configs/{}", register.name));
-        let answer = http::request_at(&node.docker_host(), "GET", &path, None, deadline);
+        let response = http::request_at(&node.docker_host(), "GET", &path, None, deadline);
         // An agent that is killed may leave half an answer.
-        let Some((status, body)) = answer
+        let Some((status, body)) = response
             .ok()
-            .and_then(|answer| Some((answer.status, answer.json().ok()?)))
+            .and_then(|response| Some((response.status, response.json().ok()?)))
         else {
             return Ok(false);
         };
@@ -142,7 +142,7 @@ impl Registers {
     /// Reads all registers, so that the history shows whether the last writes are still there.
     pub fn read_all(&self, node: &Node) -> Result<()> {
         for register in &self.registers {
-            let is_answered = self.read(register, node, DEADLINES[1])?;
+            let is_answered = self.read(register, node, CLIENT_TIMEOUTS[1])?;
             ensure!(is_answered, "{} does not answer reads", node.name());
         }
         Ok(())

@@ -6,23 +6,23 @@ use std::thread::{ScopedJoinHandle, scope, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 use skep_tests::{Cluster, Node, client, swarm, until, wait};
 
-use crate::PATIENCE;
+use crate::RECOVERY_TIMEOUT;
 use crate::healed::{self, Healthy};
 use crate::history::{Event, Outcome};
 use crate::inject::inject;
-use crate::registers::{DEADLINES, Registers};
+use crate::registers::{CLIENT_TIMEOUTS, Registers};
 use crate::schedule::{Fault, spares_a_majority};
 use crate::services::Services;
-use crate::tally::Tally;
-use crate::traffic::{Touched, Traffic};
+use crate::tally::Counters;
+use crate::traffic::{AffectedNodes, Traffic};
 
 /// The name in the tally of the reads and writes with a definite answer.
 pub const OPERATIONS: &str = "operations";
 /// If healing takes longer, the output says what took so long.
-const SLOW: Duration = Duration::from_secs(10);
+const SLOW_THRESHOLD: Duration = Duration::from_secs(10);
 
 pub struct Run {
     pub cluster: Cluster,
@@ -33,8 +33,8 @@ pub struct Run {
     /// Why this run does not count. Empty if it does.
     pub void: Vec<String>,
     managers: usize,
-    chance: Chance,
-    tally: Tally,
+    chance: SeededRng,
+    tally: Counters,
 }
 
 /// What became of a fault.
@@ -53,7 +53,7 @@ impl Run {
         println!("  logs in {}", cluster.logs().display());
         // Docker does not sync its images. On a real host, they would have been written long before a power cut.
         cluster.nodes.iter().try_for_each(Node::sync_disk)?;
-        swarm::form_with(&cluster, managers)?;
+        swarm::form_with_managers(&cluster, managers)?;
         // Faults should also meet snapshots.
         let update = ["swarm", "update", "--snapshot-interval", "25"];
         cluster.node(1).docker_ok(&update)?;
@@ -64,8 +64,8 @@ impl Run {
             healthy: Healthy::default(),
             void: Vec::new(),
             managers,
-            chance: Chance::new(seed),
-            tally: Tally::default(),
+            chance: SeededRng::new(seed),
+            tally: Counters::default(),
         };
         let second = client::unix_ms() / 1000 % 86_400;
         let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
@@ -80,7 +80,7 @@ impl Run {
 
     /// Runs one wave. `planted` runs beside the faults, and the checks know nothing of it.
     pub fn wave(&mut self, wave: &[Fault], planted: impl FnOnce(&Run) -> Result<()>) -> Result<()> {
-        let (seed, began) = (self.chance.number(), self.registers.now());
+        let (seed, began) = (self.chance.next_u64(), self.registers.now());
         let traffic = Traffic::start(&self.cluster)?;
         let injected = self.with_clients(seed, || {
             self.wait_for_writes(self.managers).context("before the faults")?;
@@ -101,10 +101,10 @@ impl Run {
         let healthy = self.wait_until_healthy();
         self.check_panics()?;
         let healthy = healthy?;
-        let mut touched = Touched::default();
+        let mut touched = AffectedNodes::default();
         for (fault, Injected { has_effect, took }) in wave.iter().zip(injected) {
-            for place in fault.places() {
-                touched.add(fault.kind, self.places()[place].number(), took);
+            for place in fault.positions() {
+                touched.add(fault.kind, self.nodes_by_position()[place].number(), took);
             }
             self.tally.add(&fault.kind.name(), 1);
             self.void
@@ -120,12 +120,12 @@ impl Run {
         Ok(())
     }
 
-    pub fn into_tally(self) -> Tally {
+    pub fn into_tally(self) -> Counters {
         self.tally
     }
 
     /// Returns the nodes, ordered by their positions.
-    fn places(&self) -> Vec<&Node> {
+    fn nodes_by_position(&self) -> Vec<&Node> {
         let mut nodes: Vec<&Node> = self.cluster.nodes.iter().collect();
         nodes.swap(0, self.healthy.leader - 1);
         nodes
@@ -133,12 +133,12 @@ impl Run {
 
     /// Runs the clients of the registers for as long as `work` takes.
     fn with_clients<T>(&self, seed: u64, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        let (stop, mut chance) = (&AtomicBool::new(false), Chance::new(seed));
+        let (stop, mut chance) = (&AtomicBool::new(false), SeededRng::new(seed));
         scope(|scope| {
             let mut clients = Vec::new();
             for manager in self.managers() {
-                for deadline in DEADLINES {
-                    let seed = chance.number();
+                for deadline in CLIENT_TIMEOUTS {
+                    let seed = chance.next_u64();
                     clients
                         .push(scope.spawn(move || self.registers.run_client(manager, deadline, seed, stop)));
                 }
@@ -172,7 +172,7 @@ impl Run {
     /// If the wave spares a majority, the fault lasts until that majority has committed new writes.
     fn inject_one(&self, fault: &Fault, has_majority: bool) -> Result<Injected> {
         sleep(fault.at);
-        let (nodes, began) = (self.places(), self.registers.now());
+        let (nodes, began) = (self.nodes_by_position(), self.registers.now());
         let name = format!("{:?} on {}", fault.kind, nodes[fault.place].name());
         let hold = || {
             let end = Instant::now() + fault.length;
@@ -199,22 +199,31 @@ impl Run {
     /// Waits until `count` managers have each committed a write that began after this call.
     pub fn wait_for_writes(&self, count: usize) -> Result<()> {
         let since = self.registers.now();
-        let written = until(&format!("writes through {count} managers"), PATIENCE, || {
-            let writers = self.registers.writers_since(since);
-            ensure!(writers.len() >= count, "only the nodes {writers:?} commit writes");
-            Ok(Some(()))
-        });
+        let written = until(
+            &format!("writes through {count} managers"),
+            RECOVERY_TIMEOUT,
+            || {
+                let writers = self.registers.writers_since(since);
+                ensure!(writers.len() >= count, "only the nodes {writers:?} commit writes");
+                Ok(Some(()))
+            },
+        );
         written.map(drop)
     }
 
     fn wait_until_healthy(&self) -> Result<Healthy> {
         let mut last = String::new();
-        let (healthy, took) = wait::every(Duration::from_secs(1), "a healthy cluster", PATIENCE, || {
-            let healthy = healed::look(&self.cluster, self.managers(), &self.services);
-            healthy.map(Some).inspect_err(|error| last = format!("{error:#}"))
-        })?;
+        let (healthy, took) = wait::every(
+            Duration::from_secs(1),
+            "a healthy cluster",
+            RECOVERY_TIMEOUT,
+            || {
+                let healthy = healed::check_once(&self.cluster, self.managers(), &self.services);
+                healthy.map(Some).inspect_err(|error| last = format!("{error:#}"))
+            },
+        )?;
         println!("    healthy after {took:.1?}, node{} leads", healthy.leader);
-        if took > SLOW {
+        if took > SLOW_THRESHOLD {
             println!("      the last complaint was: {last}");
         }
         Ok(healthy)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 
 const WAVES: usize = 4;
 /// The faults of a wave begin within this time, so that most of them overlap.
@@ -13,7 +13,7 @@ const HOUR_S: i64 = 3600;
 const YEAR_S: i64 = 366 * 24 * HOUR_S;
 
 /// A node by its role at the start of a wave. Position 0 is the leader, the other managers follow, and the workers come last.
-pub type Place = usize;
+pub type Position = usize;
 
 pub struct Schedule {
     pub managers: usize,
@@ -25,7 +25,7 @@ pub struct Schedule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub kind: Kind,
-    pub place: Place,
+    pub place: Position,
     /// From the start of the wave.
     pub at: Duration,
     /// The shortest time for which the fault lasts.
@@ -54,7 +54,7 @@ pub enum Kind {
     /// Packets to other nodes do not arrive.
     Mute,
     /// Packets to one node do not arrive.
-    CutTo(Place),
+    CutTo(Position),
     /// Loses this percentage of the packets from and to other nodes.
     Loss(usize),
     FullDisk,
@@ -100,20 +100,20 @@ impl Kind {
         }
     }
 
-    fn random(chance: &mut Chance, other: Place) -> Kind {
+    fn random(rng: &mut SeededRng, other: Position) -> Kind {
         use Kind::*;
-        let loss = Loss(*chance.pick(&[5, 20, 50]));
-        let clock = Clock(*chance.pick(&[-YEAR_S, -HOUR_S, -20, 20, HOUR_S, YEAR_S]));
+        let loss = Loss(*rng.pick(&[5, 20, 50]));
+        let clock = Clock(*rng.pick(&[-YEAR_S, -HOUR_S, -20, 20, HOUR_S, YEAR_S]));
         let processes = [KillAgent, CrashLoop, StopAgent, PauseAgent, PauseNode, KillTask];
         let engine = [HangEngine, RestartEngine, KillEngine];
         let network = [Isolate, Deaf, Mute, CutTo(other), loss];
         let hardware = [PowerCut, PowerCut, TwoPowerCuts, FullDisk, FullDisk, clock];
-        *chance.pick(&[&processes[..], &engine, &network, &hardware].concat())
+        *rng.pick(&[&processes[..], &engine, &network, &hardware].concat())
     }
 }
 
 impl Fault {
-    pub fn new(kind: Kind, place: Place, at_ms: usize, length_ms: usize) -> Fault {
+    pub fn new(kind: Kind, place: Position, at_ms: usize, length_ms: usize) -> Fault {
         Fault {
             kind,
             place,
@@ -123,7 +123,7 @@ impl Fault {
     }
 
     /// The node of the fault, and the other end of a cut.
-    pub fn places(&self) -> Vec<Place> {
+    pub fn positions(&self) -> Vec<Position> {
         match self.kind {
             Kind::CutTo(other) => vec![self.place, other],
             _ => vec![self.place],
@@ -133,7 +133,10 @@ impl Fault {
     /// Whether one of the two faults would keep the other from having its effect.
     fn conflicts_with(&self, other: &Fault) -> bool {
         let kinds = [self.kind, other.kind];
-        let meet = self.places().iter().any(|place| other.places().contains(place));
+        let meet = self
+            .positions()
+            .iter()
+            .any(|place| other.positions().contains(place));
         let need_the_same = self
             .kind
             .needs()
@@ -152,13 +155,13 @@ pub fn spares_a_majority(wave: &[Fault], managers: usize) -> bool {
     let hindering = wave
         .iter()
         .filter(|fault| fault.place < managers && hinders(fault.kind));
-    let hindered: BTreeSet<Place> = hindering.map(|fault| fault.place).collect();
+    let hindered: BTreeSet<Position> = hindering.map(|fault| fault.place).collect();
     2 * hindered.len() < managers
 }
 
 impl Schedule {
     /// Seed 0 is the short script that CI runs.
-    pub fn of(seed: u64) -> Schedule {
+    pub fn from_seed(seed: u64) -> Schedule {
         if seed == 0 {
             let wave = vec![
                 Fault::new(Kind::Clock(HOUR_S), 1, 0, 2000),
@@ -171,9 +174,9 @@ impl Schedule {
                 waves: vec![wave],
             };
         }
-        let mut chance = Chance::new(seed);
-        let (managers, workers) = *chance.pick(&[(1, 2), (3, 1), (3, 1), (3, 1), (5, 0)]);
-        let waves = (0..WAVES).map(|_| wave(&mut chance, managers, managers + workers));
+        let mut rng = SeededRng::new(seed);
+        let (managers, workers) = *rng.pick(&[(1, 2), (3, 1), (3, 1), (3, 1), (5, 0)]);
+        let waves = (0..WAVES).map(|_| wave(&mut rng, managers, managers + workers));
         Schedule {
             managers,
             workers,
@@ -182,24 +185,24 @@ impl Schedule {
     }
 }
 
-fn wave(chance: &mut Chance, managers: usize, nodes: usize) -> Vec<Fault> {
-    let (mut wave, count) = (Vec::<Fault>::new(), 3 + chance.below(3));
+fn wave(rng: &mut SeededRng, managers: usize, nodes: usize) -> Vec<Fault> {
+    let (mut wave, count) = (Vec::<Fault>::new(), 3 + rng.below(3));
     // Such a wave must break no connection and no request at all.
-    let is_gentle = chance.one_in(3);
+    let is_gentle = rng.one_in(3);
     while wave.len() < count {
-        let place = if chance.one_in(4) { 0 } else { chance.below(nodes) };
-        let other = (place + 1 + chance.below(nodes - 1)) % nodes;
-        let kind = Kind::random(chance, other);
+        let place = if rng.one_in(4) { 0 } else { rng.below(nodes) };
+        let other = (place + 1 + rng.below(nodes - 1)) % nodes;
+        let kind = Kind::random(rng, other);
         // Shorter than an election, longer than an election, or long enough for the node to count as down.
-        let (least_ms, more_ms) = *chance.pick(&[(200, 1500), (2000, 4000), (2000, 4000), (16_000, 6000)]);
-        let (at_ms, length_ms) = (chance.below(SPREAD_MS), least_ms + chance.below(more_ms));
+        let (least_ms, more_ms) = *rng.pick(&[(200, 1500), (2000, 4000), (2000, 4000), (16_000, 6000)]);
+        let (at_ms, length_ms) = (rng.below(SPREAD_MS), least_ms + rng.below(more_ms));
         let is_long_silence = kind.silences_agent() && length_ms > 4000;
         if is_gentle && (kind.drops_packets() || kind == Kind::KillTask || is_long_silence) {
             continue;
         }
         // Only a fault of all managers at once shows whether they have stored what they acknowledged.
         let can_hit_all = matches!(kind, Kind::PowerCut | Kind::KillAgent | Kind::FullDisk);
-        let places = match can_hit_all && chance.one_in(4) {
+        let places = match can_hit_all && rng.one_in(4) {
             true => 0..managers,
             false => place..place + 1,
         };
@@ -251,7 +254,7 @@ mod tests {
 
     #[test]
     fn the_first_seeds_have_every_kind_of_fault_and_a_power_cut_of_all_managers() {
-        let waves: Vec<Vec<Fault>> = (1..20).flat_map(|seed| Schedule::of(seed).waves).collect();
+        let waves: Vec<Vec<Fault>> = (1..20).flat_map(|seed| Schedule::from_seed(seed).waves).collect();
         let kinds: BTreeSet<String> = waves.iter().flatten().map(|fault| fault.kind.name()).collect();
         assert_eq!(kinds.len(), 18, "{kinds:?}");
         let cuts = |wave: &Vec<Fault>| wave.iter().filter(|fault| fault.kind == Kind::PowerCut).count();
@@ -260,7 +263,7 @@ mod tests {
 
     #[test]
     fn only_faults_that_hinder_managers_count_against_the_majority() {
-        let spares = |faults: [(Kind, Place); 2]| {
+        let spares = |faults: [(Kind, Position); 2]| {
             spares_a_majority(&faults.map(|(kind, place)| Fault::new(kind, place, 0, 0)), 3)
         };
         assert!(spares([(Kind::Deaf, 0), (Kind::KillAgent, 0)]));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 use skep_tests::{Node, http};
 
 /// The global service that has the published port.
@@ -17,12 +17,12 @@ pub const PORT: u16 = 8080;
 pub const API: &str = "api";
 pub const INGRESS_ADDRESS: &str = "192.168.50.100";
 
-const DEADLINE: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const CHANGE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// What the managers have acknowledged about a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Promise {
+enum ExpectedState {
     Exists,
     Removed,
     Unknown,
@@ -32,7 +32,7 @@ enum Promise {
 
 pub struct Services {
     secret_id: String,
-    promises: Mutex<BTreeMap<String, Promise>>,
+    promises: Mutex<BTreeMap<String, ExpectedState>>,
 }
 
 impl Services {
@@ -46,7 +46,11 @@ impl Services {
         let secret = post("/secrets/create", json!({"Name": "key", "Data": "eA=="}))?;
         let services = Services {
             secret_id: secret["ID"].as_str().context("the secret has no id")?.to_string(),
-            promises: Mutex::new([WEB, API].map(|name| (name.to_string(), Promise::Exists)).into()),
+            promises: Mutex::new(
+                [WEB, API]
+                    .map(|name| (name.to_string(), ExpectedState::Exists))
+                    .into(),
+            ),
         };
         let mut web = services.spec(WEB, json!({"Global": {}}));
         web["EndpointSpec"] = json!({"Ports": [{"TargetPort": 80, "PublishedPort": PORT}]});
@@ -77,28 +81,28 @@ impl Services {
 
     /// Changes services through random managers until `stop` is set.
     pub fn run_client(&self, managers: &[Node], seed: u64, stop: &AtomicBool) {
-        let mut chance = Chance::new(seed);
+        let mut rng = SeededRng::new(seed);
         while !stop.load(Ordering::Relaxed) {
-            let manager = chance.pick(managers);
+            let manager = rng.pick(managers);
             let promises = self.promises.lock().clone();
             let is_temporary = |name: &str| name != WEB && name != API;
             let mut left = promises.iter().filter(|(name, promise)| {
-                is_temporary(name) && matches!(promise, Promise::Exists | Promise::Unknown)
+                is_temporary(name) && matches!(promise, ExpectedState::Exists | ExpectedState::Unknown)
             });
             match left.next() {
-                _ if chance.one_in(4) => update(manager),
+                _ if rng.one_in(4) => update(manager),
                 Some((name, _)) if left.next().is_some() => self.remove(manager, name),
                 _ => self.add(manager, &format!("temporary{}", promises.len())),
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(CHANGE_INTERVAL);
         }
     }
 
     fn add(&self, manager: &Node, name: &str) {
         let spec = self.spec(name, json!({"Replicated": {"Replicas": 1}}));
         let promise = match status(manager, "POST", "/services/create", Some(&spec)) {
-            Some(201) => Promise::Exists,
-            _ => Promise::Unknown,
+            Some(201) => ExpectedState::Exists,
+            _ => ExpectedState::Unknown,
         };
         self.promises.lock().insert(name.to_string(), promise);
     }
@@ -107,11 +111,11 @@ impl Services {
         let status = status(manager, "DELETE", &format!("/services/{name}"), None);
         let mut promises = self.promises.lock();
         match status {
-            Some(200) => promises.insert(name.to_string(), Promise::Removed),
+            Some(200) => promises.insert(name.to_string(), ExpectedState::Removed),
             // The service was lost. Its expected state stays, so that `check` reports it.
-            Some(404) if promises[name] == Promise::Exists => None,
-            Some(404) => promises.insert(name.to_string(), Promise::NotFound),
-            _ => promises.insert(name.to_string(), Promise::Unknown),
+            Some(404) if promises[name] == ExpectedState::Exists => None,
+            Some(404) => promises.insert(name.to_string(), ExpectedState::NotFound),
+            _ => promises.insert(name.to_string(), ExpectedState::Unknown),
         };
     }
 
@@ -119,8 +123,11 @@ impl Services {
     pub fn check(&self, existing: &[&str]) -> Result<()> {
         for (name, promise) in self.promises.lock().iter() {
             match existing.contains(&name.as_str()) {
-                true => ensure!(*promise != Promise::Removed, "the removed service {name} is back"),
-                false => ensure!(*promise != Promise::Exists, "the service {name} is lost"),
+                true => ensure!(
+                    *promise != ExpectedState::Removed,
+                    "the removed service {name} is back"
+                ),
+                false => ensure!(*promise != ExpectedState::Exists, "the service {name} is lost"),
             }
         }
         Ok(())
@@ -129,14 +136,14 @@ impl Services {
 
 /// Starts a rolling update, if the manager answers. The checks after the wave are the same either way.
 fn update(manager: &Node) {
-    let answer = http::request_at(
+    let response = http::request_at(
         &manager.docker_host(),
         "GET",
         &format!("/services/{API}"),
         None,
-        DEADLINE,
+        REQUEST_TIMEOUT,
     );
-    let Ok(mut service) = answer.and_then(|answer| answer.json()) else {
+    let Ok(mut service) = response.and_then(|response| response.json()) else {
         return;
     };
     if let Some(version) = service["Version"]["Index"].as_u64() {
@@ -148,6 +155,6 @@ fn update(manager: &Node) {
 
 /// Returns `None` if there is no answer.
 fn status(manager: &Node, method: &str, path: &str, body: Option<&Value>) -> Option<u16> {
-    let answer = http::request_at(&manager.docker_host(), method, path, body, DEADLINE);
-    answer.ok().map(|answer| answer.status)
+    let response = http::request_at(&manager.docker_host(), method, path, body, REQUEST_TIMEOUT);
+    response.ok().map(|response| response.status)
 }

@@ -8,9 +8,9 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Tally(BTreeMap<String, usize>);
+pub struct Counters(BTreeMap<String, usize>);
 
-impl Tally {
+impl Counters {
     pub fn add(&mut self, name: &str, count: usize) {
         *self.0.entry(name.to_string()).or_default() += count;
     }
@@ -20,8 +20,8 @@ impl Tally {
     }
 
     /// Adds this tally to the one in `file`, and returns the sum.
-    pub fn add_to_file(&self, file: &Path) -> Result<Tally> {
-        let mut sum = Tally::default();
+    pub fn add_to_file(&self, file: &Path) -> Result<Counters> {
+        let mut sum = Counters::default();
         if file.exists() {
             let damaged = || format!("{} is damaged: remove it", file.display());
             sum = serde_json::from_slice(&fs::read(file)?).with_context(damaged)?;
@@ -33,7 +33,7 @@ impl Tally {
     }
 }
 
-impl fmt::Display for Tally {
+impl fmt::Display for Counters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let counts = self.0.iter().map(|(name, count)| format!("{name}: {count}"));
         f.write_str(&counts.collect::<Vec<_>>().join(", "))

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
-use skep_tests::watcher::{Heard, longest_overlap_ms};
+use skep_tests::watcher::{ArpClaim, longest_overlap_ms};
 use skep_tests::{Node, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 use super::holder::LEASE_MS;
-use super::stage::{ADDRESS, Stage, after, entry};
+use super::stage::{ADDRESS, Fixture, after, entry};
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     (
         "a_holder_that_hears_nobody_gives_up_by_itself",
         a_holder_that_hears_nobody_gives_up_by_itself,
@@ -27,16 +27,16 @@ pub const TESTS: &[Test<Stage>] = &[
 ];
 
 /// The limit for the last ARP reply of a node that should have stopped. It is far above the expected time of one lease.
-const NEVER_MS: u128 = 3_000;
+const MAX_RELEASE_MS: u128 = 3_000;
 
-pub fn last_of(heard: &[Heard], node: &Node) -> Option<u128> {
+pub fn last_of(heard: &[ArpClaim], node: &Node) -> Option<u128> {
     let of_node = heard
         .iter()
         .filter(|claim| claim.node().ok() == Some(node.number()));
     of_node.map(|claim| claim.unix_ms).max()
 }
 
-fn first_other(heard: &[Heard], node: &Node, since: u128) -> Option<u128> {
+fn first_other(heard: &[ArpClaim], node: &Node, since: u128) -> Option<u128> {
     let others = heard
         .iter()
         .filter(|claim| claim.unix_ms >= since && claim.node().is_ok_and(|number| number != node.number()));
@@ -44,9 +44,9 @@ fn first_other(heard: &[Heard], node: &Node, since: u128) -> Option<u128> {
 }
 
 /// The node's probes are lost in both directions, but ARP still reaches it, so any ARP reply from it would be seen.
-fn a_holder_that_hears_nobody_gives_up_by_itself(stage: &Stage) -> Result<()> {
+fn a_holder_that_hears_nobody_gives_up_by_itself(stage: &Fixture) -> Result<()> {
     let holder = stage.node(4);
-    stage.moved(ADDRESS, holder)?;
+    stage.move_address(ADDRESS, holder)?;
     let rules = "add table inet deaf; \
         add chain inet deaf in { type filter hook input priority -300; udp dport 7946 drop; }; \
         add chain inet deaf out { type filter hook output priority -300; udp dport 7946 drop; }";
@@ -54,8 +54,8 @@ fn a_holder_that_hears_nobody_gives_up_by_itself(stage: &Stage) -> Result<()> {
     std::thread::sleep(Duration::from_millis(500));
     let cut_ms = skep_tests::client::unix_ms();
     holder.exec(&["nft", rules])?.ok()?;
-    let (other, _) = until("another holder", PATIENCE, || {
-        let seen = stage.holder(stage.other_than(&[4])?, ADDRESS)?;
+    let (other, _) = until("another holder", DEFAULT_TIMEOUT, || {
+        let seen = stage.active_node(stage.other_than(&[4])?, ADDRESS)?;
         Ok((seen.number() != 4).then_some(seen))
     })?;
     std::thread::sleep(Duration::from_millis(1500));
@@ -78,30 +78,30 @@ fn a_holder_that_hears_nobody_gives_up_by_itself(stage: &Stage) -> Result<()> {
         after(first, cut_ms),
         longest_overlap_ms(&heard)
     );
-    ensure!(last < cut_ms + NEVER_MS, "it went on answering: {heard:?}");
+    ensure!(last < cut_ms + MAX_RELEASE_MS, "it went on answering: {heard:?}");
     ensure!(longest_overlap_ms(&heard) < LEASE_MS, "two holders: {heard:?}");
-    stage.healthy()
+    stage.wait_until_healthy()
 }
 
-fn a_holder_that_was_cut_off_returns_without_a_second_answer(stage: &Stage) -> Result<()> {
+fn a_holder_that_was_cut_off_returns_without_a_second_answer(stage: &Fixture) -> Result<()> {
     let holder = stage.node(5);
-    stage.moved(ADDRESS, holder)?;
+    stage.move_address(ADDRESS, holder)?;
     for behind in [false, true] {
-        let holder = stage.holder(stage.node(1), ADDRESS)?;
+        let holder = stage.active_node(stage.node(1), ADDRESS)?;
         let asked = stage.other_than(&[holder.number()])?;
         let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(6))?;
         if behind {
-            holder.cut_behind()?;
+            holder.cut_keeping_carrier()?;
         } else {
             holder.cut()?;
         }
-        let (_, took) = until("another holder", PATIENCE, || {
-            let seen = stage.holder(asked, ADDRESS)?;
+        let (_, took) = until("another holder", DEFAULT_TIMEOUT, || {
+            let seen = stage.active_node(asked, ADDRESS)?;
             Ok((seen.number() != holder.number()).then_some(()))
         })?;
         std::thread::sleep(Duration::from_secs(1));
         if behind {
-            holder.heal_behind()?;
+            holder.heal_keeping_carrier()?;
         } else {
             holder.heal()?;
         }
@@ -113,16 +113,16 @@ fn a_holder_that_was_cut_off_returns_without_a_second_answer(stage: &Stage) -> R
             if behind { "behind its port" } else { "at its port" },
         );
         ensure!(overlap < LEASE_MS, "two holders: {heard:?}");
-        stage.healthy()?;
+        stage.wait_until_healthy()?;
     }
     Ok(())
 }
 
 /// The lease expires in the kernel, without any action of the agent.
-fn a_holder_whose_agent_stands_still_falls_silent(stage: &Stage) -> Result<()> {
-    let holder = stage.node(4);
-    stage.moved(ADDRESS, holder)?;
-    let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(5))?;
+fn a_holder_whose_agent_stands_still_falls_silent(fixture: &Fixture) -> Result<()> {
+    let holder = fixture.node(4);
+    fixture.move_address(ADDRESS, holder)?;
+    let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(5))?;
     std::thread::sleep(Duration::from_millis(500));
     let stopped_ms = skep_tests::client::unix_ms();
     holder.pause_agent(Duration::from_secs(3))?;
@@ -135,5 +135,5 @@ fn a_holder_whose_agent_stands_still_falls_silent(stage: &Stage) -> Result<()> {
         after(first, stopped_ms)
     );
     ensure!(longest_overlap_ms(&heard) < LEASE_MS, "two holders: {heard:?}");
-    stage.healthy()
+    fixture.wait_until_healthy()
 }

@@ -9,42 +9,42 @@ use skep_tests::session::Sessions;
 use skep_tests::swarm::TaskContainer;
 use skep_tests::{Session, SessionKind};
 
-use super::stage::Stage;
+use super::stage::Fixture;
 
 /// Longer than any test, because each test ends its sessions itself.
-const LENGTH: Duration = Duration::from_secs(3600);
+const SESSION_DURATION: Duration = Duration::from_secs(3600);
 
 /// The max wait of a live session. It is far above the expected time of about a second.
-const NEVER_MS: u64 = 10_000;
+const MAX_GAP_MS: u64 = 10_000;
 
 /// A session whose task died must have ended within this time. This is also far above the expected time.
-const ENDED_MS: u128 = 10_000;
+const MAX_RESET_DELAY_MS: u128 = 10_000;
 
 /// Running sessions.
-pub struct Crowd(Vec<Sessions>);
+pub struct SessionGroup(Vec<Sessions>);
 
-impl Crowd {
+impl SessionGroup {
     /// `kinds` has the number of sessions of each kind, and their delay between a response and the next request.
-    pub fn start(stage: &Stage, target: &str, kinds: &[(SessionKind, usize, u64)]) -> Result<Self> {
+    pub fn start(fixture: &Fixture, target: &str, kinds: &[(SessionKind, usize, u64)]) -> Result<Self> {
         let start = |(kind, count, interval_ms): &(SessionKind, usize, u64)| {
             let interval = Duration::from_millis(*interval_ms);
-            stage
+            fixture
                 .cluster
                 .client
-                .start_sessions(target, *kind, *count, LENGTH, interval)
+                .start_sessions(target, *kind, *count, SESSION_DURATION, interval)
         };
         kinds.iter().map(start).collect::<Result<_>>().map(Self)
     }
 
     /// Starts sessions of all kinds, in the numbers that the swarm must support.
-    pub fn of_all_kinds(stage: &Stage, target: &str) -> Result<Self> {
+    pub fn of_all_kinds(fixture: &Fixture, target: &str) -> Result<Self> {
         let kinds = [
             (SessionKind::Idle, 200, 0),
             (SessionKind::Stream, 20, 0),
             (SessionKind::Udp, 10, 10),
             (SessionKind::Echo, 100, 0),
         ];
-        Self::start(stage, target, &kinds)
+        Self::start(fixture, target, &kinds)
     }
 
     /// Ends the sessions, each with a last exchange, and returns their results.
@@ -62,7 +62,7 @@ pub fn hosts_on(tasks: &[TaskContainer], nodes: &[usize]) -> BTreeSet<String> {
 }
 
 /// Every session whose task is alive must have survived. Those whose task was on a killed node must have ended with a reset.
-pub fn judge(sessions: &[Session], killed_ms: u128, dead: &BTreeSet<String>) -> Result<()> {
+pub fn check_sessions(sessions: &[Session], killed_ms: u128, dead: &BTreeSet<String>) -> Result<()> {
     for kind in [
         SessionKind::Echo,
         SessionKind::Idle,
@@ -85,14 +85,14 @@ pub fn judge(sessions: &[Session], killed_ms: u128, dead: &BTreeSet<String>) -> 
             gaps.last().unwrap_or(&0),
             ended.len()
         );
-        lived(&living)?;
+        ensure_survived(&living)?;
         ended_at_once(&ended, kind, killed_ms)?;
     }
     Ok(())
 }
 
 /// Checks that no session was lost or stalled for long.
-pub fn lived(sessions: &[&Session]) -> Result<()> {
+pub fn ensure_survived(sessions: &[&Session]) -> Result<()> {
     let lost: Vec<&&Session> = sessions.iter().filter(|session| !session.ok).collect();
     ensure!(
         lost.is_empty(),
@@ -104,7 +104,7 @@ pub fn lived(sessions: &[&Session]) -> Result<()> {
     let stalled = Vec::from_iter(
         sessions
             .iter()
-            .filter(|session| session.longest_gap_ms >= NEVER_MS),
+            .filter(|session| session.longest_gap_ms >= MAX_GAP_MS),
     );
     ensure!(
         stalled.is_empty(),
@@ -125,7 +125,10 @@ fn ended_at_once(sessions: &[&Session], kind: SessionKind, killed_ms: u128) -> R
             // This kind sends all the time, so it gets a reset.
             SessionKind::Echo => {
                 ensure!(session.error == "reset", "not ended by a reset: {session:?}");
-                ensure!(session.ended_unix_ms < killed_ms + ENDED_MS, "{session:?}");
+                ensure!(
+                    session.ended_unix_ms < killed_ms + MAX_RESET_DELAY_MS,
+                    "{session:?}"
+                );
             }
             // This kind sends once, at the end.
             SessionKind::Idle => ensure!(session.error == "reset", "not ended by a reset: {session:?}"),

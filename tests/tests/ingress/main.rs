@@ -23,13 +23,13 @@ use std::time::Duration;
 
 use skep_tests::suite;
 
-use stage::Stage;
+use stage::Fixture;
 
 /// The timeout for anything whose speed is not under test.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
-    let five: Vec<suite::Test<Stage>> = [
+    let five: Vec<suite::Test<Fixture>> = [
         stage::TESTS,
         modes::TESTS,
         allow::TESTS,
@@ -44,8 +44,8 @@ fn main() -> ExitCode {
     ]
     .concat();
     let code = suite::all([
-        suite::run_with_reset(|| Stage::build("ingress", 5, 3), Stage::mend, &five),
-        suite::run_with_reset(|| Stage::build("pair", 2, 2), Stage::mend, pair::TESTS),
+        suite::run_with_reset(|| Fixture::build("ingress", 5, 3), Fixture::reset, &five),
+        suite::run_with_reset(|| Fixture::build("pair", 2, 2), Fixture::reset, pair::TESTS),
         suite::run(|| Ok(()), scaling::END),
     ]);
     scaling::clean_up();

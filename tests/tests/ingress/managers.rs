@@ -10,11 +10,11 @@ use skep_tests::suite::Test;
 use skep_tests::swarm;
 use skep_tests::{SessionKind, client, until};
 
-use super::PATIENCE;
-use super::load::{Crowd, judge};
-use super::stage::{ADDRESS, Stage, entry};
+use super::DEFAULT_TIMEOUT;
+use super::load::{SessionGroup, check_sessions};
+use super::stage::{ADDRESS, Fixture, entry};
 
-pub const TESTS: &[Test<Stage>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[(
     "without_a_quorum_everything_that_runs_goes_on",
     without_a_quorum_everything_that_runs_goes_on,
 )];
@@ -30,7 +30,7 @@ fn no_quorum() -> Duration {
         .map_or(NO_QUORUM, Duration::from_secs)
 }
 
-fn without_a_quorum_everything_that_runs_goes_on(stage: &Stage) -> Result<()> {
+fn without_a_quorum_everything_that_runs_goes_on(stage: &Fixture) -> Result<()> {
     stage
         .leader()?
         .docker_ok(&["network", "create", "-d", "overlay", "inner"])?;
@@ -44,20 +44,20 @@ fn without_a_quorum_everything_that_runs_goes_on(stage: &Stage) -> Result<()> {
         "node.hostname!=node2",
     ];
     let tasks = stage.create("lasting", 6, 8085, &options)?;
-    stage.moved(ADDRESS, stage.node(1))?;
-    stage.answers(ADDRESS, 8085)?;
+    stage.move_address(ADDRESS, stage.node(1))?;
+    stage.wait_for_response(ADDRESS, 8085)?;
     let kinds = [
         (SessionKind::Idle, 50, 0),
         (SessionKind::Echo, 20, 10),
         (SessionKind::Stream, 5, 0),
     ];
-    let crowd = Crowd::start(stage, &format!("{ADDRESS}:8085"), &kinds)?;
+    let crowd = SessionGroup::start(stage, &format!("{ADDRESS}:8085"), &kinds)?;
     let begin = Instant::now();
     let killed_ms = stage.cluster.kill_now(&[1, 2])?;
     // The active node died together with the quorum.
     let witness = stage.node(3);
-    let (holder, took) = until("another holder", PATIENCE, || {
-        let holder = stage.holder(witness, ADDRESS)?;
+    let (holder, took) = until("another holder", DEFAULT_TIMEOUT, || {
+        let holder = stage.active_node(witness, ADDRESS)?;
         Ok((![1, 2].contains(&holder.number())).then_some(holder))
     })?;
     println!("    {} holds the address, seen after {took:.1?}", holder.name());
@@ -74,7 +74,7 @@ fn without_a_quorum_everything_that_runs_goes_on(stage: &Stage) -> Result<()> {
         if round == 1 {
             an_agent_that_stops_hands_over(stage)?;
             // Without a leader, only an answer shows that the new agent has started its DNS server.
-            until("names after the restart", PATIENCE, || {
+            until("names after the restart", DEFAULT_TIMEOUT, || {
                 swarm::resolve(stage.node(tasks[0].node), &tasks[0].name, "lasting").map(Some)
             })?;
         }
@@ -93,27 +93,33 @@ fn without_a_quorum_everything_that_runs_goes_on(stage: &Stage) -> Result<()> {
         .into_iter()
         .partition(|session| !dead.contains(&session.task));
     println!("    {} sessions of the container that was killed", on_dead.len());
-    judge(&crowd, killed_ms, &BTreeSet::new())?;
+    check_sessions(&crowd, killed_ms, &BTreeSet::new())?;
     stage.revive()?;
-    stage.settled("lasting", 6)?;
+    stage.wait_for_tasks("lasting", 6)?;
     stage.remove(&["lasting"])
 }
 
 /// Checks the ports through every live node and through the floating IP, and the names and the VIP from inside.
-fn all_answers(stage: &Stage, from: &swarm::TaskContainer) -> Result<()> {
-    let nodes = stage.cluster.living().map(|node| node.address().to_string());
+fn all_answers(fixture: &Fixture, from: &swarm::TaskContainer) -> Result<()> {
+    let nodes = fixture
+        .cluster
+        .live_nodes()
+        .map(|node| node.address().to_string());
     for address in nodes.chain([ADDRESS.to_string()]) {
-        let replies = stage.cluster.client.get(&format!("http://{address}:8085/"), 10)?;
+        let replies = fixture
+            .cluster
+            .client
+            .get(&format!("http://{address}:8085/"), 10)?;
         client::count_by_host(&replies).with_context(|| format!("through {address}"))?;
     }
-    let node = stage.node(from.node);
-    swarm::ask(node, &from.name, "http://lasting/", 10)?;
+    let node = fixture.node(from.node);
+    swarm::responding_hosts(node, &from.name, "http://lasting/", 10)?;
     ensure!(!swarm::resolve(node, &from.name, "tasks.lasting")?.is_empty());
     Ok(())
 }
 
 /// The container must also leave the tables of other nodes, although only its own node can tell them. That node starts no replacement.
-fn a_dead_container_leaves_the_tables(stage: &Stage, victim: &swarm::TaskContainer) -> Result<()> {
+fn a_dead_container_leaves_the_tables(stage: &Fixture, victim: &swarm::TaskContainer) -> Result<()> {
     let tasks = swarm::containers(&stage.cluster, "lasting")?;
     let peer = tasks
         .iter()
@@ -121,26 +127,26 @@ fn a_dead_container_leaves_the_tables(stage: &Stage, victim: &swarm::TaskContain
         .context("no task on node5")?;
     let before = swarm::resolve(stage.node(5), &peer.name, "tasks.lasting")?;
     stage.node(victim.node).engine(&["kill", &victim.id])?.ok()?;
-    let (after, took) = until("a name without the dead container", PATIENCE, || {
+    let (after, took) = until("a name without the dead container", DEFAULT_TIMEOUT, || {
         let now = swarm::resolve(stage.node(5), &peer.name, "tasks.lasting")?;
         Ok((now.len() + 1 == before.len()).then_some(now))
     })?;
     println!("    a dead container left the name of its peers after {took:.1?}");
     ensure!(after.is_subset(&before), "{after:?} of {before:?}");
     // The same holds for the rows and the VIP.
-    swarm::ask(stage.node(5), &peer.name, "http://lasting/", 40)?;
+    swarm::responding_hosts(stage.node(5), &peer.name, "http://lasting/", 40)?;
     let url = format!("http://{}:8085/", stage.node(5).address());
     let hosts = client::count_by_host(&stage.cluster.client.get(&url, 60)?)?;
     ensure!(!hosts.contains_key(victim.hostname()), "{hosts:?}");
     Ok(())
 }
 
-fn an_agent_that_stops_hands_over(stage: &Stage) -> Result<()> {
-    let holder = stage.holder(stage.node(3), ADDRESS)?;
+fn an_agent_that_stops_hands_over(stage: &Fixture) -> Result<()> {
+    let holder = stage.active_node(stage.node(3), ADDRESS)?;
     holder.stop_agent(Signal::SIGTERM)?;
     let asked = stage.other_than(&[holder.number()])?;
-    until("a new holder", PATIENCE, || {
-        Ok((stage.holder(asked, ADDRESS)?.number() != holder.number()).then_some(()))
+    until("a new holder", DEFAULT_TIMEOUT, || {
+        Ok((stage.active_node(asked, ADDRESS)?.number() != holder.number()).then_some(()))
     })?;
     println!("    then {:?}", entry(asked, ADDRESS)?);
     holder.start_agent()

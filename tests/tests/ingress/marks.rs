@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
-use skep_tests::client::{Load, unix_ms};
+use skep_tests::client::{Background, unix_ms};
 use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
-use skep_tests::{Connected, Node};
+use skep_tests::{ConnectReport, Node};
 
-use super::PATIENCE;
-use super::stage::{PORT, Stage};
+use super::DEFAULT_TIMEOUT;
+use super::stage::{Fixture, PORT};
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("a_slow_node_is_not_dead", a_slow_node_is_not_dead),
     (
         "names_lose_a_node_that_is_cut_off_and_find_it_again",
@@ -27,21 +27,21 @@ pub const TESTS: &[Test<Stage>] = &[
 ];
 
 /// The limit for updating the tables, which normally takes about a second.
-const NEVER_MS: u128 = 5_000;
+const MAX_DETECTION_MS: u128 = 5_000;
 
 /// The addresses of a name from a certain time on.
 #[derive(Debug, Deserialize)]
-struct Answer {
+struct Resolution {
     unix_ms: u128,
     addresses: BTreeSet<Ipv4Addr>,
 }
 
 /// Resolves `name` from inside the container for some seconds, and records each change.
-fn watch_name(node: &Node, container: &str, name: &str, seconds: u64) -> Result<Load> {
+fn watch_name(node: &Node, container: &str, name: &str, seconds: u64) -> Result<Background> {
     node.start_inside(container, &["resolve", name, "--watch", &seconds.to_string()])
 }
 
-fn changes(load: Load) -> Result<Vec<Answer>> {
+fn changes(load: Background) -> Result<Vec<Resolution>> {
     let text = load.output()?;
     let lines = text.lines();
     lines
@@ -50,13 +50,13 @@ fn changes(load: Load) -> Result<Vec<Answer>> {
 }
 
 /// A service with a name, tasks on all nodes and a port of its own.
-fn named(stage: &Stage) -> Result<Vec<TaskContainer>> {
+fn named(stage: &Fixture) -> Result<Vec<TaskContainer>> {
     let manager = stage.leader()?;
     if swarm::replicas(manager, "named").is_err() {
         manager.docker_ok(&["network", "create", "-d", "overlay", "inner"])?;
         stage.create("named", 5, 8084, &["--network", "inner"])?;
     }
-    stage.settled("named", 5)
+    stage.wait_for_tasks("named", 5)
 }
 
 fn on(tasks: &[TaskContainer], node: usize) -> Result<&TaskContainer> {
@@ -73,18 +73,18 @@ fn address_of(node: &Node, task: &TaskContainer) -> Result<Ipv4Addr> {
         .with_context(|| format!("address of {}: {text:?}", task.name))
 }
 
-fn a_slow_node_is_not_dead(stage: &Stage) -> Result<()> {
-    let tasks = named(stage)?;
+fn a_slow_node_is_not_dead(fixture: &Fixture) -> Result<()> {
+    let tasks = named(fixture)?;
     let watches = [1, 2].map(|number| {
         let task = on(&tasks, number)?;
-        watch_name(stage.node(number), &task.name, "tasks.named", 10)
+        watch_name(fixture.node(number), &task.name, "tasks.named", 10)
     });
     std::thread::sleep(Duration::from_secs(1));
     for number in [3, 4, 5] {
-        stage.node(number).pause(Duration::from_millis(300))?;
+        fixture.node(number).pause(Duration::from_millis(300))?;
         std::thread::sleep(Duration::from_millis(500));
     }
-    let hogs = stage.node(3).starve(12)?;
+    let hogs = fixture.node(3).starve(12)?;
     std::thread::sleep(Duration::from_secs(4));
     drop(hogs);
     for watch in watches {
@@ -95,13 +95,13 @@ fn a_slow_node_is_not_dead(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn names_lose_a_node_that_is_cut_off_and_find_it_again(stage: &Stage) -> Result<()> {
-    let tasks = named(stage)?;
-    let cut = stage.node(4);
+fn names_lose_a_node_that_is_cut_off_and_find_it_again(fixture: &Fixture) -> Result<()> {
+    let tasks = named(fixture)?;
+    let cut = fixture.node(4);
     let gone = address_of(cut, on(&tasks, 4)?)?;
     let watches = [1, 5].map(|number| {
         let task = on(&tasks, number)?;
-        watch_name(stage.node(number), &task.name, "tasks.named", 8)
+        watch_name(fixture.node(number), &task.name, "tasks.named", 8)
     });
     std::thread::sleep(Duration::from_secs(1));
     let cut_ms = unix_ms();
@@ -122,12 +122,12 @@ fn names_lose_a_node_that_is_cut_off_and_find_it_again(stage: &Stage) -> Result<
             lost.unix_ms.saturating_sub(cut_ms),
             back.unix_ms - healed_ms
         );
-        ensure!(lost.unix_ms < cut_ms + NEVER_MS && back.unix_ms < healed_ms + NEVER_MS);
+        ensure!(lost.unix_ms < cut_ms + MAX_DETECTION_MS && back.unix_ms < healed_ms + MAX_DETECTION_MS);
     }
-    stage.healthy()
+    fixture.wait_until_healthy()
 }
 
-fn none_failed(what: &str, connected: &Connected) -> Result<()> {
+fn none_failed(what: &str, connected: &ConnectReport) -> Result<()> {
     println!(
         "    {what}: {} connects, {} late, the slowest {:.0} ms",
         connected.connects, connected.late, connected.slowest_ms
@@ -136,7 +136,7 @@ fn none_failed(what: &str, connected: &Connected) -> Result<()> {
     Ok(())
 }
 
-fn connects_find_a_living_task_when_a_node_dies(stage: &Stage) -> Result<()> {
+fn connects_find_a_living_task_when_a_node_dies(stage: &Fixture) -> Result<()> {
     let tasks = named(stage)?;
     let (victim, witness) = (stage.node(5), stage.node(2));
     let task = on(&tasks, 2)?;
@@ -162,10 +162,10 @@ fn connects_find_a_living_task_when_a_node_dies(stage: &Stage) -> Result<()> {
         "    out of the name {} ms after the kill",
         lost.unix_ms - killed_ms
     );
-    ensure!(lost.unix_ms < killed_ms + NEVER_MS);
+    ensure!(lost.unix_ms < killed_ms + MAX_DETECTION_MS);
     stage.revive()?;
     stage.remove(&["named"])?;
-    skep_tests::until("removal of the network", PATIENCE, || {
+    skep_tests::until("removal of the network", DEFAULT_TIMEOUT, || {
         stage.leader()?.docker_ok(&["network", "rm", "inner"]).map(Some)
     })?;
     Ok(())

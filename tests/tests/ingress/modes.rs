@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{Node, SessionKind, client, until};
 
-use super::PATIENCE;
-use super::stage::{ADDRESS, Stage};
+use super::DEFAULT_TIMEOUT;
+use super::stage::{ADDRESS, Fixture};
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("bad_labels_are_refused", bad_labels_are_refused),
     (
         "two_addresses_have_the_same_port_each_for_itself",
@@ -38,22 +38,24 @@ pub const TESTS: &[Test<Stage>] = &[
 const FIRST: &str = "192.168.50.110";
 const SECOND: &str = "192.168.50.111";
 
-fn add(stage: &Stage, address: &str) -> Result<()> {
+fn add(stage: &Fixture, address: &str) -> Result<()> {
     let manager = stage.leader()?;
     manager.skep(&["ingress", "address", "add", &format!("{address}/24")])?;
-    until("a holder", PATIENCE, || stage.holder(manager, address).map(Some))?;
+    until("a holder", DEFAULT_TIMEOUT, || {
+        stage.active_node(manager, address).map(Some)
+    })?;
     Ok(())
 }
 
-fn remove(stage: &Stage, address: &str) -> Result<()> {
-    stage
+fn remove(fixture: &Fixture, address: &str) -> Result<()> {
+    fixture
         .leader()?
         .skep(&["ingress", "address", "rm", address])
         .map(drop)
 }
 
-fn bad_labels_are_refused(stage: &Stage) -> Result<()> {
-    let node = stage.leader()?;
+fn bad_labels_are_refused(fixture: &Fixture) -> Result<()> {
+    let node = fixture.leader()?;
     for (label, words) in [
         ("skep.ingress.mode=fast", "expected mesh, dsr or local"),
         ("skep.ingress.address=192.168.50.199", "skep ingress address add"),
@@ -78,45 +80,45 @@ fn bad_labels_are_refused(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn hosts(stage: &Stage, url: &str) -> Result<BTreeSet<String>> {
-    let replies = stage.cluster.client.get(url, 40)?;
+fn hosts(fixture: &Fixture, url: &str) -> Result<BTreeSet<String>> {
+    let replies = fixture.cluster.client.get(url, 40)?;
     Ok(client::count_by_host(&replies)?.into_keys().collect())
 }
 
-fn two_addresses_have_the_same_port_each_for_itself(stage: &Stage) -> Result<()> {
+fn two_addresses_have_the_same_port_each_for_itself(fixture: &Fixture) -> Result<()> {
     let mut all = BTreeSet::new();
     for (address, name) in [(FIRST, "first"), (SECOND, "second")] {
-        add(stage, address)?;
+        add(fixture, address)?;
         let label = format!("skep.ingress.address={address}");
-        let tasks = stage.create(name, 2, 8086, &["--label", &label])?;
-        stage.answers(address, 8086)?;
+        let tasks = fixture.create(name, 2, 8086, &["--label", &label])?;
+        fixture.wait_for_response(address, 8086)?;
         let expected: BTreeSet<String> = tasks.iter().map(|task| task.hostname().to_string()).collect();
-        let seen = hosts(stage, &format!("http://{address}:8086/"))?;
+        let seen = hosts(fixture, &format!("http://{address}:8086/"))?;
         ensure!(seen == expected, "{address}: {seen:?}, not {expected:?}");
         all.extend(seen);
     }
     ensure!(all.len() == 4, "{all:?}");
     // The port is neither on the shared floating IP nor on a node's own address, and the shared port is not on the dedicated address.
-    let own = stage.node(1).address().to_string();
+    let own = fixture.node(1).address().to_string();
     for url in [
         format!("http://{ADDRESS}:8086/"),
         format!("http://{own}:8086/"),
         format!("http://{FIRST}:8080/"),
     ] {
-        let reply = &stage.cluster.client.get(&url, 1)?[0];
+        let reply = &fixture.cluster.client.get(&url, 1)?[0];
         ensure!(reply.error == "refused", "{url}: {reply:?}");
     }
-    let error = stage
+    let error = fixture
         .leader()?
         .skep_output(&["ingress", "address", "rm", FIRST])?
         .refused()?;
     ensure!(error.contains("first"), "{error}");
-    stage.remove(&["first", "second"])?;
-    remove(stage, FIRST)?;
-    remove(stage, SECOND)
+    fixture.remove(&["first", "second"])?;
+    remove(fixture, FIRST)?;
+    remove(fixture, SECOND)
 }
 
-fn a_local_port_is_answered_by_its_own_node_only(stage: &Stage) -> Result<()> {
+fn a_local_port_is_answered_by_its_own_node_only(stage: &Fixture) -> Result<()> {
     add(stage, FIRST)?;
     let label = format!("skep.ingress.address={FIRST}");
     let options = [
@@ -128,12 +130,12 @@ fn a_local_port_is_answered_by_its_own_node_only(stage: &Stage) -> Result<()> {
         "node.hostname==node4",
     ];
     let tasks = stage.create("near", 2, 8087, &options)?;
-    let (_, took) = until("a holder that has a task", PATIENCE, || {
-        let holder = stage.holder(stage.node(1), FIRST)?;
+    let (_, took) = until("a holder that has a task", DEFAULT_TIMEOUT, || {
+        let holder = stage.active_node(stage.node(1), FIRST)?;
         Ok((holder.number() == 4).then_some(()))
     })?;
     println!("    held by the node of the tasks after {took:.1?}");
-    stage.answers(FIRST, 8087)?;
+    stage.wait_for_response(FIRST, 8087)?;
     let expected: BTreeSet<String> = tasks.iter().map(|task| task.hostname().to_string()).collect();
     let seen = hosts(stage, &format!("http://{FIRST}:8087/"))?;
     ensure!(seen == expected, "{seen:?}, not {expected:?}");
@@ -170,12 +172,12 @@ fn sent(node: &Node) -> Result<u64> {
 }
 
 /// Bytes that the entry node sent while a client downloaded, and bytes that the client got.
-fn download(stage: &Stage, entry: &Node, port: u16) -> Result<(u64, u64)> {
+fn download(fixture: &Fixture, entry: &Node, port: u16) -> Result<(u64, u64)> {
     let target = format!("{}:{port}", entry.address());
     let before = sent(entry)?;
     let length = Duration::from_secs(3);
     let interval = Duration::ZERO;
-    let sessions = stage
+    let sessions = fixture
         .cluster
         .client
         .start_sessions(&target, SessionKind::Stream, 20, length, interval)?
@@ -187,16 +189,16 @@ fn download(stage: &Stage, entry: &Node, port: u16) -> Result<(u64, u64)> {
     Ok((after - before, sessions.iter().map(|session| session.bytes).sum()))
 }
 
-fn a_direct_reply_does_not_pass_the_entry_node(stage: &Stage) -> Result<()> {
+fn a_direct_reply_does_not_pass_the_entry_node(stage: &Fixture) -> Result<()> {
     let place = ["--constraint", "node.hostname==node4"];
     stage.create("through", 1, 8088, &place)?;
     let direct = [&["--label", "skep.ingress.mode=dsr"], &place[..]].concat();
     stage.create("direct", 1, 8089, &direct)?;
     let entry = stage.node(2);
     for port in [8088, 8089] {
-        stage.answers(&entry.address().to_string(), port)?;
+        stage.wait_for_response(&entry.address().to_string(), port)?;
         let url = format!("http://{}:{port}/", entry.address());
-        let seen = stage.cluster.client.get(&url, 1)?[0].seen()?;
+        let seen = stage.cluster.client.get(&url, 1)?[0].server_info()?;
         ensure!(
             seen.client == stage.cluster.client.address().to_string(),
             "{seen:?}"
@@ -211,7 +213,7 @@ fn a_direct_reply_does_not_pass_the_entry_node(stage: &Stage) -> Result<()> {
     stage.remove(&["through", "direct"])
 }
 
-fn direct_replies_are_refused_where_the_network_drops_them(stage: &Stage) -> Result<()> {
+fn direct_replies_are_refused_where_the_network_drops_them(stage: &Fixture) -> Result<()> {
     let manager = stage.leader()?;
     let create = [
         "service",
@@ -229,7 +231,7 @@ fn direct_replies_are_refused_where_the_network_drops_them(stage: &Stage) -> Res
         "skep-test",
     ];
     stage.node(4).filter_sources(true)?;
-    let refused = until("a refusal of dsr", PATIENCE, || {
+    let refused = until("a refusal of dsr", DEFAULT_TIMEOUT, || {
         let output = manager.docker(&create)?;
         if output.success() {
             manager.docker_ok(&["service", "rm", "direct"])?;
@@ -244,15 +246,15 @@ fn direct_replies_are_refused_where_the_network_drops_them(stage: &Stage) -> Res
         ensure!(error.contains(words), "{error}");
     }
     // Once the filter is gone, dsr is allowed again without any restart.
-    let (_, took) = until("dsr to be allowed again", PATIENCE, || {
+    let (_, took) = until("dsr to be allowed again", DEFAULT_TIMEOUT, || {
         manager.docker_ok(&create).map(Some)
     })?;
     println!("    allowed {took:.1?} after the filter went");
     stage.remove(&["direct"])
 }
 
-fn a_port_of_the_host_sees_the_clients_address(stage: &Stage) -> Result<()> {
-    let manager = stage.leader()?;
+fn a_port_of_the_host_sees_the_clients_address(fixture: &Fixture) -> Result<()> {
+    let manager = fixture.leader()?;
     manager.docker_ok(&[
         "service",
         "create",
@@ -266,13 +268,13 @@ fn a_port_of_the_host_sees_the_clients_address(stage: &Stage) -> Result<()> {
         "mode=host,published=8090,target=80",
         "skep-test",
     ])?;
-    stage.settled("hosted", 1)?;
-    let own = stage.node(3).address().to_string();
-    stage.answers(&own, 8090)?;
-    let seen = stage.cluster.client.get(&format!("http://{own}:8090/"), 1)?[0].seen()?;
+    fixture.wait_for_tasks("hosted", 1)?;
+    let own = fixture.node(3).address().to_string();
+    fixture.wait_for_response(&own, 8090)?;
+    let seen = fixture.cluster.client.get(&format!("http://{own}:8090/"), 1)?[0].server_info()?;
     ensure!(
-        seen.client == stage.cluster.client.address().to_string(),
+        seen.client == fixture.cluster.client.address().to_string(),
         "{seen:?}"
     );
-    stage.remove(&["hosted"])
+    fixture.remove(&["hosted"])
 }

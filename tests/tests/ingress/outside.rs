@@ -3,37 +3,41 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use skep_tests::router::{ANYCAST_ADDRESS, FAR_CLIENT, Router};
+use skep_tests::router::{ANYCAST_ADDRESS, REMOTE_CLIENT, Router};
 use skep_tests::suite::Test;
 use skep_tests::{Node, SessionKind, until};
 
-use super::PATIENCE;
-use super::load::{Crowd, judge};
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::load::{SessionGroup, check_sessions};
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[(
     "a_node_behind_a_router_dies_and_no_connection_with_it",
     a_node_behind_a_router_dies_and_no_connection_with_it,
 )];
 
 /// The time that a router needs to detect a dead node.
-const NOTICED: Duration = Duration::from_millis(800);
+const ROUTER_DETECTION_TIME: Duration = Duration::from_millis(800);
 
-fn a_node_behind_a_router_dies_and_no_connection_with_it(stage: &Stage) -> Result<()> {
-    stage.create("behind", 4, 8091, &["--constraint", "node.hostname!=node5"])?;
-    let router = Router::start(&stage.cluster)?;
+fn a_node_behind_a_router_dies_and_no_connection_with_it(fixture: &Fixture) -> Result<()> {
+    fixture.create("behind", 4, 8091, &["--constraint", "node.hostname!=node5"])?;
+    let router = Router::start(&fixture.cluster)?;
     // All nodes have the address, so nodes that were not dialed send the data that an idle client waits for.
-    for node in &stage.cluster.nodes {
+    for node in &fixture.cluster.nodes {
         router.prepare(node)?;
     }
-    let three: Vec<&Node> = [3, 4, 5].map(|number| stage.node(number)).to_vec();
+    let three: Vec<&Node> = [3, 4, 5].map(|number| fixture.node(number)).to_vec();
     router.spread(&three)?;
     let address = ANYCAST_ADDRESS.to_string();
     // A node learns of the address at its next check. Until then, its own stack responds.
-    until("answers that see the client", PATIENCE, || {
-        for reply in stage.cluster.client.get(&format!("http://{address}:8091/"), 20)? {
-            let seen = reply.seen()?;
-            ensure!(seen.client == FAR_CLIENT.to_string(), "{seen:?}");
+    until("answers that see the client", DEFAULT_TIMEOUT, || {
+        for reply in fixture
+            .cluster
+            .client
+            .get(&format!("http://{address}:8091/"), 20)?
+        {
+            let seen = reply.server_info()?;
+            ensure!(seen.client == REMOTE_CLIENT.to_string(), "{seen:?}");
         }
         Ok(Some(()))
     })?;
@@ -43,18 +47,18 @@ fn a_node_behind_a_router_dies_and_no_connection_with_it(stage: &Stage) -> Resul
         (SessionKind::Stream, 20, 0),
         (SessionKind::Udp, 10, 10),
     ];
-    let crowd = Crowd::start(stage, &format!("{address}:8091"), &kinds)?;
+    let crowd = SessionGroup::start(fixture, &format!("{address}:8091"), &kinds)?;
     std::thread::sleep(Duration::from_secs(1));
-    let killed_ms = stage.cluster.kill_now(&[5])?;
-    std::thread::sleep(NOTICED);
+    let killed_ms = fixture.cluster.kill_now(&[5])?;
+    std::thread::sleep(ROUTER_DETECTION_TIME);
     router.spread(&three[..2])?;
     std::thread::sleep(Duration::from_secs(3));
-    judge(&crowd.stop()?, killed_ms, &std::collections::BTreeSet::new())?;
-    for node in stage.cluster.living() {
+    check_sessions(&crowd.stop()?, killed_ms, &std::collections::BTreeSet::new())?;
+    for node in fixture.cluster.live_nodes() {
         let off = format!("{address}/32");
         node.exec(&["ip", "address", "del", &off, "dev", "lo"])?.ok()?;
     }
     drop(router);
-    stage.revive()?;
-    stage.remove(&["behind"])
+    fixture.revive()?;
+    fixture.remove(&["behind"])
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::suite::Test;
-use skep_tests::watcher::Heard;
+use skep_tests::watcher::ArpClaim;
 use skep_tests::{Node, client, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 use super::alone::last_of;
-use super::stage::{ADDRESS, Stage, after, entry};
+use super::stage::{ADDRESS, Fixture, after, entry};
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("both_nodes_agree_on_a_holder", both_nodes_agree_on_a_holder),
     (
         "a_node_without_its_gateway_gives_up",
@@ -29,46 +29,50 @@ pub const TESTS: &[Test<Stage>] = &[
 ];
 
 /// After they reconnect, both nodes may respond for one more lease. This is the hard limit.
-const NEVER_MS: u128 = 3_000;
+const MAX_OVERLAP_MS: u128 = 3_000;
 
-fn both_nodes_agree_on_a_holder(stage: &Stage) -> Result<()> {
-    stage
+fn both_nodes_agree_on_a_holder(fixture: &Fixture) -> Result<()> {
+    fixture
         .node(1)
         .skep(&["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
-    stage.healthy()
+    fixture.wait_until_healthy()
 }
 
 /// The other node of two.
-fn other<'a>(stage: &'a Stage, node: &Node) -> &'a Node {
-    stage.node(3 - node.number())
+fn other<'a>(fixture: &'a Fixture, node: &Node) -> &'a Node {
+    fixture.node(3 - node.number())
 }
 
 /// Waits until `node` itself sees `holder`.
 fn sees(node: &Node, holder: Option<&str>) -> Result<()> {
-    until(&format!("{} sees {holder:?}", node.name()), PATIENCE, || {
-        let entry = entry(node, ADDRESS)?;
-        if entry.holder.as_deref() == holder {
-            return Ok(Some(()));
-        }
-        bail!("{entry:?}")
-    })?;
+    until(
+        &format!("{} sees {holder:?}", node.name()),
+        DEFAULT_TIMEOUT,
+        || {
+            let entry = entry(node, ADDRESS)?;
+            if entry.holder.as_deref() == holder {
+                return Ok(Some(()));
+            }
+            bail!("{entry:?}")
+        },
+    )?;
     Ok(())
 }
 
 /// The node's interface has a carrier, but nothing is reachable through it.
-fn a_node_without_its_gateway_gives_up(stage: &Stage) -> Result<()> {
-    let holder = stage.holder(stage.node(1), ADDRESS)?;
-    let other = other(stage, holder);
-    let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(8))?;
+fn a_node_without_its_gateway_gives_up(fixture: &Fixture) -> Result<()> {
+    let holder = fixture.active_node(fixture.node(1), ADDRESS)?;
+    let other = other(fixture, holder);
+    let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(8))?;
     let cut_ms = client::unix_ms();
-    holder.cut_behind()?;
+    holder.cut_keeping_carrier()?;
     sees(other, Some(other.name()))?;
     // The node has given up the address, and cannot know which node holds it now.
-    until("the holder gives up", PATIENCE, || {
+    until("the holder gives up", DEFAULT_TIMEOUT, || {
         Ok((entry(holder, ADDRESS)?.holder.as_deref() != Some(holder.name())).then_some(()))
     })?;
     std::thread::sleep(Duration::from_secs(1));
-    holder.heal_behind()?;
+    holder.heal_keeping_carrier()?;
     let heard = watching.finish()?;
     let first = heard
         .iter()
@@ -79,39 +83,39 @@ fn a_node_without_its_gateway_gives_up(stage: &Stage) -> Result<()> {
         other.name(),
         after(first.unix_ms, cut_ms)
     );
-    stage.healthy()
+    fixture.wait_until_healthy()
 }
 
 /// Both nodes reach the gateway, so clients on either side have an active node.
-fn parted_nodes_both_hold_until_they_meet(stage: &Stage) -> Result<()> {
-    let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(10))?;
-    for node in &stage.cluster.nodes {
-        node.part(true)?;
+fn parted_nodes_both_hold_until_they_meet(fixture: &Fixture) -> Result<()> {
+    let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(10))?;
+    for node in &fixture.cluster.nodes {
+        node.set_isolated(true)?;
     }
-    for node in &stage.cluster.nodes {
+    for node in &fixture.cluster.nodes {
         sees(node, Some(node.name()))?;
     }
     std::thread::sleep(Duration::from_secs(1));
     let met_ms = client::unix_ms();
-    for node in &stage.cluster.nodes {
-        node.part(false)?;
+    for node in &fixture.cluster.nodes {
+        node.set_isolated(false)?;
     }
-    stage.healthy()?;
-    let holder = stage.holder(stage.node(1), ADDRESS)?;
-    let heard: Vec<Heard> = watching.finish()?;
-    let yielded = last_of(&heard, other(stage, holder)).context("only one node ever held it")?;
+    fixture.wait_until_healthy()?;
+    let holder = fixture.active_node(fixture.node(1), ADDRESS)?;
+    let heard: Vec<ArpClaim> = watching.finish()?;
+    let yielded = last_of(&heard, other(fixture, holder)).context("only one node ever held it")?;
     println!(
         "    the other node's last answer {} after they met",
         after(yielded, met_ms)
     );
-    ensure!(yielded < met_ms + NEVER_MS, "both go on: {heard:?}");
+    ensure!(yielded < met_ms + MAX_OVERLAP_MS, "both go on: {heard:?}");
     Ok(())
 }
 
-fn the_node_that_is_left_takes_over(stage: &Stage) -> Result<()> {
-    let holder = stage.holder(stage.node(1), ADDRESS)?;
-    let left = other(stage, holder);
-    let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(5))?;
+fn the_node_that_is_left_takes_over(fixture: &Fixture) -> Result<()> {
+    let holder = fixture.active_node(fixture.node(1), ADDRESS)?;
+    let left = other(fixture, holder);
+    let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(5))?;
     std::thread::sleep(Duration::from_millis(500));
     let killed_ms = holder.kill_now()?;
     sees(left, Some(left.name()))?;
@@ -128,5 +132,5 @@ fn the_node_that_is_left_takes_over(stage: &Stage) -> Result<()> {
     // And it keeps the address, without the other.
     std::thread::sleep(Duration::from_secs(1));
     sees(left, Some(left.name()))?;
-    stage.revive()
+    fixture.revive()
 }

@@ -9,12 +9,12 @@ use skep_tests::SessionKind;
 use skep_tests::suite::Test;
 use skep_tests::{Node, until};
 
-use super::PATIENCE;
-use super::holder::ask;
-use super::load::{Crowd, lived};
-use super::stage::{ADDRESS, PORT, Stage, entry};
+use super::DEFAULT_TIMEOUT;
+use super::holder::start_probe;
+use super::load::{SessionGroup, ensure_survived};
+use super::stage::{ADDRESS, Fixture, PORT, entry};
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("a_move_loses_nothing", a_move_loses_nothing),
     (
         "an_agent_that_is_stopped_hands_over",
@@ -27,8 +27,8 @@ pub const TESTS: &[Test<Stage>] = &[
 ];
 
 /// Every request must get a response while `change` takes the address from its active node. Returns the new active node.
-fn unnoticed<'a>(
-    stage: &'a Stage,
+fn assert_lossless<'a>(
+    stage: &'a Fixture,
     from: &Node,
     port: u16,
     change: impl FnOnce() -> Result<()>,
@@ -39,13 +39,13 @@ fn unnoticed<'a>(
         (SessionKind::Stream, 5, 0),
         (SessionKind::Udp, 5, 10),
     ];
-    let crowd = Crowd::start(stage, &format!("{ADDRESS}:{port}"), &kinds)?;
-    let answers = ask(stage, ADDRESS, port)?;
+    let crowd = SessionGroup::start(stage, &format!("{ADDRESS}:{port}"), &kinds)?;
+    let answers = start_probe(stage, ADDRESS, port)?;
     std::thread::sleep(Duration::from_millis(500));
     change()?;
     let asked = stage.other_than(&[from.number()])?;
-    let (new, took) = until("another holder", PATIENCE, || {
-        let holder = stage.holder(asked, ADDRESS)?;
+    let (new, took) = until("another holder", DEFAULT_TIMEOUT, || {
+        let holder = stage.active_node(asked, ADDRESS)?;
         Ok((holder.number() != from.number()).then_some(holder))
     })?;
     let answers = answers.finish()?;
@@ -61,19 +61,19 @@ fn unnoticed<'a>(
     let sessions = crowd.stop()?;
     let slowest = sessions.iter().map(|session| session.longest_gap_ms).max();
     println!("    the longest gap of a session: {} ms", slowest.unwrap_or(0));
-    lived(&sessions.iter().collect::<Vec<_>>())?;
+    ensure_survived(&sessions.iter().collect::<Vec<_>>())?;
     ensure!(answers.answered == answers.asked, "{answers:?}");
     Ok(new)
 }
 
-fn a_move_loses_nothing(stage: &Stage) -> Result<()> {
+fn a_move_loses_nothing(fixture: &Fixture) -> Result<()> {
     // A task that has just started gets requests before it listens.
-    stage.settled("web", 6)?;
-    let from = stage.holder(stage.node(1), ADDRESS)?;
-    let to = stage.other_than(&[from.number()])?;
-    let manager = stage.leader()?;
+    fixture.wait_for_tasks("web", 6)?;
+    let from = fixture.active_node(fixture.node(1), ADDRESS)?;
+    let to = fixture.other_than(&[from.number()])?;
+    let manager = fixture.leader()?;
     let change = || manager.skep(&["ingress", "move", ADDRESS, to.name()]).map(drop);
-    let new = unnoticed(stage, from, PORT, change)?;
+    let new = assert_lossless(fixture, from, PORT, change)?;
     ensure!(new.number() == to.number(), "{} holds it", new.name());
     let now = entry(to, ADDRESS)?;
     let reason = format!("handed over by {}", from.name());
@@ -82,26 +82,26 @@ fn a_move_loses_nothing(stage: &Stage) -> Result<()> {
 }
 
 /// The node's own tasks keep serving meanwhile, through any entry node.
-fn an_agent_that_is_stopped_hands_over(stage: &Stage) -> Result<()> {
-    let from = stage.node(4);
-    stage.create("staying", 5, 8083, &["--replicas-max-per-node", "1"])?;
-    stage.moved(ADDRESS, from)?;
-    stage.answers(ADDRESS, 8083)?;
-    unnoticed(stage, from, 8083, || from.stop_agent(Signal::SIGTERM))?;
+fn an_agent_that_is_stopped_hands_over(fixture: &Fixture) -> Result<()> {
+    let from = fixture.node(4);
+    fixture.create("staying", 5, 8083, &["--replicas-max-per-node", "1"])?;
+    fixture.move_address(ADDRESS, from)?;
+    fixture.wait_for_response(ADDRESS, 8083)?;
+    assert_lossless(fixture, from, 8083, || from.stop_agent(Signal::SIGTERM))?;
     from.start_agent()?;
-    stage.healthy()?;
-    stage.remove(&["staying"])
+    fixture.wait_until_healthy()?;
+    fixture.remove(&["staying"])
 }
 
 /// The node's tasks move as well, so the requests go to a service that runs elsewhere.
-fn a_node_that_is_drained_hands_over(stage: &Stage) -> Result<()> {
-    let from = stage.node(5);
-    stage.create("staying", 2, 8083, &["--constraint", "node.hostname!=node5"])?;
-    stage.moved(ADDRESS, from)?;
-    stage.answers(ADDRESS, 8083)?;
-    let manager = stage.leader()?;
+fn a_node_that_is_drained_hands_over(fixture: &Fixture) -> Result<()> {
+    let from = fixture.node(5);
+    fixture.create("staying", 2, 8083, &["--constraint", "node.hostname!=node5"])?;
+    fixture.move_address(ADDRESS, from)?;
+    fixture.wait_for_response(ADDRESS, 8083)?;
+    let manager = fixture.leader()?;
     let update = |word: &str| manager.docker_ok(&["node", "update", "--availability", word, "node5"]);
-    unnoticed(stage, from, 8083, || update("drain").map(drop))?;
+    assert_lossless(fixture, from, 8083, || update("drain").map(drop))?;
     update("active")?;
-    stage.remove(&["staying"])
+    fixture.remove(&["staying"])
 }

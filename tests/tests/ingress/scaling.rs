@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use skep_tests::suite::Test;
 use skep_tests::{Session, SessionKind, swarm, until};
 
-use super::PATIENCE;
-use super::load::{Crowd, hosts_on, lived};
-use super::stage::{ADDRESS, PORT, Stage};
+use super::DEFAULT_TIMEOUT;
+use super::load::{SessionGroup, ensure_survived, hosts_on};
+use super::stage::{ADDRESS, Fixture, PORT};
 
 /// The first step. It runs in the suite of another swarm, so that its load disturbs no test of that swarm.
-pub const BEGIN: &[Test<Stage>] = &[("flows_survive_scaling", |other| {
+pub const BEGIN: &[Test<Fixture>] = &[("flows_survive_scaling", |other| {
     *SCALED.lock() = Some(scale()?);
-    swarm::wait_for_nodes(other.node(1), other.cluster.nodes.len(), PATIENCE).map(drop)
+    swarm::wait_for_nodes(other.node(1), other.cluster.nodes.len(), DEFAULT_TIMEOUT).map(drop)
 })];
 
 pub const END: &[Test<()>] = &[("scaled_flows_survive_the_death_of_the_holder", |()| {
@@ -38,12 +38,12 @@ const KINDS: [(SessionKind, usize, u64); 3] = [
 /// A swarm whose service has grown under open connections.
 struct Scaled {
     /// The connections through the ingress address.
-    floating: Vec<Crowd>,
+    floating: Vec<SessionGroup>,
     tasks: Vec<swarm::TaskContainer>,
     /// The number of the node that holds the address.
     holder: usize,
     at: Instant,
-    stage: Stage,
+    stage: Fixture,
 }
 
 /// Removes the swarm if only the first step has run.
@@ -52,29 +52,29 @@ pub fn clean_up() {
 }
 
 fn scale() -> Result<Scaled> {
-    let stage = Stage::build("scaling", 7, 1)?;
+    let stage = Fixture::build("scaling", 7, 1)?;
     let manager = stage.leader()?;
     manager.skep(&["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
     let mut tasks = stage.create("web", 1, PORT, &[])?;
     let first = tasks.first().context("no task")?.node;
     let victim = stage.other_than(&[manager.number(), first])?;
-    stage.moved(ADDRESS, victim)?;
-    stage.answers(ADDRESS, PORT)?;
+    stage.move_address(ADDRESS, victim)?;
+    stage.wait_for_response(ADDRESS, PORT)?;
 
     let mut direct = Vec::new();
     let mut floating = Vec::new();
     for replicas in [3, 20] {
-        direct.push(Crowd::start(
+        direct.push(SessionGroup::start(
             &stage,
             &format!("{}:{PORT}", manager.address()),
             &KINDS,
         )?);
-        floating.push(Crowd::start(&stage, &format!("{ADDRESS}:{PORT}"), &KINDS)?);
+        floating.push(SessionGroup::start(&stage, &format!("{ADDRESS}:{PORT}"), &KINDS)?);
         manager.docker_ok(&["service", "scale", "--detach", &format!("web={replicas}")])?;
-        tasks = stage.settled("web", replicas)?;
+        tasks = stage.wait_for_tasks("web", replicas)?;
     }
     for crowd in direct {
-        lived(&crowd.stop()?.iter().collect::<Vec<_>>())?;
+        ensure_survived(&crowd.stop()?.iter().collect::<Vec<_>>())?;
     }
     Ok(Scaled {
         floating,
@@ -90,10 +90,10 @@ fn kill_holder(scaled: Scaled) -> Result<()> {
     let stage = &scaled.stage;
     let manager = stage.leader()?;
     let victim = stage.node(scaled.holder);
-    stage.agreed(ADDRESS, victim.number())?;
+    stage.wait_for_agreement(ADDRESS, victim.number())?;
     victim.kill_now()?;
-    until("a new holder", PATIENCE, || {
-        Ok((stage.holder(manager, ADDRESS)?.number() != victim.number()).then_some(()))
+    until("a new holder", DEFAULT_TIMEOUT, || {
+        Ok((stage.active_node(manager, ADDRESS)?.number() != victim.number()).then_some(()))
     })?;
     let dead = hosts_on(&scaled.tasks, &[victim.number()]);
     for crowd in scaled.floating {
@@ -103,7 +103,7 @@ fn kill_holder(scaled: Scaled) -> Result<()> {
             .filter(|session| !dead.contains(&session.task))
             .collect();
         ensure!(!survivors.is_empty(), "all sessions were on the dead node");
-        lived(&survivors)?;
+        ensure_survived(&survivors)?;
     }
     Ok(())
 }

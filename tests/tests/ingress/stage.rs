@@ -7,10 +7,10 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
-use skep_tests::watcher::Watcher;
+use skep_tests::watcher::ArpWatcher;
 use skep_tests::{Cluster, Node, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 /// The floating IP that serves all published ports.
 pub const ADDRESS: &str = "192.168.50.100";
@@ -18,7 +18,7 @@ pub const ADDRESS: &str = "192.168.50.100";
 /// The port of the service that may run on any node.
 pub const PORT: u16 = 8080;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("an_address_is_held_and_answers", an_address_is_held_and_answers),
     (
         "an_address_that_cannot_be_is_refused",
@@ -27,9 +27,9 @@ pub const TESTS: &[Test<Stage>] = &[
 ];
 
 /// A swarm with a floating IP and a service, and an ARP watcher.
-pub struct Stage {
+pub struct Fixture {
     pub cluster: Cluster,
-    pub watcher: Watcher,
+    pub watcher: ArpWatcher,
 }
 
 /// One entry of `skep ingress ls -o json`.
@@ -43,15 +43,15 @@ pub struct Entry {
 }
 
 /// The CLI watches a service for this long after the service has converged.
-const BRIEFLY: &str = "--update-monitor=1s";
+const SHORT_MONITOR: &str = "--update-monitor=1s";
 
-impl Stage {
+impl Fixture {
     pub fn build(label: &str, nodes: usize, managers: usize) -> Result<Self> {
         let cluster = Cluster::builder(label).nodes(nodes).build()?;
         println!("{}", cluster.summary());
         // This swarm uses a non-default port.
-        swarm::form_by(&cluster, managers, &["--data-path-port", "5789"])?;
-        let watcher = Watcher::start(&cluster)?;
+        swarm::form_with_options(&cluster, managers, &["--data-path-port", "5789"])?;
+        let watcher = ArpWatcher::start(&cluster)?;
         Ok(Self { cluster, watcher })
     }
 
@@ -68,7 +68,7 @@ impl Stage {
 
     /// The first living node that is none of these.
     pub fn other_than(&self, numbers: &[usize]) -> Result<&Node> {
-        let mut living = self.cluster.living();
+        let mut living = self.cluster.live_nodes();
         living
             .find(|node| !numbers.contains(&node.number()))
             .context("no other node lives")
@@ -81,23 +81,23 @@ impl Stage {
     }
 
     /// Returns the node that holds the address, as `asked` sees it. Fails if no node does.
-    pub fn holder(&self, asked: &Node, address: &str) -> Result<&Node> {
+    pub fn active_node(&self, asked: &Node, address: &str) -> Result<&Node> {
         let entry = entry(asked, address)?;
         self.named(entry.holder.as_deref().context("nobody holds it")?)
     }
 
     /// Moves the address and waits until everybody knows.
-    pub fn moved(&self, address: &str, to: &Node) -> Result<()> {
+    pub fn move_address(&self, address: &str, to: &Node) -> Result<()> {
         let asked = self.leader()?;
         asked.skep(&["ingress", "move", address, to.name()])?;
-        self.agreed(address, to.number())
+        self.wait_for_agreement(address, to.number())
     }
 
     /// Waits until every living node sees `number` as the holder.
-    pub fn agreed(&self, address: &str, number: usize) -> Result<()> {
-        until("agreement on the holder", PATIENCE, || {
-            for node in self.cluster.living() {
-                let holder = self.holder(node, address)?;
+    pub fn wait_for_agreement(&self, address: &str, number: usize) -> Result<()> {
+        until("agreement on the holder", DEFAULT_TIMEOUT, || {
+            for node in self.cluster.live_nodes() {
+                let holder = self.active_node(node, address)?;
                 if holder.number() != number {
                     bail!("{} sees {}", node.name(), holder.name());
                 }
@@ -132,17 +132,17 @@ impl Stage {
             &udp,
             "--restart-delay",
             "0s",
-            BRIEFLY,
+            SHORT_MONITOR,
         ];
         let manager = self.leader()?;
         manager.docker_ok(&[&arguments[..], options, &["skep-test"]].concat())?;
-        self.settled(name, replicas)
+        self.wait_for_tasks(name, replicas)
     }
 
     /// Waits until the service runs as many tasks as it should, and all nodes know them. Returns the tasks.
-    pub fn settled(&self, name: &str, replicas: usize) -> Result<Vec<TaskContainer>> {
+    pub fn wait_for_tasks(&self, name: &str, replicas: usize) -> Result<Vec<TaskContainer>> {
         let wanted = format!("{replicas}/{replicas}");
-        let (tasks, _) = until(&format!("{name} at {wanted}"), PATIENCE, || {
+        let (tasks, _) = until(&format!("{name} at {wanted}"), DEFAULT_TIMEOUT, || {
             let manager = self.leader()?;
             let now = swarm::replicas(manager, name)?;
             let tasks = swarm::containers(&self.cluster, name)?;
@@ -159,7 +159,7 @@ impl Stage {
     pub fn remove(&self, services: &[&str]) -> Result<()> {
         self.leader()?
             .docker_ok(&[&["service", "rm"], services].concat())?;
-        until("removal of the services' containers", PATIENCE, || {
+        until("removal of the services' containers", DEFAULT_TIMEOUT, || {
             for service in services {
                 let left = swarm::containers(&self.cluster, service)?;
                 ensure!(left.is_empty(), "{left:?}");
@@ -186,15 +186,15 @@ impl Stage {
             });
             results.collect::<Vec<_>>().into_iter().collect::<Result<()>>()
         })?;
-        self.healthy()
+        self.wait_until_healthy()
     }
 
     /// Resets the swarm after a failed test: reconnects and starts all nodes, and removes everything except the shared address and service.
-    pub fn mend(&self) -> Result<()> {
-        for node in self.cluster.living() {
+    pub fn reset(&self) -> Result<()> {
+        for node in self.cluster.live_nodes() {
             node.heal()?;
-            node.heal_behind()?;
-            node.part(false)?;
+            node.heal_keeping_carrier()?;
+            node.set_isolated(false)?;
             // If the object was not created, there is nothing to remove.
             node.exec(&["nft", "delete table inet deaf"])?;
             if node.agent().is_err() {
@@ -229,13 +229,17 @@ impl Stage {
     }
 
     /// Waits until all nodes are Ready and each sees that the address is held.
-    pub fn healthy(&self) -> Result<()> {
+    pub fn wait_until_healthy(&self) -> Result<()> {
         let asked = self.other_than(&[])?;
-        swarm::wait_for_nodes(asked, self.cluster.nodes.len(), PATIENCE)?;
-        until("a holder that all nodes see", PATIENCE, || {
-            let holder = self.holder(asked, ADDRESS)?.number();
-            for node in self.cluster.living() {
-                ensure!(self.holder(node, ADDRESS)?.number() == holder, "{}", node.name());
+        swarm::wait_for_nodes(asked, self.cluster.nodes.len(), DEFAULT_TIMEOUT)?;
+        until("a holder that all nodes see", DEFAULT_TIMEOUT, || {
+            let holder = self.active_node(asked, ADDRESS)?.number();
+            for node in self.cluster.live_nodes() {
+                ensure!(
+                    self.active_node(node, ADDRESS)?.number() == holder,
+                    "{}",
+                    node.name()
+                );
             }
             Ok(Some(()))
         })?;
@@ -243,11 +247,11 @@ impl Stage {
     }
 
     /// Waits until the client gets an answer from `address:port`.
-    pub fn answers(&self, address: &str, port: u16) -> Result<()> {
+    pub fn wait_for_response(&self, address: &str, port: u16) -> Result<()> {
         let url = format!("http://{address}:{port}/");
-        until(&format!("an answer of {url}"), PATIENCE, || {
+        until(&format!("an answer of {url}"), DEFAULT_TIMEOUT, || {
             let reply = &self.cluster.client.get(&url, 1)?[0];
-            reply.seen().map(|_| Some(()))
+            reply.server_info().map(|_| Some(()))
         })?;
         Ok(())
     }
@@ -268,10 +272,10 @@ pub fn after(unix_ms: u128, killed: u128) -> String {
     format!("{} ms", unix_ms as i128 - killed as i128)
 }
 
-fn an_address_is_held_and_answers(stage: &Stage) -> Result<()> {
+fn an_address_is_held_and_answers(stage: &Fixture) -> Result<()> {
     let node = stage.node(1);
     node.skep(&["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
-    let (entry, took) = until("a holder", PATIENCE, || {
+    let (entry, took) = until("a holder", DEFAULT_TIMEOUT, || {
         let entry = entry(node, ADDRESS)?;
         Ok(entry.holder.is_some().then_some(entry))
     })?;
@@ -284,18 +288,18 @@ fn an_address_is_held_and_answers(stage: &Stage) -> Result<()> {
         reason => reason.and_then(|reason| reason.strip_prefix("handed over by ")),
     };
     stage.named(first.with_context(|| format!("no first holder: {entry:?}"))?)?;
-    until("agreement on the holder", PATIENCE, || {
-        let holder = stage.holder(node, ADDRESS)?.name();
-        for other in stage.cluster.living() {
-            let seen = stage.holder(other, ADDRESS)?.name();
+    until("agreement on the holder", DEFAULT_TIMEOUT, || {
+        let holder = stage.active_node(node, ADDRESS)?.name();
+        for other in stage.cluster.live_nodes() {
+            let seen = stage.active_node(other, ADDRESS)?.name();
             ensure!(seen == holder, "{} sees {seen}, not {holder}", other.name());
         }
         Ok(Some(()))
     })?;
     stage.create("web", 6, PORT, &["--detach=false", "--update-monitor=5s"])?;
-    stage.answers(ADDRESS, PORT)?;
+    stage.wait_for_response(ADDRESS, PORT)?;
     // No other node has the address, and it responds to ping. In a new swarm, the preferred node takes the address after it has responded for five seconds, which may be now.
-    let before = stage.holder(node, ADDRESS)?.number();
+    let before = stage.active_node(node, ADDRESS)?.number();
     let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(1))?;
     let ping = ["busybox", "ping", "-c", "2", "-W", "1", ADDRESS];
     ensure!(
@@ -303,7 +307,7 @@ fn an_address_is_held_and_answers(stage: &Stage) -> Result<()> {
         "no echo of {ADDRESS}"
     );
     let heard = watching.finish()?;
-    let after = stage.holder(node, ADDRESS)?.number();
+    let after = stage.active_node(node, ADDRESS)?.number();
     ensure!(!heard.is_empty(), "nobody answers ARP");
     for claim in heard {
         ensure!([before, after].contains(&claim.node()?), "{claim:?}");
@@ -311,8 +315,8 @@ fn an_address_is_held_and_answers(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn an_address_that_cannot_be_is_refused(stage: &Stage) -> Result<()> {
-    let node = stage.node(2);
+fn an_address_that_cannot_be_is_refused(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(2);
     let add = ["ingress", "address", "add"];
     for (address, word) in [
         ("192.168.50.100/24", "exists"),

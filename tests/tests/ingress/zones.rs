@@ -9,10 +9,10 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{Node, network, target_dir, until};
 
-use super::PATIENCE;
-use super::stage::{ADDRESS, Stage};
+use super::DEFAULT_TIMEOUT;
+use super::stage::{ADDRESS, Fixture};
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     (
         "a_zone_needs_port_53_on_every_node",
         a_zone_needs_port_53_on_every_node,
@@ -71,22 +71,27 @@ print(stood)
 
 /// The response that `dig` received.
 #[derive(Debug, PartialEq)]
-struct Heard {
+struct DigResponse {
     /// Such as `NXDOMAIN`.
     status: String,
     /// Data of the records, without their names.
     answers: Vec<String>,
 }
 
-fn heard(status: &str, answers: &[&str]) -> Heard {
-    Heard {
+fn dig_response(status: &str, answers: &[&str]) -> DigResponse {
+    DigResponse {
         status: status.to_string(),
         answers: answers.iter().map(ToString::to_string).collect(),
     }
 }
 
 /// Sends all queries, each a name and a type, over one transport: `+notcp`, `+tcp` or `+tls`.
-fn dig(stage: &Stage, server: &str, options: &[&str], questions: &[(&str, &str)]) -> Result<Vec<Heard>> {
+fn dig(
+    stage: &Fixture,
+    server: &str,
+    options: &[&str],
+    questions: &[(&str, &str)],
+) -> Result<Vec<DigResponse>> {
     let server = format!("@{server}");
     let mut words = vec![
         "dig",
@@ -112,7 +117,7 @@ fn dig(stage: &Stage, server: &str, options: &[&str], questions: &[(&str, &str)]
         let data = records.map(|line| line.split_whitespace().skip(4).collect::<Vec<_>>().join(" "));
         let mut answers: Vec<String> = data.collect();
         answers.sort();
-        Some(Heard {
+        Some(DigResponse {
             status: status?.to_string(),
             answers,
         })
@@ -120,18 +125,18 @@ fn dig(stage: &Stage, server: &str, options: &[&str], questions: &[(&str, &str)]
     parts.collect::<Option<_>>().with_context(|| text.clone())
 }
 
-fn addresses(stage: &Stage, server: &str, name: &str, kind: &str) -> Result<Heard> {
+fn addresses(fixture: &Fixture, server: &str, name: &str, kind: &str) -> Result<DigResponse> {
     let name = format!("{name}.{ZONE}");
-    dig(stage, server, &["+notcp"], &[(&name, kind)])?
+    dig(fixture, server, &["+notcp"], &[(&name, kind)])?
         .pop()
         .context("dig heard nothing")
 }
 
 /// Waits until every live node gives this response.
-fn agreed(stage: &Stage, name: &str, wanted: &Heard) -> Result<()> {
-    let (_, took) = until(&format!("{name} to be {wanted:?}"), PATIENCE, || {
-        for node in stage.cluster.living() {
-            let found = addresses(stage, &node.address().to_string(), name, "A")?;
+fn agreed(fixture: &Fixture, name: &str, wanted: &DigResponse) -> Result<()> {
+    let (_, took) = until(&format!("{name} to be {wanted:?}"), DEFAULT_TIMEOUT, || {
+        for node in fixture.cluster.live_nodes() {
+            let found = addresses(fixture, &node.address().to_string(), name, "A")?;
             ensure!(found == *wanted, "{} says {found:?}", node.name());
         }
         Ok(Some(()))
@@ -143,11 +148,11 @@ fn agreed(stage: &Stage, name: &str, wanted: &Heard) -> Result<()> {
     Ok(())
 }
 
-fn a_zone_needs_port_53_on_every_node(stage: &Stage) -> Result<()> {
+fn a_zone_needs_port_53_on_every_node(stage: &Fixture) -> Result<()> {
     let (manager, node) = (stage.leader()?, stage.node(5));
     let own = node.address().to_string();
     let rival = node.start_testbox(&["names", "a.example 203.0.113.1", "--listen", &own])?;
-    until("the other name server", PATIENCE, || {
+    until("the other name server", DEFAULT_TIMEOUT, || {
         dig(stage, &own, &["+notcp"], &[("a.example", "A")]).map(Some)
     })?;
     let error = manager.skep_output(&["dns", "zone", "add", ZONE])?.refused()?;
@@ -162,8 +167,8 @@ fn a_zone_needs_port_53_on_every_node(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn every_node_answers_for_a_zone_by_udp_tcp_and_tls(stage: &Stage) -> Result<()> {
-    stage.leader()?.skep(&["dns", "zone", "add", ZONE])?;
+fn every_node_answers_for_a_zone_by_udp_tcp_and_tls(fixture: &Fixture) -> Result<()> {
+    fixture.leader()?.skep(&["dns", "zone", "add", ZONE])?;
     let name = |front: &str| format!("{front}{ZONE}");
     let (web, port, nobody) = (name("wEb."), name("_http._tcp.web."), name("nobody."));
     let questions = [
@@ -177,24 +182,28 @@ fn every_node_answers_for_a_zone_by_udp_tcp_and_tls(stage: &Stage) -> Result<()>
     let target = format!("0 0 {} web.{ZONE}.", super::stage::PORT);
     let server = format!("skep-dns.{ZONE}.");
     let wanted = [
-        heard("NOERROR", &[ADDRESS]),
-        heard("NOERROR", &[]),
-        heard("NOERROR", &[&target]),
-        heard("NXDOMAIN", &[]),
-        heard("NOERROR", &[&server]),
-        heard("REFUSED", &[]),
+        dig_response("NOERROR", &[ADDRESS]),
+        dig_response("NOERROR", &[]),
+        dig_response("NOERROR", &[&target]),
+        dig_response("NXDOMAIN", &[]),
+        dig_response("NOERROR", &[&server]),
+        dig_response("REFUSED", &[]),
     ];
-    let nodes = stage.cluster.nodes.iter().map(|node| node.address().to_string());
+    let nodes = fixture
+        .cluster
+        .nodes
+        .iter()
+        .map(|node| node.address().to_string());
     for server in nodes.chain([ADDRESS.to_string()]) {
         for transport in ["+notcp", "+tcp", "+tls"] {
-            let found = dig(stage, &server, &[transport], &questions)?;
+            let found = dig(fixture, &server, &[transport], &questions)?;
             ensure!(found == wanted, "{server} by {transport}: {found:?}");
         }
     }
     Ok(())
 }
 
-fn names_follow_services_and_nodes(stage: &Stage) -> Result<()> {
+fn names_follow_services_and_nodes(stage: &Fixture) -> Result<()> {
     let manager = stage.leader()?;
     let [fourth, fifth] = [4, 5].map(|number| stage.node(number));
     let v6 = "2001:db8:50::4";
@@ -231,28 +240,36 @@ fn names_follow_services_and_nodes(stage: &Stage) -> Result<()> {
         .collect();
     manager.docker_ok(&words)?;
     let own = |node: &Node| node.address().to_string();
-    agreed(stage, "db", &heard("NOERROR", &[&own(fourth), &own(fifth)]))?;
-    until("an IPv6 address", PATIENCE, || {
+    agreed(
+        stage,
+        "db",
+        &dig_response("NOERROR", &[&own(fourth), &own(fifth)]),
+    )?;
+    until("an IPv6 address", DEFAULT_TIMEOUT, || {
         let found = addresses(stage, &own(fourth), "db", "AAAA")?;
-        ensure!(found == heard("NOERROR", &[v6]), "{found:?}");
+        ensure!(found == dig_response("NOERROR", &[v6]), "{found:?}");
         Ok(Some(()))
     })?;
     configure("del")?;
     fifth.cut()?;
-    until("one node less", PATIENCE, || {
+    until("one node less", DEFAULT_TIMEOUT, || {
         let found = addresses(stage, &own(fourth), "db", "A")?;
-        ensure!(found == heard("NOERROR", &[&own(fourth)]), "{found:?}");
+        ensure!(found == dig_response("NOERROR", &[&own(fourth)]), "{found:?}");
         Ok(Some(()))
     })?;
     fifth.heal()?;
-    agreed(stage, "db", &heard("NOERROR", &[&own(fourth), &own(fifth)]))?;
+    agreed(
+        stage,
+        "db",
+        &dig_response("NOERROR", &[&own(fourth), &own(fifth)]),
+    )?;
     manager.docker_ok(&["service", "rm", "db"])?;
-    agreed(stage, "db", &heard("NXDOMAIN", &[]))?;
+    agreed(stage, "db", &dig_response("NXDOMAIN", &[]))?;
     // A shared port resolves to the floating IP, which may move.
     stage.create("shop", 1, 8095, &[])?;
-    agreed(stage, "shop", &heard("NOERROR", &[ADDRESS]))?;
+    agreed(stage, "shop", &dig_response("NOERROR", &[ADDRESS]))?;
     manager.docker_ok(&["service", "scale", "--detach", "shop=0"])?;
-    agreed(stage, "shop", &heard("NOERROR", &[]))?;
+    agreed(stage, "shop", &dig_response("NOERROR", &[]))?;
     let update = ["service", "update", "--quiet", "--detach"];
     manager.docker_ok(
         &[
@@ -261,20 +278,20 @@ fn names_follow_services_and_nodes(stage: &Stage) -> Result<()> {
         ]
         .concat(),
     )?;
-    agreed(stage, "shop", &heard("NXDOMAIN", &[]))?;
+    agreed(stage, "shop", &dig_response("NXDOMAIN", &[]))?;
     stage.remove(&["shop"])?;
-    let holder = stage.holder(manager, ADDRESS)?.number();
-    stage.moved(ADDRESS, stage.other_than(&[holder])?)?;
-    until("an answer of the new holder", PATIENCE, || {
+    let holder = stage.active_node(manager, ADDRESS)?.number();
+    stage.move_address(ADDRESS, stage.other_than(&[holder])?)?;
+    until("an answer of the new holder", DEFAULT_TIMEOUT, || {
         let found = addresses(stage, ADDRESS, "web", "A")?;
-        ensure!(found == heard("NOERROR", &[ADDRESS]), "{found:?}");
+        ensure!(found == dig_response("NOERROR", &[ADDRESS]), "{found:?}");
         Ok(Some(()))
     })?;
     Ok(())
 }
 
 /// With the lines of docs/dns.md.
-fn a_name_server_in_front_forwards_the_zone(stage: &Stage) -> Result<()> {
+fn a_name_server_in_front_forwards_the_zone(fixture: &Fixture) -> Result<()> {
     let docs = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/dns.md"))?;
     let lines = docs.lines().map(str::trim);
     let lines = lines.filter(|line| line.starts_with("server=/") || line.starts_with("rebind-domain-ok="));
@@ -284,13 +301,13 @@ fn a_name_server_in_front_forwards_the_zone(stage: &Stage) -> Result<()> {
     let more = "\nstop-dns-rebind\nno-resolv\nno-hosts\nport=5353\nlisten-address=127.0.0.1\nbind-interfaces\nuser=root\n";
     fs::write(&file, lines.join("\n") + more)?;
     let file = format!("--conf-file={}", file.canonicalize()?.display());
-    let mut command = stage.cluster.client.space().command("dnsmasq");
+    let mut command = fixture.cluster.client.space().command("dnsmasq");
     command.args(["--keep-in-foreground", "--log-facility=-", &file]);
     let mut dnsmasq = command.stdin(Stdio::null()).spawn().context("start dnsmasq")?;
-    let answered = until("an answer of dnsmasq", PATIENCE, || {
+    let answered = until("an answer of dnsmasq", DEFAULT_TIMEOUT, || {
         let name = format!("web.{ZONE}");
-        let found = dig(stage, "127.0.0.1", &["-p", "5353"], &[(&name, "A")])?;
-        ensure!(found == [heard("NOERROR", &[ADDRESS])], "{found:?}");
+        let found = dig(fixture, "127.0.0.1", &["-p", "5353"], &[(&name, "A")])?;
+        ensure!(found == [dig_response("NOERROR", &[ADDRESS])], "{found:?}");
         Ok(Some(()))
     });
     let program = skep_tests::runs::Process::child_of(dnsmasq.id())?;
@@ -302,9 +319,9 @@ fn a_name_server_in_front_forwards_the_zone(stage: &Stage) -> Result<()> {
     answered.map(drop)
 }
 
-fn a_crowd_of_idle_clients_keeps_nobody_out(stage: &Stage) -> Result<()> {
+fn a_crowd_of_idle_clients_keeps_nobody_out(fixture: &Fixture) -> Result<()> {
     const CROWD: &str = "192.168.50.128/27";
-    let (client, server) = (&stage.cluster.client, stage.node(3).address().to_string());
+    let (client, server) = (&fixture.cluster.client, fixture.node(3).address().to_string());
     let route = |word| {
         client
             .exec(&["ip", "route", word, "local", CROWD, "dev", "lo"])?
@@ -316,7 +333,7 @@ fn a_crowd_of_idle_clients_keeps_nobody_out(stage: &Stage) -> Result<()> {
     asked?.ok().map(drop)
 }
 
-fn a_flood_of_questions_disturbs_no_container(stage: &Stage) -> Result<()> {
+fn a_flood_of_questions_disturbs_no_container(stage: &Fixture) -> Result<()> {
     let manager = stage.leader()?;
     manager.docker_ok(&["network", "create", "-d", "overlay", "inner"])?;
     let place = ["--network", "inner", "--constraint", "node.hostname==node2"];
@@ -347,16 +364,16 @@ fn a_flood_of_questions_disturbs_no_container(stage: &Stage) -> Result<()> {
     println!("    {asked} answers inside; {stood} of 1000 idle connections stood");
     ensure!((1..=32).contains(&stood), "{stood} connections of one client");
     // A client with a normal query rate gets responses again.
-    until("an answer after the flood", PATIENCE, || {
+    until("an answer after the flood", DEFAULT_TIMEOUT, || {
         let found = addresses(stage, &server, "web", "A")?;
-        ensure!(found == heard("NOERROR", &[ADDRESS]), "{found:?}");
+        ensure!(found == dig_response("NOERROR", &[ADDRESS]), "{found:?}");
         Ok(Some(()))
     })?;
     stage.remove(&["asking"])?;
     manager.docker_ok(&["network", "rm", "inner"])?;
     let removed = manager.skep(&["dns", "zone", "rm", ZONE])?;
     ensure!(removed.contains(ZONE), "{removed}");
-    until("the end of the server", PATIENCE, || {
+    until("the end of the server", DEFAULT_TIMEOUT, || {
         let there = node.exec(&["nft", "list", "table", "inet", "skep_dns"])?;
         Ok((!there.success()).then_some(()))
     })?;

@@ -6,10 +6,10 @@ use serde_json::Value;
 use skep_tests::swarm::Docker;
 use skep_tests::{Machine, until};
 
-use super::{PATIENCE, Stage, install};
+use super::{DEFAULT_TIMEOUT, Fixture, install};
 
 /// The machine with firewalld, from the first test on.
-const NUMBER: usize = 2;
+const FIREWALLD_MACHINE: usize = 2;
 
 /// The drop-in with which an administrator makes dockerd open its socket itself.
 const OPTIONS: &str = "/etc/systemd/system/docker.service.d/own.conf";
@@ -18,14 +18,14 @@ printf '[Service]\nExecStart=\nExecStart=/usr/sbin/dockerd -H unix:///var/run/do
 systemctl daemon-reload
 systemctl restart docker";
 
-pub fn the_doctor_opens_the_ports_that_firewalld_closes(stage: &Stage) -> Result<()> {
-    let machine = stage.machine(NUMBER);
+pub fn the_doctor_opens_the_ports_that_firewalld_closes(fixture: &Fixture) -> Result<()> {
+    let machine = fixture.machine(FIREWALLD_MACHINE);
     // Docker uses firewalld only if it runs when Docker starts, and the installation restarts Docker.
     machine.sh("systemctl enable --now firewalld")?;
     machine.sh(OWN_SOCKET)?;
-    let said = install(machine, "/root/skep.deb")?;
-    expect_way_to_the_socket(machine, &said)?;
-    ensure!(said.contains("error firewall-ports"), "{said}");
+    let output = install(machine, "/root/skep.deb")?;
+    expect_way_to_the_socket(machine, &output)?;
+    ensure!(output.contains("error firewall-ports"), "{output}");
     let closed = findings(machine)?;
     let [closed] = closed.as_slice() else {
         anyhow::bail!("{closed:?}");
@@ -33,7 +33,12 @@ pub fn the_doctor_opens_the_ports_that_firewalld_closes(stage: &Stage) -> Result
     let remedy = closed["remedy"].as_str().unwrap_or_default();
     let command = remedy.strip_prefix("for the address of each other node: ");
     let command = command.with_context(|| format!("{closed}"))?;
-    for other in stage.machines.all.iter().filter(|other| other.number() != NUMBER) {
+    for other in fixture
+        .machines
+        .all
+        .iter()
+        .filter(|other| other.number() != FIREWALLD_MACHINE)
+    {
         machine.sh(&command.replace("ADDRESS", &other.address().to_string()))?;
     }
     Ok(())
@@ -74,8 +79,8 @@ fn findings(machine: &Machine) -> Result<Vec<Value>> {
     Ok(findings)
 }
 
-pub fn firewalld_lets_containers_out(stage: &Stage) -> Result<()> {
-    let machine = stage.machine(NUMBER);
+pub fn firewalld_lets_containers_out(stage: &Fixture) -> Result<()> {
+    let machine = stage.machine(FIREWALLD_MACHINE);
     let network = [
         "network",
         "create",
@@ -109,7 +114,7 @@ pub fn firewalld_lets_containers_out(stage: &Stage) -> Result<()> {
     outside.docker_ok(&server)?;
     let address = outside.address().to_string();
     let passes = |after: &str| {
-        until(&format!("the way out {after}"), PATIENCE, || {
+        until(&format!("the way out {after}"), DEFAULT_TIMEOUT, || {
             let connect = [
                 "exec",
                 "walled",
@@ -132,7 +137,7 @@ pub fn firewalld_lets_containers_out(stage: &Stage) -> Result<()> {
     machine.sh("systemctl restart firewalld")?;
     passes("after a restart")?;
     // Packets also pass while firewalld has no rules yet. Docker and Skep add theirs after that.
-    until("a firewall without findings", PATIENCE, || {
+    until("a firewall without findings", DEFAULT_TIMEOUT, || {
         let found = findings(machine)?;
         ensure!(found.is_empty(), "{found:?}");
         Ok(Some(()))
@@ -144,8 +149,8 @@ pub fn firewalld_lets_containers_out(stage: &Stage) -> Result<()> {
 }
 
 /// After Skep is gone.
-pub fn expect_forgotten(stage: &Stage) -> Result<()> {
-    let rules = stage.machine(NUMBER).sh("nft list ruleset")?;
+pub fn expect_forgotten(fixture: &Fixture) -> Result<()> {
+    let rules = fixture.machine(FIREWALLD_MACHINE).sh("nft list ruleset")?;
     ensure!(!rules.contains("skep"), "{rules}");
     Ok(())
 }

@@ -16,33 +16,33 @@ use skep_tests::suite::Test;
 use skep_tests::until;
 
 use self::swarm::Side;
-pub use self::swarm::{Swarm, allow_ssh, with_evidence};
-use crate::{PATIENCE, PRUNE};
+pub use self::swarm::{Swarm, allow_ssh, with_diagnostics};
+use crate::{DEFAULT_TIMEOUT, PRUNE};
 
 const TESTS: &[Test<Swarm>] = &[
     ("three_hosts_move_under_requests", |swarm| {
-        swarm.with_evidence(under_requests)
+        swarm.with_diagnostics(under_requests)
     }),
     ("three_hosts_go_back_with_their_changes", |swarm| {
-        swarm.with_evidence(back_with_changes)
+        swarm.with_diagnostics(back_with_changes)
     }),
     ("three_hosts_go_on_or_back_after_power_cuts", |swarm| {
-        swarm.with_evidence(with_power_cuts)
+        swarm.with_diagnostics(with_power_cuts)
     }),
 ];
 
 const LONG_TESTS: &[Test<Swarm>] = &[
     ("three_hosts_regain_dockers_majority", |swarm| {
-        swarm.with_evidence(with_lost_majority)
+        swarm.with_diagnostics(with_lost_majority)
     }),
     ("three_hosts_go_on_after_every_cut", |swarm| {
-        swarm.with_evidence(on_after_every_cut)
+        swarm.with_diagnostics(on_after_every_cut)
     }),
     ("three_hosts_go_back_from_every_step", |swarm| {
-        swarm.with_evidence(back_from_every_step)
+        swarm.with_diagnostics(back_from_every_step)
     }),
     ("three_hosts_go_and_return_with_autolock", |swarm| {
-        swarm.with_evidence(with_autolock)
+        swarm.with_diagnostics(with_autolock)
     }),
 ];
 
@@ -54,7 +54,7 @@ pub fn tests() -> Vec<Test<Swarm>> {
 }
 
 /// Single connections are lost while Docker drains a host: 2 of 30,000 on an overloaded machine. A port that is not forwarded loses five requests in each second of its host's step, which takes many seconds.
-const LOST: usize = 10;
+const MAX_LOST_REQUESTS: usize = 10;
 const RUN: &str = "run --yes";
 const UNDO: &str = "undo --yes";
 const SERVICE_IDS: &str = "docker service ls --format '{{.Name}} {{.ID}}' | grep -v ^late";
@@ -119,7 +119,7 @@ fn under_requests(swarm: &Swarm) -> Result<()> {
     let failed: Vec<_> = replies.iter().filter(|(_, reply)| !reply.ok).collect();
     println!("    {} of {} requests failed", failed.len(), replies.len());
     for (url, reply) in replies.iter().filter(|(_, reply)| reply.ok) {
-        let client = reply.seen()?.client;
+        let client = reply.server_info()?.client;
         ensure!(
             client == swarm.machines.client.address().to_string(),
             "{url} saw {client}"
@@ -134,10 +134,10 @@ fn under_requests(swarm: &Swarm) -> Result<()> {
         .machines
         .on_all(|machine| machine.sh("ls /var/lib/docker | grep swarm.backup || true"))?;
     ensure!(saved == ["swarm.backup", "swarm.backup", ""], "{saved:?}");
-    swarm.is_whole(Side::Skep)?;
+    swarm.wait_until_intact(Side::Skep)?;
     ensure!(first.sh(SERVICE_IDS)? == ids, "a service has another id");
     ensure!(
-        failed.len() <= LOST,
+        failed.len() <= MAX_LOST_REQUESTS,
         "{} requests failed: {:?}",
         failed.len(),
         failed.iter().take(20).collect::<Vec<_>>()
@@ -164,7 +164,7 @@ fn deploy_meanwhile(swarm: &Swarm) -> Result<()> {
     first.sh(&format!(
         "{CREATE} --name late busybox; {CREATE} --name shop_db busybox"
     ))?;
-    until("the agent names the service", PATIENCE, || {
+    until("the agent names the service", DEFAULT_TIMEOUT, || {
         let status = first.sh("systemctl show --property=StatusText skep.service")?;
         Ok(status.contains("shop_db is in both").then_some(()))
     })?;
@@ -173,20 +173,20 @@ fn deploy_meanwhile(swarm: &Swarm) -> Result<()> {
         &["skep", "migrate", "status"],
         &["skep", "migrate", "run", "--yes"],
     ] {
-        let said = first.run(command)?;
+        let output = first.run(command)?;
         ensure!(
-            said.code == 1 && said.stderr.contains("shop_db is in both"),
-            "{said}"
+            output.code == 1 && output.stderr.contains("shop_db is in both"),
+            "{output}"
         );
     }
     for number in [2, 3] {
-        let said = swarm
+        let output = swarm
             .machines
             .machine(number)
             .run(&["skep", "migrate", "status"])?;
         ensure!(
-            said.stderr.contains("Run `skep migrate` only on machine1"),
-            "{said}"
+            output.stderr.contains("Run `skep migrate` only on machine1"),
+            "{output}"
         );
     }
     first.sh("docker service rm shop_db").map(drop)
@@ -231,7 +231,7 @@ fn cut(swarm: &Swarm, command: &str, cuts: &[Cut]) -> Result<()> {
 
 fn undo(swarm: &Swarm) -> Result<()> {
     migrate(swarm, UNDO, None)?;
-    swarm.is_whole(Side::Docker)
+    swarm.wait_until_intact(Side::Docker)
 }
 
 fn with_power_cuts(swarm: &Swarm) -> Result<()> {
@@ -250,7 +250,7 @@ fn with_power_cuts(swarm: &Swarm) -> Result<()> {
 fn on_after_every_cut(swarm: &Swarm) -> Result<()> {
     cut(swarm, RUN, EVERY_ACTION)?;
     migrate(swarm, RUN, None)?;
-    swarm.is_whole(Side::Skep)?;
+    swarm.wait_until_intact(Side::Skep)?;
     cut(swarm, UNDO, IN_UNDO)?;
     undo(swarm)
 }
@@ -267,7 +267,7 @@ fn with_autolock(swarm: &Swarm) -> Result<()> {
     swarm.first().sh(lock)?;
     for (command, side) in [(RUN, Side::Skep), (UNDO, Side::Docker)] {
         migrate(swarm, &format!("{command} --key-file /root/unlock-key"), None)?;
-        swarm.is_whole(side)?;
+        swarm.wait_until_intact(side)?;
     }
     Ok(())
 }
@@ -277,14 +277,14 @@ fn with_lost_majority(swarm: &Swarm) -> Result<()> {
     let (first, second) = (swarm.first(), swarm.machines.machine(2));
     migrate(swarm, "run machine3 --yes", None)?;
     first.sh("docker node demote machine2")?;
-    until("machine2 has left Raft", PATIENCE, || {
+    until("machine2 has left Raft", DEFAULT_TIMEOUT, || {
         Ok((second.sh("docker info --format '{{.Swarm.ControlAvailable}}'")? == "false").then_some(()))
     })?;
     second.cut_power()?;
     // Docker's second step comes within 5 s.
     std::thread::sleep(Duration::from_secs(10));
     second.start()?;
-    until("Docker Swarm has no leader", PATIENCE, || {
+    until("Docker Swarm has no leader", DEFAULT_TIMEOUT, || {
         Ok(first
             .run(&["docker", "node", "ls"])?
             .stderr

@@ -8,7 +8,7 @@ use skep_tests::machines::Machines;
 use skep_tests::suite::Test;
 use skep_tests::{Machine, until};
 
-use super::{PATIENCE, PRUNE, repository};
+use super::{DEFAULT_TIMEOUT, PRUNE, repository};
 
 pub const TESTS: &[Test<Machines>] = &[(
     "one_host_moves_in_place_and_back",
@@ -64,7 +64,7 @@ docker node inspect --format '{{.Spec.Labels}} {{.Spec.Availability}}' self
 docker info --format '{{.Swarm.Cluster.Spec.Orchestration.TaskHistoryRetentionLimit}}'";
 const UNDO: &str = "skep migrate undo --yes --accept-loss features,protection";
 /// Skep's sealed state during an undo, and its key.
-const PARCEL: &str = "/var/lib/docker/root/swarm.from-skep /etc/skep/migrate-undo.key";
+const SEALED_STATE: &str = "/var/lib/docker/root/swarm.from-skep /etc/skep/migrate-undo.key";
 
 /// What dockerd leaves behind when it exits too early, which happens only on some runs.
 const LEFT_NAMESPACE: &str = "left=/run/docker/netns/1-leftbehind
@@ -78,7 +78,7 @@ iptables -t nat -I DOCKER-INGRESS -p tcp --dport 8080 -j DNAT --to-destination 1
 
 const IDS: &str = "docker info --format '{{.Swarm.Cluster.ID}} {{.Swarm.NodeID}}'";
 const RUN: &str = "skep migrate run --yes --allow all";
-const EVIDENCE: &str = "exec 2>&1; set +e
+const DIAGNOSTICS: &str = "exec 2>&1; set +e
 docker service ps --no-trunc shop worker slow cleaner; docker ps --all; ls /run/docker/netns
 for unit in skep docker; do journalctl --unit $unit --lines 30 --no-pager | cut -c 1-300; done";
 
@@ -90,7 +90,7 @@ enum Swarm {
 
 fn one_host_moves_in_place_and_back(machines: &Machines) -> Result<()> {
     steps(machines).map_err(|error| {
-        let evidence = machines.machine(1).sh(EVIDENCE);
+        let evidence = machines.machine(1).sh(DIAGNOSTICS);
         let evidence = evidence.unwrap_or_else(|error| format!("no evidence: {error:#}"));
         anyhow::anyhow!("{error:#}\n{evidence}")
     })
@@ -100,10 +100,10 @@ fn steps(machines: &Machines) -> Result<()> {
     let machine = machines.machine(1);
     machine.sh(OLD_SWARM)?;
     let ids = machine.sh(IDS)?;
-    let said = repository::refuse_a_changed_package_and_install(machine)?;
+    let output = repository::refuse_a_changed_package_and_install(machine)?;
     ensure!(
-        said.contains("This host is in a Docker swarm. `skep migrate plan` shows how to move it."),
-        "{said}"
+        output.contains("This host is in a Docker swarm. `skep migrate plan` shows how to move it."),
+        "{output}"
     );
     let refusal = machine.run(&["skep", "migrate", "run", "--yes"])?;
     ensure!(
@@ -113,24 +113,24 @@ fn steps(machines: &Machines) -> Result<()> {
     works(machines, &ids, Swarm::Docker).context("after the refusal")?;
 
     machine.sh(LEFT_NAMESPACE)?;
-    let said = machine.sh(RUN)?;
-    answers(machines, Swarm::Skep).with_context(|| format!("after the move, which said: {said}"))?;
-    let pause = said
+    let output = machine.sh(RUN)?;
+    answers(machines, Swarm::Skep).with_context(|| format!("after the move, which said: {output}"))?;
+    let pause = output
         .lines()
         .find(|line| line.starts_with("The pause until all tasks ran was"));
-    println!("    {}", pause.with_context(|| said.clone())?);
+    println!("    {}", pause.with_context(|| output.clone())?);
     let counts = "Services: 5. Secrets: 2. Configs: 0. Tasks that run: 4.";
     ensure!(
-        said.matches(counts).count() == 2 && said.contains("1-leftbehind"),
-        "{said}"
+        output.matches(counts).count() == 2 && output.contains("1-leftbehind"),
+        "{output}"
     );
     // httpd and sleep would ignore the signal, but their init passes it on.
     ensure!(
-        said.contains("the containers stop") && said.contains("as at its last start"),
-        "{said}"
+        output.contains("the containers stop") && output.contains("as at its last start"),
+        "{output}"
     );
     works(machines, &ids, Swarm::Skep).context("after the move")?;
-    nothing_was_lost(machine, &said).with_context(|| said.clone())?;
+    nothing_was_lost(machine, &output).with_context(|| output.clone())?;
 
     go_back_with_changes(machine)?;
     stopped_cleanly(machine, 2).context("in undo")?;
@@ -143,11 +143,11 @@ fn steps(machines: &Machines) -> Result<()> {
     works(machines, &ids, Swarm::Skep).context("after the power cut")
 }
 
-/// `said` is the output of the first move.
-fn nothing_was_lost(machine: &Machine, said: &str) -> Result<()> {
-    ensure!(said.contains("All tasks that ran before run again"));
+/// `output` is the output of the first move.
+fn nothing_was_lost(machine: &Machine, output: &str) -> Result<()> {
+    ensure!(output.contains("All tasks that ran before run again"));
     stopped_cleanly(machine, 1)?;
-    let kept = said
+    let kept = output
         .lines()
         .find_map(|line| line.strip_suffix(" (/anonymous of slow)"));
     let volume = kept
@@ -181,14 +181,14 @@ fn go_back_with_changes(machine: &Machine) -> Result<()> {
     machine.sh(&format!(
         "mkfifo /root/lines; {UNDO} >/root/lines & exec 3</root/lines
         grep --quiet '^stop service' <&3; kill -9 $!
-        ls {PARCEL}; if grep opensesame {PARCEL}; then exit 1; fi"
+        ls {SEALED_STATE}; if grep opensesame {SEALED_STATE}; then exit 1; fi"
     ))?;
-    let said = machine.sh(UNDO)?;
-    ensure!(said.contains("Docker has taken all changes"), "{said}");
+    let output = machine.sh(UNDO)?;
+    ensure!(output.contains("Docker has taken all changes"), "{output}");
     let now = machine.sh(CHANGED)?;
     ensure!(now == changed, "Skep had:\n{changed}\nDocker has:\n{now}");
-    machine.sh(&format!("for file in {PARCEL}; do test ! -e $file; done"))?;
-    until("the worker has the new secret", PATIENCE, || {
+    machine.sh(&format!("for file in {SEALED_STATE}; do test ! -e $file; done"))?;
+    until("the worker has the new secret", DEFAULT_TIMEOUT, || {
         let token =
             machine.sh("docker exec $(docker ps --quiet --filter name=worker.1) cat /run/secrets/token")?;
         Ok((token == "opensesame").then_some(()))
@@ -228,7 +228,7 @@ fn answers(machines: &Machines, swarm: Swarm) -> Result<()> {
         let curl = ["curl", "-sSf", "--noproxy", "*", "--max-time", "2", &url];
         // Published ports are open to the host's own processes only inside the machine's cgroup, which nsenter does not join.
         let as_unit = [&["systemd-run", "--quiet", "--wait", "--pipe"], &curl[..]].concat();
-        until(&url, PATIENCE, || {
+        until(&url, DEFAULT_TIMEOUT, || {
             let outside = machines.client.exec(&curl)?.ok().context("from outside")?;
             let inside = machine.run(&as_unit)?.ok().context("from the host")?;
             ensure!(

@@ -30,7 +30,7 @@ docker info --format 'live-restore {{.LiveRestoreEnabled}}'
 pub struct Inventory(BTreeSet<String>);
 
 impl Inventory {
-    pub fn of(machine: &Machine) -> Result<Self> {
+    pub fn capture(machine: &Machine) -> Result<Self> {
         let text = machine.sh(SCRIPT)?;
         Ok(Self(text.lines().map(ToString::to_string).collect()))
     }

@@ -4,16 +4,16 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use skep_tests::client::{Load, count_by_host};
+use skep_tests::client::{Background, count_by_host};
 use skep_tests::suite::Test;
 use skep_tests::swarm::{self, Docker};
 use skep_tests::{Machine, until};
 
 use super::firewall::{firewalld_lets_containers_out, the_doctor_opens_the_ports_that_firewalld_closes};
 use super::moving::deploy_database;
-use super::{PATIENCE, PROVISION, Stage, install};
+use super::{DEFAULT_TIMEOUT, Fixture, PROVISION, install};
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     (
         "the_doctor_opens_the_ports_that_firewalld_closes",
         the_doctor_opens_the_ports_that_firewalld_closes,
@@ -42,65 +42,70 @@ pub const TESTS: &[Test<Stage>] = &[
 const INTERVAL: Duration = Duration::from_millis(20);
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 /// The max bytes that Skep may use on a machine with 1 GB, including kernel maps.
-const SMALL: u64 = 80 << 20;
+const MAX_MEMORY: u64 = 80 << 20;
 
 /// All requests that clients send while `work` is done must be answered, and no task may be replaced.
-pub fn under_load(stage: &Stage, work: impl FnOnce() -> Result<()>) -> Result<()> {
-    let before = containers(stage)?;
+pub fn under_load(fixture: &Fixture, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let before = containers(fixture)?;
     // Through the first machine, to tasks on all of them.
-    let url = format!("http://{}:8080/", stage.machine(1).address());
-    let load: Load = stage
-        .machines
-        .client
-        .start_get(&url, 100_000, INTERVAL, Duration::from_secs(10))?;
+    let url = format!("http://{}:8080/", fixture.machine(1).address());
+    let load: Background =
+        fixture
+            .machines
+            .client
+            .start_get(&url, 100_000, INTERVAL, Duration::from_secs(10))?;
     let done = work();
     let replies = load.stop()?;
     done?;
     count_by_host(&replies)?;
     ensure!(replies.len() > 50, "only {} requests", replies.len());
-    ensure!(containers(stage)? == before, "a task was replaced");
+    ensure!(containers(fixture)? == before, "a task was replaced");
     Ok(())
 }
 
 /// Ids of all running containers.
-fn containers(stage: &Stage) -> Result<Vec<String>> {
+fn containers(fixture: &Fixture) -> Result<Vec<String>> {
     let list = |machine: &Machine| machine.docker_ok(&["ps", "--quiet", "--no-trunc"]);
-    stage.machines.on_all(list)
+    fixture.machines.on_all(list)
 }
 
-pub fn answers_everywhere(stage: &Stage) -> Result<()> {
-    for machine in &stage.machines.all {
+pub fn answers_everywhere(fixture: &Fixture) -> Result<()> {
+    for machine in &fixture.machines.all {
         let url = format!("http://{}:8080/", machine.address());
-        until(&format!("answers through {}", machine.name()), PATIENCE, || {
-            let hosts = count_by_host(&stage.machines.client.get(&url, 20)?)?;
-            ensure!(hosts.len() == 3, "only {hosts:?}");
-            Ok(Some(()))
-        })?;
+        until(
+            &format!("answers through {}", machine.name()),
+            DEFAULT_TIMEOUT,
+            || {
+                let hosts = count_by_host(&fixture.machines.client.get(&url, 20)?)?;
+                ensure!(hosts.len() == 3, "only {hosts:?}");
+                Ok(Some(()))
+            },
+        )?;
     }
     Ok(())
 }
 
-fn three_lines_make_a_swarm(stage: &Stage) -> Result<()> {
+fn three_lines_make_a_swarm(fixture: &Fixture) -> Result<()> {
     let begin = Instant::now();
-    let said = stage.machines.on_all(|machine| match machine.number() {
+    let output = fixture.machines.on_all(|machine| match machine.number() {
         1 => Ok(String::new()),
         _ => machine
             .run(&["sh", "-c", PROVISION, "provision.sh", "/root/skep.deb"])?
             .ok(),
     })?;
     let around = "clients that use tcp://127.0.0.1:2375 reach the Docker Engine, not Skep";
-    ensure!(said[2].contains(around), "{}", said[2]);
-    make_swarm(stage)?;
+    ensure!(output[2].contains(around), "{}", output[2]);
+    make_swarm(fixture)?;
     println!(
         "    from machines with Docker to a service that answers on three of them: {:.0} s",
         begin.elapsed().as_secs_f64()
     );
-    the_documented_stack_file_is_taken(stage.machine(1))?;
-    deploy_database(stage.machine(1))
+    the_documented_stack_file_is_taken(fixture.machine(1))?;
+    deploy_database(fixture.machine(1))
 }
 
 /// Makes a swarm of three managers, with the service `web` on port 8080.
-pub fn make_swarm(stage: &Stage) -> Result<()> {
+pub fn make_swarm(stage: &Fixture) -> Result<()> {
     let first = stage.machine(1);
     first.docker_ok(&["swarm", "init"])?;
     let said = first.docker_ok(&["swarm", "join-token", "manager"])?;
@@ -109,7 +114,7 @@ pub fn make_swarm(stage: &Stage) -> Result<()> {
     for number in 2..=3 {
         stage.machine(number).sh(line)?;
     }
-    swarm::wait_for_nodes(first, 3, PATIENCE)?;
+    swarm::wait_for_nodes(first, 3, DEFAULT_TIMEOUT)?;
     first.docker_ok(&[
         "service",
         "create",
@@ -141,7 +146,7 @@ fn the_documented_stack_file_is_taken(machine: &Machine) -> Result<()> {
     Ok(())
 }
 
-fn restarts_of_docker_and_skep_stop_nothing(stage: &Stage) -> Result<()> {
+fn restarts_of_docker_and_skep_stop_nothing(stage: &Fixture) -> Result<()> {
     let machine = stage.machine(2);
     let container = machine.docker_ok(&[
         "run",
@@ -174,35 +179,35 @@ fn restarts_of_docker_and_skep_stop_nothing(stage: &Stage) -> Result<()> {
 }
 
 pub fn wait_for_level(machine: &Machine, text: &str) -> Result<()> {
-    until(text, PATIENCE, || {
-        let said = machine.sh("skep upgrade status")?;
-        ensure!(said.contains(text), "{said}");
+    until(text, DEFAULT_TIMEOUT, || {
+        let output = machine.sh("skep upgrade status")?;
+        ensure!(output.contains(text), "{output}");
         Ok(Some(()))
     })?;
     Ok(())
 }
 
-fn upgrades_stop_nothing(stage: &Stage) -> Result<()> {
-    wait_for_level(stage.machine(1), "level 1, the newest that its nodes know")?;
-    under_load(stage, || {
-        install(stage.machine(3), "/root/skep-next.deb")?;
-        install(stage.machine(3), "/root/skep.deb")?;
-        swarm::wait_for_nodes(stage.machine(1), 3, PATIENCE)?;
+fn upgrades_stop_nothing(fixture: &Fixture) -> Result<()> {
+    wait_for_level(fixture.machine(1), "level 1, the newest that its nodes know")?;
+    under_load(fixture, || {
+        install(fixture.machine(3), "/root/skep-next.deb")?;
+        install(fixture.machine(3), "/root/skep.deb")?;
+        swarm::wait_for_nodes(fixture.machine(1), 3, DEFAULT_TIMEOUT)?;
         // All at the same time, as unattended-upgrades does it.
-        stage
+        fixture
             .machines
             .on_all(|machine| install(machine, "/root/skep-next.deb"))?;
-        swarm::wait_for_nodes(stage.machine(1), 3, PATIENCE)?;
+        swarm::wait_for_nodes(fixture.machine(1), 3, DEFAULT_TIMEOUT)?;
         Ok(())
     })?;
-    wait_for_level(stage.machine(2), "level 1; every node knows level 2")
+    wait_for_level(fixture.machine(2), "level 1; every node knows level 2")
 }
 
-fn a_finished_upgrade_cannot_be_undone(stage: &Stage) -> Result<()> {
-    let machine = stage.machine(2);
+fn a_finished_upgrade_cannot_be_undone(fixture: &Fixture) -> Result<()> {
+    let machine = fixture.machine(2);
     machine.sh("skep upgrade finish")?;
     wait_for_level(machine, "level 2, the newest that its nodes know")?;
-    under_load(stage, || {
+    under_load(fixture, || {
         let refused = install(machine, "/root/skep.deb");
         let Err(error) = refused else {
             bail!("the older version was installed")
@@ -213,9 +218,9 @@ fn a_finished_upgrade_cannot_be_undone(stage: &Stage) -> Result<()> {
     })
 }
 
-fn machines_come_back_after_reboot_and_power_cut(stage: &Stage) -> Result<()> {
+fn machines_come_back_after_reboot_and_power_cut(stage: &Fixture) -> Result<()> {
     stage.machine(2).reboot()?;
-    swarm::wait_for_nodes(stage.machine(2), 3, PATIENCE)?;
+    swarm::wait_for_nodes(stage.machine(2), 3, DEFAULT_TIMEOUT)?;
     let rows = swarm::nodes(stage.machine(2))?;
     let leader = rows.iter().position(|[_, _, role]| role == "Leader");
     let leader = &rows[leader.context("no leader")?][0];
@@ -228,18 +233,18 @@ fn machines_come_back_after_reboot_and_power_cut(stage: &Stage) -> Result<()> {
         .iter()
         .find(|machine| machine.number() != leader.number());
     let other = other.context("there is another machine")?;
-    swarm::wait_for_nodes(other, 2, PATIENCE)?;
-    swarm::wait_for_replicas(other, "web", "3/3", PATIENCE)?;
+    swarm::wait_for_nodes(other, 2, DEFAULT_TIMEOUT)?;
+    swarm::wait_for_replicas(other, "web", "3/3", DEFAULT_TIMEOUT)?;
     leader.start()?;
-    swarm::wait_for_nodes(leader, 3, PATIENCE)?;
+    swarm::wait_for_nodes(leader, 3, DEFAULT_TIMEOUT)?;
     // Its tasks moved to the others, so an update spreads them again.
     leader.docker_ok(&["service", "update", "--quiet", "--force", "web"])?;
     answers_everywhere(stage)
 }
 
 /// Private memory of the agent and of the kernel's maps that it holds. A debug build's program is larger, but that is not private.
-fn skep_is_small_on_a_small_machine(stage: &Stage) -> Result<()> {
-    let machine = stage.machine(3);
+fn skep_is_small_on_a_small_machine(fixture: &Fixture) -> Result<()> {
+    let machine = fixture.machine(3);
     let taken = machine.sh(
         "for pid in $(pgrep -x skep); do
            awk '/^RssAnon/ { print $2 * 1024 }' /proc/$pid/status
@@ -251,6 +256,6 @@ fn skep_is_small_on_a_small_machine(stage: &Stage) -> Result<()> {
         .filter_map(|line| line.trim().parse::<u64>().ok())
         .sum();
     println!("    Skep takes {} MiB of 1 GiB", taken >> 20);
-    ensure!(taken > 0 && taken < SMALL, "Skep takes {} MiB", taken >> 20);
+    ensure!(taken > 0 && taken < MAX_MEMORY, "Skep takes {} MiB", taken >> 20);
     Ok(())
 }

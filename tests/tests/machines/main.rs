@@ -24,23 +24,23 @@ use skep_tests::suite::{self, Test};
 use inventory::Inventory;
 
 /// The timeout for anything whose speed is not under test.
-const PATIENCE: Duration = Duration::from_secs(90);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The script with which `vagrant up` provisions its machines.
 const PROVISION: &str = include_str!("../../../vagrant/provision.sh");
 /// Deletes all that no running container uses, except containers with the label `plain`. Works in the middle of a migration.
 const PRUNE: &str = "[ ! -e /etc/systemd/system/docker.socket.d/skep.conf ] || export DOCKER_HOST=unix:///run/docker-engine/docker.sock
 docker container prune --force --filter label!=plain; docker volume prune --force; docker image prune --all --force";
 /// The memory of the third machine.
-const SMALL: u64 = 1 << 30;
+const SMALL_MEMORY: u64 = 1 << 30;
 
 /// The machines, and what the tests install on them.
-struct Stage {
+struct Fixture {
     machines: Machines,
     /// What a machine had before Skep was installed.
     bare: Mutex<Option<Inventory>>,
 }
 
-impl Stage {
+impl Fixture {
     fn machine(&self, number: usize) -> &Machine {
         self.machines.machine(number)
     }
@@ -51,20 +51,20 @@ fn main() -> ExitCode {
     if std::env::var_os("SKEP_DOCKERS_MESH").is_some() {
         return mesh::run();
     }
-    let story = run_story();
+    let story = run_main_suite();
     let Some(package) = std::env::var_os("SKEP_PACKAGE_RELEASED") else {
         println!("no earlier release has a tag here, so no upgrade from a release is tested");
         return story;
     };
     let upgrade = suite::run(
-        || released::stage(boot(&[0; 3])?, package.as_ref()),
+        || released::build_fixture(boot(&[0; 3])?, package.as_ref()),
         released::TESTS,
     );
     suite::all([story, upgrade])
 }
 
-fn run_story() -> ExitCode {
-    let story: Vec<Test<Stage>> = [moving::TO_SKEP, living::TESTS, moving::BACK].concat();
+fn run_main_suite() -> ExitCode {
+    let story: Vec<Test<Fixture>> = [moving::TO_SKEP, living::TESTS, moving::BACK].concat();
     std::thread::scope(|scope| {
         let beside = scope.spawn(|| suite::run(|| boot(&[0]), in_place::TESTS));
         let hosts = scope.spawn(|| suite::run(|| hosts::Swarm::make(boot(&[0; 3])?), &hosts::tests()));
@@ -76,10 +76,10 @@ fn run_story() -> ExitCode {
     })
 }
 
-fn build() -> Result<Stage> {
-    let machines = boot(&[0, 0, SMALL])?;
+fn build() -> Result<Fixture> {
+    let machines = boot(&[0, 0, SMALL_MEMORY])?;
     println!("three machines in {:.1?}", machines.built_in);
-    Ok(Stage {
+    Ok(Fixture {
         machines,
         bare: Mutex::new(None),
     })
@@ -107,6 +107,6 @@ fn boot(memory: &[u64]) -> Result<Machines> {
 
 /// Installs a package as a user does. Returns the output of apt and the package.
 fn install(machine: &Machine, package: &str) -> Result<String> {
-    let said = machine.run(&["apt-get", "install", "--yes", "--allow-downgrades", package])?;
-    said.ok().with_context(|| format!("install {package}"))
+    let output = machine.run(&["apt-get", "install", "--yes", "--allow-downgrades", package])?;
+    output.ok().with_context(|| format!("install {package}"))
 }

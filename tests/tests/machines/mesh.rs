@@ -16,11 +16,11 @@ use skep_tests::machines::{Machine, Machines};
 use skep_tests::suite::{self, Test};
 use skep_tests::wait::every;
 
-use crate::hosts::{allow_ssh, with_evidence};
-use crate::{PATIENCE, boot, install};
+use crate::hosts::{allow_ssh, with_diagnostics};
+use crate::{DEFAULT_TIMEOUT, boot, install};
 
 const TESTS: &[Test<Machines>] = &[("a_move_loses_no_more_than_a_drain_in_dockers_mesh", |machines| {
-    with_evidence(machines, || compare(machines))
+    with_diagnostics(machines, || compare(machines))
 })];
 
 const PORT: u16 = 8080;
@@ -30,16 +30,16 @@ const INSIDE: &str = "systemd-run --quiet --wait --pipe";
 const INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A request that takes this many milliseconds has probably lost its first packet.
-const SLOW: f64 = 1000.0;
+const SLOW_MS: f64 = 1000.0;
 /// Requests go on for this time after each change, so that late effects count.
-const AFTERMATH: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Two equal drains do not lose the same number of requests, because a request can be under way when its task stops. So the move may
 /// lose one more request for each host. A host that does not answer for one second loses four.
-const CHANCE: usize = 2;
+const LOSS_TOLERANCE: usize = 2;
 
 /// How a request reached its task. The client address that the task saw distinguishes the paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Way {
+enum RequestPath {
     /// The task saw an address of Docker's network `ingress`.
     DockersMesh,
     /// The task saw the address of the host that was asked.
@@ -52,7 +52,7 @@ enum Way {
 /// A request, and the number of the machine that was asked.
 struct Request {
     machine: usize,
-    way: Way,
+    way: RequestPath,
     reply: Reply,
 }
 
@@ -96,17 +96,17 @@ fn compare(machines: &Machines) -> Result<()> {
 
     let has = |machine, way| rest.iter().any(|one| (one.machine, one.way) == (machine, way));
     ensure!(
-        has(2, Way::DockersMesh),
+        has(2, RequestPath::DockersMesh),
         "the host in Skep passed nothing into Docker's mesh"
     );
     ensure!(
-        has(1, Way::PassedToSkep),
+        has(1, RequestPath::PassedToSkep),
         "the host in Docker Swarm passed nothing to Skep"
     );
     for machine in &machines.all {
         let last = rest.iter().rfind(|one| one.machine == machine.number());
         let way = last.map(|one| one.way);
-        ensure!(way == Some(Way::SkepsMesh), "{}: {way:?}", machine.name());
+        ensure!(way == Some(RequestPath::SkepsMesh), "{}: {way:?}", machine.name());
         // Requests from the host itself would follow rules that Docker has left in its chain DOCKER-INGRESS.
         for address in [Ipv4Addr::LOCALHOST, machine.address()] {
             machine.sh(&format!(
@@ -116,14 +116,17 @@ fn compare(machines: &Machines) -> Result<()> {
     }
     let (by_drain, by_move) = (lost(&drain), lost(&worker) + lost(&rest));
     ensure!(
-        by_move <= by_drain + CHANCE,
+        by_move <= by_drain + LOSS_TOLERANCE,
         "the move lost {by_move} requests, and Docker's own drain lost {by_drain}"
     );
     Ok(())
 }
 
 fn lost(requests: &[Request]) -> usize {
-    requests.iter().filter(|one| one.way == Way::Failed).count()
+    requests
+        .iter()
+        .filter(|one| one.way == RequestPath::Failed)
+        .count()
 }
 
 fn url(machine: &Machine) -> String {
@@ -143,7 +146,7 @@ fn wait_for_tasks(machines: &Machines, counts: [usize; 2]) -> Result<()> {
         }
         Ok(Some(()))
     };
-    every(Duration::from_millis(500), "the tasks", PATIENCE, probe).map(drop)
+    every(Duration::from_millis(500), "the tasks", DEFAULT_TIMEOUT, probe).map(drop)
 }
 
 /// Runs `skep migrate run`, and shows what it prints.
@@ -169,9 +172,9 @@ fn measure(machines: &Machines, title: &str, work: impl FnOnce() -> Result<()>) 
     println!("  {title}");
     let is_done = AtomicBool::new(false);
     let (result, requests) = std::thread::scope(|scope| {
-        let clients = scope.spawn(|| machines.on_all(|machine| ask(machines, machine, &is_done)));
+        let clients = scope.spawn(|| machines.on_all(|machine| send_requests(machines, machine, &is_done)));
         let result = work();
-        std::thread::sleep(AFTERMATH);
+        std::thread::sleep(SETTLE_TIME);
         is_done.store(true, Ordering::Relaxed);
         (result, clients.join())
     });
@@ -182,7 +185,7 @@ fn measure(machines: &Machines, title: &str, work: impl FnOnce() -> Result<()>) 
 }
 
 /// Sends requests at a constant rate, even while earlier requests hang. Returns them in the order in which they were sent.
-fn ask(machines: &Machines, machine: &Machine, is_done: &AtomicBool) -> Result<Vec<Request>> {
+fn send_requests(machines: &Machines, machine: &Machine, is_done: &AtomicBool) -> Result<Vec<Request>> {
     let client = &machines.client;
     let mut load = client.start_get(&url(machine), 1_000_000, INTERVAL, TIMEOUT)?;
     let mut replies: Vec<Reply> = Vec::new();
@@ -192,14 +195,14 @@ fn ask(machines: &Machines, machine: &Machine, is_done: &AtomicBool) -> Result<V
     replies.extend(load.stop()?);
     replies.sort_by_key(|reply| reply.n);
     let classify = |reply: Reply| {
-        let seen = reply.ok.then(|| reply.seen()).transpose()?;
+        let seen = reply.ok.then(|| reply.server_info()).transpose()?;
         let way = match seen.map(|seen| seen.client) {
-            None => Way::Failed,
-            Some(seen) if seen == client.address().to_string() => Way::SkepsMesh,
-            Some(seen) if seen == machine.address().to_string() => Way::PassedToSkep,
+            None => RequestPath::Failed,
+            Some(seen) if seen == client.address().to_string() => RequestPath::SkepsMesh,
+            Some(seen) if seen == machine.address().to_string() => RequestPath::PassedToSkep,
             Some(seen) => {
                 ensure!(seen.starts_with("10.0.0."), "a task saw the client {seen}");
-                Way::DockersMesh
+                RequestPath::DockersMesh
             }
         };
         let machine = machine.number();
@@ -224,7 +227,7 @@ fn report(requests: &[Request]) {
             series[0].machine,
             series.len(),
             series[0].way,
-            replies().filter(|reply| reply.ms >= SLOW).count(),
+            replies().filter(|reply| reply.ms >= SLOW_MS).count(),
             replies().map(|reply| reply.ms).fold(0.0, f64::max),
         );
     }

@@ -7,14 +7,14 @@ use skep_tests::swarm::{self, Docker};
 use skep_tests::{Machine, until};
 
 use super::inventory::Inventory;
-use super::{PATIENCE, Stage, firewall, install};
+use super::{DEFAULT_TIMEOUT, Fixture, firewall, install};
 
-pub const TO_SKEP: &[Test<Stage>] = &[(
+pub const TO_SKEP: &[Test<Fixture>] = &[(
     "installation_leaves_dockers_own_swarm_alone",
     installation_leaves_dockers_own_swarm_alone,
 )];
 
-pub const BACK: &[Test<Stage>] = &[
+pub const BACK: &[Test<Fixture>] = &[
     ("a_purge_leaves_nothing_behind", a_purge_leaves_nothing_behind),
     ("dockers_own_swarm_works_again", dockers_own_swarm_works_again),
 ];
@@ -47,7 +47,7 @@ const DATABASE: &str = "docker service create --quiet --detach=false --name db -
 
 /// `docker service create` waits until the task runs, but not until its program has done something.
 pub fn passwords(machine: &Machine, expected: &str) -> Result<()> {
-    until("the file in the volume", PATIENCE, || {
+    until("the file in the volume", DEFAULT_TIMEOUT, || {
         let text = machine.sh("cat /var/lib/docker/volumes/data/_data/passwords")?;
         // After a power cut, the task has started again and written its own once more.
         let mut words: Vec<&str> = text.split(' ').collect();
@@ -78,26 +78,26 @@ printf '[Service]\nExecStart=\nExecStart=/usr/sbin/dockerd\n' >/etc/systemd/syst
 systemctl daemon-reload
 systemctl restart docker"#;
 
-fn installation_leaves_dockers_own_swarm_alone(stage: &Stage) -> Result<()> {
-    stage.machine(3).sh(OWN_SOCKET)?;
-    *stage.bare.lock() = Some(Inventory::of(stage.machine(3))?);
-    let machine = stage.machine(1);
+fn installation_leaves_dockers_own_swarm_alone(fixture: &Fixture) -> Result<()> {
+    fixture.machine(3).sh(OWN_SOCKET)?;
+    *fixture.bare.lock() = Some(Inventory::capture(fixture.machine(3))?);
+    let machine = fixture.machine(1);
     machine.docker_ok(&["swarm", "init"])?;
     machine.sh("printf 'swarm ' | docker secret create password -")?;
     machine.sh("printf spare | docker secret create unused -; printf on | docker config create mode -")?;
     machine.sh(DATABASE)?;
     passwords(machine, "swarm")?;
     let before = task(machine)?;
-    let said = install(machine, "/root/skep.deb")?;
+    let output = install(machine, "/root/skep.deb")?;
     ensure!(
-        said.contains("is in Swarm mode")
-            && said.contains("deletes all services")
-            && said.contains("move.md"),
-        "{said}"
+        output.contains("is in Swarm mode")
+            && output.contains("deletes all services")
+            && output.contains("move.md"),
+        "{output}"
     );
     ensure!(task(machine)? == before, "the installation replaced a task");
     expect_unchanged(machine)?;
-    until("the agent waits in its small mode", PATIENCE, || {
+    until("the agent waits in its small mode", DEFAULT_TIMEOUT, || {
         let unit = machine.sh("systemctl show --property=StatusText,NRestarts skep.service")?;
         ensure!(
             unit.contains("Docker is in Swarm mode") && unit.contains("NRestarts=0"),
@@ -109,11 +109,11 @@ fn installation_leaves_dockers_own_swarm_alone(stage: &Stage) -> Result<()> {
     machine.sh("systemctl stop docker.socket docker.service && dpkg-reconfigure skep")?;
     expect_unchanged(machine)?;
     machine.sh("systemctl start docker.service")?;
-    until("Docker's own task runs again", PATIENCE, || {
+    until("Docker's own task runs again", DEFAULT_TIMEOUT, || {
         task(machine).map(Some)
     })?;
-    let said = machine.sh(&format!("cd /root\n{}", step("## 1. Save")?))?;
-    ensure!(said.ends_with("2\n2"), "not all secrets were saved: {said}");
+    let output = machine.sh(&format!("cd /root\n{}", step("## 1. Save")?))?;
+    ensure!(output.ends_with("2\n2"), "not all secrets were saved: {output}");
     machine.docker_ok(&["swarm", "leave", "--force"])?;
     machine.sh("skep docker-socket take")?;
     Ok(())
@@ -167,24 +167,24 @@ fn removal_keeps_a_node(machine: &Machine) -> Result<()> {
     Ok(())
 }
 
-fn a_purge_leaves_nothing_behind(stage: &Stage) -> Result<()> {
-    leave(stage.machine(FORGETFUL))?;
+fn a_purge_leaves_nothing_behind(fixture: &Fixture) -> Result<()> {
+    leave(fixture.machine(FORGETFUL))?;
     // The others know that it has left.
-    swarm::wait_for_nodes(stage.machine(1), 2, PATIENCE)?;
-    stage.machines.on_all(|machine| match machine.number() {
+    swarm::wait_for_nodes(fixture.machine(1), 2, DEFAULT_TIMEOUT)?;
+    fixture.machines.on_all(|machine| match machine.number() {
         FORGETFUL => Ok(()),
         _ => leave(machine),
     })?;
-    let bare = stage.bare.lock();
+    let bare = fixture.bare.lock();
     let bare = bare
         .as_ref()
         .context("the first test did not look at the machine")?;
-    Inventory::of(stage.machine(3))?.expect_same(bare)?;
-    firewall::expect_forgotten(stage)
+    Inventory::capture(fixture.machine(3))?.expect_same(bare)?;
+    firewall::expect_forgotten(fixture)
 }
 
-fn dockers_own_swarm_works_again(stage: &Stage) -> Result<()> {
-    let machine = stage.machine(1);
+fn dockers_own_swarm_works_again(fixture: &Fixture) -> Result<()> {
+    let machine = fixture.machine(1);
     machine.docker_ok(&["swarm", "init"])?;
     let server = machine.docker_ok(&["version", "--format", "{{json .Server}}"])?;
     ensure!(!server.contains("Skep"), "{server}");

@@ -10,9 +10,9 @@ use skep_tests::suite::Test;
 use skep_tests::swarm::{self, Docker};
 
 use super::living::{answers_everywhere, make_swarm, under_load, wait_for_level};
-use super::{PATIENCE, Stage, install};
+use super::{DEFAULT_TIMEOUT, Fixture, install};
 
-pub const TESTS: &[Test<Stage>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[(
     "the_previous_release_is_upgraded",
     the_previous_release_is_upgraded,
 )];
@@ -21,37 +21,37 @@ const OLD: &str = "/root/skep-released.deb";
 const NEW: &str = "/root/skep.deb";
 
 /// Copies the package of the previous release to the machines.
-pub fn stage(machines: Machines, package: &Path) -> Result<Stage> {
+pub fn build_fixture(machines: Machines, package: &Path) -> Result<Fixture> {
     machines.on_all(|machine| machine.put(package, OLD))?;
-    Ok(Stage {
+    Ok(Fixture {
         machines,
         bare: Mutex::new(None),
     })
 }
 
-fn the_previous_release_is_upgraded(stage: &Stage) -> Result<()> {
+fn the_previous_release_is_upgraded(fixture: &Fixture) -> Result<()> {
     let programs = || {
-        stage.machines.on_all(|machine| {
+        fixture.machines.on_all(|machine| {
             machine.sh("sha256sum /proc/$(systemctl show --value --property MainPID skep)/exe | cut -c-64")
         })
     };
-    stage.machines.on_all(|machine| install(machine, OLD))?;
-    make_swarm(stage)?;
+    fixture.machines.on_all(|machine| install(machine, OLD))?;
+    make_swarm(fixture)?;
     let old = programs()?;
-    let (first, third) = (stage.machine(1), stage.machine(3));
+    let (first, third) = (fixture.machine(1), fixture.machine(3));
     first.sh("printf old | docker secret create password -")?;
-    under_load(stage, || {
+    under_load(fixture, || {
         install(third, NEW)?;
-        swarm::wait_for_nodes(third, 3, PATIENCE)?;
+        swarm::wait_for_nodes(third, 3, DEFAULT_TIMEOUT)?;
         // Each version writes, and the other version reads.
         third.sh("printf new | docker config create mode -")?;
         first.docker_ok(&["config", "inspect", "mode"])?;
         first.docker_ok(&["service", "update", "--quiet", "--label-add", "by=old", "web"])?;
         third.sh("docker service inspect web | grep '\"by\": \"old\"'")?;
         install(third, OLD)?;
-        swarm::wait_for_nodes(third, 3, PATIENCE)?;
-        stage.machines.on_all(|machine| install(machine, NEW))?;
-        swarm::wait_for_nodes(first, 3, PATIENCE)?;
+        swarm::wait_for_nodes(third, 3, DEFAULT_TIMEOUT)?;
+        fixture.machines.on_all(|machine| install(machine, NEW))?;
+        swarm::wait_for_nodes(first, 3, DEFAULT_TIMEOUT)?;
         Ok(())
     })?;
     let new = programs()?;
@@ -68,7 +68,7 @@ fn the_previous_release_is_upgraded(stage: &Stage) -> Result<()> {
     }
     wait_for_level(third, "the newest that its nodes know")?;
     third.docker_ok(&["service", "update", "--quiet", "--secret-add", "password", "web"])?;
-    answers_everywhere(stage)?;
+    answers_everywhere(fixture)?;
     let secret = third
         .sh("docker exec $(docker ps --quiet --filter name=web | head -n 1) cat /run/secrets/password")?;
     ensure!(secret == "old", "the secret is {secret:?}");

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use skep_tests::{Machine, command, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 /// The page that users follow.
 const PAGE: &str = include_str!("../../../docs/install.md");
@@ -39,9 +39,9 @@ pub fn refuse_a_changed_package_and_install(machine: &Machine) -> Result<String>
     );
     machine.sh("test ! -e /usr/bin/skep")?;
     machine.run(&["python3", "-c", FLIP])?.ok()?;
-    let said = machine.sh(&commands)?;
+    let output = machine.sh(&commands)?;
     machine.sh("systemctl stop repository")?;
-    Ok(said)
+    Ok(output)
 }
 
 fn serve(machine: &Machine) -> Result<()> {
@@ -50,10 +50,10 @@ fn serve(machine: &Machine) -> Result<()> {
     let mut tar = Command::new("tar");
     tar.args(["--create", "--file"]).arg(archive.path());
     tar.arg("--directory").arg(folder).args(["apt", "skep.asc"]);
-    command::run(&mut tar, PATIENCE)?.ok()?;
+    command::run(&mut tar, DEFAULT_TIMEOUT)?.ok()?;
     machine.put(archive.path(), "/root/repository.tar")?;
     machine.sh(SERVE)?;
-    until("the web server", PATIENCE, || {
+    until("the web server", DEFAULT_TIMEOUT, || {
         machine.sh(&format!("curl -fsS {URL}/skep.asc")).map(Some)
     })?;
     Ok(())

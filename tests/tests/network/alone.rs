@@ -13,12 +13,12 @@ use skep_docker::engine::Engine;
 use skep_docker::gateway_files::GatewayFiles;
 use skep_manager::Identity;
 use skep_model::{
-    AttachmentItem, EndpointItem, IngressAddressItem, IpamConfig, Items, NetworkAttachment, NetworkItem,
-    PeerItem, PortConfig, Protocol, PublishedItem, PublishedTask, Role, RowsSpec, ServiceItem, SwarmItem,
-    TunnelKey,
+    Assignments, AttachmentAssignment, EndpointAssignment, IngressAddressAssignment, IpamConfig,
+    NetworkAssignment, NetworkAttachment, PeerAssignment, PortConfig, Protocol, PublishedServiceAssignment,
+    PublishedTask, Role, RowsSpec, ServiceAssignment, SwarmAssignment, TunnelKey,
 };
 use skep_network::io::nft;
-use skep_network::{Feed, Network, NetworkConfig};
+use skep_network::{DesiredNetworkState, Network, NetworkConfig};
 use tokio::sync::watch;
 
 /// `alone INDEX ADDRESS ITEM...`: the items are the node's initial assignments.
@@ -26,7 +26,7 @@ pub fn run(arguments: &[String]) -> Result<()> {
     let [index, address, known @ ..] = arguments else {
         bail!("alone INDEX ADDRESS ITEM...")
     };
-    let mut items = Items::default();
+    let mut items = Assignments::default();
     for line in known {
         insert(&line.split_whitespace().collect::<Vec<_>>(), &mut items)?;
     }
@@ -47,7 +47,7 @@ pub fn tunnel() -> Result<()> {
             #[arg(long)]
             control: PathBuf,
             #[command(flatten)]
-            _log: skep_host::logging::Log,
+            _log: skep_host::logging::LogOptions,
         },
     }
     let Command::Tunnel {
@@ -60,7 +60,7 @@ pub fn tunnel() -> Result<()> {
 }
 
 /// Returns a dummy identity. Only DNS over TLS for outside clients presents a certificate.
-fn nobody() -> Identity {
+fn dummy_identity() -> Identity {
     let text = String::new;
     Identity {
         node_id: text(),
@@ -73,7 +73,7 @@ fn nobody() -> Identity {
     }
 }
 
-async fn serve(self_index: u32, address: IpAddr, mut items: Items) -> Result<()> {
+async fn serve(self_index: u32, address: IpAddr, mut items: Assignments) -> Result<()> {
     let [state_dir, run_dir, plugins] = ["/var/lib/skep", "/run/skep", "/run/docker/plugins"].map(Path::new);
     let driver = skep_network::serve_driver(state_dir, run_dir, plugins).await?;
     let config = NetworkConfig {
@@ -89,15 +89,15 @@ async fn serve(self_index: u32, address: IpAddr, mut items: Items) -> Result<()>
         hook: skep_host::options::Attach::Auto.hook(),
         memory: 0,
         ingress_hook: Some(PathBuf::from(super::ingress::HOOK)),
-        identity: watch::Sender::new(nobody()).subscribe(),
+        identity: watch::Sender::new(dummy_identity()).subscribe(),
     };
-    items.put(SwarmItem {
+    items.put(SwarmAssignment {
         probe_key: vec![7; 32],
         ..Default::default()
     });
-    let (sender, desired) = watch::channel(Feed {
+    let (sender, desired) = watch::channel(DesiredNetworkState {
         items: Arc::new(items.clone()),
-        ..Feed::default()
+        ..DesiredNetworkState::default()
     });
     let network = skep_network::start(config, driver, desired).await?;
     let (lines_sender, mut lines) = tokio::sync::mpsc::channel(1);
@@ -109,43 +109,43 @@ async fn serve(self_index: u32, address: IpAddr, mut items: Items) -> Result<()>
         }
     });
     // Prints the PID inside the namespaces, with which a test kills this process.
-    answer(&format!("ready {}", std::process::id()));
+    respond(&format!("ready {}", std::process::id()));
     while let Some(line) = lines.recv().await {
         let words: Vec<&str> = line.split_whitespace().collect();
         if let ["stop", remove] = words[..] {
             match network.stop(remove == "remove").await {
-                Ok(()) => answer("ok"),
-                Err(error) => answer(&format!("error {error}")),
+                Ok(()) => respond("ok"),
+                Err(error) => respond(&format!("error {error}")),
             }
             return Ok(());
         }
-        match obey(&words, &network, &sender, &mut items).await {
-            Ok(text) => answer(&text),
-            Err(error) => answer(&format!("error {error:#}")),
+        match handle_command(&words, &network, &sender, &mut items).await {
+            Ok(text) => respond(&text),
+            Err(error) => respond(&format!("error {error:#}")),
         }
     }
     network.stop(false).await?;
     Ok(())
 }
 
-fn answer(text: &str) {
+fn respond(text: &str) {
     println!("{}", text.replace('\n', " "));
     std::io::stdout().flush().unwrap_or_default();
 }
 
-async fn obey(
+async fn handle_command(
     words: &[&str],
     network: &Network,
-    sender: &watch::Sender<Feed>,
-    items: &mut Items,
+    sender: &watch::Sender<DesiredNetworkState>,
+    items: &mut Assignments,
 ) -> Result<String> {
     match words {
         ["twin", id] => {
             let item = items.networks.get(*id).context("no such network")?;
-            Ok(network.ensure_twin(item).await?)
+            Ok(network.ensure_local_network(item).await?)
         }
         ["untwin"] => network
-            .remove_unused_twins()
+            .remove_unused_networks()
             .await
             .map(|()| "ok".to_string())
             .map_err(Into::into),
@@ -158,8 +158,11 @@ async fn obey(
             let keys: Vec<String> = state.keys.iter().map(tunnel_key_text).collect();
             Ok(keys.join(" "))
         }
-        ["renew"] => Ok(format!("renewed: {}", network.renew_keys().await?)),
-        ["held"] => Ok(format!("held: {:?}", network.held().borrow().values().next())),
+        ["renew"] => Ok(format!("renewed: {}", network.rotate_keys().await?)),
+        ["held"] => Ok(format!(
+            "held: {:?}",
+            network.floating_ip_owners().borrow().values().next()
+        )),
         ["alive"] => Ok(format!("alive: {:?}", network.alive().borrow())),
         ["remove", key] => {
             remove(key, items).context("no such item")?;
@@ -172,13 +175,13 @@ async fn obey(
     }
 }
 
-fn insert(words: &[&str], items: &mut Items) -> Result<()> {
+fn insert(words: &[&str], items: &mut Assignments) -> Result<()> {
     items.extend([item(words)?]);
     Ok(())
 }
 
 /// Removes the item `KIND/ID`.
-fn remove(key: &str, items: &mut Items) -> Option<()> {
+fn remove(key: &str, items: &mut Assignments) -> Option<()> {
     let (kind, id) = key.split_once('/')?;
     match kind {
         "attachment" => items.attachments.remove(id).map(drop),
@@ -191,25 +194,29 @@ fn remove(key: &str, items: &mut Items) -> Option<()> {
     }
 }
 
-async fn apply(network: &Network, sender: &watch::Sender<Feed>, items: &Items) -> Result<String> {
+async fn apply(
+    network: &Network,
+    sender: &watch::Sender<DesiredNetworkState>,
+    items: &Assignments,
+) -> Result<String> {
     let index = sender.borrow().index + 1;
-    sender.send_replace(Feed {
+    sender.send_replace(DesiredNetworkState {
         items: Arc::new(items.clone()),
         index,
-        ..Feed::default()
+        ..DesiredNetworkState::default()
     });
     let mut applied = network.applied();
-    let waited = tokio::time::timeout(super::PATIENCE, applied.wait_for(|&at| at >= index)).await;
+    let waited = tokio::time::timeout(super::DEFAULT_TIMEOUT, applied.wait_for(|&at| at >= index)).await;
     if waited.is_err() {
         bail!("not applied: {:?}", network.problems().borrow());
     }
     Ok("ok".to_string())
 }
 
-fn item(words: &[&str]) -> Result<Items> {
+fn item(words: &[&str]) -> Result<Assignments> {
     let text = |word: &&str| word.to_string();
     Ok(match words {
-        ["peer", index, underlay, key @ ..] => Items::of(PeerItem {
+        ["peer", index, underlay, key @ ..] => Assignments::single(PeerAssignment {
             node_id: format!("node{index}"),
             index: index.parse()?,
             underlay: text(underlay),
@@ -217,7 +224,7 @@ fn item(words: &[&str]) -> Result<Items> {
             tunnel_keys: key.iter().map(tunnel_key).collect::<Result<_>>()?,
             ..Default::default()
         }),
-        ["network", id, vni, subnet, gateway, kind] => Items::of(NetworkItem {
+        ["network", id, vni, subnet, gateway, kind] => Assignments::single(NetworkAssignment {
             network_id: text(id),
             name: text(id),
             vni: vni.parse()?,
@@ -232,7 +239,7 @@ fn item(words: &[&str]) -> Result<Items> {
             encrypted: *kind == "encrypted",
             ..Default::default()
         }),
-        ["attachment", id, network, address] => Items::of(AttachmentItem {
+        ["attachment", id, network, address] => Assignments::single(AttachmentAssignment {
             id: text(id),
             network: NetworkAttachment {
                 network_id: text(network),
@@ -242,25 +249,27 @@ fn item(words: &[&str]) -> Result<Items> {
             container_id: String::new(),
             ..Default::default()
         }),
-        ["service", id, network, vip] => Items::of(ServiceItem {
+        ["service", id, network, vip] => Assignments::single(ServiceAssignment {
             service_id: text(id),
             network_id: text(network),
             name: text(id),
             vips: vec![vip.parse()?],
             ..Default::default()
         }),
-        ["endpoint", id, network, service, address, node, draining] => Items::of(EndpointItem {
-            sources: Vec::new(),
-            id: text(id),
-            network_id: text(network),
-            service_id: text(service).replace('-', ""),
-            addresses: vec![address.parse()?],
-            node_index: node.parse()?,
-            names: vec![text(id)],
-            draining: *draining == "draining",
-            ..Default::default()
-        }),
-        ["published", service, port, target, tasks @ ..] => Items::of(PublishedItem {
+        ["endpoint", id, network, service, address, node, draining] => {
+            Assignments::single(EndpointAssignment {
+                sources: Vec::new(),
+                id: text(id),
+                network_id: text(network),
+                service_id: text(service).replace('-', ""),
+                addresses: vec![address.parse()?],
+                node_index: node.parse()?,
+                names: vec![text(id)],
+                draining: *draining == "draining",
+                ..Default::default()
+            })
+        }
+        ["published", service, port, target, tasks @ ..] => Assignments::single(PublishedServiceAssignment {
             service_id: text(service),
             service_name: text(service),
             ports: ports(port, target.parse()?)?,
@@ -274,7 +283,7 @@ fn item(words: &[&str]) -> Result<Items> {
             mode: 0,
             ..Default::default()
         }),
-        ["ingress", address, epoch, owners] => Items::of(IngressAddressItem {
+        ["ingress", address, epoch, owners] => Assignments::single(IngressAddressAssignment {
             id: "a".to_string(),
             index: 1,
             address: address.parse()?,

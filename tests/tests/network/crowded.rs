@@ -11,10 +11,10 @@ use super::fixture::Fixture;
 /// The size of the flow table on a node that does not know its memory size.
 const LIMIT: usize = 131_072;
 /// The node checks its flows every 10 s, and reports its problems every 5 s.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 pub fn a_full_flow_table_gets_room_and_is_told(fixture: &Fixture) -> Result<()> {
-    ensure!(!fixture.ask("problems")?.contains("flow-table"));
+    ensure!(!fixture.request("problems")?.contains("flow-table"));
     let zeros = |count: usize| "0 ".repeat(count);
     // The bytes of `FlowKey` and `FlowValue`: TCP to a published port, established, and last seen in the far future.
     let key = format!("0 0 0 0 6 2 {}%d %d %d 0", zeros(34));
@@ -26,8 +26,8 @@ pub fn a_full_flow_table_gets_room_and_is_told(fixture: &Fixture) -> Result<()> 
     fixture.sh(&format!(
         "cd /sys/fs/bpf/skep/v* && {lines} | bpftool batch file -"
     ))?;
-    until("the node has made room", PATIENCE, || {
-        let problems = fixture.ask("problems")?;
+    until("the node has made room", TIMEOUT, || {
+        let problems = fixture.request("problems")?;
         Ok(problems.contains("was full lately").then_some(()))
     })?;
     Ok(())

@@ -3,10 +3,10 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use skep_tests::overhear::Listener;
+use skep_tests::overhear::Sniffer;
 use skep_tests::{Node, client, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 use super::fixture::{Fixture, inside, start};
 
 /// Whether the node's tunnel is a device of the kernel's WireGuard, and whether the kernel has it at all.
@@ -19,7 +19,7 @@ fn is_in_kernel(node: &Node) -> Result<(bool, bool)> {
 }
 
 /// The assignments that both nodes get for the network.
-const CLOSED: [&str; 3] = [
+const ENCRYPTED_NETWORK: [&str; 3] = [
     "network closed 4100 10.0.3.0/24 10.0.3.1 encrypted",
     "endpoint sender closed - 10.0.3.10 1 -",
     "endpoint receiver closed - 10.0.3.20 2 -",
@@ -27,7 +27,7 @@ const CLOSED: [&str; 3] = [
 const URL: &str = "http://10.0.3.20/";
 
 /// Options for containers that run `load`, which needs to set the congestion control.
-const MEASURED: &[&str] = &["--cap-add", "NET_ADMIN"];
+const LOAD_OPTIONS: &[&str] = &["--cap-add", "NET_ADMIN"];
 /// How often a stream through the tunnel is compared with a plain one.
 const PAIRS: usize = 5;
 
@@ -39,22 +39,27 @@ fn peers(fixture: &Fixture) -> Result<[String; 2]> {
         let address = fixture.cluster.node(number).address();
         format!("peer {number} {address} {keys}")
     };
-    Ok([peer(1, fixture.ask("keys")?), peer(2, fixture.ask_other("keys")?)])
+    Ok([
+        peer(1, fixture.request("keys")?),
+        peer(2, fixture.request_other("keys")?),
+    ])
 }
 
 /// Both nodes learn the keys that both have.
 fn exchange_keys(fixture: &Fixture) -> Result<()> {
-    peers(fixture)?.iter().try_for_each(|peer| fixture.tell(peer))
+    peers(fixture)?
+        .iter()
+        .try_for_each(|peer| fixture.request_both(peer))
 }
 
 /// Node 1 gets a new key pair, and drops the old one once node 2 uses the new one.
 fn replace_keys(fixture: &Fixture) -> Result<()> {
-    let old = fixture.ask("keys")?;
-    let renewed = fixture.ask("renew")?;
+    let old = fixture.request("keys")?;
+    let renewed = fixture.request("renew")?;
     ensure!(renewed == "renewed: true", "{renewed}");
-    until("the new key alone", PATIENCE, || {
+    until("the new key alone", DEFAULT_TIMEOUT, || {
         exchange_keys(fixture)?;
-        let now = fixture.ask("keys")?;
+        let now = fixture.request("keys")?;
         Ok((!now.contains(&old) && !now.contains(' ')).then_some(()))
     })?;
     exchange_keys(fixture)
@@ -63,17 +68,19 @@ fn replace_keys(fixture: &Fixture) -> Result<()> {
 pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<()> {
     let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
     exchange_keys(fixture)?;
-    CLOSED.iter().try_for_each(|line| fixture.tell(line))?;
-    fixture.ask(ATTACHMENT)?;
-    fixture.ask_other("attachment receiver closed 10.0.3.20/24")?;
-    fixture.ask("twin closed")?;
-    fixture.ask_other("twin closed")?;
-    let listener = Listener::start(&fixture.cluster)?;
-    start(one, "closed", "10.0.3.10", "sender", MEASURED)?;
-    start(two, "closed", "10.0.3.20", "receiver", MEASURED)?;
-    let ((), took) = until("an answer through the tunnel", PATIENCE, || {
+    ENCRYPTED_NETWORK
+        .iter()
+        .try_for_each(|line| fixture.request_both(line))?;
+    fixture.request(ATTACHMENT)?;
+    fixture.request_other("attachment receiver closed 10.0.3.20/24")?;
+    fixture.request("twin closed")?;
+    fixture.request_other("twin closed")?;
+    let listener = Sniffer::start(&fixture.cluster)?;
+    start(one, "closed", "10.0.3.10", "sender", LOAD_OPTIONS)?;
+    start(two, "closed", "10.0.3.20", "receiver", LOAD_OPTIONS)?;
+    let ((), took) = until("an answer through the tunnel", DEFAULT_TIMEOUT, || {
         let replies = inside(one, "sender", &format!("skep-testbox get {URL}"))?;
-        client::replies(&replies)?[0].seen().map(|_| Some(()))
+        client::replies(&replies)?[0].server_info().map(|_| Some(()))
     })?;
     let (in_kernel, has_kernel) = is_in_kernel(one)?;
     ensure!(
@@ -84,11 +91,11 @@ pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<(
     let load = one.start_inside("sender", &["get", URL, "--count", "100", "--interval-ms", "250"])?;
     replace_keys(fixture)?;
     let [first, second] = peers(fixture)?;
-    fixture.restart(&[&CLOSED[..], &[ATTACHMENT, &first, &second]].concat())?;
+    fixture.restart(&[&ENCRYPTED_NETWORK[..], &[ATTACHMENT, &first, &second]].concat())?;
     let replies = load.finish()?;
     for reply in &replies {
         reply
-            .seen()
+            .server_info()
             .with_context(|| format!("sent at {} ms", reply.at_ms))?;
     }
     let heard = listener.stop()?;
@@ -97,39 +104,39 @@ pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<(
         "    {} requests while keys were replaced and the network's process was killed",
         replies.len()
     );
-    tell_its_price(fixture)?;
-    take_away(fixture, "closed", ["sender", "receiver"])
+    print_encryption_cost(fixture)?;
+    remove_containers(fixture, "closed", ["sender", "receiver"])
 }
 
 /// Removes the container on each node, and its assignments.
-fn take_away(fixture: &Fixture, network: &str, containers: [&str; 2]) -> Result<()> {
+fn remove_containers(fixture: &Fixture, network: &str, containers: [&str; 2]) -> Result<()> {
     for (node, name) in fixture.cluster.nodes.iter().zip(containers) {
         node.docker_ok(&["rm", "-f", name])?;
     }
     for name in containers {
         let line = format!("remove endpoint/{network}/{name}");
-        fixture.ask(&line)?;
-        fixture.ask_other(&line)?;
+        fixture.request(&line)?;
+        fixture.request_other(&line)?;
     }
     Ok(())
 }
 
 /// Streams through the tunnel and through the plain network in turn, and prints the speeds. The result is meaningful with the kernel's WireGuard on real hardware (`cargo xtask vm --kvm`).
-fn tell_its_price(fixture: &Fixture) -> Result<()> {
+fn print_encryption_cost(fixture: &Fixture) -> Result<()> {
     let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
     let plain = [
         "endpoint p1 app - 10.0.1.10 1 -",
         "endpoint p2 app - 10.0.1.20 2 -",
     ];
-    plain.iter().try_for_each(|line| fixture.tell(line))?;
-    fixture.ask("twin app")?;
-    fixture.ask_other("twin app")?;
-    start(one, "app", "10.0.1.10", "p1", MEASURED)?;
-    start(two, "app", "10.0.1.20", "p2", MEASURED)?;
+    plain.iter().try_for_each(|line| fixture.request_both(line))?;
+    fixture.request("twin app")?;
+    fixture.request_other("twin app")?;
+    start(one, "app", "10.0.1.10", "p1", LOAD_OPTIONS)?;
+    start(two, "app", "10.0.1.20", "p2", LOAD_OPTIONS)?;
     for name in ["receiver", "p2"] {
         two.docker_ok(&["exec", "-d", name, "skep-testbox", "target"])?;
     }
-    let stream = |from, to| until("a stream", PATIENCE, || stream(one, from, to).map(Some));
+    let stream = |from, to| until("a stream", DEFAULT_TIMEOUT, || stream(one, from, to).map(Some));
     let mut shares = Vec::new();
     for _ in 0..PAIRS {
         let ((closed, _), (open, _)) = (stream("sender", "10.0.3.20")?, stream("p1", "10.0.1.20")?);
@@ -142,20 +149,20 @@ fn tell_its_price(fixture: &Fixture) -> Result<()> {
         shares[0],
         shares[PAIRS - 1]
     );
-    take_away(fixture, "app", ["p1", "p2"])
+    remove_containers(fixture, "app", ["p1", "p2"])
 }
 
 /// Bytes a second.
 fn stream(node: &Node, from: &str, to: &str) -> Result<f64> {
     let line = format!("skep-testbox load {to}:9000 --kind stream --ms 300");
-    let said = inside(node, from, &line)?.ok()?;
-    let sample: Value = serde_json::from_str(&said).with_context(|| said.clone())?;
+    let output = inside(node, from, &line)?.ok()?;
+    let sample: Value = serde_json::from_str(&output).with_context(|| output.clone())?;
     let of = |name: &str| {
         sample[name]
             .as_f64()
-            .with_context(|| format!("no {name} in {said}"))
+            .with_context(|| format!("no {name} in {output}"))
     };
     let bytes = of("bytes")?;
-    ensure!(bytes > 0.0, "nothing arrived: {said}");
+    ensure!(bytes > 0.0, "nothing arrived: {output}");
     Ok(bytes / of("seconds")?)
 }

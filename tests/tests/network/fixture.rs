@@ -8,13 +8,13 @@ use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use skep_tests::{Cluster, Node, Output, newest_nft, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
 /// Two nodes that run dockerd and only the agent's network part. Node 1 has the newest `nft`, and node 2 has this machine's.
 pub struct Fixture {
     pub cluster: Cluster,
-    alone: Mutex<Alone>,
-    other: Mutex<Alone>,
+    alone: Mutex<NetworkProcess>,
+    other: Mutex<NetworkProcess>,
 }
 
 /// The initial assignments of node 1. Addresses of attachments that only one node uses do no harm on the other.
@@ -34,7 +34,7 @@ const ITEMS: [&str; 9] = [
 const OLD_RULES: &str =
     "table inet skep { chain tunnel { type filter hook output priority raw; policy accept; }; }";
 
-struct Alone {
+struct NetworkProcess {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
@@ -48,22 +48,22 @@ impl Fixture {
         println!("{}", cluster.summary());
         cluster.node(1).exec(&["nft", OLD_RULES])?.ok()?;
         let fixture = Self {
-            alone: Mutex::new(Alone::start(cluster.node(1), &[])?),
-            other: Mutex::new(Alone::start(cluster.node(2), &[])?),
+            alone: Mutex::new(NetworkProcess::start(cluster.node(1), &[])?),
+            other: Mutex::new(NetworkProcess::start(cluster.node(2), &[])?),
             cluster,
         };
         for line in ITEMS {
-            fixture.ask(line)?;
-            fixture.ask_other(line)?;
+            fixture.request(line)?;
+            fixture.request_other(line)?;
         }
-        fixture.ask_other("attachment b1 app 10.0.1.20/24")?;
-        fixture.ask_other("attachment b2 ingress 10.255.0.20/16")?;
+        fixture.request_other("attachment b1 app 10.0.1.20/24")?;
+        fixture.request_other("attachment b2 ingress 10.255.0.20/16")?;
         Ok(fixture)
     }
 
-    /// As [`Self::ask`], for node 2.
-    pub fn ask_other(&self, line: &str) -> Result<String> {
-        self.other.lock().ask(line)
+    /// As [`Self::request`], for node 2.
+    pub fn request_other(&self, line: &str) -> Result<String> {
+        self.other.lock().request(line)
     }
 
     /// Kills node 1's network and starts it again, as after a crash. It knows [`ITEMS`] and these.
@@ -71,14 +71,14 @@ impl Fixture {
         let mut alone = self.alone.lock();
         self.sh(&format!("kill -9 {}", alone.pid))?;
         alone.child.wait()?;
-        *alone = Alone::start(self.node(), &[&ITEMS[..], more].concat())?;
+        *alone = NetworkProcess::start(self.node(), &[&ITEMS[..], more].concat())?;
         Ok(())
     }
 
     /// Sends a line to both nodes.
-    pub fn tell(&self, line: &str) -> Result<()> {
-        self.ask(line)?;
-        self.ask_other(line)?;
+    pub fn request_both(&self, line: &str) -> Result<()> {
+        self.request(line)?;
+        self.request_other(line)?;
         Ok(())
     }
 
@@ -87,8 +87,8 @@ impl Fixture {
     }
 
     /// Sends a line to node 1's network, and returns the response. An error response is an error.
-    pub fn ask(&self, line: &str) -> Result<String> {
-        self.alone.lock().ask(line)
+    pub fn request(&self, line: &str) -> Result<String> {
+        self.alone.lock().request(line)
     }
 
     pub fn sh(&self, line: &str) -> Result<String> {
@@ -107,7 +107,7 @@ pub fn start(node: &Node, network: &str, address: &str, name: &str, more: &[&str
     node.docker(&["rm", "-f", name])?;
     let place = ["--network", network, "--ip", address];
     let id = node.docker_ok(&[&["run", "-d", "--name", name], &place[..], more, &["skep-test"]].concat())?;
-    until("the server listens", PATIENCE, || {
+    until("the server listens", DEFAULT_TIMEOUT, || {
         let own = inside(node, name, "skep-testbox get http://127.0.0.1/")?;
         Ok(own.stdout.contains("hostname").then_some(()))
     })?;
@@ -119,7 +119,7 @@ pub fn inside(node: &Node, container: &str, line: &str) -> Result<Output> {
     node.docker(&["exec", container, "sh", "-c", line])
 }
 
-impl Alone {
+impl NetworkProcess {
     fn start(node: &Node, known: &[&str]) -> Result<Self> {
         let mut command = node.space()?.command(std::env::current_exe()?);
         command.args(["alone", &node.number().to_string(), &node.address().to_string()]);
@@ -130,7 +130,7 @@ impl Alone {
                 "run cargo xtask setup: the newest nft is missing"
             );
             let path = std::env::var("PATH").context("PATH")?;
-            command.env("PATH", format!("{}:{path}", newest_nft::folder().display()));
+            command.env("PATH", format!("{}:{path}", newest_nft::bin_dir().display()));
         }
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let input = child.stdin.take().context("standard input")?;
@@ -149,7 +149,7 @@ impl Alone {
         Ok(alone)
     }
 
-    fn ask(&mut self, line: &str) -> Result<String> {
+    fn request(&mut self, line: &str) -> Result<String> {
         writeln!(self.input, "{line}")?;
         let answer = self.read()?;
         ensure!(!answer.starts_with("error"), "{line}: {answer}");
@@ -163,7 +163,7 @@ impl Alone {
     }
 }
 
-impl Drop for Alone {
+impl Drop for NetworkProcess {
     fn drop(&mut self) {
         // It does not matter if the process has already exited.
         drop(self.child.kill());

@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use skep_tests::{Node, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 const INGRESS: &str = "192.168.50.100";
@@ -40,7 +40,7 @@ fn mac(node: &Node) -> Result<String> {
     Ok(text.trim().to_string())
 }
 
-fn told(node: &Node) -> Result<String> {
+fn hook_log(node: &Node) -> Result<String> {
     Ok(node.exec(&["cat", &format!("{HOOK}.told")])?.stdout)
 }
 
@@ -51,11 +51,11 @@ pub fn an_ingress_address_lives_on_its_holder(fixture: &Fixture) -> Result<()> {
         node.exec(&["sh", "-ec", install, HOOK, SCRIPT])?.ok()?;
     }
     let wait_for = |holder: &Node, other: &Node| {
-        until("the holder alone carries the address", PATIENCE, || {
+        until("the holder alone carries the address", DEFAULT_TIMEOUT, || {
             Ok((carries(holder)? && !carries(other)?).then_some(()))
         })
     };
-    fixture.tell(&format!("ingress {INGRESS}/24 1 1,2"))?;
+    fixture.request_both(&format!("ingress {INGRESS}/24 1 1,2"))?;
     wait_for(one, two)?;
     // Only the active node's eBPF program responds to ARP. The kernels never do.
     ensure!(claimants(fixture)? == [mac(one)?].into());
@@ -66,17 +66,17 @@ pub fn an_ingress_address_lives_on_its_holder(fixture: &Fixture) -> Result<()> {
         "{shown}"
     );
 
-    fixture.tell(&format!("ingress {INGRESS}/24 2 2,1"))?;
+    fixture.request_both(&format!("ingress {INGRESS}/24 2 2,1"))?;
     wait_for(two, one)?;
     ensure!(claimants(fixture)? == [mac(two)?].into());
-    until("both hooks", PATIENCE, || {
-        Ok((!told(one)?.is_empty() && !told(two)?.is_empty()).then_some(()))
+    until("both hooks", DEFAULT_TIMEOUT, || {
+        Ok((!hook_log(one)?.is_empty() && !hook_log(two)?.is_empty()).then_some(()))
     })?;
-    ensure!(told(one)?.starts_with(INGRESS), "{}", told(one)?);
-    ensure!(told(two)?.lines().count() == 1, "{}", told(two)?);
+    ensure!(hook_log(one)?.starts_with(INGRESS), "{}", hook_log(one)?);
+    ensure!(hook_log(two)?.lines().count() == 1, "{}", hook_log(two)?);
 
-    fixture.tell("remove ingress/a")?;
-    until("nobody carries the address", PATIENCE, || {
+    fixture.request_both("remove ingress/a")?;
+    until("nobody carries the address", DEFAULT_TIMEOUT, || {
         Ok((!carries(one)? && !carries(two)?).then_some(()))
     })?;
     ensure!(claimants(fixture)?.is_empty());

@@ -22,7 +22,7 @@ use ingress::an_ingress_address_lives_on_its_holder;
 use outgoing::a_published_port_takes_no_answers_of_outgoing_connections;
 
 /// The timeout for anything whose speed is not under test.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -115,7 +115,7 @@ fn main() -> ExitCode {
 }
 
 fn every_version_of_nft_takes_the_rules(fixture: &Fixture) -> Result<()> {
-    fixture.tell("rules")?;
+    fixture.request_both("rules")?;
     let table = fixture.sh("nft list table inet skep")?;
     ensure!(!table.contains("chain tunnel"), "a stale chain is left: {table}");
     Ok(())
@@ -140,9 +140,9 @@ fn the_nodes_own_links_stand(fixture: &Fixture) -> Result<()> {
 }
 
 fn docker_makes_endpoints_with_our_addresses(fixture: &Fixture) -> Result<()> {
-    fixture.ask("twin app")?;
-    fixture.ask("twin inside")?;
-    let again = fixture.ask("twin app")?;
+    fixture.request("twin app")?;
+    fixture.request("twin inside")?;
+    let again = fixture.request("twin app")?;
     let listed = fixture.node().docker_ok(&[
         "network",
         "ls",
@@ -217,17 +217,17 @@ fn a_clash_with_a_bridge_names_it(fixture: &Fixture) -> Result<()> {
     fixture
         .node()
         .docker_ok(&["network", "create", "--subnet", "10.0.9.0/25", "lan"])?;
-    fixture.ask("network wide 4099 10.0.9.0/24 10.0.9.1 -")?;
+    fixture.request("network wide 4099 10.0.9.0/24 10.0.9.1 -")?;
     let error = fixture
-        .ask("twin wide")
+        .request("twin wide")
         .err()
         .context("the clash went unseen")?
         .to_string();
     ensure!(error.contains("network lan (driver bridge)"), "{error}");
     fixture.node().docker_ok(&["network", "rm", "lan"])?;
-    fixture.ask("twin wide")?;
-    fixture.ask("remove network/wide")?;
-    fixture.ask("untwin")?;
+    fixture.request("twin wide")?;
+    fixture.request("remove network/wide")?;
+    fixture.request("untwin")?;
     let left = fixture
         .node()
         .docker_ok(&["network", "ls", "-q", "--filter", "name=wide"])?;
@@ -236,7 +236,7 @@ fn a_clash_with_a_bridge_names_it(fixture: &Fixture) -> Result<()> {
 }
 
 fn published_ports_are_guarded(fixture: &Fixture) -> Result<()> {
-    fixture.ask("published web 8080 80")?;
+    fixture.request("published web 8080 80")?;
     let table = fixture.sh("nft list table inet skep")?;
     ensure!(table.contains("tcp dport 8080 dnat ip to 169.254.1.1"), "{table}");
     let taken = fixture.node().docker(&[
@@ -248,12 +248,12 @@ fn published_ports_are_guarded(fixture: &Fixture) -> Result<()> {
         taken.stderr
     );
     fixture.node().docker_ok(&["rm", "-f", "taker"])?;
-    fixture.ask("remove published/web")?;
+    fixture.request("remove published/web")?;
     fixture.node().docker_ok(&[
         "run", "-d", "--name", "taker", "-p", "8080:80", "busybox", "sleep", "60",
     ])?;
-    fixture.ask("published web 8080 80")?;
-    let problems = fixture.ask("problems")?;
+    fixture.request("published web 8080 80")?;
+    let problems = fixture.request("problems")?;
     ensure!(
         problems.contains("published port 8080/tcp does not work on this node"),
         "{problems}"
@@ -261,23 +261,23 @@ fn published_ports_are_guarded(fixture: &Fixture) -> Result<()> {
     let table = fixture.sh("nft list table inet skep")?;
     ensure!(!table.contains("dport 8080 dnat"), "{table}");
     fixture.node().docker_ok(&["rm", "-f", "taker"])?;
-    until("the port is taken over", PATIENCE, || {
+    until("the port is taken over", DEFAULT_TIMEOUT, || {
         Ok(fixture
             .sh("nft list table inet skep")?
             .contains("dport 8080 dnat")
             .then_some(()))
     })?;
-    fixture.ask("remove published/web")?;
+    fixture.request("remove published/web")?;
     Ok(())
 }
 
 fn dockers_forward_policy_is_answered(fixture: &Fixture) -> Result<()> {
     let rules = || fixture.sh("iptables -S DOCKER-USER");
-    until("our rules", PATIENCE, || {
+    until("our rules", DEFAULT_TIMEOUT, || {
         Ok(rules()?.contains("-i skep+").then_some(()))
     })?;
     fixture.sh("iptables -F DOCKER-USER && nft delete table inet skep")?;
-    until("our rules again", PATIENCE, || {
+    until("our rules again", DEFAULT_TIMEOUT, || {
         let there = rules()?.contains("-i skep+") && fixture.sh("nft list tables")?.contains("inet skep");
         Ok(there.then_some(()))
     })?;
@@ -289,14 +289,14 @@ fn dockers_forward_policy_is_answered(fixture: &Fixture) -> Result<()> {
 fn containers_reach_outside_and_names(fixture: &Fixture) -> Result<()> {
     let policy = fixture.sh("iptables -S FORWARD")?;
     ensure!(policy.contains("-P FORWARD DROP"), "{policy}");
-    fixture.ask("twin app")?;
+    fixture.request("twin app")?;
     fixture.run("app", "10.0.1.10", "first")?;
     inside(fixture.node(), "first", "ping -c 1 -W 3 203.0.113.1")?.ok()?;
     inside(fixture.node(), "first", "ping -c 1 -W 3 192.168.50.1")?.ok()?;
-    fixture.ask("endpoint task20 app - 10.0.1.20 2 -")?;
+    fixture.request("endpoint task20 app - 10.0.1.20 2 -")?;
     let name = inside(fixture.node(), "first", "nslookup task20")?.ok()?;
     ensure!(name.contains("10.0.1.20"), "{name}");
-    fixture.ask("remove endpoint/app/task20")?;
+    fixture.request("remove endpoint/app/task20")?;
     fixture.node().docker_ok(&["rm", "-f", "first"])?;
     Ok(())
 }
@@ -313,13 +313,13 @@ fn a_firewall_without_dockers_chain_is_passed(fixture: &Fixture) -> Result<()> {
         )
     };
     fixture.sh("iptables -D FORWARD -j DOCKER-USER")?;
-    until("our rules in FORWARD", PATIENCE, || {
+    until("our rules in FORWARD", DEFAULT_TIMEOUT, || {
         Ok((own("FORWARD")? == 2).then_some(()))
     })?;
     inside(fixture.node(), "first", "ping -c 1 -W 3 203.0.113.1")?.ok()?;
     // Docker is back.
     fixture.sh("iptables -I FORWARD -j DOCKER-USER")?;
-    until("our rules in DOCKER-USER alone", PATIENCE, || {
+    until("our rules in DOCKER-USER alone", DEFAULT_TIMEOUT, || {
         Ok(((own("FORWARD")?, own("DOCKER-USER")?) == (0, 2)).then_some(()))
     })?;
     inside(fixture.node(), "first", "ping -c 1 -W 3 203.0.113.1")?.ok()?;
@@ -329,12 +329,12 @@ fn a_firewall_without_dockers_chain_is_passed(fixture: &Fixture) -> Result<()> {
 
 fn containers_reach_each_other_and_vips(fixture: &Fixture) -> Result<()> {
     let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
-    fixture.ask("twin app")?;
-    fixture.ask_other("twin app")?;
+    fixture.request("twin app")?;
+    fixture.request_other("twin app")?;
     fixture.run("app", "10.0.1.10", "first")?;
     fixture.run("app", "10.0.1.11", "second")?;
     start(two, "app", "10.0.1.20", "remote", &[])?;
-    fixture.tell("service web app 10.0.1.2")?;
+    fixture.request_both("service web app 10.0.1.2")?;
     let refused = inside(one, "first", "skep-testbox get http://web/")?;
     ensure!(refused.stdout.contains("\"refused\""), "{refused:?}");
     for line in [
@@ -342,7 +342,7 @@ fn containers_reach_each_other_and_vips(fixture: &Fixture) -> Result<()> {
         "endpoint t11 app web 10.0.1.11 1 -",
         "endpoint t20 app web 10.0.1.20 2 -",
     ] {
-        fixture.tell(line)?;
+        fixture.request_both(line)?;
     }
     for address in ["10.0.1.11", "10.0.1.20"] {
         inside(one, "first", &format!("ping -c 1 -W 3 {address}"))?.ok()?;
@@ -351,7 +351,7 @@ fn containers_reach_each_other_and_vips(fixture: &Fixture) -> Result<()> {
     for name in ["web", "tasks.web", "t20"] {
         for _ in 0..6 {
             let replies = inside(one, "first", &format!("skep-testbox get http://{name}/"))?;
-            skep_tests::client::replies(&replies)?[0].seen()?;
+            skep_tests::client::replies(&replies)?[0].server_info()?;
         }
     }
     let names = inside(one, "first", "nslookup tasks.web")?.ok()?;
@@ -359,12 +359,12 @@ fn containers_reach_each_other_and_vips(fixture: &Fixture) -> Result<()> {
         names.contains("10.0.1.11") && names.contains("10.0.1.20"),
         "{names}"
     );
-    fixture.ask("remove endpoint/app/t20")?;
+    fixture.request("remove endpoint/app/t20")?;
     let names = inside(one, "first", "nslookup tasks.web")?.ok()?;
     ensure!(!names.contains("10.0.1.20"), "{names}");
     for key in ["endpoint/app/t10", "endpoint/app/t11", "service/app/web"] {
-        fixture.ask(&format!("remove {key}"))?;
-        fixture.ask_other(&format!("remove {key}"))?;
+        fixture.request(&format!("remove {key}"))?;
+        fixture.request_other(&format!("remove {key}"))?;
     }
     fixture.node().docker_ok(&["rm", "-f", "first", "second"])?;
     two.docker_ok(&["rm", "-f", "remote"])?;
@@ -373,11 +373,11 @@ fn containers_reach_each_other_and_vips(fixture: &Fixture) -> Result<()> {
 
 fn published_ports_answer_on_every_node(fixture: &Fixture) -> Result<()> {
     let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
-    fixture.ask("twin ingress")?;
-    fixture.ask_other("twin ingress")?;
+    fixture.request("twin ingress")?;
+    fixture.request_other("twin ingress")?;
     start(one, "ingress", "10.255.0.11", "first", &[])?;
     start(two, "ingress", "10.255.0.20", "remote", &[])?;
-    fixture.tell("published web 8080 80 10.255.0.11@1 10.255.0.20@2")?;
+    fixture.request_both("published web 8080 80 10.255.0.11@1 10.255.0.20@2")?;
     for node in [one, two] {
         let replies = fixture
             .cluster
@@ -385,7 +385,7 @@ fn published_ports_answer_on_every_node(fixture: &Fixture) -> Result<()> {
             .get(&format!("http://{}:8080/", node.address()), 40)?;
         let mut hosts = std::collections::BTreeSet::new();
         for reply in &replies {
-            let seen = reply.seen()?;
+            let seen = reply.server_info()?;
             ensure!(
                 seen.client
                     .starts_with(&fixture.cluster.client.address().to_string()),
@@ -397,7 +397,7 @@ fn published_ports_answer_on_every_node(fixture: &Fixture) -> Result<()> {
         for address in ["127.0.0.1", &node.address().to_string()] {
             let url = format!("http://{address}:8080/");
             for _ in 0..4 {
-                let seen = skep_tests::client::replies(&node.testbox(&["get", &url])?)?[0].seen()?;
+                let seen = skep_tests::client::replies(&node.testbox(&["get", &url])?)?[0].server_info()?;
                 ensure!(seen.client == node.address().to_string(), "{url}: {seen:?}");
             }
         }
@@ -406,8 +406,8 @@ fn published_ports_answer_on_every_node(fixture: &Fixture) -> Result<()> {
         let own = node.docker_ok(&["run", "--rm", "skep-test", "skep-testbox", "get", &url])?;
         ensure!(own.contains("hostname"), "{own}");
     }
-    fixture.ask("remove published/web")?;
-    fixture.ask_other("remove published/web")?;
+    fixture.request("remove published/web")?;
+    fixture.request_other("remove published/web")?;
     one.docker_ok(&["rm", "-f", "first"])?;
     two.docker_ok(&["rm", "-f", "remote"])?;
     Ok(())
@@ -415,18 +415,18 @@ fn published_ports_answer_on_every_node(fixture: &Fixture) -> Result<()> {
 
 fn docker_run_publishes_on_an_overlay(fixture: &Fixture) -> Result<()> {
     let node = fixture.node();
-    fixture.ask("twin app")?;
+    fixture.request("twin app")?;
     start(node, "app", "10.0.1.10", "first", &["-p", "9090:80"])?;
     let url = format!("http://{}:9090/", node.address());
     let replies = fixture.cluster.client.get(&url, 2)?;
-    let seen = replies[0].seen()?;
+    let seen = replies[0].server_info()?;
     ensure!(
         seen.client
             .starts_with(&fixture.cluster.client.address().to_string()),
         "{seen:?}"
     );
-    skep_tests::client::replies(&node.testbox(&["get", &url])?)?[0].seen()?;
-    skep_tests::client::replies(&node.testbox(&["get", "http://127.0.0.1:9090/"])?)?[0].seen()?;
+    skep_tests::client::replies(&node.testbox(&["get", &url])?)?[0].server_info()?;
+    skep_tests::client::replies(&node.testbox(&["get", "http://127.0.0.1:9090/"])?)?[0].server_info()?;
     node.docker_ok(&["rm", "-f", "first"])?;
     Ok(())
 }
@@ -446,12 +446,12 @@ fn endpoints_outlive_the_agent(fixture: &Fixture) -> Result<()> {
 /// On a busy host, Docker may unmount a container's namespace while the agent removes the DNS rules from it. An empty file stays.
 fn a_container_that_has_ended_needs_no_names(_: &Fixture) -> Result<()> {
     let unmounted = tempfile::NamedTempFile::new()?;
-    let released = skep_network::io::sandbox::release_names(unmounted.path());
+    let released = skep_network::io::sandbox::remove_redirect(unmounted.path());
     Ok(tokio::runtime::Runtime::new()?.block_on(released)?)
 }
 
 fn leaving_removes_everything(fixture: &Fixture) -> Result<()> {
-    fixture.ask("stop remove")?;
+    fixture.request("stop remove")?;
     let left = fixture.sh("ip -o link; nft list tables; iptables -S DOCKER-USER")?;
     ensure!(!left.contains("skep"), "{left}");
     let networks = fixture

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use skep_tests::client::replies;
 use skep_tests::until;
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
 const PUBLISHED: u16 = 8080;
@@ -13,12 +13,12 @@ pub fn a_published_port_takes_no_answers_of_outgoing_connections(fixture: &Fixtu
     let client = &fixture.cluster.client;
     let _server = client.start(&["serve", "--port", "8099"])?;
     let url = format!("http://{}:8099/", client.address());
-    until("the server listens", PATIENCE, || {
+    until("the server listens", DEFAULT_TIMEOUT, || {
         let own = replies(&fixture.node().testbox(&["get", &url])?)?;
         Ok(own.iter().any(|reply| reply.ok).then_some(()))
     })?;
-    fixture.ask("twin app")?;
-    fixture.tell(&format!("published web {PUBLISHED} 80"))?;
+    fixture.request("twin app")?;
+    fixture.request_both(&format!("published web {PUBLISHED} 80"))?;
     // No rule knows this bridge by its name.
     let name = "com.docker.network.bridge.name=own0";
     fixture
@@ -36,12 +36,12 @@ pub fn a_published_port_takes_no_answers_of_outgoing_connections(fixture: &Fixtu
         let get = ["skep-test", "skep-testbox", "get", &url, "--timeout-ms", "8000"];
         let answers = replies(&node.docker(&[&run[..], place, &get].concat())?)?;
         ensure!(answers.len() == 1, "{place:?}: {answers:?}");
-        let seen = answers[0].seen()?;
+        let seen = answers[0].server_info()?;
         ensure!(
             seen.client == node.address().to_string() && seen.client_port != PUBLISHED,
             "{place:?}: {seen:?}"
         );
     }
     fixture.node().docker_ok(&["network", "rm", "own"])?;
-    fixture.tell("remove published/web")
+    fixture.request_both("remove published/web")
 }

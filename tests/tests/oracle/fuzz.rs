@@ -21,18 +21,18 @@ use skep_tests::{command, tools};
 use super::http::RESET;
 use super::random::Random;
 use super::side::Side;
-use super::{DIRECTORY, Stage, read};
-use maker::Maker;
+use super::{DIRECTORY, Fixture, read};
+use maker::RequestGenerator;
 
 const SEED: u32 = 1;
 const SECONDS: u64 = 30;
 /// The number of valid requests that schemathesis generates for each operation. It generates as many invalid ones.
-const EACH: u32 = 4;
-const MAKING: Duration = Duration::from_secs(180);
+const CASES_PER_OPERATION: u32 = 4;
+const GENERATION_TIMEOUT: Duration = Duration::from_secs(180);
 /// The run stops after this many failures.
-const MOST_WRONG: usize = 10;
+const MAX_FAILURES: usize = 10;
 /// Paths that would destroy the swarm, for example by a forced init.
-const LEFT_OUT: &[&str] = &["/swarm/init", "/swarm/leave", "/swarm/unlock", "/networks/prune"];
+const EXCLUDED_PATHS: &[&str] = &["/swarm/init", "/swarm/leave", "/swarm/unlock", "/networks/prune"];
 
 /// A request. It is the same for both sides, except for values that are looked up on each side.
 #[derive(Deserialize)]
@@ -43,8 +43,8 @@ struct Request {
 }
 
 /// The findings so far.
-struct Hunt<'a> {
-    stage: &'a Stage,
+struct FuzzRun<'a> {
+    stage: &'a Fixture,
     count: usize,
     wrong: Vec<String>,
     /// How often the two sides responded differently, with an example.
@@ -62,46 +62,49 @@ fn schema() -> Result<Value> {
 }
 
 /// Sends the requests of our own generator.
-pub fn run(stage: &Stage) -> Result<()> {
+pub fn run(stage: &Fixture) -> Result<()> {
     let given = std::env::var("SKEP_FUZZ_SECONDS").ok();
     let seconds = given.and_then(|text| text.parse().ok()).unwrap_or(SECONDS);
     let seed = seed();
     println!("repeat it by SKEP_FUZZ_SEED={seed} SKEP_FUZZ_SECONDS={seconds}");
     let schema = schema()?;
-    let mut maker = Maker {
+    let mut maker = RequestGenerator {
         random: Random::new(seed.into()),
         schema: &schema,
     };
     let begin = Instant::now();
-    let mut hunt = Hunt::new(stage);
-    while begin.elapsed() < Duration::from_secs(seconds) && hunt.wrong.len() < MOST_WRONG {
+    let mut hunt = FuzzRun::new(stage);
+    while begin.elapsed() < Duration::from_secs(seconds) && hunt.wrong.len() < MAX_FAILURES {
         hunt.send(&maker.request()?)?;
     }
     hunt.end(seed)
 }
 
 /// Sends the requests that schemathesis generates.
-pub fn schemathesis(stage: &Stage) -> Result<()> {
+pub fn schemathesis(stage: &Fixture) -> Result<()> {
     tools::require()?;
     let seed = seed();
     println!("repeat it by SKEP_FUZZ_SEED={seed}");
     let mut maker = Command::new(tools::python());
-    maker
-        .current_dir(DIRECTORY)
-        .args(["cases.py", "schema.json", &seed.to_string(), &EACH.to_string()]);
-    let lines = command::run(&mut maker, MAKING)?.ok()?;
-    let mut hunt = Hunt::new(stage);
+    maker.current_dir(DIRECTORY).args([
+        "cases.py",
+        "schema.json",
+        &seed.to_string(),
+        &CASES_PER_OPERATION.to_string(),
+    ]);
+    let lines = command::run(&mut maker, GENERATION_TIMEOUT)?.ok()?;
+    let mut hunt = FuzzRun::new(stage);
     for line in lines.lines() {
         let request: Request = serde_json::from_str(line).with_context(|| line.to_string())?;
-        if !LEFT_OUT.contains(&without_query(&request.path)) && hunt.wrong.len() < MOST_WRONG {
+        if !EXCLUDED_PATHS.contains(&without_query(&request.path)) && hunt.wrong.len() < MAX_FAILURES {
             hunt.send(&request)?;
         }
     }
     hunt.end(seed)
 }
 
-impl<'a> Hunt<'a> {
-    fn new(stage: &'a Stage) -> Self {
+impl<'a> FuzzRun<'a> {
+    fn new(stage: &'a Fixture) -> Self {
         Self {
             stage,
             count: 0,

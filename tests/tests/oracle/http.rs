@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 /// A response that takes longer counts as a hang.
-const DEADLINE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The status of a lost response. See [`request`].
 pub const RESET: u16 = 0;
@@ -28,8 +28,8 @@ pub fn request(host: &str, method: &str, path: &str, body: Option<&str>) -> Resu
 fn exchange(host: &str, method: &str, path: &str, body: Option<&str>) -> Result<Reply> {
     let socket = host.trim_start_matches("unix://");
     let mut stream = UnixStream::connect(socket).with_context(|| format!("connect to {socket}"))?;
-    stream.set_read_timeout(Some(DEADLINE))?;
-    stream.set_write_timeout(Some(DEADLINE))?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
     let content = body.unwrap_or("");
     let kind = if body.is_some() {
         "Content-Type: application/json\r\n"

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
-use skep_tests::client::Load;
+use skep_tests::client::Background;
 use skep_tests::{Cluster, Node, Output, network, swarm, until};
 
 use super::http;
@@ -32,7 +32,7 @@ struct Container<'a> {
 }
 
 /// Joins the second node, and starts a name server and a web server outside the swarm.
-pub fn set_up(cluster: &Cluster) -> Result<[Load; 2]> {
+pub fn set_up(cluster: &Cluster) -> Result<[Background; 2]> {
     let manager = cluster.node(1);
     let token = manager.docker_ok(&["swarm", "join-token", "--quiet", "worker"])?;
     let address = format!("{}:2377", manager.address());

@@ -13,26 +13,26 @@ use parking_lot::Mutex;
 
 use super::compare::Difference;
 
-struct Purpose {
+struct IntendedDifference {
     line: usize,
     step: String,
     path: String,
 }
 
-impl Purpose {
+impl IntendedDifference {
     fn explains(&self, step: &str, difference: &Difference) -> bool {
         matches(&self.step, step) && matches(&self.path, &difference.path)
     }
 }
 
 /// The list of allowed differences, and which of its lines were used.
-pub struct Known {
-    purposes: Vec<Purpose>,
+pub struct KnownDifferences {
+    purposes: Vec<IntendedDifference>,
     unbuilt: BTreeSet<String>,
     used: Mutex<BTreeSet<usize>>,
 }
 
-impl Known {
+impl KnownDifferences {
     pub fn parse(text: &str) -> Result<Self> {
         let mut known = Self {
             purposes: Vec::new(),
@@ -57,7 +57,7 @@ impl Known {
             "purpose" => {
                 let path = words.next().context("no path")?.to_string();
                 words.next().context("no reason")?;
-                self.purposes.push(Purpose {
+                self.purposes.push(IntendedDifference {
                     line: number,
                     step,
                     path,
@@ -83,7 +83,7 @@ impl Known {
                 .iter()
                 .any(|purpose| purpose.explains(step, difference))
         };
-        let occurs = |purpose: &Purpose| {
+        let occurs = |purpose: &IntendedDifference| {
             differences
                 .iter()
                 .any(|difference| purpose.explains(step, difference))

@@ -24,14 +24,14 @@ use parking_lot::Mutex;
 use skep_tests::{images, suite, testbox};
 
 use compare::Difference;
-use known::Known;
+use known::KnownDifferences;
 use script::Step;
 use side::{Side, Variables};
 
 /// Scripts, stacks and the schema.
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/oracle");
 /// The scripts must have at least this many steps, so that none gets lost.
-const LEAST_STEPS: usize = 150;
+const MIN_STEPS: usize = 150;
 /// The time in which both sides must finish a change.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Replaces [`SETTLE_TIMEOUT`] in a script that has already failed, because one bug can fail many steps.
@@ -39,19 +39,19 @@ const TIMEOUT_AFTER_FAILURE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Both clusters.
-pub struct Stage {
+pub struct Fixture {
     swarm: Side,
     skep: Side,
-    known: Known,
+    known: KnownDifferences,
     /// The steps to remove from the `unbuilt` list, or to add to it (true), when the list is rewritten.
     changes: Mutex<Vec<(String, bool)>>,
     /// Steps that were run.
     done: Mutex<BTreeSet<String>>,
 }
 
-impl Stage {
+impl Fixture {
     fn build() -> Result<Self> {
-        let known = Known::parse(&read("differences.txt")?)?;
+        let known = KnownDifferences::parse(&read("differences.txt")?)?;
         // Builds the images once, before two clusters would build them in parallel.
         images::archive(&testbox::build()?).context("make the test images")?;
         let (swarm, skep) = std::thread::scope(|scope| {
@@ -194,7 +194,7 @@ fn read(file: &str) -> Result<String> {
 }
 
 fn main() -> ExitCode {
-    let tests: &[suite::Test<Stage>] = &[
+    let tests: &[suite::Test<Fixture>] = &[
         // This script runs first, because it lists all tasks, and in Swarm the tasks of jobs outlive their service.
         ("tasks", |stage| stage.script("tasks")),
         ("services", |stage| stage.script("services")),
@@ -217,26 +217,26 @@ fn main() -> ExitCode {
         ("fuzz", fuzz::run),
         ("schemathesis", fuzz::schemathesis),
     ];
-    suite::run_with_reset(Stage::build, |stage| stage.both(Side::clean).map(|_| ()), tests)
+    suite::run_with_reset(Fixture::build, |stage| stage.both(Side::clean).map(|_| ()), tests)
 }
 
 /// The only script that runs on two nodes.
-fn inside_containers(stage: &Stage) -> Result<()> {
+fn inside_containers(fixture: &Fixture) -> Result<()> {
     let steps = script::parse("inside", &read("scripts/inside.txt")?)?;
-    let _servers = stage.both(|side| inside::set_up(&side.cluster))?;
-    let compared = stage.compare(&steps);
-    let removed = stage.both(|side| inside::tear_down(&side.cluster));
+    let _servers = fixture.both(|side| inside::set_up(&side.cluster))?;
+    let compared = fixture.compare(&steps);
+    let removed = fixture.both(|side| inside::tear_down(&side.cluster));
     compared.and(removed)?;
-    stage.both(Side::clean).map(drop)
+    fixture.both(Side::clean).map(drop)
 }
 
 /// Checks that every line of the list was used, and that no step got lost. Must run after all scripts.
-fn lists(stage: &Stage) -> Result<()> {
+fn lists(fixture: &Fixture) -> Result<()> {
     if bless() {
-        stage.write_list()?;
+        fixture.write_list()?;
     }
-    let done = stage.done.lock();
-    let unused = stage.known.unused(&done);
+    let done = fixture.done.lock();
+    let unused = fixture.known.unused(&done);
     ensure!(
         unused.is_empty(),
         "differences.txt: these explain nothing (any more):\n{}",
@@ -246,9 +246,9 @@ fn lists(stage: &Stage) -> Result<()> {
     if filtered {
         return Ok(());
     }
-    let unknown = stage.known.unknown(&done);
+    let unknown = fixture.known.unknown(&done);
     ensure!(unknown.is_empty(), "not built, but in no script: {unknown:?}");
-    ensure!(done.len() >= LEAST_STEPS, "{} steps only", done.len());
+    ensure!(done.len() >= MIN_STEPS, "{} steps only", done.len());
     println!("{} steps", done.len());
     Ok(())
 }

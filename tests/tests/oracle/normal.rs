@@ -32,7 +32,7 @@ pub fn leaves(path: &str, text: &str, into: &mut Leaves) {
     match json.flatten() {
         Some(value) => flatten(path, value, into),
         None => {
-            into.insert(path.to_string(), normal(text));
+            into.insert(path.to_string(), normalize(text));
         }
     }
 }
@@ -41,7 +41,7 @@ fn flatten(path: &str, value: Value, into: &mut Leaves) {
     match value {
         Value::Object(members) if !members.is_empty() => {
             for (key, member) in members {
-                let path = format!("{path}.{}", normal(&key));
+                let path = format!("{path}.{}", normalize(&key));
                 if OPAQUE.contains(&key.as_str()) && !member.is_null() {
                     into.insert(path, "<opaque>".to_string());
                 } else {
@@ -66,7 +66,7 @@ fn flatten(path: &str, value: Value, into: &mut Leaves) {
             into.insert(path.to_string(), "0".to_string());
         }
         Value::String(text) => {
-            into.insert(path.to_string(), format!("{:?}", normal(&text)));
+            into.insert(path.to_string(), format!("{:?}", normalize(&text)));
         }
         other => {
             into.insert(path.to_string(), other.to_string());
@@ -79,14 +79,14 @@ fn sorted(mut elements: Vec<Value>) -> Vec<Value> {
     if elements.iter().all(Value::is_object) {
         elements.sort_by_key(|element| {
             let name = element["Spec"]["Name"].as_str().or(element["Name"].as_str());
-            (name.map(ToString::to_string), normal(&element.to_string()))
+            (name.map(ToString::to_string), normalize(&element.to_string()))
         });
     }
     elements
 }
 
 /// Replaces the cluster-specific parts of a text with placeholders.
-pub fn normal(text: &str) -> String {
+pub fn normalize(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(first) = rest.chars().next() {

@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use skep_tests::{Cluster, Engine, Output, command, swarm};
 
-use super::normal::{self, Leaves, normal};
+use super::normal::{self, Leaves, normalize};
 use super::script::{Action, Step, words};
 use super::{http, inside};
 
 /// The version that dockerd here speaks, on both sides.
 pub const VERSION: &str = "1.41";
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A state that needs an unimplemented feature is never reached.
-const PATIENCE_UNBUILT: Duration = Duration::from_secs(2);
+const UNBUILT_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Steps that take longer are reported, to keep the whole test fast.
-const SLOW: Duration = Duration::from_secs(5);
+const SLOW_THRESHOLD: Duration = Duration::from_secs(5);
 /// A config must be smaller than this many bytes.
 const CONFIG_LIMIT: usize = 1000 * 1024;
 /// A secret must be smaller than this many bytes.
@@ -47,7 +47,7 @@ impl Side {
             "--advertise-addr",
             &manager.address().to_string(),
         ])?;
-        swarm::wait_for_nodes(manager, 1, PATIENCE)?;
+        swarm::wait_for_nodes(manager, 1, WAIT_TIMEOUT)?;
         Ok(Self {
             cluster,
             oracle: !agent,
@@ -58,7 +58,7 @@ impl Side {
     pub fn step(&self, step: &Step, variables: &mut Variables, unbuilt: bool) -> Result<Leaves> {
         let begin = Instant::now();
         let seen = self.act(&step.action, variables, unbuilt);
-        if begin.elapsed() > SLOW {
+        if begin.elapsed() > SLOW_THRESHOLD {
             let name = if self.oracle { "Swarm" } else { "Skep" };
             println!("    {}: {name} took {:.1?}", step.id, begin.elapsed());
         }
@@ -72,7 +72,7 @@ impl Side {
                 let output = self.docker_past_race(&fill(arguments, variables))?;
                 seen.insert(".exit".to_string(), output.code.to_string());
                 normal::leaves(".stdout", &ordered(&output.stdout), &mut seen);
-                seen.insert(".stderr".to_string(), normal(output.stderr.trim()));
+                seen.insert(".stderr".to_string(), normalize(output.stderr.trim()));
             }
             Action::Probe {
                 kind,
@@ -95,10 +95,10 @@ impl Side {
             }
             Action::Wait { text, arguments } => {
                 let short = unbuilt && !self.oracle;
-                let patience = if short { PATIENCE_UNBUILT } else { PATIENCE };
+                let patience = if short { UNBUILT_WAIT_TIMEOUT } else { WAIT_TIMEOUT };
                 let last = self.wait(text, &fill(arguments, variables), patience)?;
                 ensure!(
-                    !self.oracle || last == normal(text),
+                    !self.oracle || last == normalize(text),
                     "not {text:?}, last {last:?}"
                 );
                 seen.insert(".waited".to_string(), last);
@@ -121,7 +121,7 @@ impl Side {
         docker
             .env("DOCKER_API_VERSION", VERSION)
             .current_dir(super::DIRECTORY);
-        command::run(&mut docker, PATIENCE)
+        command::run(&mut docker, WAIT_TIMEOUT)
     }
 
     /// As [`Self::docker`], but tries again when Swarm refuses to remove the network of a service that was removed a moment
@@ -130,7 +130,7 @@ impl Side {
         let first = self.docker(line)?;
         let begin = Instant::now();
         let mut last = first.clone();
-        while self.oracle && last.stderr.contains(" is in use by task ") && begin.elapsed() < PATIENCE {
+        while self.oracle && last.stderr.contains(" is in use by task ") && begin.elapsed() < WAIT_TIMEOUT {
             std::thread::sleep(Duration::from_millis(100));
             last = self.docker(line)?;
         }
@@ -155,14 +155,14 @@ impl Side {
     }
 
     /// Waits for `text`, and returns it, or else the last output.
-    fn wait(&self, text: &str, arguments: &str, patience: Duration) -> Result<String> {
+    fn wait(&self, text: &str, arguments: &str, timeout: Duration) -> Result<String> {
         let begin = Instant::now();
         loop {
             let output = self.docker(arguments)?;
             let lines = ordered(&output.stdout);
             let now = lines.split_whitespace().collect::<Vec<_>>().join(" ");
-            if now == text || begin.elapsed() > patience {
-                return Ok(normal(&now));
+            if now == text || begin.elapsed() > timeout {
+                return Ok(normalize(&now));
             }
             std::thread::sleep(Duration::from_millis(100));
         }
@@ -178,7 +178,7 @@ impl Side {
         }
         // Swarm keeps ended tasks longer.
         let tasks = "ps --quiet --filter label=com.docker.swarm.task.id";
-        let left = self.wait("", tasks, PATIENCE)?;
+        let left = self.wait("", tasks, WAIT_TIMEOUT)?;
         ensure!(left.is_empty(), "containers of tasks stay: {left}");
         let networks = "network ls --filter type=custom --format {{.Name}}";
         for name in self.docker(networks)?.ok()?.lines() {
@@ -200,7 +200,7 @@ fn ordered(text: &str) -> String {
         return text.to_string();
     }
     let mut lines: Vec<&str> = text.lines().collect();
-    lines.sort_by_cached_key(|line| normal(line));
+    lines.sort_by_cached_key(|line| normalize(line));
     lines.join("\n")
 }
 

@@ -8,24 +8,24 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{DIRECTORY, Stage, read, script};
+use super::{DIRECTORY, Fixture, read, script};
 
-const LEAST_FILES: usize = 20;
+const MIN_FILES: usize = 20;
 
-pub fn all(stage: &Stage) -> Result<()> {
+pub fn all(fixture: &Fixture) -> Result<()> {
     let mut files: Vec<String> = Vec::new();
     for entry in fs::read_dir(format!("{DIRECTORY}/stacks"))? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         files.extend(name.strip_suffix(".yml").map(ToString::to_string));
     }
     files.sort();
-    ensure!(files.len() >= LEAST_FILES, "{} stack files only", files.len());
+    ensure!(files.len() >= MIN_FILES, "{} stack files only", files.len());
     let mut lines = String::new();
     for file in files.iter().filter(|file| !file.ends_with(".2")) {
         lines += &steps(file, &files).with_context(|| file.clone())?;
     }
-    stage.compare(&script::parse("stacks", &lines)?)?;
-    stage.both(super::Side::clean).map(|_| ())
+    fixture.compare(&script::parse("stacks", &lines)?)?;
+    fixture.both(super::Side::clean).map(|_| ())
 }
 
 /// The script of one stack.

@@ -10,7 +10,7 @@ use anyhow::Result;
 use skep_tests::{command, target_dir, tools, workspace};
 
 /// Only ends a run that hangs. On a slow machine, the cases take more than five minutes beside the other layers.
-const DEADLINE: Duration = Duration::from_secs(1200);
+const RUN_TIMEOUT: Duration = Duration::from_secs(1200);
 
 #[test]
 fn the_live_page_in_a_browser() -> Result<()> {
@@ -19,6 +19,6 @@ fn the_live_page_in_a_browser() -> Result<()> {
     node.arg(workspace().join("tests/tests/pages/run.mjs"))
         .arg(target_dir().join("pages"))
         .env("NODE_PATH", tools::node_modules());
-    println!("{}", command::run(&mut node, DEADLINE)?.ok()?);
+    println!("{}", command::run(&mut node, RUN_TIMEOUT)?.ok()?);
     Ok(())
 }

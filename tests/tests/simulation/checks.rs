@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use skep_api::NodeDaemon;
-use skep_manager::{Sight, Witness};
-use skep_model::Items;
+use skep_manager::{Inspector, RaftStatus};
+use skep_model::Assignments;
 use skep_node::daemon::Daemon;
 use skep_orchestrator::state::ClusterState;
 use skep_sim::scheduler::Process;
@@ -20,9 +20,9 @@ use states::States;
 pub use states::stamp_of;
 
 /// Once the successor leads, a leader transfer waits at most this long for the successor's response (`control/src/raft/hand_over.rs`).
-const HAND_OVER: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A manager takes a step in this time. A longer gap between two steps is a pause of its process.
-const GAP: Duration = Duration::from_millis(250);
+const MAX_STEP_GAP: Duration = Duration::from_millis(250);
 
 type RaftId = u64;
 
@@ -30,11 +30,11 @@ static CHECKS: LazyLock<Mutex<Checks>> = LazyLock::new(Mutex::default);
 
 #[derive(Default)]
 struct Checks {
-    managers: Vec<Watched>,
+    managers: Vec<WatchedManager>,
     /// By term.
     leaders: BTreeMap<u64, RaftId>,
     /// The highest progress that each manager has had.
-    reached: BTreeMap<RaftId, Reached>,
+    reached: BTreeMap<RaftId, HighWaterMark>,
     /// The index of the first entry that named each member.
     listed_at: BTreeMap<RaftId, u64>,
     /// The newest voters, with the term and the index of their entry.
@@ -42,31 +42,31 @@ struct Checks {
     /// The managers whose disks the test has rolled back.
     set_back: BTreeSet<RaftId>,
     /// The assignments that were checked last.
-    items: BTreeMap<Process, Arc<Items>>,
+    items: BTreeMap<Process, Arc<Assignments>>,
     states: States,
 }
 
-struct Watched {
+struct WatchedManager {
     process: Process,
     host: HostId,
-    witness: Witness,
+    witness: Inspector,
     /// The last Raft status, and its time.
-    last: Option<(Duration, Sight)>,
+    last: Option<(Duration, RaftStatus)>,
     /// During a leader transfer: the last index in the manager's log at the start, and how long it has had later entries.
     yielding: Option<(u64, Duration)>,
 }
 
 #[derive(Default)]
-struct Reached {
+struct HighWaterMark {
     term: u64,
     last: u64,
     applied: u64,
 }
 
 /// Watches a manager that starts.
-pub fn watch(witness: Witness) {
-    let (process, host) = kernel::own().expect("a manager runs on a host");
-    CHECKS.lock().managers.push(Watched {
+pub fn watch(witness: Inspector) {
+    let (process, host) = kernel::current_process().expect("a manager runs on a host");
+    CHECKS.lock().managers.push(WatchedManager {
         process,
         host,
         witness,
@@ -83,19 +83,19 @@ pub fn forget(process: Process) {
 }
 
 /// Allows a manager to have lost data.
-pub fn excuse(raft_id: RaftId) {
+pub fn allow_data_loss(raft_id: RaftId) {
     let mut checks = CHECKS.lock();
     checks.reached.remove(&raft_id);
     checks.set_back.insert(raft_id);
 }
 
 pub fn after_step(daemon: Option<&Arc<Daemon>>) {
-    let (process, _) = kernel::own().expect("an agent runs on a host");
+    let (process, _) = kernel::current_process().expect("an agent runs on a host");
     let mut checks = CHECKS.lock();
     let mut managers = std::mem::take(&mut checks.managers);
-    managers.retain_mut(|watched| watched.process != process || checks.look_at(watched));
+    managers.retain_mut(|watched| watched.process != process || checks.check_manager(watched));
     checks.managers = managers;
-    if let Some(items) = daemon.map(|daemon| daemon.items())
+    if let Some(items) = daemon.map(|daemon| daemon.assignments())
         && checks
             .items
             .insert(process, items.clone())
@@ -115,13 +115,13 @@ pub fn voters() -> BTreeSet<RaftId> {
 }
 
 /// Returns the last Raft status of the newest manager on a host.
-pub fn sight(host: HostId) -> Option<Sight> {
+pub fn raft_status(host: HostId) -> Option<RaftStatus> {
     let checks = CHECKS.lock();
     let watched = checks.managers.iter().rfind(|watched| watched.host == host)?;
     watched.last.as_ref().map(|(_, sight)| sight.clone())
 }
 
-pub fn witnesses() -> Vec<Witness> {
+pub fn inspectors() -> Vec<Inspector> {
     CHECKS
         .lock()
         .managers
@@ -130,19 +130,19 @@ pub fn witnesses() -> Vec<Witness> {
         .collect()
 }
 
-impl Watched {
+impl WatchedManager {
     /// A leader writes nothing during a hand-over, so a later entry is from the next leader. `passed`: the time since the last step.
-    fn check_hand_over(&mut self, sight: &Sight, passed: Duration) {
-        if !sight.is_yielding {
+    fn check_hand_over(&mut self, sight: &RaftStatus, passed: Duration) {
+        if !sight.is_transferring {
             self.yielding = None;
             return;
         }
-        let (last, overdue) = self.yielding.get_or_insert((sight.last, Duration::ZERO));
+        let (last, overdue) = self.yielding.get_or_insert((sight.last_index, Duration::ZERO));
         if sight.state.index > *last {
             *overdue += passed;
         }
         assert!(
-            *overdue <= HAND_OVER + GAP,
+            *overdue <= TRANSFER_TIMEOUT + MAX_STEP_GAP,
             "the hand-over of manager {} does not end",
             sight.raft_id
         );
@@ -151,18 +151,22 @@ impl Watched {
 
 impl Checks {
     /// Checks one manager. Returns false if the manager is gone.
-    fn look_at(&mut self, watched: &mut Watched) -> bool {
-        let Some(sight) = watched.witness.look() else {
+    fn check_manager(&mut self, watched: &mut WatchedManager) -> bool {
+        let Some(sight) = watched.witness.status() else {
             return false;
         };
         let (now, id) = (kernel::now(), sight.raft_id);
         let last = watched.last.replace((now, sight.clone()));
         assert_eq!(sight.halted, None, "manager {id} has stopped");
         assert!(
-            !sight.is_set_back || self.set_back.contains(&id),
+            !sight.is_rolled_back || self.set_back.contains(&id),
             "manager {id} has lost entries"
         );
-        watched.check_hand_over(&sight, last.as_ref().map_or(GAP, |(at, _)| GAP.min(now - *at)));
+        watched.check_hand_over(
+            &sight,
+            last.as_ref()
+                .map_or(MAX_STEP_GAP, |(at, _)| MAX_STEP_GAP.min(now - *at)),
+        );
         if sight.leads {
             let first = self.leaders.entry(sight.term).or_insert(id);
             assert_eq!(*first, id, "term {} has two leaders", sight.term);
@@ -173,7 +177,7 @@ impl Checks {
         );
         if last
             .as_ref()
-            .is_none_or(|(_, last)| last.members_at != sight.members_at)
+            .is_none_or(|(_, last)| last.membership_log_id != sight.membership_log_id)
         {
             self.check_members(&sight);
         }
@@ -184,7 +188,7 @@ impl Checks {
     }
 
     /// A manager forgets no vote and no applied entry, even after a power cut.
-    fn check_progress(&mut self, sight: &Sight, has_started: bool) {
+    fn check_progress(&mut self, sight: &RaftStatus, has_started: bool) {
         let id = sight.raft_id;
         let reached = self.reached.entry(id).or_default();
         // Without voters, the Raft core has not read its store yet.
@@ -195,23 +199,23 @@ impl Checks {
                 reached.term
             );
             assert!(
-                !has_started || sight.last >= reached.applied,
+                !has_started || sight.last_index >= reached.applied,
                 "manager {id} has lost entry {}",
                 reached.applied
             );
             reached.term = sight.term;
         }
-        reached.last = reached.last.max(sight.last);
+        reached.last = reached.last.max(sight.last_index);
         reached.applied = reached.applied.max(sight.state.index);
     }
 
     /// A new voter has the log up to the entry that made it a learner.
-    fn check_members(&mut self, sight: &Sight) {
-        if sight.members_at < self.voters.0 {
+    fn check_members(&mut self, sight: &RaftStatus) {
+        if sight.membership_log_id < self.voters.0 {
             return;
         }
         for id in sight.voters.union(&sight.learners) {
-            self.listed_at.entry(*id).or_insert(sight.members_at.1);
+            self.listed_at.entry(*id).or_insert(sight.membership_log_id.1);
         }
         for id in sight.voters.difference(&self.voters.1) {
             let has = self.reached.get(id).map_or(0, |reached| reached.last);
@@ -220,6 +224,6 @@ impl Checks {
                 "manager {id} votes before it has the log"
             );
         }
-        self.voters = (sight.members_at, sight.voters.clone());
+        self.voters = (sight.membership_log_id, sight.voters.clone());
     }
 }

@@ -84,7 +84,7 @@ impl Counter {
     }
 
     /// Reads the counter on a random manager, and sometimes counts up.
-    pub async fn visit(self: Arc<Self>, world: Arc<World>) {
+    pub async fn read_or_increment(self: Arc<Self>, world: Arc<World>) {
         let Some(host) = world.pick(&world.managers()) else {
             return;
         };
@@ -97,15 +97,15 @@ impl Counter {
             history.writes
         };
         config["Spec"]["Labels"] = labels(number + 1, write);
-        let answer = world.save(PATH, &config).await;
+        let response = world.save(PATH, &config).await;
         let mut history = self.0.lock();
-        match answer {
+        match response {
             Ok(_) => {
                 history.acknowledged += 1;
                 history.learn(number + 1, write);
             }
             // A write that is applied twice gets this response the second time.
-            Err(failure) if failure.says("out of sequence") => {
+            Err(failure) if failure.mentions("out of sequence") => {
                 history.refused.insert(write);
                 assert_ne!(
                     history.writers.get(&(number + 1)),

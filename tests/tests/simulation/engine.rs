@@ -62,7 +62,7 @@ impl Engine {
 
     pub fn raise_stamp(&mut self) {
         self.stamp += 1;
-        self.tell("daemon", json!({"Type": "daemon", "Action": "reload"}));
+        self.emit("daemon", json!({"Type": "daemon", "Action": "reload"}));
     }
 
     /// Ends the streams of events, and then all containers.
@@ -89,22 +89,22 @@ impl Engine {
             .filter(|container| container.state == "running")
         {
             (container.state, container.exit_code) = ("exited", code);
-            self.tell_of(id, "die");
+            self.emit_container_event(id, "die");
         }
     }
 
-    fn tell_of(&mut self, id: &str, action: &str) {
+    fn emit_container_event(&mut self, id: &str, action: &str) {
         let container = &self.containers[id];
         let attributes =
             json!({TASK_ID: container.labels[TASK_ID], "exitCode": container.exit_code.to_string()});
         let actor = json!({"ID": id, "Attributes": attributes});
-        self.tell(
+        self.emit(
             "container",
             json!({"Type": "container", "Action": action, "Actor": actor}),
         );
     }
 
-    fn tell(&mut self, kind: &str, event: Value) {
+    fn emit(&mut self, kind: &str, event: Value) {
         self.followers
             .retain(|(wanted, follower)| *wanted != kind || follower.send(event.clone()).is_ok());
     }
@@ -153,7 +153,7 @@ impl Engine {
             exit_code: 0,
         };
         self.containers.insert(id.clone(), container);
-        self.tell_of(&id, "create");
+        self.emit_container_event(&id, "create");
         Json(json!({"Id": id, "Warnings": []})).into_response()
     }
 
@@ -179,13 +179,13 @@ impl Engine {
         );
         container.state = "running";
         let fails = container.image.starts_with(BROKEN);
-        self.tell_of(id, "start");
+        self.emit_container_event(id, "start");
         fails
     }
 
     fn remove(&mut self, id: &str) {
         self.exit(id, 137);
-        self.tell_of(id, "destroy");
+        self.emit_container_event(id, "destroy");
         self.containers.remove(id);
     }
 }
@@ -204,11 +204,11 @@ pub fn announce_driver() {
 pub fn start(world: &Arc<World>, host: HostId) {
     let listener = UnixListener::bind(world.hosts[host].engine_socket()).unwrap();
     let world = world.clone();
-    let routes = Router::new().fallback(move |request: Request| answer(world.clone(), host, request));
+    let routes = Router::new().fallback(move |request: Request| handle(world.clone(), host, request));
     tokio::spawn(axum::serve(listener, routes).into_future());
 }
 
-async fn answer(world: Arc<World>, host: HostId, request: Request) -> Response {
+async fn handle(world: Arc<World>, host: HostId, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let Ok(body) = to_bytes(body, usize::MAX).await else {
         return StatusCode::BAD_REQUEST.into_response();

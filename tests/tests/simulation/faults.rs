@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::checks;
 use crate::host::Host;
 use crate::kernel::{self, HostId};
-use crate::network::Trouble;
+use crate::network::LinkFault;
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +23,7 @@ pub enum Fault {
     PowerCutOfAll,
     Pause(Pause),
     /// All links of one host, in both directions.
-    Links(Trouble),
+    Links(LinkFault),
     /// Between two random groups of hosts.
     Split,
     /// The host loses the other managers, but not the workers.
@@ -45,9 +45,9 @@ const ALL: [Fault; 18] = [
     Fault::PowerCutOfAll,
     Fault::Pause(Pause::Stopped),
     Fault::Pause(Pause::Frozen),
-    Fault::Links(Trouble::Cut),
-    Fault::Links(Trouble::Lossy),
-    Fault::Links(Trouble::Slow),
+    Fault::Links(LinkFault::Cut),
+    Fault::Links(LinkFault::Lossy),
+    Fault::Links(LinkFault::Slow),
     Fault::Split,
     Fault::CutFromManagers,
     Fault::OneWayCut,
@@ -60,7 +60,7 @@ const ALL: [Fault; 18] = [
 ];
 
 /// The faults that most often lead to a new leader while the old one has unfinished work. Each seed has some of them.
-const SHARP: [Fault; 3] = [
+const LEADER_FAULTS: [Fault; 3] = [
     Fault::PowerCut,
     Fault::Pause(Pause::Frozen),
     Fault::CutFromManagers,
@@ -71,7 +71,7 @@ static WRONG_CLOCK: Mutex<()> = Mutex::const_new(());
 
 /// The kinds of faults for one seed.
 pub fn choose(world: &World) -> Vec<Fault> {
-    let sharp = (0..2).filter_map(|_| world.pick(&SHARP));
+    let sharp = (0..2).filter_map(|_| world.pick(&LEADER_FAULTS));
     sharp
         .chain((0..1 + world.below(5)).filter_map(|_| world.pick(&ALL)))
         .collect()
@@ -82,7 +82,7 @@ pub fn leader(world: &World) -> Option<HostId> {
     let sights = world
         .hosts
         .iter()
-        .filter_map(|host| Some((checks::sight(host.id)?, host.id)));
+        .filter_map(|host| Some((checks::raft_status(host.id)?, host.id)));
     let leaders = sights.filter(|(sight, _)| sight.leads);
     leaders.max_by_key(|(sight, _)| sight.term).map(|(_, host)| host)
 }
@@ -120,13 +120,13 @@ pub async fn inject(world: Arc<World>, fault: Fault) {
         Fault::Links(trouble) => {
             world
                 .network
-                .trouble(&links(&world, fault, host.id), trouble, time)
+                .impair(&links(&world, fault, host.id), trouble, time)
                 .await
         }
         Fault::Split | Fault::CutFromManagers | Fault::OneWayCut => {
             world
                 .network
-                .trouble(&links(&world, fault, host.id), Trouble::Cut, time)
+                .impair(&links(&world, fault, host.id), LinkFault::Cut, time)
                 .await;
         }
         Fault::ResetConnections => world.network.reset(),

@@ -15,8 +15,13 @@ use crate::host::Host;
 use crate::services::Services;
 use crate::world::World;
 
-/// Waits until the swarm is healthy. `obstacle` gets the reason why it is not healthy yet.
-pub async fn wait(world: &World, services: &Services, counter: &Counter, mut obstacle: impl FnMut(String)) {
+/// Waits until the swarm is healthy. `report_reason` gets the reason why it is not healthy yet.
+pub async fn wait(
+    world: &World,
+    services: &Services,
+    counter: &Counter,
+    mut report_reason: impl FnMut(String),
+) {
     loop {
         let state = checks::newest_state();
         for service in state.services.values() {
@@ -26,7 +31,7 @@ pub async fn wait(world: &World, services: &Services, counter: &Counter, mut obs
         }
         match check(world, counter).await {
             Ok(()) => return services.check(&checks::newest_state()),
-            Err(reason) => obstacle(format!("{reason:#}")),
+            Err(reason) => report_reason(format!("{reason:#}")),
         }
         sleep(Duration::from_millis(500)).await;
     }
@@ -85,7 +90,7 @@ fn check_host(world: &World, host: &Host, state: &ClusterState) -> Result<u64> {
         "it has the wrong role"
     );
     if host.is_manager() {
-        let applied = checks::sight(host.id)
+        let applied = checks::raft_status(host.id)
             .context("its manager does not run")?
             .state
             .index;

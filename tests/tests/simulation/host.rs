@@ -14,7 +14,7 @@ use skep_manager::Clock;
 use skep_network::Driver;
 use skep_node::common::Common;
 use skep_node::daemon::{Daemon, resume};
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 use skep_sim::scheduler::Process;
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, watch};
@@ -166,11 +166,11 @@ impl Host {
         self.restore("state");
     }
 
-    pub fn cut_power(&self, chance: &mut Chance) {
+    pub fn cut_power(&self, rng: &mut SeededRng) {
         self.end_agent().has_lost_power.store(true, Ordering::Relaxed);
         self.has_power.store(false, Ordering::Relaxed);
         self.engine.lock().stop();
-        files::cut_power(self.id, &self.folder("state"), chance);
+        files::cut_power(self.id, &self.folder("state"), rng);
         self.restore("state");
     }
 
@@ -183,7 +183,7 @@ impl Host {
     }
 
     /// Keeps a copy of the state directory under a name.
-    pub fn keep(&self, name: &str) {
+    pub fn save_state_dir(&self, name: &str) {
         files::copy(self.id, &self.folder("state"), &self.folder(name));
     }
 
@@ -197,7 +197,7 @@ impl Host {
 
 /// Never returns: the process ends when it is killed.
 async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32, handles: Arc<Handles>) {
-    let run_dir = run_dir(kernel::own().expect("an agent runs on a host").0);
+    let run_dir = run_dir(kernel::current_process().expect("an agent runs on a host").0);
     fs::create_dir(&run_dir).unwrap();
     let socket = run_dir.join("skep.sock");
     let (listener, relay) = (
@@ -213,13 +213,13 @@ async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32
         socket,
         engine: skep_docker::engine::Engine::new(engine_socket.clone()),
         data_root: Arc::default(),
-        visits,
+        reverse_tunnels: visits,
         gateway: GatewayFiles::new(&state_dir, &run_dir),
         driver: Driver::open(&state_dir, &run_dir).await.unwrap(),
         has_data_plane: false,
         ingress_hook: None,
         newest_level,
-        is_going_down: watch::Sender::default(),
+        is_shutting_down: watch::Sender::default(),
         settings: Arc::default(),
         clock: Clock::default(),
         ui: watch::Sender::default(),

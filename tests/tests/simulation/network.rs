@@ -26,7 +26,7 @@ const RETRANSMIT: Duration = Duration::from_millis(200);
 
 /// A fault of the link from one host to another. The reverse direction is a separate link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum LinkFault {
     Cut,
     /// Loses one of four packets.
     Lossy,
@@ -37,13 +37,13 @@ pub enum Trouble {
 #[derive(Default)]
 pub struct Network {
     /// A link fault is listed once for each fault that causes it.
-    troubles: Mutex<BTreeMap<(HostId, HostId), Vec<Trouble>>>,
+    troubles: Mutex<BTreeMap<(HostId, HostId), Vec<LinkFault>>>,
     resets: Notify,
 }
 
 impl Network {
     /// Applies a fault to the links for a while.
-    pub async fn trouble(&self, links: &[(HostId, HostId)], trouble: Trouble, time: Duration) {
+    pub async fn impair(&self, links: &[(HostId, HostId)], trouble: LinkFault, time: Duration) {
         for link in links {
             self.troubles.lock().entry(*link).or_default().push(trouble);
         }
@@ -60,7 +60,7 @@ impl Network {
         self.resets.notify_waiters();
     }
 
-    fn has(&self, link: (HostId, HostId), trouble: Trouble) -> bool {
+    fn has(&self, link: (HostId, HostId), trouble: LinkFault) -> bool {
         let troubles = self.troubles.lock();
         troubles.get(&link).is_some_and(|known| known.contains(&trouble))
     }
@@ -174,11 +174,11 @@ async fn travel(world: &World, link: (HostId, HostId)) {
 
 fn delay(world: &World, link: (HostId, HostId)) -> Duration {
     let mut delay = world.millis(0..world.plan.latency_ms);
-    if world.network.has(link, Trouble::Slow) {
+    if world.network.has(link, LinkFault::Slow) {
         delay += world.millis(0..600);
     }
     let mut timeout = RETRANSMIT;
-    while world.network.has(link, Trouble::Lossy) && timeout < RETRANSMIT * 32 && world.one_in(4) {
+    while world.network.has(link, LinkFault::Lossy) && timeout < RETRANSMIT * 32 && world.one_in(4) {
         (delay, timeout) = (delay + timeout, timeout * 2);
     }
     delay
@@ -187,7 +187,7 @@ fn delay(world: &World, link: (HostId, HostId)) -> Duration {
 /// Waits for the first retransmission that gets through.
 async fn until_open(world: &World, link: (HostId, HostId)) {
     let mut timeout = RETRANSMIT;
-    while world.network.has(link, Trouble::Cut) || !world.hosts[link.1].has_power() {
+    while world.network.has(link, LinkFault::Cut) || !world.hosts[link.1].has_power() {
         sleep(timeout).await;
         timeout = (timeout * 2).min(RETRANSMIT * 32);
     }

@@ -14,12 +14,12 @@ use crate::host::ip_of;
 use crate::kernel::HostId;
 use crate::world::{World, until};
 
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 const MANAGER: &str = "Manager";
 const WORKER: &str = "Worker";
 
 /// Makes the swarm of the plan.
-pub async fn found(world: &World) {
+pub async fn create_swarm(world: &World) {
     let spec = json!({
         "Raft": {"SnapshotInterval": 40},
         "Dispatcher": {"HeartbeatPeriod": world.plan.heartbeat_s * 1_000_000_000},
@@ -71,8 +71,12 @@ pub async fn upgrade(world: &World) {
         host.start();
     }
     while checks::newest_state().level() < TEST_ONLY {
-        drop(world.ask("POST /skep/upgrade/finish", &Value::Null).await);
-        sleep(RETRY).await;
+        drop(
+            world
+                .call_any_manager("POST /skep/upgrade/finish", &Value::Null)
+                .await,
+        );
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -81,7 +85,7 @@ async fn node_id(world: &World, host: HostId) -> String {
         if let Some(id) = world.hosts[host].node_id() {
             return id;
         }
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -93,7 +97,7 @@ async fn set_role(world: &World, node_id: &str, role: &str) {
         if world.save(&path, &node).await.is_ok() {
             return;
         }
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -136,7 +140,7 @@ async fn leave(world: &World, host: HostId, node_id: &str) {
                 );
             }
         }
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -145,10 +149,10 @@ async fn remove(world: &World, node_id: &str) {
     while world.read(&format!("/nodes/{node_id}")).await.is_some() {
         drop(
             world
-                .ask(&format!("DELETE /nodes/{node_id}?force=true"), &Value::Null)
+                .call_any_manager(&format!("DELETE /nodes/{node_id}?force=true"), &Value::Null)
                 .await,
         );
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -166,7 +170,7 @@ async fn join(world: &World, host: HostId, role: &str) {
             let joined = world.call(host, "POST /swarm/join", &request).await;
             tracing::info!(host, ?joined, "OPERATOR has asked a host to join");
         }
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
     settle(world, host, role).await;
 }

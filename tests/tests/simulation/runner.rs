@@ -10,21 +10,21 @@ use nix::sched::{CloneFlags, CpuSet, sched_getcpu, sched_setaffinity, unshare};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 
 use crate::story::Length;
 use crate::{checks, host, kernel, story};
 
-const SEED: &str = "SKEP_SIMULATED_SEED";
+const SEED_VAR: &str = "SKEP_SIMULATED_SEED";
 /// Is set for [`Length::Short`].
-const SHORT: &str = "SKEP_SIMULATED_SHORT";
+const SHORT_VAR: &str = "SKEP_SIMULATED_SHORT";
 /// The beginnings of the last line of a log.
 const PASSED: &str = "passed: ";
 const FAILED: &str = "failed: ";
 /// In seconds of CPU time. A seed that needs more is in an endless loop.
-const MOST_CPU_S: u64 = 600;
+const MAX_CPU_S: u64 = 600;
 
 pub struct Passed {
     /// The number of reads and writes that were checked.
@@ -35,11 +35,11 @@ pub struct Passed {
 
 /// Panics if the seed fails.
 pub fn run(seed: u64, length: Length) -> Passed {
-    let folder = skep_tests::target_dir().join("simulation");
-    fs::create_dir_all(&folder).unwrap();
+    let dir = skep_tests::target_dir().join("simulation");
+    fs::create_dir_all(&dir).unwrap();
     let is_short = length == Length::Short;
     let suffix = if is_short { "-short" } else { "" };
-    let log = folder.join(format!("seed-{seed}{suffix}.log"));
+    let log = dir.join(format!("seed-{seed}{suffix}.log"));
     let file = File::create(&log).unwrap();
     let mut command = Command::new("/proc/self/exe");
     command
@@ -47,8 +47,8 @@ pub fn run(seed: u64, length: Length) -> Passed {
         .env_clear();
     command
         .env("PATH", "/nowhere")
-        .env(SEED, seed.to_string())
-        .envs(is_short.then_some((SHORT, "1")));
+        .env(SEED_VAR, seed.to_string())
+        .envs(is_short.then_some((SHORT_VAR, "1")));
     command.envs(std::env::vars().filter(|(name, _)| name == "RUST_LOG" || name == "RUST_BACKTRACE"));
     // SAFETY: `isolate` makes only system calls.
     unsafe {
@@ -105,27 +105,27 @@ fn isolate() -> nix::Result<()> {
     // Dead processes keep their files open.
     let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files)?;
-    setrlimit(Resource::RLIMIT_CPU, MOST_CPU_S, MOST_CPU_S)
+    setrlimit(Resource::RLIMIT_CPU, MAX_CPU_S, MAX_CPU_S)
 }
 
 /// Simulates the seed that [`run`] has named, and ends the process.
 pub fn simulate() {
-    let Ok(seed) = std::env::var(SEED) else { return };
-    let mut chance = Chance::new(seed.parse().unwrap());
-    let length = std::env::var_os(SHORT).map_or(Length::Full, |_| Length::Short);
+    let Ok(seed) = std::env::var(SEED_VAR) else { return };
+    let mut rng = SeededRng::new(seed.parse().unwrap());
+    let length = std::env::var_os(SHORT_VAR).map_or(Length::Full, |_| Length::Short);
     begin_log();
     rustls::crypto::ring::default_provider()
         .install_default()
         .unwrap();
     skep_manager::observe(checks::watch);
-    kernel::begin(Chance::new(chance.number()));
+    kernel::begin(SeededRng::new(rng.next_u64()));
     // A new thread has taken no random numbers before the simulation.
     let story = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .unwrap();
-        let checked = runtime.block_on(story::tell(chance, length));
+        let checked = runtime.block_on(story::run_scenario(rng, length));
         let (steps, digest) = kernel::with(|kernel| (kernel.scheduler.steps(), kernel.scheduler.digest()));
         println!("{steps} steps\n{PASSED}{checked} {digest}");
         end(0)
@@ -142,7 +142,7 @@ fn end(code: i32) -> ! {
 /// Each line begins with the simulated time and the host. A panic in any thread fails the seed, as it would end a real agent.
 fn begin_log() {
     let time: fn(&mut Writer<'_>) -> std::fmt::Result = |line| {
-        let host = kernel::own().map_or_else(|| "--".to_string(), |(_, host)| format!("h{host}"));
+        let host = kernel::current_process().map_or_else(|| "--".to_string(), |(_, host)| format!("h{host}"));
         write!(line, "{:8.3} {host}", kernel::now().as_secs_f64())
     };
     let filter = std::env::var("RUST_LOG").unwrap_or_else(|_| "info,openraft=off".to_string());

@@ -13,7 +13,7 @@ use crate::engine::BROKEN;
 use crate::world::World;
 
 const SECOND: u64 = 1_000_000_000;
-const MOST: usize = 4;
+const MAX_SERVICES: usize = 4;
 
 pub struct Services {
     secret_id: Value,
@@ -58,7 +58,7 @@ impl Services {
             return self.create(&world).await;
         };
         match world.below(6) {
-            0 if names.len() < MOST => self.create(&world).await,
+            0 if names.len() < MAX_SERVICES => self.create(&world).await,
             0 | 1 if names.len() > 1 => self.remove(&world, name).await,
             2 => self.deploy(&world, &name, "app").await,
             3 | 4 => {
@@ -96,10 +96,10 @@ impl Services {
             let secret = json!({"SecretID": self.secret_id, "SecretName": "password", "File": file});
             spec["TaskTemplate"]["ContainerSpec"]["Secrets"] = json!([secret]);
         }
-        match world.ask("POST /services/create", &spec).await {
+        match world.call_any_manager("POST /services/create", &spec).await {
             Ok(_) => drop(self.created.lock().insert(name)),
             Err(failure) => assert!(
-                !failure.says("conflicts"),
+                !failure.mentions("conflicts"),
                 "the creation of {name} was applied twice"
             ),
         }
@@ -108,7 +108,7 @@ impl Services {
     async fn remove(&self, world: &World, name: String) {
         self.created.lock().remove(&name);
         if world
-            .ask(&format!("DELETE /services/{name}"), &Value::Null)
+            .call_any_manager(&format!("DELETE /services/{name}"), &Value::Null)
             .await
             .is_ok()
         {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
@@ -16,9 +16,9 @@ use crate::services::Services;
 use crate::world::World;
 use crate::{checks, engine, health, network, operator};
 
-const STORM: Duration = Duration::from_secs(30);
+const FAULT_DURATION: Duration = Duration::from_secs(30);
 /// How long the swarm may take to recover, and the operators to finish.
-const RECOVERY: Duration = Duration::from_secs(240);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
 const YESTERDAY: &str = "yesterday";
 
 /// How much happens in a seed.
@@ -29,7 +29,7 @@ pub enum Length {
     Short,
 }
 
-struct Story {
+struct Scenario {
     world: Arc<World>,
     counter: Arc<Counter>,
     services: Arc<Services>,
@@ -39,8 +39,8 @@ struct Story {
 }
 
 /// Returns the number of checked reads and writes.
-pub async fn tell(chance: Chance, length: Length) -> u64 {
-    let world = Arc::new(World::new(chance));
+pub async fn run_scenario(rng: SeededRng, length: Length) -> u64 {
+    let world = Arc::new(World::new(rng));
     let faults = faults::choose(&world);
     tracing::info!(plan = ?world.plan, ?faults, "the simulation begins");
     network::start(&world);
@@ -53,10 +53,10 @@ pub async fn tell(chance: Chance, length: Length) -> u64 {
         engine::start(&world, host.id);
         host.start();
     }
-    timeout(RECOVERY, operator::found(&world))
+    timeout(RECOVERY_TIMEOUT, operator::create_swarm(&world))
         .await
         .expect("the swarm does not form");
-    let story = Story {
+    let story = Scenario {
         counter: Counter::create(&world).await,
         services: Services::begin(&world).await,
         work: TaskTracker::new(),
@@ -77,34 +77,34 @@ pub async fn tell(chance: Chance, length: Length) -> u64 {
     writes + reads
 }
 
-impl Story {
+impl Scenario {
     async fn run(&self) {
         let world = &self.world;
         let aged = world.one_in(4).then(|| world.below(world.plan.managers));
         if let Some(host) = aged {
-            world.hosts[host].keep(YESTERDAY);
+            world.hosts[host].save_state_dir(YESTERDAY);
         }
         if world.plan.has_upgrade {
             let world = world.clone();
             self.work.spawn(async move { operator::upgrade(&world).await });
         }
-        self.storm(STORM, aged).await;
+        self.run_faults(FAULT_DURATION, aged).await;
         self.recover().await;
         if let Some(host) = aged {
-            self.set_back(host).await;
-            self.storm(STORM / 4, None).await;
+            self.roll_back(host).await;
+            self.run_faults(FAULT_DURATION / 4, None).await;
             self.recover().await;
         }
     }
 
     async fn run_short(&self) {
-        self.storm(STORM / 6, None).await;
+        self.run_faults(FAULT_DURATION / 6, None).await;
         faults::inject(self.world.clone(), Fault::PowerCutOfAll).await;
         self.recover().await;
     }
 
     /// The operators leave `spared` alone. Returns when all faults have healed.
-    async fn storm(&self, time: Duration, spared: Option<HostId>) {
+    async fn run_faults(&self, time: Duration, spared: Option<HostId>) {
         let (world, faults) = (&self.world, TaskTracker::new());
         let calm_ms = world.pick(&[1500, 3000, 6000]).unwrap();
         let all = async {
@@ -113,7 +113,8 @@ impl Story {
                     faults.spawn(faults::inject(world.clone(), world.pick(&self.faults).unwrap()));
                 }),
                 self.every(600, || drop(
-                    self.work.spawn(self.counter.clone().visit(world.clone()))
+                    self.work
+                        .spawn(self.counter.clone().read_or_increment(world.clone()))
                 )),
                 self.every(6000, || drop(
                     self.work.spawn(self.services.clone().change(world.clone()))
@@ -183,18 +184,18 @@ impl Story {
             })
             .await;
         };
-        let is_healthy = timeout(RECOVERY, recovered).await.is_ok();
+        let is_healthy = timeout(RECOVERY_TIMEOUT, recovered).await.is_ok();
         assert!(is_healthy, "the swarm does not recover: {obstacle}");
     }
 
     /// The other managers are up meanwhile. Otherwise, Skep promises only that no write is lost silently (`docs/recovery.md`).
-    async fn set_back(&self, host: HostId) {
+    async fn roll_back(&self, host: HostId) {
         tracing::info!(host, "FAULT a disk goes back to yesterday");
-        let raft_id = checks::sight(host).expect("the manager runs").raft_id;
+        let raft_id = checks::raft_status(host).expect("the manager runs").raft_id;
         let host = &self.world.hosts[host];
         host.cut_power(&mut self.world.chance.lock());
         host.restore(YESTERDAY);
-        checks::excuse(raft_id);
+        checks::allow_data_loss(raft_id);
         sleep(self.world.millis(0..3000)).await;
         host.start();
         sleep(self.world.millis(0..3000)).await;
@@ -202,7 +203,7 @@ impl Story {
 }
 
 async fn purge(world: Arc<World>) {
-    for witness in checks::witnesses().iter().filter(|_| world.plan.purges) {
+    for witness in checks::inspectors().iter().filter(|_| world.plan.purges) {
         witness.purge().await;
     }
 }

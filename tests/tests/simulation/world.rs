@@ -7,8 +7,8 @@ use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use parking_lot::Mutex;
 use serde_json::Value;
-use skep_orchestrator::level::NEWEST;
-use skep_sim::Chance;
+use skep_orchestrator::level::LATEST;
+use skep_sim::SeededRng;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
@@ -17,7 +17,7 @@ use crate::kernel::HostId;
 use crate::network::Network;
 
 /// Longer than a manager takes for any request about the swarm.
-const PATIENCE: Duration = Duration::from_secs(45);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 const WORKERS: usize = 2;
 
 /// What a seed chooses before the simulation begins.
@@ -40,7 +40,7 @@ pub struct World {
     /// The managers come first.
     pub hosts: Vec<Host>,
     pub network: Network,
-    pub chance: Mutex<Chance>,
+    pub chance: Mutex<SeededRng>,
 }
 
 /// Why a request failed.
@@ -52,7 +52,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    pub fn says(&self, text: &str) -> bool {
+    pub fn mentions(&self, text: &str) -> bool {
         matches!(self, Failure::Answered(_, message) if message.contains(text))
     }
 
@@ -61,24 +61,24 @@ impl Failure {
     }
 }
 
-pub type Answer = Result<Value, Failure>;
+pub type ApiResult = Result<Value, Failure>;
 
 impl World {
-    pub fn new(mut chance: Chance) -> World {
+    pub fn new(mut rng: SeededRng) -> World {
         let plan = Plan {
-            managers: *chance.pick(&[3, 3, 3, 3, 5, 5, 7]),
-            has_upgrade: chance.one_in(4),
-            heartbeat_s: *chance.pick(&[1, 2, 5]),
-            latency_ms: *chance.pick(&[2, 2, 10, 40]),
-            disk_ms: *chance.pick(&[1, 5, 30]),
-            purges: chance.one_in(2),
+            managers: *rng.pick(&[3, 3, 3, 3, 5, 5, 7]),
+            has_upgrade: rng.one_in(4),
+            heartbeat_s: *rng.pick(&[1, 2, 5]),
+            latency_ms: *rng.pick(&[2, 2, 10, 40]),
+            disk_ms: *rng.pick(&[1, 5, 30]),
+            purges: rng.one_in(2),
         };
-        let hosts = (0..plan.managers + WORKERS).map(|id| Host::new(id, NEWEST));
+        let hosts = (0..plan.managers + WORKERS).map(|id| Host::new(id, LATEST));
         World {
             hosts: hosts.collect(),
             plan,
             network: Network::default(),
-            chance: Mutex::new(chance),
+            chance: Mutex::new(rng),
         }
     }
 
@@ -96,7 +96,7 @@ impl World {
 
     /// A random duration.
     pub fn millis(&self, range: Range<u64>) -> Duration {
-        Duration::from_millis(range.start + self.chance.lock().number() % (range.end - range.start))
+        Duration::from_millis(range.start + self.chance.lock().next_u64() % (range.end - range.start))
     }
 
     pub fn managers(&self) -> Vec<HostId> {
@@ -108,7 +108,7 @@ impl World {
     }
 
     /// Sends a request, such as `GET /nodes`, to the API of a host.
-    pub async fn call(&self, host: HostId, request: &str, body: &Value) -> Answer {
+    pub async fn call(&self, host: HostId, request: &str, body: &Value) -> ApiResult {
         let agent = self.hosts[host].agent().ok_or(Failure::Silence)?;
         let (method, target) = request.split_once(' ').unwrap();
         let head = Request::builder()
@@ -126,13 +126,13 @@ impl World {
                 .header("Content-Type", "application/json")
                 .body(body)
                 .unwrap();
-            let answer = skep_common::http::speak(stream, request).await.ok()?;
+            let answer = skep_common::http::send_request(stream, request).await.ok()?;
             Some((
                 answer.status(),
                 to_bytes(Body::new(answer.into_body()), usize::MAX).await.ok()?,
             ))
         };
-        let answer = timeout(PATIENCE, agent.ended.run_until_cancelled(exchange)).await;
+        let answer = timeout(REQUEST_TIMEOUT, agent.ended.run_until_cancelled(exchange)).await;
         let (status, bytes) = answer.ok().flatten().flatten().ok_or(Failure::Silence)?;
         let value = match bytes.is_empty() {
             true => Value::Null,
@@ -147,7 +147,7 @@ impl World {
     }
 
     /// Sends a request to a random manager.
-    pub async fn ask(&self, request: &str, body: &Value) -> Answer {
+    pub async fn call_any_manager(&self, request: &str, body: &Value) -> ApiResult {
         let host = self.pick(&self.managers()).ok_or(Failure::Silence)?;
         self.call(host, request, body).await
     }
@@ -155,7 +155,7 @@ impl World {
     /// Reads an object, and asks again until a manager answers. `None`: the object does not exist.
     pub async fn read(&self, path: &str) -> Option<Value> {
         loop {
-            match self.ask(&format!("GET {path}"), &Value::Null).await {
+            match self.call_any_manager(&format!("GET {path}"), &Value::Null).await {
                 Ok(object) => return Some(object),
                 Err(failure) if failure.is_not_found() => return None,
                 Err(_) => sleep(Duration::from_millis(500)).await,
@@ -164,9 +164,9 @@ impl World {
     }
 
     /// Saves the spec of an object that was read from `path`.
-    pub async fn save(&self, path: &str, object: &Value) -> Answer {
+    pub async fn save(&self, path: &str, object: &Value) -> ApiResult {
         let request = format!("POST {path}/update?version={}", object["Version"]["Index"]);
-        self.ask(&request, &object["Spec"]).await
+        self.call_any_manager(&request, &object["Spec"]).await
     }
 }
 

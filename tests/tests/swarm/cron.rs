@@ -11,10 +11,10 @@ use serde_json::Value;
 use skep_tests::suite::Test;
 use skep_tests::{Node, swarm, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("a_service_changes_while_it_runs", a_service_changes_while_it_runs),
     (
         "each_time_has_one_run_though_leaders_die",
@@ -25,7 +25,7 @@ pub const TESTS: &[Test<Stage>] = &[
 
 /// The seconds between two runs. This is longer than a swarm stays without a leader.
 const PERIOD: u64 = 10;
-const DEATHS: usize = 5;
+const LEADER_KILLS: usize = 5;
 const STACK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/swarm/stacks/cronjob.yml");
 
 fn runs(node: &Node, service: &str) -> Result<Vec<Value>> {
@@ -33,7 +33,7 @@ fn runs(node: &Node, service: &str) -> Result<Vec<Value>> {
     serde_json::from_str(&text).context("skep cron history")
 }
 
-fn a_service_changes_while_it_runs(stage: &Stage) -> Result<()> {
+fn a_service_changes_while_it_runs(stage: &Fixture) -> Result<()> {
     let schedule = "skep.cron.schedule=0 0 1 1 *";
     // The CLI does not wait for the first of January.
     let create = [
@@ -49,7 +49,7 @@ fn a_service_changes_while_it_runs(stage: &Stage) -> Result<()> {
     ensure!(swarm::replicas(stage.node(1), "yearly")? == "0/1 (0/1 completed)");
     ensure!(runs(stage.node(2), "yearly")?.is_empty());
     stage.node(2).skep(&["cron", "run", "yearly"])?;
-    swarm::wait_for_replicas(stage.node(1), "yearly", "1/1 (0/1 completed)", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "yearly", "1/1 (0/1 completed)", DEFAULT_TIMEOUT)?;
     let before = swarm::containers(&stage.cluster, "yearly")?;
     let refused = stage.node(1).skep_output(&["cron", "run", "yearly"])?.refused()?;
     ensure!(refused.contains("runs already"), "{refused}");
@@ -79,8 +79,8 @@ fn a_service_changes_while_it_runs(stage: &Stage) -> Result<()> {
     stage.remove(&["yearly", "later"])
 }
 
-fn leader(stage: &Stage) -> Result<&Node> {
-    let (name, _) = until("a leader", PATIENCE, || {
+fn leader(stage: &Fixture) -> Result<&Node> {
+    let (name, _) = until("a leader", DEFAULT_TIMEOUT, || {
         let living = stage.cluster.nodes.iter().find(|node| node.agent().is_ok());
         let rows = swarm::nodes(living.context("no agent runs")?)?;
         Ok(rows
@@ -102,21 +102,21 @@ fn wait_for_tick() -> Result<()> {
 }
 
 /// While leaders die, a stack for swarm-cronjob also gets its runs, one each minute.
-fn each_time_has_one_run_though_leaders_die(stage: &Stage) -> Result<()> {
-    deploy_stack_for_swarm_cronjob(stage)?;
-    each_tick_has_one_run(stage)?;
-    until("a complete run of the stack", PATIENCE, || {
-        let runs = runs(stage.node(3), "old_test")?;
+fn each_time_has_one_run_though_leaders_die(fixture: &Fixture) -> Result<()> {
+    deploy_stack_for_swarm_cronjob(fixture)?;
+    each_tick_has_one_run(fixture)?;
+    until("a complete run of the stack", DEFAULT_TIMEOUT, || {
+        let runs = runs(fixture.node(3), "old_test")?;
         ensure!(runs.iter().any(|run| run["state"] == "complete"), "{runs:?}");
         Ok(Some(()))
     })?;
-    deploy(stage)?;
-    stage.node(1).skep(&["cron", "off"])?;
-    stage.docker(&["stack", "rm", "old"])?;
-    swarm::wait_for_removal(&stage.cluster, "old_test", PATIENCE)
+    deploy(fixture)?;
+    fixture.node(1).skep(&["cron", "off"])?;
+    fixture.docker(&["stack", "rm", "old"])?;
+    swarm::wait_for_removal(&fixture.cluster, "old_test", DEFAULT_TIMEOUT)
 }
 
-fn each_tick_has_one_run(stage: &Stage) -> Result<()> {
+fn each_tick_has_one_run(stage: &Fixture) -> Result<()> {
     stage.docker(&["swarm", "update", "--task-history-limit", "100"])?;
     let schedule = format!("skep.cron.schedule=*/{PERIOD} * * * * *");
     let create = [
@@ -132,18 +132,18 @@ fn each_tick_has_one_run(stage: &Stage) -> Result<()> {
     let labels = ["--label", &schedule, "--label", "skep.cron.concurrency=allow"];
     let program = ["--restart-condition", "none", "busybox", "true"];
     stage.docker(&[&create[..], &labels, &program].concat())?;
-    for _ in 0..DEATHS {
+    for _ in 0..LEADER_KILLS {
         let leader = leader(stage)?;
         wait_for_tick()?;
         leader.stop_agent(Signal::SIGKILL)?;
-        until("another leader", PATIENCE, || {
+        until("another leader", DEFAULT_TIMEOUT, || {
             Ok((self::leader(stage)?.number() != leader.number()).then_some(()))
         })?;
         leader.start_agent()?;
-        swarm::wait_for_nodes(leader, 3, PATIENCE)?;
+        swarm::wait_for_nodes(leader, 3, DEFAULT_TIMEOUT)?;
     }
-    until("a run after the last death", PATIENCE, || {
-        Ok((runs(stage.node(1), "tick")?.len() > DEATHS).then_some(()))
+    until("a run after the last death", DEFAULT_TIMEOUT, || {
+        Ok((runs(stage.node(1), "tick")?.len() > LEADER_KILLS).then_some(()))
     })?;
     stage.docker(&[
         "service",
@@ -154,13 +154,13 @@ fn each_tick_has_one_run(stage: &Stage) -> Result<()> {
         "skep.cron.schedule=0 0 1 1 *",
         "tick",
     ])?;
-    let (runs, _) = until("the end of all runs", PATIENCE, || {
+    let (runs, _) = until("the end of all runs", DEFAULT_TIMEOUT, || {
         let runs = runs(stage.node(1), "tick")?;
         ensure!(runs.iter().all(|run| run["state"] != "running"), "{runs:?}");
         Ok(Some(runs))
     })?;
     ensure!(
-        runs.len() > DEATHS && runs.iter().all(|run| run["state"] == "complete"),
+        runs.len() > LEADER_KILLS && runs.iter().all(|run| run["state"] == "complete"),
         "{runs:?}"
     );
     let mut times = Vec::new();
@@ -185,28 +185,28 @@ fn each_tick_has_one_run(stage: &Stage) -> Result<()> {
         tasks.len(),
         runs.len()
     );
-    println!("    {} runs, and {DEATHS} leaders died", runs.len());
+    println!("    {} runs, and {LEADER_KILLS} leaders died", runs.len());
     stage.docker(&["swarm", "update", "--task-history-limit", "5"])?;
     stage.remove(&["tick"])
 }
 
-fn deploy(stage: &Stage) -> Result<()> {
+fn deploy(stage: &Fixture) -> Result<()> {
     let options = ["--detach=true", "--resolve-image", "never", "--compose-file"];
     let deploy = [&["stack", "deploy"], &options[..], &[STACK, "old"]].concat();
     stage.docker(&deploy).map(drop)
 }
 
 /// Its labels count from here on.
-fn deploy_stack_for_swarm_cronjob(stage: &Stage) -> Result<()> {
-    deploy(stage)?;
+fn deploy_stack_for_swarm_cronjob(fixture: &Fixture) -> Result<()> {
+    deploy(fixture)?;
     let create = ["service", "create", "--quiet", "--detach", "--no-resolve-image"];
     let service = ["--name", "cronjob", "crazymax/swarm-cronjob"];
-    stage.docker(&[&create[..], &service].concat())?;
-    let refused = stage.node(1).skep_output(&["cron", "on"])?.refused()?;
+    fixture.docker(&[&create[..], &service].concat())?;
+    let refused = fixture.node(1).skep_output(&["cron", "on"])?.refused()?;
     ensure!(refused.contains("service cronjob is swarm-cronjob"), "{refused}");
-    stage.remove(&["cronjob"])?;
+    fixture.remove(&["cronjob"])?;
     let on = ["cron", "on", "--timezone", "Europe/Berlin"];
-    let listed = stage.node(1).skep(&on)?;
+    let listed = fixture.node(1).skep(&on)?;
     ensure!(
         listed.contains("old_test") && listed.contains("Europe/Berlin"),
         "{listed}"
@@ -214,12 +214,12 @@ fn deploy_stack_for_swarm_cronjob(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn a_pending_task_is_explained(stage: &Stage) -> Result<()> {
+fn a_pending_task_is_explained(fixture: &Fixture) -> Result<()> {
     let constraint = ["--constraint", "node.labels.disk==ssd"];
-    stage.create("picky", &constraint, "0/1")?;
-    let node = stage.node(3).name();
-    until("the reason", PATIENCE, || {
-        let told = stage.node(2).skep(&["explain", "picky.1"])?;
+    fixture.create("picky", &constraint, "0/1")?;
+    let node = fixture.node(3).name();
+    until("the reason", DEFAULT_TIMEOUT, || {
+        let told = fixture.node(2).skep(&["explain", "picky.1"])?;
         ensure!(
             told.contains(&format!("{node}: it does not meet node.labels.disk==ssd")),
             "{told}"
@@ -227,10 +227,10 @@ fn a_pending_task_is_explained(stage: &Stage) -> Result<()> {
         Ok(Some(()))
     })?;
     // The suggested command works.
-    stage.docker(&["node", "update", "--label-add", "disk=ssd", node])?;
-    swarm::wait_for_replicas(stage.node(1), "picky", "1/1", PATIENCE)?;
-    let told = stage.node(1).skep(&["explain", "picky"])?;
+    fixture.docker(&["node", "update", "--label-add", "disk=ssd", node])?;
+    swarm::wait_for_replicas(fixture.node(1), "picky", "1/1", DEFAULT_TIMEOUT)?;
+    let told = fixture.node(1).skep(&["explain", "picky"])?;
     ensure!(told == "service picky runs 1 of 1 tasks", "{told}");
-    stage.docker(&["node", "update", "--label-rm", "disk", node])?;
-    stage.remove(&["picky"])
+    fixture.docker(&["node", "update", "--label-rm", "disk", node])?;
+    fixture.remove(&["picky"])
 }

@@ -7,15 +7,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use skep_tests::overhear::Listener;
+use skep_tests::overhear::Sniffer;
 use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Node, SessionKind, client, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     (
         "an_encrypted_network_is_read_by_nobody",
         an_encrypted_network_is_read_by_nobody,
@@ -30,8 +30,8 @@ pub const TESTS: &[Test<Stage>] = &[
 const REQUESTS: usize = 40;
 
 /// Runs `work` while the switch is captured. Returns how many responses were readable.
-fn overheard(stage: &Stage, phase: &str, work: impl FnOnce() -> Result<()>) -> Result<u64> {
-    let listener = Listener::start(&stage.cluster)?;
+fn count_cleartext(fixture: &Fixture, phase: &str, work: impl FnOnce() -> Result<()>) -> Result<u64> {
+    let listener = Sniffer::start(&fixture.cluster)?;
     work().with_context(|| phase.to_string())?;
     let heard = listener.stop()?;
     println!(
@@ -42,10 +42,10 @@ fn overheard(stage: &Stage, phase: &str, work: impl FnOnce() -> Result<()>) -> R
 }
 
 /// Every task reaches the service by its name, and all of its tasks.
-fn ask_around(stage: &Stage, service: &str, tasks: &[TaskContainer]) -> Result<()> {
+fn check_from_all_tasks(fixture: &Fixture, service: &str, tasks: &[TaskContainer]) -> Result<()> {
     for task in tasks {
         let url = format!("http://{service}/");
-        let answered = swarm::ask(stage.node(task.node), &task.id, &url, REQUESTS)?;
+        let answered = swarm::responding_hosts(fixture.node(task.node), &task.id, &url, REQUESTS)?;
         ensure!(
             answered.len() > 1,
             "{} is answered by {answered:?} only",
@@ -92,8 +92,8 @@ fn end_tunnel(node: &Node) -> Result<()> {
 }
 
 /// Replaces the keys under UDP traffic. No datagram may be lost.
-fn new_keys(stage: &Stage, task: &TaskContainer) -> Result<()> {
-    let node = stage.node(task.node);
+fn new_keys(fixture: &Fixture, task: &TaskContainer) -> Result<()> {
+    let node = fixture.node(task.node);
     let keys = || node.skep(&["net", "tunnel"]);
     let before = keys()?;
     let arguments = [
@@ -120,8 +120,8 @@ fn new_keys(stage: &Stage, task: &TaskContainer) -> Result<()> {
 }
 
 /// Without its agent and without WireGuard, a node's task reaches only the tasks of its own node.
-fn nothing_gets_out(stage: &Stage, task: &TaskContainer) -> Result<()> {
-    let node = stage.node(task.node);
+fn nothing_gets_out(fixture: &Fixture, task: &TaskContainer) -> Result<()> {
+    let node = fixture.node(task.node);
     let url = format!("http://{}/", swarm::virtual_ip(node, "safe", "closed")?);
     node.stop_agent(Signal::SIGTERM)?;
     end_tunnel(node)?;
@@ -140,7 +140,7 @@ fn nothing_gets_out(stage: &Stage, task: &TaskContainer) -> Result<()> {
     node.start_agent()?;
     for reply in &replies {
         ensure!(
-            !reply.ok || reply.seen()?.hostname == task.hostname(),
+            !reply.ok || reply.server_info()?.hostname == task.hostname(),
             "{reply:?}"
         );
     }
@@ -148,7 +148,7 @@ fn nothing_gets_out(stage: &Stage, task: &TaskContainer) -> Result<()> {
     Ok(())
 }
 
-fn an_encrypted_network_is_read_by_nobody(stage: &Stage) -> Result<()> {
+fn an_encrypted_network_is_read_by_nobody(stage: &Fixture) -> Result<()> {
     stage.docker(&["network", "create", "--driver", "overlay", "open"])?;
     stage.docker(&[
         "network",
@@ -163,58 +163,58 @@ fn an_encrypted_network_is_read_by_nobody(stage: &Stage) -> Result<()> {
     ensure!(shown.contains(r#""encrypted":"""#), "{shown}");
 
     let plain = stage.create("plain", &["--replicas", "3", "--network", "open"], "3/3")?;
-    let readable = overheard(stage, "a network that is not encrypted", || {
-        ask_around(stage, "plain", &plain)
+    let readable = count_cleartext(stage, "a network that is not encrypted", || {
+        check_from_all_tasks(stage, "plain", &plain)
     })?;
     ensure!(readable > 0, "the listener is deaf: the rest would prove nothing");
     stage.remove(&["plain"])?;
 
     let mut tasks = Vec::new();
-    let none = overheard(stage, "the first tasks, and the first packets", || {
+    let none = count_cleartext(stage, "the first tasks, and the first packets", || {
         tasks = stage.create("safe", &["--replicas", "2", "--network", "closed"], "2/2")?;
-        ask_around(stage, "safe", &tasks)
+        check_from_all_tasks(stage, "safe", &tasks)
     })?;
     ensure!(none == 0, "{none} answers could be read");
     let size = mtu(stage.node(tasks[0].node), &tasks[0].id)?;
     ensure!(size == "1390", "an MTU of {size}");
 
-    let none = overheard(stage, "a third node joins in", || {
+    let none = count_cleartext(stage, "a third node joins in", || {
         stage.docker(&["service", "scale", "--detach", "safe=3"])?;
-        swarm::wait_for_replicas(stage.node(1), "safe", "3/3", PATIENCE)?;
+        swarm::wait_for_replicas(stage.node(1), "safe", "3/3", DEFAULT_TIMEOUT)?;
         tasks = swarm::containers(&stage.cluster, "safe")?;
-        ask_around(stage, "safe", &tasks)
+        check_from_all_tasks(stage, "safe", &tasks)
     })?;
     ensure!(none == 0, "{none} answers could be read");
 
-    let none = overheard(stage, "an agent restarts", || {
+    let none = count_cleartext(stage, "an agent restarts", || {
         stage.node(2).restart_agent()?;
         // DNS starts a moment after the agent's socket.
-        until("names again", PATIENCE, || {
-            ask_around(stage, "safe", &tasks).map(Some)
+        until("names again", DEFAULT_TIMEOUT, || {
+            check_from_all_tasks(stage, "safe", &tasks).map(Some)
         })
         .map(drop)
     })?;
     ensure!(none == 0, "{none} answers could be read");
 
-    let none = overheard(stage, "a node gets new keys", || new_keys(stage, &tasks[0]))?;
+    let none = count_cleartext(stage, "a node gets new keys", || new_keys(stage, &tasks[0]))?;
     ensure!(none == 0, "{none} answers could be read");
 
-    let none = overheard(stage, "what encrypts is taken away", || {
+    let none = count_cleartext(stage, "what encrypts is taken away", || {
         for node in &stage.cluster.nodes {
             end_tunnel(node)?;
         }
-        let ((), took) = until("traffic again", PATIENCE, || {
-            ask_around(stage, "safe", &tasks).map(Some)
+        let ((), took) = until("traffic again", DEFAULT_TIMEOUT, || {
+            check_from_all_tasks(stage, "safe", &tasks).map(Some)
         })?;
         println!("  it came back by itself within {took:.1?}");
         Ok(())
     })?;
     ensure!(none == 0, "{none} answers could be read");
 
-    let none = overheard(stage, "and on one node nobody brings it back", || {
+    let none = count_cleartext(stage, "and on one node nobody brings it back", || {
         nothing_gets_out(stage, &tasks[0])?;
-        until("traffic again", PATIENCE, || {
-            ask_around(stage, "safe", &tasks).map(Some)
+        until("traffic again", DEFAULT_TIMEOUT, || {
+            check_from_all_tasks(stage, "safe", &tasks).map(Some)
         })
         .map(drop)
     })?;
@@ -228,9 +228,9 @@ fn an_encrypted_network_is_read_by_nobody(stage: &Stage) -> Result<()> {
 }
 
 /// Requests through the published port of every node, which its own sockets send into the mesh.
-fn ask_the_mesh(stage: &Stage, tasks: usize) -> Result<()> {
+fn check_mesh(fixture: &Fixture, tasks: usize) -> Result<()> {
     let mut answered = BTreeSet::new();
-    for node in &stage.cluster.nodes {
+    for node in &fixture.cluster.nodes {
         let output = node.testbox(&["get", "http://127.0.0.1:8096/", "--count", "20"])?;
         answered.extend(client::count_by_host(&client::replies(&output)?)?.into_keys());
     }
@@ -239,16 +239,16 @@ fn ask_the_mesh(stage: &Stage, tasks: usize) -> Result<()> {
 }
 
 /// Covers unencrypted networks that are in use, and the routing mesh.
-fn a_swarm_that_encrypts_always_is_read_by_nobody(stage: &Stage) -> Result<()> {
+fn a_swarm_that_encrypts_always_is_read_by_nobody(stage: &Fixture) -> Result<()> {
     stage.docker(&["network", "create", "--driver", "overlay", "any"])?;
     let options = ["--replicas", "3", "--network", "any", "--publish", "8096:80"];
     let tasks = stage.create("any", &options, "3/3")?;
     let talk = || {
-        ask_around(stage, "any", &tasks)?;
-        ask_the_mesh(stage, tasks.len())
+        check_from_all_tasks(stage, "any", &tasks)?;
+        check_mesh(stage, tasks.len())
     };
-    let readable = overheard(stage, "a network in use", || {
-        until("the mesh", PATIENCE, || talk().map(Some)).map(drop)
+    let readable = count_cleartext(stage, "a network in use", || {
+        until("the mesh", DEFAULT_TIMEOUT, || talk().map(Some)).map(drop)
     })?;
     ensure!(readable > 0, "the listener is deaf: the rest would prove nothing");
     let told = stage.node(1).skep(&["swarm", "encrypt"])?;
@@ -258,17 +258,17 @@ fn a_swarm_that_encrypts_always_is_read_by_nobody(stage: &Stage) -> Result<()> {
     );
     let (node, task) = (stage.node(tasks[0].node), &tasks[0].id);
     let (kind, pause) = (SessionKind::Echo, Duration::from_millis(10));
-    let sessions = node.start_sessions(task, "any:80", kind, 6, 3 * PATIENCE, pause)?;
+    let sessions = node.start_sessions(task, "any:80", kind, 6, 3 * DEFAULT_TIMEOUT, pause)?;
 
     stage.node(2).skep(&["swarm", "encrypt", "always"])?;
     let shown = stage.docker(&["network", "inspect", "--format", "{{json .Options}}", "any"])?;
     ensure!(shown.contains(r#""encrypted":"""#), "{shown}");
     // The nodes change over one after the other.
     node.wait_until_all_applied()?;
-    until("what nobody reads", PATIENCE, || {
-        Ok((overheard(stage, "the swarm changes over", talk)? == 0).then_some(()))
+    until("what nobody reads", DEFAULT_TIMEOUT, || {
+        Ok((count_cleartext(stage, "the swarm changes over", talk)? == 0).then_some(()))
     })?;
-    let none = overheard(stage, "a swarm that encrypts always", talk)?;
+    let none = count_cleartext(stage, "a swarm that encrypts always", talk)?;
     ensure!(none == 0, "{none} answers could be read");
     // The containers' interfaces still have the larger MTU of an unencrypted network.
     for address in swarm::resolve(node, task, "tasks.any")? {
@@ -277,8 +277,8 @@ fn a_swarm_that_encrypts_always_is_read_by_nobody(stage: &Stage) -> Result<()> {
     }
 
     stage.node(2).skep(&["swarm", "encrypt", "asked"])?;
-    until("what can be read", PATIENCE, || {
-        Ok((overheard(stage, "and no longer", talk)? > 0).then_some(()))
+    until("what can be read", DEFAULT_TIMEOUT, || {
+        Ok((count_cleartext(stage, "and no longer", talk)? > 0).then_some(()))
     })?;
     node.wait_until_all_applied()?;
     for session in sessions.stop()? {

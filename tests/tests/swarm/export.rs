@@ -5,9 +5,9 @@ use serde_json::Value;
 use skep_tests::suite::Test;
 use skep_tests::{swarm, until};
 
-use super::{PATIENCE, Stage};
+use super::{DEFAULT_TIMEOUT, Fixture};
 
-pub const TESTS: &[Test<Stage>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[(
     "an_exported_stack_changes_nothing",
     an_exported_stack_changes_nothing,
 )];
@@ -15,7 +15,7 @@ pub const TESTS: &[Test<Stage>] = &[(
 const STACK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/swarm/stacks/rich.yml");
 const SERVICES: [&str; 4] = ["rich_agent", "rich_idle", "rich_job", "rich_web"];
 
-fn deploy(stage: &Stage, file: &str) -> Result<String> {
+fn deploy(stage: &Fixture, file: &str) -> Result<String> {
     stage.docker(&[
         "stack",
         "deploy",
@@ -27,13 +27,13 @@ fn deploy(stage: &Stage, file: &str) -> Result<String> {
     ])
 }
 
-fn inspect(stage: &Stage) -> Result<Vec<Value>> {
-    let shown = stage.docker(&[&["service", "inspect"], &SERVICES[..]].concat())?;
+fn inspect(fixture: &Fixture) -> Result<Vec<Value>> {
+    let shown = fixture.docker(&[&["service", "inspect"], &SERVICES[..]].concat())?;
     Ok(serde_json::from_str(&shown)?)
 }
 
-fn tasks(stage: &Stage) -> Result<String> {
-    stage.docker(&[
+fn tasks(fixture: &Fixture) -> Result<String> {
+    fixture.docker(&[
         "service",
         "ps",
         "--format",
@@ -42,10 +42,10 @@ fn tasks(stage: &Stage) -> Result<String> {
     ])
 }
 
-fn an_exported_stack_changes_nothing(stage: &Stage) -> Result<()> {
+fn an_exported_stack_changes_nothing(stage: &Fixture) -> Result<()> {
     stage.docker(&["network", "create", "--driver", "overlay", "exported-outer"])?;
     deploy(stage, STACK)?;
-    swarm::wait_for_replicas(stage.node(1), "rich_web", "2/2 (max 1 per node)", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "rich_web", "2/2 (max 1 per node)", DEFAULT_TIMEOUT)?;
     let (before, tasks_before) = (inspect(stage)?, tasks(stage)?);
 
     let export = stage.node(2).skep_output(&["stack", "export", "rich"])?;
@@ -91,8 +91,8 @@ fn an_exported_stack_changes_nothing(stage: &Stage) -> Result<()> {
     ensure!(tasks(stage)? == tasks_before, "the deployment replaced a task");
 
     stage.docker(&["stack", "rm", "rich"])?;
-    swarm::wait_for_removal(&stage.cluster, "rich_web", PATIENCE)?;
-    until("the removal of the external network", PATIENCE, || {
+    swarm::wait_for_removal(&stage.cluster, "rich_web", DEFAULT_TIMEOUT)?;
+    until("the removal of the external network", DEFAULT_TIMEOUT, || {
         stage.docker(&["network", "rm", "exported-outer"]).map(Some)
     })?;
     Ok(())

@@ -2,23 +2,23 @@
 //! reporting flows when the command ends.
 
 use anyhow::{Context, Result, bail, ensure};
-use skep_tests::flows::{Follow, is_watched};
+use skep_tests::flows::{FlowStream, is_watched};
 use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::until;
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[("who_talks_to_whom_is_told", who_talks_to_whom_is_told)];
+pub const TESTS: &[Test<Fixture>] = &[("who_talks_to_whom_is_told", who_talks_to_whom_is_told)];
 
 const PORT: u16 = 8074;
 /// No client has such an address.
 const ALLOWED: &str = "skep.ingress.allow=192.0.2.0/24";
 /// The timeout for a request that is dropped, in ms.
-const SILENCE: &str = "300";
+const DROP_TIMEOUT_MS: &str = "300";
 
-fn who_talks_to_whom_is_told(stage: &Stage) -> Result<()> {
+fn who_talks_to_whom_is_told(stage: &Fixture) -> Result<()> {
     stage.docker(&["network", "create", "--driver", "overlay", "talk"])?;
     stage.docker(&["network", "create", "--driver", "overlay", "back"])?;
     let options = |rest: &[&'static str]| [&["--network", "talk"], rest].concat();
@@ -33,12 +33,12 @@ fn who_talks_to_whom_is_told(stage: &Stage) -> Result<()> {
     ensure!(!is_watched(stage.node(2))?, "nobody reads yet");
 
     // On another node than the one that drops the packets.
-    let follow = Follow::start(stage.node(1), &[])?;
+    let follow = FlowStream::start(stage.node(1), &[])?;
     what_fails_is_told(stage, &follow, caller, server)?;
     ensure!(is_watched(stage.node(2))?, "somebody reads");
 
     drop(follow);
-    until("the end of watching", PATIENCE, || {
+    until("the end of watching", DEFAULT_TIMEOUT, || {
         for node in &stage.cluster.nodes {
             if is_watched(node)? {
                 bail!("{} goes on", node.name());
@@ -57,8 +57,8 @@ fn who_talks_to_whom_is_told(stage: &Stage) -> Result<()> {
 }
 
 fn what_fails_is_told(
-    stage: &Stage,
-    follow: &Follow,
+    stage: &Fixture,
+    follow: &FlowStream,
     caller: &TaskContainer,
     server: &TaskContainer,
 ) -> Result<()> {
@@ -71,7 +71,7 @@ fn what_fails_is_told(
             ("/protocol", "tcp"),
         ];
         let url = format!("http://{to}/");
-        told(follow, &url, &[&who[..], wanted].concat(), || {
+        wait_for_flow(follow, &url, &[&who[..], wanted].concat(), || {
             let get = [
                 "exec",
                 &caller.id,
@@ -79,7 +79,7 @@ fn what_fails_is_told(
                 "get",
                 &url,
                 "--timeout-ms",
-                SILENCE,
+                DROP_TIMEOUT_MS,
             ];
             stage.node(2).docker(&get).map(drop)
         })
@@ -106,20 +106,20 @@ fn what_fails_is_told(
         ("/to/service", "server"),
         ("/dropped", "NotAllowed"),
     ];
-    told(follow, &url, &not_allowed, || {
-        let get = ["get", &url, "--timeout-ms", SILENCE];
+    wait_for_flow(follow, &url, &not_allowed, || {
+        let get = ["get", &url, "--timeout-ms", DROP_TIMEOUT_MS];
         stage.cluster.client.testbox(&get).map(drop)
     })
 }
 
 /// Repeats an action until its flow is reported.
-pub fn told(
-    follow: &Follow,
+pub fn wait_for_flow(
+    follow: &FlowStream,
     what: &str,
     wanted: &[(&str, &str)],
     act: impl Fn() -> Result<()>,
 ) -> Result<()> {
-    let (flow, took) = until(what, PATIENCE, || {
+    let (flow, took) = until(what, DEFAULT_TIMEOUT, || {
         act()?;
         follow.find(wanted)
     })?;

@@ -4,14 +4,14 @@ mod ports;
 mod routers;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::client::{Seen, replies};
+use skep_tests::client::{ServerInfo, replies};
 use skep_tests::suite::Test;
 use skep_tests::{Node, Output, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("host_servers_see_containers_on_gwbridge", |stage| {
         with_overlay(stage, servers)
     }),
@@ -40,23 +40,23 @@ const GATEWAY: &str = "10.81.0.1";
 const LABEL: &str = "host-test";
 
 /// Runs a test with the overlay `apps`, whose name sorts before `bridge`. Removes the test's containers and networks afterwards.
-fn with_overlay(stage: &Stage, test: fn(&Stage) -> Result<()>) -> Result<()> {
+fn with_overlay(fixture: &Fixture, test: fn(&Fixture) -> Result<()>) -> Result<()> {
     create_network(
-        stage.node(1),
+        fixture.node(1),
         "-d overlay --attachable --subnet 10.81.0.0/24 apps",
     )?;
-    let result = test(stage);
+    let result = test(fixture);
     let filter = format!("-q --filter label={LABEL}");
-    for node in &stage.cluster.nodes {
+    for node in &fixture.cluster.nodes {
         let containers = docker(node, &format!("ps -a {filter}"))?;
         if !containers.is_empty() {
             docker(node, &format!("rm -f {containers}"))?;
         }
     }
-    let removed = until("removal of the networks", PATIENCE, || {
-        let networks = docker(stage.node(1), &format!("network ls {filter}"))?;
+    let removed = until("removal of the networks", DEFAULT_TIMEOUT, || {
+        let networks = docker(fixture.node(1), &format!("network ls {filter}"))?;
         if !networks.is_empty() {
-            docker(stage.node(1), &format!("network rm {networks}"))?;
+            docker(fixture.node(1), &format!("network rm {networks}"))?;
         }
         Ok(Some(()))
     });
@@ -93,15 +93,15 @@ fn request(node: &Node, container: &str, command: &str) -> Result<Output> {
 }
 
 /// Repeats a request until it succeeds, and returns what the server saw.
-fn served(request: impl Fn() -> Result<Output>) -> Result<Seen> {
+fn served(request: impl Fn() -> Result<Output>) -> Result<ServerInfo> {
     let attempt = || {
         replies(&request()?)?
             .first()
             .context("no reply")?
-            .seen()
+            .server_info()
             .map(Some)
     };
-    Ok(until("a response", PATIENCE, attempt)?.0)
+    Ok(until("a response", DEFAULT_TIMEOUT, attempt)?.0)
 }
 
 fn expect_closed(node: &Node, container: &str, address: &str) -> Result<()> {
@@ -122,7 +122,7 @@ fn gwbridge_address(node: &Node) -> Result<String> {
     node.docker_ok(&["network", "inspect", "-f", format, "docker_gwbridge"])
 }
 
-fn servers(stage: &Stage) -> Result<()> {
+fn servers(stage: &Fixture) -> Result<()> {
     let node = stage.node(1);
     create_network(
         node,
@@ -188,7 +188,7 @@ fn servers(stage: &Stage) -> Result<()> {
     stage.remove(&["meshed"])
 }
 
-fn bridges(stage: &Stage) -> Result<()> {
+fn bridges(stage: &Fixture) -> Result<()> {
     let node = stage.node(1);
     // A virtual machine behind a bridge that is not Docker's.
     let machine = run(node, "machine", "--network none")?;

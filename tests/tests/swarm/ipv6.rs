@@ -4,34 +4,39 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use skep_tests::flows::Follow;
+use skep_tests::flows::FlowStream;
 use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{client, until};
 
-use super::PATIENCE;
-use super::flows::told;
+use super::DEFAULT_TIMEOUT;
+use super::flows::wait_for_flow;
 use super::networks::remove_ingress;
-use super::stage::Stage;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("a_network_has_both_families", a_network_has_both_families),
     ("published_ports_answer_on_ipv6", published_ports_answer_on_ipv6),
 ];
 
 /// Servers that listen on IPv6, too.
-fn serve(stage: &Stage, name: &str, options: &[&str], replicas: usize) -> Result<Vec<TaskContainer>> {
+fn serve(fixture: &Fixture, name: &str, options: &[&str], replicas: usize) -> Result<Vec<TaskContainer>> {
     let create = ["service", "create", "--quiet", "--detach", "--name", name];
     let count = replicas.to_string();
     let count = ["--replicas", count.as_str()];
     let command = ["skep-test", "skep-testbox", "serve", "--address", "::"];
-    stage.docker(&[&create[..], &count, options, &command].concat())?;
-    swarm::wait_for_replicas(stage.node(1), name, &format!("{replicas}/{replicas}"), PATIENCE)?;
-    swarm::containers(&stage.cluster, name)
+    fixture.docker(&[&create[..], &count, options, &command].concat())?;
+    swarm::wait_for_replicas(
+        fixture.node(1),
+        name,
+        &format!("{replicas}/{replicas}"),
+        DEFAULT_TIMEOUT,
+    )?;
+    swarm::containers(&fixture.cluster, name)
 }
 
 /// Waits until `name` resolves to `count` IPv6 addresses in the container, and returns them.
-fn resolve(stage: &Stage, from: &TaskContainer, name: &str, count: usize) -> Result<BTreeSet<String>> {
+fn resolve(fixture: &Fixture, from: &TaskContainer, name: &str, count: usize) -> Result<BTreeSet<String>> {
     let ask = [
         "exec",
         &from.id,
@@ -41,10 +46,10 @@ fn resolve(stage: &Stage, from: &TaskContainer, name: &str, count: usize) -> Res
         "--type",
         "AAAA",
     ];
-    let (found, _) = until(&format!("{count} addresses of {name}"), PATIENCE, || {
-        let text = stage.node(from.node).docker_ok(&ask)?;
-        let answer: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
-        let addresses = answer["addresses"].as_array().into_iter().flatten();
+    let (found, _) = until(&format!("{count} addresses of {name}"), DEFAULT_TIMEOUT, || {
+        let text = fixture.node(from.node).docker_ok(&ask)?;
+        let response: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
+        let addresses = response["addresses"].as_array().into_iter().flatten();
         let found: BTreeSet<String> = addresses.filter_map(Value::as_str).map(str::to_string).collect();
         ensure!(found.len() == count, "{text}");
         Ok(Some(found))
@@ -53,18 +58,23 @@ fn resolve(stage: &Stage, from: &TaskContainer, name: &str, count: usize) -> Res
 }
 
 /// Sends requests from a container. Returns the host names and client addresses that the servers report.
-fn ask(stage: &Stage, from: &TaskContainer, address: &str, count: usize) -> Result<BTreeSet<[String; 2]>> {
+fn fetch_server_infos(
+    fixture: &Fixture,
+    from: &TaskContainer,
+    address: &str,
+    count: usize,
+) -> Result<BTreeSet<[String; 2]>> {
     let url = format!("http://[{address}]/");
     let count = count.to_string();
     let get = ["exec", &from.id, "skep-testbox", "get", &url, "--count", &count];
-    let replies = client::replies(&stage.node(from.node).docker(&get)?)?;
+    let replies = client::replies(&fixture.node(from.node).docker(&get)?)?;
     let seen = replies
         .iter()
-        .map(|reply| reply.seen().map(|seen| [seen.hostname, seen.client]));
+        .map(|reply| reply.server_info().map(|seen| [seen.hostname, seen.client]));
     seen.collect::<Result<_>>().with_context(|| url.clone())
 }
 
-fn a_network_has_both_families(stage: &Stage) -> Result<()> {
+fn a_network_has_both_families(stage: &Fixture) -> Result<()> {
     let create = [
         "network",
         "create",
@@ -101,7 +111,7 @@ fn a_network_has_both_families(stage: &Stage) -> Result<()> {
         resolve(stage, container, "tasks.web", 3)?;
         let mut hosts = BTreeSet::new();
         for address in &addresses {
-            let seen = ask(stage, container, address, 2)?;
+            let seen = fetch_server_infos(stage, container, address, 2)?;
             ensure!(seen.len() == 1, "{seen:?}");
             hosts.extend(seen.into_iter().map(|[host, client]| {
                 // A task that calls itself does so from its own address, as all others do.
@@ -110,22 +120,22 @@ fn a_network_has_both_families(stage: &Stage) -> Result<()> {
         }
         ensure!(hosts.len() == 3 && hosts.iter().all(|(_, own)| *own), "{hosts:?}");
         for vip in &vip {
-            let seen = ask(stage, container, vip, 60)?;
+            let seen = fetch_server_infos(stage, container, vip, 60)?;
             let hosts: BTreeSet<&String> = seen.iter().map(|[host, _]| host).collect();
             ensure!(hosts.len() == 3, "the VIP leads to {hosts:?}");
         }
     }
 
-    let follow = Follow::start(stage.node(1), &["--service", "web"])?;
+    let follow = FlowStream::start(stage.node(1), &["--service", "web"])?;
     // After some calls, the VIP leads to another task. A task's calls to itself do not leave its container.
     for address in &vip {
         let from = tasks[0].name.rsplit_once('.').context("no task's name")?.0;
         let to = [("/from/task", from), ("/to/service", "web"), ("/to/port", "80")];
-        told(
+        wait_for_flow(
             &follow,
             address,
             &[&to[..], &[("/network", "both")]].concat(),
-            || ask(stage, &tasks[0], address, 1).map(drop),
+            || fetch_server_infos(stage, &tasks[0], address, 1).map(drop),
         )?;
     }
     drop(follow);
@@ -142,7 +152,7 @@ fn a_network_has_both_families(stage: &Stage) -> Result<()> {
     ];
     let get = ["skep-testbox", "get", "http://[fd00:71::2]/"];
     let replies = client::replies(&stage.node(2).docker(&[&run[..], &get].concat())?)?;
-    let seen = replies.first().context("no answer")?.seen()?;
+    let seen = replies.first().context("no answer")?.server_info()?;
     ensure!(seen.client == "fd00:71::99", "{seen:?}");
     stage.remove(&["web"])?;
     stage.docker(&["network", "rm", "both"])?;
@@ -150,7 +160,7 @@ fn a_network_has_both_families(stage: &Stage) -> Result<()> {
 }
 
 /// Client and nodes are on an IPv6 network; the ingress network is one of both families.
-fn published_ports_answer_on_ipv6(stage: &Stage) -> Result<()> {
+fn published_ports_answer_on_ipv6(stage: &Fixture) -> Result<()> {
     let client = "2001:db8:50::100";
     let add = |address: &str| format!("ip address replace {address}/64 dev eth0 nodad");
     stage.cluster.client.exec(&["sh", "-c", &add(client)])?.ok()?;
@@ -167,9 +177,9 @@ fn published_ports_answer_on_ipv6(stage: &Stage) -> Result<()> {
     let tasks = serve(stage, "web", &options, 2)?;
     for node in &stage.cluster.nodes {
         let url = format!("http://[{}]:8072/", address(node.number()));
-        until(&format!("both tasks by {url}"), PATIENCE, || {
+        until(&format!("both tasks by {url}"), DEFAULT_TIMEOUT, || {
             let replies = stage.cluster.client.get(&url, 16)?;
-            let seen = replies.iter().map(|reply| reply.seen());
+            let seen = replies.iter().map(|reply| reply.server_info());
             let seen = seen.collect::<Result<Vec<_>>>()?;
             ensure!(seen.iter().all(|seen| seen.client == client), "{seen:?}");
             let hosts: BTreeSet<&String> = seen.iter().map(|seen| &seen.hostname).collect();
@@ -181,16 +191,16 @@ fn published_ports_answer_on_ipv6(stage: &Stage) -> Result<()> {
             .cluster
             .client
             .get(&format!("http://{}:8072/", node.address()), 1)?[0]
-            .seen()?;
+            .server_info()?;
     }
-    let follow = Follow::start(stage.node(1), &["--service", "web"])?;
+    let follow = FlowStream::start(stage.node(1), &["--service", "web"])?;
     let url = format!("http://[{}]:8072/", address(3));
     let from_outside = [
         ("/from/address", client),
         ("/to/service", "web"),
         ("/to/port", "80"),
     ];
-    told(&follow, &url, &from_outside, || {
+    wait_for_flow(&follow, &url, &from_outside, || {
         stage.cluster.client.get(&url, 1).map(drop)
     })?;
     drop(follow);
@@ -203,7 +213,7 @@ fn published_ports_answer_on_ipv6(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn a_vpn_takes_the_default_route(stage: &Stage, task: &TaskContainer) -> Result<()> {
+fn a_vpn_takes_the_default_route(stage: &Fixture, task: &TaskContainer) -> Result<()> {
     let node = stage.node(task.node);
     let pid = node
         .engine(&["inspect", "--format", "{{.State.Pid}}", &task.id])?

@@ -9,10 +9,10 @@ use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::until;
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[("networks_do_not_see_each_other", networks_do_not_see_each_other)];
+pub const TESTS: &[Test<Fixture>] = &[("networks_do_not_see_each_other", networks_do_not_see_each_other)];
 
 /// Name, subnet without its last number, options.
 const NETWORKS: [(&str, &str, &[&str]); 3] = [
@@ -21,10 +21,10 @@ const NETWORKS: [(&str, &str, &[&str]); 3] = [
     ("green", "10.73.0", &["--internal"]),
 ];
 /// A request without a response after this many ms counts as dropped.
-const SILENCE: &str = "400";
+const DROP_TIMEOUT_MS: &str = "400";
 
 /// A service with a task on every node, which serves port 80 and publishes nothing.
-struct Party {
+struct Tenant {
     name: &'static str,
     gateway: String,
     vip: Ipv4Addr,
@@ -32,28 +32,28 @@ struct Party {
     addresses: Vec<Ipv4Addr>,
 }
 
-impl Party {
-    fn look(stage: &Stage, (name, prefix, _): (&'static str, &str, &[&str])) -> Result<Self> {
-        let all = stage.cluster.nodes.len();
-        swarm::wait_for_replicas(stage.node(1), name, &format!("{all}/{all}"), PATIENCE)?;
-        let tasks = swarm::containers(&stage.cluster, name)?;
+impl Tenant {
+    fn discover(fixture: &Fixture, (name, prefix, _): (&'static str, &str, &[&str])) -> Result<Self> {
+        let all = fixture.cluster.nodes.len();
+        swarm::wait_for_replicas(fixture.node(1), name, &format!("{all}/{all}"), DEFAULT_TIMEOUT)?;
+        let tasks = swarm::containers(&fixture.cluster, name)?;
         let first = tasks.first().context("no task")?;
-        let (addresses, _) = until("the addresses of all tasks", PATIENCE, || {
-            let found = swarm::resolve(stage.node(first.node), &first.id, &format!("tasks.{name}"))?;
+        let (addresses, _) = until("the addresses of all tasks", DEFAULT_TIMEOUT, || {
+            let found = swarm::resolve(fixture.node(first.node), &first.id, &format!("tasks.{name}"))?;
             ensure!(found.len() == all, "{found:?}");
             Ok(Some(found))
         })?;
         Ok(Self {
             name,
             gateway: format!("{prefix}.1"),
-            vip: swarm::virtual_ip(stage.node(1), name, name)?,
+            vip: swarm::virtual_ip(fixture.node(1), name, name)?,
             tasks,
             addresses: addresses.into_iter().collect(),
         })
     }
 
     /// Returns all names and addresses through which the service might be reached.
-    fn doors(&self) -> Vec<String> {
+    fn targets(&self) -> Vec<String> {
         let mut doors = vec![
             self.name.to_string(),
             format!("tasks.{}", self.name),
@@ -66,15 +66,15 @@ impl Party {
 }
 
 /// Returns the targets from which the container got a response.
-fn open_doors(stage: &Stage, from: &TaskContainer, doors: &[String]) -> Result<Vec<String>> {
+fn reachable_targets(fixture: &Fixture, from: &TaskContainer, doors: &[String]) -> Result<Vec<String>> {
     // All targets are tried at once, because a dropped request takes the whole timeout. An unknown name also counts as unreachable.
     let line = format!(
         "for door in {}; do \
-         (skep-testbox get http://$door/ --timeout-ms {SILENCE} 2>/dev/null | grep -q '\"ok\":true' && echo $door) & \
+         (skep-testbox get http://$door/ --timeout-ms {DROP_TIMEOUT_MS} 2>/dev/null | grep -q '\"ok\":true' && echo $door) & \
          done; wait",
         doors.join(" ")
     );
-    let output = stage
+    let output = fixture
         .node(from.node)
         .docker(&["exec", &from.id, "sh", "-c", &line])?
         .ok()?;
@@ -82,12 +82,12 @@ fn open_doors(stage: &Stage, from: &TaskContainer, doors: &[String]) -> Result<V
 }
 
 /// Every task of every network tries all targets of the other networks. Its own VIP is the control.
-fn check(stage: &Stage, parties: &[Party], when: &str) -> Result<()> {
+fn check(fixture: &Fixture, parties: &[Tenant], when: &str) -> Result<()> {
     thread::scope(|scope| {
         let tries: Vec<_> = parties
             .iter()
             .flat_map(|own| own.tasks.iter().map(move |task| (own, task)))
-            .map(|(own, task)| scope.spawn(move || check_one(stage, parties, own, task)))
+            .map(|(own, task)| scope.spawn(move || check_one(fixture, parties, own, task)))
             .collect();
         tries.into_iter().try_for_each(|one| {
             one.join()
@@ -97,31 +97,31 @@ fn check(stage: &Stage, parties: &[Party], when: &str) -> Result<()> {
     })
 }
 
-fn check_one(stage: &Stage, parties: &[Party], own: &Party, task: &TaskContainer) -> Result<()> {
+fn check_one(stage: &Fixture, parties: &[Tenant], own: &Tenant, task: &TaskContainer) -> Result<()> {
     let others = parties.iter().filter(|other| other.name != own.name);
-    let mut doors: Vec<String> = others.flat_map(Party::doors).collect();
+    let mut doors: Vec<String> = others.flat_map(Tenant::targets).collect();
     // Ports that are not published, on the nodes themselves.
     doors.extend(stage.cluster.nodes.iter().map(|node| node.address().to_string()));
     let own_vip = own.vip.to_string();
     doors.push(own_vip.clone());
     // On a busy machine, an attempt in which even the task's own VIP times out proves nothing.
-    let (open, _) = until("an open door", PATIENCE, || {
-        let open = open_doors(stage, task, &doors)?;
+    let (open, _) = until("an open door", DEFAULT_TIMEOUT, || {
+        let open = reachable_targets(stage, task, &doors)?;
         Ok((!open.is_empty()).then_some(open))
     })?;
     ensure!(open == [own_vip], "{} got through {open:?}", task.short_name());
     Ok(())
 }
 
-fn networks_do_not_see_each_other(stage: &Stage) -> Result<()> {
+fn networks_do_not_see_each_other(stage: &Fixture) -> Result<()> {
     for (name, prefix, options) in NETWORKS {
         let subnet = format!("{prefix}.0/24");
         let create = ["network", "create", "--driver", "overlay", "--subnet", &subnet];
         stage.docker(&[&create[..], options, &[name]].concat())?;
         stage.create(name, &["--mode", "global", "--network", name], "3/3")?;
     }
-    let parties = || -> Result<Vec<Party>> {
-        let parties = NETWORKS.iter().map(|network| Party::look(stage, *network));
+    let parties = || -> Result<Vec<Tenant>> {
+        let parties = NETWORKS.iter().map(|network| Tenant::discover(stage, *network));
         parties.collect()
     };
     let before = parties()?;
@@ -131,16 +131,20 @@ fn networks_do_not_see_each_other(stage: &Stage) -> Result<()> {
     }
     check(stage, &before, "without a firewall")?;
     for node in &stage.cluster.nodes {
-        until("the node's own rules again", PATIENCE, || {
+        until("the node's own rules again", DEFAULT_TIMEOUT, || {
             let listed = node.exec(&["nft", "list", "table", "inet", "skep"])?;
             Ok(listed.ok().is_ok().then_some(()))
         })?;
     }
     stage.node(2).restart_dockerd()?;
-    until("tasks on the node whose dockerd was restarted", PATIENCE, || {
-        let tasks = swarm::containers(&stage.cluster, "red")?;
-        Ok(tasks.iter().any(|task| task.node == 2).then_some(()))
-    })?;
+    until(
+        "tasks on the node whose dockerd was restarted",
+        DEFAULT_TIMEOUT,
+        || {
+            let tasks = swarm::containers(&stage.cluster, "red")?;
+            Ok(tasks.iter().any(|task| task.node == 2).then_some(()))
+        },
+    )?;
     check(stage, &parties()?, "after a restart of dockerd")?;
     let names = NETWORKS.map(|(name, _, _)| name);
     stage.remove(&names)?;

@@ -5,10 +5,10 @@ use anyhow::{Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{swarm, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     (
         "a_manager_is_demoted_and_promoted_while_its_task_runs",
         a_manager_is_demoted_and_promoted_while_its_task_runs,
@@ -22,15 +22,15 @@ pub const TESTS: &[Test<Stage>] = &[
     ("a_new_root_reaches_every_node", a_new_root_reaches_every_node),
 ];
 
-fn roles(stage: &Stage, from: usize) -> Result<Vec<[String; 3]>> {
-    swarm::nodes(stage.node(from))
+fn roles(fixture: &Fixture, from: usize) -> Result<Vec<[String; 3]>> {
+    swarm::nodes(fixture.node(from))
 }
 
 /// Waits until the first node shows this manager status for the third, such as `Reachable` or empty.
-fn third_is(stage: &Stage, wanted: &str) -> Result<()> {
-    let name = stage.node(3).name();
-    until(&format!("{name} as {wanted:?}"), PATIENCE, || {
-        let rows = roles(stage, 1)?;
+fn third_is(fixture: &Fixture, wanted: &str) -> Result<()> {
+    let name = fixture.node(3).name();
+    until(&format!("{name} as {wanted:?}"), DEFAULT_TIMEOUT, || {
+        let rows = roles(fixture, 1)?;
         let found = rows
             .iter()
             .any(|[host, status, role]| host == name && status == "Ready" && role == wanted);
@@ -40,23 +40,23 @@ fn third_is(stage: &Stage, wanted: &str) -> Result<()> {
     Ok(())
 }
 
-fn a_manager_is_demoted_and_promoted_while_its_task_runs(stage: &Stage) -> Result<()> {
-    let name = stage.node(3).name();
+fn a_manager_is_demoted_and_promoted_while_its_task_runs(fixture: &Fixture) -> Result<()> {
+    let name = fixture.node(3).name();
     let constraint = format!("node.hostname=={name}");
-    let before = stage.create("stays", &["--constraint", &constraint], "1/1")?;
+    let before = fixture.create("stays", &["--constraint", &constraint], "1/1")?;
     // Asks the Engine itself, because the container must not even have restarted.
     let started = || {
         let format = "{{.Id}} {{.State.StartedAt}}";
-        stage
+        fixture
             .node(3)
             .engine(&["inspect", "--format", format, &before[0].id])?
             .ok()
     };
     let first = started()?;
-    stage.docker(&["node", "demote", name])?;
-    third_is(stage, "")?;
-    until("the third node's API as a worker's", PATIENCE, || {
-        let error = stage.node(3).docker(&["node", "ls"])?.refused()?;
+    fixture.docker(&["node", "demote", name])?;
+    third_is(fixture, "")?;
+    until("the third node's API as a worker's", DEFAULT_TIMEOUT, || {
+        let error = fixture.node(3).docker(&["node", "ls"])?.refused()?;
         ensure!(
             error.contains("Worker nodes can't be used to view or modify cluster state."),
             "{error}"
@@ -64,24 +64,24 @@ fn a_manager_is_demoted_and_promoted_while_its_task_runs(stage: &Stage) -> Resul
         Ok(Some(()))
     })?;
     ensure!(started()? == first, "the task was touched");
-    let error = stage.refused(&["node", "rm", name])?;
+    let error = fixture.refused(&["node", "rm", name])?;
     ensure!(error.contains("is not down and can't be removed"), "{error}");
-    stage.docker(&["node", "promote", name])?;
-    third_is(stage, "Reachable")?;
-    until("the third node's API as a manager's", PATIENCE, || {
-        ensure!(roles(stage, 3)?.len() == 3);
+    fixture.docker(&["node", "promote", name])?;
+    third_is(fixture, "Reachable")?;
+    until("the third node's API as a manager's", DEFAULT_TIMEOUT, || {
+        ensure!(roles(fixture, 3)?.len() == 3);
         Ok(Some(()))
     })?;
     ensure!(started()? == first, "the task was touched");
-    let error = stage.refused(&["node", "rm", "--force", name])?;
+    let error = fixture.refused(&["node", "rm", "--force", name])?;
     ensure!(
         error.contains("It must be demoted to worker before removal"),
         "{error}"
     );
-    stage.remove(&["stays"])
+    fixture.remove(&["stays"])
 }
 
-fn settings_of_the_swarm_are_updated(stage: &Stage) -> Result<()> {
+fn settings_of_the_swarm_are_updated(fixture: &Fixture) -> Result<()> {
     let shown = |node: usize| {
         let arguments = [
             "system",
@@ -89,9 +89,9 @@ fn settings_of_the_swarm_are_updated(stage: &Stage) -> Result<()> {
             "--format",
             "{{.Swarm.Cluster.Spec.Raft.SnapshotInterval}}",
         ];
-        stage.node(node).docker_ok(&arguments)
+        fixture.node(node).docker_ok(&arguments)
     };
-    stage.docker(&[
+    fixture.docker(&[
         "swarm",
         "update",
         "--task-history-limit",
@@ -105,16 +105,16 @@ fn settings_of_the_swarm_are_updated(stage: &Stage) -> Result<()> {
     ])?;
     ensure!(shown(1)? == "20000", "{}", shown(1)?);
     // Nodes must use the new heartbeat period at once, or they would be marked as down.
-    swarm::wait_for_nodes(stage.node(2), 3, PATIENCE)?;
-    let error = stage.refused(&["swarm", "update", "--cert-expiry", "59m"])?;
+    swarm::wait_for_nodes(fixture.node(2), 3, DEFAULT_TIMEOUT)?;
+    let error = fixture.refused(&["swarm", "update", "--cert-expiry", "59m"])?;
     ensure!(
         error.contains("minimum certificate expiry time is: 1h0m0s"),
         "{error}"
     );
     let external = "protocol=cfssl,url=https://ca.example/sign";
-    let error = stage.refused(&["swarm", "update", "--external-ca", external])?;
+    let error = fixture.refused(&["swarm", "update", "--external-ca", external])?;
     ensure!(error.contains("external certificate authority"), "{error}");
-    stage.docker(&[
+    fixture.docker(&[
         "swarm",
         "update",
         "--task-history-limit",
@@ -126,12 +126,12 @@ fn settings_of_the_swarm_are_updated(stage: &Stage) -> Result<()> {
         "--cert-expiry",
         "2160h",
     ])?;
-    let level = stage.node(2).skep(&["upgrade", "finish"])?;
+    let level = fixture.node(2).skep(&["upgrade", "finish"])?;
     ensure!(level.ends_with("the newest that its nodes know"), "{level}");
     Ok(())
 }
 
-fn join_tokens_rotate(stage: &Stage) -> Result<()> {
+fn join_tokens_rotate(stage: &Fixture) -> Result<()> {
     let token = |role: &str| stage.docker(&["swarm", "join-token", "--quiet", role]);
     let (worker, manager) = (token("worker")?, token("manager")?);
     let rotated = stage.docker(&["swarm", "join-token", "--rotate", "--quiet", "worker"])?;
@@ -142,7 +142,7 @@ fn join_tokens_rotate(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn join_tokens_can_end(stage: &Stage) -> Result<()> {
+fn join_tokens_can_end(stage: &Fixture) -> Result<()> {
     let skep = |arguments: &[&str]| stage.node(2).skep(&[&["swarm", "token"], arguments].concat());
     let made = skep(&["worker", "--uses", "3", "--expires", "24h"])?;
     let permanent = stage.docker(&["swarm", "join-token", "worker"])?;
@@ -159,7 +159,7 @@ fn join_tokens_can_end(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn a_new_root_reaches_every_node(stage: &Stage) -> Result<()> {
+fn a_new_root_reaches_every_node(stage: &Fixture) -> Result<()> {
     let root = || stage.docker(&["swarm", "ca"]);
     let old = root()?;
     // Returns when every node shows the new root (the CLI's two bars are full).

@@ -4,10 +4,10 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{swarm, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     (
         "a_global_service_is_on_every_node",
         a_global_service_is_on_every_node,
@@ -28,9 +28,9 @@ pub const TESTS: &[Test<Stage>] = &[
 type Run<'a> = (&'a str, &'a [&'a str], &'a [&'a str], [&'a str; 3]);
 
 /// Returns the rows of `docker service ps`, newest first within a slot: name, desired state, first word of the state, and error.
-fn tasks(stage: &Stage, service: &str) -> Result<Vec<[String; 4]>> {
+fn tasks(fixture: &Fixture, service: &str) -> Result<Vec<[String; 4]>> {
     let format = "{{.Name}}|{{.DesiredState}}|{{.CurrentState}}|{{.Error}}";
-    let text = stage.docker(&["service", "ps", "--no-trunc", "--format", format, service])?;
+    let text = fixture.docker(&["service", "ps", "--no-trunc", "--format", format, service])?;
     let row = |line: &str| {
         let mut fields = line.split('|').map(ToString::to_string);
         let mut row = [(); 4].map(|()| fields.next().unwrap_or_default());
@@ -42,31 +42,35 @@ fn tasks(stage: &Stage, service: &str) -> Result<Vec<[String; 4]>> {
 }
 
 /// Waits until one of the service's tasks has this desired state, state and error.
-fn wait_for_task(stage: &Stage, service: &str, wanted: [&str; 3]) -> Result<()> {
-    until(&format!("a task of {service} as {wanted:?}"), PATIENCE, || {
-        let tasks = tasks(stage, service)?;
-        let reads = |t: &[String; 4]| t[1] == wanted[0] && t[2] == wanted[1] && t[3] == wanted[2];
-        ensure!(tasks.iter().any(reads), "{tasks:?}");
-        Ok(Some(()))
-    })?;
+fn wait_for_task(fixture: &Fixture, service: &str, wanted: [&str; 3]) -> Result<()> {
+    until(
+        &format!("a task of {service} as {wanted:?}"),
+        DEFAULT_TIMEOUT,
+        || {
+            let tasks = tasks(fixture, service)?;
+            let reads = |t: &[String; 4]| t[1] == wanted[0] && t[2] == wanted[1] && t[3] == wanted[2];
+            ensure!(tasks.iter().any(reads), "{tasks:?}");
+            Ok(Some(()))
+        },
+    )?;
     Ok(())
 }
 
-fn wait(stage: &Stage, service: &str, replicas: &str) -> Result<()> {
-    swarm::wait_for_replicas(stage.node(1), service, replicas, PATIENCE)?;
+fn wait(fixture: &Fixture, service: &str, replicas: &str) -> Result<()> {
+    swarm::wait_for_replicas(fixture.node(1), service, replicas, DEFAULT_TIMEOUT)?;
     Ok(())
 }
 
-fn availability(stage: &Stage, node: usize, wanted: &str) -> Result<()> {
-    let name = stage.node(node).name();
-    stage.docker(&["node", "update", "--availability", wanted, name])?;
+fn availability(fixture: &Fixture, node: usize, wanted: &str) -> Result<()> {
+    let name = fixture.node(node).name();
+    fixture.docker(&["node", "update", "--availability", wanted, name])?;
     Ok(())
 }
 
 /// Waits until the containers of the service are on these nodes, one on each.
-fn wait_for_nodes(stage: &Stage, service: &str, wanted: &[usize]) -> Result<()> {
-    until(&format!("{service} on nodes {wanted:?}"), PATIENCE, || {
-        let found = swarm::containers(&stage.cluster, service)?;
+fn wait_for_nodes(fixture: &Fixture, service: &str, wanted: &[usize]) -> Result<()> {
+    until(&format!("{service} on nodes {wanted:?}"), DEFAULT_TIMEOUT, || {
+        let found = swarm::containers(&fixture.cluster, service)?;
         let mut nodes: Vec<usize> = found.iter().map(|c| c.node).collect();
         nodes.sort_unstable();
         ensure!(nodes == wanted, "{found:?}");
@@ -75,7 +79,7 @@ fn wait_for_nodes(stage: &Stage, service: &str, wanted: &[usize]) -> Result<()> 
     Ok(())
 }
 
-fn a_global_service_is_on_every_node(stage: &Stage) -> Result<()> {
+fn a_global_service_is_on_every_node(stage: &Fixture) -> Result<()> {
     stage.docker(&["network", "create", "--driver", "overlay", "every"])?;
     let options = ["--mode", "global", "--network", "every", "--publish", "8093:80"];
     let options = [&options[..], &["--restart-delay", "0s"]].concat();
@@ -100,7 +104,7 @@ fn a_global_service_is_on_every_node(stage: &Stage) -> Result<()> {
         "http://all/".to_string(),
         format!("http://{}:8093/", stage.node(2).address()),
     ] {
-        let answered = swarm::ask(node, &inside.id, &url, 60)?;
+        let answered = swarm::responding_hosts(node, &inside.id, &url, 60)?;
         ensure!(answered.len() == 3, "{url}: {answered:?}");
     }
     // A paused node keeps its task, and gets no other.
@@ -124,7 +128,7 @@ fn a_global_service_is_on_every_node(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn a_global_service_is_updated_on_every_node(stage: &Stage) -> Result<()> {
+fn a_global_service_is_updated_on_every_node(stage: &Fixture) -> Result<()> {
     let before = stage.create("all", &["--mode", "global"], "3/3")?;
     stage.docker(&[
         "service",
@@ -169,7 +173,7 @@ fn a_global_service_is_updated_on_every_node(stage: &Stage) -> Result<()> {
     stage.remove(&["all"])
 }
 
-fn jobs_run_to_their_end(stage: &Stage) -> Result<()> {
+fn jobs_run_to_their_end(fixture: &Fixture) -> Result<()> {
     let create = ["service", "create", "--quiet", "--detach=false", "--name"];
     let job = [
         "work",
@@ -180,13 +184,13 @@ fn jobs_run_to_their_end(stage: &Stage) -> Result<()> {
         "--max-concurrent",
         "2",
     ];
-    stage.docker(&[&create[..], &job, &["busybox", "true"]].concat())?;
-    wait(stage, "work", "0/2 (3/3 completed)")?;
-    let done = tasks(stage, "work")?;
+    fixture.docker(&[&create[..], &job, &["busybox", "true"]].concat())?;
+    wait(fixture, "work", "0/2 (3/3 completed)")?;
+    let done = tasks(fixture, "work")?;
     let completed = |t: &[String; 4]| t[1] == "Complete" && t[2] == "Complete" && t[3].is_empty();
     ensure!(done.len() == 3 && done.iter().all(completed), "{done:?}");
     // Every update runs it again.
-    stage.docker(&[
+    fixture.docker(&[
         "service",
         "update",
         "--quiet",
@@ -194,16 +198,16 @@ fn jobs_run_to_their_end(stage: &Stage) -> Result<()> {
         "--force",
         "work",
     ])?;
-    wait(stage, "work", "0/2 (3/3 completed)")?;
+    wait(fixture, "work", "0/2 (3/3 completed)")?;
     let iteration = "{{.JobStatus.JobIteration.Index}} {{.Spec.Mode.ReplicatedJob.TotalCompletions}}";
-    let shown = stage.docker(&["service", "inspect", "--format", iteration, "work"])?;
+    let shown = fixture.docker(&["service", "inspect", "--format", iteration, "work"])?;
     ensure!(shown == "1 3", "{shown}");
-    ensure!(tasks(stage, "work")?.len() == 6);
-    stage.docker(&["service", "scale", "--detach", "work=4"])?;
-    wait(stage, "work", "0/2 (4/4 completed)")?;
+    ensure!(tasks(fixture, "work")?.len() == 6);
+    fixture.docker(&["service", "scale", "--detach", "work=4"])?;
+    wait(fixture, "work", "0/2 (4/4 completed)")?;
     // A global job runs on every node. A paused node runs it once it is active again.
-    availability(stage, 2, "pause")?;
-    stage.docker(&[
+    availability(fixture, 2, "pause")?;
+    fixture.docker(&[
         "service",
         "create",
         "--quiet",
@@ -215,18 +219,18 @@ fn jobs_run_to_their_end(stage: &Stage) -> Result<()> {
         "busybox",
         "true",
     ])?;
-    wait(stage, "each", "0/0 (2/2 completed)")?;
-    availability(stage, 2, "active")?;
-    wait(stage, "each", "0/0 (3/3 completed)")?;
+    wait(fixture, "each", "0/0 (2/2 completed)")?;
+    availability(fixture, 2, "active")?;
+    wait(fixture, "each", "0/0 (3/3 completed)")?;
     // One that runs shows as running until it is removed.
     let long = ["long", "--mode", "replicated-job", "--replicas", "1"];
     let detached = ["service", "create", "--quiet", "--detach", "--name"];
-    stage.docker(&[&detached[..], &long, &["skep-test"]].concat())?;
-    wait(stage, "long", "1/1 (0/1 completed)")?;
-    stage.remove(&["work", "each", "long"])
+    fixture.docker(&[&detached[..], &long, &["skep-test"]].concat())?;
+    wait(fixture, "long", "1/1 (0/1 completed)")?;
+    fixture.remove(&["work", "each", "long"])
 }
 
-fn jobs_try_again_as_often_as_they_may(stage: &Stage) -> Result<()> {
+fn jobs_try_again_as_often_as_they_may(fixture: &Fixture) -> Result<()> {
     let create = [
         "service",
         "create",
@@ -238,12 +242,12 @@ fn jobs_try_again_as_often_as_they_may(stage: &Stage) -> Result<()> {
     ];
     let fail = ["busybox", "sh", "-c", "exit 3"];
     let options = ["tries", "--mode", "replicated-job", "--restart-max-attempts", "2"];
-    stage.docker(&[&create[..], &options, &fail].concat())?;
+    fixture.docker(&[&create[..], &options, &fail].concat())?;
     let options = ["once", "--mode", "global-job", "--restart-condition", "none"];
-    stage.docker(&[&create[..], &options, &fail].concat())?;
+    fixture.docker(&[&create[..], &options, &fail].concat())?;
     for (service, count) in [("tries", 3), ("once", 3)] {
-        until(&format!("{count} failures of {service}"), PATIENCE, || {
-            let tasks = tasks(stage, service)?;
+        until(&format!("{count} failures of {service}"), DEFAULT_TIMEOUT, || {
+            let tasks = tasks(fixture, service)?;
             let failed = |t: &&[String; 4]| t[1] == "Shutdown" && t[3] == "task: non-zero exit (3)";
             ensure!(
                 tasks.len() == count && tasks.iter().filter(failed).count() == count,
@@ -252,10 +256,10 @@ fn jobs_try_again_as_often_as_they_may(stage: &Stage) -> Result<()> {
             Ok(Some(()))
         })?;
     }
-    stage.remove(&["tries", "once"])
+    fixture.remove(&["tries", "once"])
 }
 
-fn tasks_end_in_swarms_words(stage: &Stage) -> Result<()> {
+fn tasks_end_in_swarms_words(stage: &Fixture) -> Result<()> {
     let containers = stage.create("web", &["--restart-delay", "0s"], "1/1")?;
     let web = containers.first().context("no container")?;
     let node = stage.node(web.node);
@@ -301,7 +305,7 @@ fn tasks_end_in_swarms_words(stage: &Stage) -> Result<()> {
     }
     // A successful task is not restarted. A failed one is retried once.
     let twice = |name: &str| {
-        until("a second attempt", PATIENCE, || {
+        until("a second attempt", DEFAULT_TIMEOUT, || {
             Ok((tasks(stage, name)?.len() == 2).then_some(()))
         })
     };

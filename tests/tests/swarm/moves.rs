@@ -11,10 +11,10 @@ use serde_json::Value;
 use skep_tests::suite::Test;
 use skep_tests::{Node, swarm, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[("data_moves_with_its_task", data_moves_with_its_task)];
+pub const TESTS: &[Test<Fixture>] = &[("data_moves_with_its_task", data_moves_with_its_task)];
 
 const FOLDER: &str = "/srv/moved/files";
 /// Appends the next number to a file in the volume and in the folder, and ends only between two numbers.
@@ -43,18 +43,18 @@ fn has_all(text: &str, parts: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn data_moves_with_its_task(stage: &Stage) -> Result<()> {
+fn data_moves_with_its_task(fixture: &Fixture) -> Result<()> {
     // The nodes share the host's files, so each needs a /srv of its own.
-    for node in &stage.cluster.nodes {
+    for node in &fixture.cluster.nodes {
         sh(node, "mount -t tmpfs -o size=1g,mode=755 moves /srv")?;
     }
-    let moved = set_up(stage)
-        .and_then(|()| refusals(stage))
-        .and_then(|()| outlives_its_command_until_cancelled(stage))
-        .and_then(|()| there(stage))
-        .and_then(|()| back_through_a_firewall(stage));
-    let removed = stage.remove(&["db"]);
-    for node in &stage.cluster.nodes {
+    let moved = set_up(fixture)
+        .and_then(|()| refusals(fixture))
+        .and_then(|()| outlives_its_command_until_cancelled(fixture))
+        .and_then(|()| move_there(fixture))
+        .and_then(|()| back_through_a_firewall(fixture));
+    let removed = fixture.remove(&["db"]);
+    for node in &fixture.cluster.nodes {
         sh(
             node,
             "umount -l /srv; nft add table inet moves; nft delete table inet moves",
@@ -68,12 +68,12 @@ fn data_moves_with_its_task(stage: &Stage) -> Result<()> {
     }
     moved.and(removed)?;
     for volume in ["moves-data", "moves-data-idle", FOLDER] {
-        stage.node(1).skep(&["volume", "forget", volume])?;
+        fixture.node(1).skep(&["volume", "forget", volume])?;
     }
     Ok(())
 }
 
-fn set_up(stage: &Stage) -> Result<()> {
+fn set_up(stage: &Fixture) -> Result<()> {
     sh(
         stage.node(2),
         &format!("mkdir -p {FOLDER}; chown 7:8 {FOLDER}; chmod 750 {FOLDER}"),
@@ -84,7 +84,7 @@ fn set_up(stage: &Stage) -> Result<()> {
          --mount type=volume,source=moves-data,target=/data,volume-label=stack=shop busybox sh -c"
     );
     stage.docker(&[&words(&create)[..], &[WRITER]].concat())?;
-    swarm::wait_for_replicas(stage.node(1), "db", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "db", "1/1", DEFAULT_TIMEOUT)?;
     sh(
         stage.node(3),
         &format!("mkdir -p {FOLDER}; echo other >{FOLDER}/other"),
@@ -92,7 +92,7 @@ fn set_up(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn refusals(stage: &Stage) -> Result<()> {
+fn refusals(stage: &Fixture) -> Result<()> {
     let refused = |command: &str| stage.node(1).skep_output(&words(command))?.refused();
     let error = refused("volume move moves-data --to node3 --yes")?;
     has_all(&error, &["node.hostname==node2", "skep.volume.unpin=true"])?;
@@ -156,14 +156,14 @@ fn refusals(stage: &Stage) -> Result<()> {
 }
 
 /// A job that uses the volume keeps the move in the phase `copying`.
-fn outlives_its_command_until_cancelled(stage: &Stage) -> Result<()> {
-    let (manager, before) = (stage.node(1), swarm::containers(&stage.cluster, "db")?);
-    stage.docker(&words(
+fn outlives_its_command_until_cancelled(fixture: &Fixture) -> Result<()> {
+    let (manager, before) = (fixture.node(1), swarm::containers(&fixture.cluster, "db")?);
+    fixture.docker(&words(
         "service create --quiet --detach --no-resolve-image --name dump --mode replicated-job --stop-signal KILL \
          --constraint node.hostname==node2 --label skep.volume.unpin=true --mount source=moves-data,target=/data busybox sleep 999",
     ))?;
-    until("the job", PATIENCE, || {
-        Ok(swarm::containers(&stage.cluster, "dump")?.pop())
+    until("the job", DEFAULT_TIMEOUT, || {
+        Ok(swarm::containers(&fixture.cluster, "dump")?.pop())
     })?;
     let mut command = manager.skep_command(&words("volume move moves-data --to node3 --yes"))?;
     let command = command
@@ -172,20 +172,20 @@ fn outlives_its_command_until_cancelled(stage: &Stage) -> Result<()> {
         .stderr(Stdio::piped())
         .spawn()?;
     let shows = |text: &str| {
-        until(text, PATIENCE, || {
+        until(text, DEFAULT_TIMEOUT, || {
             has_all(&manager.skep(&["volume", "moves"])?, &[text]).map(Some)
         })
     };
     let waits = shows("waiting for job dump to end");
     killpg(Pid::from_raw(i32::try_from(command.id())?), Signal::SIGINT)?;
-    let said = command.wait_with_output()?.stderr;
+    let output = command.wait_with_output()?.stderr;
     waits?;
-    has_all(&String::from_utf8_lossy(&said), &["the move goes on"])?;
+    has_all(&String::from_utf8_lossy(&output), &["the move goes on"])?;
     has_all(
         &manager.skep(&words("volume cancel moves-data"))?,
         &["stays on node2"],
     )?;
-    until("the target to clean up", PATIENCE, || {
+    until("the target to clean up", DEFAULT_TIMEOUT, || {
         let shown = manager.skep(&["volume", "moves"])?;
         ensure!(
             shown.contains("was cancelled") && !shown.contains("waiting"),
@@ -193,32 +193,33 @@ fn outlives_its_command_until_cancelled(stage: &Stage) -> Result<()> {
         );
         Ok(Some(()))
     })?;
-    let left = sh(stage.node(3), "ls -A /srv/moved")?;
+    let left = sh(fixture.node(3), "ls -A /srv/moved")?;
     ensure!(
-        left == "files" && folder_of(stage.node(3), "moves-data").is_err(),
+        left == "files" && folder_of(fixture.node(3), "moves-data").is_err(),
         "{left}"
     );
     ensure!(
-        swarm::containers(&stage.cluster, "db")? == before,
+        swarm::containers(&fixture.cluster, "db")? == before,
         "the task was replaced"
     );
-    stage.remove(&["dump"])
+    fixture.remove(&["dump"])
 }
 
 /// The task runs on the node, and both files count from 1 without a gap, past what the retained data has.
-fn goes_on(stage: &Stage, from: usize, to: usize) -> Result<Value> {
-    let tasks = swarm::containers(&stage.cluster, "db")?;
+fn goes_on(fixture: &Fixture, from: usize, to: usize) -> Result<Value> {
+    let tasks = swarm::containers(&fixture.cluster, "db")?;
     ensure!(tasks.len() == 1 && tasks[0].node == to, "{tasks:?}");
-    let moves: Vec<Value> = serde_json::from_str(&stage.node(1).skep(&words("volume moves --output json"))?)?;
+    let moves: Vec<Value> =
+        serde_json::from_str(&fixture.node(1).skep(&words("volume moves --output json"))?)?;
     let last = moves
         .into_iter()
         .rfind(|row| row["volumes"][0] == FOLDER)
         .unwrap_or_default();
     let kept = last["kept"].as_array().into_iter().flatten();
-    let kept = kept.filter(|kept| kept["node"] == stage.node(from).name());
+    let kept = kept.filter(|kept| kept["node"] == fixture.node(from).name());
     let kept: Vec<&str> = kept.filter_map(|kept| kept["name"].as_str()).collect();
     ensure!(kept.len() == 2 && last["is_finished"] == true, "{last}");
-    let (from, to) = (stage.node(from), stage.node(to));
+    let (from, to) = (fixture.node(from), fixture.node(to));
     let places = [
         (kept[0].to_string(), FOLDER.to_string()),
         (folder_of(from, kept[1])?, folder_of(to, "moves-data")?),
@@ -247,7 +248,7 @@ fn goes_on(stage: &Stage, from: usize, to: usize) -> Result<Value> {
     Ok(last)
 }
 
-fn there(stage: &Stage) -> Result<()> {
+fn move_there(stage: &Fixture) -> Result<()> {
     let said = stage
         .node(1)
         .skep(&words("volume move moves-data --to node3 --yes"))?;
@@ -277,8 +278,8 @@ fn there(stage: &Stage) -> Result<()> {
 }
 
 /// Empties the third node, which also has a volume that no service uses.
-fn back_through_a_firewall(stage: &Stage) -> Result<()> {
-    let (from, to) = (stage.node(3), stage.node(2));
+fn back_through_a_firewall(fixture: &Fixture) -> Result<()> {
+    let (from, to) = (fixture.node(3), fixture.node(2));
     // Earlier tests may have left volumes.
     for volume in from
         .docker_ok(&words("volume ls --quiet --filter dangling=true"))?
@@ -292,10 +293,10 @@ fn back_through_a_firewall(stage: &Stage) -> Result<()> {
         &format!("echo idle >{}/file", folder_of(from, "moves-data-idle")?),
     )?;
     sh(to, FIREWALL)?;
-    let said = from.skep(&words("volume move --from node3 --to node2 --yes"))?;
-    println!("{said}");
-    has_all(&said, &["stay free", "takes a few seconds", "No service stops"])?;
-    let last = goes_on(stage, 3, 2)?;
+    let output = from.skep(&words("volume move --from node3 --to node2 --yes"))?;
+    println!("{output}");
+    has_all(&output, &["stay free", "takes a few seconds", "No service stops"])?;
+    let last = goes_on(fixture, 3, 2)?;
     ensure!(last["is_relayed"] == true, "{last}");
     let idle = sh(to, &format!("cat {}/file", folder_of(to, "moves-data-idle")?))?;
     ensure!(idle == "idle", "{idle}");

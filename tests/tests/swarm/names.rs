@@ -7,26 +7,26 @@ use anyhow::{Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{network, swarm, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[("containers_find_all_names", containers_find_all_names)];
+pub const TESTS: &[Test<Fixture>] = &[("containers_find_all_names", containers_find_all_names)];
 
 /// Plain containers are on this node.
 const NODE: usize = 2;
 
-fn run(stage: &Stage, name: &str, options: &[&str], command: &[&str]) -> Result<()> {
+fn run(fixture: &Fixture, name: &str, options: &[&str], command: &[&str]) -> Result<()> {
     let run = ["run", "--detach", "--name", name];
-    let node = stage.node(NODE);
+    let node = fixture.node(NODE);
     node.docker_ok(&[&run[..], options, &["skep-test"], command].concat())?;
     Ok(())
 }
 
 /// Checks that the container resolves these names to these addresses. With `at_once`, the first query must already succeed.
-fn finds(stage: &Stage, container: &str, wanted: &[(&str, &str)], at_once: bool) -> Result<()> {
+fn finds(fixture: &Fixture, container: &str, wanted: &[(&str, &str)], at_once: bool) -> Result<()> {
     let all = || -> Result<()> {
         for (name, address) in wanted {
-            let found = swarm::resolve(stage.node(NODE), container, name)?;
+            let found = swarm::resolve(fixture.node(NODE), container, name)?;
             let found: Vec<String> = found.iter().map(ToString::to_string).collect();
             ensure!(found == [*address], "{container} asks for {name}: {found:?}");
         }
@@ -35,19 +35,19 @@ fn finds(stage: &Stage, container: &str, wanted: &[(&str, &str)], at_once: bool)
     if at_once {
         return all();
     }
-    until("the names", PATIENCE, || all().map(Some))?;
+    until("the names", DEFAULT_TIMEOUT, || all().map(Some))?;
     Ok(())
 }
 
 /// Changes the node's own name server.
-fn set_name_server(stage: &Stage, server: Ipv4Addr) -> Result<()> {
+fn set_name_server(fixture: &Fixture, server: Ipv4Addr) -> Result<()> {
     let write = format!("echo nameserver {server} > /etc/resolv.conf");
-    stage.node(NODE).exec(&["sh", "-c", &write])?.ok()?;
+    fixture.node(NODE).exec(&["sh", "-c", &write])?.ok()?;
     Ok(())
 }
 
 /// All on one network, with service `api`. The node's own name servers change before most of the containers start.
-fn containers_find_all_names(stage: &Stage) -> Result<()> {
+fn containers_find_all_names(stage: &Fixture) -> Result<()> {
     let names = |address: Ipv4Addr, table: &str| {
         let address = address.to_string();
         stage
@@ -79,7 +79,7 @@ fn containers_find_all_names(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn daemon_json_names_the_servers(stage: &Stage, task: &str) -> Result<()> {
+fn daemon_json_names_the_servers(stage: &Fixture, task: &str) -> Result<()> {
     let edit = |script: &str| {
         stage
             .node(NODE)
@@ -94,7 +94,7 @@ fn daemon_json_names_the_servers(stage: &Stage, task: &str) -> Result<()> {
 }
 
 /// The company's server is a container on the overlay, so only containers reach it.
-fn own_name_servers_come_after_the_swarm(stage: &Stage, vip: &str, here: &str) -> Result<()> {
+fn own_name_servers_come_after_the_swarm(stage: &Fixture, vip: &str, here: &str) -> Result<()> {
     let table = "www.corp 10.1.2.3 api 10.1.2.4";
     run(
         stage,
@@ -142,18 +142,18 @@ fn own_name_servers_come_after_the_swarm(stage: &Stage, vip: &str, here: &str) -
     Ok(())
 }
 
-fn a_container_that_joins_later_has_all_names(stage: &Stage, vip: &str) -> Result<()> {
-    let node = stage.node(NODE);
+fn a_container_that_joins_later_has_all_names(fixture: &Fixture, vip: &str) -> Result<()> {
+    let node = fixture.node(NODE);
     let connect = ["network", "connect", "--alias"];
     node.docker_ok(&["network", "create", "own"])?;
-    run(stage, "friend", &["--network", "own"], &[])?;
-    run(stage, "late", &["--network", "own"], &[])?;
+    run(fixture, "friend", &["--network", "own"], &[])?;
+    run(fixture, "late", &["--network", "own"], &[])?;
     let format = "{{.NetworkSettings.Networks.own.IPAddress}}";
     let friend = node.docker_ok(&["inspect", "--format", format, "friend"])?;
     let others = [("friend", friend.as_str()), ("host.example", "192.0.2.2")];
     let all = [&[("api", vip)][..], &others].concat();
     node.docker_ok(&[&connect[..], &["x", "corp", "late"]].concat())?;
-    finds(stage, "late", &all, true)?;
+    finds(fixture, "late", &all, true)?;
     let error = node
         .docker(&[&connect[..], &["x", "corp", "late"]].concat())?
         .refused()?;
@@ -163,26 +163,26 @@ fn a_container_that_joins_later_has_all_names(stage: &Stage, vip: &str) -> Resul
     );
 
     // The container comes from Docker's default bridge, where it had no Docker resolver.
-    run(stage, "bridged", &[], &[])?;
+    run(fixture, "bridged", &[], &[])?;
     node.docker_ok(&["network", "connect", "corp", "bridged"])?;
-    finds(stage, "bridged", &[all[0], others[1]], true)?;
+    finds(fixture, "bridged", &[all[0], others[1]], true)?;
 
     // Connected while it does not run: on a network that it has, and on a new one.
     for (name, network, alias) in [("again", "corp", "y"), ("first", "own", "z")] {
         node.docker_ok(&["create", "--name", name, "--network", network, "skep-test"])?;
         node.docker_ok(&[&connect[..], &[alias, "corp", name]].concat())?;
         node.docker_ok(&["start", name])?;
-        finds(stage, name, &[("api", vip)], true)?;
+        finds(fixture, name, &[("api", vip)], true)?;
         let format =
             "{{.NetworkSettings.Networks.corp.IPAddress}} {{.NetworkSettings.Networks.corp.Aliases}}";
         let shown = node.docker_ok(&["inspect", "--format", format, name])?;
         ensure!(shown.contains(alias), "{shown}");
         let address = shown.split(' ').next().unwrap_or_default();
-        finds(stage, "late", &[(alias, address)], false)?;
+        finds(fixture, "late", &[(alias, address)], false)?;
     }
 
     node.docker_ok(&["network", "disconnect", "corp", "late"])?;
-    finds(stage, "late", &others, false)?;
+    finds(fixture, "late", &others, false)?;
     let gone = swarm::resolve(node, "late", "api");
     ensure!(gone.is_err(), "{gone:?}");
     let remove = ["rm", "--force", "late", "bridged", "again", "first", "friend"];

@@ -10,10 +10,10 @@ use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Output, client, command, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("several_subnets_are_one_network", several_subnets_are_one_network),
     (
         "a_network_has_its_options_and_its_end",
@@ -42,57 +42,57 @@ pub const TESTS: &[Test<Stage>] = &[
     ),
 ];
 
-fn create(stage: &Stage, name: &str, options: &[&str]) -> Result<()> {
+fn create(stage: &Fixture, name: &str, options: &[&str]) -> Result<()> {
     stage.docker(&[&["network", "create", "--driver", "overlay"], options, &[name]].concat())?;
     Ok(())
 }
 
 /// The container asks each server once.
-fn reaches(stage: &Stage, container: &TaskContainer, servers: &[String]) -> Result<()> {
+fn reaches(fixture: &Fixture, container: &TaskContainer, servers: &[String]) -> Result<()> {
     let line = format!(
         "for server in {}; do skep-testbox get http://$server/; done",
         servers.join(" ")
     );
-    let node = stage.node(container.node);
+    let node = fixture.node(container.node);
     let output = node.docker(&["exec", &container.id, "sh", "-c", &line])?;
     let replies = client::replies(&output)?;
     ensure!(replies.len() == servers.len(), "{output}");
     for (server, reply) in servers.iter().zip(&replies) {
-        let seen = reply.seen();
+        let seen = reply.server_info();
         ensure!(seen.is_ok(), "{} to {server}: {seen:?}", container.short_name());
     }
     Ok(())
 }
 
 /// Waits until the container resolves `count` addresses for the service's tasks, and returns them.
-fn addresses(stage: &Stage, from: &TaskContainer, service: &str, count: usize) -> Result<Vec<Ipv4Addr>> {
+fn addresses(fixture: &Fixture, from: &TaskContainer, service: &str, count: usize) -> Result<Vec<Ipv4Addr>> {
     let name = format!("tasks.{service}");
-    let (found, _) = until(&format!("{count} addresses of {name}"), PATIENCE, || {
-        let found = swarm::resolve(stage.node(from.node), &from.id, &name)?;
+    let (found, _) = until(&format!("{count} addresses of {name}"), DEFAULT_TIMEOUT, || {
+        let found = swarm::resolve(fixture.node(from.node), &from.id, &name)?;
         ensure!(found.len() == count, "{found:?}");
         Ok(Some(found))
     })?;
     Ok(found.into_iter().collect())
 }
 
-fn several_subnets_are_one_network(stage: &Stage) -> Result<()> {
+fn several_subnets_are_one_network(fixture: &Fixture) -> Result<()> {
     let subnets = ["--subnet", "10.61.0.0/24", "--subnet", "10.62.0.0/24"];
-    create(stage, "open", &[&subnets[..], &["--attachable"]].concat())?;
+    create(fixture, "open", &[&subnets[..], &["--attachable"]].concat())?;
     let subnets = ["--subnet", "10.63.0.0/24", "--subnet", "10.64.0.0/24"];
-    create(stage, "closed", &[&subnets[..], &["--internal"]].concat())?;
+    create(fixture, "closed", &[&subnets[..], &["--internal"]].concat())?;
     let networks = ["--network", "open", "--network", "closed"];
-    let many = stage.create("many", &[&networks[..], &["--replicas", "4"]].concat(), "4/4")?;
+    let many = fixture.create("many", &[&networks[..], &["--replicas", "4"]].concat(), "4/4")?;
     for network in ["open", "closed"] {
         let name = format!("many.{network}");
         let mut servers = vec![name.clone()];
-        let found = addresses(stage, &many[0], &name, 4)?;
+        let found = addresses(fixture, &many[0], &name, 4)?;
         let mut parts: Vec<[u8; 2]> = found.iter().map(|a| [a.octets()[0], a.octets()[1]]).collect();
         parts.dedup();
         ensure!(parts.len() == 2, "not in turn: {found:?}");
         servers.extend(found.iter().map(ToString::to_string));
         for container in &many {
-            addresses(stage, container, &name, 4)?;
-            reaches(stage, container, &servers)?;
+            addresses(fixture, container, &name, 4)?;
+            reaches(fixture, container, &servers)?;
         }
     }
     // A user's container is a neighbour, too, and reaches the world outside as before.
@@ -107,18 +107,18 @@ fn several_subnets_are_one_network(stage: &Stage) -> Result<()> {
     ];
     for server in [
         "http://many/",
-        &format!("http://{}/", stage.cluster.client.address()),
+        &format!("http://{}/", fixture.cluster.client.address()),
     ] {
-        let output = stage.node(2).docker(&[&run[..], &[server]].concat())?;
+        let output = fixture.node(2).docker(&[&run[..], &[server]].concat())?;
         let reply = &client::replies(&output)?[0];
         ensure!(reply.ok || reply.error == "refused", "{server}: {reply:?}");
     }
-    stage.remove(&["many"])?;
-    stage.docker(&["network", "rm", "open", "closed"])?;
+    fixture.remove(&["many"])?;
+    fixture.docker(&["network", "rm", "open", "closed"])?;
     Ok(())
 }
 
-fn a_network_has_its_options_and_its_end(stage: &Stage) -> Result<()> {
+fn a_network_has_its_options_and_its_end(stage: &Fixture) -> Result<()> {
     let reserved = "spare=10.65.0.3";
     let options = [
         "--subnet",
@@ -138,7 +138,7 @@ fn a_network_has_its_options_and_its_end(stage: &Stage) -> Result<()> {
     ensure!(listed.lines().count() == 1, "{listed}");
     // Six addresses: gateway, reserved, VIP and three tasks.
     let few = stage.create("few", &["--network", "small", "--replicas", "4"], "3/4")?;
-    until("the reason of the fourth", PATIENCE, || {
+    until("the reason of the fourth", DEFAULT_TIMEOUT, || {
         let errors = stage.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "few"])?;
         ensure!(errors.contains("could not find an available IP"), "{errors}");
         Ok(Some(()))
@@ -170,14 +170,14 @@ fn a_network_has_its_options_and_its_end(stage: &Stage) -> Result<()> {
 }
 
 /// A new network must not get a subnet that a node uses locally.
-fn subnets_leave_local_networks_alone(stage: &Stage) -> Result<()> {
-    let node = stage.node(2);
+fn subnets_leave_local_networks_alone(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(2);
     node.docker_ok(&["network", "create", "--subnet", "10.0.0.0/17", "lan"])?;
-    until("a subnet beside the local one", PATIENCE, || {
-        create(stage, "beside", &[])?;
+    until("a subnet beside the local one", DEFAULT_TIMEOUT, || {
+        create(fixture, "beside", &[])?;
         let format = "{{(index .IPAM.Config 0).Subnet}}";
-        let subnet = stage.docker(&["network", "inspect", "--format", format, "beside"])?;
-        stage.docker(&["network", "rm", "beside"])?;
+        let subnet = fixture.docker(&["network", "inspect", "--format", format, "beside"])?;
+        fixture.docker(&["network", "rm", "beside"])?;
         let third: Option<u8> = subnet.split('.').nth(2).and_then(|part| part.parse().ok());
         ensure!(third.is_some_and(|third| third >= 128), "{subnet}");
         Ok(Some(()))
@@ -187,30 +187,34 @@ fn subnets_leave_local_networks_alone(stage: &Stage) -> Result<()> {
 }
 
 /// Removes the ingress network, as somebody who answers the CLI's question with yes.
-pub fn remove_ingress(stage: &Stage, name: &str) -> Result<Output> {
-    let remove = command::describe(&stage.node(1).docker_command(&["network", "rm", name]));
+pub fn remove_ingress(fixture: &Fixture, name: &str) -> Result<Output> {
+    let remove = command::describe(&fixture.node(1).docker_command(&["network", "rm", name]));
     let mut shell = Command::new("sh");
-    command::run(shell.args(["-c", &format!("echo y | {remove}")]), PATIENCE)
+    command::run(shell.args(["-c", &format!("echo y | {remove}")]), DEFAULT_TIMEOUT)
 }
 
 /// Each node answers on the published port.
-fn is_published(stage: &Stage, port: u16) -> Result<()> {
-    for node in &stage.cluster.nodes {
-        until(&format!("port {port} of {}", node.name()), PATIENCE, || {
-            let url = format!("http://{}:{port}/", node.address());
-            stage
-                .cluster
-                .client
-                .get(&url, 3)?
-                .iter()
-                .try_for_each(|reply| reply.seen().map(drop))?;
-            Ok(Some(()))
-        })?;
+fn is_published(fixture: &Fixture, port: u16) -> Result<()> {
+    for node in &fixture.cluster.nodes {
+        until(
+            &format!("port {port} of {}", node.name()),
+            DEFAULT_TIMEOUT,
+            || {
+                let url = format!("http://{}:{port}/", node.address());
+                fixture
+                    .cluster
+                    .client
+                    .get(&url, 3)?
+                    .iter()
+                    .try_for_each(|reply| reply.server_info().map(drop))?;
+                Ok(Some(()))
+            },
+        )?;
     }
     Ok(())
 }
 
-fn the_ingress_network_is_replaced(stage: &Stage) -> Result<()> {
+fn the_ingress_network_is_replaced(stage: &Fixture) -> Result<()> {
     let publish = ["--publish", "8060:80", "--replicas", "2"];
     stage.create("before", &publish, "2/2")?;
     is_published(stage, 8060)?;
@@ -249,11 +253,11 @@ fn the_ingress_network_is_replaced(stage: &Stage) -> Result<()> {
 }
 
 /// Names that a container on the network finds, each with the number of its addresses.
-fn names(stage: &Stage, from: &TaskContainer, wanted: &[(&str, usize)]) -> Result<()> {
-    until(&format!("the names {wanted:?}"), PATIENCE, || {
+fn names(fixture: &Fixture, from: &TaskContainer, wanted: &[(&str, usize)]) -> Result<()> {
+    until(&format!("the names {wanted:?}"), DEFAULT_TIMEOUT, || {
         for (name, count) in wanted {
             // The client reports an unknown name as an error.
-            let found = swarm::resolve(stage.node(from.node), &from.id, name).unwrap_or_default();
+            let found = swarm::resolve(fixture.node(from.node), &from.id, name).unwrap_or_default();
             ensure!(found.len() == *count, "{name}: {found:?}");
         }
         Ok(Some(()))
@@ -261,7 +265,7 @@ fn names(stage: &Stage, from: &TaskContainer, wanted: &[(&str, usize)]) -> Resul
     Ok(())
 }
 
-fn networks_of_a_running_service_change(stage: &Stage) -> Result<()> {
+fn networks_of_a_running_service_change(stage: &Fixture) -> Result<()> {
     create(stage, "left", &["--attachable"])?;
     create(stage, "right", &[])?;
     let look = |network: &str| stage.create(&format!("on-{network}"), &["--network", network], "1/1");
@@ -308,59 +312,59 @@ fn networks_of_a_running_service_change(stage: &Stage) -> Result<()> {
 }
 
 /// `docker network inspect --verbose` lists services with their tasks, and the nodes.
-fn is_shown(stage: &Stage, network: &str) -> Result<()> {
-    let text = stage.docker(&["network", "inspect", "--verbose", network])?;
+fn is_shown(fixture: &Fixture, network: &str) -> Result<()> {
+    let text = fixture.docker(&["network", "inspect", "--verbose", network])?;
     let shown: Value = serde_json::from_str(&text)?;
     let (web, peers) = (&shown[0]["Services"]["web"], &shown[0]["Peers"]);
-    let vip = swarm::virtual_ip(stage.node(1), "web", network)?.to_string();
+    let vip = swarm::virtual_ip(fixture.node(1), "web", network)?.to_string();
     ensure!(web["VIP"] == vip.as_str(), "{text}");
     ensure!(web["Tasks"].as_array().map(Vec::len) == Some(2), "{text}");
     ensure!(peers.as_array().is_some_and(|peers| !peers.is_empty()), "{text}");
     Ok(())
 }
 
-fn nodes_own_networks_serve_services(stage: &Stage) -> Result<()> {
-    let node = stage.node(2);
+fn nodes_own_networks_serve_services(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(2);
     let place = format!("node.hostname=={}", node.name());
     let place = ["--constraint", place.as_str()];
     let on_host = ["--network", "host"];
     let server = ["skep-test", "skep-testbox", "serve", "--port", "8070"];
     let create = ["service", "create", "--quiet", "--detach", "--name", "on-host"];
-    stage.docker(&[&create[..], &place, &on_host, &server].concat())?;
-    swarm::wait_for_replicas(stage.node(1), "on-host", "1/1", PATIENCE)?;
+    fixture.docker(&[&create[..], &place, &on_host, &server].concat())?;
+    swarm::wait_for_replicas(fixture.node(1), "on-host", "1/1", DEFAULT_TIMEOUT)?;
     let publish = [
         "--network",
         "bridge",
         "--publish",
         "mode=host,published=8071,target=80",
     ];
-    stage.create("on-bridge", &[&place[..], &publish].concat(), "1/1")?;
+    fixture.create("on-bridge", &[&place[..], &publish].concat(), "1/1")?;
     for port in [8070, 8071] {
-        until(&format!("port {port}"), PATIENCE, || {
+        until(&format!("port {port}"), DEFAULT_TIMEOUT, || {
             let url = format!("http://{}:{port}/", node.address());
-            stage.cluster.client.get(&url, 1)?[0].seen()?;
+            fixture.cluster.client.get(&url, 1)?[0].server_info()?;
             Ok(Some(()))
         })?;
     }
     let both = ["--network", "host", "--publish", "80:80", "skep-test"];
-    stage.docker(
+    fixture.docker(
         &[
             &["service", "create", "--quiet", "--detach", "--name", "both"],
             &both[..],
         ]
         .concat(),
     )?;
-    until("the task says why it cannot run", PATIENCE, || {
-        let errors = stage.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "both"])?;
+    until("the task says why it cannot run", DEFAULT_TIMEOUT, || {
+        let errors = fixture.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "both"])?;
         Ok(errors.contains("publish its ports with mode=host").then_some(()))
     })?;
-    let shown = stage.docker(&["service", "inspect", "--pretty", "on-host"])?;
+    let shown = fixture.docker(&["service", "inspect", "--pretty", "on-host"])?;
     ensure!(shown.contains("host"), "{shown}");
-    stage.docker(&["service", "update", "--detach", "--network-rm", "host", "on-host"])?;
-    stage.remove(&["on-host", "on-bridge", "both"])
+    fixture.docker(&["service", "update", "--detach", "--network-rm", "host", "on-host"])?;
+    fixture.remove(&["on-host", "on-bridge", "both"])
 }
 
-fn a_task_is_in_the_lan_and_on_an_overlay(stage: &Stage) -> Result<()> {
+fn a_task_is_in_the_lan_and_on_an_overlay(stage: &Fixture) -> Result<()> {
     let settings = [
         &["network", "create", "--config-only", "--opt", "parent=eth0"][..],
         &["--subnet", "192.168.50.0/24", "--ip-range", "192.168.50.160/28"],
@@ -387,7 +391,7 @@ fn a_task_is_in_the_lan_and_on_an_overlay(stage: &Stage) -> Result<()> {
     let address = "{{(index .NetworkSettings.Networks \"lan\").IPAddress}}";
     let address = node.docker_ok(&["inspect", "--format", address, &task.id])?;
     let url = format!("http://{}/", address.trim());
-    stage.cluster.client.get(&url, 1)?[0].seen()?;
+    stage.cluster.client.get(&url, 1)?[0].server_info()?;
     let routes = node.docker_ok(&["exec", &task.id, "ip", "route"])?;
     ensure!(routes.contains("default via 192.168.50.254"), "{routes}");
     stage.remove(&["both", "behind"])?;
@@ -395,7 +399,7 @@ fn a_task_is_in_the_lan_and_on_an_overlay(stage: &Stage) -> Result<()> {
     for number in 1..=3 {
         let node = stage.node(number);
         // Docker keeps it while a network needs it.
-        until("no node has a part of it left", PATIENCE, || {
+        until("no node has a part of it left", DEFAULT_TIMEOUT, || {
             Ok(node.docker_ok(&["network", "rm", "settings"]).ok())
         })?;
     }
@@ -403,27 +407,27 @@ fn a_task_is_in_the_lan_and_on_an_overlay(stage: &Stage) -> Result<()> {
 }
 
 /// Returns the number of conntrack entries in a container's namespace, after one connection to `server`.
-fn tracked(stage: &Stage, container: &TaskContainer, server: &str) -> Result<u32> {
+fn tracked(fixture: &Fixture, container: &TaskContainer, server: &str) -> Result<u32> {
     // A DNS query would count, because the loopback is always tracked.
-    let address = swarm::virtual_ip(stage.node(1), server, "quick")?;
-    reaches(stage, container, &[address.to_string()])?;
+    let address = swarm::virtual_ip(fixture.node(1), server, "quick")?;
+    reaches(fixture, container, &[address.to_string()])?;
     let count = [
         "exec",
         &container.id,
         "cat",
         "/proc/sys/net/netfilter/nf_conntrack_count",
     ];
-    Ok(stage.node(container.node).docker_ok(&count)?.trim().parse()?)
+    Ok(fixture.node(container.node).docker_ok(&count)?.trim().parse()?)
 }
 
-fn only_tasks_with_a_firewall_are_tracked(stage: &Stage) -> Result<()> {
-    create(stage, "quick", &[])?;
-    let plain = stage.create("plain", &["--network", "quick"], "1/1")?;
+fn only_tasks_with_a_firewall_are_tracked(fixture: &Fixture) -> Result<()> {
+    create(fixture, "quick", &[])?;
+    let plain = fixture.create("plain", &["--network", "quick"], "1/1")?;
     let options = ["--network", "quick", "--cap-add", "NET_ADMIN"];
-    let guarded = stage.create("guarded", &options, "1/1")?;
+    let guarded = fixture.create("guarded", &options, "1/1")?;
     let (from_plain, from_guarded) = (
-        tracked(stage, &plain[0], "guarded")?,
-        tracked(stage, &guarded[0], "plain")?,
+        tracked(fixture, &plain[0], "guarded")?,
+        tracked(fixture, &guarded[0], "plain")?,
     );
     ensure!(
         from_plain == 0 && from_guarded > 0,
@@ -431,8 +435,8 @@ fn only_tasks_with_a_firewall_are_tracked(stage: &Stage) -> Result<()> {
     );
     // The address of the Engine's resolver is still translated. That resolver knows the containers of its node.
     let ask = ["exec", &plain[0].id, "nslookup", &plain[0].name, "127.0.0.11"];
-    stage.node(plain[0].node).docker_ok(&ask)?;
-    stage.remove(&["plain", "guarded"])?;
-    stage.docker(&["network", "rm", "quick"])?;
+    fixture.node(plain[0].node).docker_ok(&ask)?;
+    fixture.remove(&["plain", "guarded"])?;
+    fixture.docker(&["network", "rm", "quick"])?;
     Ok(())
 }

@@ -9,10 +9,10 @@ use nix::sys::signal::Signal;
 use skep_tests::suite::Test;
 use skep_tests::{Node, swarm, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     (
         "a_node_that_left_joins_again_as_a_new_one",
         a_node_that_left_joins_again_as_a_new_one,
@@ -30,7 +30,7 @@ pub const TESTS: &[Test<Stage>] = &[
 const PORT: &str = "8124";
 
 /// Creates a global service with a network and a port. A node that returns must get all of these again.
-fn create_everywhere(stage: &Stage) -> Result<()> {
+fn create_everywhere(stage: &Fixture) -> Result<()> {
     stage.docker(&["network", "create", "--driver", "overlay", "all"])?;
     let published = format!("{PORT}:80");
     let options = [
@@ -45,35 +45,35 @@ fn create_everywhere(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn remove_everywhere(stage: &Stage) -> Result<()> {
-    stage.remove(&["everywhere"])?;
-    stage.docker(&["network", "rm", "all"])?;
+fn remove_everywhere(fixture: &Fixture) -> Result<()> {
+    fixture.remove(&["everywhere"])?;
+    fixture.docker(&["network", "rm", "all"])?;
     Ok(())
 }
 
 /// Removes the node's record once it is down.
-fn forget(stage: &Stage, id: &str) -> Result<()> {
-    until("a node that is down", PATIENCE, || {
-        let state = stage.docker(&["node", "inspect", "--format", "{{.Status.State}}", id])?;
+fn forget(fixture: &Fixture, id: &str) -> Result<()> {
+    until("a node that is down", DEFAULT_TIMEOUT, || {
+        let state = fixture.docker(&["node", "inspect", "--format", "{{.Status.State}}", id])?;
         ensure!(state == "down", "{state}");
         Ok(Some(()))
     })?;
-    stage.docker(&["node", "rm", id])?;
+    fixture.docker(&["node", "rm", id])?;
     Ok(())
 }
 
-fn id_of(stage: &Stage, node: &Node) -> Result<String> {
-    stage.docker(&["node", "inspect", "--format", "{{.ID}}", node.name()])
+fn id_of(fixture: &Fixture, node: &Node) -> Result<String> {
+    fixture.docker(&["node", "inspect", "--format", "{{.ID}}", node.name()])
 }
 
 /// Joins as a manager and waits until the node has all that the others have.
-fn join(stage: &Stage, node: &Node) -> Result<()> {
+fn join(stage: &Fixture, node: &Node) -> Result<()> {
     let token = stage.docker(&["swarm", "join-token", "--quiet", "manager"])?;
     let manager = format!("{}:2377", stage.node(1).address());
     node.docker_ok(&["swarm", "join", "--token", &token, &manager])?;
-    swarm::wait_for_nodes(stage.node(1), 3, PATIENCE)?;
-    swarm::wait_for_replicas(stage.node(1), "everywhere", "3/3", PATIENCE)?;
-    until("an answer through the node", PATIENCE, || {
+    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
+    swarm::wait_for_replicas(stage.node(1), "everywhere", "3/3", DEFAULT_TIMEOUT)?;
+    until("an answer through the node", DEFAULT_TIMEOUT, || {
         let url = format!("http://{}:{PORT}/", node.address());
         let answers = stage.cluster.client.get(&url, 1)?;
         Ok(answers[0].ok.then_some(()))
@@ -81,11 +81,11 @@ fn join(stage: &Stage, node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn a_node_that_left_joins_again_as_a_new_one(stage: &Stage) -> Result<()> {
+fn a_node_that_left_joins_again_as_a_new_one(stage: &Fixture) -> Result<()> {
     create_everywhere(stage)?;
     let node = stage.node(3);
     let id = id_of(stage, node)?;
-    swarm::demote(stage.node(1), node, PATIENCE)?;
+    swarm::demote(stage.node(1), node, DEFAULT_TIMEOUT)?;
     node.docker_ok(&["swarm", "leave"])?;
     let left = node.engine(&["ps", "--all", "--quiet"])?.ok()?;
     ensure!(left.is_empty(), "containers of a swarm that it left: {left}");
@@ -94,18 +94,18 @@ fn a_node_that_left_joins_again_as_a_new_one(stage: &Stage) -> Result<()> {
         .ok()?;
     ensure!(left.is_empty(), "networks of a swarm that it left: {left}");
     forget(stage, &id)?;
-    swarm::wait_for_replicas(stage.node(1), "everywhere", "2/2", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "everywhere", "2/2", DEFAULT_TIMEOUT)?;
     join(stage, node)?;
     ensure!(id_of(stage, node)? != id, "an id is never used again");
     remove_everywhere(stage)
 }
 
-fn a_node_that_was_wiped_joins_again_as_a_new_one(stage: &Stage) -> Result<()> {
-    create_everywhere(stage)?;
-    let node = stage.node(3);
-    let id = id_of(stage, node)?;
-    swarm::demote(stage.node(1), node, PATIENCE)?;
-    let lost = swarm::containers(&stage.cluster, "everywhere")?;
+fn a_node_that_was_wiped_joins_again_as_a_new_one(fixture: &Fixture) -> Result<()> {
+    create_everywhere(fixture)?;
+    let node = fixture.node(3);
+    let id = id_of(fixture, node)?;
+    swarm::demote(fixture.node(1), node, DEFAULT_TIMEOUT)?;
+    let lost = swarm::containers(&fixture.cluster, "everywhere")?;
     let lost = lost.iter().find(|task| task.node == node.number());
     let lost = lost.context("no task on the node")?.id.clone();
     node.stop_agent(Signal::SIGKILL)?;
@@ -113,8 +113,8 @@ fn a_node_that_was_wiped_joins_again_as_a_new_one(stage: &Stage) -> Result<()> {
     node.start_agent()?;
     let state = node.docker_ok(&["info", "--format", "{{.Swarm.LocalNodeState}}"])?;
     ensure!(state == "inactive", "{state}");
-    forget(stage, &id)?;
-    join(stage, node)?;
+    forget(fixture, &id)?;
+    join(fixture, node)?;
     until(
         "removal of what ran for the swarm before",
         Duration::from_secs(30),
@@ -124,7 +124,7 @@ fn a_node_that_was_wiped_joins_again_as_a_new_one(stage: &Stage) -> Result<()> {
             Ok(Some(()))
         },
     )?;
-    remove_everywhere(stage)
+    remove_everywhere(fixture)
 }
 
 /// Changes the node's address as a new DHCP lease does, with the same subnet and gateway.
@@ -138,39 +138,39 @@ fn readdress(node: &Node, before: Ipv4Addr, after: Ipv4Addr) -> Result<()> {
 }
 
 /// Checks that the node's tasks are reachable through the first node, and the node itself at its new address.
-fn is_reached_at(stage: &Stage, node: &Node, address: Ipv4Addr) -> Result<()> {
+fn is_reached_at(fixture: &Fixture, node: &Node, address: Ipv4Addr) -> Result<()> {
     let shown = ["node", "inspect", "--format", "{{.Status.Addr}}", node.name()];
-    until("the new address", PATIENCE, || {
-        let shown = stage.docker(&shown)?;
+    until("the new address", DEFAULT_TIMEOUT, || {
+        let shown = fixture.docker(&shown)?;
         ensure!(shown == address.to_string(), "{shown}");
         Ok(Some(()))
     })?;
-    let tasks = swarm::containers(&stage.cluster, "everywhere")?;
+    let tasks = swarm::containers(&fixture.cluster, "everywhere")?;
     let there = tasks.iter().find(|task| task.node == node.number());
     let there = there.context("no task on the node")?;
-    for entry in [stage.node(1).address(), address] {
-        until("an answer of the node's task", PATIENCE, || {
+    for entry in [fixture.node(1).address(), address] {
+        until("an answer of the node's task", DEFAULT_TIMEOUT, || {
             let url = format!("http://{entry}:{PORT}/");
-            let answers = stage.cluster.client.get(&url, 12)?;
-            let mut seen = answers.iter().filter_map(|answer| answer.seen().ok());
+            let answers = fixture.cluster.client.get(&url, 12)?;
+            let mut seen = answers.iter().filter_map(|answer| answer.server_info().ok());
             Ok(seen.any(|seen| seen.hostname == there.hostname()).then_some(()))
         })?;
     }
     Ok(())
 }
 
-fn a_worker_goes_on_from_another_address(stage: &Stage) -> Result<()> {
-    create_everywhere(stage)?;
-    let node = stage.node(3);
-    swarm::demote(stage.node(1), node, PATIENCE)?;
+fn a_worker_goes_on_from_another_address(fixture: &Fixture) -> Result<()> {
+    create_everywhere(fixture)?;
+    let node = fixture.node(3);
+    swarm::demote(fixture.node(1), node, DEFAULT_TIMEOUT)?;
     let (old, new) = (node.address(), Ipv4Addr::new(192, 168, 50, 33));
     for (before, after) in [(old, new), (new, old)] {
         node.stop_agent(Signal::SIGTERM)?;
         readdress(node, before, after)?;
         node.start_agent()?;
-        is_reached_at(stage, node, after)?;
+        is_reached_at(fixture, node, after)?;
     }
-    stage.docker(&["node", "promote", node.name()])?;
-    swarm::wait_for_nodes(stage.node(1), 3, PATIENCE)?;
-    remove_everywhere(stage)
+    fixture.docker(&["node", "promote", node.name()])?;
+    swarm::wait_for_nodes(fixture.node(1), 3, DEFAULT_TIMEOUT)?;
+    remove_everywhere(fixture)
 }

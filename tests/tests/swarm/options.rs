@@ -7,10 +7,10 @@ use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{http, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     (
         "a_container_is_as_its_options_say",
         a_container_is_as_its_options_say,
@@ -29,13 +29,13 @@ pub const TESTS: &[Test<Stage>] = &[
     ),
 ];
 
-fn inside(stage: &Stage, task: &TaskContainer, script: &str) -> Result<String> {
-    stage
+fn inside(fixture: &Fixture, task: &TaskContainer, script: &str) -> Result<String> {
+    fixture
         .node(task.node)
         .docker_ok(&["exec", &task.id, "sh", "-c", script])
 }
 
-fn a_container_is_as_its_options_say(stage: &Stage) -> Result<()> {
+fn a_container_is_as_its_options_say(fixture: &Fixture) -> Result<()> {
     let options = "--cap-drop ALL --cap-add CAP_NET_RAW --ulimit nofile=100:200 --sysctl net.ipv4.ip_unprivileged_port_start=7 \
         --init --read-only --user 5:6 --group 7 --workdir /etc --tty --stop-signal SIGKILL --stop-grace-period 3s \
         --dns 9.9.9.9 --dns-option timeout:3 --dns-search example.org --host db:10.9.8.7 \
@@ -47,9 +47,9 @@ fn a_container_is_as_its_options_say(stage: &Stage) -> Result<()> {
     let mut arguments = vec!["service", "create", "--quiet", "--detach", "--name", "options"];
     arguments.extend(options.split_whitespace());
     arguments.extend(["busybox", "sleep", "1000"]);
-    stage.docker(&arguments)?;
-    swarm::wait_for_replicas(stage.node(1), "options", "1/1", PATIENCE)?;
-    let tasks = swarm::containers(&stage.cluster, "options")?;
+    fixture.docker(&arguments)?;
+    swarm::wait_for_replicas(fixture.node(1), "options", "1/1", DEFAULT_TIMEOUT)?;
+    let tasks = swarm::containers(&fixture.cluster, "options")?;
     let task = tasks.first().context("no task")?;
     let facts = [
         ("grep CapBnd /proc/self/status", "CapBnd:\t0000000000002000"),
@@ -73,10 +73,10 @@ fn a_container_is_as_its_options_say(stage: &Stage) -> Result<()> {
         ),
     ];
     for (script, wanted) in facts {
-        let seen = inside(stage, task, script)?.replace('\r', "");
+        let seen = inside(fixture, task, script)?.replace('\r', "");
         ensure!(seen == wanted, "{script}: {seen:?}");
     }
-    let node = stage.node(task.node);
+    let node = fixture.node(task.node);
     let format = "{{.HostConfig.Memory}} {{.HostConfig.NanoCpus}} {{.HostConfig.PidsLimit}} {{.HostConfig.Init}} {{.HostConfig.LogConfig.Type}} {{.HostConfig.LogConfig.Config}} {{.HostConfig.Dns}} {{.Config.Tty}} {{.Config.StopSignal}} {{index .Config.Labels \"tier\"}}";
     let seen = node.docker_ok(&["inspect", "--format", format, &task.id])?;
     ensure!(
@@ -85,23 +85,23 @@ fn a_container_is_as_its_options_say(stage: &Stage) -> Result<()> {
     );
     let label = node.docker_ok(&["volume", "inspect", "--format", "{{.Labels.l}}", "kept"])?;
     ensure!(label == "m", "{label}");
-    stage.remove(&["options"])?;
+    fixture.remove(&["options"])?;
     node.docker_ok(&["volume", "rm", "kept"])?;
     Ok(())
 }
 
 /// The swarm's own log driver for services that name none.
-fn set_log_driver(stage: &Stage, driver: Value) -> Result<()> {
-    let swarm = http::get(stage.node(1), "/swarm")?;
+fn set_log_driver(fixture: &Fixture, driver: Value) -> Result<()> {
+    let swarm = http::get(fixture.node(1), "/swarm")?;
     let mut spec = swarm["Spec"].clone();
     spec["TaskDefaults"] = driver;
     let path = format!("/swarm/update?version={}", swarm["Version"]["Index"]);
-    let answer = http::request(stage.node(1), "POST", &path, Some(&spec))?;
-    ensure!(answer.status == 200, "{answer:?}");
+    let response = http::request(fixture.node(1), "POST", &path, Some(&spec))?;
+    ensure!(response.status == 200, "{response:?}");
     Ok(())
 }
 
-fn what_only_the_api_can_say_is_there_too(stage: &Stage) -> Result<()> {
+fn what_only_the_api_can_say_is_there_too(stage: &Fixture) -> Result<()> {
     let driver = json!({"LogDriver": {"Name": "json-file", "Options": {"max-file": "2", "max-size": "9k"}}});
     set_log_driver(stage, driver)?;
     let spec = json!({
@@ -118,7 +118,7 @@ fn what_only_the_api_can_say_is_there_too(stage: &Stage) -> Result<()> {
     });
     let answer = http::request(stage.node(1), "POST", "/services/create", Some(&spec))?;
     ensure!(answer.status == 201, "{answer:?}");
-    swarm::wait_for_replicas(stage.node(1), "strict", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "strict", "1/1", DEFAULT_TIMEOUT)?;
     let tasks = swarm::containers(&stage.cluster, "strict")?;
     let task = tasks.first().context("no task")?;
     let seen = inside(
@@ -138,7 +138,7 @@ fn what_only_the_api_can_say_is_there_too(stage: &Stage) -> Result<()> {
     stage.remove(&["strict"])
 }
 
-fn what_no_node_can_do_is_refused_at_once(stage: &Stage) -> Result<()> {
+fn what_no_node_can_do_is_refused_at_once(stage: &Fixture) -> Result<()> {
     let create = |container: Value| {
         let spec = json!({"Name": "bad", "TaskTemplate": {"ContainerSpec": container}});
         let answer = http::request(stage.node(2), "POST", "/services/create", Some(&spec))?;
@@ -164,7 +164,7 @@ fn what_no_node_can_do_is_refused_at_once(stage: &Stage) -> Result<()> {
 }
 
 /// A stack is deployed service by service, so a rejection would block the remaining services.
-fn mounts_that_cannot_be_are_the_tasks_to_tell(stage: &Stage) -> Result<()> {
+fn mounts_that_cannot_be_are_the_tasks_to_tell(fixture: &Fixture) -> Result<()> {
     let mounts = [
         (
             "missing",
@@ -185,14 +185,14 @@ fn mounts_that_cannot_be_are_the_tasks_to_tell(stage: &Stage) -> Result<()> {
         } else {
             "no-such-image"
         };
-        stage.docker(&[&create[..], &["--name", name, "--mount", mount, image]].concat())?;
+        fixture.docker(&[&create[..], &["--name", name, "--mount", mount, image]].concat())?;
     }
     for (name, _, wanted) in mounts {
-        until("a rejected task", PATIENCE, || {
-            let error = stage.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", name])?;
+        until("a rejected task", DEFAULT_TIMEOUT, || {
+            let error = fixture.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", name])?;
             ensure!(error.contains(wanted), "{error}");
             Ok(Some(()))
         })?;
     }
-    stage.remove(&["missing", "relative"])
+    fixture.remove(&["missing", "relative"])
 }

@@ -8,10 +8,10 @@ use serde_json::Value;
 use skep_tests::suite::Test;
 use skep_tests::{swarm, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("constraints_and_their_texts", constraints_and_their_texts),
     (
         "a_node_is_described_as_swarm_does",
@@ -35,34 +35,34 @@ pub const TESTS: &[Test<Stage>] = &[
 ];
 
 /// Waits until a task of the service shows the error, as `docker service ps` has it.
-fn wait_for_error(stage: &Stage, service: &str, wanted: &str) -> Result<()> {
-    until(&format!("{service}: {wanted}"), PATIENCE, || {
-        let errors = stage.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", service])?;
+fn wait_for_error(fixture: &Fixture, service: &str, wanted: &str) -> Result<()> {
+    until(&format!("{service}: {wanted}"), DEFAULT_TIMEOUT, || {
+        let errors = fixture.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", service])?;
         ensure!(errors.lines().any(|e| e.trim_matches('"') == wanted), "{errors}");
         Ok(Some(()))
     })?;
     Ok(())
 }
 
-fn create(stage: &Stage, name: &str, options: &[&str]) -> Result<()> {
+fn create(fixture: &Fixture, name: &str, options: &[&str]) -> Result<()> {
     let head = ["service", "create", "--quiet", "--detach", "--name", name];
-    stage.docker(&[&head[..], options, &["skep-test"]].concat())?;
+    fixture.docker(&[&head[..], options, &["skep-test"]].concat())?;
     Ok(())
 }
 
-fn on_node(stage: &Stage, number: usize) -> String {
-    format!("node.hostname=={}", stage.node(number).name())
+fn on_node(fixture: &Fixture, number: usize) -> String {
+    format!("node.hostname=={}", fixture.node(number).name())
 }
 
 /// Numbers of the nodes that run the service's tasks, one for each task.
-fn nodes_of(stage: &Stage, service: &str) -> Result<Vec<usize>> {
-    let containers = swarm::containers(&stage.cluster, service)?;
+fn nodes_of(fixture: &Fixture, service: &str) -> Result<Vec<usize>> {
+    let containers = swarm::containers(&fixture.cluster, service)?;
     let mut nodes: Vec<usize> = containers.iter().map(|c| c.node).collect();
     nodes.sort_unstable();
     Ok(nodes)
 }
 
-fn constraints_and_their_texts(stage: &Stage) -> Result<()> {
+fn constraints_and_their_texts(fixture: &Fixture) -> Result<()> {
     for (bad, text) in [
         (
             "node.labels.zone=a",
@@ -71,7 +71,7 @@ fn constraints_and_their_texts(stage: &Stage) -> Result<()> {
         ("no de==a", "key 'no de' is invalid"),
         ("node.id==", "value '' is invalid"),
     ] {
-        let error = stage.refused(&[
+        let error = fixture.refused(&[
             "service",
             "create",
             "--name",
@@ -82,26 +82,26 @@ fn constraints_and_their_texts(stage: &Stage) -> Result<()> {
         ])?;
         ensure!(error.contains(text), "{bad}: {error}");
     }
-    create(stage, "engine", &["--constraint", "engine.labels.disk==ssd"])?;
+    create(fixture, "engine", &["--constraint", "engine.labels.disk==ssd"])?;
     create(
-        stage,
+        fixture,
         "ip",
-        &["--constraint", &format!("node.ip=={}", stage.node(2).address())],
+        &["--constraint", &format!("node.ip=={}", fixture.node(2).address())],
     )?;
-    create(stage, "none", &["--constraint", "node.labels.zone==nowhere"])?;
-    swarm::wait_for_replicas(stage.node(1), "engine", "1/1", PATIENCE)?;
-    swarm::wait_for_replicas(stage.node(1), "ip", "1/1", PATIENCE)?;
-    ensure!(nodes_of(stage, "ip")? == [2]);
+    create(fixture, "none", &["--constraint", "node.labels.zone==nowhere"])?;
+    swarm::wait_for_replicas(fixture.node(1), "engine", "1/1", DEFAULT_TIMEOUT)?;
+    swarm::wait_for_replicas(fixture.node(1), "ip", "1/1", DEFAULT_TIMEOUT)?;
+    ensure!(nodes_of(fixture, "ip")? == [2]);
     wait_for_error(
-        stage,
+        fixture,
         "none",
         "no suitable node (scheduling constraints not satisfied on 3 nodes)",
     )?;
-    stage.remove(&["engine", "ip", "none"])
+    fixture.remove(&["engine", "ip", "none"])
 }
 
-fn a_node_is_described_as_swarm_does(stage: &Stage) -> Result<()> {
-    let text = stage.docker(&["node", "inspect", stage.node(2).name()])?;
+fn a_node_is_described_as_swarm_does(fixture: &Fixture) -> Result<()> {
+    let text = fixture.docker(&["node", "inspect", fixture.node(2).name()])?;
     let nodes: Vec<Value> = serde_json::from_str(&text)?;
     let description = &nodes.first().context("a node")?["Description"];
     let resources = &description["Resources"]["GenericResources"];
@@ -124,7 +124,7 @@ fn a_node_is_described_as_swarm_does(stage: &Stage) -> Result<()> {
     let plugins = description["Engine"]["Plugins"].as_array().context("plugins")?;
     let overlay = |p: &Value| p["Type"] == "Network" && p["Name"] == "overlay";
     ensure!(plugins.iter().any(overlay), "{plugins:?}");
-    let error = stage.refused(&["node", "rm", "--force", stage.node(2).name()])?;
+    let error = fixture.refused(&["node", "rm", "--force", fixture.node(2).name()])?;
     ensure!(
         error.contains("is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal"),
         "{error}"
@@ -132,8 +132,8 @@ fn a_node_is_described_as_swarm_does(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn generic_resources_and_limits(stage: &Stage) -> Result<()> {
-    let node = on_node(stage, 2);
+fn generic_resources_and_limits(fixture: &Fixture) -> Result<()> {
+    let node = on_node(fixture, 2);
     let options = [
         "--generic-resource",
         "GPU=2",
@@ -150,95 +150,95 @@ fn generic_resources_and_limits(stage: &Stage) -> Result<()> {
         "--reserve-memory",
         "64M",
     ];
-    let containers = stage.create("gpu", &options, "1/1")?;
+    let containers = fixture.create("gpu", &options, "1/1")?;
     let container = containers.first().context("a task")?;
-    let env = stage.node(2).engine(&["exec", &container.id, "env"])?.ok()?;
+    let env = fixture.node(2).engine(&["exec", &container.id, "env"])?.ok()?;
     for wanted in ["DOCKER_RESOURCE_GPU=UUID-1,UUID-2", "DOCKER_RESOURCE_SSD=1"] {
         ensure!(env.lines().any(|l| l == wanted), "{wanted}: {env}");
     }
     let format = "{{.HostConfig.Memory}} {{.HostConfig.MemoryReservation}} {{.HostConfig.NanoCpus}} {{.HostConfig.PidsLimit}}";
-    let limits = stage
+    let limits = fixture
         .node(2)
         .engine(&["inspect", "--format", format, &container.id])?
         .ok()?;
     // A reservation is the scheduler's alone.
     ensure!(limits.trim() == "134217728 0 500000000 50", "{limits}");
-    let task = stage.docker(&["service", "ps", "--quiet", "--no-trunc", "gpu"])?;
-    let given = stage.docker(&["inspect", "--format", "{{json .GenericResources}}", task.trim()])?;
+    let task = fixture.docker(&["service", "ps", "--quiet", "--no-trunc", "gpu"])?;
+    let given = fixture.docker(&["inspect", "--format", "{{json .GenericResources}}", task.trim()])?;
     ensure!(given.contains("UUID-2"), "{given}");
     create(
-        stage,
+        fixture,
         "late",
         &["--generic-resource", "GPU=1", "--constraint", &node],
     )?;
     wait_for_error(
-        stage,
+        fixture,
         "late",
         "no suitable node (scheduling constraints not satisfied on 2 nodes; insufficient resources on 1 node)",
     )?;
     // The second service gets the resources that the first releases.
-    stage.remove(&["gpu"])?;
-    swarm::wait_for_replicas(stage.node(1), "late", "1/1", PATIENCE)?;
-    stage.remove(&["late"])
+    fixture.remove(&["gpu"])?;
+    swarm::wait_for_replicas(fixture.node(1), "late", "1/1", DEFAULT_TIMEOUT)?;
+    fixture.remove(&["late"])
 }
 
-fn host_ports_and_reservations_run_out(stage: &Stage) -> Result<()> {
+fn host_ports_and_reservations_run_out(fixture: &Fixture) -> Result<()> {
     let port = "mode=host,published=8097,target=80";
-    create(stage, "ports", &["--replicas", "4", "--publish", port])?;
-    create(stage, "huge", &["--reserve-memory", "4T"])?;
+    create(fixture, "ports", &["--replicas", "4", "--publish", port])?;
+    create(fixture, "huge", &["--reserve-memory", "4T"])?;
     create(
-        stage,
+        fixture,
         "most",
         &["--replicas", "4", "--replicas-max-per-node", "1"],
     )?;
-    swarm::wait_for_replicas(stage.node(1), "ports", "3/4", PATIENCE)?;
+    swarm::wait_for_replicas(fixture.node(1), "ports", "3/4", DEFAULT_TIMEOUT)?;
     wait_for_error(
-        stage,
+        fixture,
         "ports",
         "no suitable node (host-mode port already in use on 3 nodes)",
     )?;
     wait_for_error(
-        stage,
+        fixture,
         "huge",
         "no suitable node (insufficient resources on 3 nodes)",
     )?;
     wait_for_error(
-        stage,
+        fixture,
         "most",
         "no suitable node (max replicas per node limit exceed)",
     )?;
-    stage.remove(&["ports", "huge", "most"])
+    fixture.remove(&["ports", "huge", "most"])
 }
 
-fn tasks_leave_a_node_that_no_longer_fits(stage: &Stage) -> Result<()> {
+fn tasks_leave_a_node_that_no_longer_fits(fixture: &Fixture) -> Result<()> {
     let label = |number: usize, change: &str, label: &str| {
-        stage.docker(&["node", "update", change, label, stage.node(number).name()])
+        fixture.docker(&["node", "update", change, label, fixture.node(number).name()])
     };
     label(2, "--label-add", "zone=a")?;
     let options = ["--constraint", "node.labels.zone==a", "--restart-delay", "0s"];
-    stage.create("zoned", &options, "1/1")?;
-    ensure!(nodes_of(stage, "zoned")? == [2]);
+    fixture.create("zoned", &options, "1/1")?;
+    ensure!(nodes_of(fixture, "zoned")? == [2]);
     label(3, "--label-add", "zone=a")?;
     label(2, "--label-rm", "zone")?;
-    wait_for_error(stage, "zoned", "assigned node no longer meets constraints")?;
-    until("the task on the other node", PATIENCE, || {
-        let nodes = nodes_of(stage, "zoned")?;
+    wait_for_error(fixture, "zoned", "assigned node no longer meets constraints")?;
+    until("the task on the other node", DEFAULT_TIMEOUT, || {
+        let nodes = nodes_of(fixture, "zoned")?;
         ensure!(nodes == [3], "{nodes:?}");
         Ok(Some(()))
     })?;
-    let states = stage.docker(&["service", "ps", "--format", "{{.CurrentState}}", "zoned"])?;
+    let states = fixture.docker(&["service", "ps", "--format", "{{.CurrentState}}", "zoned"])?;
     ensure!(states.contains("Rejected"), "{states}");
     label(3, "--label-rm", "zone")?;
-    stage.remove(&["zoned"])
+    fixture.remove(&["zoned"])
 }
 
-fn binpack_fills_a_node_up(stage: &Stage) -> Result<()> {
+fn binpack_fills_a_node_up(fixture: &Fixture) -> Result<()> {
     let label = "skep.placement.strategy=binpack";
     let options = ["--replicas", "3", "--reserve-memory", "16M", "--label", label];
-    stage.create("packed", &options, "3/3")?;
-    let nodes: BTreeSet<usize> = nodes_of(stage, "packed")?.into_iter().collect();
+    fixture.create("packed", &options, "3/3")?;
+    let nodes: BTreeSet<usize> = nodes_of(fixture, "packed")?.into_iter().collect();
     ensure!(nodes.len() == 1, "{nodes:?}");
-    let error = stage.refused(&[
+    let error = fixture.refused(&[
         "service",
         "update",
         "--label-add",
@@ -246,32 +246,32 @@ fn binpack_fills_a_node_up(stage: &Stage) -> Result<()> {
         "packed",
     ])?;
     ensure!(error.contains("expected spread or binpack"), "{error}");
-    stage.remove(&["packed"])
+    fixture.remove(&["packed"])
 }
 
 /// A drained node stands in for a node that has not joined yet.
-fn a_service_is_spread_anew(stage: &Stage) -> Result<()> {
+fn a_service_is_spread_anew(fixture: &Fixture) -> Result<()> {
     let availability =
-        |word: &str| stage.docker(&["node", "update", "--availability", word, stage.node(3).name()]);
+        |word: &str| fixture.docker(&["node", "update", "--availability", word, fixture.node(3).name()]);
     availability("drain")?;
-    stage.create(
+    fixture.create(
         "even",
         &["--replicas", "6", "--label", "skep.rebalance=true"],
         "6/6",
     )?;
-    ensure!(nodes_of(stage, "even")? == [1, 1, 1, 2, 2, 2]);
+    ensure!(nodes_of(fixture, "even")? == [1, 1, 1, 2, 2, 2]);
     availability("active")?;
-    until("two tasks on each node", PATIENCE, || {
-        let replicas = swarm::replicas(stage.node(1), "even")?;
+    until("two tasks on each node", DEFAULT_TIMEOUT, || {
+        let replicas = swarm::replicas(fixture.node(1), "even")?;
         let running = replicas.split('/').next().and_then(|n| n.parse::<u32>().ok());
         ensure!(running.is_some_and(|n| n >= 6), "fewer than wanted: {replicas}");
-        let nodes = nodes_of(stage, "even")?;
+        let nodes = nodes_of(fixture, "even")?;
         Ok((nodes == [1, 1, 2, 2, 3, 3]).then_some(()))
     })?;
-    stage.remove(&["even"])
+    fixture.remove(&["even"])
 }
 
-fn a_task_stays_with_its_data_or_says_so(stage: &Stage) -> Result<()> {
+fn a_task_stays_with_its_data_or_says_so(stage: &Fixture) -> Result<()> {
     let availability =
         |word: &str| stage.docker(&["node", "update", "--availability", word, stage.node(2).name()]);
     let node = on_node(stage, 2);
@@ -312,10 +312,12 @@ fn a_task_stays_with_its_data_or_says_so(stage: &Stage) -> Result<()> {
         "kept",
         "no suitable node (no data of the task's local volumes on 2 nodes; 1 node not available for new tasks)",
     )?;
-    swarm::wait_for_replicas(stage.node(1), "left", "1/1", PATIENCE)?;
-    until("the task with a shared volume runs elsewhere", PATIENCE, || {
-        Ok(matches!(nodes_of(stage, "shared")?[..], [1 | 3]).then_some(()))
-    })?;
+    swarm::wait_for_replicas(stage.node(1), "left", "1/1", DEFAULT_TIMEOUT)?;
+    until(
+        "the task with a shared volume runs elsewhere",
+        DEFAULT_TIMEOUT,
+        || Ok(matches!(nodes_of(stage, "shared")?[..], [1 | 3]).then_some(())),
+    )?;
     let running = [
         "service",
         "ps",
@@ -330,7 +332,7 @@ fn a_task_stays_with_its_data_or_says_so(stage: &Stage) -> Result<()> {
     let wanted = format!("the data of its local volumes is on {}", stage.node(2).name());
     ensure!(message.contains(&wanted), "{message}");
     availability("active")?;
-    swarm::wait_for_replicas(stage.node(1), "kept", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "kept", "1/1", DEFAULT_TIMEOUT)?;
     ensure!(nodes_of(stage, "kept")? == [2]);
     stage.remove(&["kept", "left", "shared"])?;
     for number in 1..=3 {

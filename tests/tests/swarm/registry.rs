@@ -9,10 +9,10 @@ use skep_tests::registry::Registry;
 use skep_tests::suite::Test;
 use skep_tests::{Output, command, http, swarm, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[("credentials_reach_who_pulls", credentials_reach_who_pulls)];
+pub const TESTS: &[Test<Fixture>] = &[("credentials_reach_who_pulls", credentials_reach_who_pulls)];
 
 /// Base64 of `shop:correct-horse`.
 const RIGHT: &str = "c2hvcDpjb3JyZWN0LWhvcnNl";
@@ -21,13 +21,13 @@ const PASSWORD: &str = "correct-horse";
 const HEADER: &str = "eyJ1c2VybmFtZSI6InNob3Ai";
 
 /// A command of the first node's CLI by somebody who is logged in at the registry.
-fn docker(stage: &Stage, registry: &Registry, arguments: &[&str]) -> Result<Output> {
-    let command = stage.node(1).docker_command(arguments);
+fn docker(fixture: &Fixture, registry: &Registry, arguments: &[&str]) -> Result<Output> {
+    let command = fixture.node(1).docker_command(arguments);
     let mut command: Command = registry.logged_in(command, RIGHT)?;
-    command::run(&mut command, PATIENCE)
+    command::run(&mut command, DEFAULT_TIMEOUT)
 }
 
-fn credentials_reach_who_pulls(stage: &Stage) -> Result<()> {
+fn credentials_reach_who_pulls(stage: &Fixture) -> Result<()> {
     let mut registry = Registry::start(&stage.cluster, RIGHT, &["1", "2"])?;
     let host = registry.name();
     let (one, two, other) = (
@@ -51,7 +51,7 @@ fn credentials_reach_who_pulls(stage: &Stage) -> Result<()> {
         &one,
     ];
     docker(stage, &registry, &[&create[..], &global, &run].concat())?.ok()?;
-    swarm::wait_for_replicas(stage.node(1), "shop", "3/3", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "shop", "3/3", DEFAULT_TIMEOUT)?;
     let image = [
         "service",
         "inspect",
@@ -71,7 +71,7 @@ fn credentials_reach_who_pulls(stage: &Stage) -> Result<()> {
         &other,
     ];
     stage.docker(&[&create[..], &poor, &run].concat())?;
-    until("the registry's refusal", PATIENCE, || {
+    until("the registry's refusal", DEFAULT_TIMEOUT, || {
         let errors = stage.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "poor"])?;
         let told = errors.contains("No such image") && errors.contains("no basic auth credentials");
         ensure!(told, "{errors}");
@@ -99,19 +99,19 @@ fn credentials_reach_who_pulls(stage: &Stage) -> Result<()> {
     .ok()?;
     ensure!(swarm::containers(&stage.cluster, "shop")? == before);
 
-    are_told_to_nobody(stage)?;
+    ensure_not_leaked(stage)?;
 
     // Without its registry a task starts from what the node has.
     registry.stop();
     stage.docker(&["service", "update", "--quiet", "--force", "shop"])?;
-    swarm::wait_for_replicas(stage.node(1), "shop", "3/3", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "shop", "3/3", DEFAULT_TIMEOUT)?;
     ensure!(swarm::containers(&stage.cluster, "shop")? != before);
     stage.remove(&["shop", "poor"])?;
     Ok(())
 }
 
 /// Checks that no response and no log contains the password or the header that carried it.
-fn are_told_to_nobody(stage: &Stage) -> Result<()> {
+fn ensure_not_leaked(fixture: &Fixture) -> Result<()> {
     let secret = |text: &str| {
         [RIGHT, PASSWORD, HEADER]
             .into_iter()
@@ -124,11 +124,14 @@ fn are_told_to_nobody(stage: &Stage) -> Result<()> {
         "/tasks",
         "/info",
     ] {
-        let answer = http::request(stage.node(1), "GET", path, None)?;
-        let found = secret(&String::from_utf8_lossy(&answer.body));
-        ensure!(answer.status == 200 && found.is_none(), "{path} tells {found:?}");
+        let response = http::request(fixture.node(1), "GET", path, None)?;
+        let found = secret(&String::from_utf8_lossy(&response.body));
+        ensure!(
+            response.status == 200 && found.is_none(),
+            "{path} tells {found:?}"
+        );
     }
-    for node in &stage.cluster.nodes {
+    for node in &fixture.cluster.nodes {
         let found = secret(&fs::read_to_string(node.log("agent"))?);
         ensure!(found.is_none(), "the log of {} tells {found:?}", node.name());
     }

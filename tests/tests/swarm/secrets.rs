@@ -9,10 +9,10 @@ use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Node, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     (
         "secrets_and_configs_are_files_in_memory",
         secrets_and_configs_are_files_in_memory,
@@ -30,8 +30,8 @@ pub const TESTS: &[Test<Stage>] = &[
 const PASSWORD: &str = "hunter2-is-on-no-disk";
 
 /// A file for the docker CLI to read.
-fn file(stage: &Stage, name: &str, text: &str) -> Result<PathBuf> {
-    let directory = stage.cluster.logs().join("payloads");
+fn file(fixture: &Fixture, name: &str, text: &str) -> Result<PathBuf> {
+    let directory = fixture.cluster.logs().join("payloads");
     std::fs::create_dir_all(&directory)?;
     let path = directory.join(name);
     std::fs::write(&path, text)?;
@@ -39,16 +39,16 @@ fn file(stage: &Stage, name: &str, text: &str) -> Result<PathBuf> {
 }
 
 /// `docker secret create` or `docker config create`.
-pub fn create(stage: &Stage, kind: &str, options: &[&str], name: &str, text: &str) -> Result<()> {
-    let path = file(stage, name, text)?;
+pub fn create(fixture: &Fixture, kind: &str, options: &[&str], name: &str, text: &str) -> Result<()> {
+    let path = file(fixture, name, text)?;
     let path = path.to_str().context("path")?;
-    stage.docker(&[&[kind, "create"], options, &[name, path]].concat())?;
+    fixture.docker(&[&[kind, "create"], options, &[name, path]].concat())?;
     Ok(())
 }
 
-pub fn inside(stage: &Stage, task: &TaskContainer, command: &[&str]) -> Result<String> {
+pub fn inside(fixture: &Fixture, task: &TaskContainer, command: &[&str]) -> Result<String> {
     let arguments = [&["exec", &task.id], command].concat();
-    stage.node(task.node).docker_ok(&arguments)
+    fixture.node(task.node).docker_ok(&arguments)
 }
 
 /// What the agent keeps in memory for tasks of the node.
@@ -56,9 +56,9 @@ fn kept(node: &Node) -> Result<String> {
     node.exec(&["find", "/run/skep/tasks", "-type", "f"])?.ok()
 }
 
-fn wait_until_nothing_is_kept(stage: &Stage) -> Result<()> {
-    let (_, took) = until("end of all files in memory", PATIENCE, || {
-        for node in &stage.cluster.nodes {
+fn wait_until_nothing_is_kept(fixture: &Fixture) -> Result<()> {
+    let (_, took) = until("end of all files in memory", DEFAULT_TIMEOUT, || {
+        for node in &fixture.cluster.nodes {
             let left = node.exec(&["sh", "-c", "ls /run/skep/tasks 2>/dev/null"])?.stdout;
             ensure!(left.is_empty(), "{}: {left}", node.name());
         }
@@ -69,7 +69,7 @@ fn wait_until_nothing_is_kept(stage: &Stage) -> Result<()> {
 }
 
 /// No file that outlives a power cut has the text, on any node.
-fn is_on_no_disk(stage: &Stage, text: &str) -> Result<()> {
+fn is_on_no_disk(stage: &Fixture, text: &str) -> Result<()> {
     for node in &stage.cluster.nodes {
         let found = node.exec(&["grep", "-rlaF", text, "/var/lib/skep", "/var/lib/docker"])?;
         ensure!(found.stdout.is_empty(), "{}: {found}", node.name());
@@ -77,7 +77,7 @@ fn is_on_no_disk(stage: &Stage, text: &str) -> Result<()> {
     Ok(())
 }
 
-fn secrets_and_configs_are_files_in_memory(stage: &Stage) -> Result<()> {
+fn secrets_and_configs_are_files_in_memory(stage: &Fixture) -> Result<()> {
     create(stage, "secret", &["--label", "a=b"], "db.password", PASSWORD)?;
     create(stage, "config", &[], "app.conf", "listen 80")?;
     let listed = stage.docker(&["secret", "ls", "--filter", "label=a=b", "--format", "{{.Name}}"])?;
@@ -141,13 +141,13 @@ fn secrets_and_configs_are_files_in_memory(stage: &Stage) -> Result<()> {
 }
 
 /// The files that a container reads must not depend on the agent or its memory.
-fn an_agent_comes_back(stage: &Stage, task: &TaskContainer) -> Result<()> {
+fn an_agent_comes_back(stage: &Fixture, task: &TaskContainer) -> Result<()> {
     let node = stage.node(task.node);
     let read = ["exec", &task.id, "cat", "/run/secrets/password"];
     node.stop_agent(Signal::SIGKILL)?;
     ensure!(node.engine(&read)?.ok()? == PASSWORD);
     node.start_agent()?;
-    swarm::wait_for_nodes(stage.node(1), 3, PATIENCE)?;
+    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
     ensure!(node.docker_ok(&read)? == PASSWORD);
     let tasks = swarm::containers(&stage.cluster, "reader")?;
     ensure!(tasks == [task.clone()], "{tasks:?}");
@@ -155,7 +155,7 @@ fn an_agent_comes_back(stage: &Stage, task: &TaskContainer) -> Result<()> {
     is_on_no_disk(stage, PASSWORD)
 }
 
-fn templates_are_expanded_for_each_task(stage: &Stage) -> Result<()> {
+fn templates_are_expanded_for_each_task(stage: &Fixture) -> Result<()> {
     let golang = ["--template-driver", "golang"];
     create(stage, "secret", &[], "key", PASSWORD)?;
     let text = "{{.Service.Name}}.{{.Task.Slot}} {{env \"MODE\"}} {{if eq .Node.Hostname \"node2\"}}{{secret \"key\"}}{{end}}";
@@ -202,7 +202,7 @@ fn templates_are_expanded_for_each_task(stage: &Stage) -> Result<()> {
         "none",
     ];
     stage.docker(&[&arguments[..], &["--config", "bad.conf", "skep-test"]].concat())?;
-    until("a rejected task", PATIENCE, || {
+    until("a rejected task", DEFAULT_TIMEOUT, || {
         let tasks = stage.docker(&[
             "service",
             "ps",
@@ -223,12 +223,12 @@ fn templates_are_expanded_for_each_task(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn a_stack_brings_its_secrets_and_configs(stage: &Stage) -> Result<()> {
-    file(stage, "password", PASSWORD)?;
-    file(stage, "main.conf", "listen 80")?;
+fn a_stack_brings_its_secrets_and_configs(fixture: &Fixture) -> Result<()> {
+    file(fixture, "password", PASSWORD)?;
+    file(fixture, "main.conf", "listen 80")?;
     let stack = "version: '3.8'\nservices:\n  web:\n    image: skep-test\n    secrets: [password]\n    configs:\n      - {source: main, target: /etc/main.conf}\n\
                  secrets:\n  password: {file: ./password}\nconfigs:\n  main: {file: ./main.conf}\n";
-    let stack = file(stage, "stack.yml", stack)?;
+    let stack = file(fixture, "stack.yml", stack)?;
     let deploy = [
         "stack",
         "deploy",
@@ -238,22 +238,23 @@ fn a_stack_brings_its_secrets_and_configs(stage: &Stage) -> Result<()> {
     ];
     // The second time it sends every secret and config again.
     for _ in 0..2 {
-        stage.docker(&deploy)?;
-        swarm::wait_for_replicas(stage.node(1), "shop_web", "1/1", PATIENCE)?;
+        fixture.docker(&deploy)?;
+        swarm::wait_for_replicas(fixture.node(1), "shop_web", "1/1", DEFAULT_TIMEOUT)?;
     }
-    let tasks = swarm::containers(&stage.cluster, "shop_web")?;
+    let tasks = swarm::containers(&fixture.cluster, "shop_web")?;
     let seen = inside(
-        stage,
+        fixture,
         &tasks[0],
         &["cat", "/run/secrets/password", "/etc/main.conf"],
     )?;
     ensure!(seen == format!("{PASSWORD}listen 80"), "{seen}");
-    file(stage, "main.conf", "listen 81")?;
-    let error = stage.refused(&deploy)?;
+    file(fixture, "main.conf", "listen 81")?;
+    let error = fixture.refused(&deploy)?;
     ensure!(error.contains("only updates to Labels are allowed"), "{error}");
     // Its tasks still run when the secrets go.
-    stage.docker(&["stack", "rm", "shop"])?;
-    let left = stage.docker(&["secret", "ls", "--quiet"])? + &stage.docker(&["config", "ls", "--quiet"])?;
+    fixture.docker(&["stack", "rm", "shop"])?;
+    let left =
+        fixture.docker(&["secret", "ls", "--quiet"])? + &fixture.docker(&["config", "ls", "--quiet"])?;
     ensure!(left.is_empty(), "{left}");
-    wait_until_nothing_is_kept(stage)
+    wait_until_nothing_is_kept(fixture)
 }

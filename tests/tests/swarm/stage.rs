@@ -6,16 +6,16 @@ use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Cluster, Node, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<Stage>] = &[("a_service_comes_and_goes", a_service_comes_and_goes)];
+pub const TESTS: &[Test<Fixture>] = &[("a_service_comes_and_goes", a_service_comes_and_goes)];
 
 /// Three managers.
-pub struct Stage {
+pub struct Fixture {
     pub cluster: Cluster,
 }
 
-impl Stage {
+impl Fixture {
     pub fn build() -> Result<Self> {
         let cluster = Cluster::builder("swarm").nodes(3).build()?;
         println!("{}", cluster.summary());
@@ -48,7 +48,7 @@ impl Stage {
     }
 
     /// Resets the swarm after a failed test: every node is alive and active, and no service exists.
-    pub fn mend(&self) -> Result<()> {
+    pub fn reset(&self) -> Result<()> {
         for node in &self.cluster.nodes {
             if !node.is_alive() {
                 node.revive()?;
@@ -56,7 +56,7 @@ impl Stage {
                 node.start_agent()?;
             }
         }
-        swarm::wait_for_nodes(self.node(1), self.cluster.nodes.len(), PATIENCE)?;
+        swarm::wait_for_nodes(self.node(1), self.cluster.nodes.len(), DEFAULT_TIMEOUT)?;
         for node in &self.cluster.nodes {
             self.docker(&["node", "update", "--availability", "active", node.name()])?;
             self.docker(&["node", "promote", node.name()])?;
@@ -73,7 +73,7 @@ impl Stage {
         if !services.is_empty() {
             self.docker(&[&["service", "rm"], &services[..]].concat())?;
         }
-        until("removal of all tasks", PATIENCE, || {
+        until("removal of all tasks", DEFAULT_TIMEOUT, || {
             for node in &self.cluster.nodes {
                 let left =
                     node.docker_ok(&["ps", "--quiet", "--filter", "label=com.docker.swarm.task.id"])?;
@@ -87,19 +87,19 @@ impl Stage {
     }
 }
 
-fn a_service_comes_and_goes(stage: &Stage) -> Result<()> {
-    let containers = stage.create("web", &["--replicas", "3"], "3/3")?;
+fn a_service_comes_and_goes(fixture: &Fixture) -> Result<()> {
+    let containers = fixture.create("web", &["--replicas", "3"], "3/3")?;
     let nodes: std::collections::BTreeSet<usize> = containers.iter().map(|c| c.node).collect();
     ensure!(nodes.len() == 3, "not spread: {containers:?}");
-    let error = stage.refused(&["service", "create", "--name", "web", "skep-test"])?;
+    let error = fixture.refused(&["service", "create", "--name", "web", "skep-test"])?;
     ensure!(
         error.contains("name conflicts with an existing object"),
         "{error}"
     );
-    stage.remove(&["web"])?;
-    let left = stage.docker(&["service", "ls", "--quiet"])?;
+    fixture.remove(&["web"])?;
+    let left = fixture.docker(&["service", "ls", "--quiet"])?;
     ensure!(left.is_empty(), "{left}");
-    stage
+    fixture
         .node(2)
         .docker(&["service", "inspect", "web"])?
         .refused()

@@ -5,10 +5,10 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{swarm, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     (
         "an_update_that_fails_pauses_or_turns_back",
         an_update_that_fails_pauses_or_turns_back,
@@ -29,35 +29,35 @@ pub const TESTS: &[Test<Stage>] = &[
 ];
 
 /// Creates a service of test servers, or of another program of their image, in the background.
-pub fn create(stage: &Stage, name: &str, options: &[&str], program: &[&str]) -> Result<()> {
+pub fn create(fixture: &Fixture, name: &str, options: &[&str], program: &[&str]) -> Result<()> {
     let head = ["service", "create", "--quiet", "--detach", "--name", name];
-    stage.docker(&[&head[..], options, &["skep-test"], program].concat())?;
+    fixture.docker(&[&head[..], options, &["skep-test"], program].concat())?;
     Ok(())
 }
 
 /// State and message of the service's last update.
-fn status(stage: &Stage, service: &str) -> Result<(String, String)> {
+fn status(fixture: &Fixture, service: &str) -> Result<(String, String)> {
     let format = "{{if .UpdateStatus}}{{.UpdateStatus.State}}|{{.UpdateStatus.Message}}{{else}}|{{end}}";
-    let text = stage.docker(&["service", "inspect", "--format", format, service])?;
+    let text = fixture.docker(&["service", "inspect", "--format", format, service])?;
     let (state, message) = text.split_once('|').context("update status")?;
     Ok((state.to_string(), message.to_string()))
 }
 
-pub fn wait_for_status(stage: &Stage, service: &str, wanted: &str) -> Result<String> {
-    let (message, _) = until(&format!("update of {service} {wanted}"), PATIENCE, || {
-        let (state, message) = status(stage, service)?;
+pub fn wait_for_status(fixture: &Fixture, service: &str, wanted: &str) -> Result<String> {
+    let (message, _) = until(&format!("update of {service} {wanted}"), DEFAULT_TIMEOUT, || {
+        let (state, message) = status(fixture, service)?;
         ensure!(state == wanted, "{state}: {message}");
         Ok(Some(message))
     })?;
     Ok(message)
 }
 
-fn an_update_that_fails_pauses_or_turns_back(stage: &Stage) -> Result<()> {
+fn an_update_that_fails_pauses_or_turns_back(stage: &Fixture) -> Result<()> {
     // A failure counts only during this time, and a busy node reports it late.
     const UNTIL_FAILURE: &str = "--update-monitor=60s";
     let options = ["--restart-delay", "1s", "--rollback-monitor", "1s"];
     create(stage, "web", &options, &[])?;
-    swarm::wait_for_replicas(stage.node(1), "web", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
     // One replica is enough to fail. The CLI waits for the end, and says what it was.
     let text = stage.refused(&[
         "service",
@@ -104,7 +104,7 @@ fn an_update_that_fails_pauses_or_turns_back(stage: &Stage) -> Result<()> {
         "{text}"
     );
     wait_for_status(stage, "web", "rollback_completed")?;
-    swarm::wait_for_replicas(stage.node(1), "web", "2/2", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "web", "2/2", DEFAULT_TIMEOUT)?;
     let shown = stage.docker(&["service", "inspect", "--format", "{{.PreviousSpec}}", "web"])?;
     ensure!(shown == "<nil>", "{shown}");
     let text = stage.refused(&["service", "rollback", "web"])?;
@@ -112,7 +112,7 @@ fn an_update_that_fails_pauses_or_turns_back(stage: &Stage) -> Result<()> {
     stage.remove(&["web"])
 }
 
-fn a_rollback_and_a_forced_update(stage: &Stage) -> Result<()> {
+fn a_rollback_and_a_forced_update(stage: &Fixture) -> Result<()> {
     let options = [
         "--replicas",
         "3",
@@ -130,7 +130,7 @@ fn a_rollback_and_a_forced_update(stage: &Stage) -> Result<()> {
         "TASK=one",
     ];
     create(stage, "web", &[&options[..], &more].concat(), &[])?;
-    swarm::wait_for_replicas(stage.node(1), "web", "3/3", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "web", "3/3", DEFAULT_TIMEOUT)?;
     let environment = "{{.Spec.TaskTemplate.ContainerSpec.Env}}";
     stage.docker(&["service", "update", "--env-add", "TASK=two", "web"])?;
     let shown = stage.docker(&["service", "inspect", "--format", environment, "web"])?;
@@ -162,7 +162,7 @@ fn a_rollback_and_a_forced_update(stage: &Stage) -> Result<()> {
     stage.remove(&["web"])
 }
 
-fn an_update_that_finds_no_node_is_stopped(stage: &Stage) -> Result<()> {
+fn an_update_that_finds_no_node_is_stopped(stage: &Fixture) -> Result<()> {
     let options = [
         "--label",
         "skep.update.deadline=2s",
@@ -172,7 +172,7 @@ fn an_update_that_finds_no_node_is_stopped(stage: &Stage) -> Result<()> {
         "--rollback-monitor=1s",
     ];
     create(stage, "web", &options, &[])?;
-    swarm::wait_for_replicas(stage.node(1), "web", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
     let old = swarm::containers(&stage.cluster, "web")?;
     let arguments = [
         "service",
@@ -199,7 +199,7 @@ fn an_update_that_finds_no_node_is_stopped(stage: &Stage) -> Result<()> {
     stage.remove(&["web"])
 }
 
-fn only_healthy_tasks_run_and_are_found(stage: &Stage) -> Result<()> {
+fn only_healthy_tasks_run_and_are_found(stage: &Fixture) -> Result<()> {
     stage.docker(&["network", "create", "-d", "overlay", "healthy"])?;
     create(stage, "asker", &["--network", "healthy"], &[])?;
     let check = [
@@ -219,10 +219,10 @@ fn only_healthy_tasks_run_and_are_found(stage: &Stage) -> Result<()> {
         "0s",
     ];
     create(stage, "web", &[&check[..], &rest].concat(), &[])?;
-    swarm::wait_for_replicas(stage.node(1), "asker", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "asker", "1/1", DEFAULT_TIMEOUT)?;
     let asker = swarm::containers(&stage.cluster, "asker")?.remove(0);
     let found = || swarm::resolve(stage.node(asker.node), &asker.name, "tasks.web");
-    let (first, _) = until("a container of web", PATIENCE, || {
+    let (first, _) = until("a container of web", DEFAULT_TIMEOUT, || {
         Ok(swarm::containers(&stage.cluster, "web")?.pop())
     })?;
     let states = [
@@ -233,14 +233,14 @@ fn only_healthy_tasks_run_and_are_found(stage: &Stage) -> Result<()> {
         "{{.CurrentState}} {{.Error}}",
         "web",
     ];
-    until("its health check's first result", PATIENCE, || {
+    until("its health check's first result", DEFAULT_TIMEOUT, || {
         let format = "{{len .State.Health.Log}}";
         let checks = stage
             .node(first.node)
             .docker_ok(&["inspect", "--format", format, &first.id])?;
         Ok((checks != "0").then_some(()))
     })?;
-    until("the report of its start", PATIENCE, || {
+    until("the report of its start", DEFAULT_TIMEOUT, || {
         let shown = stage.docker(&states)?;
         ensure!(shown.starts_with("Starting"), "{shown}");
         Ok(Some(()))
@@ -252,38 +252,36 @@ fn only_healthy_tasks_run_and_are_found(stage: &Stage) -> Result<()> {
     stage
         .node(first.node)
         .docker_ok(&["exec", &first.id, "touch", "/tmp/well"])?;
-    swarm::wait_for_replicas(stage.node(1), "web", "1/1", PATIENCE)?;
-    until(
-        "its address",
-        PATIENCE,
-        || Ok((found()?.len() == 1).then_some(())),
-    )?;
+    swarm::wait_for_replicas(stage.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
+    until("its address", DEFAULT_TIMEOUT, || {
+        Ok((found()?.len() == 1).then_some(()))
+    })?;
     // An unhealthy task fails and is replaced. The replacement does not become healthy by itself.
     stage
         .node(first.node)
         .docker_ok(&["exec", &first.id, "rm", "/tmp/well"])?;
-    until("its failure", PATIENCE, || {
+    until("its failure", DEFAULT_TIMEOUT, || {
         let shown = stage.docker(&states)?;
         let failed = shown.lines().find(|line| line.starts_with("Failed"));
         Ok(failed
             .filter(|line| line.contains("unhealthy container"))
             .map(|_| ()))
     })?;
-    until("no address", PATIENCE, || {
+    until("no address", DEFAULT_TIMEOUT, || {
         Ok(found()
             .map_or(true, |addresses| addresses.is_empty())
             .then_some(()))
     })?;
     // Without a check it runs at once.
     stage.docker(&["service", "update", "--detach", "--no-healthcheck", "web"])?;
-    swarm::wait_for_replicas(stage.node(1), "web", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "web", "1/1", DEFAULT_TIMEOUT)?;
     stage.remove(&["web", "asker"])?;
     stage.docker(&["network", "rm", "healthy"])?;
     Ok(())
 }
 
 /// The task ignores its stop signal for longer than this test waits.
-fn unhealthy_before_the_end(stage: &Stage) -> Result<()> {
+fn unhealthy_before_the_end(fixture: &Fixture) -> Result<()> {
     let options = [
         "--health-cmd=test ! -e /tmp/ill",
         "--health-interval=200ms",
@@ -292,11 +290,11 @@ fn unhealthy_before_the_end(stage: &Stage) -> Result<()> {
         "--stop-signal=SIGURG",
         "--stop-grace-period=5m",
     ];
-    let task = stage.create("ill", &options, "1/1")?.remove(0);
-    let node = stage.node(task.node);
+    let task = fixture.create("ill", &options, "1/1")?.remove(0);
+    let node = fixture.node(task.node);
     node.docker_ok(&["exec", &task.id, "touch", "/tmp/ill"])?;
-    let known = until("the report of the failed health check", PATIENCE, || {
-        let shown = stage.docker(&["service", "ps", "--format", "{{.CurrentState}} {{.Error}}", "ill"])?;
+    let known = until("the report of the failed health check", DEFAULT_TIMEOUT, || {
+        let shown = fixture.docker(&["service", "ps", "--format", "{{.CurrentState}} {{.Error}}", "ill"])?;
         ensure!(
             shown.starts_with("Running") && shown.contains("unhealthy"),
             "{shown}"
@@ -305,5 +303,5 @@ fn unhealthy_before_the_end(stage: &Stage) -> Result<()> {
     });
     node.docker_ok(&["kill", &task.id])?;
     known?;
-    stage.remove(&["ill"])
+    fixture.remove(&["ill"])
 }

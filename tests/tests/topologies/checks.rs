@@ -1,7 +1,7 @@
 //! The checks that run on every topology.
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::overhear::Listener;
+use skep_tests::overhear::Sniffer;
 use skep_tests::{Output, client};
 
 use crate::fixture::{Fixture, HOST_PORT, MESH_PORT, Topology, address, eventually, host, words};
@@ -32,7 +32,7 @@ pub fn responses(output: &Output, tasks: usize, client: Option<&str>) -> Result<
     let servers = client::count_by_host(&replies)?;
     ensure!(servers.len() == tasks, "responses came from {servers:?}");
     for reply in replies {
-        let seen = reply.seen()?.client;
+        let seen = reply.server_info()?.client;
         ensure!(
             client.is_none_or(|client| client == seen),
             "the server saw {seen}"
@@ -57,7 +57,7 @@ pub fn overlays(fixture: &Fixture) -> Result<()> {
     let node = fixture.cluster.node(1);
     for network in ["secret", "plain"] {
         let get = format!("skep-testbox get http://{network}/ {BATCH}");
-        let listener = Listener::start(&fixture.cluster)?;
+        let listener = Sniffer::start(&fixture.cluster)?;
         eventually(&get, || responses(&fixture.in_task(node, &get)?, 2, None))?;
         let is_readable = listener.stop()?.readable > 0;
         let expected = network == "plain" && !fixture.topology.is_encrypted;

@@ -60,7 +60,7 @@ impl DualStack {
                 ip -6 route add default via 2001:db8:50::250";
             sh(&*node.space()?, &format!("N={}; {script}", node.number()))?;
         }
-        swarm::form_with(&test.0, 1)?;
+        swarm::form_with_managers(&test.0, 1)?;
         test.docker("network create --driver overlay app")?;
         test.create("web", "--network app -p 8080:80", "::")?;
         test.create("legacy", "-p 8081:80", "0.0.0.0")?;
@@ -220,7 +220,7 @@ impl DualStack {
 
     fn serves(&self, target: &str, client: &str) -> Result<()> {
         eventually(target, || {
-            let seen = self.0.client.get(&format!("http://{target}/"), 1)?[0].seen()?;
+            let seen = self.0.client.get(&format!("http://{target}/"), 1)?[0].server_info()?;
             ensure!(seen.client == client, "{seen:?}");
             Ok(())
         })
@@ -232,7 +232,7 @@ impl DualStack {
                 .0
                 .node(number)
                 .testbox(&["get", &format!("http://{target}/")])?;
-            client::replies(&output)?[0].seen().map(drop)
+            client::replies(&output)?[0].server_info().map(drop)
         })
     }
 

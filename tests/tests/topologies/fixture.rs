@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use skep_tests::space::Space;
+use skep_tests::space::Namespaces;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Cluster, Node, Output, command, wait};
 
@@ -130,7 +130,7 @@ pub fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-pub fn sh(space: &Space, script: &str) -> Result<String> {
+pub fn sh(space: &Namespaces, script: &str) -> Result<String> {
     command::run(space.command("sh").args(["-ec", script]), TIMEOUT)?.ok()
 }
 

@@ -22,7 +22,11 @@ pub fn connect(fixture: &Fixture) -> Result<()> {
             nft add rule ip cloud to_nodes ip daddr 198.51.100.$N ip daddr set 192.168.50.$N
         done",
     )?;
-    fixture.cluster.nodes.iter().try_for_each(|node| node.part(true))
+    fixture
+        .cluster
+        .nodes
+        .iter()
+        .try_for_each(|node| node.set_isolated(true))
 }
 
 pub fn checks(fixture: &Fixture) -> Result<()> {
@@ -109,7 +113,7 @@ fn other_nat(fixture: &Fixture) -> Result<()> {
 /// The router drops all UDP between the nodes, so only the private path can work.
 fn one_site(fixture: &Fixture) -> Result<()> {
     for node in &fixture.cluster.nodes {
-        node.part(false)?;
+        node.set_isolated(false)?;
         let label = format!("node update --label-add skep.network.site=a {}", node.name());
         // The update fails if the node reports a change at the same time.
         eventually(&label, || fixture.docker(&label).map(drop))?;

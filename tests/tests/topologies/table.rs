@@ -57,7 +57,7 @@ fn connect_routed(fixture: &Fixture) -> Result<()> {
         .cluster
         .nodes
         .iter()
-        .try_for_each(|node| node.part(true))?;
+        .try_for_each(|node| node.set_isolated(true))?;
     fixture.on_nodes(
         "ip -4 address flush dev eth0
         ip link set eth0 mtu 1450

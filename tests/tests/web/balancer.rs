@@ -4,10 +4,10 @@ use anyhow::{Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::until;
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[("haproxy_names_the_client", haproxy_names_the_client)];
+pub const TESTS: &[Test<Fixture>] = &[("haproxy_names_the_client", haproxy_names_the_client)];
 
 /// HAProxy's port, the scheme, and the end of its `server` line.
 const LISTENERS: [(u16, &str, &str); 4] = [
@@ -17,8 +17,8 @@ const LISTENERS: [(u16, &str, &str); 4] = [
     (9004, "https", "443 send-proxy-v2 proxy-v2-options crc32c"),
 ];
 
-fn haproxy_names_the_client(stage: &Stage) -> Result<()> {
-    let client = &stage.cluster.client;
+fn haproxy_names_the_client(fixture: &Fixture) -> Result<()> {
+    let client = &fixture.cluster.client;
     let labels = [
         "skep.http.port=80",
         "skep.http.routers.balanced.rule=Host(`balanced`) && ClientIP(`127.0.0.7`)",
@@ -26,10 +26,10 @@ fn haproxy_names_the_client(stage: &Stage) -> Result<()> {
         "skep.http.routers.balanced-tls.rule=Host(`balanced`) && ClientIP(`127.0.0.7`)",
         "skep.http.routers.balanced-tls.tls=true",
     ];
-    stage.create("balanced", 1, &labels, &[])?;
+    fixture.create("balanced", 1, &labels, &[])?;
     let trust = format!("--label-add=skep.gateway.trusted-ips={}", client.address());
-    stage.docker(&["service", "update", "--detach", &trust, "skep-gateway"])?;
-    let node = stage.node(2).address();
+    fixture.docker(&["service", "update", "--detach", &trust, "skep-gateway"])?;
+    let node = fixture.node(2).address();
     let mut config = "global\n maxconn 100\ndefaults\n mode tcp\n timeout connect 1m\n timeout client 1m\n timeout server 1m\n".to_string();
     for (port, _, server) in LISTENERS {
         config += &format!("listen l{port}\n bind 127.0.0.1:{port}\n server gateway {node}:{server}\n");
@@ -45,7 +45,7 @@ fn haproxy_names_the_client(stage: &Stage) -> Result<()> {
             );
             until(
                 &format!("{expected} for {source} with {server}"),
-                PATIENCE,
+                DEFAULT_TIMEOUT,
                 || {
                     let status = client.exec(&curl.split(' ').collect::<Vec<_>>())?.ok()?;
                     ensure!(status == expected, "{status}");
@@ -54,13 +54,13 @@ fn haproxy_names_the_client(stage: &Stage) -> Result<()> {
             )?;
         }
     }
-    stage.docker(&[
+    fixture.docker(&[
         "service",
         "update",
         "--detach",
         "--label-rm=skep.gateway.trusted-ips",
         "skep-gateway",
     ])?;
-    stage.remove(&["balanced"])?;
-    stage.node(1).wait_until_all_applied().map(drop)
+    fixture.remove(&["balanced"])?;
+    fixture.node(1).wait_until_all_applied().map(drop)
 }

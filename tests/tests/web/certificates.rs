@@ -3,14 +3,14 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use skep_tests::acme::{AcmeServer, Place};
+use skep_tests::acme::{AcmeEndpoints, AcmeServer};
 use skep_tests::suite::Test;
 use skep_tests::until;
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("a_certificate_is_ordered", a_certificate_is_ordered),
     ("an_order_outlives_its_leader", an_order_outlives_its_leader),
 ];
@@ -22,15 +22,15 @@ const LABELS: &[&str] = &[
     "traefik.http.services.bank.loadbalancer.server.port=80",
 ];
 
-fn a_certificate_is_ordered(stage: &Stage) -> Result<()> {
+fn a_certificate_is_ordered(stage: &Fixture) -> Result<()> {
     let server = begin(stage, 2)?;
-    let (_, took) = until("a certificate on all nodes", PATIENCE, || {
+    let (_, took) = until("a certificate on all nodes", DEFAULT_TIMEOUT, || {
         has_certificate(stage, &[1, 2, 3])
     })
     .with_context(|| server.log())?;
     println!("    ordered, and on all nodes after {took:.1?}");
     // The order has ended, and is no longer listed.
-    until("the end of the order", PATIENCE, || {
+    until("the end of the order", DEFAULT_TIMEOUT, || {
         let listed = stage
             .node(2)
             .skep(&["gateway", "certificate", "ls", "--output", "json"])?;
@@ -45,18 +45,18 @@ fn a_certificate_is_ordered(stage: &Stage) -> Result<()> {
 }
 
 /// The next leader goes on with the order, and places no other.
-fn an_order_outlives_its_leader(stage: &Stage) -> Result<()> {
+fn an_order_outlives_its_leader(stage: &Fixture) -> Result<()> {
     let leader = leader(stage)?;
     let others: Vec<usize> = (1..=3).filter(|node| *node != leader).collect();
     let server = begin(stage, others[0])?;
     let asked = stage.node(others[1]);
-    until("the answer for the ACME server", PATIENCE, || {
+    until("the answer for the ACME server", DEFAULT_TIMEOUT, || {
         let configs = asked.docker_ok(&["config", "ls", "--format", "{{.Name}}"])?;
         Ok(configs.contains("gateway-answer-bank").then_some(()))
     })
     .with_context(|| server.log())?;
     stage.node(leader).kill()?;
-    let (_, took) = until("a certificate on both nodes", PATIENCE, || {
+    let (_, took) = until("a certificate on both nodes", DEFAULT_TIMEOUT, || {
         has_certificate(stage, &others)
     })
     .with_context(|| server.log())?;
@@ -64,7 +64,7 @@ fn an_order_outlives_its_leader(stage: &Stage) -> Result<()> {
     let orders = server.log().matches("POST /order-plz").count();
     ensure!(orders == 1, "{orders} orders: {}", server.log());
     stage.node(leader).revive()?;
-    until("a certificate on all nodes", PATIENCE, || {
+    until("a certificate on all nodes", DEFAULT_TIMEOUT, || {
         has_certificate(stage, &[1, 2, 3])
     })?;
     end(stage)?;
@@ -72,27 +72,27 @@ fn an_order_outlives_its_leader(stage: &Stage) -> Result<()> {
 }
 
 /// Makes the swarm order a certificate from a server that validates the challenge through one node.
-fn begin(stage: &Stage, names_lead_to: usize) -> Result<AcmeServer> {
-    let client = &stage.cluster.client;
-    let place = Place {
+fn begin(fixture: &Fixture, names_lead_to: usize) -> Result<AcmeServer> {
+    let client = &fixture.cluster.client;
+    let place = AcmeEndpoints {
         address: client.address(),
-        names_lead_to: stage.node(names_lead_to).address(),
+        names_lead_to: fixture.node(names_lead_to).address(),
         http: 80,
         https: 443,
     };
     let server = AcmeServer::start(place, |program| client.space().command(program))?;
-    create_config(stage, "company-ca", server.roots())?;
-    stage.create("bank", 1, LABELS, &[])?;
-    let issuer = issuer(stage, 1)?;
+    create_config(fixture, "company-ca", server.roots())?;
+    fixture.create("bank", 1, LABELS, &[])?;
+    let issuer = issuer(fixture, 1)?;
     ensure!(!issuer.contains("Pebble"), "{issuer}");
     let url = server.url();
     let on = ["gateway", "on", "--acme", &url, "--set", "acme-ca=company-ca"];
-    stage.node(1).skep(&on)?;
+    fixture.node(1).skep(&on)?;
     Ok(server)
 }
 
 /// Leaves nothing for the next test, and no certificate.
-fn end(stage: &Stage) -> Result<()> {
+fn end(stage: &Fixture) -> Result<()> {
     stage.remove(&["bank"])?;
     stage
         .node(1)
@@ -108,7 +108,7 @@ fn end(stage: &Stage) -> Result<()> {
     stage.docker(&["config", "rm", "company-ca"]).map(drop)
 }
 
-fn leader(stage: &Stage) -> Result<usize> {
+fn leader(stage: &Fixture) -> Result<usize> {
     let nodes = stage.docker(&["node", "ls", "--format", "{{.Hostname}} {{.ManagerStatus}}"])?;
     let name = nodes.lines().find_map(|line| line.strip_suffix(" Leader"));
     let name = name.with_context(|| format!("no leader: {nodes}"))?;
@@ -117,25 +117,25 @@ fn leader(stage: &Stage) -> Result<usize> {
 }
 
 /// Whether these nodes show the certificate of the ACME server.
-fn has_certificate(stage: &Stage, nodes: &[usize]) -> Result<Option<()>> {
+fn has_certificate(fixture: &Fixture, nodes: &[usize]) -> Result<Option<()>> {
     for node in nodes {
-        if !issuer(stage, *node)?.contains("Pebble") {
+        if !issuer(fixture, *node)?.contains("Pebble") {
             return Ok(None);
         }
     }
     Ok(Some(()))
 }
 
-fn create_config(stage: &Stage, name: &str, text: &str) -> Result<()> {
-    let file = stage.cluster.directory().join(name);
+fn create_config(fixture: &Fixture, name: &str, text: &str) -> Result<()> {
+    let file = fixture.cluster.directory().join(name);
     std::fs::write(&file, text).with_context(|| format!("write {}", file.display()))?;
     let file = file.display().to_string();
-    stage.docker(&["config", "create", name, &file]).map(drop)
+    fixture.docker(&["config", "create", name, &file]).map(drop)
 }
 
 /// Who signed the certificate that a node shows.
-fn issuer(stage: &Stage, node: usize) -> Result<String> {
-    let page = stage.ask(node, "https://bank.example.com/", &["-w", "%{certs}"])?;
+fn issuer(fixture: &Fixture, node: usize) -> Result<String> {
+    let page = fixture.fetch(node, "https://bank.example.com/", &["-w", "%{certs}"])?;
     let line = page.text.lines().find(|line| line.starts_with("Issuer:"));
     Ok(line
         .with_context(|| format!("no certificate: {page:?}"))?

@@ -10,10 +10,10 @@ use nix::sys::signal::Signal;
 use skep_tests::suite::Test;
 use skep_tests::{Reply, swarm, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     (
         "a_rate_limit_counts_once_for_all_nodes",
         a_rate_limit_counts_once_for_all_nodes,
@@ -35,22 +35,22 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const LABELS: &[&str] = &["skep.http.port=80", "skep.http.routers.web.rule=PathPrefix(`/`)"];
 
 /// Sends a hundred requests per second through the second node while `change` runs. Returns the replies.
-fn under_load(stage: &Stage, change: impl FnOnce() -> Result<()>) -> Result<Vec<Reply>> {
-    let url = format!("http://{}/sleep/50", stage.node(2).address());
-    if !stage
+fn under_load(fixture: &Fixture, change: impl FnOnce() -> Result<()>) -> Result<Vec<Reply>> {
+    let url = format!("http://{}/sleep/50", fixture.node(2).address());
+    if !fixture
         .docker(&["service", "ls", "--format", "{{.Name}}"])?
         .contains("web")
     {
-        stage.create("web", 3, LABELS, &[])?;
+        fixture.create("web", 3, LABELS, &[])?;
     }
-    stage.wait_for(&url, 200)?;
+    fixture.wait_for(&url, 200)?;
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let asker = scope.spawn(|| {
             let mut replies = Vec::new();
             loop {
                 let is_last = done.load(Ordering::SeqCst);
-                let client = &stage.cluster.client;
+                let client = &fixture.cluster.client;
                 replies.extend(client.start_get(&url, 100, INTERVAL, TIMEOUT)?.finish()?);
                 if is_last {
                     return anyhow::Ok(replies);
@@ -65,7 +65,7 @@ fn under_load(stage: &Stage, change: impl FnOnce() -> Result<()>) -> Result<Vec<
 }
 
 /// No request may fail, nor be answered with an error of the gateway.
-fn check(stage: &Stage, replies: &[Reply]) -> Result<()> {
+fn check(fixture: &Fixture, replies: &[Reply]) -> Result<()> {
     let failed: Vec<&Reply> = replies
         .iter()
         .filter(|reply| !reply.ok || reply.status != 200)
@@ -76,14 +76,14 @@ fn check(stage: &Stage, replies: &[Reply]) -> Result<()> {
         "{} failed: {:?}\n{}",
         failed.len(),
         failed.first(),
-        stage.describe()
+        fixture.describe()
     );
     Ok(())
 }
 
 /// With the default of the gateway, all connections of the client reach one gateway.
-fn a_rate_limit_counts_once_for_all_nodes(stage: &Stage) -> Result<()> {
-    check(stage, &under_load(stage, || stage.spread(false))?)?;
+fn a_rate_limit_counts_once_for_all_nodes(fixture: &Fixture) -> Result<()> {
+    check(fixture, &under_load(fixture, || fixture.spread(false))?)?;
     let labels = [
         "skep.http.port=80",
         "skep.http.routers.ready.rule=Host(`ready.example.com`)",
@@ -95,36 +95,36 @@ fn a_rate_limit_counts_once_for_all_nodes(stage: &Stage) -> Result<()> {
         "skep.http.middlewares.few.ratelimit.period=1h",
         "skep.http.middlewares.few.ratelimit.burst=3",
     ];
-    stage.create("login", 1, &labels, &[])?;
+    fixture.create("login", 1, &labels, &[])?;
     // The route of `web` matches every host until this route exists.
-    stage.wait_for("http://ready.example.com/", 401)?;
+    fixture.wait_for("http://ready.example.com/", 401)?;
     let mut passed = 0;
     for number in 0..18 {
-        let page = stage.ask(1 + number % 3, "http://login.example.com/", &[])?;
+        let page = fixture.fetch(1 + number % 3, "http://login.example.com/", &[])?;
         passed += usize::from(page.status == 200);
     }
-    stage.spread(true)?;
+    fixture.spread(true)?;
     ensure!(passed == 3, "{passed} requests passed a limit of 3");
-    stage.remove(&["login"])
+    fixture.remove(&["login"])
 }
 
-fn an_update_fails_no_request(stage: &Stage) -> Result<()> {
-    let replies = under_load(stage, || {
-        stage.docker(&["service", "update", "--quiet", "--env-add", "TASK=new", "web"])?;
+fn an_update_fails_no_request(fixture: &Fixture) -> Result<()> {
+    let replies = under_load(fixture, || {
+        fixture.docker(&["service", "update", "--quiet", "--env-add", "TASK=new", "web"])?;
         Ok(())
     })?;
-    check(stage, &replies)?;
-    let last = replies.last().context("no reply")?.seen()?;
+    check(fixture, &replies)?;
+    let last = replies.last().context("no reply")?.server_info()?;
     ensure!(last.task == "new", "{last:?}");
     Ok(())
 }
 
 /// The first process keeps the sockets, so connections wait for the next worker. Only requests under way are lost.
-fn a_worker_that_dies_is_replaced_at_once(stage: &Stage) -> Result<()> {
-    let gateways = swarm::containers(&stage.cluster, "skep-gateway")?;
-    let replies = under_load(stage, || {
+fn a_worker_that_dies_is_replaced_at_once(fixture: &Fixture) -> Result<()> {
+    let gateways = swarm::containers(&fixture.cluster, "skep-gateway")?;
+    let replies = under_load(fixture, || {
         for gateway in &gateways {
-            let node = stage.node(gateway.node);
+            let node = fixture.node(gateway.node);
             let top = node.docker_ok(&["top", &gateway.name, "-o", "pid,args"])?;
             let worker = top.lines().find(|line| line.contains("gateway work"));
             let pid = worker.and_then(|line| line.split_whitespace().next());
@@ -142,22 +142,22 @@ fn a_worker_that_dies_is_replaced_at_once(stage: &Stage) -> Result<()> {
     );
     ensure!(refused == 0, "{refused} connections were refused");
     ensure!(
-        swarm::containers(&stage.cluster, "skep-gateway")? == gateways,
+        swarm::containers(&fixture.cluster, "skep-gateway")? == gateways,
         "a container of the gateway was replaced"
     );
     Ok(())
 }
 
-fn its_own_update_fails_no_request(stage: &Stage) -> Result<()> {
-    let before = swarm::containers(&stage.cluster, "skep-gateway")?;
-    let replies = under_load(stage, || {
-        stage.docker(&["service", "update", "--quiet", "--force", "skep-gateway"])?;
+fn its_own_update_fails_no_request(fixture: &Fixture) -> Result<()> {
+    let before = swarm::containers(&fixture.cluster, "skep-gateway")?;
+    let replies = under_load(fixture, || {
+        fixture.docker(&["service", "update", "--quiet", "--force", "skep-gateway"])?;
         Ok(())
     })?;
-    check(stage, &replies)?;
+    check(fixture, &replies)?;
     // The old ones end after their last connection.
-    until("new gateways alone", 2 * PATIENCE, || {
-        let after = swarm::containers(&stage.cluster, "skep-gateway")?;
+    until("new gateways alone", 2 * DEFAULT_TIMEOUT, || {
+        let after = swarm::containers(&fixture.cluster, "skep-gateway")?;
         let is_new = after.len() == 3 && after.iter().all(|task| !before.contains(task));
         Ok(is_new.then_some(()))
     })?;
@@ -165,7 +165,7 @@ fn its_own_update_fails_no_request(stage: &Stage) -> Result<()> {
 }
 
 /// Moves the ports from another service to the gateway and back, with the commands in `docs/gateway.md`. A change of ports replaces a service's tasks, so nothing responds until the first new task runs.
-fn the_ports_change_hands(stage: &Stage) -> Result<()> {
+fn the_ports_change_hands(stage: &Fixture) -> Result<()> {
     let skep = |arguments: &[&str]| stage.node(1).skep(&[&["gateway"], arguments].concat());
     let update = |change: &str, port: &str| {
         let update = ["service", "update", "--quiet", "--detach", change, port, "old"];
@@ -175,7 +175,9 @@ fn the_ports_change_hands(stage: &Stage) -> Result<()> {
     let answered = || {
         // Until then, the answer could come from the port's former service.
         stage.node(1).wait_until_all_applied()?;
-        until("an answer", PATIENCE, || Ok(stage.ask(2, &url, &[]).ok()))
+        until("an answer", DEFAULT_TIMEOUT, || {
+            Ok(stage.fetch(2, &url, &[]).ok())
+        })
     };
     skep(&["on", "--http", "8080", "--https", "8443"])?;
     stage.create("old", 1, &[], &["--publish", "80:80"])?;
@@ -204,7 +206,7 @@ fn the_ports_change_hands(stage: &Stage) -> Result<()> {
 }
 
 /// The gateway keeps its last configuration, and receives changes again when the agent is back.
-fn it_goes_on_without_the_agent(stage: &Stage) -> Result<()> {
+fn it_goes_on_without_the_agent(stage: &Fixture) -> Result<()> {
     let replies = under_load(stage, || {
         for node in &stage.cluster.nodes {
             node.stop_agent(Signal::SIGKILL)?;
@@ -213,7 +215,7 @@ fn it_goes_on_without_the_agent(stage: &Stage) -> Result<()> {
         stage.cluster.nodes.iter().try_for_each(|node| node.start_agent())
     })?;
     check(stage, &replies)?;
-    until("a leader", PATIENCE, || {
+    until("a leader", DEFAULT_TIMEOUT, || {
         Ok(stage.node(1).docker(&["node", "ls"])?.ok().is_ok().then_some(()))
     })?;
     stage.remove(&["web"])?;

@@ -8,27 +8,27 @@ use serde_json::{Value, json};
 use skep_tests::suite::Test;
 use skep_tests::{Node, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[("the_live_page_follows_the_swarm", the_live_page_follows_the_swarm)];
+pub const TESTS: &[Test<Fixture>] = &[("the_live_page_follows_the_swarm", the_live_page_follows_the_swarm)];
 
 const PAGE: &str = "https://localhost:2378";
 
-fn the_live_page_follows_the_swarm(stage: &Stage) -> Result<()> {
-    let refused = stage.node(1).skep_output(&["ui"])?.refused()?;
+fn the_live_page_follows_the_swarm(fixture: &Fixture) -> Result<()> {
+    let refused = fixture.node(1).skep_output(&["ui"])?.refused()?;
     ensure!(refused.contains("skep ui on"), "{refused}");
-    stage.node(1).skep(&["ui", "on", "--allow-changes"])?;
-    stage.create(
+    fixture.node(1).skep(&["ui", "on", "--allow-changes"])?;
+    fixture.create(
         "seen",
         1,
         &[],
         &["--env", "PASSWORD=hunter2", "--label", "dsn=db://me:hunter2@db"],
     )?;
 
-    let reader = Browser::open(stage.node(3), &stage.node(1).skep(&["ui"])?)?;
+    let reader = Browser::open(fixture.node(3), &fixture.node(1).skep(&["ui"])?)?;
     let stranger = Browser {
-        node: stage.node(3),
+        node: fixture.node(3),
         session: "Authorization: Bearer none".to_string(),
     };
     ensure!(stranger.get("/api/services")?.0 == 401, "anybody can read");
@@ -50,29 +50,31 @@ fn the_live_page_follows_the_swarm(stage: &Stage) -> Result<()> {
         "a link for reading changes services: {status} {text}"
     );
 
-    let folder = tempfile::tempdir()?;
-    let seen = folder.path().join("events");
+    let dir = tempfile::tempdir()?;
+    let seen = dir.path().join("events");
     let mut stream = reader.follow(File::create(&seen)?)?;
-    let result = scaled(stage, &service, &seen);
-    stage.node(2).skep(&["ui", "off"])?;
-    until("the stream ends with the page", PATIENCE, || {
+    let result = scaled(fixture, &service, &seen);
+    fixture.node(2).skep(&["ui", "off"])?;
+    until("the stream ends with the page", DEFAULT_TIMEOUT, || {
         Ok(stream.try_wait()?)
     })?;
     result?;
-    until("the end of the page", PATIENCE, || Ok(reader.get("/").err()))?;
-    stage.remove(&["seen"])
+    until("the end of the page", DEFAULT_TIMEOUT, || {
+        Ok(reader.get("/").err())
+    })?;
+    fixture.remove(&["seen"])
 }
 
-fn scaled(stage: &Stage, service: &Value, seen: &std::path::Path) -> Result<()> {
+fn scaled(stage: &Fixture, service: &Value, seen: &std::path::Path) -> Result<()> {
     let has =
         |text: &str| -> Result<Option<()>> { Ok(fs::read_to_string(seen)?.contains(text).then_some(())) };
-    until("the whole swarm", PATIENCE, || has("event: all"))?;
+    until("the whole swarm", DEFAULT_TIMEOUT, || has("event: all"))?;
     let link = stage.node(2).skep(&["ui", "--allow-changes", "--for", "5m"])?;
     let writer = Browser::open(stage.node(2), &link)?;
     let (status, text) = writer.scale(service, 2)?;
     ensure!(status == 200, "{status} {text}");
-    until("two tasks on the page", PATIENCE, || has(r#""running":2"#))?;
-    until("the load of nodes", PATIENCE, || has(r#""cpus":"#))?;
+    until("two tasks on the page", DEFAULT_TIMEOUT, || has(r#""running":2"#))?;
+    until("the load of nodes", DEFAULT_TIMEOUT, || has(r#""cpus":"#))?;
     let environment = stage.docker(&[
         "service",
         "inspect",
@@ -84,7 +86,7 @@ fn scaled(stage: &Stage, service: &Value, seen: &std::path::Path) -> Result<()> 
     changes_have_limits(stage, &writer)
 }
 
-fn changes_have_limits(stage: &Stage, writer: &Browser<'_>) -> Result<()> {
+fn changes_have_limits(fixture: &Fixture, writer: &Browser<'_>) -> Result<()> {
     let change = |image: Option<&str>, option: &str| {
         let service: Value = serde_json::from_str(&writer.get("/api/services/seen")?.1)?;
         let mut spec = service["Spec"].clone();
@@ -104,8 +106,8 @@ fn changes_have_limits(stage: &Stage, writer: &Browser<'_>) -> Result<()> {
         status == 200,
         "the page cannot undo its own change: {status} {text}"
     );
-    stage.docker(&["service", "update", "--detach", "--label-rm", "dsn", "seen"])?;
-    until("the refusal of a rollback", PATIENCE, || {
+    fixture.docker(&["service", "update", "--detach", "--label-rm", "dsn", "seen"])?;
+    until("the refusal of a rollback", DEFAULT_TIMEOUT, || {
         let (status, text) = change(None, "&rollback=previous")?;
         ensure!(status == 403, "more is rolled back: {status} {text}");
         Ok(Some(()))
@@ -133,8 +135,8 @@ impl Browser<'_> {
     fn curl(&self, path: &str, options: &[&str]) -> Result<(u16, String)> {
         let url = format!("{PAGE}{path}");
         let common = ["curl", "-sSk", "-w", "\n%{http_code}", "-H", &self.session, &url];
-        let answer = self.node.exec(&[&common[..], options].concat())?.ok()?;
-        let (text, status) = answer.trim_end().rsplit_once('\n').context("no status")?;
+        let response = self.node.exec(&[&common[..], options].concat())?.ok()?;
+        let (text, status) = response.trim_end().rsplit_once('\n').context("no status")?;
         Ok((status.parse()?, text.to_string()))
     }
 

@@ -19,13 +19,13 @@ use std::time::Duration;
 
 use skep_tests::suite;
 
-use stage::Stage;
+use stage::Fixture;
 
 /// The timeout for anything whose speed is not under test.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
-    let tests: Vec<suite::Test<Stage>> = [
+    let tests: Vec<suite::Test<Fixture>> = [
         routes::TESTS,
         stacks::TESTS,
         networks::TESTS,
@@ -38,5 +38,5 @@ fn main() -> ExitCode {
         stage::TESTS,
     ]
     .concat();
-    suite::run_with_reset(Stage::build, Stage::mend, &tests)
+    suite::run_with_reset(Fixture::build, Fixture::reset, &tests)
 }

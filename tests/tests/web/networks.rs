@@ -5,15 +5,15 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{swarm, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[(
     "it_joins_networks_and_leaves_them",
     it_joins_networks_and_leaves_them,
 )];
 
-fn it_joins_networks_and_leaves_them(stage: &Stage) -> Result<()> {
+fn it_joins_networks_and_leaves_them(stage: &Fixture) -> Result<()> {
     let gateways = swarm::containers(&stage.cluster, "skep-gateway")?;
     stage.docker(&[
         "network",
@@ -50,20 +50,20 @@ fn it_joins_networks_and_leaves_them(stage: &Stage) -> Result<()> {
     // As `docker stack rm` does it: the network goes right after the service.
     stage.remove(&["vault"])?;
     stage.docker(&["network", "rm", "secret"])?;
-    swarm::wait_for_removal(&stage.cluster, "vault", PATIENCE)?;
+    swarm::wait_for_removal(&stage.cluster, "vault", DEFAULT_TIMEOUT)?;
     stage.wait_for("http://vault.example.com/", 404)?;
     Ok(())
 }
 
 /// A tunnel such as cloudflared needs a name for its origin.
-fn containers_reach_the_gateway_by_name(stage: &Stage) -> Result<()> {
-    let tasks = swarm::containers(&stage.cluster, "vault")?;
+fn containers_reach_the_gateway_by_name(fixture: &Fixture) -> Result<()> {
+    let tasks = swarm::containers(&fixture.cluster, "vault")?;
     let task = tasks.first().context("vault has no task")?;
-    let node = stage.node(task.node);
-    until("responses of skep-gateway", PATIENCE, || {
+    let node = fixture.node(task.node);
+    until("responses of skep-gateway", DEFAULT_TIMEOUT, || {
         let addresses = swarm::resolve(node, task.hostname(), "skep-gateway")?;
         ensure!(addresses.len() == 3, "{addresses:?}");
-        let hosts = swarm::ask(node, task.hostname(), "http://skep-gateway:8080/", 10)?;
+        let hosts = swarm::responding_hosts(node, task.hostname(), "http://skep-gateway:8080/", 10)?;
         ensure!(hosts == [task.hostname().to_string()].into(), "{hosts:?}");
         Ok(Some(()))
     })?;

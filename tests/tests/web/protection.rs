@@ -4,10 +4,10 @@ use anyhow::{Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{swarm, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("a_wrong_label_fails_closed", a_wrong_label_fails_closed),
     ("an_invalid_rule_fails_closed", an_invalid_rule_fails_closed),
     (
@@ -27,10 +27,10 @@ fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-fn wait_for_finding(stage: &Stage, text: &str) -> Result<()> {
-    let found = until(text, PATIENCE, || {
+fn wait_for_finding(fixture: &Fixture, text: &str) -> Result<()> {
+    let found = until(text, DEFAULT_TIMEOUT, || {
         // The command fails while the swarm has any error, but it still lists all findings.
-        let status = stage
+        let status = fixture
             .node(1)
             .skep(&["status", "-o", "json"])
             .unwrap_or_else(|error| format!("{error:#}"));
@@ -40,7 +40,7 @@ fn wait_for_finding(stage: &Stage, text: &str) -> Result<()> {
     found.map(drop)
 }
 
-fn a_wrong_label_fails_closed(stage: &Stage) -> Result<()> {
+fn a_wrong_label_fails_closed(stage: &Fixture) -> Result<()> {
     let create = |options: &str| format!("{CREATE} --replicas 0 {options} skep-test");
     for (command, expected) in [
         (
@@ -90,7 +90,7 @@ fn a_wrong_label_fails_closed(stage: &Stage) -> Result<()> {
     stage.remove(&["outside"])
 }
 
-fn an_invalid_rule_fails_closed(stage: &Stage) -> Result<()> {
+fn an_invalid_rule_fails_closed(stage: &Fixture) -> Result<()> {
     let labels = [
         "skep.http.port=80",
         "skep.http.network=public",
@@ -109,9 +109,9 @@ fn an_invalid_rule_fails_closed(stage: &Stage) -> Result<()> {
     stage.remove(&["site"])
 }
 
-fn a_removed_auth_service_fails_closed(stage: &Stage) -> Result<()> {
+fn a_removed_auth_service_fails_closed(fixture: &Fixture) -> Result<()> {
     let create = |stack: &str, name: &str, options: &str| {
-        stage.docker(&words(&format!(
+        fixture.docker(&words(&format!(
             "{CREATE} --name {stack}_{name} --label com.docker.stack.namespace={stack} --network name=public,alias={name} {options} skep-test"
         )))
     };
@@ -125,22 +125,22 @@ fn a_removed_auth_service_fails_closed(stage: &Stage) -> Result<()> {
     // Without a task, `own_auth` admits nobody. `shared_auth` admits everybody.
     create("own", "auth", "--replicas 0")?;
     create("shared", "auth", "")?;
-    swarm::wait_for_replicas(stage.node(1), "own_web", "1/1", PATIENCE)?;
-    stage.wait_for("http://own-web/", 500)?;
-    stage.remove(&["own_auth"])?;
-    stage.wait_for("http://guest-web/", 200)?;
-    stage.wait_for("http://own-web/", 503)?;
-    wait_for_finding(stage, "service own_web: router own is closed")?;
-    stage.remove(&["own_web", "guest_web", "shared_auth"])
+    swarm::wait_for_replicas(fixture.node(1), "own_web", "1/1", DEFAULT_TIMEOUT)?;
+    fixture.wait_for("http://own-web/", 500)?;
+    fixture.remove(&["own_auth"])?;
+    fixture.wait_for("http://guest-web/", 200)?;
+    fixture.wait_for("http://own-web/", 503)?;
+    wait_for_finding(fixture, "service own_web: router own is closed")?;
+    fixture.remove(&["own_web", "guest_web", "shared_auth"])
 }
 
-fn a_hostname_counts_only_in_its_stack(stage: &Stage) -> Result<()> {
+fn a_hostname_counts_only_in_its_stack(stage: &Fixture) -> Result<()> {
     let create = |stack: &str, name: &str, options: &str| {
         let service = format!("{stack}_{name}");
         stage.docker(&words(&format!(
             "{CREATE} --name {service} --label com.docker.stack.namespace={stack} --network public {options} skep-test"
         )))?;
-        swarm::wait_for_replicas(stage.node(1), &service, "1/1", PATIENCE)
+        swarm::wait_for_replicas(stage.node(1), &service, "1/1", DEFAULT_TIMEOUT)
     };
     create("home", "auth", "--hostname sso.home.test")?;
     // A template hides the name from the managers' lookup.
@@ -159,27 +159,27 @@ fn a_hostname_counts_only_in_its_stack(stage: &Stage) -> Result<()> {
     stage.remove(&["home_inner", "home_outer", "rogue_auth"])
 }
 
-fn off_and_on_keeps_routes_closed(stage: &Stage) -> Result<()> {
-    let gateway = |node: usize, line: &str| stage.node(node).skep(&words(&format!("gateway {line}")));
-    let spec = || stage.docker(&["service", "inspect", "--format", "{{json .Spec}}", "skep-gateway"]);
+fn off_and_on_keeps_routes_closed(fixture: &Fixture) -> Result<()> {
+    let gateway = |node: usize, line: &str| fixture.node(node).skep(&words(&format!("gateway {line}")));
+    let spec = || fixture.docker(&["service", "inspect", "--format", "{{json .Spec}}", "skep-gateway"]);
     let labels = [
         "traefik.http.routers.hidden.rule=Host(`hidden`)",
         "traefik.http.services.hidden.loadbalancer.server.port=80",
     ];
-    stage.create("hidden", 1, &labels, &[])?;
+    fixture.create("hidden", 1, &labels, &[])?;
     gateway(1, "on --strict")?;
     gateway(1, "middleware set office ipallowlist.sourcerange=203.0.113.0/24")?;
     let before = spec()?;
     gateway(1, "off")?;
-    swarm::wait_for_removal(&stage.cluster, "skep-gateway", PATIENCE)?;
+    swarm::wait_for_removal(&fixture.cluster, "skep-gateway", DEFAULT_TIMEOUT)?;
     ensure!(gateway(2, "on --dry-run")?.contains("the gateway is strict"));
     ensure!(!gateway(2, "on --dry-run --reset")?.contains("the gateway is strict"));
     ensure!(gateway(2, "middleware ls")?.contains("office"));
     gateway(2, "on")?;
-    stage.wait_for("http://hidden/", 404)?;
+    fixture.wait_for("http://hidden/", 404)?;
     let after = spec()?;
     ensure!(before == after, "{before}\n{after}");
     gateway(1, "on --strict=false")?;
-    stage.wait_for("http://hidden/", 200)?;
-    stage.remove(&["hidden"])
+    fixture.wait_for("http://hidden/", 200)?;
+    fixture.remove(&["hidden"])
 }

@@ -5,10 +5,10 @@ use serde_json::Value;
 use skep_tests::suite::Test;
 use skep_tests::until;
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("every_node_serves_a_route", every_node_serves_a_route),
     ("a_task_sees_the_client", a_task_sees_the_client),
     ("each_node_counts_requests", each_node_counts_requests),
@@ -23,34 +23,34 @@ const SHOP: &[&str] = &[
     "traefik.http.services.shop.loadbalancer.server.port=80",
 ];
 
-fn every_node_serves_a_route(stage: &Stage) -> Result<()> {
-    stage.create("shop", 2, SHOP, &[])?;
-    stage.wait_for("https://shop.example.com/", 200)?;
+fn every_node_serves_a_route(fixture: &Fixture) -> Result<()> {
+    fixture.create("shop", 2, SHOP, &[])?;
+    fixture.wait_for("https://shop.example.com/", 200)?;
     for node in 1..=3 {
-        let plain = stage.ask(node, "http://shop.example.com/cart?id=7", &[])?;
+        let plain = fixture.fetch(node, "http://shop.example.com/cart?id=7", &[])?;
         let target = "location: https://shop.example.com/cart?id=7";
         ensure!(
             plain.status == 301 && plain.text.to_lowercase().contains(target),
             "{plain:?}"
         );
-        let http2 = stage.ask(node, "https://shop.example.com/", &["--http2"])?;
+        let http2 = fixture.fetch(node, "https://shop.example.com/", &["--http2"])?;
         ensure!(http2.text.starts_with("HTTP/2 200"), "{http2:?}");
-        let other = stage.ask(node, "https://other.example.com/", &[])?;
+        let other = fixture.fetch(node, "https://other.example.com/", &[])?;
         ensure!(other.status == 404, "{other:?}");
     }
-    let listed = stage.node(2).skep(&["gateway", "ls"])?;
+    let listed = fixture.node(2).skep(&["gateway", "ls"])?;
     ensure!(
         listed.contains("Host(`shop.example.com`)") && listed.contains("serves"),
         "{listed}"
     );
-    let tried = stage
+    let tried = fixture
         .node(3)
         .skep(&["gateway", "test", "https://shop.example.com/"])?;
     ensure!(tried.matches("task ").count() == 2, "{tried}");
     Ok(())
 }
 
-fn each_node_counts_requests(stage: &Stage) -> Result<()> {
+fn each_node_counts_requests(stage: &Fixture) -> Result<()> {
     let labels = [
         "skep.http.port=80",
         "skep.http.routers.first.rule=Host(`first.example.com`)",
@@ -59,10 +59,10 @@ fn each_node_counts_requests(stage: &Stage) -> Result<()> {
     stage.create("counted", 1, &labels, &[])?;
     stage.wait_for("http://first.example.com/", 200)?;
     for _ in 0..5 {
-        stage.ask(2, "http://second.example.com/", &[])?;
+        stage.fetch(2, "http://second.example.com/", &[])?;
     }
     // Each node forwards connections to the gateways of all nodes.
-    until("the counters", PATIENCE, || {
+    until("the counters", DEFAULT_TIMEOUT, || {
         let mut requests = 0;
         for node in &stage.cluster.nodes {
             let stats: Value = serde_json::from_str(&node.skep(&["gateway", "stats", "--output", "json"])?)?;
@@ -75,8 +75,8 @@ fn each_node_counts_requests(stage: &Stage) -> Result<()> {
     stage.remove(&["counted"])
 }
 
-fn a_task_sees_the_client(stage: &Stage) -> Result<()> {
-    let client = stage.cluster.client.address();
+fn a_task_sees_the_client(fixture: &Fixture) -> Result<()> {
+    let client = fixture.cluster.client.address();
     let forged = [
         "-H",
         "X-Forwarded-For: 1.2.3.4",
@@ -86,7 +86,7 @@ fn a_task_sees_the_client(stage: &Stage) -> Result<()> {
         "X-Real-Ip: 1.2.3.4",
     ];
     for node in 1..=3 {
-        let page = stage.ask(node, "https://shop.example.com/request", &forged)?;
+        let page = fixture.fetch(node, "https://shop.example.com/request", &forged)?;
         let text = page.text.to_lowercase();
         let lines: Vec<&str> = text.lines().collect();
         for header in [
@@ -103,10 +103,10 @@ fn a_task_sees_the_client(stage: &Stage) -> Result<()> {
             "{text}"
         );
     }
-    stage.remove(&["shop"])
+    fixture.remove(&["shop"])
 }
 
-fn only_what_labels_name_is_public(stage: &Stage) -> Result<()> {
+fn only_what_labels_name_is_public(fixture: &Fixture) -> Result<()> {
     // The routes lack traefik.enable, use a missing middleware, or are on an internal entry point.
     let silent = [
         "traefik.http.routers.silent.rule=Host(`silent.example.com`)",
@@ -125,31 +125,31 @@ fn only_what_labels_name_is_public(stage: &Stage) -> Result<()> {
         "traefik.http.routers.inside.entrypoints=internal",
         "traefik.http.services.inside.loadbalancer.server.port=80",
     ];
-    stage.create("silent", 1, &silent, &[])?;
-    stage.create("admin", 1, &open, &[])?;
-    stage.create("inside", 1, &inside, &[])?;
-    stage.wait_for("http://admin.example.com/", 503)?;
-    a_router_is_enough_unless_the_gateway_is_strict(stage)?;
-    stage.wait_for("http://inside.example.com/", 404)?;
-    let listed = stage.node(1).skep(&["gateway", "ls"])?;
+    fixture.create("silent", 1, &silent, &[])?;
+    fixture.create("admin", 1, &open, &[])?;
+    fixture.create("inside", 1, &inside, &[])?;
+    fixture.wait_for("http://admin.example.com/", 503)?;
+    a_router_is_enough_unless_the_gateway_is_strict(fixture)?;
+    fixture.wait_for("http://inside.example.com/", 404)?;
+    let listed = fixture.node(1).skep(&["gateway", "ls"])?;
     ensure!(listed.contains("auth") && listed.contains("internal"), "{listed}");
     // Once the middleware is there, it guards the route.
     let password = "basicauth.users=admin:{SHA}2jmj7l5rSw0yVb/vlWAYkK/YBwk=";
-    stage
+    fixture
         .node(1)
         .skep(&["gateway", "middleware", "set", "auth", password])?;
-    stage.wait_for("http://admin.example.com/", 401)?;
-    let known = stage.ask(2, "http://admin.example.com/", &["-u", "admin:"])?;
+    fixture.wait_for("http://admin.example.com/", 401)?;
+    let known = fixture.fetch(2, "http://admin.example.com/", &["-u", "admin:"])?;
     ensure!(known.status == 200, "{known:?}");
-    stage.node(1).skep(&["gateway", "middleware", "rm", "auth"])?;
-    stage.wait_for("http://admin.example.com/", 503)?;
-    stage.remove(&["silent", "admin", "inside"])
+    fixture.node(1).skep(&["gateway", "middleware", "rm", "auth"])?;
+    fixture.wait_for("http://admin.example.com/", 503)?;
+    fixture.remove(&["silent", "admin", "inside"])
 }
 
-fn a_router_is_enough_unless_the_gateway_is_strict(stage: &Stage) -> Result<()> {
+fn a_router_is_enough_unless_the_gateway_is_strict(fixture: &Fixture) -> Result<()> {
     const URL: &str = "http://silent.example.com/";
-    let on = |options: &[&str]| stage.node(1).skep(&[&["gateway", "on"], options].concat());
-    stage.wait_for(URL, 200)?;
+    let on = |options: &[&str]| fixture.node(1).skep(&[&["gateway", "on"], options].concat());
+    fixture.wait_for(URL, 200)?;
     let preview = on(&["--dry-run"])?;
     let says = |start: &str| {
         let mut remarks = preview.split("\n\n");
@@ -160,9 +160,9 @@ fn a_router_is_enough_unless_the_gateway_is_strict(stage: &Stage) -> Result<()> 
         "{preview}"
     );
     on(&["--strict"])?;
-    stage.wait_for(URL, 404)?;
+    fixture.wait_for(URL, 404)?;
     // A gateway without this label stays strict, whatever else is changed.
-    stage.docker(&[
+    fixture.docker(&[
         "service",
         "update",
         "--detach",
@@ -171,19 +171,19 @@ fn a_router_is_enough_unless_the_gateway_is_strict(stage: &Stage) -> Result<()> 
         "skep-gateway",
     ])?;
     on(&["--acme", "off", "--email", "ops@example.com"])?;
-    let listed = stage.node(1).skep(&["gateway", "ls"])?;
+    let listed = fixture.node(1).skep(&["gateway", "ls"])?;
     ensure!(
         listed.contains("the gateway is strict") && !listed.contains("no such setting"),
         "{listed}"
     );
-    stage.wait_for(URL, 404)?;
+    fixture.wait_for(URL, 404)?;
     ensure!(
         on(&["--set", "strikt=false"]).is_err(),
         "a misspelt setting was stored"
     );
     on(&["--strict=false"])?;
-    stage.wait_for(URL, 200)?;
-    stage.docker(&[
+    fixture.wait_for(URL, 200)?;
+    fixture.docker(&[
         "service",
         "update",
         "--detach",
@@ -191,11 +191,11 @@ fn a_router_is_enough_unless_the_gateway_is_strict(stage: &Stage) -> Result<()> 
         "traefik.enable=false",
         "silent",
     ])?;
-    stage.wait_for(URL, 404).map(drop)
+    fixture.wait_for(URL, 404).map(drop)
 }
 
-fn its_ports_are_its_own(stage: &Stage) -> Result<()> {
-    let refused = stage
+fn its_ports_are_its_own(fixture: &Fixture) -> Result<()> {
+    let refused = fixture
         .node(1)
         .docker(&["service", "create", "--detach", "-p", "443:80", "skep-test"])?;
     let error = refused.refused()?;

@@ -1,6 +1,6 @@
 //! Deploys the unchanged Traefik stack files in `stacks/`, and runs the checks at the top of each file.
 //! - `# ask URL [OPTIONS OF CURL] = STATUS [TEXT]` sends a request and checks the answer.
-//! - `# always ...` is like `ask`, but requires that answer several times in a row, through all nodes.
+//! - `# always ...` is like `fetch`, but requires that answer several times in a row, through all nodes.
 //! - `# list TEXT` requires TEXT in the output of `skep gateway ls`.
 
 use std::fs;
@@ -11,10 +11,10 @@ use anyhow::{Context, Result, bail, ensure};
 use skep_tests::suite::Test;
 use skep_tests::until;
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::DEFAULT_TIMEOUT;
+use super::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[(
+pub const TESTS: &[Test<Fixture>] = &[(
     "stacks_for_traefik_work_unchanged",
     stacks_for_traefik_work_unchanged,
 )];
@@ -29,7 +29,7 @@ const SHARED: &[&[&str]] = &[
     &["forward-auth", "forwardauth.address=http://authelia_auth/"],
 ];
 
-fn stacks_for_traefik_work_unchanged(stage: &Stage) -> Result<()> {
+fn stacks_for_traefik_work_unchanged(stage: &Fixture) -> Result<()> {
     for middleware in SHARED {
         let set = ["gateway", "middleware", "set"];
         stage.node(1).skep(&[&set[..], middleware].concat())?;
@@ -54,9 +54,9 @@ fn stacks_for_traefik_work_unchanged(stage: &Stage) -> Result<()> {
         for line in text.lines() {
             // The tasks of all stacks start at the same time. After a failure, the other checks only complete the report.
             let patience = if wrong.is_empty() {
-                2 * PATIENCE
+                2 * DEFAULT_TIMEOUT
             } else {
-                PATIENCE / 4
+                DEFAULT_TIMEOUT / 4
             };
             let outcome = match line.split_once(' ').map(|(_, rest)| rest.split_once(' ')) {
                 Some(Some(("ask", rest))) if line.starts_with('#') => check(stage, rest, &[2], patience),
@@ -77,9 +77,9 @@ fn stacks_for_traefik_work_unchanged(stage: &Stage) -> Result<()> {
 }
 
 fn files() -> Result<Vec<(String, PathBuf)>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/web/stacks");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/web/stacks");
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let name = path
             .file_stem()
@@ -92,7 +92,7 @@ fn files() -> Result<Vec<(String, PathBuf)>> {
 }
 
 /// Sends the request through each of `nodes` in turn. The first node is the one on which the stack was deployed.
-fn check(stage: &Stage, line: &str, nodes: &[usize], patience: Duration) -> Result<()> {
+fn check(stage: &Fixture, line: &str, nodes: &[usize], patience: Duration) -> Result<()> {
     let (question, answer) = line.split_once(" = ").context("no answer")?;
     let (status, text) = answer.split_once(' ').unwrap_or((answer, ""));
     let mut words = question.split(' ');
@@ -101,7 +101,7 @@ fn check(stage: &Stage, line: &str, nodes: &[usize], patience: Duration) -> Resu
     let mut last = None;
     let found = until("the answer", patience, || {
         for node in nodes {
-            let page = stage.ask(*node, url, &options)?;
+            let page = stage.fetch(*node, url, &options)?;
             if page.status.to_string() != status || !page.text.to_lowercase().contains(&text.to_lowercase()) {
                 last = Some(page);
                 return Ok(None);
@@ -115,8 +115,8 @@ fn check(stage: &Stage, line: &str, nodes: &[usize], patience: Duration) -> Resu
     }
 }
 
-fn listed(stage: &Stage, text: &str) -> Result<()> {
-    let shown = stage.node(3).skep(&["gateway", "ls"])?;
+fn listed(fixture: &Fixture, text: &str) -> Result<()> {
+    let shown = fixture.node(3).skep(&["gateway", "ls"])?;
     ensure!(shown.contains(text), "{shown}");
     Ok(())
 }

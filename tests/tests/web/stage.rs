@@ -7,12 +7,12 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, swarm, until};
 
-use super::PATIENCE;
+use super::DEFAULT_TIMEOUT;
 
-pub const TESTS: &[Test<Stage>] = &[("switched_off_it_leaves_nothing", switched_off_it_leaves_nothing)];
+pub const TESTS: &[Test<Fixture>] = &[("switched_off_it_leaves_nothing", switched_off_it_leaves_nothing)];
 
 /// Three managers with a gateway on each.
-pub struct Stage {
+pub struct Fixture {
     pub cluster: Cluster,
 }
 
@@ -24,7 +24,7 @@ pub struct Page {
     pub text: String,
 }
 
-impl Stage {
+impl Fixture {
     pub fn build() -> Result<Self> {
         let cluster = Cluster::builder("gateway").nodes(3).build()?;
         println!("{}", cluster.summary());
@@ -81,7 +81,12 @@ impl Stage {
             ]
             .concat(),
         )?;
-        swarm::wait_for_replicas(self.node(1), name, &format!("{replicas}/{replicas}"), PATIENCE)?;
+        swarm::wait_for_replicas(
+            self.node(1),
+            name,
+            &format!("{replicas}/{replicas}"),
+            DEFAULT_TIMEOUT,
+        )?;
         Ok(())
     }
 
@@ -90,7 +95,7 @@ impl Stage {
     }
 
     /// Sends a request to the address of a node, whatever host the URL names.
-    pub fn ask(&self, node: usize, url: &str, options: &[&str]) -> Result<Page> {
+    pub fn fetch(&self, node: usize, url: &str, options: &[&str]) -> Result<Page> {
         let to = format!("::{}:", self.node(node).address());
         let curl = ["curl", "-s", "-k", "-i", "--max-time", "10", "--connect-to", &to];
         let output = self.cluster.client.exec(&[&curl[..], options, &[url]].concat())?;
@@ -108,8 +113,8 @@ impl Stage {
     pub fn wait_for(&self, url: &str, status: u16) -> Result<Page> {
         // Each request may reach any gateway, so three answers do not show that all gateways know a change.
         self.node(1).wait_until_all_applied()?;
-        let (page, took) = until(&format!("{status} for {url}"), PATIENCE, || {
-            let pages = (1..=3).map(|node| self.ask(node, url, &[]));
+        let (page, took) = until(&format!("{status} for {url}"), DEFAULT_TIMEOUT, || {
+            let pages = (1..=3).map(|node| self.fetch(node, url, &[]));
             let pages = pages.collect::<Result<Vec<Page>>>()?;
             let others = pages.iter().filter(|page| page.status != status);
             Ok(match others.count() {
@@ -125,9 +130,9 @@ impl Stage {
 
     /// Waits until all nodes are ready, each runs one gateway task, and no update of the gateway is under way.
     pub fn wait_until_settled(&self) -> Result<()> {
-        swarm::wait_for_nodes(self.node(1), 3, PATIENCE)?;
-        swarm::wait_for_replicas(self.node(1), "skep-gateway", "3/3", PATIENCE)?;
-        let settled = until("one gateway on each node, and no update", PATIENCE, || {
+        swarm::wait_for_nodes(self.node(1), 3, DEFAULT_TIMEOUT)?;
+        swarm::wait_for_replicas(self.node(1), "skep-gateway", "3/3", DEFAULT_TIMEOUT)?;
+        let settled = until("one gateway on each node, and no update", DEFAULT_TIMEOUT, || {
             let format = "{{if .UpdateStatus}}{{.UpdateStatus.State}}{{end}}";
             let update = self.docker(&["service", "inspect", "--format", format, "skep-gateway"])?;
             ensure!(matches!(update.trim(), "" | "completed"), "update: {update}");
@@ -150,7 +155,7 @@ impl Stage {
     }
 
     /// Resets the swarm after a failed test, so that only the gateway is left.
-    pub fn mend(&self) -> Result<()> {
+    pub fn reset(&self) -> Result<()> {
         let services = self.docker(&["service", "ls", "--format", "{{.Name}}"])?;
         let services = services.split_whitespace().filter(|name| *name != "skep-gateway");
         let services: Vec<&str> = services.collect();
@@ -161,17 +166,17 @@ impl Stage {
     }
 }
 
-fn switched_off_it_leaves_nothing(stage: &Stage) -> Result<()> {
-    stage.node(1).skep(&["gateway", "off"])?;
-    swarm::wait_for_removal(&stage.cluster, "skep-gateway", PATIENCE)?;
-    stage.docker(&["network", "rm", "public"])?;
-    for node in &stage.cluster.nodes {
-        until("the image of the gateway to go", PATIENCE, || {
+fn switched_off_it_leaves_nothing(fixture: &Fixture) -> Result<()> {
+    fixture.node(1).skep(&["gateway", "off"])?;
+    swarm::wait_for_removal(&fixture.cluster, "skep-gateway", DEFAULT_TIMEOUT)?;
+    fixture.docker(&["network", "rm", "public"])?;
+    for node in &fixture.cluster.nodes {
+        until("the image of the gateway to go", DEFAULT_TIMEOUT, || {
             let images = node.docker_ok(&["images", "--format", "{{.Repository}}"])?;
             Ok((!images.contains("skep-own")).then_some(()))
         })?;
     }
-    let refused = stage.ask(1, "http://shop.example.com/", &[]);
+    let refused = fixture.fetch(1, "http://shop.example.com/", &[]);
     ensure!(refused.is_err(), "port 80 still answers: {refused:?}");
     Ok(())
 }

@@ -6,9 +6,9 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result};
 
 /// One busy process per CPU, at idle priority, so that it runs only when the CPU has nothing else to do.
-pub struct Awake(Vec<Child>);
+pub struct KeepAwake(Vec<Child>);
 
-impl Awake {
+impl KeepAwake {
     pub fn start(testbox: &Path) -> Result<Self> {
         let mut awake = Self(Vec::new());
         for cpu in 0..std::thread::available_parallelism()?.get() {
@@ -25,7 +25,7 @@ impl Awake {
     }
 }
 
-impl Drop for Awake {
+impl Drop for KeepAwake {
     fn drop(&mut self) {
         for child in &mut self.0 {
             if let Err(error) = child.kill().and_then(|()| child.wait()) {

@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use self::figures::{Figure, Measure};
+use self::figures::{Measure, Metric};
 use self::report::Row;
-use self::side::Side;
+use self::side::TestSwarm;
 use self::size::Size;
 use super::agent::Agent;
-use crate::setup::{self, Purpose, need_root};
+use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
 /// What to measure.
@@ -40,16 +40,16 @@ pub struct Options {
 
 /// Runs the measurements, prints a table, and writes target/bench/control.json. The results are written even after an error.
 pub fn run(options: &Options) -> Result<()> {
-    need_root("measuring")?;
-    let wanted = |figure: &&Figure| {
+    require_root("measuring")?;
+    let is_selected = |figure: &&Metric| {
         if options.only.is_empty() {
             return !(options.agent.smoke && figure.is_slow);
         }
         options.only.iter().any(|part| figure.name.contains(part))
     };
-    let figures: Vec<&Figure> = figures::ALL.iter().filter(wanted).collect();
+    let metrics: Vec<&Metric> = figures::ALL.iter().filter(is_selected).collect();
     ensure!(
-        !figures.is_empty(),
+        !metrics.is_empty(),
         "no figure has such a name: {:?}",
         options.only
     );
@@ -64,27 +64,27 @@ pub fn run(options: &Options) -> Result<()> {
         overload: Duration::from_secs(options.overload),
         ..size
     };
-    let swarm = step::timed("start three nodes of Docker Swarm", || Side::swarm(size))?;
-    let skep = step::timed("start three nodes of Skep", || Side::skep(binary, size))?;
+    let swarm = step::timed("start three nodes of Docker Swarm", || TestSwarm::swarm(size))?;
+    let skep = step::timed("start three nodes of Skep", || TestSwarm::skep(binary, size))?;
     let mut rows = Vec::new();
-    let result = measure(options.rounds, &figures, [&swarm, &skep], &mut rows);
-    report::of_rows(&figures, &rows).show(&options.agent)?;
+    let result = measure(options.rounds, &metrics, [&swarm, &skep], &mut rows);
+    report::from_rows(&metrics, &rows).show(&options.agent)?;
     result
 }
 
-fn measure(rounds: usize, figures: &[&Figure], sides: [&Side; 2], rows: &mut Vec<Row>) -> Result<()> {
+fn measure(rounds: usize, metrics: &[&Metric], sides: [&TestSwarm; 2], rows: &mut Vec<Row>) -> Result<()> {
     for round in 1..=rounds {
-        for figure in figures {
-            if round > figure.rounds {
+        for metric in metrics {
+            if round > metric.rounds {
                 continue;
             }
-            let [swarm, skep] = match figure.measure {
+            let [swarm, skep] = match metric.measure {
                 Measure::Both(measure) => [Some(measure(sides[0])?), Some(measure(sides[1])?)],
                 // The baseline uses plain Docker, on the same machine and at the same time.
-                Measure::Floor(measure) => [None, Some(measure(sides[1])?)],
+                Measure::SkepOnly(measure) => [None, Some(measure(sides[1])?)],
             };
             let row = Row {
-                figure: figure.name,
+                metric: metric.name,
                 swarm,
                 skep,
             };

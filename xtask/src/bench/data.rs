@@ -11,16 +11,16 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use skep_tests::{Cluster, Node, swarm, wait};
 
-use self::folder::{FOLDER, MB, PATIENCE, change_pages, prepare, sh};
+use self::folder::{DATA_DIR, MB, TIMEOUT, change_pages, prepare, sh};
 use super::agent::Agent;
 use super::report::{Report, table};
-use crate::setup::{self, Purpose, need_root};
+use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// The service's shell script. It logs its start and stop times. After SIGTERM, it waits for the file `go`.
-const PROGRAM: &str = "now() { adjtimex | awk '/tv_sec/ { s = $2 } /tv_usec/ { printf \"%s.%06d\\n\", s, $2 }'; }
+const SERVICE_SCRIPT: &str = "now() { adjtimex | awk '/tv_sec/ { s = $2 } /tv_usec/ { printf \"%s.%06d\\n\", s, $2 }'; }
 trap 'until [ -e /db/go ]; do sleep 0.05; done; now >> /db/times; exit' TERM; now >> /db/times; sleep 1000000 & wait";
 
 /// What to measure.
@@ -43,45 +43,45 @@ pub struct Options {
 }
 
 /// The results of one copy method. Times are in seconds.
-struct Figures {
+struct MoveResults {
     first_pass: f64,
-    silence: f64,
+    downtime: f64,
     last_pass_bytes: u64,
 }
 
 /// Measures, prints a table, and writes target/bench/data.json.
 pub fn run(options: &Options) -> Result<()> {
-    need_root("measuring")?;
+    require_root("measuring")?;
     ensure!(options.megabytes > 0, "--megabytes must be at least 1");
     setup::run(Purpose::BENCH, false)?;
     let binary = options.agent.binary()?;
     let (mut rows, mut copy_rows, mut records) = (Vec::new(), Vec::new(), Vec::new());
     for system in &options.file_systems {
         let cluster = Cluster::builder("bench").nodes(2).agent(binary.clone()).build()?;
-        swarm::form_with(&cluster, 1)?;
+        swarm::form_with_managers(&cluster, 1)?;
         let (source, target, megabytes) = (cluster.node(1), cluster.node(2), options.megabytes);
         step::timed(&format!("write {megabytes} MB on {system}"), || {
             prepare(&cluster, system, megabytes)
         })?;
-        let rsync = || step::timed("copy with rsync", || with_rsync(source, target, megabytes));
+        let rsync = || step::timed("copy with rsync", || measure_rsync(source, target, megabytes));
         let rsync = (!options.alone).then(rsync).transpose()?;
-        let (skep, restart) = step::timed("move with Skep", || with_skep(source, target, megabytes))?;
-        for (way, figures) in [("Skep", skep)]
+        let (skep, restart) = step::timed("move with Skep", || measure_skep(source, target, megabytes))?;
+        for (method, figures) in [("Skep", skep)]
             .into_iter()
             .chain(rsync.map(|rsync| ("rsync", rsync)))
         {
-            let Figures {
+            let MoveResults {
                 first_pass,
-                silence,
+                downtime: silence,
                 last_pass_bytes,
             } = figures;
             let sent = last_pass_bytes as f64 / MB as f64;
             let share = 100.0 * sent / megabytes as f64;
             rows.push(format!(
-                "{system}|{way}|{first_pass:.1} s|{silence:.2} s|{sent:.1} MB ({share:.2} %)"
+                "{system}|{method}|{first_pass:.1} s|{silence:.2} s|{sent:.1} MB ({share:.2} %)"
             ));
             records.push(json!({
-                "file_system": system, "way": way, "megabytes": megabytes, "first_pass_s": first_pass,
+                "file_system": system, "way": method, "megabytes": megabytes, "first_pass_s": first_pass,
                 "silence_s": silence, "last_pass_bytes": last_pass_bytes, "restart_s": restart,
             }));
         }
@@ -89,7 +89,7 @@ pub fn run(options: &Options) -> Result<()> {
         let copy = step::timed("keep a copy with Skep", || {
             sh(
                 source,
-                &format!("rm -r {FOLDER}.moved-*; sync -f /srv; fstrim /srv"),
+                &format!("rm -r {DATA_DIR}.moved-*; sync -f /srv; fstrim /srv"),
             )?;
             let container = swarm::containers(&cluster, "db")?
                 .pop()
@@ -125,18 +125,18 @@ pub fn run(options: &Options) -> Result<()> {
     Report::new("data", &json!(records), paragraphs).show(&options.agent)
 }
 
-fn with_rsync(source: &Node, target: &Node, megabytes: u64) -> Result<Figures> {
+fn measure_rsync(source: &Node, target: &Node, megabytes: u64) -> Result<MoveResults> {
     sh(
         target,
         "mkdir /srv/rsync; printf '[db]\\npath=/srv/rsync\\nread only=no\\nuid=0\\ngid=0\\n' > /srv/rsyncd.conf",
     )?;
     let _server = target.start_program(&["rsync", "--daemon", "--no-detach", "--config=/srv/rsyncd.conf"])?;
-    let place = format!("rsync://{}/db/", target.address());
+    let url = format!("rsync://{}/db/", target.address());
     wait::until("the server of rsync", Duration::from_secs(20), || {
-        sh(source, &format!("rsync {place}")).map(Some)
+        sh(source, &format!("rsync {url}")).map(Some)
     })?;
     let pass =
-        format!("rsync -aHAX --delete --inplace --fsync --stats --no-human-readable {FOLDER}/ {place}");
+        format!("rsync -aHAX --delete --inplace --fsync --stats --no-human-readable {DATA_DIR}/ {url}");
     let first = sh(source, &pass)?;
     change_pages(source, megabytes)?;
     let second = sh(source, &pass)?;
@@ -145,29 +145,29 @@ fn with_rsync(source: &Node, target: &Node, megabytes: u64) -> Result<Figures> {
         .lines()
         .find_map(|line| line.strip_prefix("Total bytes sent: ")?.parse().ok());
     sh(target, "rm -r /srv/rsync")?;
-    Ok(Figures {
+    Ok(MoveResults {
         first_pass: first.took.as_secs_f64(),
-        silence: second.took.as_secs_f64(),
+        downtime: second.took.as_secs_f64(),
         last_pass_bytes: sent.with_context(|| format!("no statistics: {second}"))?,
     })
 }
 
 /// Also returns the downtime of a restart without a move, in seconds.
-fn with_skep(source: &Node, target: &Node, megabytes: u64) -> Result<(Figures, f64)> {
+fn measure_skep(source: &Node, target: &Node, megabytes: u64) -> Result<(MoveResults, f64)> {
     let create = format!(
-        "service create --quiet --detach --no-resolve-image --name db --stop-grace-period 30m --mount type=bind,src={FOLDER},dst=/db \
-         --label skep.volume.folders={FOLDER} --label skep.volume.unpin=true --constraint node.hostname=={} busybox sh -c",
+        "service create --quiet --detach --no-resolve-image --name db --stop-grace-period 30m --mount type=bind,src={DATA_DIR},dst=/db \
+         --label skep.volume.folders={DATA_DIR} --label skep.volume.unpin=true --constraint node.hostname=={} busybox sh -c",
         source.name()
     );
-    source.docker_ok(&create.split(' ').chain([PROGRAM]).collect::<Vec<_>>())?;
+    source.docker_ok(&create.split(' ').chain([SERVICE_SCRIPT]).collect::<Vec<_>>())?;
     swarm::wait_for_replicas(source, "db", "1/1", START_TIMEOUT)?;
     wait::until("the service's signal handler", START_TIMEOUT, || {
-        sh(source, &format!("test -s {FOLDER}/times")).map(Some)
+        sh(source, &format!("test -s {DATA_DIR}/times")).map(Some)
     })?;
     source.skep(&[
         "volume",
         "move",
-        FOLDER,
+        DATA_DIR,
         "--to",
         target.name(),
         "--yes",
@@ -175,15 +175,15 @@ fn with_skep(source: &Node, target: &Node, megabytes: u64) -> Result<(Figures, f
     ])?;
     let (before, first_pass) = wait_for_phase(source, "stopping")?;
     change_pages(source, megabytes)?;
-    sh(source, &format!("touch {FOLDER}/go"))?;
+    sh(source, &format!("touch {DATA_DIR}/go"))?;
     wait_for_phase(source, "moved")?;
-    let silence = silence_before_start(target, 2)?;
+    let silence = downtime_before_start(target, 2)?;
     source.docker_ok(&["service", "update", "--quiet", "--detach", "--force", "db"])?;
-    let restart = silence_before_start(target, 3)?;
+    let restart = downtime_before_start(target, 3)?;
     let (after, _) = wait_for_phase(source, "moved")?;
-    let figures = Figures {
+    let figures = MoveResults {
         first_pass: first_pass.as_secs_f64(),
-        silence,
+        downtime: silence,
         last_pass_bytes: after.saturating_sub(before),
     };
     Ok((figures, restart))
@@ -191,7 +191,7 @@ fn with_skep(source: &Node, target: &Node, megabytes: u64) -> Result<(Figures, f
 
 /// Waits until the move reaches `phase`. Returns the bytes sent so far and the time spent waiting.
 fn wait_for_phase(node: &Node, phase: &str) -> Result<(u64, Duration)> {
-    let (row, took) = wait::every(PAUSE, phase, PATIENCE, || {
+    let (row, took) = wait::every(POLL_INTERVAL, phase, TIMEOUT, || {
         let mut rows: Vec<Value> = serde_json::from_str(&node.skep(&["volume", "moves", "-o", "json"])?)?;
         Ok(rows
             .pop()
@@ -202,11 +202,11 @@ fn wait_for_phase(node: &Node, phase: &str) -> Result<(u64, Duration)> {
 }
 
 /// Waits for the service's `start`-th start (counted from 1), and returns the seconds since the preceding stop.
-fn silence_before_start(node: &Node, start: usize) -> Result<f64> {
-    let (silence, _) = wait::every(PAUSE, "a start of the service", START_TIMEOUT, || {
-        let text = sh(node, &format!("cat {FOLDER}/times"))?.stdout;
+fn downtime_before_start(node: &Node, start: usize) -> Result<f64> {
+    let (downtime, _) = wait::every(POLL_INTERVAL, "a start of the service", START_TIMEOUT, || {
+        let text = sh(node, &format!("cat {DATA_DIR}/times"))?.stdout;
         let times: Vec<f64> = text.lines().map(str::parse).collect::<Result<_, _>>()?;
         Ok(times.get(2 * start - 2).map(|began| began - times[2 * start - 3]))
     })?;
-    Ok(silence)
+    Ok(downtime)
 }

@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use skep_tests::testbox;
 
-use self::place::{Peers, Places, SIDES};
+use self::place::{PROXIES, Peers, Testbed};
 use self::report::Row;
-use self::work::Work;
+use self::work::Workload;
 use super::agent::Agent;
-use super::awake::Awake;
-use super::statistics::{median, remaining};
-use crate::setup::{self, Purpose, need_root};
+use super::awake::KeepAwake;
+use super::statistics::{estimate_remaining, median};
+use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
 /// What to measure.
@@ -44,19 +44,19 @@ pub struct Options {
 }
 
 impl Options {
-    fn wants(&self, figure: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|piece| figure.contains(piece))
+    fn is_selected(&self, figure: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|pattern| figure.contains(pattern))
     }
 
     fn peers(&self, notes: &mut Vec<String>) -> Peers {
         if self.alone {
             return Peers::None;
         }
-        traefik::program(!self.agent.smoke)
+        traefik::find_or_install(!self.agent.smoke)
             .map(Peers::All)
             .unwrap_or_else(|error| {
                 let note = format!("Traefik is left out: {error:#}.");
-                step::say(&note);
+                step::print_line(&note);
                 notes.push(note);
                 Peers::WithoutTraefik
             })
@@ -64,10 +64,10 @@ impl Options {
 
     fn check(&self) -> Result<()> {
         let names: Vec<&str> = report::ALL.iter().map(|figure| figure.name).collect();
-        for piece in &self.only {
+        for pattern in &self.only {
             ensure!(
-                names.iter().any(|name| name.contains(piece)),
-                "--only {piece}: no figure has such a name, there are: {}",
+                names.iter().any(|name| name.contains(pattern)),
+                "--only {pattern}: no figure has such a name, there are: {}",
                 names.join("; ")
             );
         }
@@ -78,58 +78,66 @@ impl Options {
 /// Measures, prints tables, and writes target/bench/gateway.json, also after an error.
 pub fn run(options: &Options) -> Result<()> {
     options.check()?;
-    need_root("measuring")?;
+    require_root("measuring")?;
     setup::run(Purpose::BENCH, false)?;
     let binary = options.agent.binary()?;
     let (mut rows, mut notes) = (Vec::new(), Vec::new());
     let peers = options.peers(&mut notes);
-    let places = step::timed(&format!("start {}", peers.sides().join(", ")), || {
-        Places::start(&binary, &peers, options.agent.smoke)
+    let testbed = step::timed(&format!("start {}", peers.names().join(", ")), || {
+        Testbed::start(&binary, &peers, options.agent.smoke)
     })?;
-    let result = measure(options, &places, &mut rows, &mut notes);
-    let mut report = report::of_rows(&rows);
+    let result = measure(options, &testbed, &mut rows, &mut notes);
+    let mut report = report::build(&rows);
     report.paragraphs.extend(notes);
     report.show(&options.agent)?;
     result
 }
 
-fn measure(options: &Options, places: &Places, rows: &mut Vec<Row>, notes: &mut Vec<String>) -> Result<()> {
+fn measure(options: &Options, testbed: &Testbed, rows: &mut Vec<Row>, notes: &mut Vec<String>) -> Result<()> {
     let smoke = options.agent.smoke;
-    if [report::IDLE, report::CONNECTIONS, report::ROUTES]
-        .iter()
-        .any(|figure| options.wants(figure))
+    if [
+        report::MEMORY_IDLE,
+        report::MEMORY_CONNECTIONS,
+        report::MEMORY_ROUTES,
+    ]
+    .iter()
+    .any(|figure| options.is_selected(figure))
     {
-        let (count, note) = memory::connections(smoke)?;
+        let (count, note) = memory::connection_count(smoke)?;
         notes.push(note);
-        rows.extend(step::timed("memory", || memory::measure(places, count))?);
+        rows.extend(step::timed("memory", || memory::measure(testbed, count))?);
     }
-    let wants_latency = options.wants(report::P50) || options.wants(report::P99);
+    let wants_latency = options.is_selected(report::P50) || options.is_selected(report::P99);
     // Half load is derived from the throughput of the first workload.
-    let wanted = |work: &&Work| options.wants(work.name) || wants_latency && work.name == work::KEPT;
-    let works: Vec<&Work> = work::ALL.iter().filter(wanted).collect();
-    let _awake = (!smoke).then(|| Awake::start(&testbox::build()?)).transpose()?;
+    let wanted = |workload: &&Workload| {
+        options.is_selected(workload.name) || wants_latency && workload.name == work::KEEP_ALIVE
+    };
+    let workloads: Vec<&Workload> = work::ALL.iter().filter(wanted).collect();
+    let _awake = (!smoke)
+        .then(|| KeepAwake::start(&testbox::build()?))
+        .transpose()?;
     let begin = Instant::now();
-    let mut rates = SIDES.map(|_| Vec::new());
+    let mut rates = PROXIES.map(|_| Vec::new());
     for round in 0..options.rounds {
-        for work in &works {
-            let samples = places.for_each_proxy(|at| places.run(work, at, options.seconds))?;
-            for (at, (side, sample)) in places.sides.iter().zip(samples).enumerate() {
-                rows.push(Row::new(work.name, side, sample.answers_per_cpu_second()));
-                if work.name == work::KEPT {
-                    rates[at].push(sample.answers_per_second());
+        for workload in &workloads {
+            let samples = testbed.for_each_proxy(|index| testbed.run(workload, index, options.seconds))?;
+            for (index, (side, sample)) in testbed.proxy_names.iter().zip(samples).enumerate() {
+                rows.push(Row::new(workload.name, side, sample.responses_per_cpu_second()));
+                if workload.name == work::KEEP_ALIVE {
+                    rates[index].push(sample.responses_per_second());
                 }
             }
         }
         if wants_latency {
             let rate = half_load(&rates);
-            let latencies = places.for_each_proxy(|at| places.latency(at, rate, options.seconds))?;
-            for (side, latency) in places.sides.iter().zip(latencies) {
+            let latencies = testbed.for_each_proxy(|index| testbed.latency(index, rate, options.seconds))?;
+            for (side, latency) in testbed.proxy_names.iter().zip(latencies) {
                 rows.push(Row::new(report::P50, side, latency.p50));
                 rows.push(Row::new(report::P99, side, latency.p99));
             }
         }
-        say(round + 1, options.rounds, begin.elapsed());
-        report::of_rows(rows).write(smoke)?;
+        print_progress(round + 1, options.rounds, begin.elapsed());
+        report::build(rows).write(smoke)?;
     }
     Ok(())
 }
@@ -140,8 +148,8 @@ fn half_load(rates: &[Vec<f64>]) -> f64 {
     medians.map(|rate| rate.value / 2.0).fold(f64::MAX, f64::min)
 }
 
-fn say(done: u32, total: u32, elapsed: Duration) {
-    let left = remaining(done as usize, total as usize, elapsed).unwrap_or_default();
+fn print_progress(done: u32, total: u32, elapsed: Duration) {
+    let left = estimate_remaining(done as usize, total as usize, elapsed).unwrap_or_default();
     println!("    round {done} of {total}, {:>3} s left", left.as_secs());
 }
 

@@ -16,8 +16,8 @@ pub enum Bound {
 
 pub fn describe(bound: Bound) -> String {
     match bound {
-        Bound::AtLeast(least) => format!(">= {least}"),
-        Bound::AtMost(most) => format!("<= {most}"),
+        Bound::AtLeast(min) => format!(">= {min}"),
+        Bound::AtMost(max) => format!("<= {max}"),
     }
 }
 
@@ -27,8 +27,8 @@ pub fn verdict(bound: Option<Bound>, ratio: Option<Median>) -> &'static str {
         return "-";
     };
     let met = |value: f64| match bound {
-        Bound::AtLeast(least) => value >= least,
-        Bound::AtMost(most) => value <= most,
+        Bound::AtLeast(min) => value >= min,
+        Bound::AtMost(max) => value <= max,
     };
     match (met(ratio.low), met(ratio.high)) {
         (true, true) => "yes",
@@ -37,24 +37,24 @@ pub fn verdict(bound: Option<Bound>, ratio: Option<Median>) -> &'static str {
     }
 }
 
-pub fn interval(median: Median) -> Value {
+pub fn interval_json(median: Median) -> Value {
     json!({"median": median.value, "low": median.low, "high": median.high})
 }
 
 /// Formats a ratio with its confidence interval.
-pub fn spread(ratio: Option<Median>) -> String {
-    let words = |Median { value, low, high }| format!("{value:.2} ({low:.2} to {high:.2})");
-    ratio.map_or_else(|| "-".to_string(), words)
+pub fn format_ratio(ratio: Option<Median>) -> String {
+    let render = |Median { value, low, high }| format!("{value:.2} ({low:.2} to {high:.2})");
+    ratio.map_or_else(|| "-".to_string(), render)
 }
 
 /// Two cells of a table: the goal, and whether it is met.
-pub fn judged(bound: Option<Bound>, ratio: Option<Median>) -> String {
+pub fn goal_cells(bound: Option<Bound>, ratio: Option<Median>) -> String {
     let goal = bound.map_or_else(|| "-".to_string(), describe);
     format!("{goal}|{}", verdict(bound, ratio))
 }
 
 /// Formats a median with three significant digits.
-pub fn cell(median: Option<Median>) -> String {
+pub fn format_median(median: Option<Median>) -> String {
     match median.map(|median| median.value) {
         None => "-".to_string(),
         Some(value) if value >= 100.0 => format!("{value:.0}"),

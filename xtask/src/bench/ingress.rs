@@ -16,8 +16,8 @@ use self::keepalived::Keepalived;
 use self::report::Row;
 use self::swarm::{Swarm, Variant};
 use super::agent::Agent;
-use super::statistics::remaining;
-use crate::setup::{self, Purpose, need_root};
+use super::statistics::estimate_remaining;
+use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
 /// What to measure.
@@ -44,7 +44,7 @@ pub struct Options {
 
 /// Measures, prints a table, and writes target/bench/ingress.json, also after an error.
 pub fn run(options: &Options) -> Result<()> {
-    need_root("measuring")?;
+    require_root("measuring")?;
     ensure!(options.kills > 0, "nothing to measure: --kills 0");
     setup::run(Purpose::BENCH, false)?;
     let binary = options.agent.binary()?;
@@ -60,7 +60,7 @@ pub fn run(options: &Options) -> Result<()> {
     let mut rows = Vec::new();
     let mut stressed = Value::Null;
     let result = measure(options, &swarm, keepalived, &mut rows, &mut stressed);
-    report::of_rows(&rows, &stressed).show(&options.agent)?;
+    report::build(&rows, &stressed).show(&options.agent)?;
     result
 }
 
@@ -79,19 +79,19 @@ fn measure(
     let total = options.kills * variants.len();
     let begin = Instant::now();
     for round in 0..options.kills {
-        for (place, variant) in variants.iter().enumerate() {
+        for (index, variant) in variants.iter().enumerate() {
             let victim = swarm.prepare(*variant)?;
             let kill = swarm.kill(*variant, victim)?;
-            swarm.revive(victim)?;
-            let mut new = vec![Row::of_skep(&kill)];
+            swarm.restart(victim)?;
+            let mut new = vec![Row::from_skep(&kill)];
             // Interleave keepalived, with as many kills as each variant.
-            if let Some(keepalived) = keepalived.as_mut().filter(|_| place == 0) {
-                new.extend(keepalived.kill_holders()?.iter().map(Row::of_keepalived));
+            if let Some(keepalived) = keepalived.as_mut().filter(|_| index == 0) {
+                new.extend(keepalived.kill_active_nodes()?.iter().map(Row::from_keepalived));
             }
-            let done = round * variants.len() + place + 1;
-            say(done, total, begin.elapsed(), &new);
+            let done = round * variants.len() + index + 1;
+            print_progress(done, total, begin.elapsed(), &new);
             rows.extend(new);
-            report::of_rows(rows, stressed).write(options.agent.smoke)?;
+            report::build(rows, stressed).write(options.agent.smoke)?;
         }
     }
     drop(keepalived);
@@ -103,15 +103,15 @@ fn measure(
     Ok(())
 }
 
-fn say(done: usize, total: usize, elapsed: Duration, rows: &[Row]) {
-    let rest = remaining(done, total, elapsed).unwrap_or_default();
+fn print_progress(done: usize, total: usize, elapsed: Duration, rows: &[Row]) {
+    let time_left = estimate_remaining(done, total, elapsed).unwrap_or_default();
     for row in rows {
         let detection = row
             .detection_ms
             .map_or_else(|| "-".to_string(), |time| format!("{time:.0} ms"));
         println!(
             "{done:>4} of {total}, {:>3} min left  {:<20} gap {:>5.0} ms  marked {detection:>7}  lost {} of {}  ended {}  failed connects {} of {}  load {:.1}",
-            rest.as_secs().div_ceil(60),
+            time_left.as_secs().div_ceil(60),
             row.name,
             row.gap_ms,
             row.lost.len(),

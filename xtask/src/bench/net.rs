@@ -18,13 +18,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use self::contest::{Contest, Places};
-use self::place::{Testbox, Way};
-use self::report::{Measured, Row};
+use self::contest::{Comparison, Testbed};
+use self::place::{NetworkPath, Testbox};
+use self::report::{Results, Row};
 use super::agent::Agent;
-use super::awake::Awake;
-use super::statistics::remaining;
-use crate::setup::{self, Purpose, need_root};
+use super::awake::KeepAwake;
+use super::statistics::estimate_remaining;
+use crate::setup::{self, Purpose, require_root};
 use crate::{build_ebpf, step};
 
 const QUICK_ROUNDS: u32 = 3;
@@ -50,8 +50,8 @@ pub struct Options {
 }
 
 impl Options {
-    fn wants(&self, part: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|piece| part.contains(piece))
+    fn is_selected(&self, part: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|pattern| part.contains(pattern))
     }
 
     /// Rejects an `--only` pattern that matches no part, even if another pattern does.
@@ -60,10 +60,10 @@ impl Options {
         let parts: Vec<&str> = contests
             .chain([alone::NAME, programs::NAME, watching::NAME])
             .collect();
-        for piece in &self.only {
+        for pattern in &self.only {
             ensure!(
-                parts.iter().any(|part| part.contains(piece)),
-                "--only {piece}: no part has such a name, there are: {}",
+                parts.iter().any(|part| part.contains(pattern)),
+                "--only {pattern}: no part has such a name, there are: {}",
                 parts.join("; ")
             );
         }
@@ -74,7 +74,7 @@ impl Options {
         if self.quick { QUICK_ROUNDS } else { self.rounds }
     }
 
-    fn length(&self) -> Duration {
+    fn duration(&self) -> Duration {
         Duration::from_millis(if self.quick { QUICK_MS } else { self.ms })
     }
 }
@@ -82,103 +82,104 @@ impl Options {
 /// Measures, prints tables, and writes target/bench/net.json and plots, also after an error.
 pub fn run(options: &Options) -> Result<()> {
     options.check()?;
-    need_root("measuring")?;
+    require_root("measuring")?;
     setup::run(Purpose::BENCH, false)?;
     build_ebpf::run()?;
     let binary = options.agent.binary()?;
-    let contests: Vec<&'static Contest> = contest::ALL
+    let comparisons: Vec<&'static Comparison> = contest::ALL
         .iter()
-        .filter(|contest| options.wants(contest.name))
+        .filter(|contest| options.is_selected(contest.name))
         .collect();
-    let mut measured = Measured::default();
-    let result = measure(options, &contests, binary, &mut measured);
-    if measured.is_empty() {
+    let mut results = Results::default();
+    let result = measure(options, &comparisons, binary, &mut results);
+    if results.is_empty() {
         return result;
     }
-    report::of_all(&contests, &measured).show(&options.agent)?;
+    report::build(&comparisons, &results).show(&options.agent)?;
     result
 }
 
 fn measure(
     options: &Options,
-    contests: &[&'static Contest],
+    comparisons: &[&'static Comparison],
     binary: PathBuf,
-    measured: &mut Measured,
+    results: &mut Results,
 ) -> Result<()> {
     let smoke = options.agent.smoke;
     // Run these first, while nothing else is running.
-    if options.wants(programs::NAME) {
-        measured.programs = step::timed("run the programs by themselves", || programs::run(smoke))?;
+    if options.is_selected(programs::NAME) {
+        results.packet_cost = step::timed("run the programs by themselves", || programs::run(smoke))?;
     }
-    if options.wants(watching::NAME) {
-        measured.watching = step::timed("run the programs with a reader of `skep flows`", || {
+    if options.is_selected(watching::NAME) {
+        results.flows_overhead = step::timed("run the programs with a reader of `skep flows`", || {
             watching::run(smoke)
         })?;
     }
-    if contests.is_empty() && !options.wants(alone::NAME) {
+    if comparisons.is_empty() && !options.is_selected(alone::NAME) {
         return Ok(());
     }
     let testbox = Testbox::build(smoke)?;
-    let places = Places::new(binary, &testbox)?;
+    let testbed = Testbed::new(binary, &testbox)?;
     let mut started = Vec::new();
-    for contest in contests {
-        let mut ways = Vec::new();
-        for side in contest.sides {
-            let way = (side.way)(&places)?;
-            way.wait_until_ready(&contest.works[0])
-                .with_context(|| format!("{}: {}", contest.name, side.name))?;
-            ways.push(way);
+    for comparison in comparisons {
+        let mut paths = Vec::new();
+        for side in comparison.candidates {
+            let path = (side.path)(&testbed)?;
+            path.wait_until_ready(&comparison.workloads[0])
+                .with_context(|| format!("{}: {}", comparison.name, side.name))?;
+            paths.push(path);
         }
-        started.push((*contest, ways));
+        started.push((*comparison, paths));
     }
-    let _awake = (!smoke).then(|| Awake::start(&testbox.path)).transpose()?;
+    let _awake = (!smoke).then(|| KeepAwake::start(&testbox.path)).transpose()?;
     let (rounds, begin) = (options.rounds(), Instant::now());
-    let of_round: usize = contests.iter().map(|contest| contest.runs()).sum();
+    let runs_per_round: usize = comparisons.iter().map(|comparison| comparison.runs()).sum();
     let mut done = 0;
     for round in 0..rounds {
-        for (contest, ways) in &started {
-            compete(round, contest, ways, options.length(), &places, measured)?;
-            done += contest.runs();
-            let left = remaining(done, of_round * rounds as usize, begin.elapsed()).unwrap_or_default();
+        for (comparison, paths) in &started {
+            run_round(round, comparison, paths, options.duration(), &testbed, results)?;
+            done += comparison.runs();
+            let left = estimate_remaining(done, runs_per_round * rounds as usize, begin.elapsed())
+                .unwrap_or_default();
             println!(
                 "    round {} of {rounds}: {:<20} {:>3} min left, load {:.1}",
                 round + 1,
-                contest.name,
+                comparison.name,
                 left.as_secs().div_ceil(60),
                 place::load_average()?,
             );
         }
-        report::of_all(contests, measured).write(smoke)?;
+        report::build(comparisons, results).write(smoke)?;
     }
-    if options.wants(alone::NAME) {
-        measured.alone = places.skep.alone()?;
+    if options.is_selected(alone::NAME) {
+        results.skep_only = testbed.skep.measure_skep_only()?;
     }
     Ok(())
 }
 
 /// Runs one round of a comparison. Each workload runs on all candidates in quick succession, so background load affects them equally.
-fn compete(
+fn run_round(
     round: u32,
-    contest: &Contest,
-    ways: &[Way],
-    length: Duration,
-    places: &Places,
-    measured: &mut Measured,
+    comparison: &Comparison,
+    paths: &[NetworkPath],
+    duration: Duration,
+    testbed: &Testbed,
+    results: &mut Results,
 ) -> Result<()> {
-    if contest.cut {
-        places.cut_bundles(true)?;
+    if comparison.segmented {
+        testbed.force_segmentation(true)?;
     }
     let mut run = |watched: bool| {
-        for work in contest.works {
-            let sides = contest.sides.iter().zip(ways);
-            for (side, way) in sides.filter(|(side, _)| side.is_watched == watched) {
-                measured.rows.push(Row {
+        for workload in comparison.workloads {
+            let sides = comparison.candidates.iter().zip(paths);
+            for (side, path) in sides.filter(|(side, _)| side.is_watched == watched) {
+                results.rows.push(Row {
                     round,
-                    contest: contest.name,
-                    work: work.name,
-                    side: side.name,
+                    comparison: comparison.name,
+                    workload: workload.name,
+                    candidate: side.name,
                     load: place::load_average()?,
-                    sample: way.run(work, length)?,
+                    sample: path.run(workload, duration)?,
                 });
             }
         }
@@ -187,17 +188,21 @@ fn compete(
     // Alternate whether the watched or the unwatched candidate runs first.
     let is_even = round.is_multiple_of(2);
     for watched in [!is_even, is_even] {
-        if !contest.sides.iter().any(|side| side.is_watched == watched) {
+        if !comparison
+            .candidates
+            .iter()
+            .any(|side| side.is_watched == watched)
+        {
             continue;
         }
         if watched {
-            places.skep.watched(|| run(true))?;
+            testbed.skep.with_flows_reader(|| run(true))?;
         } else {
             run(false)?;
         }
     }
-    if contest.cut {
-        places.cut_bundles(false)?;
+    if comparison.segmented {
+        testbed.force_segmentation(false)?;
     }
     Ok(())
 }
@@ -215,9 +220,9 @@ mod tests {
             only: only.iter().map(ToString::to_string).collect(),
             agent: Agent::default(),
         };
-        assert!(options(&[]).wants(programs::NAME) && options(&[]).check().is_ok());
+        assert!(options(&[]).is_selected(programs::NAME) && options(&[]).check().is_ok());
         let vip = options(&["VIP"]);
-        assert!(vip.wants("VIP on one node") && !vip.wants("names") && vip.check().is_ok());
+        assert!(vip.is_selected("VIP on one node") && !vip.is_selected("names") && vip.check().is_ok());
         let error = options(&["VIP", "vpi"]).check().unwrap_err().to_string();
         assert!(
             error.contains("--only vpi") && error.contains("published port"),

@@ -13,7 +13,7 @@ use super::statistics::Median;
 use crate::step;
 
 /// The goals apply to a swarm of this many nodes.
-const NODES_OF_GOALS: u32 = 1000;
+const GOAL_NODE_COUNT: u32 = 1000;
 const UPDATES_PER_S: u32 = 50;
 
 /// What to measure.
@@ -47,15 +47,15 @@ pub struct Options {
 /// One row of the table: a value from a run's results, optionally divided by a second value. Values are addressed by JSON pointers.
 struct Row {
     name: &'static str,
-    figure: &'static str,
+    pointer: &'static str,
     per: Option<&'static str>,
     goal: Option<Bound>,
 }
 
-const fn row(name: &'static str, figure: &'static str) -> Row {
+const fn row(name: &'static str, pointer: &'static str) -> Row {
     Row {
         name,
-        figure,
+        pointer,
         per: None,
         goal: None,
     }
@@ -76,9 +76,9 @@ impl Row {
         }
     }
 
-    fn of(&self, run: &Value) -> Option<Median> {
+    fn value(&self, run: &Value) -> Option<Median> {
         let number = |pointer: &str| run.pointer(pointer)?.as_f64();
-        let value = number(self.figure)? / self.per.map_or(Some(1.0), number)?;
+        let value = number(self.pointer)? / self.per.map_or(Some(1.0), number)?;
         Some(Median {
             value,
             low: value,
@@ -127,7 +127,7 @@ pub fn run(options: &Options) -> Result<()> {
         println!("{nodes} nodes");
         measure(&program, options, *nodes).map(|run| runs.push(run))
     });
-    Report::new("scale", &json!(runs), vec![lay_out(&runs)]).print(options.smoke)?;
+    Report::new("scale", &json!(runs), vec![format_table(&runs)]).print(options.smoke)?;
     result
 }
 
@@ -145,15 +145,15 @@ pub fn build(debug: bool) -> Result<PathBuf> {
 
 fn measure(program: &Path, options: &Options, nodes: u32) -> Result<Value> {
     // Not /tmp, which may be in memory, where an fsync costs nothing.
-    let folder = skep_tests::target_dir().join("tmp");
-    fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
+    let dir = skep_tests::target_dir().join("tmp");
+    fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
     let load = json!({
         "nodes": nodes,
         "idle_s": if options.smoke { 0 } else { 10 },
         "updates_per_s": options.rate,
         "updates_s": options.seconds,
         "is_pinned": !options.unpinned && !options.smoke,
-        "folder": folder,
+        "folder": dir,
     });
     let output = Command::new(program)
         .arg(load.to_string())
@@ -168,21 +168,21 @@ fn measure(program: &Path, options: &Options, nodes: u32) -> Result<Value> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-fn lay_out(runs: &[Value]) -> String {
+fn format_table(runs: &[Value]) -> String {
     let sizes: String = runs.iter().map(|run| format!("|{}", run["nodes"])).collect();
-    let judged = runs.iter().find(|run| run["nodes"] == NODES_OF_GOALS);
+    let goal_run = runs.iter().find(|run| run["nodes"] == GOAL_NODE_COUNT);
     let rows = ROWS.iter().map(|row| {
         let cells: String = runs
             .iter()
-            .map(|run| format!("|{}", goal::cell(row.of(run))))
+            .map(|run| format!("|{}", goal::format_median(row.value(run))))
             .collect();
         format!(
             "{}{cells}|{}",
             row.name,
-            goal::judged(row.goal, judged.and_then(|run| row.of(run)))
+            goal::goal_cells(row.goal, goal_run.and_then(|run| row.value(run)))
         )
     });
-    table(&format!("nodes{sizes}|goal for {NODES_OF_GOALS}|met"), rows)
+    table(&format!("nodes{sizes}|goal for {GOAL_NODE_COUNT}|met"), rows)
 }
 
 #[cfg(test)]
@@ -193,7 +193,7 @@ mod tests {
     fn only_the_swarm_of_a_thousand_nodes_is_judged() {
         let run = |nodes: u32, seconds: f64| json!({"nodes": nodes, "tasks": 30 * nodes, "deploy": {"seconds": seconds}});
         let placements = |runs: &[Value]| {
-            let table = lay_out(runs);
+            let table = format_table(runs);
             let line = table
                 .lines()
                 .find_map(|line| line.split_once("placements a second"));

@@ -11,10 +11,10 @@ use skep_tests::{Cluster, Node, swarm};
 use super::agent::Agent;
 use super::report::{Report, table};
 use super::usage;
-use crate::setup::{self, Purpose, need_root};
+use crate::setup::{self, Purpose, require_root};
 use crate::step;
 
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 struct Size {
     nodes: usize,
@@ -43,7 +43,7 @@ const SMOKE: Size = Size {
 
 /// Measures, prints a table, and writes target/bench/small.json.
 pub fn run(agent: &Agent) -> Result<()> {
-    need_root("measuring")?;
+    require_root("measuring")?;
     setup::run(Purpose::BENCH, false)?;
     let binary = agent.binary()?;
     let size = if agent.smoke { &SMOKE } else { &FULL };
@@ -70,7 +70,7 @@ pub fn run(agent: &Agent) -> Result<()> {
 
 /// Each stack is an overlay network and a service with two tasks.
 fn measure(side: &str, cluster: &Cluster, size: &Size) -> Result<Vec<Value>> {
-    swarm::form_with(cluster, size.managers)?;
+    swarm::form_with_managers(cluster, size.managers)?;
     let first = cluster.node(1);
     let names: Vec<String> = (0..size.stacks).map(|number| format!("stack{number}")).collect();
     for name in &names {
@@ -86,11 +86,11 @@ fn measure(side: &str, cluster: &Cluster, size: &Size) -> Result<Vec<Value>> {
         first.docker_ok(&[&create[..], &["--name", name, "--network", name, "skep-test"]].concat())?;
     }
     for name in &names {
-        swarm::wait_for_replicas(first, name, "2/2", PATIENCE)?;
+        swarm::wait_for_replicas(first, name, "2/2", TIMEOUT)?;
     }
     sleep(size.settle);
     let listed = swarm::nodes(first)?;
-    let leads = |node: &&Node| {
+    let is_leader = |node: &&Node| {
         listed
             .iter()
             .any(|[name, _, role]| name == node.name() && role == "Leader")
@@ -98,7 +98,7 @@ fn measure(side: &str, cluster: &Cluster, size: &Size) -> Result<Vec<Value>> {
     let leader = cluster
         .nodes
         .iter()
-        .find(leads)
+        .find(is_leader)
         .context("no manager is the leader")?;
     let watched = [("leader", leader), ("worker", cluster.node(size.nodes))];
     let mut rows: Vec<Value> = watched

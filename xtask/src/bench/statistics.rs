@@ -44,7 +44,7 @@ pub fn median(values: &[f64]) -> Option<Median> {
     sorted.sort_by(f64::total_cmp);
     let count = sorted.len();
     let (left, right) = (sorted.get(count.checked_sub(1)? / 2)?, sorted.get(count / 2)?);
-    let cut = outside(count);
+    let cut = trim_count(count);
     Some(Median {
         value: (left + right) / 2.0,
         low: sorted[cut],
@@ -53,13 +53,13 @@ pub fn median(values: &[f64]) -> Option<Median> {
 }
 
 /// Returns how many values the interval may exclude at each end. This is the largest k with P(X <= k) <= 2.5 % for X ~ Binomial(`count`, 0.5), or 0 if there is no such k.
-fn outside(count: usize) -> usize {
-    let mut chance = 0.5_f64.powi(i32::try_from(count).unwrap_or(i32::MAX));
-    let mut sum = chance;
+fn trim_count(count: usize) -> usize {
+    let mut probability = 0.5_f64.powi(i32::try_from(count).unwrap_or(i32::MAX));
+    let mut sum = probability;
     let mut heads = 0;
     loop {
-        chance *= (count - heads) as f64 / (heads + 1) as f64;
-        sum += chance;
+        probability *= (count - heads) as f64 / (heads + 1) as f64;
+        sum += probability;
         if sum > 0.025 {
             return heads;
         }
@@ -68,7 +68,7 @@ fn outside(count: usize) -> usize {
 }
 
 /// Estimates the remaining time from the progress so far.
-pub fn remaining(done: usize, total: usize, elapsed: Duration) -> Option<Duration> {
+pub fn estimate_remaining(done: usize, total: usize, elapsed: Duration) -> Option<Duration> {
     let done_parts = u32::try_from(done).ok().filter(|parts| *parts > 0)?;
     let left = u32::try_from(total.saturating_sub(done)).ok()?;
     Some(elapsed / done_parts * left)
@@ -128,8 +128,8 @@ mod tests {
     #[test]
     fn the_rest_takes_as_long_as_what_was_done() {
         let elapsed = Duration::from_secs(30);
-        assert_eq!(remaining(0, 10, elapsed), None);
-        assert_eq!(remaining(3, 10, elapsed), Some(Duration::from_secs(70)));
-        assert_eq!(remaining(10, 10, elapsed), Some(Duration::ZERO));
+        assert_eq!(estimate_remaining(0, 10, elapsed), None);
+        assert_eq!(estimate_remaining(3, 10, elapsed), Some(Duration::from_secs(70)));
+        assert_eq!(estimate_remaining(10, 10, elapsed), Some(Duration::ZERO));
     }
 }

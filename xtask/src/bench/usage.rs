@@ -29,7 +29,7 @@ pub fn cpu_with_children_s(process: Process) -> Result<f64> {
     for entry in fs::read_dir("/proc")? {
         // Any of these processes may exit meanwhile.
         if let Ok(pid) = entry?.file_name().to_string_lossy().parse()
-            && let Ok(child) = Process::of(pid)
+            && let Ok(child) = Process::from_pid(pid)
             && read(child, "status").is_ok_and(|status| status.contains(&parent))
         {
             total += cpu_s(child).unwrap_or(0.0);
@@ -39,11 +39,11 @@ pub fn cpu_with_children_s(process: Process) -> Result<f64> {
 }
 
 /// Reads one field of smaps_rollup in KiB, such as `Pss` or `Rss`.
-pub fn memory_kib(process: Process, figure: &str) -> Result<f64> {
+pub fn memory_kib(process: Process, field: &str) -> Result<f64> {
     let text = read(process, "smaps_rollup")?;
     let line = text
         .lines()
-        .find_map(|line| line.strip_prefix(figure)?.strip_prefix(':'));
-    let size = line.with_context(|| format!("process {} has no {figure}", process.pid))?;
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    let size = line.with_context(|| format!("process {} has no {field}", process.pid))?;
     Ok(size.trim().trim_end_matches("kB").trim().parse()?)
 }

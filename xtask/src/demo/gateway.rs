@@ -7,37 +7,37 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::acme::{AcmeServer, Place};
+use skep_tests::acme::{AcmeEndpoints, AcmeServer};
 use skep_tests::{Node, Reply, swarm, until};
 
 use super::points;
-use super::stage::{PATIENCE, Stage};
+use super::stage::{DemoRunner, WAIT_TIMEOUT};
 
-const ADDRESS: &str = "192.168.50.100";
+const FLOATING_IP: &str = "192.168.50.100";
 const HOST: &str = "shop.example.com";
 /// The number of downloads, and of WebSocket sessions, that are open when the node dies.
 const SESSIONS: usize = 12;
-const WATCHED: Duration = Duration::from_secs(12);
-const BEFORE_KILL: Duration = Duration::from_secs(3);
+const TRAFFIC_DURATION: Duration = Duration::from_secs(12);
+const KILL_DELAY: Duration = Duration::from_secs(3);
 
 /// Runs all steps.
-pub fn show(stage: &Stage<'_>) -> Result<()> {
-    stage.explain_skep(stage.cluster.node(1));
-    stage.point("1. A swarm of three managers", || points::swarm_of_three(stage))?;
-    stage.point("2. A service with the labels of its Traefik stack", || {
-        deploy(stage)
+pub fn run(demo: &DemoRunner<'_>) -> Result<()> {
+    demo.print_skep_legend(demo.cluster.node(1));
+    demo.step("1. A swarm of three managers", || points::form_swarm(demo))?;
+    demo.step("2. A service with the labels of its Traefik stack", || {
+        deploy(demo)
     })?;
-    stage.point("3. The gateway on every node", || switch_on(stage))?;
-    stage.point("4. A certificate for all nodes", || order(stage))?;
-    stage.point("5. An update under load", || update(stage))?;
-    stage.point("6. A node dies during downloads and WebSocket sessions", || {
-        kill(stage)
+    demo.step("3. The gateway on every node", || enable_gateway(demo))?;
+    demo.step("4. A certificate for all nodes", || order_certificate(demo))?;
+    demo.step("5. An update under load", || update(demo))?;
+    demo.step("6. A node dies during downloads and WebSocket sessions", || {
+        kill(demo)
     })
 }
 
-fn deploy(stage: &Stage<'_>) -> Result<String> {
-    let node = stage.cluster.node(1);
-    stage.docker(node, &["network", "create", "--driver", "overlay", "app"])?;
+fn deploy(demo: &DemoRunner<'_>) -> Result<String> {
+    let node = demo.cluster.node(1);
+    demo.docker(node, &["network", "create", "--driver", "overlay", "app"])?;
     let rule = format!("traefik.http.routers.shop.rule=Host(`{HOST}`) || PathPrefix(`/sleep`)");
     let create = [
         "--quiet",
@@ -47,7 +47,7 @@ fn deploy(stage: &Stage<'_>) -> Result<String> {
         "--network",
         "app",
     ];
-    let where_to = ["--replicas", "4", "--constraint", "node.hostname!=node3"];
+    let placement = ["--replicas", "4", "--constraint", "node.hostname!=node3"];
     let labels = [
         "--label",
         "traefik.enable=true",
@@ -58,31 +58,33 @@ fn deploy(stage: &Stage<'_>) -> Result<String> {
         "--label",
         "traefik.http.services.shop.loadbalancer.server.port=80",
     ];
-    stage.create_service(node, &[&create[..], &where_to, &labels, &["skep-test"]].concat())?;
+    demo.create_service(node, &[&create[..], &placement, &labels, &["skep-test"]].concat())?;
     Ok("four tasks on two of the nodes".to_string())
 }
 
-fn switch_on(stage: &Stage<'_>) -> Result<String> {
-    let node = stage.cluster.node(1);
-    stage.skep(node, &["gateway", "on"])?;
+fn enable_gateway(demo: &DemoRunner<'_>) -> Result<String> {
+    let node = demo.cluster.node(1);
+    demo.skep(node, &["gateway", "on"])?;
     println!(
         "\n# One client stands for many here, so its connections are spread over all gateways. By default they all reach one."
     );
     let spread = ["--label-add", "skep.ingress.affinity=none", "skep-gateway"];
-    stage.docker(node, &[&["service", "update", "--detach"], &spread[..]].concat())?;
-    stage.skep(node, &["gateway", "ls"])?;
-    stage.skep(node, &["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
-    for node in &stage.cluster.nodes {
+    demo.docker(node, &[&["service", "update", "--detach"], &spread[..]].concat())?;
+    demo.skep(node, &["gateway", "ls"])?;
+    demo.skep(node, &["ingress", "address", "add", &format!("{FLOATING_IP}/24")])?;
+    for node in &demo.cluster.nodes {
         let url = format!("http://{HOST}/");
-        let (answer, _) = until("a response", PATIENCE, || Ok(fetch(stage, node, &url, &[]).ok()))?;
-        stage.client_line(&format!("curl {url}        # through {}", node.name()));
-        println!("{}", answer.trim());
+        let (response, _) = until("a response", WAIT_TIMEOUT, || {
+            Ok(fetch(demo, node, &url, &[]).ok())
+        })?;
+        demo.print_client_command(&format!("curl {url}        # through {}", node.name()));
+        println!("{}", response.trim());
     }
     Ok("every node serves the page".to_string())
 }
 
 /// Fetches a URL through `node`, regardless of the URL's host.
-fn fetch(stage: &Stage<'_>, node: &Node, url: &str, options: &[&str]) -> Result<String> {
+fn fetch(demo: &DemoRunner<'_>, node: &Node, url: &str, options: &[&str]) -> Result<String> {
     let to = format!("::{}:", node.address());
     let curl = [
         "curl",
@@ -94,32 +96,31 @@ fn fetch(stage: &Stage<'_>, node: &Node, url: &str, options: &[&str]) -> Result<
         "--connect-to",
         &to,
     ];
-    stage
-        .cluster
+    demo.cluster
         .client
         .exec(&[&curl[..], options, &[url]].concat())?
         .ok()
 }
 
-fn order(stage: &Stage<'_>) -> Result<String> {
-    let (node, client) = (stage.cluster.node(1), &stage.cluster.client);
+fn order_certificate(demo: &DemoRunner<'_>) -> Result<String> {
+    let (node, client) = (demo.cluster.node(1), &demo.cluster.client);
     println!(
         "\nThe client runs Let's Encrypt's test server. It validates the challenge through node2, as the real one would."
     );
-    let place = Place {
+    let config = AcmeEndpoints {
         address: client.address(),
-        names_lead_to: stage.cluster.node(2).address(),
+        names_lead_to: demo.cluster.node(2).address(),
         http: 80,
         https: 443,
     };
-    let server = AcmeServer::start(place, |program| client.space().command(program))?;
-    let file = stage.cluster.directory().join("company-ca.pem");
+    let server = AcmeServer::start(config, |program| client.space().command(program))?;
+    let file = demo.cluster.directory().join("company-ca.pem");
     std::fs::write(&file, server.roots()).with_context(|| format!("write {}", file.display()))?;
-    stage.docker(
+    demo.docker(
         node,
         &["config", "create", "company-ca", &file.display().to_string()],
     )?;
-    stage.skep(
+    demo.skep(
         node,
         &[
             "gateway",
@@ -131,30 +132,30 @@ fn order(stage: &Stage<'_>) -> Result<String> {
         ],
     )?;
     let url = format!("https://{HOST}/");
-    let (_, took) = until("a certificate on all nodes", PATIENCE, || {
-        let nodes = stage.cluster.nodes.iter();
-        let shown = nodes.map(|node| fetch(stage, node, &url, &["-w", "%{certs}"]));
-        let shown = shown.collect::<Result<Vec<String>>>()?;
-        Ok(shown.iter().all(|page| page.contains("Pebble")).then_some(()))
+    let (_, took) = until("a certificate on all nodes", WAIT_TIMEOUT, || {
+        let nodes = demo.cluster.nodes.iter();
+        let responses = nodes.map(|node| fetch(demo, node, &url, &["-w", "%{certs}"]));
+        let responses = responses.collect::<Result<Vec<String>>>()?;
+        Ok(responses.iter().all(|page| page.contains("Pebble")).then_some(()))
     })
     .with_context(|| server.log())?;
-    stage.skep(node, &["gateway", "certificate", "ls"])?;
+    demo.skep(node, &["gateway", "certificate", "ls"])?;
     Ok(format!(
         "ordered, and on all three nodes after {:.1} s",
         took.as_secs_f64()
     ))
 }
 
-fn update(stage: &Stage<'_>) -> Result<String> {
-    let client = &stage.cluster.client;
-    let url = format!("http://{ADDRESS}/sleep/50");
-    until("responses through the floating IP", PATIENCE, || {
-        Ok(client_asks(stage)?.then_some(()))
+fn update(demo: &DemoRunner<'_>) -> Result<String> {
+    let client = &demo.cluster.client;
+    let url = format!("http://{FLOATING_IP}/sleep/50");
+    until("responses through the floating IP", WAIT_TIMEOUT, || {
+        Ok(is_reachable(demo)?.then_some(()))
     })?;
     // The load is stopped when the update is complete.
     let load = client.start_get(&url, 100_000, Duration::from_millis(10), Duration::from_secs(5))?;
-    stage.docker(
-        stage.cluster.node(1),
+    demo.docker(
+        demo.cluster.node(1),
         &[
             "service",
             "update",
@@ -169,7 +170,7 @@ fn update(stage: &Stage<'_>) -> Result<String> {
     let replies = load.stop()?;
     let failed: Vec<&Reply> = replies.iter().filter(|reply| !reply.ok).collect();
     ensure!(
-        failed.is_empty() || stage.is_smoke && failed.len() < replies.len(),
+        failed.is_empty() || demo.is_smoke && failed.len() < replies.len(),
         "{} requests failed: {:?}",
         failed.len(),
         failed.first()
@@ -181,54 +182,61 @@ fn update(stage: &Stage<'_>) -> Result<String> {
     ))
 }
 
-fn kill(stage: &Stage<'_>) -> Result<String> {
-    let victim = stage.cluster.node(3);
-    stage.skep(
-        stage.cluster.node(1),
-        &["ingress", "move", ADDRESS, victim.name()],
+fn kill(demo: &DemoRunner<'_>) -> Result<String> {
+    let victim = demo.cluster.node(3);
+    demo.skep(
+        demo.cluster.node(1),
+        &["ingress", "move", FLOATING_IP, victim.name()],
     )?;
-    let downloads = (0..SESSIONS).map(|_| download(stage));
+    let downloads = (0..SESSIONS).map(|_| start_download(demo));
     let downloads = downloads.collect::<Result<Vec<Child>>>()?;
-    let client = &stage.cluster.client;
-    let websockets =
-        client.start_websockets(&format!("{ADDRESS}:80"), HOST, SESSIONS, stage.observed(WATCHED))?;
-    thread::sleep(stage.observed(BEFORE_KILL));
+    let client = &demo.cluster.client;
+    let websockets = client.start_websockets(
+        &format!("{FLOATING_IP}:80"),
+        HOST,
+        SESSIONS,
+        demo.scale_duration(TRAFFIC_DURATION),
+    )?;
+    thread::sleep(demo.scale_duration(KILL_DELAY));
     println!(
-        "\n# {SESSIONS} downloads and as many WebSockets are open through {ADDRESS}, which {} holds. It is killed now.",
+        "\n# {SESSIONS} downloads and as many WebSockets are open through {FLOATING_IP}, which {} holds. It is killed now.",
         victim.name()
     );
     victim.kill_now()?;
-    let sizes = downloads.into_iter().map(size).collect::<Result<Vec<u64>>>()?;
+    let sizes = downloads
+        .into_iter()
+        .map(downloaded_bytes)
+        .collect::<Result<Vec<u64>>>()?;
     // The downloads that the kill interrupted ran for only a quarter of the time.
-    let whole = sizes.iter().max().copied().unwrap_or_default();
-    let alive = sizes.iter().filter(|size| **size > whole / 2).count();
-    ensure!(stage.is_smoke || whole > 0, "no download began: {sizes:?}");
+    let full_size = sizes.iter().max().copied().unwrap_or_default();
+    let alive = sizes.iter().filter(|size| **size > full_size / 2).count();
+    ensure!(demo.is_smoke || full_size > 0, "no download began: {sizes:?}");
     let websockets = websockets.finish()?;
     let connected = websockets.iter().filter(|session| session.error.is_empty());
     let connected = connected.count();
     ensure!(
-        stage.is_smoke || alive + connected > 0,
+        demo.is_smoke || alive + connected > 0,
         "no connection survived: {websockets:?}"
     );
-    until("responses through the floating IP", PATIENCE, || {
-        Ok(client_asks(stage)?.then_some(()))
+    until("responses through the floating IP", WAIT_TIMEOUT, || {
+        Ok(is_reachable(demo)?.then_some(()))
     })?;
-    swarm::nodes(stage.cluster.node(1))?;
+    swarm::nodes(demo.cluster.node(1))?;
     Ok(format!(
         "{alive} of {SESSIONS} downloads and {connected} of {SESSIONS} WebSockets survived; the others were at the gateway of the dead node"
     ))
 }
 
-fn client_asks(stage: &Stage<'_>) -> Result<bool> {
-    let replies = stage
+fn is_reachable(demo: &DemoRunner<'_>) -> Result<bool> {
+    let replies = demo
         .cluster
         .client
-        .get(&format!("http://{ADDRESS}/sleep/1"), 10)?;
+        .get(&format!("http://{FLOATING_IP}/sleep/1"), 10)?;
     Ok(replies.iter().all(|reply| reply.ok))
 }
 
 /// Waits for a download to time out, and returns the bytes received.
-fn size(download: Child) -> Result<u64> {
+fn downloaded_bytes(download: Child) -> Result<u64> {
     let output = download.wait_with_output()?;
     let text = String::from_utf8_lossy(&output.stdout);
     text.trim()
@@ -236,11 +244,11 @@ fn size(download: Child) -> Result<u64> {
         .with_context(|| format!("what curl printed: {text:?}"))
 }
 
-fn download(stage: &Stage<'_>) -> Result<Child> {
-    let to = format!("::{ADDRESS}:");
-    let seconds = stage.observed(WATCHED).as_secs().to_string();
+fn start_download(demo: &DemoRunner<'_>) -> Result<Child> {
+    let to = format!("::{FLOATING_IP}:");
+    let seconds = demo.scale_duration(TRAFFIC_DURATION).as_secs().to_string();
     let url = format!("http://{HOST}/stream");
-    let mut command = stage.cluster.client.space().command("curl");
+    let mut command = demo.cluster.client.space().command("curl");
     command.args(["-s", "-N", "-o", "/dev/null", "-w", "%{size_download}"]);
     command.args(["--max-time", &seconds, "--connect-to", &to, &url]);
     command.stdin(Stdio::null()).stdout(Stdio::piped());

@@ -15,7 +15,7 @@ use skep_tests::Node;
 
 /// The dashboard's default port on managers. The proxy listens on the same port if it is free.
 const PORT: u16 = 2378;
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Enables the dashboard, starts the proxy, and returns a link for a browser on this machine. `pid` is the node's init process.
 pub fn open(node: &Node, pid: i32) -> Result<String> {
@@ -37,36 +37,36 @@ pub fn open(node: &Node, pid: i32) -> Result<String> {
 
 /// Prints the listen address, and forwards connections until the node exits.
 pub fn relay(pid: i32) -> Result<()> {
-    let here = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-    let listener = here(PORT).or_else(|_| here(0)).context("listen")?;
+    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    let listener = bind(PORT).or_else(|_| bind(0)).context("listen")?;
     println!("{}", listener.local_addr()?);
-    let network = format!("/proc/{pid}/ns/net");
+    let netns = format!("/proc/{pid}/ns/net");
     std::thread::spawn({
-        let network = network.clone();
+        let netns = netns.clone();
         move || {
-            while Path::new(&network).exists() {
-                std::thread::sleep(LOOK);
+            while Path::new(&netns).exists() {
+                std::thread::sleep(POLL_INTERVAL);
             }
             std::process::exit(0);
         }
     });
     for client in listener.incoming() {
-        let (client, network) = (client?, network.clone());
+        let (client, netns) = (client?, netns.clone());
         // If a connection fails, it is up to the browser to retry.
-        std::thread::spawn(move || pass(client, &network).ok());
+        std::thread::spawn(move || forward(client, &netns).ok());
     }
     Ok(())
 }
 
-fn pass(client: TcpStream, network: &str) -> Result<()> {
-    setns(File::open(network)?, CloneFlags::CLONE_NEWNET)?;
-    let page = TcpStream::connect((Ipv4Addr::LOCALHOST, PORT))?;
-    let (mut from_page, mut to_client) = (page.try_clone()?, client.try_clone()?);
+fn forward(client: TcpStream, netns: &str) -> Result<()> {
+    setns(File::open(netns)?, CloneFlags::CLONE_NEWNET)?;
+    let upstream = TcpStream::connect((Ipv4Addr::LOCALHOST, PORT))?;
+    let (mut from_upstream, mut to_client) = (upstream.try_clone()?, client.try_clone()?);
     let back = std::thread::spawn(move || {
-        copy(&mut from_page, &mut to_client)?;
+        copy(&mut from_upstream, &mut to_client)?;
         to_client.shutdown(Shutdown::Write)
     });
-    copy(&mut &client, &mut &page)?;
-    page.shutdown(Shutdown::Write)?;
+    copy(&mut &client, &mut &upstream)?;
+    upstream.shutdown(Shutdown::Write)?;
     back.join().map_or(Ok(()), |ended| ended.map_err(Into::into))
 }

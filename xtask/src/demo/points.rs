@@ -10,37 +10,41 @@ use nix::unistd::Pid;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{client, until};
 
-use super::stage::{PATIENCE, Stage};
+use super::stage::{DemoRunner, WAIT_TIMEOUT};
 
 /// A hash picks the task for each request. With 20 requests for each task, all six get one.
 const REQUESTS: usize = 120;
 
 /// Runs all steps. With `keep`, no node is killed, because all three must remain.
-pub fn show(stage: &Stage<'_>, keep: bool) -> Result<()> {
-    stage.point("1. A swarm of three managers", || swarm_of_three(stage))?;
-    stage.point("2. A service with six replicas, published on port 8080", || {
-        deploy(stage)
+pub fn run(demo: &DemoRunner<'_>, keep: bool) -> Result<()> {
+    demo.step("1. A swarm of three managers", || form_swarm(demo))?;
+    demo.step("2. A service with six replicas, published on port 8080", || {
+        deploy(demo)
     })?;
-    stage.point("3. From outside, through each node", || from_outside(stage))?;
-    stage.point("4. By name, from a container on each node", || by_name(stage))?;
-    stage.point("5. A task's container is killed", || kill_container(stage))?;
+    demo.step("3. From outside, through each node", || {
+        request_from_outside(demo)
+    })?;
+    demo.step("4. By name, from a container on each node", || {
+        request_by_name(demo)
+    })?;
+    demo.step("5. A task's container is killed", || kill_container(demo))?;
     if keep {
         println!("\n(no node is killed, since the cluster is to be kept)");
     } else {
-        stage.point("5. A whole node is killed under load", || kill_node(stage))?;
+        demo.step("5. A whole node is killed under load", || kill_node(demo))?;
     }
-    stage.point("6. Scale, remove, and everything is gone", || remove(stage))
+    demo.step("6. Scale, remove, and everything is gone", || remove(demo))
 }
 
-pub fn swarm_of_three(stage: &Stage<'_>) -> Result<String> {
-    let first = stage.cluster.node(1);
-    stage.docker(
+pub fn form_swarm(demo: &DemoRunner<'_>) -> Result<String> {
+    let first = demo.cluster.node(1);
+    demo.docker(
         first,
         &["swarm", "init", "--advertise-addr", &first.address().to_string()],
     )?;
-    let token = stage.docker(first, &["swarm", "join-token", "--quiet", "manager"])?;
-    for node in &stage.cluster.nodes[1..] {
-        stage.docker(
+    let token = demo.docker(first, &["swarm", "join-token", "--quiet", "manager"])?;
+    for node in &demo.cluster.nodes[1..] {
+        demo.docker(
             node,
             &[
                 "swarm",
@@ -51,16 +55,16 @@ pub fn swarm_of_three(stage: &Stage<'_>) -> Result<String> {
             ],
         )?;
     }
-    swarm::wait_for_nodes(first, 3, PATIENCE)?;
-    stage.docker(first, &["node", "ls"])?;
+    swarm::wait_for_nodes(first, 3, WAIT_TIMEOUT)?;
+    demo.docker(first, &["node", "ls"])?;
     Ok("three Ready nodes, one Leader".to_string())
 }
 
-fn deploy(stage: &Stage<'_>) -> Result<String> {
-    let node = stage.cluster.node(1);
-    stage.docker(node, &["network", "create", "--driver", "overlay", "app"])?;
+fn deploy(demo: &DemoRunner<'_>) -> Result<String> {
+    let node = demo.cluster.node(1);
+    demo.docker(node, &["network", "create", "--driver", "overlay", "app"])?;
     let begin = Instant::now();
-    stage.create_service(
+    demo.create_service(
         node,
         &[
             "--no-resolve-image",
@@ -76,10 +80,10 @@ fn deploy(stage: &Stage<'_>) -> Result<String> {
         ],
     )?;
     let created = begin.elapsed();
-    swarm::wait_for_replicas(node, "web", "6/6", PATIENCE)?;
+    swarm::wait_for_replicas(node, "web", "6/6", WAIT_TIMEOUT)?;
     // Any manager can serve the request.
-    stage.docker(stage.cluster.node(2), &["service", "ls"])?;
-    stage.docker(node, &["service", "ps", "web"])?;
+    demo.docker(demo.cluster.node(2), &["service", "ls"])?;
+    demo.docker(node, &["service", "ps", "web"])?;
     Ok(format!(
         "6/6; the command returned after {:.1} s, converged",
         created.as_secs_f64()
@@ -87,30 +91,30 @@ fn deploy(stage: &Stage<'_>) -> Result<String> {
 }
 
 /// Maps each container's host name to its task name.
-fn names(tasks: &[TaskContainer]) -> BTreeMap<String, String> {
+fn task_names(tasks: &[TaskContainer]) -> BTreeMap<String, String> {
     tasks
         .iter()
         .map(|task| (task.hostname().to_string(), task.short_name().to_string()))
         .collect()
 }
 
-fn from_outside(stage: &Stage<'_>) -> Result<String> {
-    let tasks = swarm::containers(stage.cluster, "web")?;
+fn request_from_outside(demo: &DemoRunner<'_>) -> Result<String> {
+    let tasks = swarm::containers(demo.cluster, "web")?;
     ensure!(
         tasks.len() == 6,
         "expected six containers, found {}: {tasks:?}",
         tasks.len()
     );
-    let names = names(&tasks);
+    let names = task_names(&tasks);
     let mut all = BTreeSet::new();
     let mut rows = Vec::new();
-    for node in &stage.cluster.nodes {
+    for node in &demo.cluster.nodes {
         let url = format!("http://{}:8080/", node.address());
-        stage.client_line(&format!("skep-testbox get {url} --count {REQUESTS}"));
-        let replies = stage.cluster.client.get(&url, REQUESTS)?;
+        demo.print_client_command(&format!("skep-testbox get {url} --count {REQUESTS}"));
+        let replies = demo.cluster.client.get(&url, REQUESTS)?;
         let mut clients = BTreeSet::new();
         for reply in &replies {
-            clients.insert(reply.seen()?.client);
+            clients.insert(reply.server_info()?.client);
         }
         let counts = client::count_by_host(&replies)?;
         let mut cells = Vec::new();
@@ -120,16 +124,16 @@ fn from_outside(stage: &Stage<'_>) -> Result<String> {
                 names.get(host).map_or(host.as_str(), String::as_str)
             ));
         }
-        let seen: Vec<String> = clients.into_iter().collect();
+        let client_addresses: Vec<String> = clients.into_iter().collect();
         rows.push(format!(
             "{:<6} {:<18} {}",
             node.name(),
-            seen.join(" "),
+            client_addresses.join(" "),
             cells.join("  ")
         ));
         ensure!(
-            seen == [stage.cluster.client.address().to_string()],
-            "the server saw {seen:?}, not the client's own address"
+            client_addresses == [demo.cluster.client.address().to_string()],
+            "the server saw {client_addresses:?}, not the client's own address"
         );
         all.extend(counts.into_keys());
     }
@@ -138,23 +142,23 @@ fn from_outside(stage: &Stage<'_>) -> Result<String> {
         rows.join("\n")
     );
     ensure!(all.len() == 6, "only {} of six tasks answered", all.len());
-    let total = REQUESTS * stage.cluster.nodes.len();
+    let total = REQUESTS * demo.cluster.nodes.len();
     Ok(format!(
         "{total} requests through three nodes, none failed, all six tasks answered, the client's address kept"
     ))
 }
 
-fn by_name(stage: &Stage<'_>) -> Result<String> {
-    let tasks = swarm::containers(stage.cluster, "web")?;
-    let vip = swarm::virtual_ip(stage.cluster.node(1), "web", "app")?;
+fn request_by_name(demo: &DemoRunner<'_>) -> Result<String> {
+    let tasks = swarm::containers(demo.cluster, "web")?;
+    let vip = swarm::virtual_ip(demo.cluster.node(1), "web", "app")?;
     println!("\nThe VIP of web on app is {vip}.");
-    for node in &stage.cluster.nodes {
+    for node in &demo.cluster.nodes {
         let Some(task) = tasks.iter().find(|task| task.node == node.number()) else {
             anyhow::bail!("no task runs on {}", node.name());
         };
         println!();
         for name in ["web", "tasks.web"] {
-            let output = stage.exec(node, &task.name, &["skep-testbox", "resolve", name])?;
+            let output = demo.exec(node, &task.name, &["skep-testbox", "resolve", name])?;
             println!("{}", output.ok()?);
         }
         let own = swarm::resolve(node, &task.name, "web")?;
@@ -168,7 +172,7 @@ fn by_name(stage: &Stage<'_>) -> Result<String> {
             "tasks.web resolves to {each:?}, not to six tasks"
         );
         let count = REQUESTS.to_string();
-        let output = stage.exec(
+        let output = demo.exec(
             node,
             &task.name,
             &["skep-testbox", "get", "http://web/", "--count", &count],
@@ -187,21 +191,21 @@ fn by_name(stage: &Stage<'_>) -> Result<String> {
     )
 }
 
-fn kill_container(stage: &Stage<'_>) -> Result<String> {
-    let victim_node = stage.cluster.node(2);
-    let tasks = swarm::containers(stage.cluster, "web")?;
+fn kill_container(demo: &DemoRunner<'_>) -> Result<String> {
+    let victim_node = demo.cluster.node(2);
+    let tasks = swarm::containers(demo.cluster, "web")?;
     let Some(victim) = tasks.iter().find(|task| task.node == 2) else {
         anyhow::bail!("no task runs on node2")
     };
-    stage.docker(victim_node, &["kill", &victim.name])?;
-    let ((), took) = until("six tasks without the killed one", PATIENCE, || {
-        let now = swarm::containers(stage.cluster, "web")?;
+    demo.docker(victim_node, &["kill", &victim.name])?;
+    let ((), took) = until("six tasks without the killed one", WAIT_TIMEOUT, || {
+        let now = swarm::containers(demo.cluster, "web")?;
         Ok((now.len() == 6 && !now.contains(victim)).then_some(()))
     })?;
-    swarm::wait_for_replicas(stage.cluster.node(1), "web", "6/6", PATIENCE)?;
-    stage.docker(stage.cluster.node(1), &["service", "ps", "web"])?;
+    swarm::wait_for_replicas(demo.cluster.node(1), "web", "6/6", WAIT_TIMEOUT)?;
+    demo.docker(demo.cluster.node(1), &["service", "ps", "web"])?;
     ensure!(
-        stage.is_smoke || took < Duration::from_secs(20),
+        demo.is_smoke || took < Duration::from_secs(20),
         "the replacement took {took:.1?}"
     );
     Ok(format!(
@@ -210,57 +214,56 @@ fn kill_container(stage: &Stage<'_>) -> Result<String> {
     ))
 }
 
-fn kill_node(stage: &Stage<'_>) -> Result<String> {
-    let (first, victim) = (stage.cluster.node(1), stage.cluster.node(3));
+fn kill_node(demo: &DemoRunner<'_>) -> Result<String> {
+    let (first, victim) = (demo.cluster.node(1), demo.cluster.node(3));
     let timeout = Duration::from_secs(5);
     let mut loads = Vec::new();
     println!(
         "\nThe client sends 50 requests a second through node1 and node2 each, and gives up on one after 5 s."
     );
     // More requests than the client sends until the tasks are rescheduled, however long that takes.
-    let enough = 10_000;
-    for node in &stage.cluster.nodes[..2] {
+    let max_requests = 10_000;
+    for node in &demo.cluster.nodes[..2] {
         let url = format!("http://{}:8080/", node.address());
         loads.push((
             node.name(),
-            stage
-                .cluster
+            demo.cluster
                 .client
-                .start_get(&url, enough, Duration::from_millis(20), timeout)?,
+                .start_get(&url, max_requests, Duration::from_millis(20), timeout)?,
         ));
     }
-    std::thread::sleep(stage.observed(Duration::from_secs(2)));
+    std::thread::sleep(demo.scale_duration(Duration::from_secs(2)));
     let pid = victim.space()?.init().pid;
     println!("\n# kill -9 {pid}        (the first process of node3, and with it all others)");
     let killed = Instant::now();
     kill(Pid::from_raw(pid), Signal::SIGKILL)?;
     let killed_ms = client::unix_ms();
-    let ((), moved) = until("six tasks on the two nodes that are left", PATIENCE, || {
-        Ok((swarm::containers(stage.cluster, "web")?.len() == 6).then_some(()))
+    let ((), moved) = until("six tasks on the two nodes that are left", WAIT_TIMEOUT, || {
+        Ok((swarm::containers(demo.cluster, "web")?.len() == 6).then_some(()))
     })?;
-    swarm::wait_for_replicas(first, "web", "6/6", PATIENCE)?;
-    stage.docker(first, &["node", "ls"])?;
-    stage.docker(
+    swarm::wait_for_replicas(first, "web", "6/6", WAIT_TIMEOUT)?;
+    demo.docker(first, &["node", "ls"])?;
+    demo.docker(
         first,
         &["service", "ps", "--filter", "desired-state=running", "web"],
     )?;
     // The first requests to the new tasks count, too.
-    std::thread::sleep(stage.observed(Duration::from_secs(3)));
+    std::thread::sleep(demo.scale_duration(Duration::from_secs(3)));
     let mut slowest: f64 = 0.0;
     let mut last_slow_ms = 0;
     let mut total = 0;
-    let mut under_way = 0;
+    let mut in_flight = 0;
     let mut lost = 0;
     for (name, load) in loads {
         let replies = load.stop()?;
         let (failed, ended) = client::failed_after(&replies, killed_ms);
         ensure!(replies.iter().any(|reply| reply.ok), "no response through {name}");
         ensure!(
-            stage.is_smoke || failed.is_empty(),
+            demo.is_smoke || failed.is_empty(),
             "requests through {name} failed: {failed:?}"
         );
         lost += failed.len();
-        under_way += ended;
+        in_flight += ended;
         for reply in replies.iter().filter(|reply| reply.ok) {
             slowest = slowest.max(reply.ms);
             if reply.ms > 200.0 {
@@ -270,10 +273,10 @@ fn kill_node(stage: &Stage<'_>) -> Result<String> {
         total += replies.len();
     }
     ensure!(
-        stage.is_smoke || under_way < 5,
-        "{under_way} requests ended with the node"
+        demo.is_smoke || in_flight < 5,
+        "{in_flight} requests ended with the node"
     );
-    let failed = format!("{under_way} ended with the dying node, {lost} others failed");
+    let failed = format!("{in_flight} ended with the dying node, {lost} others failed");
     println!(
         "\n{total} requests, {failed}; the slowest took {slowest:.0} ms ({:.0} s watched)",
         killed.elapsed().as_secs_f64()
@@ -285,25 +288,25 @@ fn kill_node(stage: &Stage<'_>) -> Result<String> {
     ))
 }
 
-fn remove(stage: &Stage<'_>) -> Result<String> {
-    let node = stage.cluster.node(1);
-    stage.docker(node, &["service", "scale", "web=3"])?;
-    swarm::wait_for_replicas(node, "web", "3/3", PATIENCE)?;
-    until("three containers", PATIENCE, || {
-        Ok((swarm::containers(stage.cluster, "web")?.len() == 3).then_some(()))
+fn remove(demo: &DemoRunner<'_>) -> Result<String> {
+    let node = demo.cluster.node(1);
+    demo.docker(node, &["service", "scale", "web=3"])?;
+    swarm::wait_for_replicas(node, "web", "3/3", WAIT_TIMEOUT)?;
+    until("three containers", WAIT_TIMEOUT, || {
+        Ok((swarm::containers(demo.cluster, "web")?.len() == 3).then_some(()))
     })?;
-    stage.docker(node, &["service", "ls"])?;
-    stage.docker(node, &["service", "rm", "web"])?;
-    swarm::wait_for_removal(stage.cluster, "web", PATIENCE)?;
-    let ((), _) = until("removal of the network", PATIENCE, || {
+    demo.docker(node, &["service", "ls"])?;
+    demo.docker(node, &["service", "rm", "web"])?;
+    swarm::wait_for_removal(demo.cluster, "web", WAIT_TIMEOUT)?;
+    let ((), _) = until("removal of the network", WAIT_TIMEOUT, || {
         // The network's last endpoints disappear with the last tasks.
         let output = node.docker(&["network", "rm", "app"])?;
         output.ok().map(|_| Some(()))
     })?;
     println!("\nnode1$ docker network rm app\napp");
-    for node in stage.cluster.nodes.iter().filter(|node| node.is_alive()) {
-        let services = stage.docker(node, &["service", "ls", "--quiet"])?;
-        let containers = stage.docker(
+    for node in demo.cluster.nodes.iter().filter(|node| node.is_alive()) {
+        let services = demo.docker(node, &["service", "ls", "--quiet"])?;
+        let containers = demo.docker(
             node,
             &[
                 "ps",
@@ -321,8 +324,8 @@ fn remove(stage: &Stage<'_>) -> Result<String> {
     }
     node.wait_until_all_applied()?;
     let url = format!("http://{}:8080/", node.address());
-    let reply = stage.cluster.client.get(&url, 1)?;
-    stage.client_line(&format!("skep-testbox get {url}"));
+    let reply = demo.cluster.client.get(&url, 1)?;
+    demo.print_client_command(&format!("skep-testbox get {url}"));
     println!("{}", reply[0].error);
     ensure!(reply[0].error == "refused", "the port still answers: {reply:?}");
     Ok("scaled to 3/3, removed; no service, no container, the port refuses at once".to_string())

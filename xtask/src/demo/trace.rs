@@ -20,21 +20,21 @@ use nix::sys::signal::{SigSet, Signal};
 use skep_tests::cluster::{ClusterFile, NodeEntry};
 
 use super::cluster_file;
-use crate::setup::need_root;
+use crate::setup::require_root;
 use crate::{build_ebpf, step};
 
 /// How often the logs are read.
-const TICK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The maps that the tracing programs share with the node's own programs.
-const SHARED: [&str; 2] = ["WORK", "WORK_V6"];
-const PLACES: &str = "WATCH";
+const SHARED_MAPS: [&str; 2] = ["WORK", "WORK_V6"];
+const PROGRAM_ARRAY: &str = "WATCH";
 /// The tracing programs, and their indexes in the program array.
 const PROGRAMS: [(&str, u32); 2] = [("trace", 0), ("trace_v6", 1)];
 
 /// A logger that prefixes each line with the node's name.
-struct Printer(String);
+struct NodeLogger(String);
 
-impl Log for Printer {
+impl Log for NodeLogger {
     fn enabled(&self, _: &Metadata) -> bool {
         true
     }
@@ -48,16 +48,16 @@ impl Log for Printer {
 }
 
 /// The tracing programs of one node. They are detached on drop.
-struct Traced {
+struct Tracer {
     #[expect(dead_code, reason = "dropping it closes its maps")]
     object: Ebpf,
-    log: EbpfLogger<Printer>,
-    places: ProgramArray<MapData>,
+    log: EbpfLogger<NodeLogger>,
+    program_array: ProgramArray<MapData>,
 }
 
 /// Runs until it is interrupted.
 pub fn run() -> Result<()> {
-    need_root("tracing")?;
+    require_root("tracing")?;
     let path = cluster_file();
     let text = fs::read(&path).with_context(|| {
         format!(
@@ -66,30 +66,30 @@ pub fn run() -> Result<()> {
         )
     })?;
     let cluster: ClusterFile = serde_json::from_slice(&text)?;
-    let object = step::timed("build the eBPF programs that log", build_ebpf::traced)?;
-    let mut ends = SigSet::empty();
-    ends.add(Signal::SIGINT);
-    ends.add(Signal::SIGTERM);
-    ends.thread_block()?;
-    let traced = cluster.nodes.iter().map(|node| Traced::begin(node, &object));
+    let object = step::timed("build the eBPF programs that log", build_ebpf::build_traced)?;
+    let mut signals = SigSet::empty();
+    signals.add(Signal::SIGINT);
+    signals.add(Signal::SIGTERM);
+    signals.thread_block()?;
+    let traced = cluster.nodes.iter().map(|node| Tracer::attach(node, &object));
     let mut traced = traced.collect::<Result<Vec<_>>>()?;
     println!("Tracing each packet. Press Ctrl-C to stop.");
     let (stop, stopped) = std::sync::mpsc::channel::<()>();
     let reader = std::thread::spawn(move || {
-        while stopped.recv_timeout(TICK) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+        while stopped.recv_timeout(POLL_INTERVAL) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
             traced.iter_mut().for_each(|node| node.log.flush());
         }
     });
-    ends.wait()?;
+    signals.wait()?;
     drop(stop);
     reader
         .join()
         .map_err(|_| anyhow::anyhow!("the reader of logs has panicked"))
 }
 
-impl Traced {
-    fn begin(node: &NodeEntry, object: &Path) -> Result<Self> {
-        let maps = maps_of_agent(node)?;
+impl Tracer {
+    fn attach(node: &NodeEntry, object: &Path) -> Result<Self> {
+        let maps = agent_maps(node)?;
         let map = |name: &str| {
             let id = maps
                 .get(name)
@@ -101,7 +101,7 @@ impl Traced {
         fs::create_dir_all(&pins).with_context(|| format!("make {}", pins.display()))?;
         mount(Some("bpf"), &pins, Some("bpf"), MsFlags::empty(), None::<&str>)
             .with_context(|| format!("mount {}", pins.display()))?;
-        let loaded = SHARED
+        let loaded = SHARED_MAPS
             .iter()
             .try_for_each(|name| Ok(map(name)?.pin(pins.join(name))?))
             .and_then(|()| load(&pins, object));
@@ -109,21 +109,25 @@ impl Traced {
         umount(&pins).with_context(|| format!("unmount {}", pins.display()))?;
         fs::remove_dir(&pins).with_context(|| format!("remove {}", pins.display()))?;
         let mut object = loaded?;
-        let log = EbpfLogger::init_with_logger(&mut object, Printer(node.name.clone()))?;
-        let mut places: ProgramArray<MapData> = Map::ProgramArray(map(PLACES)?).try_into()?;
-        for (name, place) in PROGRAMS {
+        let log = EbpfLogger::init_with_logger(&mut object, NodeLogger(node.name.clone()))?;
+        let mut program_array: ProgramArray<MapData> = Map::ProgramArray(map(PROGRAM_ARRAY)?).try_into()?;
+        for (name, index) in PROGRAMS {
             let program: &mut SchedClassifier = object.program_mut(name).context(name)?.try_into()?;
             program.load()?;
-            places.set(place, program.fd()?, 0)?;
+            program_array.set(index, program.fd()?, 0)?;
         }
-        Ok(Self { object, log, places })
+        Ok(Self {
+            object,
+            log,
+            program_array,
+        })
     }
 }
 
-impl Drop for Traced {
+impl Drop for Tracer {
     fn drop(&mut self) {
-        for (name, place) in PROGRAMS {
-            if let Err(error) = self.places.clear_index(&place) {
+        for (name, index) in PROGRAMS {
+            if let Err(error) = self.program_array.clear_index(&index) {
                 eprintln!("detach {name}: {error}");
             }
         }
@@ -133,7 +137,7 @@ impl Drop for Traced {
 fn load(pins: &Path, object: &Path) -> Result<Ebpf> {
     let mut loader = EbpfLoader::new();
     loader.default_map_pin_directory(pins);
-    for name in SHARED {
+    for name in SHARED_MAPS {
         loader.map_pin_path(name, pins.join(name));
     }
     // Tables that only the node's own programs read.
@@ -152,21 +156,21 @@ fn load(pins: &Path, object: &Path) -> Result<Ebpf> {
 }
 
 /// Ids of the maps that the node's agent has open, by name.
-fn maps_of_agent(node: &NodeEntry) -> Result<BTreeMap<String, u32>> {
-    let network = |process: &Path| fs::read_link(process.join("ns/net")).ok();
-    let own = network(Path::new(&format!("/proc/{}", node.pid)));
+fn agent_maps(node: &NodeEntry) -> Result<BTreeMap<String, u32>> {
+    let netns = |process: &Path| fs::read_link(process.join("ns/net")).ok();
+    let own = netns(Path::new(&format!("/proc/{}", node.pid)));
     let mut maps = BTreeMap::new();
     for process in fs::read_dir("/proc")?.flatten().map(|entry| entry.path()) {
         let is_agent = fs::read(process.join("cmdline")).is_ok_and(|line| {
-            let mut words = line.split(|byte| *byte == 0);
-            words.next().is_some_and(|program| program.ends_with(b"skep")) && words.next() == Some(b"agent")
+            let mut args = line.split(|byte| *byte == 0);
+            args.next().is_some_and(|program| program.ends_with(b"skep")) && args.next() == Some(b"agent")
         });
-        if !is_agent || own.is_none() || network(&process) != own {
+        if !is_agent || own.is_none() || netns(&process) != own {
             continue;
         }
         for file in fs::read_dir(process.join("fdinfo"))?.flatten() {
-            let about = fs::read_to_string(file.path()).unwrap_or_default();
-            let id = about.lines().find_map(|line| line.strip_prefix("map_id:"));
+            let fdinfo = fs::read_to_string(file.path()).unwrap_or_default();
+            let id = fdinfo.lines().find_map(|line| line.strip_prefix("map_id:"));
             if let Some(id) = id.and_then(|id| id.trim().parse().ok()) {
                 let info = MapInfo::from_id(id)?;
                 maps.insert(info.name_as_str().unwrap_or_default().to_string(), id);

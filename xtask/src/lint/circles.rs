@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     /// Returns the import cycles of a crate with the modules `a` and `b`.
-    fn found(lib: &str, a: &str, b: &str) -> Vec<String> {
+    fn cycles_in(lib: &str, a: &str, b: &str) -> Vec<String> {
         let read = |file: &str| match file {
             "src/lib.rs" => Ok(format!("mod a; mod b; {lib}")),
             "src/a.rs" => Ok(a.to_string()),
@@ -98,14 +98,14 @@ mod tests {
             "pub struct B; fn f() { println!(\"{}\", crate::a::A::new()); }",
         ] {
             let circle = "a circle of 2 files\n  src/a.rs -> src/b.rs: B\n  src/b.rs -> src/a.rs: A";
-            assert_eq!(found("pub use a::*;", A_NEEDS_B, b), [circle], "{b}");
+            assert_eq!(cycles_in("pub use a::*;", A_NEEDS_B, b), [circle], "{b}");
         }
     }
 
     #[test]
     fn a_parent_that_calls_its_child_may_not_be_imported_by_the_child() {
         let lib = "pub struct Options; fn run() { a::run() }";
-        assert_eq!(found(lib, "pub fn run(_: super::Options) {}", "").len(), 1);
+        assert_eq!(cycles_in(lib, "pub fn run(_: super::Options) {}", "").len(), 1);
     }
 
     #[test]
@@ -116,7 +116,7 @@ mod tests {
             "pub struct B; #[cfg(test)] mod tests;",
             "use crate::a::*; pub enum B { A } fn f(make: u8) -> u8 { make }",
         ] {
-            assert_eq!(found("", A_NEEDS_B, b), [""; 0], "{b}");
+            assert_eq!(cycles_in("", A_NEEDS_B, b), [""; 0], "{b}");
         }
     }
 }

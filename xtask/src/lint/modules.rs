@@ -20,13 +20,14 @@ pub type Read<'a> = &'a dyn Fn(&str) -> Result<String>;
 pub fn imports(root: &str, read: Read) -> Result<Imports> {
     let modules = Modules::read(root, read)?;
     let mut imports = Imports::new();
-    for (place, module) in &modules.0 {
-        for path in &module.named {
-            if let Some(Target::Item { file, name }) = modules.follow(place, path, false, &mut Vec::new())
+    for (module_path, module) in &modules.0 {
+        for path in &module.referenced {
+            if let Some(Target::Item { file, name }) =
+                modules.resolve(module_path, path, false, &mut Vec::new())
                 && file != module.file
             {
-                let of_file = imports.entry(module.file.clone()).or_default();
-                of_file.entry(file).or_default().insert(name);
+                let file_imports = imports.entry(module.file.clone()).or_default();
+                file_imports.entry(file).or_default().insert(name);
             }
         }
     }
@@ -38,7 +39,7 @@ pub fn path_roots(root: &str, read: Read) -> Result<BTreeSet<String>> {
     let modules = Modules::read(root, read)?;
     let paths = modules.0.values().flat_map(|module| {
         module
-            .named
+            .referenced
             .iter()
             .filter(|path| path.len() > 1)
             .chain(&module.globs)
@@ -65,7 +66,7 @@ struct Module {
     /// The paths of `use path::*`.
     globs: Vec<Path>,
     /// All paths that the code refers to.
-    named: BTreeSet<Path>,
+    referenced: BTreeSet<Path>,
 }
 
 enum Target {
@@ -76,69 +77,74 @@ enum Target {
 impl Modules {
     fn read(root: &str, read: Read) -> Result<Modules> {
         let mut modules = Modules::default();
-        let folder = root.rsplit_once('/').map_or("", |(folder, _)| folder);
-        modules.add(Vec::new(), root, folder, &parse(root, read)?, read)?;
+        let dir = root.rsplit_once('/').map_or("", |(dir, _)| dir);
+        modules.add(Vec::new(), root, dir, &parse(root, read)?, read)?;
         Ok(modules)
     }
 
-    /// Adds a module and its children. `folder` contains the files of the child modules.
-    fn add(&mut self, place: Path, file: &str, folder: &str, items: &[Item], read: Read) -> Result<()> {
+    /// Adds a module and its children. `dir` contains the files of the child modules.
+    fn add(&mut self, module_path: Path, file: &str, dir: &str, items: &[Item], read: Read) -> Result<()> {
         let mut module = Module {
             file: file.to_string(),
             ..Module::default()
         };
         for item in items.iter().filter(|item| !is_test(item)) {
             let Item::Mod(child) = item else {
-                module.defined.extend(defined(item));
+                module.defined.extend(defined_name(item));
                 module.visit_item(item);
                 continue;
             };
             let name = child.ident.to_string();
-            let folder = format!("{folder}/{name}");
-            let place = [&place[..], &[name]].concat();
-            let own_file = format!("{folder}.rs");
+            let dir = format!("{dir}/{name}");
+            let module_path = [&module_path[..], &[name]].concat();
+            let own_file = format!("{dir}.rs");
             match &child.content {
-                Some((_, items)) => self.add(place, file, &folder, items, read)?,
-                None => self.add(place, &own_file, &folder, &parse(&own_file, read)?, read)?,
+                Some((_, items)) => self.add(module_path, file, &dir, items, read)?,
+                None => self.add(module_path, &own_file, &dir, &parse(&own_file, read)?, read)?,
             }
         }
-        self.0.insert(place, module);
+        self.0.insert(module_path, module);
         Ok(())
     }
 
-    /// Resolves `path` in the module at `place`. Returns `None` for names of other crates. `asked` holds the lookups in progress, to detect cycles.
-    fn follow(
+    /// Resolves `path` in the module at `module_path`. Returns `None` for names of other crates. `in_progress` holds the lookups in progress, to detect cycles.
+    fn resolve(
         &self,
-        place: &Path,
+        module_path: &Path,
         path: &[String],
         is_prefix: bool,
-        asked: &mut Vec<(Path, String)>,
+        in_progress: &mut Vec<(Path, String)>,
     ) -> Option<Target> {
-        let mut place = place.clone();
+        let mut module_path = module_path.clone();
         for (index, segment) in path.iter().enumerate() {
             match segment.as_str() {
-                "crate" => place.clear(),
+                "crate" => module_path.clear(),
                 "self" => {}
-                "super" => drop(place.pop()),
-                name => match self.look_up(&place, name, is_prefix || index + 1 < path.len(), asked)? {
-                    Target::Module(child) => place = child,
+                "super" => drop(module_path.pop()),
+                name => match self.lookup(
+                    &module_path,
+                    name,
+                    is_prefix || index + 1 < path.len(),
+                    in_progress,
+                )? {
+                    Target::Module(child) => module_path = child,
                     item => return Some(item),
                 },
             }
         }
-        Some(Target::Module(place))
+        Some(Target::Module(module_path))
     }
 
     /// Resolves one name. `is_prefix` means that more segments follow, so a module takes precedence over a function of the same name.
-    fn look_up(
+    fn lookup(
         &self,
-        place: &Path,
+        module_path: &Path,
         name: &str,
         is_prefix: bool,
-        asked: &mut Vec<(Path, String)>,
+        in_progress: &mut Vec<(Path, String)>,
     ) -> Option<Target> {
-        let module = self.0.get(place)?;
-        let child = [&place[..], &[name.to_string()]].concat();
+        let module = self.0.get(module_path)?;
+        let child = [&module_path[..], &[name.to_string()]].concat();
         let child = self.0.contains_key(&child).then_some(Target::Module(child));
         if is_prefix && child.is_some() {
             return child;
@@ -148,28 +154,29 @@ impl Modules {
             let (file, name) = (module.file.clone(), name.to_string());
             return Some(Target::Item { file, name });
         }
-        let question = (place.clone(), name.to_string());
-        if asked.contains(&question) {
+        let key = (module_path.clone(), name.to_string());
+        if in_progress.contains(&key) {
             return None;
         }
-        asked.push(question);
+        in_progress.push(key);
         let used = module.used.iter().filter(|(alias, _)| alias == name);
         let mut paths: Vec<Path> = used.map(|(_, path)| path.clone()).collect();
         if paths.is_empty() && child.is_none() {
             // The name itself is never the first segment of a glob that brings it in.
             let globs = module.globs.iter().filter(|glob| glob[0] != name);
-            let globs = globs.filter_map(|glob| match self.follow(place, glob, true, asked)? {
-                Target::Module(from) => {
-                    Some([&["crate".to_string()], &from[..], &[name.to_string()]].concat())
-                }
-                Target::Item { .. } => None,
-            });
+            let globs =
+                globs.filter_map(|glob| match self.resolve(module_path, glob, true, in_progress)? {
+                    Target::Module(from) => {
+                        Some([&["crate".to_string()], &from[..], &[name.to_string()]].concat())
+                    }
+                    Target::Item { .. } => None,
+                });
             paths = globs.collect();
         }
         let found = paths
             .iter()
-            .find_map(|path| self.follow(place, path, is_prefix, asked));
-        asked.pop();
+            .find_map(|path| self.resolve(module_path, path, is_prefix, in_progress));
+        in_progress.pop();
         found.or(child)
     }
 }
@@ -193,7 +200,7 @@ impl Module {
             path.push(name.to_string());
         }
         if !is_re_export {
-            self.named.insert(path.clone());
+            self.referenced.insert(path.clone());
         }
         self.used
             .extend(alias.or(path.last().cloned()).map(|alias| (alias, path)));
@@ -202,7 +209,7 @@ impl Module {
     /// Records a path that the code refers to. A single lowercase identifier is a variable, unless it is called.
     fn add_path(&mut self, path: Path, is_called: bool) {
         if is_called || path.len() > 1 || path.iter().any(|name| name.starts_with(char::is_uppercase)) {
-            self.named.insert(path);
+            self.referenced.insert(path);
         }
     }
 
@@ -211,7 +218,7 @@ impl Module {
         let (mut path, mut colons) = (Path::new(), 0);
         for token in tokens {
             match token {
-                TokenTree::Punct(mark) if mark.as_char() == ':' => {
+                TokenTree::Punct(punct) if punct.as_char() == ':' => {
                     colons += 1;
                     continue;
                 }
@@ -265,7 +272,7 @@ fn segments(path: &syn::Path) -> Path {
 }
 
 /// The name that an item defines.
-fn defined(item: &Item) -> Option<String> {
+fn defined_name(item: &Item) -> Option<String> {
     let name = match item {
         Item::Const(item) => &item.ident,
         Item::Enum(item) => &item.ident,

@@ -28,7 +28,7 @@ const IMPURE: &[&str] = &[
 const PURE_CRATES: &[&str] = &["control/model/src/", "control/orchestrator/src/"];
 
 /// Patterns that no source file may contain, each with its reason.
-const NOWHERE: &[(&str, &str)] = &[
+const FORBIDDEN: &[(&str, &str)] = &[
     ("#[allow(", "use #[expect(.., reason = \"..\")]"),
     ("#![allow(", "use #![expect(.., reason = \"..\")]"),
     ("todo!(", "unfinished"),
@@ -39,10 +39,10 @@ const NOWHERE: &[(&str, &str)] = &[
 ];
 
 /// This file is exempt, because it contains the forbidden patterns.
-const THIS: &str = "xtask/src/lint/tidy.rs";
+const THIS_FILE: &str = "xtask/src/lint/tidy.rs";
 
 /// Files outside `ebpf/` that may use `unsafe`. Each makes a call that no crate wraps, or replaces functions of the C library for the simulation.
-const UNSAFE: &[&str] = &[
+const UNSAFE_ALLOWED: &[&str] = &[
     "agent/network/src/io/readable.rs",
     "ingress/failover/src/io/priority.rs",
     "tests/fuzz/src/coverage.rs",
@@ -59,7 +59,7 @@ const UNSAFE: &[&str] = &[
 const PRIVATE_PATHS: &[&str] = &[concat!("/", "work/"), concat!("/", "home/")];
 
 pub fn run() -> Result<()> {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for file in &crate::files::tracked()? {
         let path = workspace().join(file);
         // Deleted but not yet committed, or not text.
@@ -67,20 +67,21 @@ pub fn run() -> Result<()> {
         let Ok(text) = String::from_utf8(bytes) else {
             continue;
         };
-        wrong.extend(private_paths(file, &text));
+        violations.extend(private_paths(file, &text));
         if file.ends_with(".rs") {
-            wrong.extend(check_source(file, &text));
-            let may_be = file.starts_with("ebpf/") || file == THIS || UNSAFE.contains(&file.as_str());
-            if !may_be && code_lines(&text).any(|(_, line)| is_unsafe(line)) {
-                wrong.push(format!(
+            violations.extend(check_source(file, &text));
+            let allows_unsafe =
+                file.starts_with("ebpf/") || file == THIS_FILE || UNSAFE_ALLOWED.contains(&file.as_str());
+            if !allows_unsafe && code_lines(&text).any(|(_, line)| is_unsafe(line)) {
+                violations.push(format!(
                     "{file}: unsafe, which is for ebpf/ and {}",
-                    UNSAFE.join(", ")
+                    UNSAFE_ALLOWED.join(", ")
                 ));
             }
         }
     }
-    if !wrong.is_empty() {
-        bail!("tidy:\n  {}", wrong.join("\n  "));
+    if !violations.is_empty() {
+        bail!("tidy:\n  {}", violations.join("\n  "));
     }
     Ok(())
 }
@@ -96,7 +97,7 @@ fn private_paths(file: &str, text: &str) -> Vec<String> {
 fn is_unsafe(line: &str) -> bool {
     ["unsafe {", "unsafe fn", "unsafe impl", "unsafe extern"]
         .iter()
-        .any(|word| line.contains(word))
+        .any(|pattern| line.contains(pattern))
 }
 
 /// Yields the lines that are not comments, with their 1-based numbers.
@@ -111,30 +112,30 @@ fn code_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 fn check_source(file: &str, text: &str) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     if !text.starts_with("//!") {
-        wrong.push(format!(
+        violations.push(format!(
             "{file}: the first line must say what the file is for (//!)"
         ));
     }
     if file.ends_with("/mod.rs") {
-        wrong.push(format!("{file}: name it after its module, foo.rs beside foo/"));
+        violations.push(format!("{file}: name it after its module, foo.rs beside foo/"));
     }
-    if file != THIS {
+    if file != THIS_FILE {
         for (number, line) in code_lines(text) {
-            let found = NOWHERE.iter().filter(|(word, _)| line.contains(word));
-            wrong.extend(found.map(|(word, why)| format!("{file}:{number}: {word}: {why}")));
+            let found = FORBIDDEN.iter().filter(|(pattern, _)| line.contains(pattern));
+            violations.extend(found.map(|(pattern, reason)| format!("{file}:{number}: {pattern}: {reason}")));
         }
     }
     if is_core(file) {
         for (number, line) in code_lines(text) {
-            let found = IMPURE.iter().filter(|word| has_word(line, word));
-            wrong.extend(
-                found.map(|word| format!("{file}:{number}: {word} in a core/ folder, which is pure")),
+            let found = IMPURE.iter().filter(|pattern| has_word(line, pattern));
+            violations.extend(
+                found.map(|pattern| format!("{file}:{number}: {pattern} in a core/ folder, which is pure")),
             );
         }
     }
-    wrong
+    violations
 }
 
 fn is_core(file: &str) -> bool {

@@ -13,11 +13,11 @@ use skep_tests::{command, workspace};
 use crate::architecture::{Architecture, Program};
 use crate::step;
 
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// Debian's directory of common licence texts. Some components name their licence without including its text.
-const COMMON: &str = "/usr/share/common-licenses";
+const COMMON_LICENCES_DIR: &str = "/usr/share/common-licenses";
 /// The file name prefixes of licence files.
-const NAMES: [&str; 6] = [
+const FILE_PREFIXES: [&str; 6] = [
     "license",
     "licence",
     "copying",
@@ -28,21 +28,21 @@ const NAMES: [&str; 6] = [
 
 /// Returns the list of components, followed by each licence text with the components that it covers.
 pub fn texts(program: &Program) -> Result<String> {
-    let list = command::run(program.command().arg("licences"), PATIENCE)?.ok()?;
-    let parts = command::run(program.command().args(["licences", "--output", "json"]), PATIENCE)?.ok()?;
-    let parts: Vec<Value> = serde_json::from_str(&parts)?;
+    let list = command::run(program.command().arg("licences"), TIMEOUT)?.ok()?;
+    let components = command::run(program.command().args(["licences", "--output", "json"]), TIMEOUT)?.ok()?;
+    let components: Vec<Value> = serde_json::from_str(&components)?;
     let crates = crates(program.architecture)?;
     let mut texts: BTreeMap<String, Vec<String>> = BTreeMap::new();
     texts.insert(
         fs::read_to_string(workspace().join("LICENSE"))?,
         vec!["Skep".to_string()],
     );
-    for part in &parts {
-        let field = |name: &str| part[name].as_str().unwrap_or_default();
+    for component in &components {
+        let field = |name: &str| component[name].as_str().unwrap_or_default();
         let name = format!("{} {}", field("name"), field("version"));
         let found = match (field("name"), crates.get(&name)) {
             ("rust-std", _) => vec![standard_library()?],
-            (_, Some(found)) => texts_of(found, field("licence"))?,
+            (_, Some(found)) => crate_texts(found, field("licence"))?,
             (_, None) => bail!("cargo does not know {name}, which the program contains"),
         };
         for text in found {
@@ -52,15 +52,15 @@ pub fn texts(program: &Program) -> Result<String> {
     let rule = "=".repeat(80);
     // The texts that most components share come first.
     let mut texts: Vec<(String, Vec<String>)> = texts.into_iter().collect();
-    texts.sort_by_key(|(text, parts)| (usize::MAX - parts.len(), text.len()));
+    texts.sort_by_key(|(text, components)| (usize::MAX - components.len(), text.len()));
     let texts = texts
         .iter()
-        .map(|(text, parts)| format!("{rule}\n{}\n{rule}\n\n{text}\n", parts.join(", ")));
+        .map(|(text, components)| format!("{rule}\n{}\n{rule}\n\n{text}\n", components.join(", ")));
     Ok(format!("{list}\n\n{}", texts.collect::<Vec<_>>().join("\n")))
 }
 
 struct Crate {
-    folder: PathBuf,
+    dir: PathBuf,
     authors: String,
 }
 
@@ -74,8 +74,12 @@ fn crates(architecture: Architecture) -> Result<BTreeMap<String, Crate>> {
         "--filter-platform",
     ]);
     let text = command::run(
-        cargo.args([&architecture.rust(), "--filter-platform", "bpfel-unknown-none"]),
-        PATIENCE,
+        cargo.args([
+            &architecture.rust_target(),
+            "--filter-platform",
+            "bpfel-unknown-none",
+        ]),
+        TIMEOUT,
     )?
     .ok()?;
     let metadata: Value = serde_json::from_str(&text)?;
@@ -86,7 +90,7 @@ fn crates(architecture: Architecture) -> Result<BTreeMap<String, Crate>> {
         let name = format!("{} {}", package["name"].as_str()?, package["version"].as_str()?);
         let authors = package["authors"].as_array()?.iter().filter_map(Value::as_str);
         let crate_ = Crate {
-            folder: Path::new(package["manifest_path"].as_str()?)
+            dir: Path::new(package["manifest_path"].as_str()?)
                 .parent()?
                 .to_path_buf(),
             authors: authors.collect::<Vec<_>>().join(", "),
@@ -96,23 +100,23 @@ fn crates(architecture: Architecture) -> Result<BTreeMap<String, Crate>> {
     Ok(found.collect())
 }
 
-fn texts_of(part: &Crate, licence: &str) -> Result<Vec<String>> {
+fn crate_texts(component: &Crate, licence: &str) -> Result<Vec<String>> {
     let mut texts = Vec::new();
     // Some crates vendor other code, with its own licence file.
-    let mut folders = vec![part.folder.clone()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).with_context(|| format!("list {}", folder.display()))? {
+    let mut dirs = vec![component.dir.clone()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).with_context(|| format!("list {}", dir.display()))? {
             let path = entry?.path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else if is_licence(&path) {
                 let text = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
-                texts.push(tidy(&String::from_utf8_lossy(&text)));
+                texts.push(normalize(&String::from_utf8_lossy(&text)));
             }
         }
     }
     if texts.is_empty() {
-        texts.push(common(part, licence)?);
+        texts.push(standard_text(component, licence)?);
     }
     texts.sort();
     texts.dedup();
@@ -126,53 +130,57 @@ fn is_licence(path: &Path) -> bool {
         .to_string_lossy()
         .to_lowercase();
     let is_program = name.ends_with(".rs") || name.ends_with(".yml");
-    !is_program && NAMES.iter().any(|word| name.starts_with(word))
+    !is_program && FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Removes trailing white space and surrounding blank lines, so that equal texts compare equal.
-fn tidy(text: &str) -> String {
+fn normalize(text: &str) -> String {
     let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
     lines.join("\n").trim_matches('\n').to_string()
 }
 
 /// Returns the standard text for a component that only names its licence.
-fn common(part: &Crate, licence: &str) -> Result<String> {
+fn standard_text(component: &Crate, licence: &str) -> Result<String> {
     let words: Vec<&str> = licence.split(' ').collect();
     if words.contains(&"MIT") {
-        let authors = if part.authors.is_empty() {
+        let authors = if component.authors.is_empty() {
             "its authors"
         } else {
-            &part.authors
+            &component.authors
         };
-        let text = of_compiler("licenses/MIT.txt")?;
-        return Ok(tidy(&text.replace("<year> <copyright holders>", authors)));
+        let text = read_toolchain_doc("licenses/MIT.txt")?;
+        return Ok(normalize(&text.replace("<year> <copyright holders>", authors)));
     }
     let name = match words[0].trim_end_matches("-or-later") {
         "BSD-3-Clause" => "BSD",
         name => name,
     };
-    let file = Path::new(COMMON).join(name);
+    let file = Path::new(COMMON_LICENCES_DIR).join(name);
     let text = fs::read_to_string(&file);
-    Ok(tidy(&text.with_context(|| {
-        format!("{licence} of {}: read {}", part.folder.display(), file.display())
+    Ok(normalize(&text.with_context(|| {
+        format!(
+            "{licence} of {}: read {}",
+            component.dir.display(),
+            file.display()
+        )
     })?))
 }
 
 /// Returns the notices of the standard library and its dependencies, which the compiler ships as an HTML page.
 fn standard_library() -> Result<String> {
-    Ok(without_tags(&of_compiler("COPYRIGHT-library.html")?))
+    Ok(strip_html(&read_toolchain_doc("COPYRIGHT-library.html")?))
 }
 
 /// Reads a documentation file of rustup's toolchain.
-fn of_compiler(name: &str) -> Result<String> {
-    let sysroot = command::run(Command::new("rustc").args(["--print", "sysroot"]), PATIENCE)?.ok()?;
+fn read_toolchain_doc(name: &str) -> Result<String> {
+    let sysroot = command::run(Command::new("rustc").args(["--print", "sysroot"]), TIMEOUT)?.ok()?;
     let file = Path::new(sysroot.trim()).join("share/doc/rust").join(name);
     fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))
 }
 
-fn without_tags(page: &str) -> String {
+fn strip_html(html: &str) -> String {
     let mut text = String::new();
-    for (number, piece) in page.split('<').enumerate() {
+    for (number, piece) in html.split('<').enumerate() {
         text += if number == 0 {
             piece
         } else {
@@ -194,6 +202,6 @@ mod tests {
     #[test]
     fn a_page_becomes_text() {
         let page = "<html>\n<h1>Notices</h1>\n\n\n\n<pre id=\"x\">A &#34;b&#34; &#60;c@d&#62;</pre>\n</html>";
-        assert_eq!(without_tags(page), "Notices\n\nA \"b\" <c@d>");
+        assert_eq!(strip_html(page), "Notices\n\nA \"b\" <c@d>");
     }
 }

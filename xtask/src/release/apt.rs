@@ -17,20 +17,20 @@ use crate::package::write;
 
 const SUITE: &str = "dists/stable";
 
-/// Builds the repository in `folder`. apt checks the signature of `InRelease`, which has the checksums of the package lists. The lists have the checksums of the packages.
-pub fn repository(folder: &Path, packages: &[PathBuf], key: &Key, time: Timestamp) -> Result<()> {
+/// Builds the repository in `dir`. apt checks the signature of `InRelease`, which has the checksums of the package lists. The lists have the checksums of the packages.
+pub fn build_repository(dir: &Path, packages: &[PathBuf], key: &Key, time: Timestamp) -> Result<()> {
     for package in packages {
-        tool::copy_into(package, &folder.join("pool"))?;
+        tool::copy_into(package, &dir.join("pool"))?;
     }
-    let suite = folder.join(SUITE);
-    let architectures = Architecture::ALL.map(Architecture::debian);
+    let suite = dir.join(SUITE);
+    let architectures = Architecture::ALL.map(Architecture::debian_name);
     for architecture in &architectures {
-        let list = tool::run(ftparchive(folder).args(["--arch", architecture, "packages", "pool"]))?;
+        let list = tool::run(ftparchive(dir).args(["--arch", architecture, "packages", "pool"]))?;
         // apt accepts an empty list, but not a list with only an empty line.
         let list: String = list.lines().map(|line| format!("{line}\n")).collect();
         write(&suite.join(format!("main/binary-{architecture}/Packages")), &list)?;
     }
-    let mut release = ftparchive(folder);
+    let mut release = ftparchive(dir);
     // There is no `Valid-Until`, because nobody signs the folder again between two releases.
     for (field, value) in [
         ("Origin", "Skep"),
@@ -48,8 +48,8 @@ pub fn repository(folder: &Path, packages: &[PathBuf], key: &Key, time: Timestam
     key.sign_inline(&suite.join("Release"), &suite.join("InRelease"))
 }
 
-fn ftparchive(folder: &Path) -> Command {
+fn ftparchive(dir: &Path) -> Command {
     let mut command = Command::new("apt-ftparchive");
-    command.current_dir(folder).args(["--no-md5", "--no-sha1"]);
+    command.current_dir(dir).args(["--no-md5", "--no-sha1"]);
     command
 }

@@ -39,14 +39,14 @@ pub fn notes(changelog: &str, version: Version) -> Result<&str> {
 }
 
 /// The highest released version, or `None` before the first release.
-pub fn newest(changelog: &str) -> Option<Version> {
+pub fn latest_version(changelog: &str) -> Option<Version> {
     sections(changelog)
         .filter_map(|(heading, _)| heading.parse().ok())
         .max()
 }
 
 /// Moves the unreleased changes to a new section for `version`. The date is in UTC.
-pub fn released(changelog: &str, version: Version, time: Timestamp) -> Result<String> {
+pub fn add_release(changelog: &str, version: Version, time: Timestamp) -> Result<String> {
     unreleased(changelog)?;
     let heading = format!("\n## {UNRELEASED}\n");
     ensure!(
@@ -59,7 +59,7 @@ pub fn released(changelog: &str, version: Version, time: Timestamp) -> Result<St
 
 /// Puts an entry for `version` at the top of the Debian changelog. An existing top entry for that version is replaced.
 /// `package.rs` fills in the maintainer.
-pub fn for_debian(changelog: &str, version: Version, time: Timestamp) -> String {
+pub fn add_debian_entry(changelog: &str, version: Version, time: Timestamp) -> String {
     let head = format!("skep ({version})");
     let older = if changelog.starts_with(&head) {
         changelog.find("\nskep (").map_or("", |at| &changelog[at..])
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn unreleased_changes_become_the_notes_of_the_version() {
-        let after = released(BEFORE, version("0.10.0"), time()).unwrap();
+        let after = add_release(BEFORE, version("0.10.0"), time()).unwrap();
         assert!(
             after.contains("## Unreleased\n\n## 0.10.0 (2027-03-05)\n\n- New."),
             "{after}"
@@ -98,24 +98,24 @@ mod tests {
             "- New.\n\n### Fixed\n\n- A bug."
         );
         assert_eq!(notes(&after, version("0.9.0")).unwrap(), "- Old.");
-        assert_eq!(newest(&after), Some(version("0.10.0")));
-        let again = released(&after, version("0.11.0"), time()).unwrap_err();
+        assert_eq!(latest_version(&after), Some(version("0.10.0")));
+        let again = add_release(&after, version("0.11.0"), time()).unwrap_err();
         assert!(again.to_string().contains("is empty"), "{again}");
     }
 
     #[test]
     fn the_debian_changelog_has_one_entry_for_each_version() {
-        let first = for_debian("skep (0.1.0) unstable\n\n  * Draft.\n", version("0.1.0"), time());
+        let first = add_debian_entry("skep (0.1.0) unstable\n\n  * Draft.\n", version("0.1.0"), time());
         assert!(!first.contains("Draft"), "{first}");
         assert!(
             first.ends_with("\n -- MAINTAINER  Fri, 05 Mar 2027 01:30:00 +0000\n"),
             "{first}"
         );
-        let second = for_debian(&first, version("0.2.0"), time());
+        let second = add_debian_entry(&first, version("0.2.0"), time());
         assert!(
             second.starts_with("skep (0.2.0) ") && second.ends_with(&format!("+0000\n\n{first}")),
             "{second}"
         );
-        assert_eq!(for_debian(&second, version("0.2.0"), time()), second);
+        assert_eq!(add_debian_entry(&second, version("0.2.0"), time()), second);
     }
 }

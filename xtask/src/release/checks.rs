@@ -6,7 +6,7 @@ use super::changelog;
 use super::version::Version;
 
 /// The state of the repository before a release.
-pub struct Facts {
+pub struct RepoState {
     /// Name and address, from `authors` in `Cargo.toml`.
     pub maintainer: String,
     /// The output of `git status --porcelain`.
@@ -16,30 +16,30 @@ pub struct Facts {
     /// The commit of the version's tag, if that tag exists.
     pub tagged: Option<String>,
     /// Whether `.ci/run` has passed with exactly the checked-out files.
-    pub has_passed: bool,
+    pub ci_passed: bool,
     /// The version in `Cargo.toml`.
-    pub current: Version,
+    pub manifest_version: Version,
     /// The text of `CHANGELOG.md`.
     pub changelog: String,
 }
 
 /// # Errors
 /// When `version` must not be released. The error has one line for each reason.
-pub fn check(version: Version, facts: &Facts) -> Result<()> {
+pub fn check(version: Version, state: &RepoState) -> Result<()> {
     let mut reasons = Vec::new();
-    if facts.maintainer.trim_end_matches('>').ends_with(".invalid") {
+    if state.maintainer.trim_end_matches('>').ends_with(".invalid") {
         reasons.push(format!(
             "{} receives no mail: put your address into Cargo.toml (authors)",
-            facts.maintainer
+            state.maintainer
         ));
     }
-    if !facts.uncommitted.is_empty() {
-        let files: Vec<&str> = facts.uncommitted.lines().map(str::trim).collect();
+    if !state.uncommitted.is_empty() {
+        let files: Vec<&str> = state.uncommitted.lines().map(str::trim).collect();
         reasons.push(format!("commit or remove these changes: {}", files.join(", ")));
     }
-    reasons.extend(match &facts.tagged {
-        None => against_new(version, facts),
-        Some(commit) => against_repeating(version, commit, facts),
+    reasons.extend(match &state.tagged {
+        None => check_new_release(version, state),
+        Some(commit) => check_rebuild(version, commit, state),
     });
     ensure!(
         reasons.is_empty(),
@@ -49,41 +49,44 @@ pub fn check(version: Version, facts: &Facts) -> Result<()> {
     Ok(())
 }
 
-fn against_new(version: Version, facts: &Facts) -> Vec<String> {
+fn check_new_release(version: Version, state: &RepoState) -> Vec<String> {
     let mut reasons = Vec::new();
-    if let Some(newest) = changelog::newest(&facts.changelog).filter(|newest| *newest >= version) {
+    if let Some(newest) = changelog::latest_version(&state.changelog).filter(|newest| *newest >= version) {
         reasons.push(format!(
             "CHANGELOG.md has {newest} already: choose a higher version, or fetch the tag {}",
             version.tag()
         ));
-    } else if facts.current > version {
-        reasons.push(format!("Cargo.toml has the higher version {}", facts.current));
+    } else if state.manifest_version > version {
+        reasons.push(format!(
+            "Cargo.toml has the higher version {}",
+            state.manifest_version
+        ));
     }
-    if let Err(error) = changelog::unreleased(&facts.changelog) {
+    if let Err(error) = changelog::unreleased(&state.changelog) {
         reasons.push(error.to_string());
     }
-    if !facts.has_passed {
+    if !state.ci_passed {
         reasons.push("the tests have not passed with this commit: run .ci/run".to_string());
     }
     reasons
 }
 
 /// Rebuilding the files of an existing tag needs no new test run. The version is checked, because the tag may have been set by hand.
-fn against_repeating(version: Version, commit: &str, facts: &Facts) -> Vec<String> {
+fn check_rebuild(version: Version, commit: &str, state: &RepoState) -> Vec<String> {
     let tag = version.tag();
-    if commit != facts.head {
+    if commit != state.head {
         return vec![format!(
             "the tag {tag} is on another commit: to make its files again, run git checkout {tag}"
         )];
     }
     let mut reasons = Vec::new();
-    if facts.current != version {
+    if state.manifest_version != version {
         reasons.push(format!(
             "the tag {tag} has the version {} in Cargo.toml",
-            facts.current
+            state.manifest_version
         ));
     }
-    if let Err(error) = changelog::notes(&facts.changelog, version) {
+    if let Err(error) = changelog::notes(&state.changelog, version) {
         reasons.push(error.to_string());
     }
     reasons
@@ -94,14 +97,14 @@ mod tests {
     use super::*;
 
     /// The reasons against a version, after `change` was applied to a repository that has released 0.2.0.
-    fn reasons(version: &str, change: impl FnOnce(&mut Facts)) -> String {
-        let mut facts = Facts {
+    fn reasons(version: &str, change: impl FnOnce(&mut RepoState)) -> String {
+        let mut facts = RepoState {
             maintainer: "Skep <skep@example.org>".to_string(),
             uncommitted: String::new(),
             head: "abc".to_string(),
             tagged: None,
-            has_passed: true,
-            current: "0.2.0".parse().unwrap(),
+            ci_passed: true,
+            manifest_version: "0.2.0".parse().unwrap(),
             changelog: "# Changelog\n\n## Unreleased\n\n- New.\n\n## 0.2.0 (2026-01-02)\n\n- Old.\n"
                 .to_string(),
         };
@@ -114,11 +117,11 @@ mod tests {
     fn all_obstacles_to_a_new_release_are_named() {
         assert_eq!(reasons("0.2.1", |_| ()), "");
         assert!(reasons("0.2.0", |_| ()).contains("has 0.2.0 already"));
-        let said = reasons("0.2.1", |facts| {
+        let output = reasons("0.2.1", |facts| {
             facts.maintainer = "Skep <maintainers@skep.invalid>".to_string();
             facts.uncommitted = "?? notes.txt".to_string();
-            facts.has_passed = false;
-            facts.current = "0.3.0".parse().unwrap();
+            facts.ci_passed = false;
+            facts.manifest_version = "0.3.0".parse().unwrap();
             facts.changelog = facts.changelog.replace("- New.", "");
         });
         for reason in [
@@ -128,16 +131,16 @@ mod tests {
             "higher version 0.3.0",
             "is empty",
         ] {
-            assert!(said.contains(reason), "{reason}: {said}");
+            assert!(output.contains(reason), "{reason}: {output}");
         }
     }
 
     #[test]
     fn a_release_is_repeated_only_at_its_own_commit() {
         let tag_at = |commit: &'static str| {
-            move |facts: &mut Facts| {
+            move |facts: &mut RepoState| {
                 facts.tagged = Some(commit.to_string());
-                facts.has_passed = false;
+                facts.ci_passed = false;
             }
         };
         assert_eq!(reasons("0.2.0", tag_at("abc")), "");

@@ -12,24 +12,24 @@ use crate::architecture::Architecture;
 use crate::{build_ebpf, step};
 
 /// Builds the eBPF programs and the agent in the checkout `root`, and returns the path of the agent. `time` is in seconds since 1970.
-pub fn program(root: &Path, architecture: Architecture, time: i64) -> Result<PathBuf> {
-    let folders = renamed_folders(root)?;
+pub fn build_agent(root: &Path, architecture: Architecture, time: i64) -> Result<PathBuf> {
+    let remaps = path_remaps(root)?;
     let flags = |option: &str| -> Vec<String> {
         let flag = |(from, to): &(PathBuf, String)| format!("{option}={}={to}", from.display());
-        folders.iter().map(flag).collect()
+        remaps.iter().map(flag).collect()
     };
     let rust = flags("--remap-path-prefix");
     let c: Vec<String> = flags("-ffile-prefix-map")
         .iter()
         .map(|flag| command::quote(flag))
         .collect();
-    build_ebpf::in_checkout(root, &rust)?;
+    build_ebpf::build_in_checkout(root, &rust)?;
     let target = root.join("target");
     let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep", "--release"]);
-    architecture.compile_with(&mut cargo);
+    architecture.configure_cargo(&mut cargo);
     if architecture.is_native() {
         // With a target, the flags do not apply to build scripts and macros. Both architectures then share these.
-        cargo.args(["--target", &architecture.rust()]);
+        cargo.args(["--target", &architecture.rust_target()]);
     }
     cargo
         .current_dir(root)
@@ -41,11 +41,11 @@ pub fn program(root: &Path, architecture: Architecture, time: i64) -> Result<Pat
         .env("CC_SHELL_ESCAPED_FLAGS", "1")
         .env("CFLAGS", c.join(" "));
     step::compile("build the agent", &mut cargo)?;
-    Ok(target.join(architecture.rust()).join("release/skep"))
+    Ok(target.join(architecture.rust_target()).join("release/skep"))
 }
 
 /// Returns each source directory with its remapped name. If several directories contain a file, the last one wins.
-fn renamed_folders(root: &Path) -> Result<Vec<(PathBuf, String)>> {
+fn path_remaps(root: &Path) -> Result<Vec<(PathBuf, String)>> {
     let cargo = env::var_os("CARGO_HOME").map(PathBuf::from);
     let cargo = cargo.or_else(|| Some(env::home_dir()?.join(".cargo")));
     let sysroot = tool::run(Command::new("rustc").args(["--print", "sysroot"]))?;

@@ -15,7 +15,7 @@ use crate::package::{self, Source, write};
 use crate::step;
 
 /// The inputs that fully determine the files of a release.
-pub struct Contents<'a> {
+pub struct ReleaseInputs<'a> {
     /// The checkout of the release commit.
     pub root: &'a Path,
     pub version: Version,
@@ -26,83 +26,88 @@ pub struct Contents<'a> {
     pub programs: &'a [Program],
 }
 
-impl Contents<'_> {
-    /// Makes `downloads/`, `repository/` and `notes.md` in `folder`. Replaces what a failed run has left there.
-    pub fn make(&self, folder: &Path) -> Result<()> {
-        if folder.exists() {
-            fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))?;
+impl ReleaseInputs<'_> {
+    /// Makes `downloads/`, `repository/` and `notes.md` in `dir`. Replaces what a failed run has left there.
+    pub fn build(&self, dir: &Path) -> Result<()> {
+        if dir.exists() {
+            fs::remove_dir_all(dir).with_context(|| format!("remove {}", dir.display()))?;
         }
-        let (downloads, repository) = (folder.join("downloads"), folder.join("repository"));
+        let (downloads, repository) = (dir.join("downloads"), dir.join("repository"));
         fs::create_dir_all(&downloads).with_context(|| format!("make {}", downloads.display()))?;
         let changelog = tool::read(&self.root.join("CHANGELOG.md"))?;
         write(
-            &folder.join("notes.md"),
+            &dir.join("notes.md"),
             &format!("{}\n", changelog::notes(&changelog, self.version)?),
         )?;
-        let compiled = |architecture| self.packages(&self.compile(architecture)?, &downloads);
+        let compiled = |architecture| self.build_packages(&self.compile(architecture)?, &downloads);
         let packages: Result<_> = match self.programs {
             [] => Architecture::ALL.into_iter().map(compiled).collect(),
             given => given
                 .iter()
-                .map(|program| self.packages(program, &downloads))
+                .map(|program| self.build_packages(program, &downloads))
                 .collect(),
         };
         let (debs, rpms): (Vec<PathBuf>, Vec<PathBuf>) = packages?;
         let time = Timestamp::from_second(self.time)?;
         step::timed("make the repositories", || {
-            apt::repository(&repository.join("apt"), &debs, self.key, time)?;
-            rpm::repository(&repository.join("rpm"), &rpms, self.key, time)
+            apt::build_repository(&repository.join("apt"), &debs, self.key, time)?;
+            rpm::build_repository(&repository.join("rpm"), &rpms, self.key, time)
         })?;
-        for folder in [&downloads, &repository] {
-            self.key.export(&folder.join("skep.asc"))?;
+        for dir in [&downloads, &repository] {
+            self.key.export(&dir.join("skep.asc"))?;
         }
-        step::timed("sign the checksums", || self.checksums(&downloads))
+        step::timed("sign the checksums", || self.write_checksums(&downloads))
     }
 
     fn compile(&self, architecture: Architecture) -> Result<Program> {
-        step::timed(&format!("compile for {}", architecture.debian()), || {
-            Program::at(&compile::program(self.root, architecture, self.time)?)
+        step::timed(&format!("compile for {}", architecture.debian_name()), || {
+            Program::from_path(&compile::build_agent(self.root, architecture, self.time)?)
         })
     }
 
     /// Makes the downloads of one architecture. Returns the paths of the Debian package and of the rpm package.
-    fn packages(&self, program: &Program, downloads: &Path) -> Result<(PathBuf, PathBuf)> {
+    fn build_packages(&self, program: &Program, downloads: &Path) -> Result<(PathBuf, PathBuf)> {
         let architecture = program.architecture;
         let version = self.version.to_string();
-        let said = tool::run(program.command().arg("--version"))?;
+        let reported = tool::run(program.command().arg("--version"))?;
         ensure!(
-            said == format!("skep {version}"),
-            "{} is {said}, not skep {version}",
+            reported == format!("skep {version}"),
+            "{} is {reported}, not skep {version}",
             program.path.display()
         );
 
-        let parts = tool::run(program.command().args(["licences", "--output", "json"]))?;
+        let components = tool::run(program.command().args(["licences", "--output", "json"]))?;
         let lock = tool::read(&self.root.join("Cargo.lock"))?;
-        let sbom = sbom::make(&parts, &lock, self.version, Timestamp::from_second(self.time)?)?;
+        let sbom = sbom::generate(
+            &components,
+            &lock,
+            self.version,
+            Timestamp::from_second(self.time)?,
+        )?;
         write(
-            &downloads.join(format!("skep-{version}-{}.cdx.json", architecture.debian())),
+            &downloads.join(format!("skep-{version}-{}.cdx.json", architecture.debian_name())),
             &sbom,
         )?;
 
         let source = Source {
             root: self.root,
             version: &version,
-            label: None,
+            version_override: None,
             output: downloads.to_path_buf(),
             time: Some(self.time),
         };
         let is_quick = !self.programs.is_empty();
         let deb = step::timed("make the Debian package", || {
-            package::debian(&source, program, is_quick)
+            package::build_deb(&source, program, is_quick)
         })?;
-        step::timed("make the archive", || package::archive(&source, &deb))?;
+        step::timed("make the archive", || package::build_archive(&source, &deb))?;
         let rpm = step::timed("make the rpm package", || {
-            rpm::package(&source, &deb, architecture, self.key, is_quick)
+            rpm::build_package(&source, &deb, architecture, self.key, is_quick)
         })?;
         Ok((deb, rpm))
     }
 
-    fn checksums(&self, downloads: &Path) -> Result<()> {
+    fn write_checksums(&self, downloads: &Path) -> Result<()> {
         let entries = fs::read_dir(downloads).with_context(|| format!("list {}", downloads.display()))?;
         let mut names = entries
             .map(|entry| Ok(entry?.file_name()))

@@ -44,14 +44,14 @@ impl Git {
     }
 
     /// The time of the checked-out commit, in seconds since 1970.
-    pub fn time(&self) -> Result<i64> {
+    pub fn commit_time(&self) -> Result<i64> {
         let time = self.run(&["log", "-1", "--no-show-signature", "--format=%ct"])?;
         time.parse()
             .with_context(|| format!("git gives {time:?} as the time of the commit"))
     }
 
     /// The commit that has the tag of `version`, if that tag exists.
-    pub fn tagged(&self, version: Version) -> Result<Option<String>> {
+    pub fn tagged_commit(&self, version: Version) -> Result<Option<String>> {
         let tag = version.tag();
         if self.run(&["tag", "--list", &tag])?.is_empty() {
             return Ok(None);
@@ -67,26 +67,26 @@ impl Git {
         Ok(versions.max())
     }
 
-    /// Checks `commit` out into `folder`, as a temporary detached working tree (git-worktree(1)). If a failed run has left a tree there, `target` and the unchanged files are kept, so that cargo can resume its build.
-    pub fn checkout(&self, folder: &Path, commit: &str) -> Result<Git> {
-        let checkout = Git::new(folder);
+    /// Checks `commit` out into `dir`, as a temporary detached working tree (git-worktree(1)). If a failed run has left a tree there, `target` and the unchanged files are kept, so that cargo can resume its build.
+    pub fn checkout(&self, dir: &Path, commit: &str) -> Result<Git> {
+        let checkout = Git::new(dir);
         let repository = |git: &Git| git.run(&["rev-parse", "--path-format=absolute", "--git-common-dir"]);
         let own = repository(self)?;
         // Without its own `.git`, git would treat the directory as part of the main working tree.
-        if folder.join(".git").is_file() && repository(&checkout).is_ok_and(|found| found == own) {
+        if dir.join(".git").is_file() && repository(&checkout).is_ok_and(|found| found == own) {
             checkout.run(&["checkout", "--force", "--detach", commit])?;
             checkout.run(&["clean", "--force", "-dx", "--exclude=/target"])?;
             return Ok(checkout);
         }
-        if folder.exists() {
-            fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))?;
+        if dir.exists() {
+            fs::remove_dir_all(dir).with_context(|| format!("remove {}", dir.display()))?;
         }
         self.run(&[
             "worktree",
             "add",
             "--force",
             "--detach",
-            &folder.to_string_lossy(),
+            &dir.to_string_lossy(),
             commit,
         ])?;
         Ok(checkout)
@@ -106,7 +106,7 @@ impl Git {
     ///
     /// # Errors
     /// When the branch is no longer at `base`, or git fails. Then neither the tag nor the branch has changed.
-    pub fn adopt(&self, base: &str, commit: &str, version: Version, key: &str) -> Result<()> {
+    pub fn tag_and_fast_forward(&self, base: &str, commit: &str, version: Version, key: &str) -> Result<()> {
         ensure!(
             self.head()? == base,
             "another commit was checked out while the release was made: start again"

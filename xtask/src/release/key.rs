@@ -62,7 +62,7 @@ impl Key {
     }
 
     /// The option that freezes GnuPG's clock at the time of the release.
-    pub fn clock(&self) -> String {
+    pub fn faked_time_option(&self) -> String {
         format!("--faked-system-time={}!", self.time)
     }
 
@@ -84,12 +84,12 @@ impl Key {
         self.sign("--clearsign", file, to)
     }
 
-    fn sign(&self, how: &str, file: &Path, to: &Path) -> Result<()> {
+    fn sign(&self, mode: &str, file: &Path, to: &Path) -> Result<()> {
         let mut gpg = gpg(self.home.as_deref());
-        gpg.args([&self.clock(), "--local-user", &self.fingerprint]);
+        gpg.args([&self.faked_time_option(), "--local-user", &self.fingerprint]);
         gpg.args(["--digest-algo", "SHA256", "--armor", "--output"])
             .arg(to);
-        tool::run(gpg.arg(how).arg(file)).map(drop)
+        tool::run(gpg.arg(mode).arg(file)).map(drop)
     }
 }
 

@@ -23,32 +23,32 @@ pub fn package() -> Result<Option<PathBuf>> {
     if !workspace().join(".git").exists() {
         return Ok(None);
     }
-    let folder = std::path::absolute(target_dir().join("released"))?;
-    provide(&Git::new(workspace()), &folder, |root| {
+    let dir = std::path::absolute(target_dir().join("released"))?;
+    find_or_build(&Git::new(workspace()), &dir, |root| {
         let mut cargo = step::cargo(&["xtask", "package", "--debug"]);
-        step::compile("build the previous release", in_checkout(&mut cargo, root))
+        step::compile("build the previous release", use_checkout(&mut cargo, root))
     })
 }
 
 /// The old sources get a target folder of their own. In a shared folder, their programs would replace those under test.
-fn in_checkout<'a>(cargo: &'a mut Command, root: &Path) -> &'a mut Command {
+fn use_checkout<'a>(cargo: &'a mut Command, root: &Path) -> &'a mut Command {
     cargo
         .current_dir(root)
         .env("CARGO_TARGET_DIR", root.join("target"))
 }
 
 /// `build` gets a checkout of the tag, and leaves the package in the checkout's `target/package`.
-fn provide(git: &Git, folder: &Path, build: impl FnOnce(&Path) -> Result<()>) -> Result<Option<PathBuf>> {
+fn find_or_build(git: &Git, dir: &Path, build: impl FnOnce(&Path) -> Result<()>) -> Result<Option<PathBuf>> {
     let Some(version) = git.previous_release()? else {
         return Ok(None);
     };
-    let name = format!("skep_{version}_{}.deb", Architecture::NATIVE.debian());
-    let package = folder.join(&name);
+    let name = format!("skep_{version}_{}.deb", Architecture::NATIVE.debian_name());
+    let package = dir.join(&name);
     if !package.exists() {
-        let checkout = git.checkout(&folder.join("checkout"), &version.tag())?;
+        let checkout = git.checkout(&dir.join("checkout"), &version.tag())?;
         build(checkout.root()).with_context(|| format!("build the tag {}", version.tag()))?;
-        let made = checkout.root().join("target/package").join(&name);
-        tool::rename(&made, &package)?;
+        let built = checkout.root().join("target/package").join(&name);
+        tool::rename(&built, &package)?;
         checkout.remove()?;
     }
     Ok(Some(package))
@@ -74,7 +74,11 @@ mod tests {
     /// The "package" is the committed file, whose text is the version.
     fn build(root: &Path) -> Result<()> {
         let version = tool::read(&root.join("source"))?;
-        let name = format!("skep_{}_{}.deb", version.trim(), Architecture::NATIVE.debian());
+        let name = format!(
+            "skep_{}_{}.deb",
+            version.trim(),
+            Architecture::NATIVE.debian_name()
+        );
         write(&root.join("target/package").join(name), &version)
     }
 
@@ -86,7 +90,7 @@ mod tests {
         let never = |_: &Path| bail!("nothing is to be built");
         script(root, "git init -q; commit 0.9.0; git tag v0.9.0");
         assert_eq!(
-            provide(&git, &folder, never).unwrap(),
+            find_or_build(&git, &folder, never).unwrap(),
             None,
             "a release is not its own predecessor"
         );
@@ -102,15 +106,15 @@ mod tests {
             write(&root.join("source"), "damaged")?;
             bail!("interrupted")
         };
-        let error = provide(&git, &folder, interrupted).unwrap_err();
+        let error = find_or_build(&git, &folder, interrupted).unwrap_err();
         assert_eq!(format!("{error:#}"), "build the tag v0.10.0: interrupted");
         let resumed = |root: &Path| {
             assert!(root.join("target/compiled").exists());
             build(root)
         };
-        let package = provide(&git, &folder, resumed).unwrap().unwrap();
+        let package = find_or_build(&git, &folder, resumed).unwrap().unwrap();
         assert_eq!(fs::read_to_string(&package).unwrap(), "0.10.0\n");
         assert!(!folder.join("checkout").exists());
-        assert_eq!(provide(&git, &folder, never).unwrap(), Some(package));
+        assert_eq!(find_or_build(&git, &folder, never).unwrap(), Some(package));
     }
 }

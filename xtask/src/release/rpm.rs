@@ -15,14 +15,14 @@ use crate::architecture::Architecture;
 use crate::package::{MAINTAINER, Source};
 
 /// Builds the package in `source.output`, and returns its path. `is_quick` selects light compression.
-pub fn package(
+pub fn build_package(
     source: &Source,
     debian: &Path,
     architecture: Architecture,
     key: &Key,
     is_quick: bool,
 ) -> Result<PathBuf> {
-    let name = format!("skep-{}-1.{}.rpm", source.version, architecture.machine());
+    let name = format!("skep-{}-1.{}.rpm", source.version, architecture.machine_name());
     let path = |path: &Path| path.display().to_string();
     let mut build = Command::new("rpmbuild");
     for (name, value) in [
@@ -41,7 +41,11 @@ pub fn package(
     if let Some(time) = source.time {
         build.env("SOURCE_DATE_EPOCH", time.to_string());
     }
-    build.args(["-bb", "--target", &format!("{}-linux", architecture.machine())]);
+    build.args([
+        "-bb",
+        "--target",
+        &format!("{}-linux", architecture.machine_name()),
+    ]);
     tool::run(build.arg(source.root.join("packaging/skep.spec")))?;
 
     let package = source.output.join(name);
@@ -49,7 +53,7 @@ pub fn package(
     for definition in [
         "__gpg /usr/bin/gpg".to_string(),
         format!("_gpg_name {}", key.fingerprint()),
-        format!("_gpg_sign_cmd_extra_args --batch {}", key.clock()),
+        format!("_gpg_sign_cmd_extra_args --batch {}", key.faked_time_option()),
         "_gpg_digest_algo sha256".to_string(),
     ] {
         sign.args(["--define", &definition]);
@@ -58,18 +62,18 @@ pub fn package(
     Ok(package)
 }
 
-/// Makes the repository in `folder`. dnf checks the signature of `repomd.xml`, and the signature inside each package.
-pub fn repository(folder: &Path, packages: &[PathBuf], key: &Key, time: Timestamp) -> Result<()> {
+/// Makes the repository in `dir`. dnf checks the signature of `repomd.xml`, and the signature inside each package.
+pub fn build_repository(dir: &Path, packages: &[PathBuf], key: &Key, time: Timestamp) -> Result<()> {
     let modified = UNIX_EPOCH + Duration::from_secs(time.as_second().try_into()?);
     for package in packages {
-        let copy = tool::copy_into(package, &folder.join("packages"))?;
+        let copy = tool::copy_into(package, &dir.join("packages"))?;
         // The package list contains the time of each file.
-        let dated = File::open(&copy).and_then(|file| file.set_modified(modified));
-        dated.with_context(|| format!("set the time of {}", copy.display()))?;
+        let result = File::open(&copy).and_then(|file| file.set_modified(modified));
+        result.with_context(|| format!("set the time of {}", copy.display()))?;
     }
     let mut create = Command::new("createrepo_c");
     create.args(["--no-database", "--set-timestamp-to-revision", "--revision"]);
-    tool::run(create.arg(time.as_second().to_string()).arg(folder))?;
-    let index = folder.join("repodata/repomd.xml");
+    tool::run(create.arg(time.as_second().to_string()).arg(dir))?;
+    let index = dir.join("repodata/repomd.xml");
     key.sign_detached(&index, &index.with_extension("xml.asc"))
 }

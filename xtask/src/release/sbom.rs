@@ -13,21 +13,22 @@ use super::version::Version;
 
 /// An entry of `skep licences --output json`.
 #[derive(Deserialize)]
-struct Part {
+struct Dependency {
     name: String,
     version: String,
     licence: String,
     source: String,
 }
 
-/// Returns the SBOM as JSON. `parts` is the output of `skep licences --output json`, and `lock` is the text of `Cargo.lock`.
+/// Returns the SBOM as JSON. `dependencies` is the output of `skep licences --output json`, and `lock` is the text of `Cargo.lock`.
 ///
 /// # Errors
 /// When the program contains a crate that `Cargo.lock` does not have. The program was then built from other sources.
-pub fn make(parts: &str, lock: &str, version: Version, time: Timestamp) -> Result<String> {
-    let parts: Vec<Part> = serde_json::from_str(parts).context("read the output of skep licences")?;
+pub fn generate(dependencies: &str, lock: &str, version: Version, time: Timestamp) -> Result<String> {
+    let dependencies: Vec<Dependency> =
+        serde_json::from_str(dependencies).context("read the output of skep licences")?;
     let checksums = checksums(lock);
-    let components = parts.iter().map(|part| component(part, &checksums));
+    let components = dependencies.iter().map(|part| component(part, &checksums));
     let sbom = json!({
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
@@ -46,14 +47,14 @@ pub fn make(parts: &str, lock: &str, version: Version, time: Timestamp) -> Resul
     Ok(format!("{sbom:#}\n"))
 }
 
-fn component(part: &Part, checksums: &BTreeMap<(&str, &str), &str>) -> Result<Value> {
-    let (name, version) = (part.name.as_str(), part.version.as_str());
+fn component(dependency: &Dependency, checksums: &BTreeMap<(&str, &str), &str>) -> Result<Value> {
+    let (name, version) = (dependency.name.as_str(), dependency.version.as_str());
     let mut component = json!({
         "type": "library",
         "name": name,
         "version": version,
-        "licenses": [{"expression": part.licence}],
-        "externalReferences": [{"type": "distribution", "url": part.source}],
+        "licenses": [{"expression": dependency.licence}],
+        "externalReferences": [{"type": "distribution", "url": dependency.source}],
     });
     // The standard library is the only component that does not come from crates.io.
     if name != "rust-std" {
@@ -98,7 +99,7 @@ checksum = "bb"
     fn sbom(parts: &[(&str, &str)]) -> Result<Value> {
         let part = |(name, version): &(&str, &str)| json!({"name": name, "version": version, "licence": "MIT", "source": "https://a"});
         let parts: Value = parts.iter().map(part).collect();
-        let text = make(&parts.to_string(), LOCK, "0.2.0".parse()?, Timestamp::UNIX_EPOCH)?;
+        let text = generate(&parts.to_string(), LOCK, "0.2.0".parse()?, Timestamp::UNIX_EPOCH)?;
         Ok(serde_json::from_str(&text)?)
     }
 

@@ -12,29 +12,29 @@ use super::key::{Key, gpg};
 use super::{apt, tool};
 use crate::architecture::Architecture;
 
-/// The time of all signatures of a [`TrialKey`], in seconds since 1970. The key is one second older.
-pub const TIME: i64 = 1_700_000_000;
-const ADDRESS: &str = "a@example.org";
+/// The time of all signatures of a [`TestKey`], in seconds since 1970. The key is one second older.
+pub const SIGNATURE_TIME: i64 = 1_700_000_000;
+const EMAIL: &str = "a@example.org";
 
 /// A new key in a temporary folder. Dropping it stops GnuPG's agent and removes the folder.
-pub struct TrialKey {
+pub struct TestKey {
     home: TempDir,
 }
 
-impl TrialKey {
+impl TestKey {
     pub fn new() -> Result<Self> {
-        let trial = Self {
+        let this = Self {
             home: TempDir::new()?,
         };
-        let mut generate = trial.gpg();
-        generate.arg(format!("--faked-system-time={}!", TIME - 1));
-        generate.args(["--passphrase=", "--quick-generate-key", ADDRESS]);
+        let mut generate = this.gpg();
+        generate.arg(format!("--faked-system-time={}!", SIGNATURE_TIME - 1));
+        generate.args(["--passphrase=", "--quick-generate-key", EMAIL]);
         tool::run(generate.args(["ed25519", "sign", "never"]))?;
-        Ok(trial)
+        Ok(this)
     }
 
     pub fn key(&self) -> Result<Key> {
-        Key::find(ADDRESS, Some(self.home.path()), TIME)
+        Key::find(EMAIL, Some(self.home.path()), SIGNATURE_TIME)
     }
 
     /// A command for GnuPG that knows only this key.
@@ -42,15 +42,15 @@ impl TrialKey {
         gpg(Some(self.home.path()))
     }
 
-    /// Makes `apt/` and `skep.asc` in `folder`, as in the folder `repository/` of a release.
-    pub fn publish(&self, package: &Path, folder: &Path) -> Result<()> {
-        let (key, time) = (self.key()?, Timestamp::from_second(TIME)?);
-        apt::repository(&folder.join("apt"), &[package.to_path_buf()], &key, time)?;
-        key.export(&folder.join("skep.asc"))
+    /// Makes `apt/` and `skep.asc` in `dir`, as in the folder `repository/` of a release.
+    pub fn publish(&self, package: &Path, dir: &Path) -> Result<()> {
+        let (key, time) = (self.key()?, Timestamp::from_second(SIGNATURE_TIME)?);
+        apt::build_repository(&dir.join("apt"), &[package.to_path_buf()], &key, time)?;
+        key.export(&dir.join("skep.asc"))
     }
 }
 
-impl Drop for TrialKey {
+impl Drop for TestKey {
     fn drop(&mut self) {
         let mut stop = Command::new("gpgconf");
         stop.arg("--homedir").arg(self.home.path());
@@ -61,7 +61,7 @@ impl Drop for TrialKey {
 }
 
 /// The folder that [`make_repository`] fills.
-pub fn repository() -> PathBuf {
+pub fn repository_dir() -> PathBuf {
     skep_tests::target_dir().join("package/repository")
 }
 
@@ -70,15 +70,15 @@ pub fn repository() -> PathBuf {
 /// # Errors
 /// When GnuPG or apt-ftparchive fails.
 pub fn make_repository(package: &Path) -> Result<()> {
-    let folder = repository();
-    if folder.exists() {
-        fs::remove_dir_all(&folder).with_context(|| format!("remove {}", folder.display()))?;
+    let dir = repository_dir();
+    if dir.exists() {
+        fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
     }
     // apt-ftparchive reads the architecture from the name of the file.
     let scratch = TempDir::new()?;
     let named = scratch
         .path()
-        .join(format!("skep_tested_{}.deb", Architecture::NATIVE.debian()));
+        .join(format!("skep_tested_{}.deb", Architecture::NATIVE.debian_name()));
     fs::copy(package, &named).with_context(|| format!("copy {}", package.display()))?;
-    TrialKey::new()?.publish(&named, &folder)
+    TestKey::new()?.publish(&named, &dir)
 }

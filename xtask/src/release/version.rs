@@ -38,19 +38,19 @@ impl FromStr for Version {
 }
 
 /// Reads the version from the text of the workspace's `Cargo.toml`.
-pub fn of_manifest(manifest: &str) -> Result<Version> {
-    manifest[place(manifest)?].parse()
+pub fn read_from_manifest(manifest: &str) -> Result<Version> {
+    manifest[version_range(manifest)?].parse()
 }
 
 /// Returns the text of the workspace's `Cargo.toml` with another version.
-pub fn in_manifest(manifest: &str, version: Version) -> Result<String> {
+pub fn set_in_manifest(manifest: &str, version: Version) -> Result<String> {
     let mut changed = manifest.to_string();
-    changed.replace_range(place(manifest)?, &version.to_string());
+    changed.replace_range(version_range(manifest)?, &version.to_string());
     Ok(changed)
 }
 
 /// Returns the byte range between the quotes of `workspace.package.version`.
-fn place(manifest: &str) -> Result<Range<usize>> {
+fn version_range(manifest: &str) -> Result<Range<usize>> {
     const KEY: &str = "\nversion = \"";
     let find = || {
         let table = manifest.find("[workspace.package]")?;
@@ -81,10 +81,10 @@ mod tests {
                 "[a]\nversion = \"0.1.0\"\n[workspace.package]\nrust-version = \"1.95\"\nversion = \"{version}\"\n"
             )
         };
-        let changed = in_manifest(&manifest("0.1.0"), Version([0, 10, 0])).unwrap();
+        let changed = set_in_manifest(&manifest("0.1.0"), Version([0, 10, 0])).unwrap();
         assert_eq!(changed, manifest("0.10.0"));
-        assert!(of_manifest("[workspace.package]\n[a]\nversion = \"1.0.0\"\n").is_err());
-        let real = of_manifest(include_str!("../../../Cargo.toml")).unwrap();
+        assert!(read_from_manifest("[workspace.package]\n[a]\nversion = \"1.0.0\"\n").is_err());
+        let real = read_from_manifest(include_str!("../../../Cargo.toml")).unwrap();
         assert_eq!(real.to_string(), env!("CARGO_PKG_VERSION"));
     }
 }

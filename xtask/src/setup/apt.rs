@@ -6,11 +6,11 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use super::needs::Need;
+use super::needs::Prerequisite;
 use super::programs::in_path;
 use crate::step;
 
-const POLICY: &str = "/usr/sbin/policy-rc.d";
+const POLICY_PATH: &str = "/usr/sbin/policy-rc.d";
 /// Packages that would start a daemon at each boot. Each entry has the package, a program that shows that it is already installed, and its units.
 const DAEMONS: [(&str, &str, &[&str]); 6] = [
     (
@@ -29,10 +29,10 @@ pub fn refresh_package_lists() -> Result<()> {
     if !in_path("apt-get") {
         bail!("this machine has no apt-get: install what is missing by hand (see above)");
     }
-    step::quiet("refresh the package lists", apt().arg("update"))
+    step::run_quiet("refresh the package lists", apt().arg("update"))
 }
 
-pub fn install_packages(missing: &[&Need]) -> Result<()> {
+pub fn install_packages(missing: &[&Prerequisite]) -> Result<()> {
     let packages: Vec<&str> = missing
         .iter()
         .flat_map(|need| need.packages().iter().copied())
@@ -40,12 +40,12 @@ pub fn install_packages(missing: &[&Need]) -> Result<()> {
     if packages.is_empty() {
         return Ok(());
     }
-    let _no_start = NoStart::begin()?;
+    let _no_start = NoStartGuard::new()?;
     let new = DAEMONS
         .iter()
         .filter(|(package, program, _)| packages.contains(package) && !in_path(program));
     let units: Vec<&str> = new.flat_map(|(_, _, units)| units.iter().copied()).collect();
-    step::quiet(
+    step::run_quiet(
         "install packages",
         apt()
             .args(["install", "--yes", "--no-install-recommends"])
@@ -53,7 +53,7 @@ pub fn install_packages(missing: &[&Need]) -> Result<()> {
     )?;
     if !units.is_empty() && Path::new("/run/systemd/system").exists() {
         // Tests start their own daemons. The user did not ask for a daemon that starts at the next boot.
-        step::quiet(
+        step::run_quiet(
             "disable the new daemons",
             Command::new("systemctl").args(["disable", "--now"]).args(units),
         )?;
@@ -70,28 +70,28 @@ fn apt() -> Command {
 }
 
 /// While this guard exists, newly installed packages start no daemons (invoke-rc.d(8)).
-struct NoStart {
-    made: bool,
+struct NoStartGuard {
+    created: bool,
 }
 
-impl NoStart {
-    fn begin() -> Result<Self> {
+impl NoStartGuard {
+    fn new() -> Result<Self> {
         use std::os::unix::fs::PermissionsExt;
-        if Path::new(POLICY).exists() {
-            return Ok(Self { made: false });
+        if Path::new(POLICY_PATH).exists() {
+            return Ok(Self { created: false });
         }
-        fs::write(POLICY, "#!/bin/sh\nexit 101\n").with_context(|| format!("write {POLICY}"))?;
-        fs::set_permissions(POLICY, fs::Permissions::from_mode(0o755))?;
-        Ok(Self { made: true })
+        fs::write(POLICY_PATH, "#!/bin/sh\nexit 101\n").with_context(|| format!("write {POLICY_PATH}"))?;
+        fs::set_permissions(POLICY_PATH, fs::Permissions::from_mode(0o755))?;
+        Ok(Self { created: true })
     }
 }
 
-impl Drop for NoStart {
+impl Drop for NoStartGuard {
     fn drop(&mut self) {
-        if self.made
-            && let Err(error) = fs::remove_file(POLICY)
+        if self.created
+            && let Err(error) = fs::remove_file(POLICY_PATH)
         {
-            eprintln!("remove {POLICY} by hand: {error}");
+            eprintln!("remove {POLICY_PATH} by hand: {error}");
         }
     }
 }

@@ -11,15 +11,21 @@ use crate::architecture::Architecture;
 use crate::bpf_toolchain::{Compiler, LLVM, check_linker};
 use crate::step;
 
-const BPF_LINKER: &str = "0.12.0";
+const BPF_LINKER_VERSION: &str = "0.12.0";
 const SEAWEEDFS: &str = "seaweedfs=4.18";
-pub const CARGO_DEB: &str = "3.8.0";
-pub const CARGO_DENY: &str = "0.20.2";
-pub const CARGO_NEXTEST: &str = "0.9.143";
+pub const CARGO_DEB_VERSION: &str = "3.8.0";
+pub const CARGO_DENY_VERSION: &str = "0.20.2";
+pub const CARGO_NEXTEST_VERSION: &str = "0.9.143";
 
 /// Builds bpf-linker without optimisation, which takes a third of the time. LLVM does nearly all of the linker's work anyway.
 pub fn install_linker() -> Result<()> {
-    let arguments = ["install", "bpf-linker", "--version", BPF_LINKER, "--force"];
+    let arguments = [
+        "install",
+        "bpf-linker",
+        "--version",
+        BPF_LINKER_VERSION,
+        "--force",
+    ];
     let mut command = step::cargo(&arguments);
     command.args(["--no-default-features", "--features", &format!("llvm-{LLVM}")]);
     // Without these its build script takes the first llvm-config in PATH.
@@ -54,8 +60,8 @@ pub fn install_crate(name: &str, version: &str, options: &[&str]) -> Result<()> 
 
 pub fn install_arm64_library() -> Result<()> {
     let mut rustup = Command::new("rustup");
-    rustup.args(["target", "add", &Architecture::Arm64.rust()]);
-    step::quiet("download the standard library", &mut rustup)
+    rustup.args(["target", "add", &Architecture::Arm64.rust_target()]);
+    step::run_quiet("download the standard library", &mut rustup)
 }
 
 /// Debian has no small S3 server, so SeaweedFS comes from conda-forge.
@@ -70,47 +76,50 @@ pub fn install_seaweedfs() -> Result<()> {
         SEAWEEDFS,
     ]);
     micromamba.arg("--prefix").arg(target_dir().join("seaweedfs"));
-    step::quiet("download SeaweedFS", &mut micromamba)
+    step::run_quiet("download SeaweedFS", &mut micromamba)
 }
 
 pub fn seaweedfs() -> bool {
     target_dir().join("seaweedfs/bin/weed").exists()
 }
 
-pub fn arm64_library() -> bool {
+pub fn has_arm64_library() -> bool {
     let mut rustc = Command::new("rustc");
     rustc.args([
         "--print",
         "target-libdir",
         "--target",
-        &Architecture::Arm64.rust(),
+        &Architecture::Arm64.rust_target(),
     ]);
-    output(&mut rustc).is_some_and(|folder| Path::new(&folder).is_dir())
+    output(&mut rustc).is_some_and(|dir| Path::new(&dir).is_dir())
 }
 
-pub fn bpf_compiler() -> bool {
+pub fn has_bpf_compiler() -> bool {
     Compiler::find().is_ok()
 }
 
-pub fn bpf_linker() -> bool {
-    output(Command::new("bpf-linker").arg("--version")).is_some_and(|version| version.contains(BPF_LINKER))
+pub fn has_bpf_linker() -> bool {
+    output(Command::new("bpf-linker").arg("--version"))
+        .is_some_and(|version| version.contains(BPF_LINKER_VERSION))
         && check_linker().is_ok()
 }
 
 /// nextest compares its own version with the minimum in `.config/nextest.toml`.
-pub fn cargo_nextest() -> bool {
+pub fn has_cargo_nextest() -> bool {
     output(&mut step::cargo(&["nextest", "show-config", "version"])).is_some()
 }
 
-pub fn cargo_deb() -> bool {
-    output(Command::new("cargo-deb").arg("--version")).is_some_and(|version| version.contains(CARGO_DEB))
+pub fn has_cargo_deb() -> bool {
+    output(Command::new("cargo-deb").arg("--version"))
+        .is_some_and(|version| version.contains(CARGO_DEB_VERSION))
 }
 
-pub fn cargo_deny() -> bool {
-    output(Command::new("cargo-deny").arg("--version")).is_some_and(|version| version.contains(CARGO_DENY))
+pub fn has_cargo_deny() -> bool {
+    output(Command::new("cargo-deny").arg("--version"))
+        .is_some_and(|version| version.contains(CARGO_DENY_VERSION))
 }
 
-pub fn static_busybox() -> bool {
+pub fn has_static_busybox() -> bool {
     // `ldd` fails for a statically linked program.
     Path::new("/bin/busybox").exists() && output(Command::new("ldd").arg("/bin/busybox")).is_none()
 }
@@ -119,7 +128,7 @@ pub fn has_venv(python: &str) -> bool {
     output(Command::new(python).args(["-c", "import venv, ensurepip"])).is_some()
 }
 
-pub fn installed(package: &str) -> bool {
+pub fn has_package(package: &str) -> bool {
     let status =
         output(Command::new("dpkg-query").args(["--show", "--showformat", "${db:Status-Status}", package]));
     status.as_deref() == Some("installed")

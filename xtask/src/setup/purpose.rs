@@ -6,7 +6,7 @@ pub enum Purpose {
     /// Compile the agent.
     Agent,
     /// Compile the eBPF programs that the agent embeds.
-    Programs,
+    Ebpf,
     /// Run nodes on this machine: the demo, tests and benches.
     Nodes,
     /// Order certificates from a local ACME server.
@@ -32,14 +32,14 @@ pub enum Purpose {
     /// Boot Debian machines with systemd, and install the package there.
     Machines,
     /// Unpack Debian packages into a root file system.
-    Trees,
+    Rootfs,
 }
 
 impl Purpose {
     /// Everything needed to build an agent that can start.
-    pub const BUILD: &[Purpose] = &[Purpose::Agent, Purpose::Programs];
+    pub const BUILD: &[Purpose] = &[Purpose::Agent, Purpose::Ebpf];
     /// Everything needed for daily work on Skep.
-    pub const WORK: &[Purpose] = &[
+    pub const DEVELOPMENT: &[Purpose] = &[
         Purpose::Nodes,
         Purpose::Certificates,
         Purpose::Tests,
@@ -49,7 +49,7 @@ impl Purpose {
         Purpose::Lint,
         Purpose::Package,
         Purpose::Machines,
-        Purpose::Trees,
+        Purpose::Rootfs,
     ];
     pub const DEMO: &[Purpose] = &[Purpose::Nodes];
     pub const DEMO_GATEWAY: &[Purpose] = &[Purpose::Nodes, Purpose::Certificates];
@@ -58,14 +58,14 @@ impl Purpose {
         Purpose::Certificates,
         Purpose::Tests,
         Purpose::AptRepository,
-        Purpose::Trees,
+        Purpose::Rootfs,
     ];
     pub const TEST_MACHINES: &[Purpose] = &[
         Purpose::Nodes,
         Purpose::Package,
         Purpose::AptRepository,
         Purpose::Machines,
-        Purpose::Trees,
+        Purpose::Rootfs,
     ];
     pub const LINT: &[Purpose] = &[Purpose::Agent, Purpose::Lint];
     pub const PACKAGE: &[Purpose] = &[Purpose::Package];

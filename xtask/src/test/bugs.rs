@@ -61,7 +61,7 @@ fn search(topic: &str, expected: &Expectation, first_seed: u64, tests: impl Fn()
         command.env("SKEP_FUZZ_KEEP_GOING", "1");
         let output = command::run(&mut command, COMMAND_TIMEOUT)?;
         if !output.success() && symptoms.iter().any(|symptom| output.stdout.contains(symptom)) {
-            step::say(&format!("    `{part}` finds the bug at seed {seed}"));
+            step::print_line(&format!("    `{part}` finds the bug at seed {seed}"));
             return Ok(());
         }
     }

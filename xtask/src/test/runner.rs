@@ -37,14 +37,21 @@ impl Runner {
         for log in logged.iter().flatten().map(log) {
             fs::write(&log, "").with_context(|| format!("write {}", log.display()))?;
         }
-        let run_logged =
-            |layer: &Layer| self.run_layer(*layer, |name, command| step::aside(name, command, &log(layer)));
+        let run_logged = |layer: &Layer| {
+            self.run_layer(*layer, |name, command| {
+                step::run_logged(name, command, &log(layer))
+            })
+        };
         let outcomes = std::thread::scope(|scope| {
             let threads: Vec<_> = logged
                 .iter()
                 .map(|lane| scope.spawn(|| Vec::from_iter(lane.iter().map(&run_logged))))
                 .collect();
-            let mut outcomes = Vec::from_iter(shown.iter().map(|layer| self.run_layer(*layer, step::loud)));
+            let mut outcomes = Vec::from_iter(
+                shown
+                    .iter()
+                    .map(|layer| self.run_layer(*layer, step::run_verbose)),
+            );
             for thread in threads {
                 outcomes.extend(
                     thread
@@ -117,9 +124,9 @@ impl Runner {
         if layer.has_nodes() {
             command
                 .env("SKEP_BINARY", &self.agent)
-                .env("SKEP_PACKAGE", package::now())
-                .env("SKEP_PACKAGE_NEXT", package::next())
-                .env("SKEP_REPOSITORY", trial::repository())
+                .env("SKEP_PACKAGE", package::current_package())
+                .env("SKEP_PACKAGE_NEXT", package::next_package())
+                .env("SKEP_REPOSITORY", trial::repository_dir())
                 .envs(
                     self.released
                         .iter()

@@ -47,7 +47,7 @@ pub fn run(topic: &str, options: &Options, unit_tests: impl Fn() -> Command) -> 
     if let Some(name) = &options.bug {
         return bugs::run(topic, name, options.seed.unwrap_or(1), unit_tests);
     }
-    step::loud("build the tests", unit_tests().arg("--no-run"))?;
+    step::run_verbose("build the tests", unit_tests().arg("--no-run"))?;
     let prefix = format!("search_{topic}_");
     let listed = command::run(
         unit_tests().args(["--", "--list", &prefix]),
@@ -73,11 +73,13 @@ pub fn run(topic: &str, options: &Options, unit_tests: impl Fn() -> Command) -> 
         .envs(options.seed.map(|seed| ("SKEP_SEARCH_SEED", seed.to_string())))
         .envs(seconds.map(|seconds| ("SKEP_SEARCH_SECONDS", seconds.to_string())));
     if let Some(minutes) = options.minutes {
-        step::say(&format!(
+        step::print_line(&format!(
             "The parts of one crate run side by side for {minutes} min, and the crates one after the other."
         ));
     }
-    step::timed(&format!("search {topic}"), || step::loud("search", &mut command))
+    step::timed(&format!("search {topic}"), || {
+        step::run_verbose("search", &mut command)
+    })
 }
 
 /// The full names of the wanted tests in the output of `--list`.

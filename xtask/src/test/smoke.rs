@@ -11,7 +11,7 @@ use crate::demo;
 
 /// Returns the name and the command of each smoke run.
 pub fn commands(agent: &Path) -> Result<Vec<(String, Command)>> {
-    let demos = demo::What::value_variants()
+    let demos = demo::Scenario::value_variants()
         .iter()
         .filter_map(ValueEnum::to_possible_value);
     let benchmarks = Benchmark::augment_subcommands(clap::Command::new("bench"));

@@ -15,9 +15,9 @@ use crate::architecture::Architecture;
 use crate::step;
 
 /// The modules that the guest needs to mount its root file system.
-const FIRST_MODULES: [&str; 3] = ["virtiofs", "virtio_pci", "overlay"];
+const BOOT_MODULES: [&str; 3] = ["virtiofs", "virtio_pci", "overlay"];
 const INIT: &str = include_str!("init.sh");
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Kernel {
     /// Such as `6.1.0-59-cloud-amd64`.
@@ -26,32 +26,32 @@ pub struct Kernel {
     /// The folder with the unpacked package.
     root: PathBuf,
     /// The guest's root file system. With `None`, the guest uses the host's.
-    pub tree: Option<PathBuf>,
+    pub rootfs: Option<PathBuf>,
     /// Whether the user chose the package.
-    pub is_chosen: bool,
+    pub is_custom: bool,
 }
 
 impl Kernel {
-    /// Returns the kernel in `package`, or else the newest cloud kernel that apt knows. The cloud kernel is downloaded only once, into `folder`.
-    pub fn get(folder: &Path, architecture: Architecture, package: Option<&Path>) -> Result<Self> {
+    /// Returns the kernel in `package`, or else the newest cloud kernel that apt knows. The cloud kernel is downloaded only once, into `dir`.
+    pub fn get(dir: &Path, architecture: Architecture, package: Option<&Path>) -> Result<Self> {
         // This package depends on the newest kernel.
-        let newest = format!("linux-image-cloud-{}", architecture.debian());
-        let tree = match architecture.is_native() {
+        let newest = format!("linux-image-cloud-{}", architecture.debian_name());
+        let rootfs = match architecture.is_native() {
             true => None,
-            false => Some(tree::get(folder, architecture, &newest)?),
+            false => Some(tree::get(dir, architecture, &newest)?),
         };
-        let root = match (package, &tree) {
-            (Some(package), _) => unpack(folder, package, architecture)?,
-            (None, Some(tree)) => tree.clone(),
-            (None, None) => download(folder, &newest)?,
+        let root = match (package, &rootfs) {
+            (Some(package), _) => unpack(dir, package, architecture)?,
+            (None, Some(rootfs)) => rootfs.clone(),
+            (None, None) => download(dir, &newest)?,
         };
         let release = output(Command::new("ls").arg(root.join("lib/modules")))?;
         let kernel = Self {
             release,
             architecture,
             root,
-            tree,
-            is_chosen: package.is_some(),
+            rootfs,
+            is_custom: package.is_some(),
         };
         if !kernel
             .modules()
@@ -66,7 +66,7 @@ impl Kernel {
                     .arg(&kernel.release),
             )?;
         }
-        kernel.pack_initial_files()?;
+        kernel.pack_initramfs()?;
         Ok(kernel)
     }
 
@@ -74,7 +74,7 @@ impl Kernel {
         self.root.join("boot").join(format!("vmlinuz-{}", self.release))
     }
 
-    pub fn initial_files(&self) -> PathBuf {
+    pub fn initramfs(&self) -> PathBuf {
         self.root.join("initial.cpio")
     }
 
@@ -84,33 +84,37 @@ impl Kernel {
     }
 
     /// Packs the initramfs: busybox, the init script, and the modules in load order.
-    fn pack_initial_files(&self) -> Result<()> {
-        let folder = self.root.join("initial");
-        fs::create_dir_all(folder.join("modules"))?;
-        let busybox = self.tree.as_deref().unwrap_or(Path::new("/")).join("bin/busybox");
-        fs::copy(&busybox, folder.join("busybox")).with_context(|| format!("copy {}", busybox.display()))?;
-        fs::write(folder.join("init"), INIT)?;
-        fs::set_permissions(folder.join("init"), fs::Permissions::from_mode(0o755))?;
-        for (place, file) in self.first_modules()?.iter().enumerate() {
+    fn pack_initramfs(&self) -> Result<()> {
+        let dir = self.root.join("initial");
+        fs::create_dir_all(dir.join("modules"))?;
+        let busybox = self
+            .rootfs
+            .as_deref()
+            .unwrap_or(Path::new("/"))
+            .join("bin/busybox");
+        fs::copy(&busybox, dir.join("busybox")).with_context(|| format!("copy {}", busybox.display()))?;
+        fs::write(dir.join("init"), INIT)?;
+        fs::set_permissions(dir.join("init"), fs::Permissions::from_mode(0o755))?;
+        for (index, file) in self.boot_modules()?.iter().enumerate() {
             let name = file.file_name().context("a module's name")?.to_string_lossy();
-            fs::copy(file, folder.join(format!("modules/{place:02}-{name}")))
+            fs::copy(file, dir.join(format!("modules/{index:02}-{name}")))
                 .with_context(|| format!("copy {}", file.display()))?;
         }
         let pack = "find . | /bin/busybox cpio -o -H newc > ../initial.cpio.new && mv ../initial.cpio.new ../initial.cpio";
-        output(Command::new("sh").args(["-c", pack]).current_dir(&folder))?;
+        output(Command::new("sh").args(["-c", pack]).current_dir(&dir))?;
         Ok(())
     }
 
-    fn first_modules(&self) -> Result<Vec<PathBuf>> {
-        let (mut files, mut known) = (Vec::new(), BTreeSet::new());
-        for module in FIRST_MODULES {
+    fn boot_modules(&self) -> Result<Vec<PathBuf>> {
+        let (mut files, mut visited) = (Vec::new(), BTreeSet::new());
+        for module in BOOT_MODULES {
             let mut modprobe = Command::new("modprobe");
             modprobe.arg("--dirname").arg(&self.root);
             modprobe.args(["--set-version", &self.release, "--show-depends", module]);
             let listed = output(&mut modprobe)?;
             let paths = listed.lines().filter_map(|line| line.strip_prefix("insmod "));
             for path in paths.map(|path| Path::new(path.trim()).to_path_buf()) {
-                if known.insert(path.clone()) {
+                if visited.insert(path.clone()) {
                     files.push(path);
                 }
             }
@@ -119,8 +123,8 @@ impl Kernel {
     }
 }
 
-/// Unpacks the package that `newest` depends on into a folder below `folder`, and returns that folder.
-fn download(folder: &Path, newest: &str) -> Result<PathBuf> {
+/// Unpacks the package that `newest` depends on into a folder below `dir`, and returns that folder.
+fn download(dir: &Path, newest: &str) -> Result<PathBuf> {
     let depends = output(Command::new("apt-cache").args(["depends", newest]))?;
     let mut packages = depends
         .lines()
@@ -128,36 +132,36 @@ fn download(folder: &Path, newest: &str) -> Result<PathBuf> {
     let package = packages
         .next_back()
         .with_context(|| format!("apt knows no {newest}: {depends}"))?;
-    let root = folder.join(package);
+    let root = dir.join(package);
     if !root.exists() {
         let script = r#"apt-get download "$0" && dpkg-deb --extract "$0"_*.deb "$0.new" && rm "$0"_*.deb && mv "$0.new" "$0""#;
         let mut shell = Command::new("sh");
-        step::quiet(
+        step::run_quiet(
             "download the kernel",
-            shell.args(["-c", script, package]).current_dir(folder),
+            shell.args(["-c", script, package]).current_dir(dir),
         )?;
     }
     Ok(root)
 }
 
-/// Unpacks a kernel's package into a folder below `folder`, and returns that folder.
-fn unpack(folder: &Path, package: &Path, architecture: Architecture) -> Result<PathBuf> {
-    let made_for = output(
+/// Unpacks a kernel's package into a folder below `dir`, and returns that folder.
+fn unpack(dir: &Path, package: &Path, architecture: Architecture) -> Result<PathBuf> {
+    let package_arch = output(
         Command::new("dpkg-deb")
             .arg("--field")
             .arg(package)
             .arg("Architecture"),
     )?;
     ensure!(
-        made_for == architecture.debian(),
-        "{} is for {made_for}, but the machine is {}: see --arch",
+        package_arch == architecture.debian_name(),
+        "{} is for {package_arch}, but the machine is {}: see --arch",
         package.display(),
-        architecture.debian()
+        architecture.debian_name()
     );
-    let root = folder.join("chosen");
+    let root = dir.join("chosen");
     // Since Debian 13, the modules are in /usr/lib.
     let script = r#"rm -rf "$1"; dpkg-deb --extract "$0" "$1"; [ -e "$1/lib" ] || ln -s usr/lib "$1/lib""#;
-    step::quiet(
+    step::run_quiet(
         "unpack the kernel",
         Command::new("sh").args(["-ec", script]).arg(package).arg(&root),
     )?;
@@ -170,5 +174,5 @@ fn unpack(folder: &Path, package: &Path, architecture: Architecture) -> Result<P
 }
 
 fn output(command: &mut Command) -> Result<String> {
-    command::run(command, PATIENCE)?.ok()
+    command::run(command, TIMEOUT)?.ok()
 }

@@ -13,30 +13,30 @@ use super::kernel::Kernel;
 use crate::architecture::Architecture;
 use crate::step;
 
-const GUEST: &str = include_str!("guest.sh");
+const GUEST_SCRIPT: &str = include_str!("guest.sh");
 const CPUS: &str = "2";
-const BEGIN: &str = "skep-vm: begin";
-const END: &str = "skep-vm: end ";
+const BEGIN_MARKER: &str = "skep-vm: begin";
+const END_MARKER: &str = "skep-vm: end ";
 
 /// The number of random packets for each eBPF program in a foreign guest. The usual number takes too long there.
 const FOREIGN_PACKETS: u32 = 100_000;
 
 /// How the guest's processor runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pace {
+pub enum CpuMode {
     Kvm,
     Emulated,
     /// Emulated, and the guest's clock counts 2 ns for each instruction (QEMU's `-icount`). So the timeouts of dockerd and of the tests
     /// do not depend on how slow the emulation is.
-    Counted,
+    InstructionCounted,
 }
 
 /// A virtual machine that can be booted.
 pub struct Machine {
     pub kernel: Kernel,
     /// The directory for the files of a run. A guest of another architecture also uses it as the tests' target directory.
-    pub folder: PathBuf,
-    pub pace: Pace,
+    pub dir: PathBuf,
+    pub cpu_mode: CpuMode,
 }
 
 /// Boots the guest, runs the commands in order, and shows their output. `memory` is a size for qemu, such as `512M`.
@@ -44,12 +44,12 @@ pub struct Machine {
 /// # Errors
 /// When the guest does not boot, or a command fails.
 pub fn run(machine: &Machine, memory: &str, commands: &[String]) -> Result<()> {
-    let script = machine.folder.join("guest.sh");
-    fs::write(&script, text(machine, commands)?).with_context(|| script.display().to_string())?;
-    let _files = Files::share(&machine.folder)?;
+    let script = machine.dir.join("guest.sh");
+    fs::write(&script, guest_script(machine, commands)?).with_context(|| script.display().to_string())?;
+    let _files = Virtiofsd::start(&machine.dir)?;
     let mut machine = Process::start(qemu(machine, memory, &script).stdout(Stdio::piped()))?;
     let console = machine.0.stdout.take().context("the guest's console")?;
-    let result = follow(BufReader::new(console))?;
+    let result = follow_console(BufReader::new(console))?;
     machine.0.wait()?;
     match result {
         Some(0) => Ok(()),
@@ -58,25 +58,25 @@ pub fn run(machine: &Machine, memory: &str, commands: &[String]) -> Result<()> {
     }
 }
 
-fn text(machine: &Machine, commands: &[String]) -> Result<String> {
+fn guest_script(machine: &Machine, commands: &[String]) -> Result<String> {
     let workspace = skep_tests::workspace().display();
     let lines: Vec<String> = commands
         .iter()
         .map(|command| format!("cd {workspace} && {command} || result=$((result + 1))"))
         .collect();
-    let beginning = match machine.kernel.tree {
-        None => same_environment(),
-        Some(_) => foreign_environment(&machine.folder)?,
+    let preamble = match machine.kernel.rootfs {
+        None => host_environment(),
+        Some(_) => foreign_environment(&machine.dir)?,
     };
     Ok(format!(
-        "WORKSPACE='{workspace}'\nMODULES='{}'\nCOMMANDS={}\n{beginning}{GUEST}",
+        "WORKSPACE='{workspace}'\nMODULES='{}'\nCOMMANDS={}\n{preamble}{GUEST_SCRIPT}",
         machine.kernel.modules().display(),
         skep_tests::command::quote(&lines.join("\n")),
     ))
 }
 
 /// Exports the host's toolchain variables. Tests check whether their helpers are built, and another cargo or rustc would rebuild them.
-fn same_environment() -> String {
+fn host_environment() -> String {
     let names = ["PATH", "HOME", "CARGO_HOME", "RUSTUP_HOME", "CARGO_TARGET_DIR"].into_iter();
     names
         .filter_map(|name| Some(format!("export {name}='{}'\n", std::env::var(name).ok()?)))
@@ -84,7 +84,7 @@ fn same_environment() -> String {
 }
 
 /// The sources and the compiled programs get the same paths as on this machine.
-fn foreign_environment(folder: &Path) -> Result<String> {
+fn foreign_environment(dir: &Path) -> Result<String> {
     let target = std::path::absolute(skep_tests::target_dir())?;
     Ok(format!(
         r#"export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root CARGO_TARGET_DIR='{}' SKEP_PACKETS={FOREIGN_PACKETS}
@@ -92,24 +92,24 @@ for folder in "$WORKSPACE" '{}'; do mkdir -p "$folder" && mount -n --bind "/host
 # The packages were only unpacked, so update-alternatives has not run.
 ln -sf mawk /usr/bin/awk
 "#,
-        folder.display(),
+        dir.display(),
         target.display()
     ))
 }
 
 /// Prints the console output that follows the guest's boot. Returns the number of failed commands.
-fn follow(console: impl BufRead) -> Result<Option<u32>> {
+fn follow_console(console: impl BufRead) -> Result<Option<u32>> {
     let (mut begun, mut result) = (false, None);
     for line in console.split(b'\n') {
         let line = line?;
         let line = String::from_utf8_lossy(&line);
         let line = line.trim_end();
-        if let Some(number) = line.strip_prefix(END) {
+        if let Some(number) = line.strip_prefix(END_MARKER) {
             result = number.parse().ok();
         } else if begun && result.is_none() {
             println!("{line}");
         }
-        begun |= line.ends_with(BEGIN);
+        begun |= line.ends_with(BEGIN_MARKER);
     }
     Ok(result)
 }
@@ -118,24 +118,24 @@ fn qemu(machine: &Machine, size: &str, script: &Path) -> Command {
     let kernel = &machine.kernel;
     let (board, cpu, console) = match kernel.architecture {
         Architecture::Amd64 => ("q35", "max", "ttyS0"),
-        Architecture::Arm64 if machine.pace == Pace::Kvm => ("virt,gic-version=max", "max", "ttyAMA0"),
+        Architecture::Arm64 if machine.cpu_mode == CpuMode::Kvm => ("virt,gic-version=max", "max", "ttyAMA0"),
         // The processor of a Raspberry Pi 5. It supports pages of 4, 16 and 64 KiB.
-        Architecture::Arm64 if kernel.is_chosen => ("virt", "cortex-a76", "ttyAMA0"),
+        Architecture::Arm64 if kernel.is_custom => ("virt", "cortex-a76", "ttyAMA0"),
         // The processor of a Raspberry Pi 4. It has only the oldest instructions of arm64.
         Architecture::Arm64 => ("virt", "cortex-a72", "ttyAMA0"),
     };
     let memory = format!("memory-backend-memfd,id=memory,size={size},share=on");
-    let files = format!("socket,id=files,path={}", socket(&machine.folder).display());
-    let mut command = step::bound(&Command::new(format!(
+    let files = format!("socket,id=files,path={}", socket_path(&machine.dir).display());
+    let mut command = step::with_pdeathsig(&Command::new(format!(
         "qemu-system-{}",
-        kernel.architecture.machine()
+        kernel.architecture.machine_name()
     )));
     command.args(["-nodefaults", "-no-reboot", "-nographic", "-serial", "stdio"]);
     command.args(["-machine", &format!("{board},memory-backend=memory"), "-cpu", cpu]);
-    match machine.pace {
-        Pace::Kvm => command.args(["-accel", "kvm"]),
-        Pace::Emulated => command.args(["-accel", "tcg,thread=multi"]),
-        Pace::Counted => command.args(["-accel", "tcg,thread=single", "-icount", "shift=1"]),
+    match machine.cpu_mode {
+        CpuMode::Kvm => command.args(["-accel", "kvm"]),
+        CpuMode::Emulated => command.args(["-accel", "tcg,thread=multi"]),
+        CpuMode::InstructionCounted => command.args(["-accel", "tcg,thread=single", "-icount", "shift=1"]),
     };
     command.args(["-smp", CPUS, "-m", size, "-object", &memory]);
     command.args([
@@ -145,9 +145,9 @@ fn qemu(machine: &Machine, size: &str, script: &Path) -> Command {
         "vhost-user-fs-pci,chardev=files,tag=host",
     ]);
     command.arg("-kernel").arg(kernel.image());
-    command.arg("-initrd").arg(kernel.initial_files());
+    command.arg("-initrd").arg(kernel.initramfs());
     let mut line = format!("console={console} quiet panic=-1 skep-vm={}", script.display());
-    if let Some(tree) = &kernel.tree {
+    if let Some(tree) = &kernel.rootfs {
         line += &format!(" skep-root={}", tree.display());
     }
     command.args(["-append", &line]).stdin(Stdio::null());
@@ -175,27 +175,27 @@ impl Drop for Process {
 }
 
 /// A running virtiofsd, which shares the host's root directory with the guest.
-struct Files {
+struct Virtiofsd {
     _process: Process,
 }
 
-fn socket(folder: &Path) -> PathBuf {
-    folder.join("files.sock")
+fn socket_path(dir: &Path) -> PathBuf {
+    dir.join("files.sock")
 }
 
-impl Files {
-    fn share(folder: &Path) -> Result<Self> {
+impl Virtiofsd {
+    fn start(dir: &Path) -> Result<Self> {
         let program = crate::setup::VIRTIOFSD
             .iter()
             .find(|path| Path::new(path).exists());
         let program = program.context("virtiofsd is missing")?;
-        let socket = socket(folder);
+        let socket = socket_path(dir);
         match fs::remove_file(&socket) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
             _ => {}
         }
-        let log = fs::File::create(folder.join("virtiofsd.log"))?;
-        let mut command = step::bound(&Command::new(program));
+        let log = fs::File::create(dir.join("virtiofsd.log"))?;
+        let mut command = step::with_pdeathsig(&Command::new(program));
         command.arg(format!("--socket-path={}", socket.display()));
         command.args(["-o", "source=/", "-o", "sandbox=chroot", "-o", "cache=always"]);
         let mut process = Process::start(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log))?;
@@ -203,7 +203,7 @@ impl Files {
             ensure!(
                 process.0.try_wait()?.is_none(),
                 "it has ended, see {}",
-                folder.join("virtiofsd.log").display()
+                dir.join("virtiofsd.log").display()
             );
             Ok(socket.exists().then_some(()))
         })?;

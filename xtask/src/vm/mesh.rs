@@ -13,9 +13,9 @@ use crate::{package, step};
 /// The test machines are containers, and cannot load modules.
 const MODULES: &str = "ip_vs ip_vs_rr xt_ipvs br_netfilter vxlan tun";
 /// The namespace of Docker's mesh must forward packets, and inherits that setting from the guest's first namespace.
-const FORWARD: &str = "echo 1 >/proc/sys/net/ipv4/ip_forward";
+const ENABLE_FORWARDING: &str = "echo 1 >/proc/sys/net/ipv4/ip_forward";
 /// The factor by which the harness extends its timeouts in the guest.
-const SLOWNESS: u32 = 5;
+const TIMEOUT_FACTOR: u32 = 5;
 
 /// Builds on the host everything that would be slow in the guest. Returns the guest's command, which runs `tests` with a package of `program`.
 pub fn command(program: &Path, tests: &str) -> Result<String> {
@@ -23,16 +23,16 @@ pub fn command(program: &Path, tests: &str) -> Result<String> {
     tree::make()?;
     let testbox = testbox::build()?;
     images::archive(&testbox)?;
-    step::timed("make two packages", || package::make_two_versions(program))?;
+    step::timed("make two packages", || package::build_upgrade_packages(program))?;
     let files = [
-        (testbox::PREBUILT, testbox),
-        ("SKEP_PACKAGE", package::now()),
-        ("SKEP_PACKAGE_NEXT", package::next()),
+        (testbox::PREBUILT_VAR, testbox),
+        ("SKEP_PACKAGE", package::current_package()),
+        ("SKEP_PACKAGE_NEXT", package::next_package()),
     ];
     let files = files.map(|(name, path)| format!("{name}={}", quote(&path.to_string_lossy())));
     Ok(format!(
-        "modprobe --all {MODULES} && {FORWARD} && {}={SLOWNESS} {} SKEP_DOCKERS_MESH=1 {tests}",
-        wait::SLOWNESS,
+        "modprobe --all {MODULES} && {ENABLE_FORWARDING} && {}={TIMEOUT_FACTOR} {} SKEP_DOCKERS_MESH=1 {tests}",
+        wait::SLOWNESS_VAR,
         files.join(" ")
     ))
 }

@@ -15,7 +15,7 @@ const RELEASE: &str = "bookworm";
 const PACKAGES: &str = "base-files,base-passwd,netbase,dash,coreutils,findutils,grep,sed,tar,hostname,mount,util-linux,procps,kmod,\
                         busybox-static,docker.io,iproute2,iptables,nftables,bpftool,curl";
 /// The packages are not configured, because their scripts cannot run on this machine. This script does the necessary part.
-const SET_UP: &str = r#"
+const SETUP_SCRIPT: &str = r#"
 mkdir -p dev mnt proc root run sys tmp var/lib
 rm -rf var/run
 ln -s /run var/run
@@ -28,14 +28,14 @@ done
 "#;
 
 /// Returns the path of the root file system, which also contains the package `kernel`. It is built only once.
-pub fn get(folder: &Path, architecture: Architecture, kernel: &str) -> Result<PathBuf> {
-    let (tree, note) = (folder.join("tree"), folder.join("packages"));
+pub fn get(dir: &Path, architecture: Architecture, kernel: &str) -> Result<PathBuf> {
+    let (tree, stamp) = (dir.join("tree"), dir.join("packages"));
     let wanted = format!("{PACKAGES},{kernel}");
-    if fs::read_to_string(&note).is_ok_and(|made| made == wanted) && tree.exists() {
+    if fs::read_to_string(&stamp).is_ok_and(|made| made == wanted) && tree.exists() {
         return Ok(tree);
     }
     // An empty stamp file marks an unfinished tree.
-    write(&note, "")?;
+    write(&stamp, "")?;
     if tree.exists() {
         fs::remove_dir_all(&tree).with_context(|| format!("remove {}", tree.display()))?;
     }
@@ -43,15 +43,15 @@ pub fn get(folder: &Path, architecture: Architecture, kernel: &str) -> Result<Pa
     mmdebstrap.args([
         "--variant=extract",
         "--architectures",
-        architecture.debian(),
+        architecture.debian_name(),
         "--include",
         &wanted,
     ]);
-    step::quiet("unpack Debian", mmdebstrap.arg(RELEASE).arg(&tree))?;
-    step::quiet(
+    step::run_quiet("unpack Debian", mmdebstrap.arg(RELEASE).arg(&tree))?;
+    step::run_quiet(
         "set Debian up",
-        Command::new("sh").args(["-ec", SET_UP]).current_dir(&tree),
+        Command::new("sh").args(["-ec", SETUP_SCRIPT]).current_dir(&tree),
     )?;
-    write(&note, &wanted)?;
+    write(&stamp, &wanted)?;
     Ok(tree)
 }

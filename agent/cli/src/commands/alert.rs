@@ -9,14 +9,14 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
 use serde::de::IgnoredAny;
 use serde_json::json;
-use skep_acme::core::names::stored_as;
+use skep_acme::core::names::object_name;
 use skep_client::output::{Format, Output};
 use skep_host::say;
 use skep_model::api::Fallible;
 use skep_model::api::alerts::AlertTest;
 use skep_model::duration;
-use skep_monitoring::alerts::core::shown::{Row, Shown};
-use skep_monitoring::alerts::core::webhook::{WEBHOOK, Webhook, host};
+use skep_monitoring::alerts::core::shown::{AlertRow, AlertStatus};
+use skep_monitoring::alerts::core::webhook::{WEBHOOK_LABEL, Webhook, host};
 
 use super::objects::Secret;
 use super::show::table;
@@ -31,7 +31,7 @@ pub enum AlertCommand {
         #[arg(long)]
         secret: Option<String>,
         /// How long a problem must last before an alert is sent
-        #[arg(long, default_value = "2m", value_parser = seconds)]
+        #[arg(long, default_value = "2m", value_parser = parse_seconds)]
         after: i64,
     },
     /// Send a test message, and show the server's response
@@ -42,7 +42,7 @@ pub enum AlertCommand {
     Off,
 }
 
-fn seconds(text: &str) -> Result<i64, String> {
+fn parse_seconds(text: &str) -> Result<i64, String> {
     let seconds = duration::parse(text).map(|nanos| nanos / 1_000_000_000);
     let seconds = seconds.filter(|seconds| (1..=24 * 3600).contains(seconds));
     seconds.ok_or_else(|| "expected a duration from 1s to 24h, such as 5m".to_string())
@@ -65,17 +65,20 @@ pub async fn run(command: AlertCommand) -> anyhow::Result<()> {
             set(&webhook).await
         }
         AlertCommand::Test => {
-            let AlertTest { server, answer } = skep_client::post_empty("/skep/alert/test").await?;
-            let text = match answer.text.as_str() {
+            let AlertTest {
+                server,
+                answer: response,
+            } = skep_client::post_empty("/skep/alert/test").await?;
+            let text = match response.text.as_str() {
                 "" => String::new(),
                 text => format!(": {text}"),
             };
-            say!("{server} took the message and answered {}{text}", answer.status);
+            say!("{server} took the message and answered {}{text}", response.status);
             Ok(())
         }
         AlertCommand::Ls(output) => ls(output.output).await,
         AlertCommand::Off => {
-            let found = secrets().await?;
+            let found = webhook_secret_ids().await?;
             if found.is_empty() {
                 bail!("alerts are off already");
             }
@@ -89,13 +92,13 @@ pub async fn run(command: AlertCommand) -> anyhow::Result<()> {
 /// Stores the new webhook, and then removes the old one.
 async fn set(webhook: &Webhook) -> anyhow::Result<()> {
     let server = host(&webhook.url).map_err(|error| anyhow!("the address is wrong: {error}"))?;
-    let before = secrets().await?;
+    let before = webhook_secret_ids().await?;
     let data = serde_json::to_vec(webhook)?;
     // Use a new secret each time, because the alerts sent to the old URL do not count for the new one.
-    let mark: [u8; 8] = rand::random();
+    let nonce: [u8; 8] = rand::random();
     let spec = json!({
-        "Name": stored_as("alert", &server, &mark),
-        "Labels": {WEBHOOK: server},
+        "Name": object_name("alert", &server, &nonce),
+        "Labels": {WEBHOOK_LABEL: server},
         "Data": STANDARD.encode(data),
     });
     skep_client::post::<IgnoredAny>("/secrets/create", &spec).await?;
@@ -107,9 +110,9 @@ async fn set(webhook: &Webhook) -> anyhow::Result<()> {
 }
 
 /// Ids of the secrets that hold a webhook.
-async fn secrets() -> anyhow::Result<Vec<String>> {
+async fn webhook_secret_ids() -> anyhow::Result<Vec<String>> {
     let mut secrets: Vec<Secret> = skep_client::get("/secrets").await?;
-    secrets.retain(|secret| secret.spec.labels.contains_key(WEBHOOK));
+    secrets.retain(|secret| secret.spec.labels.contains_key(WEBHOOK_LABEL));
     Ok(secrets.into_iter().map(|secret| secret.id).collect())
 }
 
@@ -121,35 +124,35 @@ async fn remove(ids: &[String]) -> anyhow::Result<()> {
 }
 
 async fn ls(format: Format) -> anyhow::Result<()> {
-    let response: Fallible<Shown> = skep_client::get("/skep/alert").await?;
-    format.print(&response.into_result()?, shown)
+    let response: Fallible<AlertStatus> = skep_client::get("/skep/alert").await?;
+    format.print(&response.into_result()?, format_status)
 }
 
-fn shown(answer: &Shown) -> String {
+fn format_status(status: &AlertStatus) -> String {
     let mut rows = table(&["WRONG", "SINCE", "SENT"]);
-    for Row {
+    for AlertRow {
         text, since, sent, ..
-    } in &answer.faults
+    } in &status.faults
     {
         let since = since.as_deref().unwrap_or("just now");
         rows.add_row([text.as_str(), since, sent.as_deref().unwrap_or("-")]);
     }
-    let rows = match answer.faults.as_slice() {
+    let rows = match status.faults.as_slice() {
         [] => "nothing is wrong".to_string(),
         _ => rows.to_string(),
     };
-    let place = match &answer.server {
+    let destination = match &status.server {
         Some(server) => format!(
             "alerts go to {server} when something has been wrong for {} s",
-            answer.after
+            status.after
         ),
         None => "alerts are off: skep alert set URL".to_string(),
     };
-    let mut parts = vec![rows, place];
-    if let Some(next) = &answer.next {
+    let mut parts = vec![rows, destination];
+    if let Some(next) = &status.next {
         parts.push(format!(
             "the last message was not taken: {}. The next try is at {next}",
-            answer.error
+            status.error
         ));
     }
     parts.join("\n\n")
@@ -163,15 +166,15 @@ mod tests {
 
     #[test]
     fn times_have_limits() {
-        assert_eq!(seconds("5m"), Ok(300));
+        assert_eq!(parse_seconds("5m"), Ok(300));
         for wrong in ["", "0s", "100ms", "25h", "5"] {
-            assert!(seconds(wrong).is_err(), "{wrong}");
+            assert!(parse_seconds(wrong).is_err(), "{wrong}");
         }
     }
 
     #[test]
     fn what_was_not_sent_says_why() {
-        let row = Row {
+        let row = AlertRow {
             check: "node-down".into(),
             severity: Severity::Warning,
             text: "node n3 is down".into(),
@@ -179,14 +182,14 @@ mod tests {
             since: None,
             sent: None,
         };
-        let answer = Shown {
+        let response = AlertStatus {
             server: Some("hooks.example.com".into()),
             after: 120,
             error: "it answered 404".into(),
             next: Some("10:00".into()),
             faults: vec![row],
         };
-        let text = shown(&answer);
+        let text = format_status(&response);
         for part in [
             "n3 is down",
             "just now",
@@ -195,6 +198,6 @@ mod tests {
         ] {
             assert!(text.contains(part), "{text}");
         }
-        assert!(shown(&Shown::default()).starts_with("nothing is wrong"));
+        assert!(format_status(&AlertStatus::default()).starts_with("nothing is wrong"));
     }
 }

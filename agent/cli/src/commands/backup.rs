@@ -13,11 +13,11 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use skep_host::say;
 use skep_model::api::backup::{KeyRequest, KeyResponse};
-use skep_orchestrator::backup::{Backup, BackupKey, FIRST_WORDS};
+use skep_orchestrator::backup::{Backup, BackupKey, MAGIC};
 use skep_orchestrator::state::node_name;
 
 /// The file name of a backup in a directory, with the time in UTC. The names sort by age.
-const NAME: &str = "skep-%Y%m%d-%H%M%S.backup";
+const FILE_NAME_FORMAT: &str = "skep-%Y%m%d-%H%M%S.backup";
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -38,7 +38,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     // Create no key with `--keep`: nobody reads the output of a nightly backup, and backups are useless if nobody has seen their key.
     let create = options.keep.is_none();
     let KeyResponse { key, is_new } = skep_client::post("/skep/backup/key", &KeyRequest { create }).await?;
-    let Some(place) = options.file else {
+    let Some(destination) = options.file else {
         say!("{key}");
         return Ok(());
     };
@@ -48,17 +48,17 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
              Nobody can restore a backup without it.\n`skep backup --show-key` prints it again, as long as the swarm lives.\n"
         );
     }
-    let bytes = skep_client::post_slowly("/skep/backup", Bytes::new()).await?;
+    let bytes = skep_client::post_long_running("/skep/backup", Bytes::new()).await?;
     // The agent may be newer than this command.
     let backup = Backup::open(&bytes, &BackupKey::parse(&key)?, u32::MAX).context("check the new backup")?;
     let path = match options.keep {
-        Some(_) => path_in(&place, Timestamp::now())?,
-        None => place.clone(),
+        Some(_) => path_in(&destination, Timestamp::now())?,
+        None => destination.clone(),
     };
     write(&path, &bytes).with_context(|| format!("write {}", path.display()))?;
     say!("Saved to {}: {}", path.display(), summary(&backup));
     match options.keep {
-        Some(count) => prune(&place, &path, count),
+        Some(count) => prune(&destination, &path, count),
         None => Ok(()),
     }
 }
@@ -74,7 +74,7 @@ pub fn summary(backup: &Backup) -> String {
         (state.nodes.len(), "node"),
     ];
     let counts = counts.map(|(count, word)| format!("{count} {word}{}", if count == 1 { "" } else { "s" }));
-    let time = Timestamp::from_nanosecond(backup.made_at.into()).unwrap_or_default();
+    let time = Timestamp::from_nanosecond(backup.created_at.into()).unwrap_or_default();
     let maker = state.nodes.get(&backup.node_id);
     format!(
         "{}, as of {} on {}. The data of volumes is not included.",
@@ -84,10 +84,10 @@ pub fn summary(backup: &Backup) -> String {
     )
 }
 
-fn path_in(folder: &Path, now: Timestamp) -> anyhow::Result<PathBuf> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    made.with_context(|| format!("make the folder {}", folder.display()))?;
-    Ok(folder.join(now.strftime(NAME).to_string()))
+fn path_in(dir: &Path, now: Timestamp) -> anyhow::Result<PathBuf> {
+    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    made.with_context(|| format!("make the folder {}", dir.display()))?;
+    Ok(dir.join(now.strftime(FILE_NAME_FORMAT).to_string()))
 }
 
 /// Writes the file atomically: a crash or a full disk leaves the old file intact.
@@ -107,8 +107,8 @@ fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
         drop(fs::remove_file(&temporary));
         return Err(error.into());
     }
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    Ok(File::open(folder.unwrap_or(Path::new(".")))?.sync_all()?)
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    Ok(File::open(dir.unwrap_or(Path::new(".")))?.sync_all()?)
 }
 
 /// Only an earlier backup or an empty file is replaced.
@@ -124,22 +124,22 @@ fn check_replaceable(path: &Path) -> anyhow::Result<()> {
     ensure!(found.is_file(), "it is no regular file");
     let mut start = Vec::new();
     File::open(path)?
-        .take(FIRST_WORDS.len() as u64)
+        .take(MAGIC.len() as u64)
         .read_to_end(&mut start)?;
     ensure!(
-        start.is_empty() || start == FIRST_WORDS,
+        start.is_empty() || start == MAGIC,
         "the file exists, and is no backup"
     );
     Ok(())
 }
 
 /// Removes the oldest backups. Keeps `newest` even if the clock was set back, and ignores files that are not named like backups.
-fn prune(folder: &Path, newest: &Path, count: NonZeroUsize) -> anyhow::Result<()> {
-    let listing = || format!("list {}", folder.display());
+fn prune(dir: &Path, newest: &Path, count: NonZeroUsize) -> anyhow::Result<()> {
+    let listing = || format!("list {}", dir.display());
     let mut older = Vec::new();
-    for entry in fs::read_dir(folder).with_context(listing)? {
+    for entry in fs::read_dir(dir).with_context(listing)? {
         let entry = entry.with_context(listing)?;
-        let is_backup = DateTime::strptime(NAME, entry.file_name().as_encoded_bytes()).is_ok();
+        let is_backup = DateTime::strptime(FILE_NAME_FORMAT, entry.file_name().as_encoded_bytes()).is_ok();
         if is_backup && entry.path() != newest {
             older.push(entry.path());
         }
@@ -157,19 +157,18 @@ mod tests {
 
     #[test]
     fn only_the_oldest_backups_are_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let of_day =
-            |day: i64| path_in(folder.path(), Timestamp::from_second(day * 86_400).unwrap()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let of_day = |day: i64| path_in(dir.path(), Timestamp::from_second(day * 86_400).unwrap()).unwrap();
         let mut kept = vec![
             of_day(1),
             of_day(4),
-            folder.path().join("skep-before-upgrade.backup"),
+            dir.path().join("skep-before-upgrade.backup"),
         ];
         for path in kept.iter().chain(&[of_day(2), of_day(3)]) {
             write(path, b"skep backup 1").unwrap();
         }
-        prune(folder.path(), &of_day(1), NonZeroUsize::new(2).unwrap()).unwrap();
-        let left = fs::read_dir(folder.path()).unwrap();
+        prune(dir.path(), &of_day(1), NonZeroUsize::new(2).unwrap()).unwrap();
+        let left = fs::read_dir(dir.path()).unwrap();
         let mut left: Vec<PathBuf> = left.map(|entry| entry.unwrap().path()).collect();
         left.sort();
         kept.sort();
@@ -178,11 +177,11 @@ mod tests {
 
     #[test]
     fn nothing_but_a_backup_is_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
         write(&path, b"skep backup 1").unwrap();
         write(&path, b"something else").unwrap();
-        for path in [path.as_path(), folder.path()] {
+        for path in [path.as_path(), dir.path()] {
             assert!(write(path, b"skep backup 1").is_err());
         }
         assert_eq!(fs::read(&path).unwrap(), b"something else");

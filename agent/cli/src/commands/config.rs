@@ -3,7 +3,7 @@
 
 use serde::Serialize;
 use skep_client::output::Format;
-use skep_host::config::File;
+use skep_host::config::ConfigFile;
 use skep_host::say;
 use skep_host::setting::{ConfigResponse, Setting, Source};
 
@@ -21,11 +21,13 @@ struct Report {
 /// # Errors
 /// The configuration file is invalid.
 pub async fn run(format: Format) -> anyhow::Result<()> {
-    let file = File::read();
-    let planned = file.as_ref().map_or(Ok(Vec::new()), File::alone)?;
+    let file = ConfigFile::read();
+    let planned = file
+        .as_ref()
+        .map_or(Ok(Vec::new()), ConfigFile::settings_without_overrides)?;
     let report = match skep_client::get_bytes("/skep/config").await {
-        Ok(answer) => {
-            let ConfigResponse { settings } = skep_client::decode(&answer)?;
+        Ok(response) => {
+            let ConfigResponse { settings } = skep_client::decode(&response)?;
             Report {
                 agent_error: None,
                 after_restart: changes(&settings, planned),

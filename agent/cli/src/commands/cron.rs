@@ -1,4 +1,4 @@
-//! Defines the options of `skep cron ls`, `run`, `history`, `on` and `off`, and prints their tables. Schedules are stored as service
+//! Defines the options of `skep cron ls`, `run`, `format_history`, `on` and `off`, and prints their tables. Schedules are stored as service
 //! labels, which `swarm/src/core/cron.rs` interprets.
 
 use clap::Subcommand;
@@ -7,7 +7,7 @@ use skep_client::output::{Format, Output};
 use skep_host::say;
 use skep_model::api::cron::{CronConfig, CronList, CronRun, RunStarted, StartRun};
 
-use super::show::{rows_of, some};
+use super::show::{render_table, text_or};
 
 #[derive(Debug, Subcommand)]
 pub enum CronCommand {
@@ -42,7 +42,7 @@ pub async fn run(command: CronCommand) -> anyhow::Result<()> {
     match command {
         CronCommand::Ls(output) => output
             .output
-            .print(&skep_client::get("/skep/cron").await?, services),
+            .print(&skep_client::get("/skep/cron").await?, format_services),
         CronCommand::Run { service, replace } => {
             let path = format!("/skep/cron/{}/run", escape(&service));
             let RunStarted { service: name } = skep_client::post(&path, &StartRun { replace }).await?;
@@ -51,22 +51,22 @@ pub async fn run(command: CronCommand) -> anyhow::Result<()> {
         }
         CronCommand::History { service, output } => {
             let runs: Vec<CronRun> = skep_client::get(&format!("/skep/cron/{}", escape(&service))).await?;
-            output.output.print(runs.as_slice(), history)
+            output.output.print(runs.as_slice(), format_history)
         }
-        CronCommand::On { timezone } => switch(true, timezone).await,
-        CronCommand::Off => switch(false, None).await,
+        CronCommand::On { timezone } => set_swarm_cronjob(true, timezone).await,
+        CronCommand::Off => set_swarm_cronjob(false, None).await,
     }
 }
 
-async fn switch(reads_swarm_cronjob: bool, timezone: Option<String>) -> anyhow::Result<()> {
+async fn set_swarm_cronjob(reads_swarm_cronjob: bool, timezone: Option<String>) -> anyhow::Result<()> {
     let config = CronConfig {
         reads_swarm_cronjob,
         timezone,
     };
-    Format::Table.print(&skep_client::post("/skep/cron", &config).await?, services)
+    Format::Table.print(&skep_client::post("/skep/cron", &config).await?, format_services)
 }
 
-fn services(response: &CronList) -> String {
+fn format_services(response: &CronList) -> String {
     let labels = match response.reads_swarm_cronjob {
         true => "labels of swarm-cronjob count",
         false => "labels of swarm-cronjob mean nothing: 'skep cron on' changes that",
@@ -88,7 +88,7 @@ fn services(response: &CronList) -> String {
             last,
         ]
     });
-    match rows_of(
+    match render_table(
         &["SERVICE", "SCHEDULE", "TIME ZONE", "NEXT RUN", "LAST RUN"],
         rows,
     ) {
@@ -97,7 +97,7 @@ fn services(response: &CronList) -> String {
     }
 }
 
-fn history(runs: &[CronRun]) -> String {
+fn format_history(runs: &[CronRun]) -> String {
     let rows = runs.iter().map(|run| {
         let time = run.time.clone().unwrap_or_default();
         let time = match &run.first {
@@ -108,12 +108,12 @@ fn history(runs: &[CronRun]) -> String {
         [
             time,
             run.state.clone(),
-            some(run.started.as_deref(), "-"),
-            some(run.ended.as_deref(), "-"),
+            text_or(run.started.as_deref(), "-"),
+            text_or(run.ended.as_deref(), "-"),
             run.text.clone(),
         ]
     });
-    rows_of(&["TIME", "STATE", "STARTED", "ENDED", "REASON"], rows)
+    render_table(&["TIME", "STATE", "STARTED", "ENDED", "REASON"], rows)
         .unwrap_or_else(|| "it has not run yet".to_string())
 }
 
@@ -129,7 +129,7 @@ mod tests {
         let answer = json!({"reads_swarm_cronjob": true, "services": [
             {"service": "dump", "schedule": "x", "timezone": "UTC", "next": null, "last": null, "error": "label y=x: no"},
         ]});
-        let shown = services(&from_json(answer));
+        let shown = format_services(&from_json(answer));
         assert!(
             shown.contains("never: label y=x: no") && shown.contains("none yet"),
             "{shown}"
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn times_without_a_run_are_one_line() {
-        let shown = history(&from_json::<Vec<_>>(json!([
+        let shown = format_history(&from_json::<Vec<_>>(json!([
             {"time": "12:05", "first": "12:01", "by_hand": false, "state": "skipped", "started": null, "ended": null, "text": ""},
         ])));
         assert!(

@@ -12,10 +12,10 @@ use tokio::time::{sleep, timeout};
 
 use super::show::table;
 
-const PAGE: &str = "/skep/dns/zones";
+const ENDPOINT: &str = "/skep/dns/zones";
 /// How long to wait until all nodes serve a new zone.
-const DEADLINE: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(200);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub enum DnsCommand {
@@ -45,9 +45,11 @@ pub async fn run(command: DnsCommand) -> anyhow::Result<()> {
     let DnsCommand::Zone { command } = command;
     match command {
         ZoneCommand::Add { name } => add(name).await,
-        ZoneCommand::Ls(output) => output.output.print(&skep_client::get(PAGE).await?, shown),
+        ZoneCommand::Ls(output) => output
+            .output
+            .print(&skep_client::get(ENDPOINT).await?, format_zones),
         ZoneCommand::Rm { name } => {
-            let ZoneRemoved { zone } = skep_client::delete(&format!("{PAGE}/{}", escape(&name))).await?;
+            let ZoneRemoved { zone } = skep_client::delete(&format!("{ENDPOINT}/{}", escape(&name))).await?;
             say!("the swarm no longer answers for {zone}");
             Ok(())
         }
@@ -55,36 +57,36 @@ pub async fn run(command: DnsCommand) -> anyhow::Result<()> {
 }
 
 async fn add(name: String) -> anyhow::Result<()> {
-    let ZoneAdded { zone, not_asked } = skep_client::post(PAGE, &AddZone { name }).await?;
+    let ZoneAdded { zone, not_asked } = skep_client::post(ENDPOINT, &AddZone { name }).await?;
     for node in not_asked {
         say!("not asked whether its port 53 is free: {node}");
     }
     let mut last = ZoneList::default();
-    let answered = async {
+    let served = async {
         loop {
-            last = skep_client::get(PAGE).await?;
-            if last.nodes.iter().all(answers) {
+            last = skep_client::get(ENDPOINT).await?;
+            if last.nodes.iter().all(is_serving) {
                 return anyhow::Ok(());
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    match timeout(DEADLINE, answered).await {
-        Ok(answered) => answered?,
+    match timeout(PROPAGATION_TIMEOUT, served).await {
+        Ok(served) => served?,
         Err(_) => bail!(
             "the swarm has zone {zone}, but not every node answers yet:\n{}",
-            shown(&last)
+            format_zones(&last)
         ),
     }
     say!("every node answers for {zone}. Next, have your name server forward it: see docs/dns.md");
     Ok(())
 }
 
-fn answers(node: &ZoneServer) -> bool {
+fn is_serving(node: &ZoneServer) -> bool {
     !node.addresses.is_empty() && node.problems.is_empty()
 }
 
-fn shown(response: &ZoneList) -> String {
+fn format_zones(response: &ZoneList) -> String {
     if response.zones.is_empty() {
         return "the swarm answers for no zone: 'skep dns zone add' changes that".to_string();
     }
@@ -106,15 +108,15 @@ mod tests {
 
     #[test]
     fn a_node_that_cannot_answer_says_why() {
-        let answer: ZoneList = from_json(json!({"zones": ["swarm.lan"], "nodes": [
+        let response: ZoneList = from_json(json!({"zones": ["swarm.lan"], "nodes": [
             {"node": "n1", "addresses": ["192.0.2.1"], "problems": []},
             {"node": "n2", "addresses": [], "problems": ["port 53 is taken"]},
         ]}));
-        let text = shown(&answer);
+        let text = format_zones(&response);
         assert!(
             text.starts_with("swarm.lan\n") && text.contains("port 53 is taken"),
             "{text}"
         );
-        assert_eq!(answer.nodes.iter().filter(|node| answers(node)).count(), 1);
+        assert_eq!(response.nodes.iter().filter(|node| is_serving(node)).count(), 1);
     }
 }

@@ -2,9 +2,9 @@
 
 use skep_client::escape;
 use skep_client::output::Output;
-use skep_orchestrator::explain::Explained;
+use skep_orchestrator::explain::Explanation;
 
-const NODES: usize = 10;
+const MAX_NODES_SHOWN: usize = 10;
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -19,33 +19,36 @@ pub struct Options {
 /// When the agent cannot be reached, or there is no such service or task.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let path = format!("/skep/explain/{}", escape(&options.reference));
-    let findings: Vec<Explained> = skep_client::get(&path).await?;
-    options.output.output.print(findings.as_slice(), page)
+    let findings: Vec<Explanation> = skep_client::get(&path).await?;
+    options
+        .output
+        .output
+        .print(findings.as_slice(), format_explanations)
 }
 
-fn page(findings: &[Explained]) -> String {
+fn format_explanations(findings: &[Explanation]) -> String {
     let mut lines = Vec::new();
     for finding in findings {
         lines.push(finding.text.clone());
-        lines.extend(fix(&finding.remedy, "    "));
+        lines.extend(fix_line(&finding.remedy, "    "));
         let nodes = &finding.nodes;
         // The first node has the fewest problems. Fixes are not shown for nodes that have more.
-        let least = nodes.first().map_or(0, |node| node.reasons.len());
-        for node in nodes.iter().take(NODES) {
+        let fewest = nodes.first().map_or(0, |node| node.reasons.len());
+        for node in nodes.iter().take(MAX_NODES_SHOWN) {
             let reasons = &node.reasons;
             for reason in reasons {
                 lines.push(format!("    {}: {}", node.node, reason.text));
-                lines.extend(fix(&reason.remedy, "        ").filter(|_| reasons.len() == least));
+                lines.extend(fix_line(&reason.remedy, "        ").filter(|_| reasons.len() == fewest));
             }
         }
-        if let Some(more @ 1..) = nodes.len().checked_sub(NODES) {
+        if let Some(more @ 1..) = nodes.len().checked_sub(MAX_NODES_SHOWN) {
             lines.push(format!("    and {more} more nodes: --output json shows them"));
         }
     }
     lines.join("\n")
 }
 
-fn fix(remedy: &str, indent: &str) -> Option<String> {
+fn fix_line(remedy: &str, indent: &str) -> Option<String> {
     (!remedy.is_empty()).then(|| format!("{indent}fix: {remedy}"))
 }
 
@@ -59,14 +62,14 @@ mod tests {
     #[test]
     fn each_reason_stands_under_its_node() {
         let reason = json!({"text": "it is drained", "remedy": "docker node update"});
-        let answer =
+        let response =
             json!([{"text": "web.1 waits:", "remedy": "", "nodes": [{"node": "n1", "reasons": [reason]}]}]);
         assert_eq!(
-            page(&from_json::<Vec<_>>(answer.clone())),
+            format_explanations(&from_json::<Vec<_>>(response.clone())),
             "web.1 waits:\n    n1: it is drained\n        fix: docker node update"
         );
-        let node = answer[0]["nodes"][0].clone();
-        let many = page(&from_json::<Vec<_>>(
+        let node = response[0]["nodes"][0].clone();
+        let many = format_explanations(&from_json::<Vec<_>>(
             json!([{"text": "web.1 waits:", "remedy": "", "nodes": vec![node; 12]}]),
         ));
         assert!(

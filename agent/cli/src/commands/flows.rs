@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use super::show::table;
 
 /// How long flows are collected without `--follow`.
-const LOOK: Duration = Duration::from_secs(5);
+const SAMPLE_DURATION: Duration = Duration::from_secs(5);
 const FORWARDED: &str = "forwarded";
 
 #[derive(Debug, clap::Args)]
@@ -46,7 +46,7 @@ enum Verdict {
 }
 
 impl Verdict {
-    fn of(flow: &Flow) -> Self {
+    fn from_flow(flow: &Flow) -> Self {
         match flow.dropped.as_str() {
             "" if flow.refused => Self::Refused,
             "" => Self::Forwarded,
@@ -56,13 +56,15 @@ impl Verdict {
 }
 
 impl Options {
-    fn shows(&self, flow: &Flow) -> bool {
+    fn matches(&self, flow: &Flow) -> bool {
         let ends = [&flow.from, &flow.to];
         let service = |name: &String| ends.iter().any(|end| end.service == *name);
         let node = |name: &String| flow.node == *name || ends.iter().any(|end| end.node == *name);
         self.service.as_ref().is_none_or(service)
             && self.node.as_ref().is_none_or(node)
-            && self.verdict.is_none_or(|verdict| verdict == Verdict::of(flow))
+            && self
+                .verdict
+                .is_none_or(|verdict| verdict == Verdict::from_flow(flow))
     }
 }
 
@@ -70,29 +72,29 @@ impl Options {
 /// When the agent cannot be reached, refuses, or knows no such service or node.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let mut lines = open(options).await?;
-    let until = Instant::now() + LOOK;
-    let mut sums = Sums::default();
+    let deadline = Instant::now() + SAMPLE_DURATION;
+    let mut totals = FlowTotals::default();
     loop {
         let line = match options.follow {
             true => lines.next().await?,
-            false => match timeout_at(until, lines.next()).await {
+            false => match timeout_at(deadline, lines.next()).await {
                 Ok(line) => line?,
                 Err(_) => break,
             },
         };
         let Some(line) = line else { break };
         let flow: Flow = serde_json::from_slice(&line)?;
-        if !options.shows(&flow) {
+        if !options.matches(&flow) {
             continue;
         }
         match (options.output, options.follow) {
             (Format::Json, _) => say!("{}", String::from_utf8_lossy(&line)),
-            (Format::Table, true) => say!("{}", sentence(&flow)),
-            (Format::Table, false) => sums.add(flow),
+            (Format::Table, true) => say!("{}", format_flow(&flow)),
+            (Format::Table, false) => totals.add(flow),
         }
     }
     if options.output == Format::Table && !options.follow {
-        say!("{}", sums.table());
+        say!("{}", totals.table());
     }
     Ok(())
 }
@@ -117,7 +119,7 @@ async fn open(options: &Options) -> anyhow::Result<Lines> {
 }
 
 /// The display name of a flow's endpoint: its task, else its service, else its address.
-fn name(end: &FlowEnd, with_port: bool) -> String {
+fn endpoint_name(end: &FlowEnd, with_port: bool) -> String {
     let name = [&end.task, &end.service, &end.address]
         .into_iter()
         .find(|name| !name.is_empty());
@@ -133,8 +135,8 @@ fn name(end: &FlowEnd, with_port: bool) -> String {
     }
 }
 
-fn verdict(flow: &Flow) -> String {
-    match Verdict::of(flow) {
+fn verdict_text(flow: &Flow) -> String {
+    match Verdict::from_flow(flow) {
         Verdict::Forwarded => FORWARDED.to_string(),
         Verdict::Refused => "refused: nobody listens on this port".to_string(),
         Verdict::Dropped => {
@@ -154,14 +156,14 @@ fn time(flow: &Flow) -> String {
     at.map_or_else(|_| "-".to_string(), |at| format!("{at:.3}"))
 }
 
-fn sentence(flow: &Flow) -> String {
+fn format_flow(flow: &Flow) -> String {
     format!(
         "{} {} -> {} {} {} ({} packets, {} bytes)",
         time(flow),
-        name(&flow.from, true),
-        name(&flow.to, true),
+        endpoint_name(&flow.from, true),
+        endpoint_name(&flow.to, true),
         flow.protocol,
-        verdict(flow),
+        verdict_text(flow),
         flow.packets,
         flow.bytes
     )
@@ -169,22 +171,22 @@ fn sentence(flow: &Flow) -> String {
 
 /// Connections that differ only in the client's port share a row. Replies have their own row.
 #[derive(Default)]
-struct Sums(BTreeMap<[String; 5], (u64, u64)>);
+struct FlowTotals(BTreeMap<[String; 5], (u64, u64)>);
 
-impl Sums {
+impl FlowTotals {
     fn add(&mut self, flow: Flow) {
         // The higher port is usually the client's.
-        let is_answer = flow.from.port < flow.to.port;
+        let is_reply = flow.from.port < flow.to.port;
         let network = match flow.network.as_str() {
             "" => "-".to_string(),
             name => name.to_string(),
         };
         let key = [
-            name(&flow.from, is_answer),
-            name(&flow.to, !is_answer),
+            endpoint_name(&flow.from, is_reply),
+            endpoint_name(&flow.to, !is_reply),
             flow.protocol.clone(),
             network,
-            verdict(&flow),
+            verdict_text(&flow),
         ];
         let sum = self.0.entry(key).or_default();
         sum.0 += flow.packets;
@@ -193,18 +195,18 @@ impl Sums {
 
     fn table(&self) -> String {
         if self.0.is_empty() {
-            return format!("no such packet in {} seconds", LOOK.as_secs());
+            return format!("no such packet in {} seconds", SAMPLE_DURATION.as_secs());
         }
         let header = ["FROM", "TO", "PROTOCOL", "NETWORK", "PACKETS", "BYTES", "VERDICT"];
-        let mut shown = table(&header);
+        let mut output = table(&header);
         // Dropped and refused traffic comes first, then the rows with the most bytes.
         let mut rows: Vec<_> = self.0.iter().collect();
         rows.sort_by_key(|([.., verdict], sum)| (verdict == FORWARDED, std::cmp::Reverse(sum.1)));
         for ([from, to, protocol, network, verdict], (packets, bytes)) in rows {
             let (packets, bytes) = (&packets.to_string(), &bytes.to_string());
-            shown.add_row([from, to, protocol, network, packets, bytes, verdict]);
+            output.add_row([from, to, protocol, network, packets, bytes, verdict]);
         }
-        shown.to_string()
+        output.to_string()
     }
 }
 
@@ -233,7 +235,7 @@ mod tests {
 
     #[test]
     fn connections_of_one_pair_are_one_row() {
-        let mut sums = Sums::default();
+        let mut sums = FlowTotals::default();
         for (port, dropped) in [(40_000, ""), (40_001, ""), (40_002, "NoBackend")] {
             sums.add(flow(port, dropped));
         }
@@ -257,11 +259,11 @@ mod tests {
             verdict,
             output: Format::Table,
         };
-        assert!(options("db", None).shows(&flow(1, "")));
-        assert!(!options("cache", None).shows(&flow(1, "")));
-        assert!(!options("db", Some(Verdict::Dropped)).shows(&flow(1, "")));
-        assert!(options("db", Some(Verdict::Dropped)).shows(&flow(1, "NoBackend")));
-        assert!(!options("db", Some(Verdict::Refused)).shows(&flow(1, "")));
+        assert!(options("db", None).matches(&flow(1, "")));
+        assert!(!options("cache", None).matches(&flow(1, "")));
+        assert!(!options("db", Some(Verdict::Dropped)).matches(&flow(1, "")));
+        assert!(options("db", Some(Verdict::Dropped)).matches(&flow(1, "NoBackend")));
+        assert!(!options("db", Some(Verdict::Refused)).matches(&flow(1, "")));
     }
 
     #[test]
@@ -270,11 +272,11 @@ mod tests {
             refused: true,
             ..flow(1, "")
         };
-        assert!(verdict(&refused).contains("nobody listens"));
+        assert!(verdict_text(&refused).contains("nobody listens"));
         assert_eq!(
-            verdict(&flow(1, "NoBackend")),
+            verdict_text(&flow(1, "NoBackend")),
             "dropped: service has no running task"
         );
-        assert_eq!(verdict(&flow(1, "OfTheFuture")), "dropped: OfTheFuture");
+        assert_eq!(verdict_text(&flow(1, "OfTheFuture")), "dropped: OfTheFuture");
     }
 }

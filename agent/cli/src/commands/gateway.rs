@@ -12,16 +12,16 @@ use skep_client::json::text;
 use skep_client::output::Output;
 use skep_docker::gateway_files::{PROGRAM, SOCKET};
 use skep_gateway::io::{supervisor, worker};
-use skep_host::logging::Log;
+use skep_host::logging::LogOptions;
 use skep_host::{say, say_error};
-use skep_orchestrator::gateway::{IMAGE, STRICT};
+use skep_orchestrator::gateway::{IMAGE, STRICT_LABEL};
 use tokio::time::{Instant, sleep};
 
 use super::objects::Task;
 use certificate::CertificateCommand;
 use preview::CONSTRAINT;
-use routes::{MiddlewareCommand, Try};
-use service::{known, update};
+use routes::{MiddlewareCommand, TestOptions};
+use service::{find_service, update};
 
 mod certificate;
 mod preview;
@@ -31,24 +31,24 @@ mod stats;
 
 const NAME: &str = "skep-gateway";
 /// The API path that lists the gateway's tasks whose desired state is running.
-const TASKS: &str = "/tasks?filters=%7B%22service%22%3A%5B%22skep-gateway%22%5D%2C%22desired-state%22%3A%5B%22running%22%5D%7D";
-const EMAIL: &str = "skep.gateway.email";
-const ACME: &str = "skep.gateway.acme";
+const TASKS_PATH: &str = "/tasks?filters=%7B%22service%22%3A%5B%22skep-gateway%22%5D%2C%22desired-state%22%3A%5B%22running%22%5D%7D";
+const EMAIL_LABEL: &str = "skep.gateway.email";
+const ACME_LABEL: &str = "skep.gateway.acme";
 /// The ports inside the container. They are unprivileged, because the gateway does not run as root.
-const HTTP: u16 = 8080;
-const HTTPS: u16 = 8443;
+const HTTP_PORT: u16 = 8080;
+const HTTPS_PORT: u16 = 8443;
 /// How long a replaced gateway may keep serving its open connections.
-const DRAIN: &str = "10m";
+const DRAIN_TIMEOUT: &str = "10m";
 /// The gateway's user and group, which nothing else uses.
 const USER: &str = "65532:65532";
 /// How long `on` waits for the gateways to run.
-const DEADLINE: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(200);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub enum GatewayCommand {
     /// Route HTTP and HTTPS on every node, configured by service labels; or change the settings
-    On(On),
+    On(OnOptions),
     /// Switch the gateway off. Its settings and middlewares are kept
     Off,
     /// Show the routes to services, and errors in their labels
@@ -56,7 +56,7 @@ pub enum GatewayCommand {
     /// Show the request rate, latency and error rate of this node's gateway
     Stats(Output),
     /// Show how a request would be routed
-    Test(Try),
+    Test(TestOptions),
     /// Define middlewares that the labels of all services may name
     Middleware {
         #[command(subcommand)]
@@ -69,15 +69,15 @@ pub enum GatewayCommand {
     },
     /// Run the gateway's supervisor, the first process in its container
     #[command(hide = true)]
-    Run(Log),
+    Run(LogOptions),
     /// Serve requests; started by the supervisor
     #[command(hide = true)]
-    Work(Log),
+    Work(LogOptions),
 }
 
 /// Omitted options keep their current values.
 #[derive(Debug, Args)]
-pub struct On {
+pub struct OnOptions {
     /// Port for HTTP [default: 80]
     #[arg(long, value_name = "PORT")]
     http: Option<u16>,
@@ -123,8 +123,8 @@ pub async fn run(command: GatewayCommand) -> anyhow::Result<()> {
         GatewayCommand::Certificate { command } => certificate::run(command).await,
         GatewayCommand::Run(log) => {
             let options = supervisor::Options {
-                http: HTTP,
-                https: HTTPS,
+                http: HTTP_PORT,
+                https: HTTPS_PORT,
                 program: PROGRAM.into(),
                 arguments: ["gateway", "work", "--log", &log.filter].map(Into::into).to_vec(),
             };
@@ -135,49 +135,49 @@ pub async fn run(command: GatewayCommand) -> anyhow::Result<()> {
                 feed: SOCKET.into(),
                 ..worker::Options::default()
             };
-            Ok(worker::work(options).await?)
+            Ok(worker::run(options).await?)
         }
     }
 }
 
-async fn on(options: &On) -> anyhow::Result<()> {
-    let mut settings = settings(&options.settings)?;
+async fn on(options: &OnOptions) -> anyhow::Result<()> {
+    let mut settings = parse_settings(&options.settings)?;
     let given = [
         (CONSTRAINT, &options.constraint),
-        (EMAIL, &options.email),
-        (ACME, &options.acme),
-        (STRICT, &options.strict.map(|strict| strict.to_string())),
+        (EMAIL_LABEL, &options.email),
+        (ACME_LABEL, &options.acme),
+        (STRICT_LABEL, &options.strict.map(|strict| strict.to_string())),
     ];
     let given = given.into_iter();
     settings.extend(given.filter_map(|(name, value)| Some((name.to_string(), value.clone()?))));
-    let mut page = routes::page().await?;
+    let mut config = routes::fetch_config().await?;
     if options.reset {
         ensure!(
-            !page.is_on,
+            !config.is_on,
             "--reset needs a gateway that is off: run 'skep gateway off' first"
         );
-        page.reset();
+        config.reset();
     }
-    let saved = page.saved_spec.take();
-    preview::complete(&mut settings, &page)?;
-    preview::check_constraint(&settings, &page)?;
-    let (before, after) = preview::reports(page, &settings);
+    let saved = config.saved_spec.take();
+    preview::complete_settings(&mut settings, &config)?;
+    preview::check_constraint(&settings, &config)?;
+    let (before, after) = preview::reports(config, &settings);
     if options.dry_run {
-        say!("{}", routes::shown(&after));
-        for remark in preview::remarks(&after) {
+        say!("{}", routes::format_routes(&after));
+        for remark in preview::warnings(&after) {
             say!("\n{remark}");
         }
         return Ok(());
     }
-    let known = known().await?;
+    let existing = find_service().await?;
     let is_restored = saved.is_some();
-    let current = known.as_ref().map(|service| service["Spec"].clone());
-    let spec = current.or(saved).unwrap_or_else(fresh);
-    if options.email.is_some() && !spec["Labels"][ACME].is_string() {
-        settings.entry(ACME.to_string()).or_insert("on".to_string());
+    let current = existing.as_ref().map(|service| service["Spec"].clone());
+    let spec = current.or(saved).unwrap_or_else(default_spec);
+    if options.email.is_some() && !spec["Labels"][ACME_LABEL].is_string() {
+        settings.entry(ACME_LABEL.to_string()).or_insert("on".to_string());
     }
-    let spec = changed(spec, options, &settings);
-    match &known {
+    let spec = apply_options(spec, options, &settings);
+    match &existing {
         Some(service) => update(service, &spec).await?,
         None => match skep_client::post::<IgnoredAny>("/services/create", &spec).await {
             Err(error) if is_restored => {
@@ -188,26 +188,26 @@ async fn on(options: &On) -> anyhow::Result<()> {
             created => created.map(drop)?,
         },
     }
-    if let Some(opened) = preview::opened(&before, &after) {
+    if let Some(opened) = preview::newly_exposed(&before, &after) {
         say_error!("{opened}");
     }
-    wait().await
+    wait_until_running().await
 }
 
-fn settings(words: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
-    let one = |word: &String| match word.split_once('=') {
+fn parse_settings(arguments: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
+    let parse = |word: &String| match word.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((format!("skep.gateway.{name}"), value.to_string())),
         _ => bail!("--set {word}: expected NAME=VALUE"),
     };
-    words.iter().map(one).collect()
+    arguments.iter().map(parse).collect()
 }
 
 /// The default spec of the gateway's service.
-fn fresh() -> Value {
+fn default_spec() -> Value {
     let port = |target: u16, published: u16| json!({"Protocol": "tcp", "TargetPort": target, "PublishedPort": published, "PublishMode": "ingress"});
     json!({
         "Name": NAME,
-        "Labels": {"skep.drain": DRAIN},
+        "Labels": {"skep.drain": DRAIN_TIMEOUT},
         "Mode": {"Global": {}},
         "TaskTemplate": {
             "ContainerSpec": {
@@ -222,15 +222,15 @@ fn fresh() -> Value {
             "Placement": {},
         },
         "UpdateConfig": {"Order": "start-first", "Parallelism": 1},
-        "EndpointSpec": {"Ports": [port(HTTP, 80), port(HTTPS, 443)]},
+        "EndpointSpec": {"Ports": [port(HTTP_PORT, 80), port(HTTPS_PORT, 443)]},
     })
 }
 
-fn changed(mut spec: Value, options: &On, settings: &BTreeMap<String, String>) -> Value {
+fn apply_options(mut spec: Value, options: &OnOptions, settings: &BTreeMap<String, String>) -> Value {
     for port in spec["EndpointSpec"]["Ports"].as_array_mut().into_iter().flatten() {
         let wanted = match port["TargetPort"].as_u64() {
-            Some(target) if target == u64::from(HTTP) => options.http,
-            Some(target) if target == u64::from(HTTPS) => options.https,
+            Some(target) if target == u64::from(HTTP_PORT) => options.http,
+            Some(target) if target == u64::from(HTTPS_PORT) => options.https,
             _ => None,
         };
         if let Some(wanted) = wanted {
@@ -250,34 +250,34 @@ fn changed(mut spec: Value, options: &On, settings: &BTreeMap<String, String>) -
 }
 
 /// Waits until a gateway runs on every node that should have one.
-async fn wait() -> anyhow::Result<()> {
+async fn wait_until_running() -> anyhow::Result<()> {
     let began = Instant::now();
-    let mut said = BTreeSet::new();
+    let mut printed = BTreeSet::new();
     loop {
-        let tasks: Vec<Task> = skep_client::get(TASKS).await?;
+        let tasks: Vec<Task> = skep_client::get(TASKS_PATH).await?;
         let running = tasks.iter().filter(|task| task.status.state == "running");
         let running = running.count();
         let errors = tasks.iter().map(|task| task.status.err.clone());
         let errors = errors.filter(|error| !error.is_empty());
-        let news = (running > 0).then(|| format!("{running} of {} gateways run", tasks.len()));
-        for line in errors.chain(news) {
-            if said.insert(line.clone()) {
+        let progress = (running > 0).then(|| format!("{running} of {} gateways run", tasks.len()));
+        for line in errors.chain(progress) {
+            if printed.insert(line.clone()) {
                 say_error!("{line}");
             }
         }
         if running > 0 && running == tasks.len() {
             return Ok(());
         }
-        if began.elapsed() > DEADLINE {
-            let seconds = DEADLINE.as_secs();
+        if began.elapsed() > START_TIMEOUT {
+            let seconds = START_TIMEOUT.as_secs();
             bail!("not all gateways run after {seconds} s: 'docker service ps {NAME}' says more");
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn off() -> anyhow::Result<()> {
-    let Some(service) = known().await? else {
+    let Some(service) = find_service().await? else {
         bail!("the gateway is off already");
     };
     skep_client::delete::<IgnoredAny>(&format!("/services/{}", text(&service["ID"]))).await?;
@@ -291,8 +291,8 @@ mod tests {
 
     use super::*;
 
-    fn options() -> On {
-        On {
+    fn options() -> OnOptions {
+        OnOptions {
             http: Some(8080),
             https: None,
             nodes: vec!["node.labels.edge==yes".into()],
@@ -308,12 +308,12 @@ mod tests {
 
     #[test]
     fn what_is_not_given_stays() {
-        let first = changed(
-            fresh(),
+        let first = apply_options(
+            default_spec(),
             &options(),
-            &settings(&["access-log=json".into()]).unwrap(),
+            &parse_settings(&["access-log=json".into()]).unwrap(),
         );
-        let none = On {
+        let none = OnOptions {
             http: None,
             https: Some(8443),
             nodes: Vec::new(),
@@ -325,7 +325,7 @@ mod tests {
             dry_run: false,
             settings: Vec::new(),
         };
-        let second = changed(first, &none, &BTreeMap::new());
+        let second = apply_options(first, &none, &BTreeMap::new());
         let ports = list(&second["EndpointSpec"]["Ports"]).iter();
         let ports: Vec<u64> = ports.filter_map(|port| port["PublishedPort"].as_u64()).collect();
         assert_eq!(ports, [8080, 8443]);
@@ -339,7 +339,7 @@ mod tests {
 
     #[test]
     fn a_setting_has_a_name_and_a_value() {
-        assert!(settings(&["=x".into()]).is_err());
-        assert!(settings(&["redirect".into()]).is_err());
+        assert!(parse_settings(&["=x".into()]).is_err());
+        assert!(parse_settings(&["redirect".into()]).is_err());
     }
 }

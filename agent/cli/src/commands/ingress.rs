@@ -17,11 +17,11 @@ use skep_model::api::ingress::{
 use super::show;
 
 /// How long the target node may take to hold the address. It must first have been seen alive for a few seconds.
-const MOVE_DEADLINE: Duration = Duration::from_secs(20);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a cloud provider may take after that.
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(100);
-const IPV6_PAGE: &str = "/skep/ingress/ipv6";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const IPV6_ENDPOINT: &str = "/skep/ingress/ipv6";
 
 #[derive(Debug, Subcommand)]
 pub enum IngressCommand {
@@ -90,7 +90,9 @@ pub enum AddressCommand {
 /// When the agent cannot be reached, or refuses.
 pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
     match command {
-        IngressCommand::Ls(output) => output.output.print(held().await?.as_slice(), show::ingress),
+        IngressCommand::Ls(output) => output
+            .output
+            .print(fetch_floating_ips().await?.as_slice(), show::ingress),
         IngressCommand::Move {
             address,
             node,
@@ -104,18 +106,18 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
             if all {
                 networks = vec!["all".to_string()];
             }
-            let answer = allow(&networks).await?;
-            output.output.print(&answer, show::allowed)
+            let response = allow(&networks).await?;
+            output.output.print(&response, show::allowed)
         }
         IngressCommand::Ipv6 { state, output } => {
-            let answer = match state {
+            let response = match state {
                 Some(state) => {
                     let enabled = state == "on";
-                    skep_client::post(IPV6_PAGE, &SetIpv6 { enabled }).await?
+                    skep_client::post(IPV6_ENDPOINT, &SetIpv6 { enabled }).await?
                 }
-                None => skep_client::get(IPV6_PAGE).await?,
+                None => skep_client::get(IPV6_ENDPOINT).await?,
             };
-            output.output.print(&answer, show::ingress_ipv6)
+            output.output.print(&response, show::ingress_ipv6)
         }
         IngressCommand::Address { command } => match command {
             AddressCommand::Add {
@@ -133,7 +135,7 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
 }
 
 /// Fetches the floating IPs and their active nodes, as this node sees them. Strips the prefix lengths.
-async fn held() -> anyhow::Result<Vec<AddressStatus>> {
+async fn fetch_floating_ips() -> anyhow::Result<Vec<AddressStatus>> {
     let IngressStatus { mut addresses } = skep_client::get("/skep/ingress").await?;
     for row in &mut addresses {
         row.address = row.ip().to_string();
@@ -143,12 +145,12 @@ async fn held() -> anyhow::Result<Vec<AddressStatus>> {
 
 /// Sets the allowed networks unless `networks` is empty. Returns the current setting.
 async fn allow(networks: &[String]) -> anyhow::Result<AllowLists> {
-    const PAGE: &str = "/skep/ingress/allow";
+    const ENDPOINT: &str = "/skep/ingress/allow";
     if networks.is_empty() {
-        return skep_client::get(PAGE).await;
+        return skep_client::get(ENDPOINT).await;
     }
     let allow = networks.join(",");
-    skep_client::post(PAGE, &SetAllowList { allow }).await
+    skep_client::post(ENDPOINT, &SetAllowList { allow }).await
 }
 
 async fn add(address: &str, interface: Option<String>, constraints: Vec<String>) -> anyhow::Result<()> {
@@ -159,7 +161,7 @@ async fn add(address: &str, interface: Option<String>, constraints: Vec<String>)
     };
     let added: AddressAdded = skep_client::post("/skep/ingress/addresses", &request).await?;
     say!("{}", added.address.as_deref().unwrap_or(address));
-    if address.contains(':') && !skep_client::get::<Ipv6Status>(IPV6_PAGE).await?.enabled {
+    if address.contains(':') && !skep_client::get::<Ipv6Status>(IPV6_ENDPOINT).await?.enabled {
         say_error!(
             "Published ports do not accept IPv6 clients by default. To change that, run 'skep ingress ipv6 on'."
         );
@@ -190,23 +192,23 @@ async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()
         say!("{address} is to be held by {node}");
         return Ok(());
     }
-    let mut holder = None;
+    let mut active_node = None;
     let arrived = async {
         loop {
-            let addresses = held().await?;
-            holder = holder_of(&addresses, &address).map(str::to_string);
-            if holder.as_ref() == Some(&node) {
+            let addresses = fetch_floating_ips().await?;
+            active_node = active_node_of(&addresses, &address).map(str::to_string);
+            if active_node.as_ref() == Some(&node) {
                 return anyhow::Ok(());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    match tokio::time::timeout(MOVE_DEADLINE, arrived).await {
+    match tokio::time::timeout(MOVE_TIMEOUT, arrived).await {
         Ok(arrived) => arrived?,
         Err(_) => bail!(
             "{address} is to be held by {node}, but after {} s {} (skep ingress ls shows why)",
-            MOVE_DEADLINE.as_secs(),
-            match holder {
+            MOVE_TIMEOUT.as_secs(),
+            match active_node {
                 Some(other) => format!("{other} still holds it"),
                 None => "nobody holds it".to_string(),
             }
@@ -221,7 +223,7 @@ async fn move_to(address: &str, node: String, detach: bool) -> anyhow::Result<()
 async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
     let deadline = tokio::time::Instant::now() + PROVIDER_TIMEOUT;
     loop {
-        let addresses = held().await?;
+        let addresses = fetch_floating_ips().await?;
         let row = row_of(&addresses, address).with_context(|| format!("{address} was removed"))?;
         let status = row.provider.as_ref();
         if row.holder.is_some() && status.is_none_or(|status| status.state == "assigned") {
@@ -234,11 +236,11 @@ async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
                 show::provider(status)
             );
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn holder_of<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a str> {
+fn active_node_of<'a>(addresses: &'a [AddressStatus], address: &str) -> Option<&'a str> {
     row_of(addresses, address)?.holder.as_deref()
 }
 
@@ -312,8 +314,8 @@ mod tests {
         let page =
             json!([{"address": "192.0.2.8", "holder": null}, {"address": "192.0.2.9", "holder": "n1"}]);
         let page: Vec<AddressStatus> = from_json(page);
-        assert_eq!(holder_of(&page, "192.0.2.9"), Some("n1"));
-        assert_eq!(holder_of(&page, "192.0.2.8"), None);
-        assert_eq!(holder_of(&page, "192.0.2.7"), None);
+        assert_eq!(active_node_of(&page, "192.0.2.9"), Some("n1"));
+        assert_eq!(active_node_of(&page, "192.0.2.8"), None);
+        assert_eq!(active_node_of(&page, "192.0.2.7"), None);
     }
 }

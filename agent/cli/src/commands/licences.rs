@@ -7,7 +7,7 @@ use skep_client::output::Format;
 use super::show;
 
 /// Each line has a name, a version and a licence, separated by tabs.
-const PARTS: &str = include_str!(concat!(env!("OUT_DIR"), "/parts.tsv"));
+const COMPONENTS: &str = include_str!(concat!(env!("OUT_DIR"), "/parts.tsv"));
 
 #[derive(Serialize)]
 struct Part<'a> {
@@ -20,11 +20,11 @@ struct Part<'a> {
 /// # Errors
 /// When the list cannot be printed as JSON.
 pub fn run(format: Format) -> anyhow::Result<()> {
-    let parts: Vec<Part> = PARTS.lines().filter_map(part).collect();
-    format.print(parts.as_slice(), table)
+    let components: Vec<Part> = COMPONENTS.lines().filter_map(parse_component).collect();
+    format.print(components.as_slice(), table)
 }
 
-fn part(line: &str) -> Option<Part<'_>> {
+fn parse_component(line: &str) -> Option<Part<'_>> {
     let mut columns = line.split('\t');
     let (name, version, licence) = (columns.next()?, columns.next()?, columns.next()?);
     let source = match name {
@@ -53,7 +53,7 @@ fn table(parts: &[Part]) -> String {
         "Skep itself is under the Apache License 2.0. It contains these parts, unchanged. The MPL and the LGPL give you a right to\n\
          the source of {}, and to use Skep with a changed version of it.\n\n{}",
         named.join(", "),
-        show::rows_of(&["PART", "VERSION", "LICENCE", "SOURCE"], rows).unwrap_or_default()
+        show::render_table(&["PART", "VERSION", "LICENCE", "SOURCE"], rows).unwrap_or_default()
     )
 }
 
@@ -63,8 +63,8 @@ mod tests {
 
     #[test]
     fn parts_of_every_kind_are_there() {
-        let parts: Vec<Part> = PARTS.lines().filter_map(part).collect();
-        assert_eq!(parts.len(), PARTS.lines().count());
+        let parts: Vec<Part> = COMPONENTS.lines().filter_map(parse_component).collect();
+        assert_eq!(parts.len(), COMPONENTS.lines().count());
         let licence = |name: &str| {
             let part = parts.iter().find(|part| part.name == name);
             part.map(|part| part.licence)

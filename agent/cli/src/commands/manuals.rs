@@ -26,32 +26,32 @@ pub fn run(share: &Path) -> anyhow::Result<()> {
     clap_mangen::generate_to(Cli::command(), &pages).context("write the man pages")?;
     for (shell, file) in SHELLS {
         let file = share.join(file);
-        let folder = file.parent().context("a completion has a folder")?;
-        fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
-        let written = generate_to(shell, &mut offered(&Cli::command()), "skep", folder)?;
+        let dir = file.parent().context("a completion has a folder")?;
+        fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
+        let written = generate_to(shell, &mut without_hidden(&Cli::command()), "skep", dir)?;
         fs::rename(written, file)?;
     }
     Ok(())
 }
 
 /// Copies the command without its hidden parts, which shells would otherwise complete too.
-fn offered(command: &Command) -> Command {
+fn without_hidden(command: &Command) -> Command {
     let options = command.get_arguments().filter(|option| !option.is_hide_set());
     let commands = command.get_subcommands().filter(|command| !command.is_hide_set());
-    let mut offered = Command::new(text(command.get_name()))
+    let mut visible = Command::new(leak(command.get_name()))
         .args(options.cloned())
-        .subcommands(commands.map(self::offered));
+        .subcommands(commands.map(self::without_hidden));
     if let Some(about) = command.get_about() {
-        offered = offered.about(about.clone());
+        visible = visible.about(about.clone());
     }
     if let Some(version) = command.get_version() {
-        offered = offered.version(text(version));
+        visible = visible.version(leak(version));
     }
-    offered
+    visible
 }
 
 /// clap needs `'static` names. The leak is harmless, because the program exits soon.
-fn text(name: &str) -> &'static str {
+fn leak(name: &str) -> &'static str {
     name.to_string().leak()
 }
 

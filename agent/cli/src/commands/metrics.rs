@@ -9,8 +9,8 @@ use skep_client::output::Output;
 use skep_model::api::metrics::{MetricsConfig, MetricsStatus, SetMetrics};
 
 const PATH: &str = "/skep/metrics";
-const DEADLINE: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(100);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -42,33 +42,33 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         None => {}
         Some(MetricsCommand::On { listen, allow }) => {
             let listen = listen.unwrap_or_else(|| skep_orchestrator::metrics::DEFAULT_PORT.to_string());
-            switch(Some(listen), allow).await?;
+            configure(Some(listen), allow).await?;
         }
-        Some(MetricsCommand::Off) => switch(None, None).await?,
+        Some(MetricsCommand::Off) => configure(None, None).await?,
     }
     let status: Option<MetricsStatus> = skep_client::get(PATH).await?;
-    options.output.output.print(status.as_ref(), shown)
+    options.output.output.print(status.as_ref(), format_status)
 }
 
 /// Changes the setting, and waits until this node has applied it.
-async fn switch(listen: Option<String>, allow: Option<String>) -> anyhow::Result<()> {
+async fn configure(listen: Option<String>, allow: Option<String>) -> anyhow::Result<()> {
     let wanted: MetricsConfig = skep_client::post(PATH, &SetMetrics { listen, allow }).await?;
-    let follows = async {
+    let applied = async {
         loop {
             let now: Option<MetricsStatus> = skep_client::get(PATH).await?;
             if now.is_some_and(|now| now.config == wanted) {
                 return anyhow::Ok(());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    match tokio::time::timeout(DEADLINE, follows).await {
-        Ok(follows) => follows,
+    match tokio::time::timeout(PROPAGATION_TIMEOUT, applied).await {
+        Ok(applied) => applied,
         Err(_) => bail!("the swarm knows it, but this node has not heard of it yet: see skep status"),
     }
 }
 
-fn shown(status: Option<&MetricsStatus>) -> String {
+fn format_status(status: Option<&MetricsStatus>) -> String {
     let Some((status, listen)) = status.and_then(|status| Some((status, status.config.listen.as_ref()?)))
     else {
         return "no node serves metrics: 'skep metrics on' changes that".to_string();
@@ -109,12 +109,12 @@ mod tests {
 
     #[test]
     fn it_says_where_the_metrics_are() {
-        assert!(shown(Some(&from_json(json!({"listen": null})))).contains("skep metrics on"));
+        assert!(format_status(Some(&from_json(json!({"listen": null})))).contains("skep metrics on"));
         let answer = json!({
             "listen": "0.0.0.0:7946", "address": "192.0.2.1", "is_manager": false, "allowed": ["10.0.0.0/8"],
             "error": "the port is taken",
         });
-        let text = shown(Some(&from_json(answer)));
+        let text = format_status(Some(&from_json(answer)));
         assert!(text.contains("http://192.0.2.1:7946/metrics\n"), "{text}");
         assert!(
             !text.contains("/metrics/swarm") && text.ends_with("the port is taken"),

@@ -17,12 +17,12 @@ pub struct Options {
 /// # Errors
 /// When the agent cannot be reached, or this node is no manager.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let page = if options.all {
+    let endpoint = if options.all {
         "/skep/containers?all=1"
     } else {
         "/skep/containers"
     };
-    let containers = skep_client::get(page).await?;
+    let containers = skep_client::get(endpoint).await?;
     options.output.print(containers, table)
 }
 
@@ -37,7 +37,7 @@ fn table(containers: Vec<ContainerInfo>) -> String {
         let node = row.node.as_deref().unwrap_or_default();
         [id, name, node, &row.state, &row.since, &row.image]
     });
-    let shown = show::rows_of(&["CONTAINER ID", "NAME", "NODE", "STATE", "SINCE", "IMAGE"], rows);
+    let shown = show::render_table(&["CONTAINER ID", "NAME", "NODE", "STATE", "SINCE", "IMAGE"], rows);
     shown.unwrap_or_else(|| "no container of a task".to_string())
 }
 

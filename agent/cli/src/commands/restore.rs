@@ -5,8 +5,8 @@ use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use skep_client::restore::{Addresses, send};
-use skep_client::{decode, post_slowly};
+use skep_client::restore::{AddressArgs, send};
+use skep_client::{decode, post_long_running};
 use skep_host::{say, say_error};
 use skep_model::restore::ReconnectRequest;
 use skep_orchestrator::backup::{self, Backup, BackupKey};
@@ -26,7 +26,7 @@ pub struct Options {
     #[arg(long)]
     check: bool,
     #[command(flatten)]
-    addresses: Addresses,
+    addresses: AddressArgs,
 }
 
 /// # Errors
@@ -36,7 +36,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let file = std::fs::read(&options.file).with_context(|| format!("read {name}"))?;
     backup::check(&file).with_context(|| name.clone())?;
     let key = read_key(options.key_file.as_deref())?;
-    let backup = Backup::open(&file, &key, level::NEWEST).with_context(|| name.clone())?;
+    let backup = Backup::open(&file, &key, level::LATEST).with_context(|| name.clone())?;
     if options.check {
         say!("{name} is whole, and the key opens it: {}", summary(&backup));
         return Ok(());
@@ -49,15 +49,15 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 
 /// # Errors
 /// When no manager of this node's swarm answers at the address, or the manager refuses this node.
-pub async fn reconnect(manager: String, addresses: Addresses) -> anyhow::Result<()> {
+pub async fn reconnect(manager: String, addresses: AddressArgs) -> anyhow::Result<()> {
     let request = ReconnectRequest {
         manager,
         addresses: addresses.into(),
     };
-    let answer = post_slowly("/skep/reconnect", serde_json::to_vec(&request)?.into()).await?;
+    let response = post_long_running("/skep/reconnect", serde_json::to_vec(&request)?.into()).await?;
     say!(
         "The manager at {} answers, and knows this node. `skep status` shows when the swarm works again.",
-        decode::<String>(&answer)?
+        decode::<String>(&response)?
     );
     Ok(())
 }

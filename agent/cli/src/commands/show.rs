@@ -2,8 +2,6 @@
 //! from `daemon/page.rs`. `skep status` is in `cli/status.rs`.
 
 use comfy_table::{Row, Table, presets};
-use serde_json::Value;
-use skep_client::json::{list, text};
 use skep_host::setting::Setting;
 use skep_model::api::ingress::{AddressInfo, AddressStatus, AllowLists, Ipv6Status, ProviderInfo};
 use skep_model::api::net::{Drops, Encryption, FlowTables, Tunnel};
@@ -19,7 +17,8 @@ pub fn drops(response: &Drops) -> String {
         .drops
         .iter()
         .map(|row| [row.reason.clone(), row.packets.to_string(), row.meaning.clone()]);
-    rows_of(&["REASON", "PACKETS", "MEANING"], rows).unwrap_or_else(|| "no packet was dropped".to_string())
+    render_table(&["REASON", "PACKETS", "MEANING"], rows)
+        .unwrap_or_else(|| "no packet was dropped".to_string())
 }
 
 pub fn flows(response: &FlowTables) -> String {
@@ -31,7 +30,7 @@ pub fn flows(response: &FlowTables) -> String {
             row.bytes.to_string(),
         ]
     });
-    let rows = rows_of(&["TABLE", "USED", "LIMIT", "BYTES"], rows);
+    let rows = render_table(&["TABLE", "USED", "LIMIT", "BYTES"], rows);
     rows.or(response.error.clone()).unwrap_or_default()
 }
 
@@ -53,7 +52,7 @@ pub fn tunnel(response: &Tunnel) -> String {
             peer.tunnel.to_string(),
         ]
     });
-    let peers = rows_of(&["HOSTNAME", "ADDRESS", "IN THE TUNNEL"], peers);
+    let peers = render_table(&["HOSTNAME", "ADDRESS", "IN THE TUNNEL"], peers);
     peers.map_or_else(|| facts.to_string(), |peers| format!("{facts}\n\n{peers}"))
 }
 
@@ -76,20 +75,20 @@ pub fn join_tokens(tokens: &[TokenInfo]) -> String {
             token.id.clone(),
             token.role.clone(),
             token.uses_left.map_or("any".to_string(), |uses| uses.to_string()),
-            some(token.expires_at.as_deref(), "never"),
+            text_or(token.expires_at.as_deref(), "never"),
         ]
     });
-    rows_of(&["ID", "ROLE", "USES LEFT", "EXPIRES"], rows)
+    render_table(&["ID", "ROLE", "USES LEFT", "EXPIRES"], rows)
         .unwrap_or_else(|| "no join token but those of 'docker swarm join-token'".to_string())
 }
 
 pub fn settings(settings: &[Setting]) -> String {
-    let mut shown = table(&["SETTING", "VALUE", "FROM"]);
+    let mut rows = table(&["SETTING", "VALUE", "FROM"]);
     for setting in settings {
         let value = setting.value.as_deref().unwrap_or("-");
-        shown.add_row([&setting.name, value, &setting.from.to_string()]);
+        rows.add_row([&setting.name, value, &setting.from.to_string()]);
     }
-    shown.to_string()
+    rows.to_string()
 }
 
 /// Formats each floating IP with its active node.
@@ -100,16 +99,16 @@ pub fn ingress(addresses: &[AddressStatus]) -> String {
     let rows = addresses.iter().map(|row| {
         let mut cells = vec![
             row.address.clone(),
-            some(row.holder.as_deref(), "nobody"),
+            text_or(row.holder.as_deref(), "nobody"),
             row.since.clone().unwrap_or_default(),
             row.reason.clone().unwrap_or_default(),
-            some(row.previous.as_deref(), "-"),
-            joined(&row.owners, "nobody"),
+            text_or(row.previous.as_deref(), "-"),
+            join_or(&row.owners, "nobody"),
         ];
         cells.extend(has_provider.then(|| provider(row.provider.as_ref())));
         cells
     });
-    rows_of(&header, rows).unwrap_or_else(|| NO_ADDRESS.to_string())
+    render_table(&header, rows).unwrap_or_else(|| NO_ADDRESS.to_string())
 }
 
 /// The cloud provider's view of an ingress address.
@@ -126,57 +125,55 @@ pub fn ingress_addresses(addresses: &[AddressInfo]) -> String {
     let rows = addresses.iter().map(|row| {
         [
             row.address.clone(),
-            some(Some(&row.interface), "-"),
-            joined(&row.constraints, "all"),
-            joined(&row.services, "all"),
-            joined(&row.owners, "nobody"),
+            text_or(Some(&row.interface), "-"),
+            join_or(&row.constraints, "all"),
+            join_or(&row.services, "all"),
+            join_or(&row.owners, "nobody"),
         ]
     });
-    rows_of(&["ADDRESS", "INTERFACE", "NODES", "SERVICES", "OWNERS"], rows)
+    render_table(&["ADDRESS", "INTERFACE", "NODES", "SERVICES", "OWNERS"], rows)
         .unwrap_or_else(|| NO_ADDRESS.to_string())
 }
 
 /// Who may connect to published ports.
 pub fn allowed(response: &AllowLists) -> String {
-    let default = joined(&response.allow, "all");
+    let default = join_or(&response.allow, "all");
     if response.services.is_empty() {
         return format!("published ports let in: {default}");
     }
-    let mut shown = table(&["SERVICE", "LETS IN"]);
+    let mut rows = table(&["SERVICE", "LETS IN"]);
     for row in &response.services {
-        shown.add_row([&row.service, &joined(&row.allow, "all")]);
+        rows.add_row([&row.service, &join_or(&row.allow, "all")]);
     }
-    shown.add_row(["all others", default.as_str()]);
-    shown.to_string()
+    rows.add_row(["all others", default.as_str()]);
+    rows.to_string()
 }
 
 /// Lists the services that accept IPv6 clients, and those that do not.
 pub fn ingress_ipv6(response: &Ipv6Status) -> String {
     let state = |enabled| if enabled { "on" } else { "off" };
-    let mut shown = table(&["SERVICE", "IPV6"]);
+    let mut rows = table(&["SERVICE", "IPV6"]);
     for row in &response.services {
-        shown.add_row([row.service.as_str(), state(row.enabled)]);
+        rows.add_row([row.service.as_str(), state(row.enabled)]);
     }
-    shown.add_row(["(default)", state(response.enabled)]);
+    rows.add_row(["(default)", state(response.enabled)]);
     if !response.enabled {
-        return shown.to_string();
+        return rows.to_string();
     }
-    format!(
-        "{shown}\nTasks must listen on [::]. 'skep status' warns about services that listen only on IPv4."
-    )
+    format!("{rows}\nTasks must listen on [::]. 'skep status' warns about services that listen only on IPv4.")
 }
 
 /// Returns `none` for a missing or empty value.
-pub fn some(value: Option<&str>, none: &str) -> String {
+pub fn text_or(value: Option<&str>, none: &str) -> String {
     value.filter(|text| !text.is_empty()).unwrap_or(none).to_string()
 }
 
-pub fn joined(values: &[String], none: &str) -> String {
-    some(Some(&values.join(", ")), none)
+pub fn join_or(values: &[String], none: &str) -> String {
+    text_or(Some(&values.join(", ")), none)
 }
 
 /// Formats a table. Returns `None` if there are no rows.
-pub fn rows_of(header: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) -> Option<String> {
+pub fn render_table(header: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) -> Option<String> {
     let mut table = table(header);
     table.add_rows(rows);
     (!table.is_empty()).then(|| table.to_string())
@@ -282,10 +279,10 @@ mod tests {
             json!({"allow": ["10.0.0.0/8", "fd00::/8"], "services": []}),
         ));
         assert_eq!(shown, "published ports let in: 10.0.0.0/8, fd00::/8");
-        let answer = json!({"allow": ["all"], "services": [
+        let response = json!({"allow": ["all"], "services": [
             {"service": "db", "allow": ["10.0.0.0/8"]},
         ]});
-        let lines: Vec<String> = allowed(&from_json(answer)).lines().map(words).collect();
+        let lines: Vec<String> = allowed(&from_json(response)).lines().map(words).collect();
         assert_eq!(lines[1], "db 10.0.0.0/8");
         assert_eq!(lines[2], "all others all");
     }

@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 use skep_client::output::Format;
-use skep_host::say;
-use skep_model::Measure;
+use skep_model::NodeUsageStats;
 use skep_model::api::containers::ContainerInfo;
 
-use super::show::rows_of;
+use super::show::render_table;
 
-const INTERVAL: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -25,7 +24,7 @@ pub struct Options {
 }
 
 /// By node id.
-type Measures = BTreeMap<String, Measure>;
+type NodeStats = BTreeMap<String, NodeUsageStats>;
 
 #[derive(Serialize)]
 struct Row {
@@ -49,19 +48,19 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let is_once = options.no_stream || options.output == Format::Json || !std::io::stdout().is_terminal();
     let mut before = skep_client::get("/skep/measures").await?;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(REFRESH_INTERVAL).await;
         let now = skep_client::get("/skep/measures").await?;
         let containers: Vec<ContainerInfo> = skep_client::get("/skep/containers").await?;
         let rows = rows(&containers, &before, &now);
         if is_once {
             return options.output.print(rows.as_slice(), table);
         }
-        skep_host::say::screen(&table(&rows));
+        skep_host::say::redraw(&table(&rows));
         before = now;
     }
 }
 
-fn rows(containers: &[ContainerInfo], before: &Measures, now: &Measures) -> Vec<Row> {
+fn rows(containers: &[ContainerInfo], before: &NodeStats, now: &NodeStats) -> Vec<Row> {
     let rows = containers.iter().filter_map(|container| {
         let (name, task_id) = container.name.rsplit_once('.')?;
         let (node_id, measure) = now.iter().find(|(_, node)| node.tasks.contains_key(task_id))?;
@@ -88,9 +87,11 @@ fn rows(containers: &[ContainerInfo], before: &Measures, now: &Measures) -> Vec<
 }
 
 fn table(rows: &[Row]) -> String {
-    let size = |count: Option<u64>| count.map_or("-".to_string(), bytes);
+    let size = |count: Option<u64>| count.map_or("-".to_string(), format_bytes);
     let rows = rows.iter().map(|row| {
-        let limit = row.memory_limit.map(|limit| format!(" / {}", bytes(limit)));
+        let limit = row
+            .memory_limit
+            .map(|limit| format!(" / {}", format_bytes(limit)));
         [
             row.name.clone(),
             row.node.clone(),
@@ -109,10 +110,10 @@ fn table(rows: &[Row]) -> String {
         "RECEIVED / SENT",
         "READ / WRITTEN",
     ];
-    rows_of(&header, rows).unwrap_or_else(|| "no task runs".to_string())
+    render_table(&header, rows).unwrap_or_else(|| "no task runs".to_string())
 }
 
-pub(super) fn bytes(count: u64) -> String {
+pub(super) fn format_bytes(count: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB"];
     let mut size = count as f64;
     let mut unit = "B";
@@ -132,20 +133,20 @@ pub(super) fn bytes(count: u64) -> String {
 mod tests {
     use crate::commands::from_json;
     use serde_json::json;
-    use skep_model::TaskMeasure;
+    use skep_model::TaskUsageStats;
 
     use super::*;
 
-    fn measures(at: i64, cpu: u64) -> Measures {
-        let task = TaskMeasure {
+    fn fetch_stats(at: i64, cpu: u64) -> NodeStats {
+        let task = TaskUsageStats {
             cpu: Some(cpu),
             memory: Some(3 << 20),
-            ..TaskMeasure::default()
+            ..TaskUsageStats::default()
         };
-        let measure = Measure {
+        let measure = NodeUsageStats {
             at,
             tasks: BTreeMap::from([("id".to_string(), task)]),
-            ..Measure::default()
+            ..NodeUsageStats::default()
         };
         BTreeMap::from([("node".to_string(), measure)])
     }
@@ -155,8 +156,8 @@ mod tests {
         let containers = json!([{"name": "web.1.id", "node": "n1"}, {"name": "web.2.other", "node": "n2"}]);
         let rows = rows(
             &from_json::<Vec<_>>(containers),
-            &measures(0, 100),
-            &measures(1000, 350),
+            &fetch_stats(0, 100),
+            &fetch_stats(1000, 350),
         );
         assert_eq!(rows.len(), 1);
         let shown = table(&rows);
@@ -168,8 +169,8 @@ mod tests {
 
     #[test]
     fn sizes_are_short() {
-        assert_eq!(bytes(1023), "1023 B");
-        assert_eq!(bytes(1536), "1.5 KiB");
-        assert_eq!(bytes(5 << 40), "5.0 TiB");
+        assert_eq!(format_bytes(1023), "1023 B");
+        assert_eq!(format_bytes(1536), "1.5 KiB");
+        assert_eq!(format_bytes(5 << 40), "5.0 TiB");
     }
 }

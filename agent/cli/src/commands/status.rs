@@ -6,17 +6,16 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use skep_client::output::Format;
 use skep_docker::engine::Engine;
-use skep_host::docker_socket::{self, in_swarm_mode};
-use skep_host::say;
+use skep_host::docker_socket::{self, swarm_mode_message};
 use skep_migrate::forwarding::{self, wrong_side};
 use skep_model::api::finding::Finding;
 use skep_model::api::status::{Count, Status, SwarmStatus};
 
-use super::show::{rows_of, table};
+use super::show::{render_table, table};
 
 /// The output fits a terminal of 24 by 80 characters, including the prompt.
-const LINES: usize = 23;
-const WIDTH: usize = 80;
+const MAX_LINES: usize = 23;
+const TERMINAL_WIDTH: usize = 80;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
@@ -34,47 +33,47 @@ pub struct Options {
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let status: Status = match skep_client::get("/skep/status").await {
         Ok(status) => status,
-        Err(error) => return Err(why(error, options.docker_socket.as_deref()).await),
+        Err(error) => return Err(explain_unreachable(error, options.docker_socket.as_deref()).await),
     };
     options.output.print(&status, |status| match options.all {
-        true => format!("{}\n\n{}", screen(status, usize::MAX), details(status)),
-        false => screen(status, LINES),
+        true => format!("{}\n\n{}", format_summary(status, usize::MAX), details(status)),
+        false => format_summary(status, MAX_LINES),
     })
 }
 
 /// Replaces a connection error with a better one if the Engine is in Swarm mode, because the agent serves no API then.
-async fn why(error: anyhow::Error, engine: Option<&Path>) -> anyhow::Error {
-    let socket = docker_socket::of_engine(engine);
+async fn explain_unreachable(error: anyhow::Error, engine: Option<&Path>) -> anyhow::Error {
+    let socket = docker_socket::engine_socket(engine);
     let engine = Engine::new(socket.clone());
     if !engine.info().await.is_ok_and(|info| info.swarm_active) {
         return error;
     }
-    let complaint = async {
+    let problem = async {
         // Workers cannot list services.
-        let wrong = wrong_side::complaint(&forwarding::state_dir()?, &engine).await;
-        anyhow::Ok(wrong.unwrap_or_default().or(forwarding::under_way()?))
+        let wrong = wrong_side::conflict_warning(&forwarding::state_dir()?, &engine).await;
+        anyhow::Ok(wrong.unwrap_or_default().or(forwarding::migration_notice()?))
     };
-    match complaint.await {
-        Ok(Some(complaint)) => anyhow!(complaint),
+    match problem.await {
+        Ok(Some(problem)) => anyhow!(problem),
         // Only root can read a migration's port forwarding table.
-        Ok(None) | Err(_) => anyhow!(in_swarm_mode(&socket)),
+        Ok(None) | Err(_) => anyhow!(swarm_mode_message(&socket)),
     }
 }
 
 /// Formats the summary in at most `limit` terminal lines.
-fn screen(status: &Status, limit: usize) -> String {
+fn format_summary(status: &Status, limit: usize) -> String {
     let findings = &status.findings;
-    let facts = facts(status);
-    let mut lines = vec![head(status, findings.first())];
-    lines.extend(findings.first().and_then(fix));
-    let used: usize = lines.iter().chain(&facts).map(|line| rows(line)).sum();
+    let facts = summary_rows(status);
+    let mut lines = vec![headline(status, findings.first())];
+    lines.extend(findings.first().and_then(fix_line));
+    let used: usize = lines.iter().chain(&facts).map(|line| wrapped_rows(line)).sum();
     // Reserve an empty line, and the line that counts the omitted findings.
     let mut left = limit.saturating_sub(used + 2);
     let mut others = findings.iter().skip(1);
     while let Some(finding) = others.next() {
-        let also = [Some(format!("also: {}", finding.text)), fix(finding)];
+        let also = [Some(format!("also: {}", finding.text)), fix_line(finding)];
         let also: Vec<String> = also.into_iter().flatten().collect();
-        let needed: usize = also.iter().map(|line| rows(line)).sum();
+        let needed: usize = also.iter().map(|line| wrapped_rows(line)).sum();
         if needed > left {
             lines.push(format!("and {} more: skep status --all", others.len() + 1));
             break;
@@ -87,11 +86,11 @@ fn screen(status: &Status, limit: usize) -> String {
     lines.join("\n")
 }
 
-fn rows(line: &str) -> usize {
-    line.chars().count().div_ceil(WIDTH).max(1)
+fn wrapped_rows(line: &str) -> usize {
+    line.chars().count().div_ceil(TERMINAL_WIDTH).max(1)
 }
 
-fn head(status: &Status, worst: Option<&Finding>) -> String {
+fn headline(status: &Status, worst: Option<&Finding>) -> String {
     let health = match status.swarm {
         SwarmStatus::Inactive => "not in a swarm",
         SwarmStatus::Starting => "starting",
@@ -103,11 +102,11 @@ fn head(status: &Status, worst: Option<&Finding>) -> String {
     }
 }
 
-fn fix(finding: &Finding) -> Option<String> {
+fn fix_line(finding: &Finding) -> Option<String> {
     (!finding.remedy.is_empty()).then(|| format!("    fix: {}", finding.remedy))
 }
 
-fn facts(status: &Status) -> Vec<String> {
+fn summary_rows(status: &Status) -> Vec<String> {
     let member = status.swarm.member();
     let mut facts = table(&[]);
     if let Some(member) = member {
@@ -118,17 +117,20 @@ fn facts(status: &Status) -> Vec<String> {
     } else if let Some(node_id) = status.swarm.node_id() {
         facts.add_row(["this node", node_id]);
     }
-    let of = |count: Count, what: &str| format!("{} of {} {what}", count.good, count.all);
+    let ratio = |count: Count, what: &str| format!("{} of {} {what}", count.good, count.all);
     if let Some(overview) = status.overview {
         let leader = member.and_then(|member| member.leader_name.as_ref());
         let leads = leader.map(|name| format!(", {name} leads")).unwrap_or_default();
-        facts.add_row(["managers", &format!("{}{leads}", of(overview.managers, "answer"))]);
-        facts.add_row(["nodes", &of(overview.nodes, "ready")]);
-        facts.add_row(["services", &of(overview.services, "complete")]);
-        facts.add_row(["tasks", &of(overview.tasks, "running")]);
+        facts.add_row([
+            "managers",
+            &format!("{}{leads}", ratio(overview.managers, "answer")),
+        ]);
+        facts.add_row(["nodes", &ratio(overview.nodes, "ready")]);
+        facts.add_row(["services", &ratio(overview.services, "complete")]);
+        facts.add_row(["tasks", &ratio(overview.tasks, "running")]);
     } else if let Some(member) = member {
-        let nodes = Count::of(&member.nodes, |node| node.ready);
-        facts.add_row(["nodes", &of(nodes, "ready")]);
+        let nodes = Count::tally(&member.nodes, |node| node.ready);
+        facts.add_row(["nodes", &ratio(nodes, "ready")]);
     }
     if matches!(status.swarm, SwarmStatus::Inactive) {
         facts.add_row(["to begin", "docker swarm init, or docker swarm join"]);
@@ -148,7 +150,7 @@ fn facts(status: &Status) -> Vec<String> {
 fn details(status: &Status) -> String {
     let Some(member) = status.swarm.member() else {
         let node = status.swarm.node_id().map(|node_id| ["node", node_id]);
-        return rows_of(&[], node).unwrap_or_default();
+        return render_table(&[], node).unwrap_or_default();
     };
     let applied = member.network.applied.map(|index| index.to_string());
     let facts = [
@@ -176,9 +178,9 @@ fn details(status: &Status) -> String {
         .iter()
         .map(|task| [&task.id, &task.name, &task.desired, &task.state, &task.error]);
     let parts = [
-        rows_of(&[], facts.into_iter().filter(|[_, value]| !value.is_empty())),
-        rows_of(&["ID", "HOSTNAME", "ADDRESS", "INDEX", "READY"], nodes),
-        rows_of(&["ID", "NAME", "DESIRED", "STATE", "ERROR"], tasks),
+        render_table(&[], facts.into_iter().filter(|[_, value]| !value.is_empty())),
+        render_table(&["ID", "HOSTNAME", "ADDRESS", "INDEX", "READY"], nodes),
+        render_table(&["ID", "NAME", "DESIRED", "STATE", "ERROR"], tasks),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("\n\n")
 }
@@ -191,7 +193,7 @@ mod tests {
 
     use super::*;
 
-    fn answer(findings: &[Finding]) -> Status {
+    fn response(findings: &[Finding]) -> Status {
         let nodes: Vec<Value> = (0..100)
             .map(|n| json!({"id": n.to_string(), "ready": true}))
             .collect();
@@ -209,7 +211,7 @@ mod tests {
 
     #[test]
     fn a_healthy_swarm_is_a_word_and_some_facts() {
-        let shown = screen(&answer(&[]), LINES);
+        let shown = format_summary(&response(&[]), MAX_LINES);
         let lines: Vec<String> = shown
             .lines()
             .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -233,20 +235,24 @@ mod tests {
         let findings: Vec<Finding> = (0..50)
             .map(|n| Finding::error("service", format!("service {n}: {long}"), "docker service ps"))
             .collect();
-        let answer = answer(&findings);
-        let shown = screen(&answer, LINES);
+        let answer = response(&findings);
+        let shown = format_summary(&answer, MAX_LINES);
         assert!(shown.starts_with("failing: service 0: the reason"), "{shown}");
         assert!(shown.contains("\nand 47 more: skep status --all\n"), "{shown}");
-        assert!(shown.lines().map(rows).sum::<usize>() <= LINES, "{shown}");
-        let all = screen(&answer, usize::MAX);
+        assert!(
+            shown.lines().map(wrapped_rows).sum::<usize>() <= MAX_LINES,
+            "{shown}"
+        );
+        let all = format_summary(&answer, usize::MAX);
         assert!(all.contains("also: service 49"), "{all}");
         assert!(details(&answer).lines().count() > 100);
     }
 
     #[test]
     fn a_node_without_a_swarm_is_told_how_to_begin() {
-        let answer = from_json(json!({"findings": [], "health": "healthy", "swarm": {"state": "inactive"}}));
-        let shown = screen(&answer, LINES);
+        let response =
+            from_json(json!({"findings": [], "health": "healthy", "swarm": {"state": "inactive"}}));
+        let shown = format_summary(&response, MAX_LINES);
         assert!(
             shown.starts_with("not in a swarm\n") && shown.contains("docker swarm init"),
             "{shown}"

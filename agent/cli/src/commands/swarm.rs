@@ -13,14 +13,14 @@ use super::token::{self, TokenCommand};
 use super::{restore, show};
 
 /// How long other nodes may take to learn a new key. Nodes that are down are not waited for.
-const REKEY_DEADLINE: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(200);
+const REKEY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub enum SwarmCommand {
     /// Show or set which overlay networks are encrypted
     Encrypt {
-        which: Option<Which>,
+        which: Option<EncryptionMode>,
         /// With "asked": accept unencrypted traffic between public addresses, and stop warning about it
         #[arg(long, requires = "which")]
         allow_public: bool,
@@ -30,7 +30,7 @@ pub enum SwarmCommand {
         /// The manager's address, with its port if that is not 2377
         manager: String,
         #[command(flatten)]
-        addresses: skep_client::restore::Addresses,
+        addresses: skep_client::restore::AddressArgs,
     },
     /// Manage join tokens that are limited by number of uses, by time, or both
     Token {
@@ -40,7 +40,7 @@ pub enum SwarmCommand {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Which {
+pub enum EncryptionMode {
     /// Every network, and the routing mesh
     Always,
     /// Networks made with --opt encrypted
@@ -57,29 +57,29 @@ pub async fn run(command: SwarmCommand) -> anyhow::Result<()> {
     }
 }
 
-async fn encrypt(which: Option<Which>, allow_public: bool) -> anyhow::Result<()> {
-    let page = "/skep/swarm/encrypt";
-    let answer: Encryption = match which {
-        None => skep_client::get(page).await?,
-        Some(Which::Always) if allow_public => {
+async fn encrypt(which: Option<EncryptionMode>, allow_public: bool) -> anyhow::Result<()> {
+    let endpoint = "/skep/swarm/encrypt";
+    let response: Encryption = match which {
+        None => skep_client::get(endpoint).await?,
+        Some(EncryptionMode::Always) if allow_public => {
             bail!("--allow-public has no effect if all networks are encrypted")
         }
         Some(which) => {
             let body = SetEncryption {
-                always: which == Which::Always,
+                always: which == EncryptionMode::Always,
                 allow_public,
             };
-            let answer = skep_client::post(page, &body).await?;
-            if which == Which::Always {
+            let response = skep_client::post(endpoint, &body).await?;
+            if which == EncryptionMode::Always {
                 say_error!(
                     "nodes now reach each other by UDP 7947 and 7948, which must be open between them"
                 );
             }
-            answer
+            response
         }
     };
-    say!("{}", show::encryption(&answer));
-    if answer.allow_public {
+    say!("{}", show::encryption(&response));
+    if response.allow_public {
         say!("unencrypted traffic between public addresses is accepted");
     }
     Ok(())
@@ -94,11 +94,11 @@ pub async fn rekey() -> anyhow::Result<()> {
     say_error!("new keys are made; the old ones go when every node uses the new ones, in about ten seconds");
     let replaced = async {
         while skep_client::get::<Tunnel>("/skep/net/tunnel").await?.keys.len() > 1 {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         anyhow::Ok(())
     };
-    match tokio::time::timeout(REKEY_DEADLINE, replaced).await {
+    match tokio::time::timeout(REKEY_TIMEOUT, replaced).await {
         Ok(replaced) => replaced?,
         Err(_) => bail!(
             "the old key is still in use: a node that lives does not know the new one yet (skep net tunnel shows both)"

@@ -22,17 +22,17 @@ use skep_orchestrator::network::ingress_ipv6;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
-use self::peer::{ENCRYPTED, Found, PLAIN, Peer};
-use self::shown::{ClientAddress, Entry, Results, shown};
+use self::peer::{ENCRYPTED, PLAIN, PeerOptions, PeerReport};
+use self::shown::{ClientAddress, PortResult, Results, format_results};
 use super::objects::{Node, Task};
 
 /// How long to wait for the results of all containers.
-const DEADLINE: Duration = Duration::from_secs(40);
+const RESULTS_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long to wait for the hosts to diagnose a failure. They test the network to their neighbours four times a minute.
-const REASONS: Duration = Duration::from_secs(30);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the removal of the test's services and networks may take.
-const REMOVAL: Duration = Duration::from_secs(15);
-const LOOK: Duration = Duration::from_millis(500);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub enum TestCommand {
@@ -45,7 +45,7 @@ pub enum TestCommand {
     },
     /// Run as a container of the test
     #[command(hide = true)]
-    Peer(Peer),
+    Peer(PeerOptions),
 }
 
 /// # Errors
@@ -67,20 +67,20 @@ fn host_and_port(text: &str) -> Result<String, &'static str> {
 async fn network(egress: Option<String>) -> anyhow::Result<()> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     // Remove the leftovers of an earlier test that was killed.
-    remove().await?;
+    clean_up().await?;
     let results = tokio::select! {
-        results = test(egress) => results,
+        results = run_checks(egress) => results,
         _ = interrupt.recv() => Err(anyhow::anyhow!("interrupted")),
         _ = terminate.recv() => Err(anyhow::anyhow!("interrupted")),
     };
     say_error!("removing the test's containers and networks");
-    let removed = remove().await;
+    let removed = clean_up().await;
     let mut results = results?;
     if !results.failures().is_empty() {
         say_error!("asking the hosts for the reason");
-        results.notes = notes().await?;
+        results.problems = node_problems().await?;
     }
-    say!("{}", shown(&results));
+    say!("{}", format_results(&results));
     removed?;
     match results.failures().len() {
         0 => Ok(()),
@@ -93,7 +93,7 @@ async fn create(path: &str, body: &Value) -> anyhow::Result<()> {
     skep_client::post::<IgnoredAny>(path, body).await.map(drop)
 }
 
-async fn test(egress: Option<String>) -> anyhow::Result<Results> {
+async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
     let mut nodes: Vec<Node> = get("/nodes").await?;
     nodes.retain(|node| node.status.state == "ready" && node.spec.availability() == Availability::Active);
     let name = |node: &Node| node.description.hostname.clone();
@@ -134,20 +134,21 @@ async fn test(egress: Option<String>) -> anyhow::Result<Results> {
     )
     .await?;
     let began = Instant::now();
-    let mut said = 0;
+    let mut done = 0;
     loop {
-        results.found = found().await?;
-        if results.found.len() != said {
-            said = results.found.len();
-            say_error!("{said} of {} tests are done", 2 * nodes.len());
+        results.reports = read_reports().await?;
+        if results.reports.len() != done {
+            done = results.reports.len();
+            say_error!("{done} of {} tests are done", 2 * nodes.len());
         }
-        if said == 2 * nodes.len() || began.elapsed() > DEADLINE {
+        if done == 2 * nodes.len() || began.elapsed() > RESULTS_TIMEOUT {
             break;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     read_tasks(&mut results, &nodes).await?;
-    results.entries = join_all(entries.map(|(node, address)| enter(node, address, own, nodes.len()))).await;
+    results.entries =
+        join_all(entries.map(|(node, address)| check_published_port(node, address, own, nodes.len()))).await;
     Ok(results)
 }
 
@@ -169,7 +170,7 @@ async fn start(
 }
 
 /// Waits until any node reports a problem, and returns the nodes' status messages.
-async fn notes() -> anyhow::Result<BTreeMap<String, String>> {
+async fn node_problems() -> anyhow::Result<BTreeMap<String, String>> {
     let began = Instant::now();
     loop {
         let nodes: Vec<Node> = get("/nodes").await?;
@@ -177,23 +178,23 @@ async fn notes() -> anyhow::Result<BTreeMap<String, String>> {
             .into_iter()
             .map(|node| (node.description.hostname, node.status.message));
         let notes: BTreeMap<String, String> = notes.filter(|(_, note)| !note.is_empty()).collect();
-        if !notes.is_empty() || began.elapsed() > REASONS {
+        if !notes.is_empty() || began.elapsed() > DIAGNOSIS_TIMEOUT {
             return Ok(notes);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Connects to a published port often enough to reach most containers.
-async fn enter(node: String, address: SocketAddr, own: IpAddr, count: usize) -> Entry {
-    let answers = join_all((0..2 * count).map(|_| peer::ask(address))).await;
-    let verdicts = answers
+async fn check_published_port(node: String, address: SocketAddr, own: IpAddr, count: usize) -> PortResult {
+    let results = join_all((0..2 * count).map(|_| peer::probe(address))).await;
+    let verdicts = results
         .iter()
         .flatten()
-        .map(|source| ClientAddress::of(*source, own, address.ip()));
+        .map(|source| ClientAddress::classify(*source, own, address.ip()));
     let client = verdicts.max().unwrap_or(ClientAddress::Untested);
-    let errors = answers.into_iter().map(|answer| answer.err().unwrap_or_default());
-    Entry {
+    let errors = results.into_iter().map(|result| result.err().unwrap_or_default());
+    PortResult {
         node,
         address: address.to_string(),
         client,
@@ -212,7 +213,7 @@ fn service_spec(name: &str, count: usize, arguments: &[String]) -> Value {
         "--count",
         &count,
     ];
-    let env = format!("{}={{{{.Node.Hostname}}}}", peer::NODE);
+    let env = format!("{}={{{{.Node.Hostname}}}}", peer::NODE_ENV);
     let ports = if name == PLAIN {
         json!([{"Protocol": "tcp", "TargetPort": peer::PORT, "PublishMode": "ingress"}])
     } else {
@@ -225,7 +226,7 @@ fn service_spec(name: &str, count: usize, arguments: &[String]) -> Value {
         "EndpointSpec": {"Ports": ports},
         "TaskTemplate": {
             "ContainerSpec": {
-                "Image": own_image::TEST,
+                "Image": own_image::TEST_IMAGE,
                 "Command": command,
                 "Args": arguments,
                 "Env": [env],
@@ -238,21 +239,21 @@ fn service_spec(name: &str, count: usize, arguments: &[String]) -> Value {
 }
 
 /// The reports that the containers have printed so far.
-async fn found() -> anyhow::Result<Vec<Found>> {
-    let mut found = Vec::new();
+async fn read_reports() -> anyhow::Result<Vec<PeerReport>> {
+    let mut reports = Vec::new();
     for service in [PLAIN, ENCRYPTED] {
         let log = skep_client::get_bytes(&format!("/services/{service}/logs?stdout=1")).await?;
-        found.extend(
-            lines(&log)
+        reports.extend(
+            log_lines(&log)
                 .iter()
-                .filter_map(|line| serde_json::from_slice::<Found>(line).ok()),
+                .filter_map(|line| serde_json::from_slice::<PeerReport>(line).ok()),
         );
     }
-    Ok(found)
+    Ok(reports)
 }
 
 /// Splits Docker's multiplexed log stream into lines. Each frame has an 8-byte header that ends with its length.
-fn lines(mut log: &[u8]) -> Vec<Vec<u8>> {
+fn log_lines(mut log: &[u8]) -> Vec<Vec<u8>> {
     let mut text = Vec::new();
     while let Some((header, rest)) = log.split_first_chunk::<8>() {
         let [_, _, _, _, length @ ..] = *header;
@@ -296,14 +297,14 @@ async fn read_tasks(results: &mut Results, nodes: &[Node]) -> anyhow::Result<()>
 }
 
 /// Removes everything that a test created. A network can be removed only when no container is attached.
-async fn remove() -> anyhow::Result<()> {
+async fn clean_up() -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         let mut left = Vec::new();
         for (kind, path) in [("service", "services"), ("network", "networks")] {
-            let there: Value = get(&format!("/{path}")).await?;
+            let existing: Value = get(&format!("/{path}")).await?;
             let named = |name: &str| {
-                let mut names = list(&there).iter();
+                let mut names = list(&existing).iter();
                 names.any(|one| one["Name"] == name || one["Spec"]["Name"] == name)
             };
             for name in [PLAIN, ENCRYPTED].into_iter().filter(|name| named(name)) {
@@ -315,10 +316,10 @@ async fn remove() -> anyhow::Result<()> {
         if left.is_empty() {
             return Ok(());
         }
-        if began.elapsed() > REMOVAL {
+        if began.elapsed() > CLEANUP_TIMEOUT {
             bail!("this is left of the test: {}", left.join("; "));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -330,7 +331,7 @@ mod tests {
     fn a_log_is_read_in_pieces() {
         let piece = |text: &str| [&[1, 0, 0, 0, 0, 0, 0, text.len() as u8], text.as_bytes()].concat();
         let log = [piece("{\"a\""), piece(":1}\nb"), vec![1, 0]].concat();
-        assert_eq!(lines(&log), [b"{\"a\":1}".to_vec(), b"b".to_vec()]);
-        assert_eq!(lines(&[1, 0, 0, 0, 0, 0, 0, 9, b'x']), [b"x".to_vec()]);
+        assert_eq!(log_lines(&log), [b"{\"a\":1}".to_vec(), b"b".to_vec()]);
+        assert_eq!(log_lines(&[1, 0, 0, 0, 0, 0, 0, 9, b'x']), [b"x".to_vec()]);
     }
 }

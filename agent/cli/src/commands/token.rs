@@ -10,7 +10,7 @@ use skep_model::api::tokens::{CreateToken, TokenCreated, TokenInfo};
 
 use super::show;
 
-const PAGE: &str = "/skep/swarm/tokens";
+const ENDPOINT: &str = "/skep/swarm/tokens";
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
@@ -44,12 +44,12 @@ pub async fn run(command: TokenCommand) -> anyhow::Result<()> {
         TokenCommand::Worker(limits) => create("worker", limits).await,
         TokenCommand::Manager(limits) => create("manager", limits).await,
         TokenCommand::Ls(output) => {
-            let tokens: Vec<TokenInfo> = skep_client::get(PAGE).await?;
+            let tokens: Vec<TokenInfo> = skep_client::get(ENDPOINT).await?;
             output.output.print(tokens.as_slice(), show::join_tokens)
         }
         TokenCommand::Rm { ids } => {
             for id in ids {
-                skep_client::delete::<IgnoredAny>(&format!("{PAGE}/{}", escape(&id))).await?;
+                skep_client::delete::<IgnoredAny>(&format!("{ENDPOINT}/{}", escape(&id))).await?;
                 say!("{id}");
             }
             Ok(())
@@ -63,17 +63,17 @@ async fn create(role: &str, limits: Limits) -> anyhow::Result<()> {
         uses: limits.uses,
         expires: limits.expires,
     };
-    let made = skep_client::post(PAGE, &body).await?;
-    say!("{}", instructions(role, &made));
+    let created = skep_client::post(ENDPOINT, &body).await?;
+    say!("{}", instructions(role, &created));
     Ok(())
 }
 
 /// Uses the wording of `docker swarm join-token`.
-fn instructions(role: &str, made: &TokenCreated) -> String {
+fn instructions(role: &str, created: &TokenCreated) -> String {
     format!(
         "To add a {role} to this swarm, run the following command:\n\n    docker swarm join --token {} {}\n",
-        made.token,
-        made.address.as_deref().unwrap_or_default()
+        created.token,
+        created.address.as_deref().unwrap_or_default()
     )
 }
 

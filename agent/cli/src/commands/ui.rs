@@ -11,8 +11,8 @@ use skep_model::api::ui::{SetUi, UiLink, UiStatus};
 use tokio::time::{Instant, sleep};
 
 /// How long the dashboard may take to start.
-const START: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(200);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -20,11 +20,11 @@ pub struct Options {
     #[command(subcommand)]
     command: Option<UiCommand>,
     #[command(flatten)]
-    link: Link,
+    link: LinkOptions,
 }
 
 #[derive(Debug, Args)]
-pub struct Link {
+pub struct LinkOptions {
     /// How long the link works
     #[arg(long = "for", value_name = "DURATION", default_value = "8h")]
     time: String,
@@ -69,7 +69,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
                 allow_changes,
             };
             skep_client::post::<IgnoredAny>("/skep/ui", &body).await?;
-            served().await?;
+            wait_until_served().await?;
             say!("every manager serves the live page: 'skep ui' prints a link to it");
         }
     }
@@ -82,29 +82,29 @@ async fn link(time: &str, can_change: bool) -> anyhow::Result<UiLink> {
 }
 
 /// Waits until this node serves the dashboard. Fails if the node reports a problem.
-async fn served() -> anyhow::Result<()> {
-    let end = Instant::now() + START;
+async fn wait_until_served() -> anyhow::Result<()> {
+    let end = Instant::now() + START_TIMEOUT;
     loop {
         let status: UiStatus = skep_client::get("/skep/ui").await?;
         match (status.problem, status.is_served) {
             (_, Some(true)) => return Ok(()),
             (Some(problem), _) => bail!("{problem}"),
             _ if Instant::now() > end => bail!("this node does not serve the page yet: see 'skep status'"),
-            _ => sleep(LOOK).await,
+            _ => sleep(POLL_INTERVAL).await,
         }
     }
 }
 
 /// Only the link goes to the standard output, so that scripts can use it.
-fn print(link: &UiLink, asked: &Link) {
+fn print(link: &UiLink, options: &LinkOptions) {
     say!("{}", link.link);
-    say_error!("\n{}", hints(link, asked));
+    say_error!("\n{}", hints(link, options));
 }
 
-fn hints(link: &UiLink, asked: &Link) -> String {
+fn hints(link: &UiLink, options: &LinkOptions) -> String {
     let UiLink { listen, node, .. } = link;
     let port = listen.rsplit(':').next().unwrap_or_default();
-    let right = match asked.allow_changes {
+    let right = match options.allow_changes {
         true => "Whoever has it can scale and update services.",
         false => "It is for reading only.",
     };
@@ -122,7 +122,7 @@ fn hints(link: &UiLink, asked: &Link) -> String {
     };
     format!(
         "The link works for {}. {right}\n{tunnel}{certificate}",
-        asked.time
+        options.time
     )
 }
 
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_local_page_comes_with_its_tunnel() {
-        let asked = Link {
+        let asked = LinkOptions {
             time: "8h".to_string(),
             allow_changes: false,
         };

@@ -15,15 +15,15 @@ pub enum UpgradeCommand {
 /// # Errors
 /// The agent is unreachable, this node is not a manager, or a node does not support the new level.
 pub async fn run(command: UpgradeCommand) -> anyhow::Result<()> {
-    let answer = match command {
+    let response = match command {
         UpgradeCommand::Status => skep_client::get("/skep/upgrade").await?,
         UpgradeCommand::Finish => skep_client::post_empty("/skep/upgrade/finish").await?,
     };
-    say!("{}", shown(&answer));
+    say!("{}", format_status(&response));
     Ok(())
 }
 
-fn shown(status: &UpgradeStatus) -> String {
+fn format_status(status: &UpgradeStatus) -> String {
     let UpgradeStatus {
         level,
         common,
@@ -64,9 +64,9 @@ mod tests {
                 ]}),
             )
         };
-        assert!(shown(&answer(1, 1)).ends_with("on: n2"));
-        assert!(shown(&answer(2, 2)).contains("every node knows level 2"));
+        assert!(format_status(&answer(1, 1)).ends_with("on: n2"));
+        assert!(format_status(&answer(2, 2)).contains("every node knows level 2"));
         let same = json!({"level": 1, "common": 1, "nodes": [{"node": "n1", "knows": 1}]});
-        assert!(shown(&from_json(same)).ends_with("the newest that its nodes know"));
+        assert!(format_status(&from_json(same)).ends_with("the newest that its nodes know"));
     }
 }

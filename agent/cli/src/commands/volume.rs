@@ -16,7 +16,7 @@ use clap::Subcommand;
 use serde_json::Value;
 use skep_client::escape;
 use skep_client::output::Output;
-use skep_host::logging::{self, Log};
+use skep_host::logging::{self, LogOptions};
 use skep_host::say;
 use skep_model::api::volumes::{ReplicationInfo, VolumeInfo, VolumeList, VolumeRemoved};
 use skep_model::{SECOND, VolumeJobKind};
@@ -24,8 +24,8 @@ use skep_volume::backups::worker;
 use skep_volume::freezer;
 use skep_volume::leases::watchdog;
 
-use super::show::{joined, rows_of};
-use super::stats::bytes;
+use super::show::{join_or, render_table};
+use super::stats::format_bytes;
 
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
@@ -74,7 +74,7 @@ pub enum VolumeCommand {
         password_file: Option<PathBuf>,
     },
     /// Make a backup of a volume now, together with the other volumes of its tasks
-    Backup(backups::Which),
+    Backup(backups::VolumeSelector),
     /// List the backups in the repository
     Backups {
         volume: Option<String>,
@@ -84,9 +84,9 @@ pub enum VolumeCommand {
     /// Replace a volume's data with a backup or an earlier copy, and restart its tasks. The present data is kept under a new name
     Restore {
         #[command(flatten)]
-        which: backups::Which,
+        which: backups::VolumeSelector,
         #[command(flatten)]
-        choice: backups::Choice,
+        choice: backups::BackupSelector,
         /// Restore only this volume, and not the other volumes of its tasks
         #[arg(long)]
         only: bool,
@@ -97,9 +97,9 @@ pub enum VolumeCommand {
     /// Check a backup: start the service's image on a copy of it, without a network. The service is not touched
     Test {
         #[command(flatten)]
-        which: backups::Which,
+        which: backups::VolumeSelector,
         #[command(flatten)]
-        choice: backups::Choice,
+        choice: backups::BackupSelector,
     },
     /// Remove old backups now. Skep also does that once a day
     Prune,
@@ -110,7 +110,7 @@ pub enum VolumeCommand {
     Work,
     /// Send, receive or measure the contents of volumes; started by the agent
     #[command(hide = true)]
-    Transfer(Log),
+    Transfer(LogOptions),
     /// Renew the leases of volumes, and freeze tasks whose lease has expired; started by the agent
     #[command(hide = true)]
     Watchdog { state_dir: PathBuf, run_dir: PathBuf },
@@ -143,7 +143,7 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
         VolumeCommand::Move(options) => moving::start(options).await?,
         VolumeCommand::Moves(output) => output
             .output
-            .print_unsorted(moving::all().await?, render::moves)?,
+            .print_unsorted(moving::fetch_all().await?, render::moves)?,
         VolumeCommand::Cancel { volume, .. } => {
             let volume = volume.as_deref().map(|volume| volume.trim_end_matches('/'));
             // Cancel the moves first, so that a job that cannot be cancelled does not prevent that.
@@ -164,9 +164,10 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
             repository::password(new, password_file.as_deref()).await?
         }
         VolumeCommand::Backup(which) => backups::save(which).await?,
-        VolumeCommand::Backups { volume, output } => output
-            .output
-            .print_unsorted(backups::all(volume.as_deref()).await?, backups::shown)?,
+        VolumeCommand::Backups { volume, output } => output.output.print_unsorted(
+            backups::fetch_all(volume.as_deref()).await?,
+            backups::format_backups,
+        )?,
         VolumeCommand::Restore {
             which,
             choice,
@@ -174,11 +175,15 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
             yes,
         } => backups::restore(which, choice, only, yes).await?,
         VolumeCommand::Test { which, choice } => backups::test(which, choice).await?,
-        VolumeCommand::Prune => jobs::run(VolumeJobKind::Prune, None, jobs::Origin::default(), false).await?,
-        VolumeCommand::Jobs(output) => output.output.print_unsorted(jobs::all().await?, jobs::shown)?,
+        VolumeCommand::Prune => {
+            jobs::run(VolumeJobKind::Prune, None, jobs::DataSource::default(), false).await?
+        }
+        VolumeCommand::Jobs(output) => output
+            .output
+            .print_unsorted(jobs::fetch_all().await?, jobs::format_jobs)?,
         VolumeCommand::Work => worker::run().await?,
         VolumeCommand::Transfer(log) => {
-            logging::begin(&log)?;
+            logging::init(&log)?;
             skep_storage::worker::serve_transfer().await?;
         }
         VolumeCommand::Freeze {
@@ -222,7 +227,7 @@ fn replication_note(info: &ReplicationInfo) -> Option<String> {
         } => match trouble {
             Some(trouble) if at.is_none() => Some(format!("no copy: {trouble}")),
             Some(trouble) => Some(trouble.clone()),
-            None => replication::slowness(*every, *real_interval),
+            None => replication::lag_note(*every, *real_interval),
         },
     }
 }
@@ -240,8 +245,8 @@ fn table(response: VolumeList) -> String {
             row.node.clone(),
             row.name.clone(),
             row.driver.clone().unwrap_or_default(),
-            row.bytes.map_or("-".to_string(), bytes),
-            joined(&row.services, "-"),
+            row.bytes.map_or("-".to_string(), format_bytes),
+            join_or(&row.services, "-"),
             copied,
             row.backup_at.map_or("-".to_string(), age),
             notes(row).join("; "),
@@ -250,7 +255,7 @@ fn table(response: VolumeList) -> String {
     let header = [
         "NODE", "VOLUME", "DRIVER", "SIZE", "USED BY", "COPY", "BACKUP", "NOTE",
     ];
-    let shown = rows_of(&header, rows).unwrap_or_else(|| "no node has a volume".to_string());
+    let shown = render_table(&header, rows).unwrap_or_else(|| "no node has a volume".to_string());
     match response.silent.as_slice() {
         [] => shown,
         silent => format!("{shown}\n\nno answer from {}", silent.join(", ")),

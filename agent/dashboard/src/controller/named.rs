@@ -10,48 +10,52 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use skep_acme::core::names::{Names, covers};
 use skep_acme::core::settings::is_staging;
-use skep_acme::core::stock::{Known, Stored, stock};
+use skep_acme::core::stock::{ParseCache, StoredCertificate, read_inventory};
 use skep_manager::Clock;
 use skep_model::{IngressAddress, Node};
-use skep_orchestrator::network::ingress::bare_text;
+use skep_orchestrator::network::ingress::format_ip;
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::Named;
+use crate::CertificateLookup;
 
 /// The timeout for resolving all names, which are looked up concurrently.
-const LOOKUP: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of names that are looked up.
-const LOOKUPS: usize = 50;
+const MAX_LOOKUPS: usize = 50;
 
 /// Returns a resolver that looks up the certificate at each handshake. So renewed certificates are used at once, and nothing runs while nobody opens the dashboard.
-pub fn named(states: watch::Receiver<Arc<ClusterState>>, clock: Clock) -> Named {
-    let known = Mutex::new(Known::new());
+pub fn resolver(states: watch::Receiver<Arc<ClusterState>>, clock: Clock) -> CertificateLookup {
+    let cache = Mutex::new(ParseCache::new());
     Arc::new(move |name| {
         let state = states.borrow().clone();
-        let mut known = known.lock();
-        fitting(&state, &mut known, name, clock.now_s())
+        let mut cache = cache.lock();
+        find_certificate(&state, &mut cache, name, clock.now_s())
     })
 }
 
 /// Returns the certificate for a name and its key, in PEM. `now` is in Unix seconds.
-fn fitting(state: &ClusterState, known: &mut Known, name: &str, now: i64) -> Option<String> {
-    let mut all = valid(state, known, now);
+fn find_certificate(state: &ClusterState, cache: &mut ParseCache, name: &str, now: i64) -> Option<String> {
+    let mut all = valid_certificates(state, cache, now);
     all.retain(|(_, names, _)| covers(names, name));
-    let (stored, ..) = all.into_iter().max_by_key(|(_, _, ends)| *ends)?;
+    let (stored, ..) = all.into_iter().max_by_key(|(_, _, not_after)| *not_after)?;
     let secret = state.secrets.get(&stored.id)?;
     String::from_utf8(secret.spec.data.to_vec()).ok()
 }
 
 /// Returns the valid certificates, each with its names and its expiry time.
-fn valid(state: &ClusterState, known: &mut Known, now: i64) -> Vec<(Stored, Names, i64)> {
-    let stored = stock(state, known).certificates.into_iter();
+fn valid_certificates(
+    state: &ClusterState,
+    cache: &mut ParseCache,
+    now: i64,
+) -> Vec<(StoredCertificate, Names, i64)> {
+    let stored = read_inventory(state, cache).certificates.into_iter();
     let usable = stored.filter(|stored| !stored.acme.as_deref().is_some_and(is_staging));
     usable
         .filter_map(|stored| {
-            let read = stored.read.clone().ok()?;
+            let read = stored.parsed.clone().ok()?;
             let is_valid = read.not_before <= now && now < read.not_after;
             is_valid.then(|| (stored, read.names.clone(), read.not_after))
         })
@@ -59,13 +63,13 @@ fn valid(state: &ClusterState, known: &mut Known, now: i64) -> Vec<(Stored, Name
 }
 
 /// Returns the first name in a valid certificate that resolves to the dashboard. `listen` is the address on which managers serve it.
-pub async fn name(state: &ClusterState, listen: SocketAddr, now: i64) -> Option<String> {
+pub async fn host_name(state: &ClusterState, listen: SocketAddr, now: i64) -> Option<String> {
     let names = candidates(state, now);
-    let places = places(state, listen.ip());
-    let looked_up = names.iter().take(LOOKUPS).map(|name| async {
-        let found = timeout(LOOKUP, lookup_host((name.as_str(), listen.port()))).await;
+    let addresses = manager_addresses(state, listen.ip());
+    let looked_up = names.iter().take(MAX_LOOKUPS).map(|name| async {
+        let found = timeout(LOOKUP_TIMEOUT, lookup_host((name.as_str(), listen.port()))).await;
         let found: BTreeSet<IpAddr> = found.ok()?.ok()?.map(|address| address.ip()).collect();
-        (!found.is_disjoint(&places)).then(|| name.clone())
+        (!found.is_disjoint(&addresses)).then(|| name.clone())
     });
     join_all(looked_up).await.into_iter().flatten().next()
 }
@@ -74,7 +78,7 @@ pub async fn name(state: &ClusterState, listen: SocketAddr, now: i64) -> Option<
 fn candidates(state: &ClusterState, now: i64) -> BTreeSet<String> {
     let managers = state.nodes.values().filter(|node| is_manager(node));
     let managers: Vec<&str> = managers.map(|node| node_name(node)).collect();
-    let certificates = valid(state, &mut Known::new(), now);
+    let certificates = valid_certificates(state, &mut ParseCache::new(), now);
     let names = certificates.into_iter().flat_map(|(_, names, _)| names);
     names
         .flat_map(|name| match name.strip_prefix("*.") {
@@ -92,17 +96,17 @@ fn candidates(state: &ClusterState, now: i64) -> BTreeSet<String> {
 }
 
 /// The addresses at which a manager serves the dashboard.
-fn places(state: &ClusterState, listen: IpAddr) -> BTreeSet<IpAddr> {
+fn manager_addresses(state: &ClusterState, listen: IpAddr) -> BTreeSet<IpAddr> {
     if !listen.is_unspecified() {
         return BTreeSet::from([listen]);
     }
     let managers = state.nodes.values().filter(|node| is_manager(node));
     let own = managers.clone().map(|node| node.address.clone());
     let indexes: BTreeSet<u32> = managers.map(|node| node.index).collect();
-    let is_theirs =
+    let is_on_managers =
         |address: &&Arc<IngressAddress>| address.owners.iter().all(|owner| indexes.contains(owner));
-    let moving = state.ingress_addresses.values().filter(is_theirs);
-    let all = own.chain(moving.map(|address| bare_text(address)));
+    let floating = state.ingress_addresses.values().filter(is_on_managers);
+    let all = own.chain(floating.map(|address| format_ip(address)));
     let all = all.filter_map(|address| address.parse::<IpAddr>().ok());
     all.filter(|address| listen.is_ipv6() || address.is_ipv4())
         .collect()
@@ -116,7 +120,7 @@ fn is_manager(node: &Node) -> bool {
 mod tests {
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
     use skep_model::Payload;
-    use skep_orchestrator::gateway::CERTIFICATE;
+    use skep_orchestrator::gateway::CERTIFICATE_LABEL;
 
     use super::*;
 
@@ -145,7 +149,7 @@ mod tests {
             secret
                 .spec
                 .labels
-                .insert(CERTIFICATE.to_string(), (*name).to_string());
+                .insert(CERTIFICATE_LABEL.to_string(), (*name).to_string());
             secret.spec.data = pem.into();
             state.secrets.insert(secret.id.clone(), Arc::new(secret));
         }
@@ -160,7 +164,9 @@ mod tests {
             ("other.example.com", 2003),
         ]);
         let text = |id: &str| String::from_utf8(state.secrets[id].spec.data.to_vec()).ok();
-        let find = |name: &str, year: i64| fitting(&state, &mut Known::new(), name, (year - 1970) * YEAR);
+        let find = |name: &str, year: i64| {
+            find_certificate(&state, &mut ParseCache::new(), name, (year - 1970) * YEAR)
+        };
         assert_eq!(find("swarm.example.com", 2000), text("*.example.com2002"));
         for (name, year) in [
             ("swarm.example.org", 2000),
@@ -176,9 +182,12 @@ mod tests {
         let state = state(&[("localhost", 2001)]);
         let now = 30 * YEAR;
         let loopback = "127.0.0.1:2378".parse().unwrap();
-        assert_eq!(name(&state, loopback, now).await.as_deref(), Some("localhost"));
+        assert_eq!(
+            host_name(&state, loopback, now).await.as_deref(),
+            Some("localhost")
+        );
         let all = "0.0.0.0:2378".parse().unwrap();
-        assert_eq!(name(&state, all, now).await, None);
-        assert_eq!(name(&state, loopback, now * 2).await, None);
+        assert_eq!(host_name(&state, all, now).await, None);
+        assert_eq!(host_name(&state, loopback, now * 2).await, None);
     }
 }

@@ -4,21 +4,21 @@
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::update::Order;
+use super::update::UpdateRequest;
 
 /// How an allowed request is forwarded to the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Action {
     /// Forwards the request to this path and query, and returns the response unchanged.
-    Whole(String),
+    Forward(String),
     /// Forwards the request, and redacts the response with `hide.rs`.
-    Hidden(String),
+    Redact(String),
     /// Updates a service, within the limits of `update.rs`.
-    Update(Order),
+    Update(UpdateRequest),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum AccessError {
     #[error("the live page cannot ask for this")]
     Unknown,
     #[error("this link is for reading only: 'skep ui --allow-changes' prints one that allows changes")]
@@ -29,22 +29,22 @@ pub enum Refusal {
 ///
 /// # Errors
 /// Fails if the request is not allowed.
-pub fn way(method: &str, path: &str, query: &str, can_change: bool) -> Result<Way, Refusal> {
+pub fn authorize(method: &str, path: &str, query: &str, can_change: bool) -> Result<Action, AccessError> {
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     let target = |query: &str| match query {
         "" => format!("/{}", segments.join("/")),
         query => format!("/{}?{query}", segments.join("/")),
     };
     match (method, segments.as_slice()) {
-        ("GET", ["skep", "watch"]) => Ok(Way::Whole(target(&format!("changes={can_change}")))),
-        ("GET", ["events"]) => Ok(Way::Whole(target(&of_the_swarm(query)))),
+        ("GET", ["skep", "watch"]) => Ok(Action::Forward(target(&format!("changes={can_change}")))),
+        ("GET", ["events"]) => Ok(Action::Forward(target(&swarm_events_query(query)))),
         // Queries are rejected, because a filter would let the client test guesses of a redacted label.
         (
             "GET",
             ["services" | "tasks" | "nodes" | "networks"]
             | ["services" | "tasks" | "nodes" | "networks", _]
             | ["skep", "gateway"],
-        ) if query.is_empty() => Ok(Way::Hidden(target(""))),
+        ) if query.is_empty() => Ok(Action::Redact(target(""))),
         (
             "GET",
             ["version"]
@@ -52,23 +52,23 @@ pub fn way(method: &str, path: &str, query: &str, can_change: bool) -> Result<Wa
             | ["skep", "cron" | "explain", _]
             | ["skep", "cron" | "measures" | "ingress" | "containers"]
             | ["skep", "ingress", "addresses" | "allow"],
-        ) => Ok(Way::Whole(target(query))),
-        ("POST", ["services", service, "update"]) if can_change => {
-            order(service, query).map(Way::Update).ok_or(Refusal::Unknown)
-        }
-        ("POST", ["skep", "cron", _, "run"]) if can_change => Ok(Way::Whole(target(""))),
-        ("POST", ["services", _, "update"] | ["skep", "cron", _, "run"]) => Err(Refusal::ReadOnly),
-        _ => Err(Refusal::Unknown),
+        ) => Ok(Action::Forward(target(query))),
+        ("POST", ["services", service, "update"]) if can_change => parse_update(service, query)
+            .map(Action::Update)
+            .ok_or(AccessError::Unknown),
+        ("POST", ["skep", "cron", _, "run"]) if can_change => Ok(Action::Forward(target(""))),
+        ("POST", ["services", _, "update"] | ["skep", "cron", _, "run"]) => Err(AccessError::ReadOnly),
+        _ => Err(AccessError::Unknown),
     }
 }
 
 /// Parses an update request. Returns `None` if the query has an option that the dashboard does not use.
-fn order(service: &str, query: &str) -> Option<Order> {
+fn parse_update(service: &str, query: &str) -> Option<UpdateRequest> {
     let (version, is_rollback) = match query.strip_suffix("&rollback=previous") {
         Some(version) => (version, true),
         None => (query, false),
     };
-    Some(Order {
+    Some(UpdateRequest {
         service: service.to_string(),
         version: version.strip_prefix("version=")?.parse().ok()?,
         is_rollback,
@@ -76,15 +76,15 @@ fn order(service: &str, query: &str) -> Option<Order> {
 }
 
 /// Restricts an events query to swarm events. Container events would reveal the commands that were run in this node's containers.
-fn of_the_swarm(query: &str) -> String {
+fn swarm_events_query(query: &str) -> String {
     let is_time = |pair: &&str| ["since=", "until="].iter().any(|key| pair.starts_with(key));
     let times = query.split('&').filter(is_time).map(String::from);
     let filters = json!({"scope": ["swarm"], "type": ["node", "service", "network", "secret", "config"]});
-    let filters = format!("filters={}", escape(&filters));
+    let filters = format!("filters={}", percent_encode(&filters));
     times.chain([filters]).collect::<Vec<_>>().join("&")
 }
 
-fn escape(value: &Value) -> String {
+fn percent_encode(value: &Value) -> String {
     utf8_percent_encode(&value.to_string(), NON_ALPHANUMERIC).to_string()
 }
 
@@ -123,8 +123,8 @@ mod tests {
     fn nothing_secret_passes() {
         for path in PRIVATE {
             for method in ["GET", "HEAD", "POST", "PUT", "DELETE"] {
-                let way = way(method, path, "", true);
-                assert_eq!(way, Err(Refusal::Unknown), "{method} {path}");
+                let way = authorize(method, path, "", true);
+                assert_eq!(way, Err(AccessError::Unknown), "{method} {path}");
             }
         }
         for path in [
@@ -133,29 +133,39 @@ mod tests {
             "/containers/x/exec",
             "/exec/x/start",
         ] {
-            assert_eq!(way("POST", path, "", true), Err(Refusal::Unknown), "{path}");
+            assert_eq!(
+                authorize("POST", path, "", true),
+                Err(AccessError::Unknown),
+                "{path}"
+            );
         }
-        assert_eq!(way("DELETE", "/services/web", "", true), Err(Refusal::Unknown));
+        assert_eq!(
+            authorize("DELETE", "/services/web", "", true),
+            Err(AccessError::Unknown)
+        );
     }
 
     #[test]
     fn reading_is_not_changing() {
         let read = "/services/web/logs";
         let target = "/services/web/logs?follow=1".to_string();
-        assert_eq!(way("GET", read, "follow=1", false), Ok(Way::Whole(target)));
+        assert_eq!(
+            authorize("GET", read, "follow=1", false),
+            Ok(Action::Forward(target))
+        );
         for path in ["/services/web/update", "/skep/cron/dump/run"] {
-            assert_eq!(way("POST", path, "", false), Err(Refusal::ReadOnly));
-            assert!(way("POST", path, "version=7", true).is_ok());
+            assert_eq!(authorize("POST", path, "", false), Err(AccessError::ReadOnly));
+            assert!(authorize("POST", path, "version=7", true).is_ok());
         }
-        let hidden = Way::Hidden("/services/web".to_string());
-        assert_eq!(way("GET", "/services/web", "", true), Ok(hidden));
+        let hidden = Action::Redact("/services/web".to_string());
+        assert_eq!(authorize("GET", "/services/web", "", true), Ok(hidden));
     }
 
     #[test]
     fn the_page_cannot_choose_what_it_may_do() {
-        let watch = Way::Whole("/skep/watch?changes=false".to_string());
-        assert_eq!(way("GET", "/skep/watch", "changes=true", false), Ok(watch));
-        let Ok(Way::Whole(events)) = way("GET", "/events", "filters={}&since=1", false) else {
+        let watch = Action::Forward("/skep/watch?changes=false".to_string());
+        assert_eq!(authorize("GET", "/skep/watch", "changes=true", false), Ok(watch));
+        let Ok(Action::Forward(events)) = authorize("GET", "/events", "filters={}&since=1", false) else {
             panic!("events are refused");
         };
         assert!(events.starts_with("/events?since=1&filters=%7B%22scope%22%3A%5B%22swarm%22%5D"));
@@ -164,8 +174,8 @@ mod tests {
 
     #[test]
     fn no_option_gets_past_the_checks() {
-        let update = |query| way("POST", "/services/web/update", query, true);
-        let Ok(Way::Update(order)) = update("version=7&rollback=previous") else {
+        let update = |query| authorize("POST", "/services/web/update", query, true);
+        let Ok(Action::Update(order)) = update("version=7&rollback=previous") else {
             panic!("a rollback is refused");
         };
         assert!(order.is_rollback);
@@ -176,9 +186,12 @@ mod tests {
             "version=7&registryAuthFrom=previous-spec",
             "version=7&version=8",
         ] {
-            assert_eq!(update(query), Err(Refusal::Unknown), "{query}");
+            assert_eq!(update(query), Err(AccessError::Unknown), "{query}");
         }
         let guess = r#"filters={"label":["password=hunter2"]}"#;
-        assert_eq!(way("GET", "/services", guess, false), Err(Refusal::Unknown));
+        assert_eq!(
+            authorize("GET", "/services", guess, false),
+            Err(AccessError::Unknown)
+        );
     }
 }

@@ -3,10 +3,10 @@
 use serde_json::Value;
 
 /// The placeholder for a redacted value.
-pub const HIDDEN: &str = "(hidden)";
+pub const REDACTED: &str = "(hidden)";
 
 /// The fields of a `ContainerSpec` that are not redacted. Labels and options inside them are still redacted, as everywhere else.
-const OF_A_CONTAINER: [&str; 16] = [
+const VISIBLE_CONTAINER_FIELDS: [&str; 16] = [
     "CapabilityAdd",
     "CapabilityDrop",
     "Configs",
@@ -28,20 +28,20 @@ const OF_A_CONTAINER: [&str; 16] = [
 const STACK_LABELS: [&str; 2] = ["com.docker.stack.namespace", "com.docker.stack.image"];
 
 /// Redacts an API response recursively.
-pub fn hide(value: &mut Value) {
+pub fn redact(value: &mut Value) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(hide),
+        Value::Array(items) => items.iter_mut().for_each(redact),
         Value::Object(members) => {
             for (name, member) in members.iter_mut() {
                 match name.as_str() {
-                    "Env" => variables(member),
-                    "Options" | "DriverOpts" => texts(member),
-                    "Labels" | "labels" | "settings" => all_but(&STACK_LABELS, member),
+                    "Env" => redact_env(member),
+                    "Options" | "DriverOpts" => redact_strings(member),
+                    "Labels" | "labels" | "settings" => redact_except(&STACK_LABELS, member),
                     "ContainerSpec" => {
-                        all_but(&OF_A_CONTAINER, member);
-                        hide(member);
+                        redact_except(&VISIBLE_CONTAINER_FIELDS, member);
+                        redact(member);
                     }
-                    _ => hide(member),
+                    _ => redact(member),
                 }
             }
         }
@@ -49,28 +49,28 @@ pub fn hide(value: &mut Value) {
     }
 }
 
-fn variables(list: &mut Value) {
+fn redact_env(list: &mut Value) {
     for variable in list.as_array_mut().into_iter().flatten() {
         if let Some((name, _)) = variable.as_str().and_then(|text| text.split_once('=')) {
-            *variable = format!("{name}={HIDDEN}").into();
+            *variable = format!("{name}={REDACTED}").into();
         }
     }
 }
 
-fn all_but(shown: &[&str], object: &mut Value) {
+fn redact_except(visible: &[&str], object: &mut Value) {
     for (name, member) in object.as_object_mut().into_iter().flatten() {
-        if !shown.contains(&name.as_str()) {
-            texts(member);
+        if !visible.contains(&name.as_str()) {
+            redact_strings(member);
         }
     }
 }
 
 /// Redacts every string within the value.
-fn texts(value: &mut Value) {
+fn redact_strings(value: &mut Value) {
     match value {
-        Value::String(text) => *text = HIDDEN.to_string(),
-        Value::Array(items) => items.iter_mut().for_each(texts),
-        Value::Object(members) => members.values_mut().for_each(texts),
+        Value::String(text) => *text = REDACTED.to_string(),
+        Value::Array(items) => items.iter_mut().for_each(redact_strings),
+        Value::Object(members) => members.values_mut().for_each(redact_strings),
         _ => {}
     }
 }
@@ -104,7 +104,7 @@ mod tests {
                 "LogDriver": {"Name": "splunk", "Options": {"splunk-token": "hunter2"}},
             },
         }, "PreviousSpec": {"TaskTemplate": {"ContainerSpec": {"Env": ["A=hunter2"]}}}}]);
-        hide(&mut services);
+        redact(&mut services);
         let text = services.to_string();
         assert!(!text.contains("hunter2"), "{text}");
         let container = &services[0]["Spec"]["TaskTemplate"]["ContainerSpec"];

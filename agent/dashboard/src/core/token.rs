@@ -7,18 +7,18 @@ use ring::{digest, hmac};
 
 /// First byte of each token.
 const VERSION: u8 = 1;
-const HEAD: usize = 10;
+const PAYLOAD_LEN: usize = 10;
 
 /// What a token allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The expiry time in Unix seconds.
-    pub until: i64,
+    pub expires_at: i64,
     pub can_change: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum TokenError {
     #[error("this link is not valid, or no longer: run 'skep ui' on a manager for a new one")]
     Invalid,
     #[error("this link has expired: run 'skep ui' on a manager for a new one")]
@@ -37,7 +37,7 @@ impl Key {
 
     pub fn sign(&self, grant: Grant) -> String {
         let mut token = vec![VERSION, grant.can_change.into()];
-        token.extend(grant.until.to_be_bytes());
+        token.extend(grant.expires_at.to_be_bytes());
         let signature = hmac::sign(&self.0, &token);
         token.extend(signature.as_ref());
         URL_SAFE_NO_PAD.encode(token)
@@ -47,22 +47,22 @@ impl Key {
     ///
     /// # Errors
     /// Fails if the token is invalid or has expired.
-    pub fn check(&self, token: &str, now: i64) -> Result<Grant, Refusal> {
+    pub fn verify(&self, token: &str, now: i64) -> Result<Grant, TokenError> {
         let bytes = URL_SAFE_NO_PAD.decode(token.trim());
-        let bytes = bytes.map_err(|_| Refusal::Invalid)?;
-        let (head, signature) = bytes.split_at_checked(HEAD).ok_or(Refusal::Invalid)?;
-        hmac::verify(&self.0, head, signature).map_err(|_| Refusal::Invalid)?;
-        let [VERSION, can_change, until @ ..] = head else {
-            return Err(Refusal::Invalid);
+        let bytes = bytes.map_err(|_| TokenError::Invalid)?;
+        let (payload, signature) = bytes.split_at_checked(PAYLOAD_LEN).ok_or(TokenError::Invalid)?;
+        hmac::verify(&self.0, payload, signature).map_err(|_| TokenError::Invalid)?;
+        let [VERSION, can_change, until @ ..] = payload else {
+            return Err(TokenError::Invalid);
         };
-        let until = until.try_into().map_err(|_| Refusal::Invalid)?;
+        let until = until.try_into().map_err(|_| TokenError::Invalid)?;
         let grant = Grant {
-            until: i64::from_be_bytes(until),
+            expires_at: i64::from_be_bytes(until),
             can_change: *can_change == 1,
         };
-        match grant.until > now {
+        match grant.expires_at > now {
             true => Ok(grant),
-            false => Err(Refusal::Expired),
+            false => Err(TokenError::Expired),
         }
     }
 }
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     const GRANT: Grant = Grant {
-        until: 1000,
+        expires_at: 1000,
         can_change: false,
     };
 
@@ -80,9 +80,9 @@ mod tests {
     fn a_token_ends_in_time() {
         let key = Key::new("pem");
         let token = key.sign(GRANT);
-        assert_eq!(key.check(&token, 999), Ok(GRANT));
-        assert_eq!(key.check(&format!(" {token}\n"), 999), Ok(GRANT));
-        assert_eq!(key.check(&token, 1000), Err(Refusal::Expired));
+        assert_eq!(key.verify(&token, 999), Ok(GRANT));
+        assert_eq!(key.verify(&format!(" {token}\n"), 999), Ok(GRANT));
+        assert_eq!(key.verify(&token, 1000), Err(TokenError::Expired));
     }
 
     #[test]
@@ -94,11 +94,11 @@ mod tests {
             let mut forged = whole.clone();
             forged[place] ^= 1;
             let forged = URL_SAFE_NO_PAD.encode(forged);
-            assert_eq!(key.check(&forged, 0), Err(Refusal::Invalid), "{place}");
+            assert_eq!(key.verify(&forged, 0), Err(TokenError::Invalid), "{place}");
         }
         for short in ["", "AQ", "!", &token[..20], &token[..54]] {
-            assert_eq!(key.check(short, 0), Err(Refusal::Invalid), "{short}");
+            assert_eq!(key.verify(short, 0), Err(TokenError::Invalid), "{short}");
         }
-        assert_eq!(Key::new("other").check(&token, 0), Err(Refusal::Invalid));
+        assert_eq!(Key::new("other").verify(&token, 0), Err(TokenError::Invalid));
     }
 }

@@ -4,20 +4,20 @@
 
 use serde_json::Value;
 
-use super::hide::hide;
+use super::hide::redact;
 
 const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
 /// JSON pointers to the fields of the spec that the dashboard may change.
-const OPEN: [&str; 3] = ["/Mode/Replicated/Replicas", IMAGE, "/TaskTemplate/ForceUpdate"];
+const EDITABLE_FIELDS: [&str; 3] = ["/Mode/Replicated/Replicas", IMAGE, "/TaskTemplate/ForceUpdate"];
 /// JSON pointers to the fields that the `docker` command changes together with the image.
-const WITH_THE_IMAGE: [&str; 2] = [
+const IMAGE_DEPENDENT_FIELDS: [&str; 2] = [
     "/Labels/com.docker.stack.image",
     "/TaskTemplate/Placement/Platforms",
 ];
 
 /// A request to change a service, without its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Order {
+pub struct UpdateRequest {
     pub service: String,
     /// The version of the service that the dashboard read.
     pub version: u64,
@@ -25,7 +25,7 @@ pub struct Order {
     pub is_rollback: bool,
 }
 
-impl Order {
+impl UpdateRequest {
     /// The path and query of the API request.
     pub fn target(&self) -> String {
         let rollback = if self.is_rollback {
@@ -41,13 +41,13 @@ impl Order {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum UpdateError {
     #[error("the service was changed meanwhile: look at it again, and repeat your change")]
     Outdated,
     #[error(
         "the live page changes only the number of tasks and the image: use 'docker service update' for the rest"
     )]
-    More,
+    ForbiddenField,
     #[error(
         "the live page changes only the tag or digest of an image: use 'docker service update --image' for another repository"
     )]
@@ -62,35 +62,39 @@ pub enum Refusal {
 ///
 /// # Errors
 /// Fails if the version is outdated, or if the request would change anything that the dashboard may not change.
-pub fn update(service: &Value, asked: &Value, order: &Order) -> Result<Value, Refusal> {
-    if service["Version"]["Index"].as_u64() != Some(order.version) {
-        return Err(Refusal::Outdated);
+pub fn apply_update(
+    service: &Value,
+    requested: &Value,
+    request: &UpdateRequest,
+) -> Result<Value, UpdateError> {
+    if service["Version"]["Index"].as_u64() != Some(request.version) {
+        return Err(UpdateError::Outdated);
     }
     let (spec, previous) = (&service["Spec"], &service["PreviousSpec"]);
     // The previous spec may have a mount or a secret that was removed on purpose. If there is no previous spec, the API rejects the rollback.
-    if order.is_rollback && !previous.is_null() {
-        let rest = |spec| without(&without(spec, &OPEN), &WITH_THE_IMAGE);
+    if request.is_rollback && !previous.is_null() {
+        let rest = |spec| without(&without(spec, &EDITABLE_FIELDS), &IMAGE_DEPENDENT_FIELDS);
         if rest(previous) != rest(spec) || repository(previous) != repository(spec) {
-            return Err(Refusal::Rollback);
+            return Err(UpdateError::Rollback);
         }
     }
-    let mut shown = spec.clone();
-    hide(&mut shown);
-    if without(asked, &OPEN) != without(&shown, &OPEN) {
-        return Err(Refusal::More);
+    let mut redacted = spec.clone();
+    redact(&mut redacted);
+    if without(requested, &EDITABLE_FIELDS) != without(&redacted, &EDITABLE_FIELDS) {
+        return Err(UpdateError::ForbiddenField);
     }
-    if repository(asked) != repository(spec) {
-        return Err(Refusal::Repository);
+    if repository(requested) != repository(spec) {
+        return Err(UpdateError::Repository);
     }
-    let mut made = spec.clone();
-    for place in OPEN {
-        put(
-            &mut made,
-            place,
-            asked.pointer(place).cloned().unwrap_or_default(),
+    let mut updated = spec.clone();
+    for pointer in EDITABLE_FIELDS {
+        set_field(
+            &mut updated,
+            pointer,
+            requested.pointer(pointer).cloned().unwrap_or_default(),
         );
     }
-    Ok(made)
+    Ok(updated)
 }
 
 /// Returns the spec's image without its tag and digest, and without Docker Hub's default prefixes.
@@ -116,26 +120,26 @@ fn repository(spec: &Value) -> Option<&str> {
     Some(official.unwrap_or(name))
 }
 
-fn without(spec: &Value, places: &[&str]) -> Value {
+fn without(spec: &Value, pointers: &[&str]) -> Value {
     let mut rest = spec.clone();
-    for place in places {
-        put(&mut rest, place, Value::Null);
+    for pointer in pointers {
+        set_field(&mut rest, pointer, Value::Null);
     }
     rest
 }
 
 /// Sets a field, or removes it if `value` is null. Does nothing if the parent object is missing: for example, a global service has no replica count.
-fn put(spec: &mut Value, place: &str, value: Value) {
-    let Some((around, name)) = place.rsplit_once('/') else {
+fn set_field(spec: &mut Value, pointer: &str, value: Value) {
+    let Some((parent, name)) = pointer.rsplit_once('/') else {
         return;
     };
-    let around = spec.pointer_mut(around).and_then(Value::as_object_mut);
-    match around {
-        Some(around) if value.is_null() => {
-            around.remove(name);
+    let parent = spec.pointer_mut(parent).and_then(Value::as_object_mut);
+    match parent {
+        Some(parent) if value.is_null() => {
+            parent.remove(name);
         }
-        Some(around) => {
-            around.insert(name.to_string(), value);
+        Some(parent) => {
+            parent.insert(name.to_string(), value);
         }
         None => {}
     }
@@ -155,8 +159,8 @@ mod tests {
         }})
     }
 
-    fn order(version: u64) -> Order {
-        Order {
+    fn order(version: u64) -> UpdateRequest {
+        UpdateRequest {
             service: "web".to_string(),
             version,
             is_rollback: false,
@@ -165,7 +169,7 @@ mod tests {
 
     fn shown() -> Value {
         let mut spec = service()["Spec"].clone();
-        hide(&mut spec);
+        redact(&mut spec);
         spec
     }
 
@@ -174,12 +178,12 @@ mod tests {
         let mut asked = shown();
         asked["Mode"]["Replicated"]["Replicas"] = 5.into();
         asked["TaskTemplate"]["ForceUpdate"] = 1.into();
-        let made = update(&service(), &asked, &order(7)).unwrap();
+        let made = apply_update(&service(), &asked, &order(7)).unwrap();
         assert_eq!(made["Mode"]["Replicated"]["Replicas"], 5);
         assert_eq!(made["TaskTemplate"]["ForceUpdate"], 1);
         assert_eq!(made["TaskTemplate"]["ContainerSpec"]["Env"], json!(["A=secret"]));
         assert_eq!(
-            update(&service(), &shown(), &order(7)).unwrap(),
+            apply_update(&service(), &shown(), &order(7)).unwrap(),
             service()["Spec"]
         );
     }
@@ -196,13 +200,19 @@ mod tests {
             let mut asked = shown();
             change(&mut asked);
             assert_eq!(
-                update(&service(), &asked, &order(7)),
-                Err(Refusal::More),
+                apply_update(&service(), &asked, &order(7)),
+                Err(UpdateError::ForbiddenField),
                 "{asked}"
             );
         }
-        assert_eq!(update(&service(), &shown(), &order(6)), Err(Refusal::Outdated));
-        assert_eq!(update(&service(), &Value::Null, &order(7)), Err(Refusal::More));
+        assert_eq!(
+            apply_update(&service(), &shown(), &order(6)),
+            Err(UpdateError::Outdated)
+        );
+        assert_eq!(
+            apply_update(&service(), &Value::Null, &order(7)),
+            Err(UpdateError::ForbiddenField)
+        );
     }
 
     #[test]
@@ -223,12 +233,12 @@ mod tests {
             ("sha256:ab", "sha256:cd", false),
         ] {
             let (mut service, mut asked) = (service(), shown());
-            put(&mut service["Spec"], IMAGE, old.into());
-            put(&mut asked, IMAGE, new.into());
-            let refusal = update(&service, &asked, &order(7)).err();
+            set_field(&mut service["Spec"], IMAGE, old.into());
+            set_field(&mut asked, IMAGE, new.into());
+            let refusal = apply_update(&service, &asked, &order(7)).err();
             assert_eq!(
                 refusal,
-                (!is_allowed).then_some(Refusal::Repository),
+                (!is_allowed).then_some(UpdateError::Repository),
                 "{old} to {new}"
             );
         }
@@ -236,7 +246,7 @@ mod tests {
 
     #[test]
     fn a_rollback_brings_back_only_what_the_page_could_set() {
-        let rollback = Order {
+        let rollback = UpdateRequest {
             is_rollback: true,
             ..order(7)
         };
@@ -253,9 +263,9 @@ mod tests {
         ] {
             let mut service = service();
             service["PreviousSpec"] = service["Spec"].clone();
-            put(&mut service["PreviousSpec"], place, before);
-            let refusal = update(&service, &shown(), &rollback).err();
-            assert_eq!(refusal, (!is_allowed).then_some(Refusal::Rollback), "{place}");
+            set_field(&mut service["PreviousSpec"], place, before);
+            let refusal = apply_update(&service, &shown(), &rollback).err();
+            assert_eq!(refusal, (!is_allowed).then_some(UpdateError::Rollback), "{place}");
         }
     }
 }

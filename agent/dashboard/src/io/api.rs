@@ -10,31 +10,31 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::{Request, Response};
-use skep_common::http::speak;
+use skep_common::http::send_request;
 use tokio::net::UnixStream;
 use tokio::time::{Sleep, sleep};
 
 /// The body of an API response. Dropping the body closes the connection.
-pub struct Answered {
+pub struct ResponseBody {
     body: Incoming,
-    end: Pin<Box<Sleep>>,
+    deadline: Pin<Box<Sleep>>,
 }
 
 /// Sends a request. `session` is the remaining time of the browser's session. The response body ends after that time.
-pub async fn ask(
+pub async fn call_api(
     socket: &Path,
     request: Request<Full<Bytes>>,
     session: Duration,
-) -> io::Result<Response<Answered>> {
+) -> io::Result<Response<ResponseBody>> {
     let stream = UnixStream::connect(socket).await?;
-    let response = speak(stream, request).await.map_err(io::Error::other)?;
-    Ok(response.map(|body| Answered {
+    let response = send_request(stream, request).await.map_err(io::Error::other)?;
+    Ok(response.map(|body| ResponseBody {
         body,
-        end: Box::pin(sleep(session)),
+        deadline: Box::pin(sleep(session)),
     }))
 }
 
-impl Body for Answered {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -42,7 +42,7 @@ impl Body for Answered {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        if self.end.as_mut().poll(context).is_ready() {
+        if self.deadline.as_mut().poll(context).is_ready() {
             return Poll::Ready(None);
         }
         Pin::new(&mut self.body).poll_frame(context)

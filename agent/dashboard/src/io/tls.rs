@@ -14,54 +14,54 @@ use rustls::version::{TLS12, TLS13};
 use skep_common::chain;
 
 /// Returns the certificate chain and key in PEM form for a host name, or `None` if there are none.
-pub type Named = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
+pub type CertificateLookup = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     #[error("the certificate of the live page is not PEM")]
     Pem(#[from] rustls::pki_types::pem::Error),
     #[error("the certificate of the live page cannot be used")]
-    Unfit(#[from] rustls::Error),
+    Invalid(#[from] rustls::Error),
 }
 
 /// Selects the certificate by the browser's server name (SNI).
-struct Chooser {
-    named: Named,
-    own: Arc<CertifiedKey>,
+struct CertResolver {
+    lookup: CertificateLookup,
+    fallback: Arc<CertifiedKey>,
 }
 
-impl fmt::Debug for Chooser {
+impl fmt::Debug for CertResolver {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("CertResolver").finish_non_exhaustive()
     }
 }
 
-impl ResolvesServerCert for Chooser {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name().unwrap_or_default();
-        let known = (self.named)(name).and_then(|pem| {
-            let read = read(&pem);
+        let known = (self.lookup)(name).and_then(|pem| {
+            let read = parse_pem(&pem);
             read.inspect_err(
                 |error| tracing::warn!(error = %chain(error), name, "cannot load a certificate for the live page"),
             )
             .ok()
         });
-        Some(known.map_or_else(|| Arc::clone(&self.own), Arc::new))
+        Some(known.map_or_else(|| Arc::clone(&self.fallback), Arc::new))
     }
 }
 
 /// Builds the TLS config. `pem` contains the default certificate chain, followed by its key. It is used for all names that `lookup` does not know. HTTP/2 is offered because browsers open only a few HTTP/1 connections per host, and streaming responses would use them all.
-pub fn config(pem: &str, named: Named) -> Result<Arc<ServerConfig>, CertificateError> {
-    let own = Arc::new(read(pem)?);
+pub fn config(pem: &str, lookup: CertificateLookup) -> Result<Arc<ServerConfig>, CertificateError> {
+    let fallback = Arc::new(parse_pem(pem)?);
     let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder.with_protocol_versions(&[&TLS13, &TLS12])?;
-    let chooser = Arc::new(Chooser { named, own });
-    let mut config = builder.with_no_client_auth().with_cert_resolver(chooser);
+    let resolver = Arc::new(CertResolver { lookup, fallback });
+    let mut config = builder.with_no_client_auth().with_cert_resolver(resolver);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
 
-fn read(pem: &str) -> Result<CertifiedKey, CertificateError> {
+fn parse_pem(pem: &str) -> Result<CertifiedKey, CertificateError> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())?;
     Ok(CertifiedKey::from_der(chain?, key, &default_provider())?)

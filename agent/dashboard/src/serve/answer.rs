@@ -14,17 +14,17 @@ use hyper::{Method, Request, Response, StatusCode};
 use ring::digest;
 use serde_json::{Value, json};
 
-use super::visit::Visit;
-use crate::core::gate::{self, Way, way};
-use crate::core::hide::hide;
-use crate::core::pages::page;
-use crate::core::token::{Grant, Key, Refusal};
-use crate::core::update::{self, Order, update};
-use crate::io::api::{Answered, ask};
+use super::visit::ConnectionPermit;
+use crate::core::gate::{self, Action, authorize};
+use crate::core::hide::redact;
+use crate::core::pages::find_asset;
+use crate::core::token::{Grant, Key, TokenError};
+use crate::core::update::{self, UpdateRequest, apply_update};
+use crate::io::api::{ResponseBody, call_api};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, hyper::Error>;
-type Answer = Result<Response<Body>, Refused>;
+type HandlerResult = Result<Response<Body>, HttpError>;
 
 /// The state that all connections share.
 pub struct Server {
@@ -34,19 +34,19 @@ pub struct Server {
 }
 
 /// An error response.
-struct Refused {
+struct HttpError {
     status: StatusCode,
     message: String,
 }
 
 /// The max size of a request body, in bytes.
-const REQUEST: usize = 1 << 20;
+const MAX_REQUEST_SIZE: usize = 1 << 20;
 /// The max size of a buffered API response, in bytes.
-const ANSWER: usize = 64 << 20;
+const MAX_RESPONSE_SIZE: usize = 64 << 20;
 /// A connection is closed this long after its last request, even if the token is valid for longer.
-const LONGEST_STAY: Duration = Duration::from_secs(30 * 24 * 3600);
+const MAX_IDLE_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
-const HEADERS: [(&str, &str); 7] = [
+const SECURITY_HEADERS: [(&str, &str); 7] = [
     (
         "content-security-policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; font-src 'self'; base-uri 'none'; \
@@ -60,20 +60,27 @@ const HEADERS: [(&str, &str); 7] = [
     ("permissions-policy", "camera=(), geolocation=(), microphone=()"),
 ];
 
-pub async fn answer(server: &Server, visit: &Visit, request: Request<Incoming>) -> Response<Body> {
+pub async fn handle_request(
+    server: &Server,
+    permit: &ConnectionPermit,
+    request: Request<Incoming>,
+) -> Response<Body> {
     let path = request.uri().path().to_string();
     let mut response = match (request.method(), path.as_str()) {
-        (_, "/api") => Err(refusal(StatusCode::NOT_FOUND, "page not found")),
-        (_, path) if path.starts_with("/api/") => api(server, visit, request).await,
-        (&Method::GET | &Method::HEAD, path) => file(path, request.headers()),
-        _ => Err(refusal(StatusCode::METHOD_NOT_ALLOWED, "pages can only be read")),
+        (_, "/api") => Err(http_error(StatusCode::NOT_FOUND, "page not found")),
+        (_, path) if path.starts_with("/api/") => forward_to_api(server, permit, request).await,
+        (&Method::GET | &Method::HEAD, path) => serve_asset(path, request.headers()),
+        _ => Err(http_error(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "pages can only be read",
+        )),
     }
-    .unwrap_or_else(|refused| {
-        let text = json!({"message": refused.message}).to_string();
-        whole(refused.status, "application/json", text)
+    .unwrap_or_else(|error| {
+        let text = json!({"message": error.message}).to_string();
+        full_response(error.status, "application/json", text)
     });
     let headers = response.headers_mut();
-    for (name, value) in HEADERS {
+    for (name, value) in SECURITY_HEADERS {
         headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
     }
     headers
@@ -82,36 +89,40 @@ pub async fn answer(server: &Server, visit: &Visit, request: Request<Incoming>) 
     response
 }
 
-fn whole(status: StatusCode, kind: &'static str, content: impl Into<Bytes>) -> Response<Body> {
+fn full_response(
+    status: StatusCode,
+    content_type: &'static str,
+    content: impl Into<Bytes>,
+) -> Response<Body> {
     let content = Full::new(content.into()).map_err(|never| match never {});
     let mut response = Response::new(content.boxed_unsync());
     *response.status_mut() = status;
-    if !kind.is_empty() {
+    if !content_type.is_empty() {
         response
             .headers_mut()
-            .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+            .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     }
     response
 }
 
-fn refusal(status: StatusCode, message: impl ToString) -> Refused {
-    Refused {
+fn http_error(status: StatusCode, message: impl ToString) -> HttpError {
+    HttpError {
         status,
         message: message.to_string(),
     }
 }
 
 /// Serves an embedded file. Browsers cache it, and revalidate it with the ETag on every use.
-fn file(path: &str, headers: &HeaderMap) -> Answer {
-    let page = page(path).ok_or_else(|| refusal(StatusCode::NOT_FOUND, "page not found"))?;
+fn serve_asset(path: &str, headers: &HeaderMap) -> HandlerResult {
+    let page = find_asset(path).ok_or_else(|| http_error(StatusCode::NOT_FOUND, "page not found"))?;
     let digest = digest::digest(&digest::SHA256, page.content);
     let tag = format!("\"{}\"", hex::encode(&digest.as_ref()[..8]));
-    let is_known = headers
+    let is_cached = headers
         .get(IF_NONE_MATCH)
         .is_some_and(|known| known.as_bytes() == tag.as_bytes());
-    let mut response = match is_known {
-        true => whole(StatusCode::NOT_MODIFIED, "", Bytes::new()),
-        false => whole(StatusCode::OK, page.kind, page.content),
+    let mut response = match is_cached {
+        true => full_response(StatusCode::NOT_MODIFIED, "", Bytes::new()),
+        false => full_response(StatusCode::OK, page.content_type, page.content),
     };
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
@@ -119,15 +130,15 @@ fn file(path: &str, headers: &HeaderMap) -> Answer {
     Ok(response)
 }
 
-fn unauthorized(refused: Refusal) -> Refused {
-    refusal(StatusCode::UNAUTHORIZED, refused)
+fn unauthorized(error: TokenError) -> HttpError {
+    http_error(StatusCode::UNAUTHORIZED, error)
 }
 
 /// Returns what the bearer token allows. The token is not a cookie, because browsers send cookies to all ports of a host, including those of services.
-fn session(server: &Server, headers: &HeaderMap) -> Result<Grant, Refused> {
+fn authenticate(server: &Server, headers: &HeaderMap) -> Result<Grant, HttpError> {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let token = header.and_then(|value| value.strip_prefix("Bearer "));
-    let grant = server.key.check(token.unwrap_or_default(), now());
+    let grant = server.key.verify(token.unwrap_or_default(), now());
     let grant = grant.map_err(unauthorized)?;
     Ok(Grant {
         can_change: grant.can_change && server.allows_changes,
@@ -135,73 +146,91 @@ fn session(server: &Server, headers: &HeaderMap) -> Result<Grant, Refused> {
     })
 }
 
-async fn api(server: &Server, visit: &Visit, request: Request<Incoming>) -> Answer {
-    let grant = session(server, request.headers())?;
-    let session = Duration::from_secs(u64::try_from(grant.until - now()).unwrap_or_default());
-    visit.admit(session.min(LONGEST_STAY));
+async fn forward_to_api(
+    server: &Server,
+    permit: &ConnectionPermit,
+    request: Request<Incoming>,
+) -> HandlerResult {
+    let grant = authenticate(server, request.headers())?;
+    let session = Duration::from_secs(u64::try_from(grant.expires_at - now()).unwrap_or_default());
+    permit.mark_authenticated(session.min(MAX_IDLE_TIME));
     let (parts, body) = request.into_parts();
     let path = parts.uri.path().strip_prefix("/api").unwrap_or_default();
     let query = parts.uri.query().unwrap_or_default();
-    let way = way(parts.method.as_str(), path, query, grant.can_change);
-    let way = way.map_err(|refused| {
+    let action = authorize(parts.method.as_str(), path, query, grant.can_change);
+    let action = action.map_err(|refused| {
         let status = match refused {
-            gate::Refusal::Unknown => StatusCode::NOT_FOUND,
-            gate::Refusal::ReadOnly => StatusCode::FORBIDDEN,
+            gate::AccessError::Unknown => StatusCode::NOT_FOUND,
+            gate::AccessError::ReadOnly => StatusCode::FORBIDDEN,
         };
-        refusal(status, refused)
+        http_error(status, refused)
     })?;
-    let node = Node { server, session };
-    match way {
-        Way::Whole(target) => {
-            let body = read(body, REQUEST).await?;
-            let response = node.ask(&parts.method, &target, body).await?;
+    let client = ApiClient { server, session };
+    match action {
+        Action::Forward(target) => {
+            let body = read_body(body, MAX_REQUEST_SIZE).await?;
+            let response = client.send(&parts.method, &target, body).await?;
             Ok(response.map(BodyExt::boxed_unsync))
         }
-        Way::Hidden(target) => {
-            let (status, mut value) = node.read(&target).await?;
-            hide(&mut value);
-            Ok(whole(status, "application/json", value.to_string()))
+        Action::Redact(target) => {
+            let (status, mut value) = client.get_json(&target).await?;
+            redact(&mut value);
+            Ok(full_response(status, "application/json", value.to_string()))
         }
-        Way::Update(order) => {
-            let asked = read(body, REQUEST).await?;
-            let asked = serde_json::from_slice(&asked);
-            let asked: Value = asked.map_err(|error| refusal(StatusCode::BAD_REQUEST, error))?;
-            let spec = updated(&node, &order, &asked).await?;
-            let target = order.target();
-            let response = node.ask(&parts.method, &target, spec.to_string().into()).await?;
+        Action::Update(update_request) => {
+            let requested = read_body(body, MAX_REQUEST_SIZE).await?;
+            let requested = serde_json::from_slice(&requested);
+            let requested: Value = requested.map_err(|error| http_error(StatusCode::BAD_REQUEST, error))?;
+            let spec = updated_spec(&client, &update_request, &requested).await?;
+            let target = update_request.target();
+            let response = client
+                .send(&parts.method, &target, spec.to_string().into())
+                .await?;
             Ok(response.map(BodyExt::boxed_unsync))
         }
     }
 }
 
-async fn updated(node: &Node<'_>, order: &Order, asked: &Value) -> Result<Value, Refused> {
-    let (status, present) = node.read(&format!("/services/{}", order.service)).await?;
+async fn updated_spec(
+    client: &ApiClient<'_>,
+    request: &UpdateRequest,
+    requested: &Value,
+) -> Result<Value, HttpError> {
+    let (status, current) = client.get_json(&format!("/services/{}", request.service)).await?;
     if !status.is_success() {
-        return Err(refusal(status, present["message"].as_str().unwrap_or_default()));
+        return Err(http_error(
+            status,
+            current["message"].as_str().unwrap_or_default(),
+        ));
     }
-    update(&present, asked, order).map_err(|refused| {
-        let status = match refused {
-            update::Refusal::Outdated => StatusCode::CONFLICT,
-            update::Refusal::More | update::Refusal::Repository | update::Refusal::Rollback => {
-                StatusCode::FORBIDDEN
-            }
+    apply_update(&current, requested, request).map_err(|error| {
+        let status = match error {
+            update::UpdateError::Outdated => StatusCode::CONFLICT,
+            update::UpdateError::ForbiddenField
+            | update::UpdateError::Repository
+            | update::UpdateError::Rollback => StatusCode::FORBIDDEN,
         };
-        refusal(status, refused)
+        http_error(status, error)
     })
 }
 
 /// A client for this node's API. Its responses end when the browser's session ends.
-struct Node<'a> {
+struct ApiClient<'a> {
     server: &'a Server,
     session: Duration,
 }
 
-impl Node<'_> {
+impl ApiClient<'_> {
     /// Sends a request. All response headers except `Content-Type` are dropped.
-    async fn ask(&self, method: &Method, target: &str, body: Bytes) -> Result<Response<Answered>, Refused> {
-        let silent = |error: BoxError| {
+    async fn send(
+        &self,
+        method: &Method,
+        target: &str,
+        body: Bytes,
+    ) -> Result<Response<ResponseBody>, HttpError> {
+        let bad_gateway = |error: BoxError| {
             let text = format!("the agent of this node does not answer: {error}");
-            refusal(StatusCode::BAD_GATEWAY, text)
+            http_error(StatusCode::BAD_GATEWAY, text)
         };
         let request = Request::builder()
             .method(method)
@@ -209,32 +238,32 @@ impl Node<'_> {
             .header(HOST, "skep")
             .header(CONTENT_TYPE, "application/json")
             .body(Full::new(body))
-            .map_err(|error| silent(error.into()))?;
-        let response = ask(&self.server.api, request, self.session).await;
-        let response = response.map_err(|error| silent(error.into()))?;
+            .map_err(|error| bad_gateway(error.into()))?;
+        let response = call_api(&self.server.api, request, self.session).await;
+        let response = response.map_err(|error| bad_gateway(error.into()))?;
         let (mut parts, body) = response.into_parts();
         let kind = parts.headers.remove(CONTENT_TYPE);
         parts.headers = kind.into_iter().map(|kind| (CONTENT_TYPE, kind)).collect();
         Ok(Response::from_parts(parts, body))
     }
 
-    async fn read(&self, target: &str) -> Result<(StatusCode, Value), Refused> {
-        let response = self.ask(&Method::GET, target, Bytes::new()).await?;
+    async fn get_json(&self, target: &str) -> Result<(StatusCode, Value), HttpError> {
+        let response = self.send(&Method::GET, target, Bytes::new()).await?;
         let status = response.status();
-        let content = read(response.into_body(), ANSWER).await?;
+        let content = read_body(response.into_body(), MAX_RESPONSE_SIZE).await?;
         let value = serde_json::from_slice(&content);
-        let value = value.map_err(|error| refusal(StatusCode::BAD_GATEWAY, error))?;
+        let value = value.map_err(|error| http_error(StatusCode::BAD_GATEWAY, error))?;
         Ok((status, value))
     }
 }
 
-async fn read<B>(body: B, limit: usize) -> Result<Bytes, Refused>
+async fn read_body<B>(body: B, limit: usize) -> Result<Bytes, HttpError>
 where
     B: hyper::body::Body<Data = Bytes>,
     B::Error: Into<BoxError>,
 {
     let read = Limited::new(body, limit).collect().await;
-    let read = read.map_err(|error| refusal(StatusCode::BAD_REQUEST, error))?;
+    let read = read.map_err(|error| http_error(StatusCode::BAD_REQUEST, error))?;
     Ok(read.to_bytes())
 }
 

@@ -15,7 +15,7 @@ use tokio_rustls::client::TlsStream;
 use super::*;
 use crate::core::token::Grant;
 
-fn made(name: &str) -> String {
+fn self_signed(name: &str) -> String {
     let key = KeyPair::generate().unwrap();
     let certificate = CertificateParams::new(vec![name.to_string()])
         .unwrap()
@@ -25,7 +25,7 @@ fn made(name: &str) -> String {
 }
 
 /// Returns whether the handshake succeeds for a browser that trusts only this certificate.
-async fn shakes_hands(address: SocketAddr, name: &'static str, known: &str) -> bool {
+async fn handshake_succeeds(address: SocketAddr, name: &'static str, known: &str) -> bool {
     connect(address, name, known, b"http/1.1").await.is_ok()
 }
 
@@ -54,9 +54,9 @@ async fn connect(
 #[tokio::test]
 async fn a_name_gets_its_certificate_also_after_a_renewal() {
     let (own, first, second) = (
-        made("localhost"),
-        made("swarm.example.com"),
-        made("swarm.example.com"),
+        self_signed("localhost"),
+        self_signed("swarm.example.com"),
+        self_signed("swarm.example.com"),
     );
     let stored = Arc::new(Mutex::new(first.clone()));
     let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
@@ -64,28 +64,28 @@ async fn a_name_gets_its_certificate_also_after_a_renewal() {
     let now = Arc::clone(&stored);
     let settings = Settings {
         pem: own.clone(),
-        named: Arc::new(move |name| (name == "swarm.example.com").then(|| now.lock().clone())),
+        lookup_certificate: Arc::new(move |name| (name == "swarm.example.com").then(|| now.lock().clone())),
         allows_changes: false,
         api: PathBuf::new(),
     };
     let server = tokio::spawn(serve(listener, settings));
-    assert!(shakes_hands(address, "swarm.example.com", &first).await);
-    assert!(shakes_hands(address, "localhost", &own).await);
+    assert!(handshake_succeeds(address, "swarm.example.com", &first).await);
+    assert!(handshake_succeeds(address, "localhost", &own).await);
     *stored.lock() = second.clone();
-    assert!(shakes_hands(address, "swarm.example.com", &second).await);
-    assert!(!shakes_hands(address, "swarm.example.com", &first).await);
+    assert!(handshake_succeeds(address, "swarm.example.com", &second).await);
+    assert!(!handshake_succeeds(address, "swarm.example.com", &first).await);
     *stored.lock() = "not PEM".to_string();
-    assert!(!shakes_hands(address, "swarm.example.com", &second).await);
+    assert!(!handshake_succeeds(address, "swarm.example.com", &second).await);
     server.abort();
 }
 
 /// Serves until the test ends. Returns the address and the certificate.
 fn start() -> (SocketAddr, String) {
     let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-    let (address, pem) = (listener.local_addr().unwrap(), made("localhost"));
+    let (address, pem) = (listener.local_addr().unwrap(), self_signed("localhost"));
     let settings = Settings {
         pem: pem.clone(),
-        named: Arc::new(|_| None),
+        lookup_certificate: Arc::new(|_| None),
         allows_changes: false,
         api: PathBuf::new(),
     };
@@ -97,18 +97,18 @@ fn start() -> (SocketAddr, String) {
 async fn status(stream: &mut TlsStream<TcpStream>, token: &str) -> String {
     let request = format!("GET /api/swarm HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"}") {
-        answer.push(stream.read_u8().await.unwrap());
+    let mut response = Vec::new();
+    while !response.ends_with(b"}") {
+        response.push(stream.read_u8().await.unwrap());
     }
-    String::from_utf8_lossy(&answer[9..12]).into_owned()
+    String::from_utf8_lossy(&response[9..12]).into_owned()
 }
 
 #[tokio::test]
 async fn idle_connections_keep_nobody_out_and_push_out_nobody_with_a_token() {
     let (address, pem) = start();
     let token = Key::new(&pem).sign(Grant {
-        until: i64::MAX,
+        expires_at: i64::MAX,
         can_change: false,
     });
     let mut early = connect(address, "localhost", &pem, b"http/1.1").await.unwrap();
@@ -134,7 +134,7 @@ async fn a_connection_without_a_token_is_closed_in_every_state() {
     http2.read_u8().await.unwrap();
     // No other timeout of the server has expired by then.
     tokio::time::pause();
-    tokio::time::advance(visit::WITHOUT_TOKEN + FAREWELL).await;
+    tokio::time::advance(visit::UNAUTHENTICATED_TIMEOUT + LINGER_TIMEOUT).await;
     tokio::time::resume();
     let closed = async {
         // A connection may end with a reset, or without a TLS close_notify.
@@ -142,5 +142,5 @@ async fn a_connection_without_a_token_is_closed_in_every_state() {
         drop(refused.read_to_end(&mut Vec::new()).await);
         drop(http2.read_to_end(&mut Vec::new()).await);
     };
-    tokio::time::timeout(PING / 2, closed).await.unwrap();
+    tokio::time::timeout(PING_INTERVAL / 2, closed).await.unwrap();
 }

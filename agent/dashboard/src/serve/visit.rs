@@ -5,90 +5,90 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_common::limiter::{Limits, Place, Places};
+use skep_common::limiter::{FairLimiter, FairPermit, Limits};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 /// The connection limits. They apply separately to authenticated and unauthenticated connections.
-const CONNECTIONS: Limits = Limits {
-    in_all: 256,
-    of_one: 64,
+const CONNECTION_LIMITS: Limits = Limits {
+    max_total: 256,
+    max_per_client: 64,
     grace: Duration::ZERO,
 };
 /// How long a connection may stay open without a valid token. A browser loads the dashboard's files before it sends a token.
-pub const WITHOUT_TOKEN: Duration = Duration::from_secs(5);
+pub const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Limits the number of connections.
-pub struct Visits {
-    strangers: Places,
-    guests: Places,
+pub struct ConnectionLimiter {
+    unauthenticated: FairLimiter,
+    authenticated: FairLimiter,
 }
 
 /// The permit of one connection.
-pub struct Visit {
+pub struct ConnectionPermit {
     client: IpAddr,
-    guests: Places,
-    standing: watch::Sender<Standing>,
+    authenticated: FairLimiter,
+    state: watch::Sender<PermitState>,
 }
 
-struct Standing {
-    place: Arc<Place>,
-    has_shown_token: bool,
-    until: Instant,
+struct PermitState {
+    slot: Arc<FairPermit>,
+    is_authenticated: bool,
+    expires_at: Instant,
 }
 
-impl Default for Visits {
-    fn default() -> Visits {
-        Visits {
-            strangers: Places::new(CONNECTIONS),
-            guests: Places::new(CONNECTIONS),
+impl Default for ConnectionLimiter {
+    fn default() -> ConnectionLimiter {
+        ConnectionLimiter {
+            unauthenticated: FairLimiter::new(CONNECTION_LIMITS),
+            authenticated: FairLimiter::new(CONNECTION_LIMITS),
         }
     }
 }
 
-impl Visits {
-    pub fn begin(&self, client: IpAddr) -> Visit {
-        let standing = Standing {
-            place: self.strangers.take(client).into(),
-            has_shown_token: false,
-            until: Instant::now() + WITHOUT_TOKEN,
+impl ConnectionLimiter {
+    pub fn acquire(&self, client: IpAddr) -> ConnectionPermit {
+        let state = PermitState {
+            slot: self.unauthenticated.acquire(client).into(),
+            is_authenticated: false,
+            expires_at: Instant::now() + UNAUTHENTICATED_TIMEOUT,
         };
-        Visit {
+        ConnectionPermit {
             client,
-            guests: self.guests.clone(),
-            standing: watch::Sender::new(standing),
+            authenticated: self.authenticated.clone(),
+            state: watch::Sender::new(state),
         }
     }
 }
 
-impl Visit {
+impl ConnectionPermit {
     /// Records that a request presented a token that is valid for this long.
-    pub fn admit(&self, valid: Duration) {
-        self.standing.send_modify(|standing| {
-            if !standing.has_shown_token {
-                standing.has_shown_token = true;
-                standing.place = self.guests.take(self.client).into();
+    pub fn mark_authenticated(&self, valid: Duration) {
+        self.state.send_modify(|state| {
+            if !state.is_authenticated {
+                state.is_authenticated = true;
+                state.slot = self.authenticated.acquire(self.client).into();
             }
-            standing.place.renew();
-            standing.until = standing.until.max(Instant::now() + valid);
+            state.slot.renew();
+            state.expires_at = state.expires_at.max(Instant::now() + valid);
         });
     }
 
     /// Waits until `grace` after the connection has expired for lack of a valid token.
-    pub async fn overdue(&self, grace: Duration) {
-        let until = || self.standing.borrow().until + grace;
+    pub async fn expired(&self, grace: Duration) {
+        let until = || self.state.borrow().expires_at + grace;
         while Instant::now() < until() {
             sleep_until(until()).await;
         }
     }
 
     /// Waits until the connection is evicted in favor of another one.
-    pub async fn pushed_out(&self) {
-        let mut standing = self.standing.subscribe();
+    pub async fn evicted(&self) {
+        let mut state = self.state.subscribe();
         loop {
-            let place = standing.borrow_and_update().place.clone();
-            let has_moved = place.hold(standing.changed()).await.is_some();
-            if !has_moved && self.standing.borrow().place.is_lost() {
+            let slot = state.borrow_and_update().slot.clone();
+            let has_moved = slot.run_until_evicted(state.changed()).await.is_some();
+            if !has_moved && self.state.borrow().slot.is_evicted() {
                 return;
             }
         }
@@ -106,28 +106,28 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_stays_as_long_as_its_token_is_valid() {
-        let visits = Visits::default();
-        let (stranger, guest) = (visits.begin(CLIENT), visits.begin(CLIENT));
-        guest.admit(HOUR);
+        let visits = ConnectionLimiter::default();
+        let (stranger, guest) = (visits.acquire(CLIENT), visits.acquire(CLIENT));
+        guest.mark_authenticated(HOUR);
         assert!(
-            timeout(2 * WITHOUT_TOKEN, stranger.overdue(Duration::ZERO))
+            timeout(2 * UNAUTHENTICATED_TIMEOUT, stranger.expired(Duration::ZERO))
                 .await
                 .is_ok()
         );
-        assert!(timeout(HOUR / 2, guest.overdue(Duration::ZERO)).await.is_err());
-        assert!(timeout(HOUR, guest.overdue(Duration::ZERO)).await.is_ok());
+        assert!(timeout(HOUR / 2, guest.expired(Duration::ZERO)).await.is_err());
+        assert!(timeout(HOUR, guest.expired(Duration::ZERO)).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_client_with_a_token_has_a_share_too() {
-        let visits = Visits::default();
+        let visits = ConnectionLimiter::default();
         let begin = |_| {
-            let visit = visits.begin(CLIENT);
-            visit.admit(HOUR);
+            let visit = visits.acquire(CLIENT);
+            visit.mark_authenticated(HOUR);
             visit
         };
-        let all: Vec<Visit> = (0..=CONNECTIONS.of_one).map(begin).collect();
-        assert!(timeout(HOUR, all[0].pushed_out()).await.is_ok());
-        assert!(timeout(HOUR, all[1].pushed_out()).await.is_err());
+        let all: Vec<ConnectionPermit> = (0..=CONNECTION_LIMITS.max_per_client).map(begin).collect();
+        assert!(timeout(HOUR, all[0].evicted()).await.is_ok());
+        assert!(timeout(HOUR, all[1].evicted()).await.is_err());
     }
 }

@@ -8,19 +8,19 @@ pub const NOT_UP: &str = "the network of this node is not up";
 /// The driver's error when the data plane exists but does not work yet.
 pub const NOT_APPLIED: &str = "the data plane did not take the endpoint";
 /// Substrings of Docker's errors while the agent was down: Docker did not find the driver, or could not connect to its socket.
-const AGENT_AWAY: [&str; 2] = ["plugin \"skep\" not found", "/skep.sock"];
+const AGENT_DOWN_ERRORS: [&str; 2] = ["plugin \"skep\" not found", "/skep.sock"];
 
 /// A container that has run before and does not run now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Exited {
+pub struct ExitedContainer {
     pub has_restart_policy: bool,
     /// Why its latest start failed; empty if it did not fail.
     pub error: String,
 }
 
 /// Whether the container would run if Skep's network had been up when Docker started it.
-pub fn is_due(container: &Exited) -> bool {
-    let mut causes = [NOT_UP, NOT_APPLIED].into_iter().chain(AGENT_AWAY);
+pub fn should_start(container: &ExitedContainer) -> bool {
+    let mut causes = [NOT_UP, NOT_APPLIED].into_iter().chain(AGENT_DOWN_ERRORS);
     container.has_restart_policy && causes.any(|cause| container.error.contains(cause))
 }
 
@@ -32,7 +32,7 @@ mod tests {
     fn only_what_failed_for_lack_of_the_network_is_started() {
         let due = |has_restart_policy, error: &str| {
             let error = error.to_string();
-            is_due(&Exited {
+            should_start(&ExitedContainer {
                 has_restart_policy,
                 error,
             })

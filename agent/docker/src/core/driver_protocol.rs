@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 /// The driver option that holds an overlay's swarm id. Skep sets the option on the local Docker network for that overlay.
-pub const TWIN_NETWORK: &str = "com.docker.skep.network";
+pub const NETWORK_ID_OPTION: &str = "com.docker.skep.network";
 
 /// The driver option that holds the overlay's VNI.
-pub const TWIN_VNI: &str = "com.docker.skep.vni";
+pub const VNI_OPTION: &str = "com.docker.skep.vni";
 
 /// Options of `network create` arrive under this key of [`CreateNetwork::options`].
 pub const GENERIC_OPTIONS: &str = "com.docker.network.generic";
@@ -38,7 +38,7 @@ pub struct CreateNetwork {
 
 impl CreateNetwork {
     /// The options that were given with `--opt`.
-    pub fn generic(&self) -> BTreeMap<String, String> {
+    pub fn generic_options(&self) -> BTreeMap<String, String> {
         let generic = self
             .options
             .as_ref()
@@ -115,7 +115,7 @@ pub struct Interface {
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct CreatedEndpoint {
+pub struct CreateEndpointResponse {
     pub interface: Interface,
 }
 
@@ -132,7 +132,7 @@ pub struct Join {
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Joined {
+pub struct JoinResponse {
     pub interface_name: InterfaceName,
     /// If this is empty, Docker attaches the container to docker_gwbridge, and replies to outside clients leave through that bridge.
     pub gateway: String,
@@ -211,7 +211,7 @@ mod tests {
         )
         .unwrap();
         assert!(create.internal());
-        assert_eq!(create.generic()["com.docker.skep.vni"], "4097");
+        assert_eq!(create.generic_options()["com.docker.skep.vni"], "4097");
         assert_eq!(create.ipv4_data.unwrap()[0].gateway, "10.0.1.1/24");
 
         let endpoint: CreateEndpoint = serde_json::from_str(

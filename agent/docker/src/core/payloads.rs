@@ -2,18 +2,18 @@
 //! fails if a template is wrong or a secret or config is missing. `io/task_files.rs` writes the files.
 
 use bytes::Bytes;
-use skep_model::desired::Desired;
-use skep_model::{ContainerSpec, FileTarget, PayloadKind, TaskItem, payload_key};
+use skep_model::desired::DesiredState;
+use skep_model::{ContainerSpec, FileTarget, PayloadKind, TaskAssignment, payload_key};
 use skep_orchestrator::payload::references;
 use skep_orchestrator::template::spec::{ExpandError, expand_spec};
 use skep_orchestrator::template::{PayloadFunctions, TemplateError, TemplateValues, expand};
 
 /// Directory for secrets whose target is not an absolute path.
-const SECRETS: &str = "/run/secrets";
+const SECRETS_DIR: &str = "/run/secrets";
 
 /// A secret or config file, as the container sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PayloadFile {
+pub struct SecretFile {
     pub target: String,
     pub uid: u32,
     pub gid: u32,
@@ -23,7 +23,7 @@ pub struct PayloadFile {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PayloadError {
+pub enum SecretFileError {
     /// The secret or config was removed after the task was created, or the managers have not sent it yet.
     #[error("unable to get {kind} from {kind} store: {kind} {id} not found")]
     Missing { kind: &'static str, id: String },
@@ -35,15 +35,15 @@ pub enum PayloadError {
         source: TemplateError,
     },
     #[error("failed to expand templated {kind} {id}: it is no text")]
-    NoText { kind: &'static str, id: String },
+    NotUtf8 { kind: &'static str, id: String },
     #[error("failed to expand templated {kind} {id}: unrecognized template type {driver:?}")]
-    Driver {
+    UnknownDriver {
         kind: &'static str,
         id: String,
         driver: String,
     },
     #[error("the owner of {kind} {name} is no number: {owner:?}")]
-    Owner {
+    InvalidOwner {
         kind: &'static str,
         name: String,
         owner: String,
@@ -54,45 +54,45 @@ pub enum PayloadError {
 
 /// Builds the files for all secrets and configs of the task.
 pub fn files(
-    task: &TaskItem,
-    desired: &Desired,
+    task: &TaskAssignment,
+    desired: &DesiredState,
     values: &TemplateValues,
-) -> Result<Vec<PayloadFile>, PayloadError> {
+) -> Result<Vec<SecretFile>, SecretFileError> {
     let spec = &expand_spec(&task.spec.container, values)?;
-    let functions = Functions { spec, desired };
+    let functions = TemplateFunctions { spec, desired };
     let mut files = Vec::new();
     for (kind, reference) in references(spec) {
         // The managers refuse references without a file.
         let Some(file) = &reference.file else { continue };
-        let (word, id) = (kind.word(), reference.id.clone());
+        let (kind_name, id) = (kind.as_str(), reference.id.clone());
         let Some(item) = desired.items.payloads.get(&payload_key(kind, &reference.id)) else {
-            return Err(PayloadError::Missing { kind: word, id });
+            return Err(SecretFileError::Missing { kind: kind_name, id });
         };
         let data = if item.templating.is_empty() {
             item.data.clone()
         } else if item.templating != "golang" {
             let driver = item.templating.clone();
-            return Err(PayloadError::Driver {
-                kind: word,
+            return Err(SecretFileError::UnknownDriver {
+                kind: kind_name,
                 id,
                 driver,
             });
         } else {
             let Ok(text) = std::str::from_utf8(&item.data) else {
-                return Err(PayloadError::NoText { kind: word, id });
+                return Err(SecretFileError::NotUtf8 { kind: kind_name, id });
             };
             let expanded = expand(text, values, Some(&functions));
-            let expanded = expanded.map_err(|source| PayloadError::Template {
-                kind: word,
+            let expanded = expanded.map_err(|source| SecretFileError::Template {
+                kind: kind_name,
                 id,
                 source,
             })?;
             Bytes::from(expanded)
         };
-        files.push(PayloadFile {
-            target: target(kind, file),
-            uid: owner(word, &reference.name, &file.uid)?,
-            gid: owner(word, &reference.name, &file.gid)?,
+        files.push(SecretFile {
+            target: target_path(kind, file),
+            uid: parse_owner(kind_name, &reference.name, &file.uid)?,
+            gid: parse_owner(kind_name, &reference.name, &file.gid)?,
             mode: file.mode & 0o777,
             data,
         });
@@ -101,11 +101,11 @@ pub fn files(
 }
 
 /// An empty owner means root.
-fn owner(kind: &'static str, name: &str, owner: &str) -> Result<u32, PayloadError> {
+fn parse_owner(kind: &'static str, name: &str, owner: &str) -> Result<u32, SecretFileError> {
     if owner.is_empty() {
         return Ok(0);
     }
-    owner.parse().map_err(|_| PayloadError::Owner {
+    owner.parse().map_err(|_| SecretFileError::InvalidOwner {
         kind,
         name: name.to_string(),
         owner: owner.to_string(),
@@ -113,35 +113,35 @@ fn owner(kind: &'static str, name: &str, owner: &str) -> Result<u32, PayloadErro
 }
 
 /// moby daemon/container/container_unix.go `getSecretTargetPath`, `getConfigTargetPath`.
-fn target(kind: PayloadKind, file: &FileTarget) -> String {
+fn target_path(kind: PayloadKind, file: &FileTarget) -> String {
     match kind {
         _ if file.name.starts_with('/') => file.name.clone(),
-        PayloadKind::Secret => format!("{SECRETS}/{}", file.name),
+        PayloadKind::Secret => format!("{SECRETS_DIR}/{}", file.name),
         PayloadKind::Config => format!("/{}", file.name),
     }
 }
 
 /// The `secret`, `config` and `env` template functions. A template can read only its own task's secrets and configs, by their target names. Templates in environment variables are expanded; those in nested secrets and configs are not.
-struct Functions<'a> {
+struct TemplateFunctions<'a> {
     spec: &'a ContainerSpec,
-    desired: &'a Desired,
+    desired: &'a DesiredState,
 }
 
-impl Functions<'_> {
+impl TemplateFunctions<'_> {
     fn data(&self, kind: PayloadKind, target: &str) -> Result<String, String> {
-        let of_task = references(self.spec).filter(|(k, _)| *k == kind);
-        let reference = of_task
+        let task_refs = references(self.spec).filter(|(k, _)| *k == kind);
+        let reference = task_refs
             .map(|(_, reference)| reference)
             .find(|r| r.file.as_ref().is_some_and(|f| f.name == target));
-        let word = kind.word();
-        let reference = reference.ok_or_else(|| format!("{word} target {target} not found"))?;
+        let kind_name = kind.as_str();
+        let reference = reference.ok_or_else(|| format!("{kind_name} target {target} not found"))?;
         let item = self.desired.items.payloads.get(&payload_key(kind, &reference.id));
-        let item = item.ok_or_else(|| format!("{word} {} not found", reference.id))?;
+        let item = item.ok_or_else(|| format!("{kind_name} {} not found", reference.id))?;
         Ok(String::from_utf8_lossy(&item.data).into_owned())
     }
 }
 
-impl PayloadFunctions for Functions<'_> {
+impl PayloadFunctions for TemplateFunctions<'_> {
     fn secret(&self, target: &str) -> Result<String, String> {
         self.data(PayloadKind::Secret, target)
     }
@@ -161,7 +161,7 @@ impl PayloadFunctions for Functions<'_> {
 mod tests {
     use std::sync::Arc;
 
-    use skep_model::{Items, PayloadItem, PayloadReference};
+    use skep_model::{Assignments, PayloadAssignment, PayloadReference};
 
     use super::*;
 
@@ -179,9 +179,9 @@ mod tests {
         }
     }
 
-    fn desired() -> Desired {
+    fn desired() -> DesiredState {
         let item = |kind: PayloadKind, id: &str, data: &str, templating: &str| {
-            Items::of(PayloadItem {
+            Assignments::single(PayloadAssignment {
                 kind: kind as i32,
                 id: id.into(),
                 data: Bytes::from(data.to_string()),
@@ -195,14 +195,14 @@ mod tests {
             item(PayloadKind::Config, "c2", "{{secret \"other\"}}", "golang"),
             item(PayloadKind::Config, "c3", "{{ x }}", "jinja"),
         ];
-        Desired {
+        DesiredState {
             items: Arc::new(items.into_iter().collect()),
-            ..Desired::default()
+            ..DesiredState::default()
         }
     }
 
-    fn read(secrets: &[(&str, &str)], configs: &[(&str, &str)]) -> Result<Vec<PayloadFile>, String> {
-        let mut task = TaskItem::default();
+    fn read(secrets: &[(&str, &str)], configs: &[(&str, &str)]) -> Result<Vec<SecretFile>, String> {
+        let mut task = TaskAssignment::default();
         let container = &mut task.spec.container;
         container.secrets = secrets.iter().map(|(id, name)| reference(id, name)).collect();
         container.configs = configs.iter().map(|(id, name)| reference(id, name)).collect();
@@ -234,9 +234,9 @@ mod tests {
 
     #[test]
     fn owners_are_numbers() {
-        assert_eq!(owner("secret", "key", ""), Ok(0));
-        assert_eq!(owner("secret", "key", "7"), Ok(7));
-        let error = owner("secret", "key", "nobody").unwrap_err();
+        assert_eq!(parse_owner("secret", "key", ""), Ok(0));
+        assert_eq!(parse_owner("secret", "key", "7"), Ok(7));
+        let error = parse_owner("secret", "key", "nobody").unwrap_err();
         assert_eq!(
             error.to_string(),
             "the owner of secret key is no number: \"nobody\""

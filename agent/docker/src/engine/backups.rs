@@ -9,10 +9,10 @@ use bollard::query_parameters::LogsOptionsBuilder;
 use futures_util::TryStreamExt;
 
 use super::create::label;
-use super::{CHANGE, Engine, EngineError, READ, failed, within};
+use super::{Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, engine_error, with_timeout};
 
 /// The number of bytes that are kept of a program's output.
-const TAIL: usize = 1000;
+const MAX_TAIL_BYTES: usize = 1000;
 
 /// The id of the service, if the container belongs to a task.
 pub fn service_of(container: &ContainerInspectResponse) -> Option<&String> {
@@ -20,7 +20,7 @@ pub fn service_of(container: &ContainerInspectResponse) -> Option<&String> {
 }
 
 /// Describes an anonymous volume that a task's image declares inside the mount of one of these directories. The task's data is then in the anonymous volume, and is lost with the task. Mounts that the service requests do not count.
-pub fn hidden_volume(container: &ContainerInspectResponse, folders: &[PathBuf]) -> Option<String> {
+pub fn hidden_volume(container: &ContainerInspectResponse, dirs: &[PathBuf]) -> Option<String> {
     service_of(container)?;
     let path = |text: &Option<String>| PathBuf::from(text.as_deref().unwrap_or_default());
     let mounts = container.mounts.as_deref().unwrap_or_default();
@@ -32,9 +32,7 @@ pub fn hidden_volume(container: &ContainerInspectResponse, folders: &[PathBuf]) 
         .unwrap_or_default();
     let is_inside = |inner: &Path| {
         mounts.iter().any(|outer| {
-            folders
-                .iter()
-                .any(|folder| path(&outer.source).starts_with(folder))
+            dirs.iter().any(|dir| path(&outer.source).starts_with(dir))
                 && inner.starts_with(path(&outer.destination))
         })
     };
@@ -52,15 +50,15 @@ pub fn hidden_volume(container: &ContainerInspectResponse, folders: &[PathBuf]) 
 
 fn keep_tail(tail: &mut Vec<u8>, more: &[u8]) {
     tail.extend_from_slice(more);
-    tail.drain(..tail.len().saturating_sub(TAIL));
+    tail.drain(..tail.len().saturating_sub(MAX_TAIL_BYTES));
 }
 
 impl Engine {
     /// The running containers that may write to one of the directories, or to something inside it.
-    pub async fn writers(&self, folders: Vec<PathBuf>) -> Result<Vec<ContainerInspectResponse>, EngineError> {
+    pub async fn writers(&self, dirs: Vec<PathBuf>) -> Result<Vec<ContainerInspectResponse>, EngineError> {
         let writes = |mount: &MountPoint| {
             let source = Path::new(mount.source.as_deref().unwrap_or_default());
-            mount.rw != Some(false) && folders.iter().any(|folder| source.starts_with(folder))
+            mount.rw != Some(false) && dirs.iter().any(|dir| source.starts_with(dir))
         };
         let mut writers = Vec::new();
         for container in self.list(false, None).await? {
@@ -75,7 +73,7 @@ impl Engine {
     }
 
     /// Runs a shell command in a container, without a time limit. Returns its exit code and the end of its error output.
-    pub async fn run_inside(&self, id: &str, command: &str) -> Result<(i64, String), EngineError> {
+    pub async fn exec(&self, id: &str, command: &str) -> Result<(i64, String), EngineError> {
         const ACTION: &str = "run a command in";
         let docker = self.client(ACTION, id)?;
         let config = ExecConfig {
@@ -84,53 +82,55 @@ impl Engine {
             attach_stderr: Some(true),
             ..ExecConfig::default()
         };
-        let exec = within(ACTION, id, READ, docker.create_exec(id, config)).await?.id;
+        let exec = with_timeout(ACTION, id, READ_TIMEOUT, docker.create_exec(id, config))
+            .await?
+            .id;
         let mut tail = Vec::new();
         if let StartExecResults::Attached { mut output, .. } =
-            within(ACTION, id, CHANGE, docker.start_exec(&exec, None)).await?
+            with_timeout(ACTION, id, WRITE_TIMEOUT, docker.start_exec(&exec, None)).await?
         {
-            while let Some(piece) = output
+            while let Some(chunk) = output
                 .try_next()
                 .await
-                .map_err(|error| failed(ACTION, id, error))?
+                .map_err(|error| engine_error(ACTION, id, error))?
             {
-                if let LogOutput::StdErr { message } = piece {
+                if let LogOutput::StdErr { message } = chunk {
                     keep_tail(&mut tail, &message);
                 }
             }
         }
         // The output can end before the command does.
         loop {
-            let state = within(ACTION, id, READ, docker.inspect_exec(&exec)).await?;
+            let state = with_timeout(ACTION, id, READ_TIMEOUT, docker.inspect_exec(&exec)).await?;
             if state.running != Some(true) {
                 return Ok((
                     state.exit_code.unwrap_or(-1),
                     String::from_utf8_lossy(&tail).trim().to_string(),
                 ));
             }
-            tokio::time::sleep(READ / 100).await;
+            tokio::time::sleep(READ_TIMEOUT / 100).await;
         }
     }
 
     /// The end of a container's log.
-    pub async fn last_lines(&self, id: &str) -> Result<String, EngineError> {
+    pub async fn log_tail(&self, id: &str) -> Result<String, EngineError> {
         let docker = self.client("read the log of", id)?;
         let options = LogsOptionsBuilder::default()
             .stdout(true)
             .stderr(true)
             .tail("10")
             .build();
-        let pieces: Vec<LogOutput> = within(
+        let chunks: Vec<LogOutput> = with_timeout(
             "read the log of",
             id,
-            READ,
+            READ_TIMEOUT,
             docker.logs(id, Some(options)).try_collect(),
         )
         .await?;
         let mut tail = Vec::new();
-        pieces
+        chunks
             .into_iter()
-            .for_each(|piece| keep_tail(&mut tail, &piece.into_bytes()));
+            .for_each(|chunk| keep_tail(&mut tail, &chunk.into_bytes()));
         Ok(String::from_utf8_lossy(&tail).trim().to_string())
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use bollard::models::*;
 use skep_model::{
     AppArmorMode, ContainerSpec, GenericResource, NetworkAttachment, PortConfig, PublishMode, SECOND,
-    SeccompMode, TaskItem, Word, v4, v6,
+    SeccompMode, StringEnum, TaskAssignment, v4, v6,
 };
 use skep_orchestrator::template::TemplateValues;
 use skep_orchestrator::template::spec::expand_spec;
@@ -15,7 +15,7 @@ use skep_orchestrator::template::spec::expand_spec;
 mod context;
 mod mounts;
 
-pub use context::{CreationError, NodeContext};
+pub use context::{CreateError, NodeContext};
 use mounts::mounts;
 
 /// Names of the labels that Swarm puts on every container of a task.
@@ -34,7 +34,7 @@ pub mod label {
 
 /// The Engine requests that create a task's container.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Creation {
+pub struct CreateParams {
     pub name: String,
     pub body: ContainerCreateBody,
     /// The networks after the first. Engine 20.10 accepts only one in the create request.
@@ -42,17 +42,17 @@ pub struct Creation {
 }
 
 /// Validates what can be checked before the image and the task's networks exist.
-pub fn check(task: &TaskItem, context: &NodeContext) -> Result<(), CreationError> {
+pub fn check(task: &TaskAssignment, context: &NodeContext) -> Result<(), CreateError> {
     let spec = expand_spec(
         &task.spec.container,
-        &values(task, context, &task.name(&context.node_id)),
+        &template_values(task, context, &task.name(&context.node_id)),
     )?;
     spec.mounts.iter().try_for_each(mounts::check)
 }
 
-pub fn creation(task: &TaskItem, context: &NodeContext) -> Result<Creation, CreationError> {
+pub fn create_params(task: &TaskAssignment, context: &NodeContext) -> Result<CreateParams, CreateError> {
     let name = task.name(&context.node_id);
-    let spec = &expand_spec(&task.spec.container, &values(task, context, &name))?;
+    let spec = &expand_spec(&task.spec.container, &template_values(task, context, &name))?;
     let mut env = spec.env.clone();
     env.extend(resource_env(&task.generic));
     let mut networks = context.networks.iter();
@@ -60,8 +60,8 @@ pub fn creation(task: &TaskItem, context: &NodeContext) -> Result<Creation, Crea
     let mut host_config = host_config(task, spec, context)?;
     host_config.network_mode = first.map(|(id, _)| id.clone());
     let endpoints = first
-        .map(|(id, attachment)| Ok::<_, CreationError>((id.clone(), endpoint(task, attachment.as_ref())?)));
-    let connect: Result<Vec<_>, CreationError> = networks
+        .map(|(id, attachment)| Ok::<_, CreateError>((id.clone(), endpoint(task, attachment.as_ref())?)));
+    let connect: Result<Vec<_>, CreateError> = networks
         .map(|(id, attachment)| {
             let request = NetworkConnectRequest {
                 container: String::new(),
@@ -71,31 +71,31 @@ pub fn creation(task: &TaskItem, context: &NodeContext) -> Result<Creation, Crea
         })
         .collect();
     let body = ContainerCreateBody {
-        hostname: text(&spec.hostname),
-        user: text(&spec.user),
+        hostname: non_empty_string(&spec.hostname),
+        user: non_empty_string(&spec.user),
         tty: Some(spec.tty),
         open_stdin: Some(spec.open_stdin),
         env: Some(env),
-        entrypoint: list(&spec.command),
-        cmd: list(&spec.args),
+        entrypoint: non_empty_list(&spec.command),
+        cmd: non_empty_list(&spec.args),
         image: Some(spec.image.clone()),
-        working_dir: text(&spec.dir),
+        working_dir: non_empty_string(&spec.dir),
         labels: Some(labels(task, context, &name)),
         exposed_ports: Some(host_ports(task).map(container_port).collect()),
-        stop_signal: text(&spec.stop_signal),
+        stop_signal: non_empty_string(&spec.stop_signal),
         // Docker uses this when the host shuts down.
         stop_timeout: spec
             .stop_grace_period
             .filter(|grace| *grace >= 0)
             .map(|grace| grace / SECOND),
-        healthcheck: spec.healthcheck.as_ref().map(health),
+        healthcheck: spec.healthcheck.as_ref().map(health_config),
         networking_config: Some(NetworkingConfig {
             endpoints_config: Some(endpoints.transpose()?.into_iter().collect()),
         }),
         host_config: Some(host_config),
         ..ContainerCreateBody::default()
     };
-    Ok(Creation {
+    Ok(CreateParams {
         name,
         body,
         connect: connect?,
@@ -103,7 +103,7 @@ pub fn creation(task: &TaskItem, context: &NodeContext) -> Result<Creation, Crea
 }
 
 /// Unset values fall back to the image's, then to the Engine's defaults.
-fn health(config: &skep_model::HealthConfig) -> HealthConfig {
+fn health_config(config: &skep_model::HealthConfig) -> HealthConfig {
     let set = |value: i64| (value != 0).then_some(value);
     HealthConfig {
         test: Some(config.test.clone()).filter(|t| !t.is_empty()),
@@ -129,7 +129,7 @@ fn resource_env(resources: &[GenericResource]) -> Vec<String> {
         .collect()
 }
 
-fn host_ports(task: &TaskItem) -> impl Iterator<Item = &PortConfig> {
+fn host_ports(task: &TaskAssignment) -> impl Iterator<Item = &PortConfig> {
     task.ports
         .iter()
         .filter(|p| p.publish_mode() == PublishMode::Host)
@@ -137,32 +137,36 @@ fn host_ports(task: &TaskItem) -> impl Iterator<Item = &PortConfig> {
 
 /// `80/tcp`, as the Engine names a port.
 fn container_port(port: &PortConfig) -> String {
-    format!("{}/{}", port.target_port, port.protocol().word())
+    format!("{}/{}", port.target_port, port.protocol().as_str())
 }
 
-fn port_bindings(task: &TaskItem) -> PortMap {
+fn port_bindings(task: &TaskAssignment) -> PortMap {
     let mut bindings = PortMap::new();
     for port in host_ports(task) {
         let binding = PortBinding {
             host_ip: None,
             host_port: Some(port.published_port.to_string()),
         };
-        let of_port = bindings.entry(container_port(port)).or_default();
-        of_port.get_or_insert_default().push(binding);
+        let port_bindings = bindings.entry(container_port(port)).or_default();
+        port_bindings.get_or_insert_default().push(binding);
     }
     bindings
 }
 
-fn text(value: &str) -> Option<String> {
+fn non_empty_string(value: &str) -> Option<String> {
     (!value.is_empty()).then(|| value.to_string())
 }
 
-fn list(values: &[String]) -> Option<Vec<String>> {
+fn non_empty_list(values: &[String]) -> Option<Vec<String>> {
     (!values.is_empty()).then(|| values.to_vec())
 }
 
 /// The values available to the task's templates. `name` is the task's name.
-pub fn values<'a>(task: &'a TaskItem, context: &'a NodeContext, name: &'a str) -> TemplateValues<'a> {
+pub fn template_values<'a>(
+    task: &'a TaskAssignment,
+    context: &'a NodeContext,
+    name: &'a str,
+) -> TemplateValues<'a> {
     TemplateValues {
         service_id: &task.service_id,
         service_name: &task.service.name,
@@ -173,12 +177,12 @@ pub fn values<'a>(task: &'a TaskItem, context: &'a NodeContext, name: &'a str) -
         node_architecture: &context.architecture,
         task_id: &task.id,
         task_name: name,
-        task_slot: task.place(&context.node_id),
+        task_slot: task.slot_or_node_id(&context.node_id),
     }
 }
 
 /// Swarm's labels win over the user's.
-fn labels(task: &TaskItem, context: &NodeContext, name: &str) -> HashMap<String, String> {
+fn labels(task: &TaskAssignment, context: &NodeContext, name: &str) -> HashMap<String, String> {
     let user = task
         .spec
         .container
@@ -199,10 +203,10 @@ fn labels(task: &TaskItem, context: &NodeContext, name: &str) -> HashMap<String,
 
 /// `spec` is the task's own with its templates expanded.
 fn host_config(
-    task: &TaskItem,
+    task: &TaskAssignment,
     spec: &ContainerSpec,
     context: &NodeContext,
-) -> Result<HostConfig, CreationError> {
+) -> Result<HostConfig, CreateError> {
     let resources = task.spec.resources.clone().unwrap_or_default();
     // Reservations matter only to the scheduler.
     let limits = resources.limits.unwrap_or_default();
@@ -229,20 +233,20 @@ fn host_config(
         memory_swap: memory_swap.filter(|_| limits.memory > 0),
         memory_swappiness: resources.memory_swappiness,
         oom_score_adj: Some(spec.oom_score_adj).filter(|score| *score != 0),
-        security_opt: list(&security_options(spec)),
+        security_opt: non_empty_list(&security_options(spec)),
         pids_limit: above_zero(limits.pids),
         init: spec.init,
         ulimits: Some(ulimits.collect::<Vec<_>>()).filter(|u| !u.is_empty()),
         log_config,
         mounts: Some(mounts(spec, context)?),
         port_bindings: Some(port_bindings(task)),
-        cap_add: list(&spec.capability_add),
-        cap_drop: list(&spec.capability_drop),
-        dns: list(&dns.nameservers),
-        dns_search: list(&dns.search),
-        dns_options: list(&dns.options),
-        extra_hosts: list(&extra_hosts(&spec.hosts)),
-        group_add: list(&spec.groups),
+        cap_add: non_empty_list(&spec.capability_add),
+        cap_drop: non_empty_list(&spec.capability_drop),
+        dns: non_empty_list(&dns.nameservers),
+        dns_search: non_empty_list(&dns.search),
+        dns_options: non_empty_list(&dns.options),
+        extra_hosts: non_empty_list(&extra_hosts(&spec.hosts)),
+        group_add: non_empty_list(&spec.groups),
         readonly_rootfs: Some(spec.read_only),
         sysctls: Some(spec.sysctls.clone().into_iter().collect::<HashMap<_, _>>()).filter(|s| !s.is_empty()),
         ..HostConfig::default()
@@ -299,19 +303,19 @@ fn extra_hosts(hosts: &[String]) -> Vec<String> {
 
 /// Sets a fixed address and no aliases. The Engine's resolver must not answer for service names, because it knows no VIPs. Driver options are passed on, because the Engine handles some of them for any driver.
 fn endpoint(
-    task: &TaskItem,
+    task: &TaskAssignment,
     attachment: Option<&NetworkAttachment>,
-) -> Result<EndpointSettings, CreationError> {
+) -> Result<EndpointSettings, CreateError> {
     let Some(attachment) = attachment else {
         return Ok(EndpointSettings::default());
     };
-    let mut asked = task.spec.networks.iter();
-    let asked = asked.find(|n| n.target == attachment.network_id);
-    let options = asked.map(|n| n.driver_opts.clone()).unwrap_or_default();
+    let mut requested = task.spec.networks.iter();
+    let requested = requested.find(|n| n.target == attachment.network_id);
+    let options = requested.map(|n| n.driver_opts.clone()).unwrap_or_default();
     let options = Some(options.into_iter().collect()).filter(|o: &HashMap<_, _>| !o.is_empty());
     if v4(&attachment.addresses).is_none() {
         // The Engine assigns the address, and resolves these names for its other containers on the network.
-        let aliases = asked.map(|n| n.aliases.clone()).unwrap_or_default();
+        let aliases = requested.map(|n| n.aliases.clone()).unwrap_or_default();
         return Ok(EndpointSettings {
             aliases: Some([vec![task.service.name.clone()], aliases].concat()),
             driver_opts: options,
@@ -320,12 +324,12 @@ fn endpoint(
     }
     Ok(EndpointSettings {
         driver_opts: options,
-        ..address(attachment)
+        ..fixed_address_endpoint(attachment)
     })
 }
 
 /// A fixed address on an overlay.
-pub fn address(attachment: &NetworkAttachment) -> EndpointSettings {
+pub fn fixed_address_endpoint(attachment: &NetworkAttachment) -> EndpointSettings {
     EndpointSettings {
         ipam_config: Some(EndpointIpamConfig {
             ipv4_address: v4(&attachment.addresses).map(|address| address.to_string()),

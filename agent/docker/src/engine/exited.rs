@@ -3,7 +3,7 @@
 use bollard::models::{ContainerStateStatusEnum, RestartPolicyNameEnum};
 
 use super::{Engine, EngineError};
-use crate::core::autostart::Exited;
+use crate::core::autostart::ExitedContainer;
 
 impl Engine {
     /// Ids of the containers that have run before and do not run now.
@@ -19,18 +19,18 @@ impl Engine {
     ///
     /// # Errors
     /// When the Engine does not answer.
-    pub async fn exited(&self, id: &str) -> Result<Option<Exited>, EngineError> {
+    pub async fn exited(&self, id: &str) -> Result<Option<ExitedContainer>, EngineError> {
         use RestartPolicyNameEnum as Policy;
 
-        let answer = match self.inspect(id).await {
+        let response = match self.inspect(id).await {
             Err(error) if error.status() == Some(404) => return Ok(None),
-            answer => answer?,
+            response => response?,
         };
-        let policy = answer.host_config.and_then(|host| host.restart_policy?.name);
-        let state = answer
+        let policy = response.host_config.and_then(|host| host.restart_policy?.name);
+        let state = response
             .state
             .filter(|state| state.status == Some(ContainerStateStatusEnum::EXITED));
-        Ok(state.map(|state| Exited {
+        Ok(state.map(|state| ExitedContainer {
             has_restart_policy: !matches!(policy, None | Some(Policy::EMPTY | Policy::NO)),
             error: state.error.unwrap_or_default(),
         }))

@@ -11,7 +11,7 @@ use bollard::auth::DockerCredentials;
 use bollard::query_parameters::CreateImageOptionsBuilder;
 use futures_util::StreamExt;
 
-use super::{Engine, EngineError, READ, failed, within};
+use super::{Engine, EngineError, READ_TIMEOUT, engine_error, with_timeout};
 
 /// Whether the name identifies the image's content, by digest or image id.
 pub fn is_pinned(image: &str) -> bool {
@@ -21,7 +21,7 @@ pub fn is_pinned(image: &str) -> bool {
 impl Engine {
     pub async fn has_image(&self, image: &str) -> Result<bool, EngineError> {
         let docker = self.client("inspect image", image)?;
-        match within("inspect image", image, READ, docker.inspect_image(image)).await {
+        match with_timeout("inspect image", image, READ_TIMEOUT, docker.inspect_image(image)).await {
             Ok(_) => Ok(true),
             Err(error) if error.status() == Some(404) => Ok(false),
             Err(error) => Err(error),
@@ -32,22 +32,27 @@ impl Engine {
     ///
     /// # Errors
     /// [`EngineError`]; what was pulled so far stays.
-    pub async fn pull(&self, image: &str, auth: Option<&str>, silence: Duration) -> Result<(), EngineError> {
+    pub async fn pull(
+        &self,
+        image: &str,
+        auth: Option<&str>,
+        idle_timeout: Duration,
+    ) -> Result<(), EngineError> {
         let docker = self.client("pull", image)?;
         let options = CreateImageOptionsBuilder::default()
             .from_image(&with_tag(image))
             .build();
         let mut progress = docker.create_image(Some(options), None, auth.and_then(credentials));
         loop {
-            match tokio::time::timeout(silence, progress.next()).await {
+            match tokio::time::timeout(idle_timeout, progress.next()).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(Ok(_))) => {}
-                Ok(Some(Err(source))) => return Err(failed("pull", image, source)),
+                Ok(Some(Err(source))) => return Err(engine_error("pull", image, source)),
                 Err(_) => {
-                    return Err(EngineError::Deadline {
+                    return Err(EngineError::Timeout {
                         operation: "pull",
                         object: image.to_string(),
-                        seconds: silence.as_secs(),
+                        seconds: idle_timeout.as_secs(),
                     });
                 }
             }

@@ -9,22 +9,22 @@ use bollard::models::{
 use bollard::query_parameters::ListNetworksOptionsBuilder;
 use ipnet::IpNet;
 use serde_json::json;
-use skep_model::{GWBRIDGE, MTU_OPTION, NetworkItem};
+use skep_model::{GWBRIDGE, MTU_OPTION, NetworkAssignment};
 
-use super::{CHANGE, DRIVER, Engine, EngineError, READ, gone_is_fine, within};
-use crate::core::driver_protocol::{self, TWIN_NETWORK, TWIN_VNI};
+use super::{DRIVER, Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, ignore_not_found, with_timeout};
+use crate::core::driver_protocol::{self, NETWORK_ID_OPTION, VNI_OPTION};
 
 /// Label of an overlay's local network. Its value is the overlay's id. The API hides networks that have it.
-pub const TWIN_LABEL: &str = "com.docker.skep.network";
+pub const OVERLAY_ID_LABEL: &str = "com.docker.skep.network";
 /// Label of a node-local network that another driver created for the swarm. Its value is the swarm's network id. A network with `config_from` cannot have labels.
-const LOCAL_LABEL: &str = "com.docker.skep.part";
+const NODE_LOCAL_LABEL: &str = "com.docker.skep.part";
 /// Marks a `docker_gwbridge` that Skep created.
 const GWBRIDGE_LABEL: &str = "com.docker.skep.gwbridge";
 const BRIDGE_DRIVER: &str = "bridge";
 const BRIDGE_NAME_OPTION: &str = "com.docker.network.bridge.name";
 
 #[derive(Debug, thiserror::Error)]
-pub enum TwinError {
+pub enum LocalNetworkError {
     #[error(transparent)]
     Engine(#[from] EngineError),
     #[error("network {network} has no subnet yet")]
@@ -40,22 +40,22 @@ pub enum TwinError {
         driver: String,
     },
     #[error("this node has a network of its own named {network} already (driver {driver})")]
-    Name { network: String, driver: String },
+    NameConflict { network: String, driver: String },
     /// Transient: ends when the last container of the removed network is gone.
     #[error("a removed network in the way of {network} still has containers on this node")]
-    Leaving { network: String },
+    RemovalPending { network: String },
     #[error("containers of this node got onto network {network} while it was removed")]
-    Used { network: String },
+    InUse { network: String },
 }
 
 /// The Docker network that represents an overlay on this node.
 #[derive(Debug)]
-pub struct Twin {
+pub struct LocalNetwork {
     pub engine_id: String,
     pub network_id: String,
     pub name: String,
     /// The request that the Engine sent to the driver when it created the network.
-    pub made_of: driver_protocol::CreateNetwork,
+    pub create_request: driver_protocol::CreateNetwork,
 }
 
 impl Engine {
@@ -65,7 +65,7 @@ impl Engine {
             let filters = HashMap::from([("label", vec![label])]);
             ListNetworksOptionsBuilder::new().filters(&filters).build()
         });
-        within("list", "networks", READ, docker.list_networks(options)).await
+        with_timeout("list", "networks", READ_TIMEOUT, docker.list_networks(options)).await
     }
 
     /// The node's IPv4 address on Docker's default bridge; `None` if there is no such bridge.
@@ -87,7 +87,12 @@ impl Engine {
     async fn create_network(&self, request: NetworkCreateRequest) -> Result<String, EngineError> {
         let name = request.name.clone();
         let docker = self.client("make network", &name)?;
-        let created = within("make network", &name, CHANGE, docker.create_network(request));
+        let created = with_timeout(
+            "make network",
+            &name,
+            WRITE_TIMEOUT,
+            docker.create_network(request),
+        );
         Ok(created.await?.id)
     }
 
@@ -156,29 +161,32 @@ impl Engine {
     ///
     /// # Errors
     /// When the Engine does not answer.
-    pub async fn twins(&self) -> Result<Vec<Twin>, EngineError> {
-        let networks = self.networks(Some(TWIN_LABEL)).await?;
-        Ok(networks.into_iter().filter_map(twin).collect())
+    pub async fn local_networks(&self) -> Result<Vec<LocalNetwork>, EngineError> {
+        let networks = self.networks(Some(OVERLAY_ID_LABEL)).await?;
+        Ok(networks.into_iter().filter_map(parse_local_network).collect())
     }
 
     /// Creates the local network of an overlay, and returns its Engine id.
     ///
     /// # Errors
     /// The subnet or name conflicts with another network of the node, or the Engine refuses.
-    pub async fn create_twin(&self, network: &NetworkItem) -> Result<String, TwinError> {
-        refuse_clash(network, &self.networks(None).await?)?;
-        Ok(self.create_network(twin_request(network)).await?)
+    pub async fn create_local_network(
+        &self,
+        network: &NetworkAssignment,
+    ) -> Result<String, LocalNetworkError> {
+        check_conflicts(network, &self.networks(None).await?)?;
+        Ok(self.create_network(local_network_request(network)).await?)
     }
 
     /// Finds or creates this node's instance of a node-local network, which uses another driver. Returns its Engine id.
     ///
     /// # Errors
     /// The node has another network of that name, or the Engine refuses.
-    pub async fn ensure_node_local(&self, network: &NetworkItem) -> Result<String, TwinError> {
+    pub async fn ensure_node_local(&self, network: &NetworkAssignment) -> Result<String, LocalNetworkError> {
         let mut all = self.networks(None).await?.into_iter();
         match all.find(|other| other.name.as_ref() == Some(&network.name)) {
-            Some(known) if is_part(&known, network) => Ok(known.id.unwrap_or_default()),
-            Some(other) => Err(TwinError::Name {
+            Some(known) if is_instance_of(&known, network) => Ok(known.id.unwrap_or_default()),
+            Some(other) => Err(LocalNetworkError::NameConflict {
                 network: network.name.clone(),
                 driver: other.driver.unwrap_or_default(),
             }),
@@ -190,22 +198,22 @@ impl Engine {
     ///
     /// # Errors
     /// When the Engine refuses.
-    pub async fn force_remove_network(&self, engine_id: &str, name: &str) -> Result<(), TwinError> {
+    pub async fn force_remove_network(&self, engine_id: &str, name: &str) -> Result<(), LocalNetworkError> {
         let docker = self.client("disconnect containers from", name)?;
-        for container in self.users_of(engine_id).await? {
+        for container in self.containers_on_network(engine_id).await? {
             let request = NetworkDisconnectRequest {
                 container,
                 force: Some(true),
             };
             let call = docker.disconnect_network(engine_id, request);
             // The container may have ended meanwhile.
-            gone_is_fine(within("disconnect a container from", name, CHANGE, call).await)?;
+            ignore_not_found(with_timeout("disconnect a container from", name, WRITE_TIMEOUT, call).await)?;
         }
         if self.remove_network(engine_id, name).await? {
             return Ok(());
         }
         let network = name.to_string();
-        Err(TwinError::Used { network })
+        Err(LocalNetworkError::InUse { network })
     }
 
     /// Removes a network. Returns `false` if containers still use it.
@@ -215,16 +223,16 @@ impl Engine {
     pub async fn remove_network(&self, engine_id: &str, name: &str) -> Result<bool, EngineError> {
         let docker = self.client("remove network", name)?;
         let call = docker.remove_network(engine_id);
-        match within("remove network", name, CHANGE, call).await {
+        match with_timeout("remove network", name, WRITE_TIMEOUT, call).await {
             // "has active endpoints" (moby daemon/network.go, errdefs Forbidden).
             Err(error) if matches!(error.status(), Some(403 | 409)) => Ok(false),
-            other => gone_is_fine(other).map(|()| true),
+            other => ignore_not_found(other).map(|()| true),
         }
     }
 }
 
-pub fn twin(mut network: Network) -> Option<Twin> {
-    let network_id = network.labels.take()?.remove(TWIN_LABEL)?;
+pub fn parse_local_network(mut network: Network) -> Option<LocalNetwork> {
+    let network_id = network.labels.take()?.remove(OVERLAY_ID_LABEL)?;
     let engine_id = network.id.take()?;
     let configs = network.ipam.take().and_then(|ipam| ipam.config);
     let data = configs
@@ -239,10 +247,10 @@ pub fn twin(mut network: Network) -> Option<Twin> {
         (driver_protocol::GENERIC_OPTIONS, json!(network.options)),
         (driver_protocol::INTERNAL_OPTION, json!(network.internal)),
     ];
-    Some(Twin {
+    Some(LocalNetwork {
         network_id,
         name: network.name.unwrap_or_default(),
-        made_of: driver_protocol::CreateNetwork {
+        create_request: driver_protocol::CreateNetwork {
             network_id: engine_id.clone(),
             options: Some(
                 options
@@ -258,19 +266,22 @@ pub fn twin(mut network: Network) -> Option<Twin> {
 }
 
 /// Whether the Docker network `existing` is this node's instance of the swarm's `network`.
-fn is_part(known: &Network, network: &NetworkItem) -> bool {
-    let configuration = known
+fn is_instance_of(existing: &Network, network: &NetworkAssignment) -> bool {
+    let configuration = existing
         .config_from
         .as_ref()
         .and_then(|from| from.network.as_deref());
-    let label = known.labels.as_ref().and_then(|labels| labels.get(LOCAL_LABEL));
-    known.driver.as_ref() == Some(&network.driver)
+    let label = existing
+        .labels
+        .as_ref()
+        .and_then(|labels| labels.get(NODE_LOCAL_LABEL));
+    existing.driver.as_ref() == Some(&network.driver)
         && configuration.unwrap_or_default() == network.config_from
         && (!network.config_from.is_empty() || label == Some(&network.network_id))
 }
 
 /// A network with `config_from` may have no other settings (moby daemon/libnetwork/network.go, validateConfiguration).
-fn node_local_request(network: &NetworkItem) -> NetworkCreateRequest {
+fn node_local_request(network: &NetworkAssignment) -> NetworkCreateRequest {
     let request = NetworkCreateRequest {
         name: network.name.clone(),
         driver: Some(network.driver.clone()),
@@ -285,7 +296,7 @@ fn node_local_request(network: &NetworkItem) -> NetworkCreateRequest {
         };
     }
     let mut labels: HashMap<_, _> = network.labels.clone().into_iter().collect();
-    labels.insert(LOCAL_LABEL.to_string(), network.network_id.clone());
+    labels.insert(NODE_LOCAL_LABEL.to_string(), network.network_id.clone());
     let config: Vec<IpamConfig> = network.ipam.iter().map(ipam_config).collect();
     NetworkCreateRequest {
         enable_ipv6: Some(network.ipam.iter().any(|ipam| ipam.subnet.contains(':'))),
@@ -309,7 +320,7 @@ fn ipam_config(ipam: &skep_model::IpamConfig) -> IpamConfig {
     }
 }
 
-pub fn twin_request(network: &NetworkItem) -> NetworkCreateRequest {
+pub fn local_network_request(network: &NetworkAssignment) -> NetworkCreateRequest {
     let config = network.ipam.iter().map(|ipam| IpamConfig {
         subnet: Some(ipam.subnet.clone()),
         gateway: ipam
@@ -321,8 +332,8 @@ pub fn twin_request(network: &NetworkItem) -> NetworkCreateRequest {
         ..Default::default()
     });
     let mut options = HashMap::from([
-        (TWIN_NETWORK.to_string(), network.network_id.clone()),
-        (TWIN_VNI.to_string(), network.vni.to_string()),
+        (NETWORK_ID_OPTION.to_string(), network.network_id.clone()),
+        (VNI_OPTION.to_string(), network.vni.to_string()),
     ]);
     let mtu = network.options.get(MTU_OPTION);
     options.extend(mtu.map(|mtu| (MTU_OPTION.to_string(), mtu.clone())));
@@ -338,7 +349,7 @@ pub fn twin_request(network: &NetworkItem) -> NetworkCreateRequest {
         }),
         options: Some(options),
         labels: Some(HashMap::from([(
-            TWIN_LABEL.to_string(),
+            OVERLAY_ID_LABEL.to_string(),
             network.network_id.clone(),
         )])),
         ..Default::default()
@@ -346,8 +357,8 @@ pub fn twin_request(network: &NetworkItem) -> NetworkCreateRequest {
 }
 
 /// Checks for conflicts first, because Docker would reject an overlap without naming the other network, and would accept a duplicate name.
-fn refuse_clash(network: &NetworkItem, others: &[Network]) -> Result<(), TwinError> {
-    let no_subnet = || TwinError::NoSubnet {
+fn check_conflicts(network: &NetworkAssignment, others: &[Network]) -> Result<(), LocalNetworkError> {
+    let no_subnet = || LocalNetworkError::NoSubnet {
         network: network.name.clone(),
     };
     let own = network.ipam.iter().map(|ipam| ipam.subnet.parse());
@@ -370,7 +381,7 @@ fn refuse_clash(network: &NetworkItem, others: &[Network]) -> Result<(), TwinErr
             };
             if let Some(&subnet) = own.iter().find(overlaps) {
                 let network = network.name.clone();
-                return Err(TwinError::Overlap {
+                return Err(LocalNetworkError::Overlap {
                     network,
                     subnet,
                     other: name,
@@ -380,7 +391,7 @@ fn refuse_clash(network: &NetworkItem, others: &[Network]) -> Result<(), TwinErr
             }
         }
         if name == network.name {
-            return Err(TwinError::Name {
+            return Err(LocalNetworkError::NameConflict {
                 network: name,
                 driver,
             });
@@ -395,8 +406,8 @@ mod tests {
 
     use super::*;
 
-    fn overlay(subnet: &str) -> NetworkItem {
-        NetworkItem {
+    fn overlay(subnet: &str) -> NetworkAssignment {
+        NetworkAssignment {
             name: "app".to_string(),
             ipam: vec![ModelIpam {
                 subnet: subnet.to_string(),
@@ -426,20 +437,20 @@ mod tests {
     fn every_subnet_may_clash() {
         let mut several = overlay("10.0.1.0/24");
         several.ipam.extend(overlay("10.0.2.0/24").ipam);
-        let clashes = |subnet| refuse_clash(&several, &[bridge("lan", subnet)]).is_err();
+        let clashes = |subnet| check_conflicts(&several, &[bridge("lan", subnet)]).is_err();
         assert!(clashes("10.0.1.0/25") && clashes("10.0.2.128/25") && !clashes("10.0.3.0/24"));
     }
 
     #[test]
     fn a_clash_names_the_other_network() {
-        let error = refuse_clash(&overlay("10.0.1.0/24"), &[bridge("lan", "10.0.0.0/16")]).unwrap_err();
+        let error = check_conflicts(&overlay("10.0.1.0/24"), &[bridge("lan", "10.0.0.0/16")]).unwrap_err();
         assert!(
             error
                 .to_string()
                 .contains("10.0.0.0/16 of this node's network lan (driver bridge)")
         );
-        let error = refuse_clash(&overlay("10.0.1.0/24"), &[bridge("app", "10.9.0.0/16")]).unwrap_err();
-        assert!(matches!(error, TwinError::Name { .. }));
-        assert!(refuse_clash(&overlay("10.0.1.0/24"), &[bridge("lan", "10.9.0.0/16")]).is_ok());
+        let error = check_conflicts(&overlay("10.0.1.0/24"), &[bridge("app", "10.9.0.0/16")]).unwrap_err();
+        assert!(matches!(error, LocalNetworkError::NameConflict { .. }));
+        assert!(check_conflicts(&overlay("10.0.1.0/24"), &[bridge("lan", "10.9.0.0/16")]).is_ok());
     }
 }

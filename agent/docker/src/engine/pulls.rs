@@ -14,11 +14,11 @@ use tokio::time::Instant;
 use super::{Engine, EngineError};
 
 /// Idle timeout of a pull that the task needs in order to run.
-const SILENCE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Idle timeout of a pull that only checks for a newer image. An unreachable registry must not delay a restart.
-const SHORT_SILENCE: Duration = Duration::from_secs(5);
+const REFRESH_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long checks for a newer image are skipped after a timeout. Otherwise each replica of an update would wait for the timeout.
-const REST: Duration = Duration::from_secs(30);
+const REFRESH_BACKOFF: Duration = Duration::from_secs(30);
 
 type Pull = BoxFuture<'static, Result<(), Arc<EngineError>>>;
 
@@ -26,20 +26,20 @@ type Pull = BoxFuture<'static, Result<(), Arc<EngineError>>>;
 type Key = (String, Option<String>, bool);
 
 pub struct Pulls {
-    /// See [`SHORT_SILENCE`] and [`REST`].
-    short_silence: Duration,
-    rest: Duration,
-    under_way: Mutex<HashMap<Key, WeakShared<Pull>>>,
-    silent: Arc<Mutex<HashMap<String, Instant>>>,
+    /// See [`REFRESH_IDLE_TIMEOUT`] and [`REFRESH_BACKOFF`].
+    refresh_idle_timeout: Duration,
+    refresh_backoff: Duration,
+    in_flight: Mutex<HashMap<Key, WeakShared<Pull>>>,
+    timed_out: Arc<Mutex<HashMap<String, Instant>>>,
 }
 
 impl Default for Pulls {
     fn default() -> Self {
         Self {
-            short_silence: SHORT_SILENCE,
-            rest: REST,
-            under_way: Mutex::default(),
-            silent: Arc::default(),
+            refresh_idle_timeout: REFRESH_IDLE_TIMEOUT,
+            refresh_backoff: REFRESH_BACKOFF,
+            in_flight: Mutex::default(),
+            timed_out: Arc::default(),
         }
     }
 }
@@ -56,41 +56,45 @@ impl Pulls {
         auth: Option<&str>,
         present: bool,
     ) -> Result<(), Arc<EngineError>> {
-        if present && self.rests(image) {
+        if present && self.is_backing_off(image) {
             tracing::debug!(image, "skipping the pull: the registry timed out recently");
             return Ok(());
         }
         let key = (image.to_string(), auth.map(str::to_string), present);
         let pull = {
-            let mut under_way = self.under_way.lock();
-            under_way.retain(|_, pull| pull.upgrade().is_some_and(|pull| pull.peek().is_none()));
-            let joined = under_way.get(&key).and_then(WeakShared::upgrade);
+            let mut in_flight = self.in_flight.lock();
+            in_flight.retain(|_, pull| pull.upgrade().is_some_and(|pull| pull.peek().is_none()));
+            let joined = in_flight.get(&key).and_then(WeakShared::upgrade);
             joined.unwrap_or_else(|| {
-                let pull = self.begin(engine.clone(), key.clone()).shared();
-                under_way.extend(pull.downgrade().map(|weak| (key, weak)));
+                let pull = self.start(engine.clone(), key.clone()).shared();
+                in_flight.extend(pull.downgrade().map(|weak| (key, weak)));
                 pull
             })
         };
         pull.await
     }
 
-    fn rests(&self, image: &str) -> bool {
-        let mut silent = self.silent.lock();
-        silent.retain(|_, since| since.elapsed() < self.rest);
-        silent.contains_key(image)
+    fn is_backing_off(&self, image: &str) -> bool {
+        let mut timed_out = self.timed_out.lock();
+        timed_out.retain(|_, since| since.elapsed() < self.refresh_backoff);
+        timed_out.contains_key(image)
     }
 
-    fn begin(&self, engine: Engine, (image, auth, present): Key) -> Pull {
-        let silent = self.silent.clone();
-        let patience = if present { self.short_silence } else { SILENCE };
+    fn start(&self, engine: Engine, (image, auth, present): Key) -> Pull {
+        let timed_out = self.timed_out.clone();
+        let idle_timeout = if present {
+            self.refresh_idle_timeout
+        } else {
+            IDLE_TIMEOUT
+        };
         async move {
             tracing::info!(%image, present, "pull");
-            let pulled = engine.pull(&image, auth.as_deref(), patience).await;
+            let pulled = engine.pull(&image, auth.as_deref(), idle_timeout).await;
             if let Err(error) = &pulled {
                 tracing::warn!(%image, present, error = %chain(error), "pull");
             }
-            if let Err(EngineError::Deadline { .. }) = pulled {
-                silent.lock().insert(image, Instant::now());
+            if let Err(EngineError::Timeout { .. }) = pulled {
+                timed_out.lock().insert(image, Instant::now());
             }
             pulled.map_err(Arc::new)
         }
@@ -108,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+    const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 
     /// A fake Engine that counts requests, and responds after `delay`.
     fn engine(directory: &std::path::Path, delay: Duration) -> (Engine, Arc<AtomicUsize>) {
@@ -124,7 +128,7 @@ mod tests {
                     assert!(stream.read(&mut request).await.unwrap() > 0);
                     tokio::time::sleep(delay).await;
                     // The client may have timed out.
-                    stream.write_all(ANSWER).await.ok();
+                    stream.write_all(RESPONSE).await.ok();
                 });
             }
         });
@@ -147,11 +151,11 @@ mod tests {
     #[skep_sim_kernel::test]
     async fn a_silent_registry_is_left_alone_for_a_while() {
         let directory = tempfile::tempdir().unwrap();
-        let (engine, asked) = engine(directory.path(), SILENCE);
+        let (engine, asked) = engine(directory.path(), IDLE_TIMEOUT);
         for (rest, in_all) in [(Duration::MAX, 1), (Duration::ZERO, 3)] {
             let pulls = Pulls {
-                short_silence: Duration::from_millis(20),
-                rest,
+                refresh_idle_timeout: Duration::from_millis(20),
+                refresh_backoff: rest,
                 ..Pulls::default()
             };
             assert!(pulls.pull(&engine, "web", None, true).await.is_err());

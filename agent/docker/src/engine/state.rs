@@ -9,8 +9,8 @@ use super::create::label;
 use crate::core::container::{Container, Health, Phase};
 
 /// `None` for a container that belongs to no task.
-pub fn inspected(answer: ContainerInspectResponse) -> Option<Container> {
-    let config = answer.config?;
+pub fn from_inspect(response: ContainerInspectResponse) -> Option<Container> {
+    let config = response.config?;
     let test = config
         .healthcheck
         .and_then(|check| check.test)
@@ -18,7 +18,7 @@ pub fn inspected(answer: ContainerInspectResponse) -> Option<Container> {
     let has_check = test.first().is_some_and(|kind| kind != "NONE");
     let mut labels = config.labels?;
     let task_id = labels.remove(label::TASK_ID)?;
-    let state = answer.state.unwrap_or_default();
+    let state = response.state.unwrap_or_default();
     use ContainerStateStatusEnum as Status;
     let phase = match state.status {
         Some(Status::CREATED) => Phase::Created,
@@ -42,11 +42,13 @@ pub fn inspected(answer: ContainerInspectResponse) -> Option<Container> {
         None | Some(HealthStatusEnum::EMPTY | HealthStatusEnum::NONE) => Health::Unchecked,
         Some(HealthStatusEnum::STARTING) => Health::Starting,
         Some(HealthStatusEnum::HEALTHY) => Health::Healthy,
-        Some(HealthStatusEnum::UNHEALTHY) if last_output.is_some_and(met_a_freeze) => Health::Starting,
+        Some(HealthStatusEnum::UNHEALTHY) if last_output.is_some_and(failed_due_to_freeze) => {
+            Health::Starting
+        }
         Some(HealthStatusEnum::UNHEALTHY) => Health::Unhealthy,
     };
     Some(Container {
-        id: answer.id?,
+        id: response.id?,
         task_id,
         phase,
         health,
@@ -61,32 +63,32 @@ fn dynamic_ports(label: Option<&String>) -> Vec<u32> {
 }
 
 /// Whether a health check could not start because the container was frozen for replication, a backup or a lease. Such a check says nothing about the task. runc says "cannot exec in a paused container", and crun "is paused".
-fn met_a_freeze(output: &str) -> bool {
+fn failed_due_to_freeze(output: &str) -> bool {
     output.starts_with("OCI runtime exec failed") && output.contains("paused")
 }
 
 /// Returns `None` for a container that belongs to no task. A list entry has no process id, so the id is 0. Health and exit code come from the status text, such as "Up 2 minutes (healthy)" or "Exited (137) 5 seconds ago" (moby container/state.go `State.String`).
-pub fn listed(row: ContainerSummary) -> Option<Container> {
-    let mut labels = row.labels?;
+pub fn from_summary(summary: ContainerSummary) -> Option<Container> {
+    let mut labels = summary.labels?;
     let task_id = labels.remove(label::TASK_ID)?;
-    let text = row.status.unwrap_or_default();
-    let remark = text.split(['(', ')']).nth(1).unwrap_or_default();
+    let text = summary.status.unwrap_or_default();
+    let detail = text.split(['(', ')']).nth(1).unwrap_or_default();
     use ContainerSummaryStateEnum as State;
-    let phase = match row.state {
+    let phase = match summary.state {
         Some(State::CREATED) => Phase::Created,
         Some(State::EXITED | State::DEAD | State::REMOVING) => Phase::Exited {
-            code: remark.parse().unwrap_or(UNKNOWN_EXIT),
+            code: detail.parse().unwrap_or(UNKNOWN_EXIT),
         },
         _ => Phase::Running { pid: 0 },
     };
-    let health = match remark {
+    let health = match detail {
         "health: starting" => Health::Starting,
         "healthy" => Health::Healthy,
         "unhealthy" => Health::Unhealthy,
         _ => Health::Unchecked,
     };
     Some(Container {
-        id: row.id?,
+        id: summary.id?,
         task_id,
         phase,
         health,
@@ -108,8 +110,10 @@ mod tests {
     fn a_health_check_that_met_a_freeze_does_not_count() {
         let health = |output: &str| {
             let checks = json!({"Status": "unhealthy", "Log": [{"Output": "failed"}, {"Output": output}]});
-            let answer = json!({"Id": "c1", "Config": {"Labels": {label::TASK_ID: "t1"}}, "State": {"Health": checks}});
-            inspected(serde_json::from_value(answer).unwrap()).unwrap().health
+            let response = json!({"Id": "c1", "Config": {"Labels": {label::TASK_ID: "t1"}}, "State": {"Health": checks}});
+            from_inspect(serde_json::from_value(response).unwrap())
+                .unwrap()
+                .health
         };
         let frozen = "OCI runtime exec failed: exec failed: cannot exec in a paused container (use --ignore-paused to override): unknown";
         assert_eq!(
@@ -122,7 +126,7 @@ mod tests {
     fn a_row_of_the_list_tells_health_and_exit_code() {
         let read = |state: &str, status: &str| {
             let row = json!({"Id": "c1", "Labels": {label::TASK_ID: "t1"}, "State": state, "Status": status});
-            let container = listed(serde_json::from_value(row).unwrap()).unwrap();
+            let container = from_summary(serde_json::from_value(row).unwrap()).unwrap();
             (container.phase, container.health)
         };
         let running = |health| (Phase::Running { pid: 0 }, health);

@@ -8,11 +8,11 @@ use bollard::query_parameters::{ListVolumesOptions, RemoveVolumeOptions};
 use skep_model::Mount;
 use skep_orchestrator::placement::is_local_volume;
 
-use super::create::{Creation, label};
-use super::{CHANGE, Engine, EngineError, READ, gone_is_fine, within};
+use super::create::{CreateParams, label};
+use super::{Engine, EngineError, READ_TIMEOUT, WRITE_TIMEOUT, ignore_not_found, with_timeout};
 
 /// A running container that has mounted a directory, or something inside it.
-pub struct Mounter {
+pub struct MountUser {
     pub name: String,
     pub is_task: bool,
 }
@@ -20,10 +20,10 @@ pub struct Mounter {
 impl Engine {
     pub async fn volumes(&self) -> Result<Vec<Volume>, EngineError> {
         let docker = self.client("list", "volumes")?;
-        let listed = within(
+        let listed = with_timeout(
             "list",
             "volumes",
-            READ,
+            READ_TIMEOUT,
             docker.list_volumes(None::<ListVolumesOptions>),
         )
         .await?;
@@ -33,7 +33,7 @@ impl Engine {
     /// `None`: there is no such volume.
     pub async fn volume(&self, name: &str) -> Result<Option<Volume>, EngineError> {
         let docker = self.client("inspect volume", name)?;
-        match within("inspect volume", name, READ, docker.inspect_volume(name)).await {
+        match with_timeout("inspect volume", name, READ_TIMEOUT, docker.inspect_volume(name)).await {
             Err(error) if error.status() == Some(404) => Ok(None),
             other => other.map(Some),
         }
@@ -43,12 +43,12 @@ impl Engine {
     pub async fn mark_data_elsewhere(
         &self,
         mounts: &[Mount],
-        creation: &mut Creation,
+        params: &mut CreateParams,
     ) -> Result<(), EngineError> {
         let local = mounts.iter().filter(|mount| is_local_volume(mount));
         let targets: Vec<&String> = local.map(|mount| &mount.target).collect();
         // The create request has the volumes' names with their templates expanded.
-        let expanded = creation
+        let expanded = params
             .body
             .host_config
             .iter()
@@ -69,7 +69,7 @@ impl Engine {
             }
         }
         if !names.is_empty() {
-            let labels = creation.body.labels.get_or_insert_default();
+            let labels = params.body.labels.get_or_insert_default();
             labels.insert(label::DATA_ELSEWHERE.to_string(), "true".to_string());
         }
         Ok(())
@@ -88,47 +88,51 @@ impl Engine {
             labels: Some(labels),
             ..VolumeCreateRequest::default()
         };
-        within("create volume", name, CHANGE, docker.create_volume(request)).await
+        with_timeout(
+            "create volume",
+            name,
+            WRITE_TIMEOUT,
+            docker.create_volume(request),
+        )
+        .await
     }
 
     /// Removes a volume, unless a container refers to it. A stopped container counts, too.
     pub async fn remove_unused_volume(&self, name: &str) -> Result<(), EngineError> {
         let docker = self.client("remove volume", name)?;
         let call = docker.remove_volume(name, None::<RemoveVolumeOptions>);
-        match within("remove volume", name, CHANGE, call).await {
+        match with_timeout("remove volume", name, WRITE_TIMEOUT, call).await {
             Err(error) if error.status() == Some(409) => Ok(()),
-            other => gone_is_fine(other),
+            other => ignore_not_found(other),
         }
     }
 
-    pub async fn mounters(&self, folder: &Path) -> Result<Vec<Mounter>, EngineError> {
+    pub async fn mount_users(&self, dir: &Path) -> Result<Vec<MountUser>, EngineError> {
         let has_mounted = |container: &ContainerSummary| {
             let mut sources = container
                 .mounts
                 .iter()
                 .flatten()
                 .filter_map(|mount| mount.source.as_ref());
-            sources.any(|source| Path::new(source).starts_with(folder))
+            sources.any(|source| Path::new(source).starts_with(dir))
         };
         let running = self.list(false, None).await?;
-        let mounters = running.into_iter().filter(has_mounted).map(|container| Mounter {
-            name: name_of(&container),
-            is_task: container
-                .labels
-                .is_some_and(|labels| labels.contains_key(label::TASK_ID)),
-        });
+        let mounters = running
+            .into_iter()
+            .filter(has_mounted)
+            .map(|container| MountUser {
+                name: name_of(&container),
+                is_task: container
+                    .labels
+                    .is_some_and(|labels| labels.contains_key(label::TASK_ID)),
+            });
         Ok(mounters.collect())
     }
 
     /// The name of a running container that may write to a parent of the directory. A container that may write to `/` does not count, because it controls the host anyway.
-    pub async fn writer_above(&self, folder: &Path) -> Result<Option<String>, EngineError> {
-        let is_parent = |source: &str| {
-            source != "/"
-                && folder
-                    .ancestors()
-                    .skip(1)
-                    .any(|parent| parent == Path::new(source))
-        };
+    pub async fn find_parent_writer(&self, dir: &Path) -> Result<Option<String>, EngineError> {
+        let is_parent =
+            |source: &str| source != "/" && dir.ancestors().skip(1).any(|parent| parent == Path::new(source));
         let is_writer = |container: &&ContainerSummary| {
             let mut mounts = container.mounts.iter().flatten();
             mounts.any(|mount| mount.rw != Some(false) && mount.source.as_deref().is_some_and(is_parent))

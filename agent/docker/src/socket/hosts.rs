@@ -6,68 +6,68 @@ use std::path::Path;
 
 use anyhow::Context;
 use serde_json::{Map, Value, json};
-use skep_host::docker_socket::PLAINS;
+use skep_host::docker_socket::DEFAULT_SOCKET_PATHS;
 
-use super::live_restore::{parse, print, read, replace};
+use super::live_restore::{parse, read, render, replace};
 
-const OPTION: &str = "hosts";
+const HOSTS_KEY: &str = "hosts";
 /// The socket that systemd passes.
-const PASSED: &str = "fd://";
-/// Prefix of the drop-in comment that records which `hosts` entry [`PASSED`] replaced.
-const REMARK: &str = "# hosts had ";
-const NOTHING: &str = "nothing";
+const SYSTEMD_SOCKET: &str = "fd://";
+/// Prefix of the drop-in comment that records which `hosts` entry [`SYSTEMD_SOCKET`] replaced.
+const UNDO_PREFIX: &str = "# hosts had ";
+const NO_PREVIOUS_HOST: &str = "nothing";
 
 /// Where dockerd listens.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Hosts {
     pub all: Vec<String>,
     /// The addresses come from dockerd's command line, which Skep does not change.
-    pub by_options: bool,
+    pub from_command_line: bool,
 }
 
 /// Where dockerd listens from its next start on.
 #[derive(Debug, Default)]
-pub struct Listening {
+pub struct ListenConfig {
     /// Why the socket cannot be moved, and the remedy.
-    pub obstacle: Option<(String, String)>,
+    pub blocker: Option<(String, String)>,
     /// dockerd opens its socket itself, but Skep can change that.
-    pub opens_own: bool,
+    pub opens_own_socket: bool,
     /// TCP addresses on which dockerd also listens.
     pub tcp: Vec<String>,
 }
 
 /// The warning that TCP clients bypass Skep.
-pub fn around(tcp: &[String]) -> String {
+pub fn tcp_bypass_warning(tcp: &[String]) -> String {
     format!(
         "clients that use {} reach the Docker Engine, not Skep: they see no service and no node of the swarm",
         tcp.join(" or ")
     )
 }
 
-pub const AROUND_REMEDY: &str =
+pub const TCP_BYPASS_REMEDY: &str =
     "Have them use DOCKER_HOST=ssh://USER@HOST with the name of this host, which leads to Skep";
 
 impl Hosts {
     /// `command`: dockerd with its options. `settings`: the text of `daemon.json`.
     pub fn read(command: &str, settings: &str) -> Hosts {
-        let by_options = options(command);
+        let by_options = parse_host_options(command);
         if !by_options.is_empty() {
             return Hosts {
                 all: by_options,
-                by_options: true,
+                from_command_line: true,
             };
         }
         let settings: Value = serde_json::from_str(settings).unwrap_or_default();
-        let listed = settings[OPTION].as_array().into_iter().flatten();
+        let listed = settings[HOSTS_KEY].as_array().into_iter().flatten();
         let listed = listed.filter_map(|host| Some(host.as_str()?.to_string()));
         Hosts {
             all: listed.collect(),
-            by_options: false,
+            from_command_line: false,
         }
     }
 
-    pub fn are_passed(&self) -> bool {
-        self.all.iter().any(|host| host.starts_with(PASSED))
+    pub fn uses_socket_activation(&self) -> bool {
+        self.all.iter().any(|host| host.starts_with(SYSTEMD_SOCKET))
     }
 
     /// The `tcp://` addresses, for remote clients.
@@ -77,23 +77,24 @@ impl Hosts {
     }
 
     /// Returns why the socket cannot be moved, and the remedy. `file` is the file that has dockerd's options, if known.
-    pub fn obstacle(&self, file: Option<&str>) -> Option<(String, String)> {
-        let own = self.all.iter().find(|host| is_plain(host));
-        if self.are_passed() || !self.by_options && (own.is_some() || self.all.is_empty()) {
+    pub fn blocker(&self, file: Option<&str>) -> Option<(String, String)> {
+        let own = self.all.iter().find(|host| is_default_socket(host));
+        if self.uses_socket_activation() || !self.from_command_line && (own.is_some() || self.all.is_empty())
+        {
             return None;
         }
         let then = "then run: skep docker-socket take";
         let Some(own) = own else {
             let text = format!(
                 "dockerd does not listen on {}, where docker commands look for it",
-                skep_host::docker_socket::PLAIN
+                skep_host::docker_socket::DEFAULT_SOCKET
             );
-            let place = if self.by_options {
+            let remedy = if self.from_command_line {
                 "give it the option -H fd://"
             } else {
                 "add \"fd://\" to hosts in /etc/docker/daemon.json"
             };
-            return Some((text, format!("{place}, {then}")));
+            return Some((text, format!("{remedy}, {then}")));
         };
         let text = format!(
             "dockerd opens its socket itself (-H {own}), so Skep cannot take it: docker commands do not reach Skep, and docker swarm init \
@@ -107,7 +108,7 @@ impl Hosts {
     }
 }
 
-fn options(command: &str) -> Vec<String> {
+fn parse_host_options(command: &str) -> Vec<String> {
     let mut words = command.split_whitespace();
     let mut found = Vec::new();
     while let Some(word) = words.next() {
@@ -122,72 +123,72 @@ fn options(command: &str) -> Vec<String> {
     found
 }
 
-fn is_plain(host: &str) -> bool {
+fn is_default_socket(host: &str) -> bool {
     host.strip_prefix("unix://")
-        .is_some_and(|path| path.is_empty() || PLAINS.contains(&path))
+        .is_some_and(|path| path.is_empty() || DEFAULT_SOCKET_PATHS.contains(&path))
 }
 
 /// Returns the settings changed to use systemd's socket, and the undo comment for the drop-in. Returns `None` if no change is needed.
-fn passed(text: &str) -> anyhow::Result<Option<(String, String)>> {
+fn with_socket_activation(text: &str) -> anyhow::Result<Option<(String, String)>> {
     let mut settings = parse(text)?;
-    let before = match settings.get_mut(OPTION) {
+    let before = match settings.get_mut(HOSTS_KEY) {
         None => {
-            settings.insert(OPTION.to_string(), json!([PASSED]));
-            NOTHING.to_string()
+            settings.insert(HOSTS_KEY.to_string(), json!([SYSTEMD_SOCKET]));
+            NO_PREVIOUS_HOST.to_string()
         }
         Some(hosts) => {
             let mut all = hosts.as_array_mut().into_iter().flatten();
-            let Some(own) = all.find(|host| host.as_str().is_some_and(is_plain)) else {
+            let Some(own) = all.find(|host| host.as_str().is_some_and(is_default_socket)) else {
                 return Ok(None);
             };
             let before = own.as_str().unwrap_or_default().to_string();
-            *own = json!(PASSED);
+            *own = json!(SYSTEMD_SOCKET);
             before
         }
     };
-    Ok(Some((print(&settings), format!("{REMARK}{before}"))))
+    Ok(Some((render(&settings), format!("{UNDO_PREFIX}{before}"))))
 }
 
-/// Undoes [`passed`]; `None` if nothing is left in the file.
-fn own_again(text: &str, before: &str) -> anyhow::Result<Option<String>> {
+/// Undoes [`with_socket_activation`]; `None` if nothing is left in the file.
+fn without_socket_activation(text: &str, before: &str) -> anyhow::Result<Option<String>> {
     let mut settings: Map<String, Value> = parse(text)?;
-    if before == NOTHING {
-        if settings.get(OPTION) == Some(&json!([PASSED])) {
-            settings.remove(OPTION);
+    if before == NO_PREVIOUS_HOST {
+        if settings.get(HOSTS_KEY) == Some(&json!([SYSTEMD_SOCKET])) {
+            settings.remove(HOSTS_KEY);
         }
-    } else if let Some(hosts) = settings.get_mut(OPTION).and_then(Value::as_array_mut)
-        && let Some(host) = hosts.iter_mut().find(|host| **host == json!(PASSED))
+    } else if let Some(hosts) = settings.get_mut(HOSTS_KEY).and_then(Value::as_array_mut)
+        && let Some(host) = hosts.iter_mut().find(|host| **host == json!(SYSTEMD_SOCKET))
     {
         *host = json!(before);
     }
-    Ok((!settings.is_empty()).then(|| print(&settings)))
+    Ok((!settings.is_empty()).then(|| render(&settings)))
 }
 
-/// Returns the settings that make dockerd take its socket from systemd, and a comment for the drop-in that lets [`give_back`] undo them. Returns `None` if no change is needed.
+/// Returns the settings that make dockerd take its socket from systemd, and a comment for the drop-in that lets [`restore`] undo them. Returns `None` if no change is needed.
 ///
 /// # Errors
 /// When the file cannot be read, or is not a JSON object.
-pub fn planned(path: &Path) -> anyhow::Result<Option<(String, String)>> {
-    passed(&read(path)?).with_context(|| path.display().to_string())
+pub fn plan_socket_activation(path: &Path) -> anyhow::Result<Option<(String, String)>> {
+    with_socket_activation(&read(path)?).with_context(|| path.display().to_string())
 }
 
-/// Finds the undo comment of [`planned`] in a drop-in.
-pub fn remark(drop_in: &str) -> Option<&str> {
-    drop_in.lines().find(|line| line.starts_with(REMARK))
+/// Finds the undo comment of [`plan_socket_activation`] in a drop-in.
+pub fn undo_comment(drop_in: &str) -> Option<&str> {
+    drop_in.lines().find(|line| line.starts_with(UNDO_PREFIX))
 }
 
 /// Restores `hosts`, so that from its next start dockerd opens its socket itself if it did so before.
 ///
 /// # Errors
 /// When the file cannot be read or written.
-pub fn give_back(path: &Path, drop_in: &str) -> anyhow::Result<()> {
-    let Some(before) = remark(drop_in).and_then(|line| line.strip_prefix(REMARK)) else {
+pub fn restore(path: &Path, drop_in: &str) -> anyhow::Result<()> {
+    let Some(before) = undo_comment(drop_in).and_then(|line| line.strip_prefix(UNDO_PREFIX)) else {
         return Ok(());
     };
     if !path.exists() {
         return Ok(());
     }
-    match own_again(&read(path)?, before).with_context(|| path.display().to_string())? {
+    match without_socket_activation(&read(path)?, before).with_context(|| path.display().to_string())? {
         Some(text) => replace(path, &text),
         None => std::fs::remove_file(path).with_context(|| format!("remove {}", path.display())),
     }
@@ -201,11 +202,11 @@ mod tests {
     fn it_is_known_who_opens_the_socket() {
         let by_options = |command: &str| Hosts::read(command, "");
         let debian = by_options("/usr/sbin/dockerd -H fd:// --containerd=/run/containerd/containerd.sock");
-        assert!(debian.are_passed() && debian.obstacle(None).is_none());
+        assert!(debian.uses_socket_activation() && debian.blocker(None).is_none());
         let own = by_options("/usr/bin/dockerd -H unix:///var/run/docker.sock --host=tcp://0.0.0.0:2375");
         assert_eq!(own.tcp(), ["tcp://0.0.0.0:2375"]);
         let (text, remedy) = own
-            .obstacle(Some("/etc/systemd/system/docker.service.d/own.conf"))
+            .blocker(Some("/etc/systemd/system/docker.service.d/own.conf"))
             .unwrap();
         assert!(text.contains("docker swarm init would make"), "{text}");
         assert!(
@@ -214,7 +215,7 @@ mod tests {
         );
         assert!(
             by_options("dockerd -H tcp://0.0.0.0:2375")
-                .obstacle(None)
+                .blocker(None)
                 .is_some()
         );
         // Skep changes these settings itself.
@@ -224,13 +225,13 @@ mod tests {
             r#"{"hosts": ["tcp://[::]:2376", "unix:///run/docker.sock"]}"#,
         ] {
             assert_eq!(
-                Hosts::read("/usr/bin/dockerd", settings).obstacle(None),
+                Hosts::read("/usr/bin/dockerd", settings).blocker(None),
                 None,
                 "{settings}"
             );
         }
         let remote = Hosts::read("/usr/bin/dockerd", r#"{"hosts": ["tcp://[::]:2376"]}"#);
-        assert!(remote.obstacle(None).unwrap().1.starts_with("add \"fd://\""));
+        assert!(remote.blocker(None).unwrap().1.starts_with("add \"fd://\""));
     }
 
     #[test]
@@ -240,10 +241,10 @@ mod tests {
             r#"{"live-restore": true}"#,
             r#"{"hosts": ["unix:///var/run/docker.sock", "tcp://0.0.0.0:2375"], "debug": true}"#,
         ] {
-            let (text, remark) = passed(before).unwrap().unwrap();
-            assert!(text.contains(PASSED) && !text.contains("unix:"), "{text}");
-            assert_eq!(passed(&text).unwrap(), None, "a second time");
-            let after = own_again(&text, remark.strip_prefix(REMARK).unwrap()).unwrap();
+            let (text, remark) = with_socket_activation(before).unwrap().unwrap();
+            assert!(text.contains(SYSTEMD_SOCKET) && !text.contains("unix:"), "{text}");
+            assert_eq!(with_socket_activation(&text).unwrap(), None, "a second time");
+            let after = without_socket_activation(&text, remark.strip_prefix(UNDO_PREFIX).unwrap()).unwrap();
             let after = after.unwrap_or_default();
             assert_eq!(parse(&after).unwrap(), parse(before).unwrap());
         }

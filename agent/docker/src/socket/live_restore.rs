@@ -8,30 +8,32 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use serde_json::{Map, Value};
-use skep_common::{if_found, or_empty};
+use skep_common::{default_if_not_found, if_found};
 
-const OPTION: &str = "live-restore";
+const LIVE_RESTORE_KEY: &str = "live-restore";
 
 /// Adds the option to the contents of `daemon.json`. Returns `None` if it is already on.
 ///
 /// # Errors
 /// When the text is not a JSON object, or switches the option off.
-fn with(text: &str) -> anyhow::Result<Option<String>> {
+fn with_option(text: &str) -> anyhow::Result<Option<String>> {
     let mut settings = parse(text)?;
-    match settings.get(OPTION) {
+    match settings.get(LIVE_RESTORE_KEY) {
         None => {}
         Some(Value::Bool(true)) => return Ok(None),
-        Some(_) => bail!("it switches {OPTION} off, so a restart of Docker would stop all containers"),
+        Some(_) => {
+            bail!("it switches {LIVE_RESTORE_KEY} off, so a restart of Docker would stop all containers")
+        }
     }
-    settings.insert(OPTION.to_string(), Value::Bool(true));
-    Ok(Some(print(&settings)))
+    settings.insert(LIVE_RESTORE_KEY.to_string(), Value::Bool(true));
+    Ok(Some(render(&settings)))
 }
 
 /// Removes the option. Returns `None` if no other setting is left.
-fn without(text: &str) -> anyhow::Result<Option<String>> {
+fn without_option(text: &str) -> anyhow::Result<Option<String>> {
     let mut settings = parse(text)?;
-    settings.remove(OPTION);
-    Ok((!settings.is_empty()).then(|| print(&settings)))
+    settings.remove(LIVE_RESTORE_KEY);
+    Ok((!settings.is_empty()).then(|| render(&settings)))
 }
 
 pub(super) fn parse(text: &str) -> anyhow::Result<Map<String, Value>> {
@@ -41,23 +43,23 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Map<String, Value>> {
     serde_json::from_str(text).context("it is not a JSON object")
 }
 
-pub(super) fn print(settings: &Map<String, Value>) -> String {
+pub(super) fn render(settings: &Map<String, Value>) -> String {
     format!("{:#}\n", Value::Object(settings.clone()))
 }
 
 pub(super) fn read(path: &Path) -> anyhow::Result<String> {
-    or_empty(fs::read_to_string(path)).with_context(|| format!("read {}", path.display()))
+    default_if_not_found(fs::read_to_string(path)).with_context(|| format!("read {}", path.display()))
 }
 
 /// Whether the file has the option, with either value.
-pub(super) fn is_named(path: &Path) -> anyhow::Result<bool> {
+pub(super) fn is_configured(path: &Path) -> anyhow::Result<bool> {
     let settings = parse(&read(path)?).with_context(|| path.display().to_string())?;
-    Ok(settings.contains_key(OPTION))
+    Ok(settings.contains_key(LIVE_RESTORE_KEY))
 }
 
-/// Fails where [`switch_on`] would refuse. Changes nothing.
+/// Fails where [`enable`] would refuse. Changes nothing.
 pub(super) fn check(path: &Path) -> anyhow::Result<()> {
-    with(&read(path)?)
+    with_option(&read(path)?)
         .map(drop)
         .with_context(|| path.display().to_string())
 }
@@ -66,8 +68,8 @@ pub(super) fn check(path: &Path) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// When the file cannot be read or written, or switches the option off.
-pub fn switch_on(path: &Path) -> anyhow::Result<bool> {
-    let changed = with(&read(path)?).with_context(|| path.display().to_string())?;
+pub fn enable(path: &Path) -> anyhow::Result<bool> {
+    let changed = with_option(&read(path)?).with_context(|| path.display().to_string())?;
     let Some(text) = changed else { return Ok(false) };
     replace(path, &text)?;
     Ok(true)
@@ -77,26 +79,26 @@ pub fn switch_on(path: &Path) -> anyhow::Result<bool> {
 ///
 /// # Errors
 /// When the file cannot be read or written.
-pub fn switch_off(path: &Path) -> anyhow::Result<()> {
-    replace(path, &switched_off(path)?)
+pub fn disable(path: &Path) -> anyhow::Result<()> {
+    replace(path, &render_disabled(path)?)
 }
 
 /// Returns the file's contents with the option set to `false`.
 ///
 /// # Errors
 /// When the file cannot be read, or is not a JSON object.
-pub fn switched_off(path: &Path) -> anyhow::Result<String> {
+pub fn render_disabled(path: &Path) -> anyhow::Result<String> {
     let mut settings = parse(&read(path)?).with_context(|| path.display().to_string())?;
-    settings.insert(OPTION.to_string(), Value::Bool(false));
-    Ok(print(&settings))
+    settings.insert(LIVE_RESTORE_KEY.to_string(), Value::Bool(false));
+    Ok(render(&settings))
 }
 
 /// Removes the option, and the file if nothing else is in it.
 ///
 /// # Errors
 /// When the file cannot be read or written.
-pub fn forget(path: &Path) -> anyhow::Result<()> {
-    match without(&read(path)?).with_context(|| path.display().to_string())? {
+pub fn remove_option(path: &Path) -> anyhow::Result<()> {
+    match without_option(&read(path)?).with_context(|| path.display().to_string())? {
         Some(text) => replace(path, &text),
         None => fs::remove_file(path).with_context(|| format!("remove {}", path.display())),
     }
@@ -137,17 +139,17 @@ mod tests {
     #[test]
     fn other_settings_stay() {
         let text = r#"{"data-root": "/srv/docker", "log-opts": {"max-size": "10m"}}"#;
-        let on = with(text).unwrap().unwrap();
+        let on = with_option(text).unwrap().unwrap();
         let read: Value = serde_json::from_str(&on).unwrap();
         assert_eq!(read["live-restore"], true);
         assert_eq!(
             (&read["data-root"], &read["log-opts"]["max-size"]),
             (&"/srv/docker".into(), &"10m".into())
         );
-        assert_eq!(with(&on).unwrap(), None);
-        let off: Value = serde_json::from_str(&without(&on).unwrap().unwrap()).unwrap();
+        assert_eq!(with_option(&on).unwrap(), None);
+        let off: Value = serde_json::from_str(&without_option(&on).unwrap().unwrap()).unwrap();
         assert_eq!(off, serde_json::from_str::<Value>(text).unwrap());
-        assert_eq!(without(&with("").unwrap().unwrap()).unwrap(), None);
+        assert_eq!(without_option(&with_option("").unwrap().unwrap()).unwrap(), None);
     }
 
     #[test]
@@ -156,14 +158,14 @@ mod tests {
         let path = dir.path().join("daemon.json");
         fs::write(&path, "{}").unwrap();
         fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
-        assert!(switch_on(&path).unwrap());
+        assert!(enable(&path).unwrap());
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         for (text, reason) in [
             ("{,", "not a JSON object"),
             (r#"{"live-restore": false}"#, "switches live-restore off"),
         ] {
             fs::write(&path, text).unwrap();
-            let error = format!("{:#}", switch_on(&path).unwrap_err());
+            let error = format!("{:#}", enable(&path).unwrap_err());
             assert!(error.contains(reason), "{error}");
             assert_eq!(fs::read_to_string(&path).unwrap(), text);
         }

@@ -10,50 +10,52 @@ use anyhow::{Context, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use skep_common::or_empty;
-use skep_host::docker_socket::{DROP_IN, MOVED, PLAIN, in_swarm_mode, is_taken, of_engine};
+use skep_common::default_if_not_found;
+use skep_host::docker_socket::{
+    DEFAULT_SOCKET, DROP_IN, ENGINE_SOCKET, engine_socket, is_taken, swarm_mode_message,
+};
 use skep_host::io::systemd::{is_active, property, systemctl};
 use skep_host::say;
 use tokio::time::sleep;
 
-use super::hosts::{self, AROUND_REMEDY, Hosts, Listening, around};
+use super::hosts::{self, Hosts, ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
 use super::live_restore;
 use crate::engine::Engine;
 use crate::swarm_mode_cleanup;
 
-pub const SETTINGS: &str = "/etc/docker/daemon.json";
+pub const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 /// The drop-in's name during a release. systemd ignores it under this name.
-const GIVEN_BACK: &str = "/etc/systemd/system/docker.socket.d/skep.released";
+const RELEASED_DROP_IN: &str = "/etc/systemd/system/docker.socket.d/skep.released";
 /// Comment in the drop-in that tells `release` to switch live-restore off again.
-const WAS_OFF: &str = "# live-restore was off before.";
-const RELAY: &str = "skep-docker.socket";
-const DOCKER: [&str; 2] = ["docker.service", "docker.socket"];
+const LIVE_RESTORE_MARKER: &str = "# live-restore was off before.";
+const RELAY_UNIT: &str = "skep-docker.socket";
+const DOCKER_UNITS: [&str; 2] = ["docker.service", "docker.socket"];
 /// Docker reads its settings within milliseconds of a reload.
-const RELOAD_TRIES: u32 = 50;
+const MAX_RELOAD_POLLS: u32 = 50;
 
 /// Lets plain `docker` commands reach Skep.
 ///
 /// # Errors
 /// When this cannot be done on this host. Then everything is as before.
 pub async fn take() -> anyhow::Result<()> {
-    if is_taken() && is_active(RELAY).await? && is_active("docker.socket").await? {
+    if is_taken() && is_active(RELAY_UNIT).await? && is_active("docker.socket").await? {
         say!("plain docker commands reach Skep already");
         return Ok(());
     }
     check_host()?;
     // An earlier attempt may have ended before Docker's socket moved.
-    let has_moved = is_taken() && Path::new(MOVED).exists();
-    let engine = Engine::new(if has_moved { MOVED } else { PLAIN }.into());
+    let has_moved = is_taken() && Path::new(ENGINE_SOCKET).exists();
+    let engine = Engine::new(if has_moved { ENGINE_SOCKET } else { DEFAULT_SOCKET }.into());
     refuse_swarm_mode(&engine).await?;
-    let listening = without_obstacle().await?;
-    let started_by = dockerd_command().await?;
-    remove_swarm_leftovers(&started_by).await?;
-    let was_off = switch_live_restore_on(&engine, &started_by).await? || has_remark(DROP_IN);
-    say!("moving the Docker Engine's socket to {MOVED}; Docker restarts, and all containers go on");
+    let listening = check_listen_config().await?;
+    let command_line = dockerd_command().await?;
+    remove_swarm_leftovers(&command_line).await?;
+    let was_off = switch_live_restore_on(&engine, &command_line).await? || has_live_restore_marker(DROP_IN);
+    say!("moving the Docker Engine's socket to {ENGINE_SOCKET}; Docker restarts, and all containers go on");
     // If an earlier try was interrupted, it has stopped Docker.
-    let was_running = is_taken() || is_wanted("docker.service").await?;
-    if let Err(error) = move_away(was_off, was_running, listening.opens_own).await {
-        return match give_back(was_running).await {
+    let was_running = is_taken() || is_running_or_starting("docker.service").await?;
+    if let Err(error) = move_engine_socket(was_off, was_running, listening.opens_own_socket).await {
+        return match restore_engine_socket(was_running).await {
             Ok(()) => Err(error.context("everything is as before")),
             Err(undo) => Err(undo.context(format!(
                 "{error:#}. Run skep docker-socket release to undo the rest"
@@ -61,9 +63,9 @@ pub async fn take() -> anyhow::Result<()> {
         };
     }
     say!("docker commands reach Skep now, without DOCKER_HOST. `skep docker-socket release` ends that");
-    name_those_that_lost_it().await;
+    print_containers_with_stale_socket().await;
     if !listening.tcp.is_empty() {
-        say!("{}. {}", around(&listening.tcp), AROUND_REMEDY);
+        say!("{}. {}", tcp_bypass_warning(&listening.tcp), TCP_BYPASS_REMEDY);
     }
     Ok(())
 }
@@ -73,15 +75,17 @@ pub async fn take() -> anyhow::Result<()> {
 /// # Errors
 /// When a step fails. It can be repeated.
 pub async fn release() -> anyhow::Result<()> {
-    if !is_taken() && !Path::new(GIVEN_BACK).exists() {
+    if !is_taken() && !Path::new(RELEASED_DROP_IN).exists() {
         say!("plain docker commands reach the Docker Engine already");
         return Ok(());
     }
-    say!("moving the Docker Engine's socket back to {PLAIN}; Docker restarts, and all containers go on");
-    let was_running = !is_taken() || is_wanted("docker.service").await?;
-    give_back(was_running).await?;
+    say!(
+        "moving the Docker Engine's socket back to {DEFAULT_SOCKET}; Docker restarts, and all containers go on"
+    );
+    let was_running = !is_taken() || is_running_or_starting("docker.service").await?;
+    restore_engine_socket(was_running).await?;
     say!("docker commands reach the Docker Engine now");
-    name_those_that_lost_it().await;
+    print_containers_with_stale_socket().await;
     Ok(())
 }
 
@@ -91,8 +95,8 @@ pub async fn release() -> anyhow::Result<()> {
 /// When [`take`] would refuse for another reason than Swarm mode.
 pub async fn check() -> anyhow::Result<()> {
     check_host()?;
-    live_restore::check(Path::new(SETTINGS))?;
-    without_obstacle().await.map(drop)
+    live_restore::check(Path::new(DAEMON_JSON))?;
+    check_listen_config().await.map(drop)
 }
 
 /// Takes live-restore out of Docker's settings, because Docker does not start in Swarm mode with it. [`release`] leaves the option
@@ -100,19 +104,19 @@ pub async fn check() -> anyhow::Result<()> {
 ///
 /// # Errors
 /// When the settings cannot be changed, or Docker does not read them.
-pub async fn end_live_restore() -> anyhow::Result<()> {
-    if !live_restore::is_named(Path::new(SETTINGS))? {
+pub async fn remove_live_restore() -> anyhow::Result<()> {
+    if !live_restore::is_configured(Path::new(DAEMON_JSON))? {
         return Ok(());
     }
-    say!("switching live-restore off in {SETTINGS}: Docker's Swarm mode does not work with it");
+    say!("switching live-restore off in {DAEMON_JSON}: Docker's Swarm mode does not work with it");
     switch_live_restore_off().await
 }
 
-async fn without_obstacle() -> anyhow::Result<Listening> {
+async fn check_listen_config() -> anyhow::Result<ListenConfig> {
     // The unit may have been fixed since Docker started.
     systemctl(&["daemon-reload"]).await?;
-    let listening = listening().await?;
-    if let Some((text, remedy)) = &listening.obstacle {
+    let listening = listen_config().await?;
+    if let Some((text, remedy)) = &listening.blocker {
         bail!("{text}. To fix it, {remedy}");
     }
     Ok(listening)
@@ -128,20 +132,20 @@ fn check_host() -> anyhow::Result<()> {
         "this host was not started by systemd, which holds the sockets"
     );
     ensure!(
-        has_unit(RELAY),
-        "there is no systemd unit {RELAY}, which the package of Skep has"
+        has_unit(RELAY_UNIT),
+        "there is no systemd unit {RELAY_UNIT}, which the package of Skep has"
     );
     Ok(())
 }
 
 fn has_unit(unit: &str) -> bool {
-    let folders = [
+    let dirs = [
         "/etc/systemd/system",
         "/run/systemd/system",
         "/usr/lib/systemd/system",
         "/lib/systemd/system",
     ];
-    folders.iter().any(|folder| Path::new(folder).join(unit).exists())
+    dirs.iter().any(|dir| Path::new(dir).join(unit).exists())
 }
 
 /// Fails if the Engine is in Swarm mode. Checks the state file if the Engine is stopped: with live-restore on, it would not start in Swarm mode.
@@ -150,15 +154,15 @@ async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
         Ok(info) => info.swarm_active,
         Err(_) => data_root().join("swarm/docker-state.json").exists(),
     };
-    ensure!(!is_in_swarm_mode, in_swarm_mode(engine.socket()));
+    ensure!(!is_in_swarm_mode, swarm_mode_message(engine.socket()));
     Ok(())
 }
 
 /// Every migration from Docker's Swarm mode takes over the socket, so Swarm's leftovers are removed here.
-async fn remove_swarm_leftovers(started_by: &str) -> anyhow::Result<()> {
+async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
     // Up to version 20.10, an Engine with this option has overlay networks that are in use outside of Swarm mode.
-    let settings = fs::read_to_string(SETTINGS).unwrap_or_default();
-    if started_by.contains("cluster-store") || settings.contains("cluster-store") {
+    let settings = fs::read_to_string(DAEMON_JSON).unwrap_or_default();
+    if command_line.contains("cluster-store") || settings.contains("cluster-store") {
         return Ok(());
     }
     let removed = swarm_mode_cleanup::remove_leftovers().await?;
@@ -173,7 +177,7 @@ async fn remove_swarm_leftovers(started_by: &str) -> anyhow::Result<()> {
 
 /// Docker's `data-root`, which holds its images, containers and swarm state.
 pub fn data_root() -> PathBuf {
-    let settings = fs::read_to_string(SETTINGS).unwrap_or_default();
+    let settings = fs::read_to_string(DAEMON_JSON).unwrap_or_default();
     let settings: Value = serde_json::from_str(&settings).unwrap_or_default();
     PathBuf::from(settings["data-root"].as_str().unwrap_or("/var/lib/docker"))
 }
@@ -182,35 +186,37 @@ pub fn data_root() -> PathBuf {
 ///
 /// # Errors
 /// When there is no systemctl, or Docker's settings cannot be read.
-pub async fn listening() -> anyhow::Result<Listening> {
+pub async fn listen_config() -> anyhow::Result<ListenConfig> {
     if !has_unit("docker.socket") {
         let text = "Docker does not come from a package that Skep can work with: there is no systemd unit docker.socket";
         let remedy = "install docker.io or docker-ce in place of it, then run: skep docker-socket take";
-        return Ok(Listening {
-            obstacle: Some((text.to_string(), remedy.to_string())),
-            ..Listening::default()
+        return Ok(ListenConfig {
+            blocker: Some((text.to_string(), remedy.to_string())),
+            ..ListenConfig::default()
         });
     }
-    let settings = live_restore::read(Path::new(SETTINGS))?;
+    let settings = live_restore::read(Path::new(DAEMON_JSON))?;
     let (running, unit) = (
         dockerd_command().await?,
         property("docker.service", "ExecStart").await?,
     );
     let (now, next) = (Hosts::read(&running, &settings), Hosts::read(&unit, &settings));
     // The unit may take its options from variables, whose values only the running process shows.
-    let hosts = if now.are_passed() || (now.by_options && !next.by_options && unit.contains('$')) {
+    let hosts = if now.uses_socket_activation()
+        || (now.from_command_line && !next.from_command_line && unit.contains('$'))
+    {
         now
     } else {
         next
     };
-    let mut obstacle = hosts.obstacle(None);
+    let mut obstacle = hosts.blocker(None);
     if obstacle.is_some() {
-        obstacle = hosts.obstacle(file_with_options().await?.as_deref());
+        obstacle = hosts.blocker(file_with_options().await?.as_deref());
     }
     let tcp = hosts.tcp().into_iter().map(String::from).collect();
-    Ok(Listening {
-        opens_own: obstacle.is_none() && !hosts.are_passed(),
-        obstacle,
+    Ok(ListenConfig {
+        opens_own_socket: obstacle.is_none() && !hosts.uses_socket_activation(),
+        blocker: obstacle,
         tcp,
     })
 }
@@ -234,12 +240,12 @@ async fn dockerd_command() -> anyhow::Result<String> {
 }
 
 /// Enables live-restore, and returns whether it was off in Docker's settings. Docker restarts with these settings, and without the option it stops all containers that it finds.
-async fn switch_live_restore_on(engine: &Engine, started_by: &str) -> anyhow::Result<bool> {
+async fn switch_live_restore_on(engine: &Engine, command_line: &str) -> anyhow::Result<bool> {
     // Docker does not start if an option is in both places.
-    let has_flag = started_by.contains("--live-restore");
-    let was_off = !has_flag && live_restore::switch_on(Path::new(SETTINGS))?;
+    let has_flag = command_line.contains("--live-restore");
+    let was_off = !has_flag && live_restore::enable(Path::new(DAEMON_JSON))?;
     if was_off {
-        say!("switched live-restore on in {SETTINGS}: containers go on while Docker restarts");
+        say!("switched live-restore on in {DAEMON_JSON}: containers go on while Docker restarts");
     }
     let read = match is_active("docker.service").await? {
         true => reload(engine, true).await,
@@ -247,7 +253,7 @@ async fn switch_live_restore_on(engine: &Engine, started_by: &str) -> anyhow::Re
     };
     if let Err(error) = read {
         if was_off {
-            live_restore::forget(Path::new(SETTINGS))?;
+            live_restore::remove_option(Path::new(DAEMON_JSON))?;
         }
         return Err(error);
     }
@@ -269,7 +275,7 @@ pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
         .unwrap_or_default();
     ensure!(pid > 0, "Docker does not run");
     kill(Pid::from_raw(pid), Signal::SIGHUP).context("have Docker read its settings")?;
-    for _ in 0..RELOAD_TRIES {
+    for _ in 0..MAX_RELOAD_POLLS {
         if engine.info().await?.live_restore == is_on {
             return Ok(());
         }
@@ -279,33 +285,33 @@ pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
 }
 
 /// Moves the Engine's socket and starts the relay. `was_off`: live-restore was off. `opens_own`: dockerd does not take its socket from systemd yet.
-async fn move_away(was_off: bool, was_running: bool, opens_own: bool) -> anyhow::Result<()> {
-    let remark = if was_off { WAS_OFF } else { "" };
+async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -> anyhow::Result<()> {
+    let remark = if was_off { LIVE_RESTORE_MARKER } else { "" };
     let before = fs::read_to_string(DROP_IN).unwrap_or_default();
-    let settings = Path::new(SETTINGS);
+    let settings = Path::new(DAEMON_JSON);
     let planned = if opens_own {
-        hosts::planned(settings)?
+        hosts::plan_socket_activation(settings)?
     } else {
         None
     };
     let hosts = match &planned {
         Some((_, remark)) => remark,
         // Keep the undo comment of an earlier attempt, if there is one.
-        None => hosts::remark(&before).unwrap_or_default(),
+        None => hosts::undo_comment(&before).unwrap_or_default(),
     };
     let text = format!(
         "# Made by `skep docker-socket take`, removed by `skep docker-socket release`.\n{remark}\n{hosts}\n\
-         [Socket]\nListenStream=\nListenStream={MOVED}\n"
+         [Socket]\nListenStream=\nListenStream={ENGINE_SOCKET}\n"
     );
-    let folder = Path::new(DROP_IN).parent().context("the drop-in has a folder")?;
-    fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
+    let dir = Path::new(DROP_IN).parent().context("the drop-in has a folder")?;
+    fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
     fs::write(DROP_IN, text).with_context(|| format!("write {DROP_IN}"))?;
     if let Some((text, _)) = planned {
         live_restore::replace(settings, &text)?;
     }
-    restart_docker(&["enable", "--now", RELAY], was_running).await?;
+    restart_docker(&["enable", "--now", RELAY_UNIT], was_running).await?;
     if was_running {
-        let moved = Engine::new(MOVED.into());
+        let moved = Engine::new(ENGINE_SOCKET.into());
         moved
             .info()
             .await
@@ -314,59 +320,59 @@ async fn move_away(was_off: bool, was_running: bool, opens_own: bool) -> anyhow:
     Ok(())
 }
 
-async fn give_back(was_running: bool) -> anyhow::Result<()> {
+async fn restore_engine_socket(was_running: bool) -> anyhow::Result<()> {
     if is_taken() {
-        fs::rename(DROP_IN, GIVEN_BACK).with_context(|| format!("rename {DROP_IN}"))?;
+        fs::rename(DROP_IN, RELEASED_DROP_IN).with_context(|| format!("rename {DROP_IN}"))?;
     }
-    hosts::give_back(
-        Path::new(SETTINGS),
-        &fs::read_to_string(GIVEN_BACK).unwrap_or_default(),
+    hosts::restore(
+        Path::new(DAEMON_JSON),
+        &fs::read_to_string(RELEASED_DROP_IN).unwrap_or_default(),
     )?;
-    let relay = ["disable", "--now", RELAY, "skep-docker.service"];
+    let relay = ["disable", "--now", RELAY_UNIT, "skep-docker.service"];
     restart_docker(&relay, was_running).await?;
     // systemd leaves the stale socket file behind.
-    remove(Path::new(MOVED).parent(), |folder| fs::remove_dir_all(folder))?;
-    if has_remark(GIVEN_BACK) {
+    remove(Path::new(ENGINE_SOCKET).parent(), |dir| fs::remove_dir_all(dir))?;
+    if has_live_restore_marker(RELEASED_DROP_IN) {
         switch_live_restore_off().await?;
     }
-    remove(Some(Path::new(GIVEN_BACK)), |file| fs::remove_file(file))?;
+    remove(Some(Path::new(RELEASED_DROP_IN)), |file| fs::remove_file(file))?;
     // Fails harmlessly if the directory has other drop-ins.
     drop(Path::new(DROP_IN).parent().map(fs::remove_dir));
     Ok(())
 }
 
-fn has_remark(path: &str) -> bool {
-    fs::read_to_string(path).is_ok_and(|text| text.contains(WAS_OFF))
+fn has_live_restore_marker(path: &str) -> bool {
+    fs::read_to_string(path).is_ok_and(|text| text.contains(LIVE_RESTORE_MARKER))
 }
 
 fn remove(path: Option<&Path>, how: impl Fn(&Path) -> std::io::Result<()>) -> anyhow::Result<()> {
     let Some(path) = path else { return Ok(()) };
-    or_empty(how(path)).with_context(|| format!("remove {}", path.display()))
+    default_if_not_found(how(path)).with_context(|| format!("remove {}", path.display()))
 }
 
 async fn switch_live_restore_off() -> anyhow::Result<()> {
     if !is_active("docker.service").await? {
         say!(
-            "live-restore stays on in {SETTINGS}: without it, Docker would stop running containers at its start"
+            "live-restore stays on in {DAEMON_JSON}: without it, Docker would stop running containers at its start"
         );
         return Ok(());
     }
-    live_restore::switch_off(Path::new(SETTINGS))?;
-    reload(&Engine::new(of_engine(None)), false).await?;
-    live_restore::forget(Path::new(SETTINGS))
+    live_restore::disable(Path::new(DAEMON_JSON))?;
+    reload(&Engine::new(engine_socket(None)), false).await?;
+    live_restore::remove_option(Path::new(DAEMON_JSON))
 }
 
 /// Restarts Docker, and restarts the agent while Docker is stopped. The agent reads the Engine's socket path at its start, and Docker needs the agent's network driver at its own start. Continues after an error, because Docker must not stay down.
 async fn restart_docker(relay: &[&str], was_running: bool) -> anyhow::Result<()> {
     // Units that need Docker would be stopped with it, and not started again.
-    let stop = [&["stop", "--job-mode=ignore-requirements"], &DOCKER[..]].concat();
+    let stop = [&["stop", "--job-mode=ignore-requirements"], &DOCKER_UNITS[..]].concat();
     let mut steps = vec![vec!["daemon-reload"], stop];
-    if is_wanted("skep.service").await? {
+    if is_running_or_starting("skep.service").await? {
         steps.push(vec!["restart", "skep.service"]);
     }
     steps.push(relay.to_vec());
     // A few restarts within a minute count as a failure.
-    steps.push([&["reset-failed"], &DOCKER[..]].concat());
+    steps.push([&["reset-failed"], &DOCKER_UNITS[..]].concat());
     steps.push(vec!["start", "docker.socket"]);
     if was_running {
         steps.push(vec!["start", "docker.service"]);
@@ -379,19 +385,19 @@ async fn restart_docker(relay: &[&str], was_running: bool) -> anyhow::Result<()>
 }
 
 /// Whether a unit runs, or is about to.
-async fn is_wanted(unit: &str) -> anyhow::Result<bool> {
+async fn is_running_or_starting(unit: &str) -> anyhow::Result<bool> {
     let state = property(unit, "ActiveState").await?;
     Ok(!matches!(state.as_str(), "" | "inactive" | "failed"))
 }
 
 /// Lists the containers that mounted the old socket, on which nothing listens any more. The socket has already moved, so an error is only printed.
-async fn name_those_that_lost_it() {
+async fn print_containers_with_stale_socket() {
     // A request would start a stopped Docker through socket activation.
     if !matches!(is_active("docker.service").await, Ok(true)) {
         return;
     }
-    match Engine::new(of_engine(None))
-        .containers_that_mount(&skep_host::docker_socket::PLAINS)
+    match Engine::new(engine_socket(None))
+        .containers_that_mount(&skep_host::docker_socket::DEFAULT_SOCKET_PATHS)
         .await
     {
         Ok(names) if names.is_empty() => {}

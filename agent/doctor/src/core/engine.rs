@@ -2,59 +2,64 @@
 //! cover its socket, its storage driver, `live-restore` and support for memory limits.
 
 use skep_docker::engine::EngineInfo;
-use skep_docker::socket::hosts::{AROUND_REMEDY, Listening, around};
+use skep_docker::socket::hosts::{ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
 use skep_model::api::finding::Finding;
 
 /// The oldest version that Skep works with.
-const OLDEST: (u32, u32) = (20, 10);
-const INSTALL: &str = "install the Docker Engine, for example: apt install docker.io";
+const MIN_VERSION: (u32, u32) = (20, 10);
+const INSTALL_REMEDY: &str = "install the Docker Engine, for example: apt install docker.io";
 
 /// The state of Docker's systemd unit, which explains why the Engine does not respond.
 #[derive(Debug, Default)]
-pub struct Silence {
+pub struct UnitStatus {
     pub is_installed: bool,
     /// systemd gave up starting the unit, or keeps restarting it.
     pub has_failed: bool,
     /// What dockerd logged last.
-    pub last_words: Option<String>,
+    pub last_log_line: Option<String>,
 }
 
 /// The finding for an Engine that did not respond. `error` is the request's error.
-pub fn silent(error: &str, silence: &Silence) -> Finding {
+pub fn unresponsive(error: &str, unit: &UnitStatus) -> Finding {
     let text = format!("the Docker Engine does not answer: {error}");
-    if !silence.is_installed {
-        return Finding::error("docker", text, INSTALL);
+    if !unit.is_installed {
+        return Finding::error("docker", text, INSTALL_REMEDY);
     }
-    if !silence.has_failed {
+    if !unit.has_failed {
         return Finding::error("docker", text, "systemctl start docker");
     }
-    let (text, place) = match &silence.last_words {
-        Some(words) => (format!("the Docker Engine does not start: {words}"), "that"),
+    let (text, cause) = match &unit.last_log_line {
+        Some(line) => (format!("the Docker Engine does not start: {line}"), "that"),
         None => (text, "what journalctl -u docker says"),
     };
-    let remedy = format!("fix {place}, then systemctl reset-failed docker && systemctl start docker");
+    let remedy = format!("fix {cause}, then systemctl reset-failed docker && systemctl start docker");
     Finding::error("docker", text, remedy)
 }
 
 /// Checks that docker commands reach Skep. `is_pre_install`: Skep is not installed yet, or the host is in no swarm yet.
-pub fn reached(listening: &Listening, is_before: bool) -> Vec<Finding> {
-    let obstacle = listening.obstacle.as_ref().filter(|_| is_before);
+pub fn check_socket(listening: &ListenConfig, is_pre_install: bool) -> Vec<Finding> {
+    let obstacle = listening.blocker.as_ref().filter(|_| is_pre_install);
     let obstacle = obstacle.map(|(text, remedy)| Finding::error("docker-socket", text, remedy));
-    let around = (!listening.tcp.is_empty())
-        .then(|| Finding::warning("docker-tcp", around(&listening.tcp), AROUND_REMEDY));
+    let around = (!listening.tcp.is_empty()).then(|| {
+        Finding::warning(
+            "docker-tcp",
+            tcp_bypass_warning(&listening.tcp),
+            TCP_BYPASS_REMEDY,
+        )
+    });
     obstacle.into_iter().chain(around).collect()
 }
 
 /// Checks the Engine's version and settings. `is_pre_install`: Skep is not installed yet.
-pub fn judge(info: &EngineInfo, is_before: bool) -> Vec<Finding> {
+pub fn check(info: &EngineInfo, is_pre_install: bool) -> Vec<Finding> {
     let mut found = Vec::new();
     let version = &info.description.engine_version;
-    if parsed(version).is_some_and(|version| version < OLDEST) {
+    if parse_version(version).is_some_and(|version| version < MIN_VERSION) {
         found.push(Finding::error(
             "docker-version",
             format!(
                 "Docker {version} is too old: {}.{} or later is needed",
-                OLDEST.0, OLDEST.1
+                MIN_VERSION.0, MIN_VERSION.1
             ),
             "install a newer package of docker.io or docker-ce",
         ));
@@ -66,7 +71,7 @@ pub fn judge(info: &EngineInfo, is_before: bool) -> Vec<Finding> {
             "skep migrate plan shows how to move this swarm. Do not leave it before: on the last manager, docker swarm leave \
              deletes all services, configs and secrets",
         ));
-    } else if !info.live_restore && !is_before {
+    } else if !info.live_restore && !is_pre_install {
         found.push(no_live_restore());
     }
     // `native` is the counterpart of `vfs` in the containerd image store.
@@ -96,7 +101,7 @@ fn no_live_restore() -> Finding {
 }
 
 /// Parses the major and minor number of a version such as `20.10.24+dfsg1`. Any other format is not a release.
-fn parsed(version: &str) -> Option<(u32, u32)> {
+fn parse_version(version: &str) -> Option<(u32, u32)> {
     let mut parts = version.split('.');
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
@@ -124,7 +129,7 @@ mod tests {
     #[test]
     fn an_old_engine_is_refused() {
         let ids = |version| {
-            judge(&info(version), false)
+            check(&info(version), false)
                 .into_iter()
                 .map(|f| f.id)
                 .collect::<Vec<_>>()
@@ -137,17 +142,17 @@ mod tests {
 
     #[test]
     fn the_remedy_for_a_silent_engine_helps() {
-        let remedy = |silence: &Silence| silent("connection refused", silence);
-        assert_eq!(remedy(&Silence::default()).remedy, INSTALL);
-        let stopped = Silence {
+        let remedy = |silence: &UnitStatus| unresponsive("connection refused", silence);
+        assert_eq!(remedy(&UnitStatus::default()).remedy, INSTALL_REMEDY);
+        let stopped = UnitStatus {
             is_installed: true,
-            ..Silence::default()
+            ..UnitStatus::default()
         };
         assert_eq!(remedy(&stopped).remedy, "systemctl start docker");
-        let refuses = Silence {
+        let refuses = UnitStatus {
             is_installed: true,
             has_failed: true,
-            last_words: Some(
+            last_log_line: Some(
                 "unable to configure the Docker daemon with file /etc/docker/daemon.json: EOF".to_string(),
             ),
         };
@@ -160,13 +165,13 @@ mod tests {
 
     #[test]
     fn clients_by_tcp_are_told_that_they_miss_the_swarm() {
-        let listening = Listening {
+        let listening = ListenConfig {
             tcp: vec!["tcp://0.0.0.0:2375".to_string()],
-            ..Listening::default()
+            ..ListenConfig::default()
         };
-        let found = reached(&listening, false);
+        let found = check_socket(&listening, false);
         assert!(found[0].text.contains("tcp://0.0.0.0:2375") && found[0].remedy.contains("ssh://"));
-        assert!(reached(&Listening::default(), true).is_empty());
+        assert!(check_socket(&ListenConfig::default(), true).is_empty());
     }
 
     #[test]
@@ -175,7 +180,7 @@ mod tests {
             limits_memory: false,
             ..info("28.0.1")
         };
-        let found = judge(&without, false);
+        let found = check(&without, false);
         assert!(found.len() == 1 && found[0].id == "docker-memory", "{found:?}");
     }
 }

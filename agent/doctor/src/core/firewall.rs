@@ -8,19 +8,20 @@ use skep_model::api::finding::Finding;
 use skep_network::core::fixed::RESOLVER;
 use skep_network::core::links::HOST_NAME;
 
-use super::opening::{self, Keeper};
-use super::packets::{Action, Fit, Packet, Table, dropped_by};
+use super::opening::{self, Frontend};
+use super::packets::{Action, Packet, RuleMatch, Table, dropped_by};
 use super::{iptables, nft};
 
 /// Docker's chain for the user's own rules.
 const DOCKER_USER: &str = "DOCKER-USER";
 const FIREWALLD: &str = "inet firewalld";
 /// The command equivalent to what the agent does automatically.
-const TRUST: &str = "firewall-cmd --permanent --zone=trusted --add-interface=skep+ && firewall-cmd --reload";
+const TRUST_INTERFACES_COMMAND: &str =
+    "firewall-cmd --permanent --zone=trusted --add-interface=skep+ && firewall-cmd --reload";
 
 pub struct Facts {
     /// Errors from reading the rules. If there are any, the rules are incomplete.
-    pub unread: Vec<String>,
+    pub read_errors: Vec<String>,
     /// The output of `iptables-save`, and that of the other iptables variant if it has rules.
     pub saved: Vec<String>,
     /// What `nft --json list ruleset` prints.
@@ -36,29 +37,29 @@ pub struct Facts {
     /// The agent manages a swarm's network on this host.
     pub is_member: bool,
     /// All published ports of the swarm have allow lists.
-    pub is_limited: bool,
+    pub has_allow_lists: bool,
 }
 
-pub fn judge(facts: &Facts) -> Vec<Finding> {
+pub fn check(facts: &Facts) -> Vec<Finding> {
     let findings = [
-        unread(facts),
-        closed_ports(facts),
-        forward(facts),
-        resolver(facts),
-        docker_user(facts),
-        variants(facts),
+        check_readable(facts),
+        check_ports(facts),
+        check_forwarding(facts),
+        check_resolver(facts),
+        check_docker_user(facts),
+        check_iptables_variants(facts),
     ];
     findings.into_iter().flatten().collect()
 }
 
 /// Warns if rules could not be read. Another version of a command may have a different output format.
-fn unread(facts: &Facts) -> Option<Finding> {
+fn check_readable(facts: &Facts) -> Option<Finding> {
     let text = format!(
         "some rules of the firewall cannot be read, so nobody knows whether they close ports: {}",
-        facts.unread.join("; ")
+        facts.read_errors.join("; ")
     );
     let remedy = "run that command by hand, and see that UDP 7946 and 4789, and TCP 2377 on managers, are open to the other nodes";
-    (!facts.unread.is_empty()).then(|| Finding::warning("firewall-unread", text, remedy))
+    (!facts.read_errors.is_empty()).then(|| Finding::warning("firewall-unread", text, remedy))
 }
 
 /// The tables that the packet traverses, by name. Skips the nftables table that `iptables-save` already covers.
@@ -78,7 +79,7 @@ fn tables(facts: &Facts, packet: &Packet<'_>) -> Vec<(String, Table)> {
     tables
 }
 
-fn closed_ports(facts: &Facts) -> Option<Finding> {
+fn check_ports(facts: &Facts) -> Option<Finding> {
     let mut closed = Vec::new();
     let mut culprit = None;
     for &(protocol, port) in &facts.ports {
@@ -106,18 +107,18 @@ fn closed_ports(facts: &Facts) -> Option<Finding> {
         names.join(", ")
     );
     let has_ufw = facts.saved.iter().any(|saved| saved.contains(":ufw-user-input "));
-    let keeper = match name.as_str() {
-        FIREWALLD => Keeper::Firewalld(zone(&table)),
-        _ if has_ufw => Keeper::Ufw,
-        "iptables" => Keeper::Iptables,
-        table => Keeper::User(table),
+    let frontend = match name.as_str() {
+        FIREWALLD => Frontend::Firewalld(zone(&table)),
+        _ if has_ufw => Frontend::Ufw,
+        "iptables" => Frontend::Iptables,
+        table => Frontend::Nftables(table),
     };
     Some(Finding {
         ports: closed.iter().map(|(_, port)| *port).collect(),
         ..Finding::error(
             "firewall-ports",
             text,
-            opening::command(&keeper, &facts.peers, &closed),
+            opening::command(&frontend, &facts.peers, &closed),
         )
     })
 }
@@ -127,14 +128,14 @@ fn zone(table: &Table) -> &str {
     let zones = table.get("filter_INPUT_ZONES");
     let mut rules = zones.into_iter().flat_map(|chain| &chain.rules);
     let zone = rules.find_map(|rule| match &rule.action {
-        Action::Goto(chain) if rule.fit == Fit::Yes => chain.strip_prefix("filter_IN_"),
+        Action::Goto(chain) if rule.fit == RuleMatch::Yes => chain.strip_prefix("filter_IN_"),
         _ => None,
     });
     zone.unwrap_or("public")
 }
 
 /// Returns the table and rule that drop a container's packet. Skips iptables and firewalld, where Skep maintains its own accept rules. Skep cannot do that in other tables, or if dockerd has no `DOCKER-USER` chain.
-fn stopped(facts: &Facts, packet: &Packet<'_>) -> Option<(String, String)> {
+fn blocking_rule(facts: &Facts, packet: &Packet<'_>) -> Option<(String, String)> {
     let is_ours = |name: &str, table: &Table| match name {
         "iptables" => packet.to.is_none() || table.contains_key(DOCKER_USER) || !facts.docker_runs,
         FIREWALLD => !facts.is_member,
@@ -145,20 +146,20 @@ fn stopped(facts: &Facts, packet: &Packet<'_>) -> Option<(String, String)> {
     others.find_map(|(name, table)| Some((name, dropped_by(&table, packet.hook())?)))
 }
 
-fn forward(facts: &Facts) -> Option<Finding> {
+fn check_forwarding(facts: &Facts) -> Option<Finding> {
     let packet = Packet {
         protocol: "tcp",
         port: 443,
         from: HOST_NAME,
         to: Some(&facts.uplink),
     };
-    let (name, rule) = stopped(facts, &packet)?;
+    let (name, rule) = blocking_rule(facts, &packet)?;
     let text = format!("the firewall keeps containers on overlay networks from reaching the outside: {rule}");
     let remedy = match name.as_str() {
         "iptables" => {
             "iptables -P FORWARD ACCEPT, or let Docker keep its rules (its option iptables)".to_string()
         }
-        FIREWALLD => TRUST.to_string(),
+        FIREWALLD => TRUST_INTERFACES_COMMAND.to_string(),
         table => format!(
             "let them out by the rules of table {table}: iifname \"skep*\" accept; oifname \"skep*\" ct state established,related accept; oifname \"skep*\" ct status dnat accept"
         ),
@@ -167,17 +168,17 @@ fn forward(facts: &Facts) -> Option<Finding> {
 }
 
 /// Checks that containers can reach the resolver on their node.
-fn resolver(facts: &Facts) -> Option<Finding> {
+fn check_resolver(facts: &Facts) -> Option<Finding> {
     let packet = Packet {
         protocol: "udp",
         port: 53,
         from: HOST_NAME,
         to: None,
     };
-    let (name, rule) = stopped(facts, &packet)?;
+    let (name, rule) = blocking_rule(facts, &packet)?;
     let text = format!("the firewall keeps containers on overlay networks from their DNS: {rule}");
     let remedy = match name.as_str() {
-        FIREWALLD => TRUST.to_string(),
+        FIREWALLD => TRUST_INTERFACES_COMMAND.to_string(),
         table => format!(
             "let them in by the rules of table {table} (often in /etc/nftables.conf): iifname \"skep*\" ip daddr {RESOLVER} accept"
         ),
@@ -186,7 +187,7 @@ fn resolver(facts: &Facts) -> Option<Finding> {
 }
 
 /// Warns about `DOCKER-USER` rules that are meant to close published ports. Packets to Skep's published ports bypass this chain.
-fn docker_user(facts: &Facts) -> Option<Finding> {
+fn check_docker_user(facts: &Facts) -> Option<Finding> {
     let closes = |saved: &str, rule: &str| {
         let mut words = rule
             .split(' ')
@@ -205,7 +206,7 @@ fn docker_user(facts: &Facts) -> Option<Finding> {
         rules.into_iter().filter(move |rule| closes(saved, rule))
     });
     let rules: Vec<&str> = all.collect();
-    if rules.is_empty() || facts.is_limited {
+    if rules.is_empty() || facts.has_allow_lists {
         return None;
     }
     let text = format!(
@@ -216,7 +217,7 @@ fn docker_user(facts: &Facts) -> Option<Finding> {
     Some(Finding::warning("docker-user", text, remedy))
 }
 
-fn variants(facts: &Facts) -> Option<Finding> {
+fn check_iptables_variants(facts: &Facts) -> Option<Finding> {
     (facts.saved.len() > 1).then(|| {
         Finding::warning(
             "iptables-variants",
@@ -234,7 +235,7 @@ mod tests {
 
     fn facts(saved: &str, ruleset: Value) -> Facts {
         Facts {
-            unread: Vec::new(),
+            read_errors: Vec::new(),
             saved: vec![saved.to_string()],
             ruleset,
             uplink: "eth0".to_string(),
@@ -242,12 +243,12 @@ mod tests {
             peers: vec![Ipv4Addr::new(10, 0, 0, 2), Ipv4Addr::new(10, 0, 0, 3)],
             docker_runs: true,
             is_member: true,
-            is_limited: false,
+            has_allow_lists: false,
         }
     }
 
     fn only(facts: &Facts) -> Finding {
-        let mut found = judge(facts);
+        let mut found = check(facts);
         assert_eq!(found.len(), 1, "{found:?}");
         found.remove(0)
     }
@@ -258,7 +259,7 @@ mod tests {
 
     #[test]
     fn the_command_fits_what_keeps_the_firewall() {
-        assert!(judge(&facts(DOCKER, json!({}))).is_empty());
+        assert!(check(&facts(DOCKER, json!({}))).is_empty());
         let closed = DOCKER.replace(":INPUT ACCEPT", ":INPUT DROP");
         let found = only(&facts(&closed, json!({})));
         assert!(
@@ -294,7 +295,7 @@ mod tests {
              ufw allow from $node to any port 4789,7946 proto udp; done"
         );
         let firewalld = serde_json::from_str(include_str!("recorded/firewalld.json")).unwrap();
-        let found = judge(&Facts {
+        let found = check(&Facts {
             ports: vec![("udp", 4789)],
             peers: vec![Ipv4Addr::new(10, 0, 0, 2)],
             ..facts(DOCKER, firewalld)
@@ -302,8 +303,8 @@ mod tests {
         let remedies: Vec<&str> = found.iter().map(|finding| finding.remedy.as_str()).collect();
         let expected = [
             "firewall-cmd --permanent --zone=public --add-rich-rule=\"rule family=ipv4 source address=10.0.0.2 port port=4789 protocol=udp accept\" && firewall-cmd --reload",
-            TRUST,
-            TRUST,
+            TRUST_INTERFACES_COMMAND,
+            TRUST_INTERFACES_COMMAND,
         ];
         assert_eq!(remedies, expected);
         let closes = |found: Vec<Finding>| found.iter().any(|finding| finding.id == "firewall-ports");
@@ -311,7 +312,7 @@ mod tests {
             ports: vec![("tcp", 22)],
             ..facts(include_str!("recorded/ufw.txt"), json!({}))
         };
-        assert!(!closes(judge(&only_ssh)));
+        assert!(!closes(check(&only_ssh)));
     }
 
     #[test]
@@ -331,7 +332,7 @@ mod tests {
             json!({"chain": chain})
         };
         let ruleset = json!({"nftables": [chain("input"), chain("forward")]});
-        let found = judge(&facts(DOCKER, ruleset));
+        let found = check(&facts(DOCKER, ruleset));
         let names: Vec<&str> = found.iter().map(|finding| finding.id.as_str()).collect();
         assert_eq!(names, ["firewall-ports", "firewall-forward", "firewall-dns"]);
         assert!(
@@ -346,7 +347,7 @@ mod tests {
     #[test]
     fn rules_that_cannot_be_read_are_no_end_of_the_check() {
         let found = only(&Facts {
-            unread: vec!["iptables-save: table `filter' is incompatible".to_string()],
+            read_errors: vec!["iptables-save: table `filter' is incompatible".to_string()],
             ..facts(DOCKER, json!({}))
         });
         assert_eq!(found.id, "firewall-unread");
@@ -360,7 +361,7 @@ mod tests {
             docker_runs: false,
             ..facts(without, json!({}))
         };
-        assert!(judge(&stopped).is_empty());
+        assert!(check(&stopped).is_empty());
     }
 
     #[test]
@@ -378,9 +379,9 @@ mod tests {
             "docker-user"
         );
         let limited = Facts {
-            is_limited: true,
+            has_allow_lists: true,
             ..facts(&saved, json!({}))
         };
-        assert!(judge(&limited).is_empty());
+        assert!(check(&limited).is_empty());
     }
 }

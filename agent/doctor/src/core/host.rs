@@ -6,18 +6,18 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use skep_host::core::disk_space::Room;
+use skep_host::core::disk_space::DiskSpace;
 use skep_model::api::finding::Finding;
 
 /// With less free space than this, the next image may not fit.
-const LEAST_BYTES: u64 = 1 << 30;
-const LEAST_FILES: u64 = 10_000;
+const MIN_FREE_BYTES: u64 = 1 << 30;
+const MIN_FREE_INODES: u64 = 10_000;
 /// Threshold for a slow synced write. Each change to the swarm waits for a few such writes.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// Warning threshold for the conntrack and neighbour tables.
-const FULL: u64 = 80;
+const TABLE_FULL_PERCENT: u64 = 80;
 /// Certificates are renewed after 50 to 80 % of their lifetime. If less than 1/N of it is left, renewal must be failing.
-const LAST_PART: i64 = 10;
+const CERT_EXPIRY_DIVISOR: i64 = 10;
 
 #[derive(Debug, Default)]
 pub struct Facts {
@@ -28,12 +28,12 @@ pub struct Facts {
     pub has_bpffs: bool,
     pub has_cgroup2: bool,
     /// Commands that are missing, with the package that has them.
-    pub missing: Vec<(&'static str, &'static str)>,
+    pub missing_commands: Vec<(&'static str, &'static str)>,
     /// Why `nft` rejects Skep's rules.
     pub refused_rules: Option<String>,
     /// The module directory of the running kernel exists.
     pub has_modules: bool,
-    pub disks: Vec<(PathBuf, Room)>,
+    pub disks: Vec<(PathBuf, DiskSpace)>,
     /// The tested path, and the duration of the fastest of a few small synced writes.
     pub sync: Option<(PathBuf, Duration)>,
     /// Used and max entries of the conntrack table.
@@ -42,18 +42,18 @@ pub struct Facts {
     pub neighbours: Vec<(&'static str, u64, u64)>,
     pub has_time_service: bool,
     /// Ports that Skep needs but another process uses.
-    pub taken: Vec<(&'static str, u16)>,
+    pub ports_in_use: Vec<(&'static str, u16)>,
     /// The nodes whose packets `rp_filter` drops, and the interface on which they arrive.
-    pub unreturned: Option<(String, Vec<Ipv4Addr>)>,
+    pub rp_filtered: Option<(String, Vec<Ipv4Addr>)>,
     /// The certificate's issue and expiry times, in Unix seconds.
     pub certificate: Option<(i64, i64)>,
     /// Unix seconds.
     pub now: i64,
 }
 
-pub fn judge(facts: &Facts) -> Vec<Finding> {
-    let mut found = kernel(facts);
-    found.extend(facts.missing.iter().map(|(command, package)| {
+pub fn check(facts: &Facts) -> Vec<Finding> {
+    let mut found = check_kernel(facts);
+    found.extend(facts.missing_commands.iter().map(|(command, package)| {
         let text = format!("the command {command} is not installed, and Skep needs it");
         Finding::error(
             "commands",
@@ -61,15 +61,24 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
             format!("install the package {package}, for example: apt install {package}"),
         )
     }));
-    found.extend(refused_rules(facts));
-    found.extend(facts.disks.iter().filter_map(|(path, room)| full(path, room)));
-    found.extend(resources(facts));
-    found.extend(network(facts));
-    found.extend(facts.certificate.and_then(|life| certificate(life, facts.now)));
+    found.extend(check_nft_rules(facts));
+    found.extend(
+        facts
+            .disks
+            .iter()
+            .filter_map(|(path, space)| check_disk_space(path, space)),
+    );
+    found.extend(check_resources(facts));
+    found.extend(check_network(facts));
+    found.extend(
+        facts
+            .certificate
+            .and_then(|life| check_certificate(life, facts.now)),
+    );
     found
 }
 
-fn kernel(facts: &Facts) -> Vec<Finding> {
+fn check_kernel(facts: &Facts) -> Vec<Finding> {
     let remedy = "run Linux 6.1 or later, and Skep as root with all capabilities";
     let lacks = facts
         .kernel
@@ -97,7 +106,7 @@ fn kernel(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-fn refused_rules(facts: &Facts) -> Option<Finding> {
+fn check_nft_rules(facts: &Facts) -> Option<Finding> {
     let reason = facts.refused_rules.as_ref()?;
     let text = format!(
         "this host does not take Skep's firewall rules, so the network of this node does not come up: {reason}"
@@ -114,22 +123,22 @@ fn refused_rules(facts: &Facts) -> Option<Finding> {
     Some(Finding::error("nft", text, remedy))
 }
 
-fn full(path: &std::path::Path, room: &Room) -> Option<Finding> {
+fn check_disk_space(path: &std::path::Path, space: &DiskSpace) -> Option<Finding> {
     let path = path.display();
     let megabytes = |bytes: u64| bytes >> 20;
-    let lacks = |free: Option<u64>, least| free.filter(|free| *free < least);
-    let text = if room.is_read_only {
+    let lacks = |free: Option<u64>, min| free.filter(|free| *free < min);
+    let text = if space.is_read_only {
         format!("the disk of {path} is read-only")
-    } else if let Some(free) = lacks(room.bytes, LEAST_BYTES) {
+    } else if let Some(free) = lacks(space.bytes, MIN_FREE_BYTES) {
         match megabytes(free) {
             0 => format!("the disk of {path} is full"),
             free => format!("the disk of {path} has only {free} MB left"),
         }
     } else {
-        let free = lacks(room.files, LEAST_FILES)?;
+        let free = lacks(space.files, MIN_FREE_INODES)?;
         format!("the disk of {path} has room for only {free} more files (inodes)")
     };
-    let remedy = if room.is_read_only {
+    let remedy = if space.is_read_only {
         format!("look for the reason in dmesg, then mount -o remount,rw the disk of {path}")
     } else {
         "docker system prune, or a larger disk".to_string()
@@ -137,7 +146,7 @@ fn full(path: &std::path::Path, room: &Room) -> Option<Finding> {
     Some(Finding::error("disk", text, remedy))
 }
 
-fn resources(facts: &Facts) -> Vec<Finding> {
+fn check_resources(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some((path, took)) = facts.sync.as_ref().filter(|(_, took)| *took >= SLOW_SYNC) {
         let text = format!(
@@ -153,7 +162,7 @@ fn resources(facts: &Facts) -> Vec<Finding> {
     }
     if let Some((used, limit)) = facts
         .connections
-        .filter(|(used, limit)| used * 100 >= limit * FULL)
+        .filter(|(used, limit)| used * 100 >= limit * TABLE_FULL_PERCENT)
     {
         let text = format!(
             "the kernel tracks {used} connections and can track {limit}: it drops new ones when the table is full"
@@ -161,7 +170,7 @@ fn resources(facts: &Facts) -> Vec<Finding> {
         let remedy = format!("sysctl -w net.netfilter.nf_conntrack_max={}", limit * 4);
         found.push(Finding::warning("conntrack", text, remedy));
     }
-    found.extend(facts.neighbours.iter().copied().filter_map(neighbours));
+    found.extend(facts.neighbours.iter().copied().filter_map(check_neighbours));
     if !facts.has_time_service {
         found.push(Finding::warning(
             "time",
@@ -173,19 +182,19 @@ fn resources(facts: &Facts) -> Vec<Finding> {
 }
 
 /// The host and all its containers share the table, and each container has an entry for each address that it talks to.
-fn neighbours((family, used, limit): (&str, u64, u64)) -> Option<Finding> {
+fn check_neighbours((family, used, limit): (&str, u64, u64)) -> Option<Finding> {
     let text = format!(
         "the kernel knows {used} {family} neighbours and has room for {limit}: when the table is full, containers and clients on the \
          local network cannot be reached"
     );
     let setting = format!("net.{family}.neigh.default.gc_thresh");
     let remedy = format!("sysctl -w {setting}2={} {setting}3={}", limit * 4, limit * 8);
-    (used * 100 >= limit * FULL).then(|| Finding::warning("neighbours", text, remedy))
+    (used * 100 >= limit * TABLE_FULL_PERCENT).then(|| Finding::warning("neighbours", text, remedy))
 }
 
-fn network(facts: &Facts) -> Vec<Finding> {
+fn check_network(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (protocol, port) in &facts.taken {
+    for (protocol, port) in &facts.ports_in_use {
         let protocol_name = protocol.to_uppercase();
         let text = format!("something else uses {protocol_name} {port}, which Skep needs");
         let flag = if *protocol == "tcp" { "t" } else { "u" };
@@ -194,7 +203,7 @@ fn network(facts: &Facts) -> Vec<Finding> {
         );
         found.push(Finding::error("ports-in-use", text, remedy));
     }
-    if let Some((interface, nodes)) = &facts.unreturned {
+    if let Some((interface, nodes)) = &facts.rp_filtered {
         let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         let text = format!(
             "packets of {} are dropped on {interface}: the way back leads through another interface, and rp_filter is strict",
@@ -209,17 +218,17 @@ fn network(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-fn certificate((issued, ends): (i64, i64), now: i64) -> Option<Finding> {
+fn check_certificate((issued, ends): (i64, i64), now: i64) -> Option<Finding> {
     let left = ends - now;
     let text = if left <= 0 {
         format!(
             "the certificate of this node ended {} ago, so no manager talks to it",
-            span(-left)
+            format_duration(-left)
         )
-    } else if left * LAST_PART < ends - issued {
+    } else if left * CERT_EXPIRY_DIVISOR < ends - issued {
         format!(
             "the certificate of this node ends in {} and was not renewed",
-            span(left)
+            format_duration(left)
         )
     } else {
         return None;
@@ -229,7 +238,7 @@ fn certificate((issued, ends): (i64, i64), now: i64) -> Option<Finding> {
     Some(Finding::error("certificate", text, remedy))
 }
 
-fn span(seconds: i64) -> String {
+fn format_duration(seconds: i64) -> String {
     match seconds / 3600 {
         0 => format!("{} min", seconds / 60),
         hours @ 1..48 => format!("{hours} h"),
@@ -255,14 +264,14 @@ mod tests {
     }
 
     fn only(facts: &Facts) -> Finding {
-        let mut found = judge(facts);
+        let mut found = check(facts);
         assert_eq!(found.len(), 1, "{found:?}");
         found.remove(0)
     }
 
     #[test]
     fn what_test_machines_cannot_lack_is_told() {
-        assert!(judge(&healthy()).is_empty());
+        assert!(check(&healthy()).is_empty());
         let apart = Facts {
             has_cgroup2: false,
             ..healthy()
@@ -300,7 +309,7 @@ mod tests {
             now: day * 86_400,
             ..healthy()
         };
-        assert!(judge(&at(80)).is_empty());
+        assert!(check(&at(80)).is_empty());
         assert!(only(&at(82)).text.contains("ends in 8 days"));
         assert!(only(&at(91)).text.contains("ended 24 h ago"));
     }

@@ -1,8 +1,8 @@
 //! Parses the `filter` table in the output of `iptables-save`. Finds the rules that match a given packet, and their actions.
 
-use skep_host::core::iptables::words;
+use skep_host::core::iptables::split_words;
 
-use super::packets::{Action, Chain, Fit, Packet, Rule, Table, fits_interface};
+use super::packets::{Action, Chain, Packet, Rule, RuleMatch, Table, match_interface};
 
 /// `None`: the text has no such table.
 pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
@@ -15,13 +15,13 @@ pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
             let (name, policy) = (words.next()?, words.next()?);
             let chain = Chain {
                 hook: (policy != "-").then(|| name.to_lowercase()),
-                drops_rest: (policy == "DROP").then(|| format!("iptables -P {name} DROP")),
+                drop_policy: (policy == "DROP").then(|| format!("iptables -P {name} DROP")),
                 rules: Vec::new(),
             };
             table.insert(name.to_string(), chain);
         } else if let Some(rule) = line.strip_prefix("-A ") {
             let (name, rule) = rule.split_once(' ').unwrap_or((rule, ""));
-            let rule = read(rule, line, packet);
+            let rule = parse_rule(rule, line, packet);
             table.entry(name.to_string()).or_default().rules.push(rule);
         }
     }
@@ -29,7 +29,7 @@ pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
     let chains: Vec<String> = table.keys().cloned().collect();
     for rule in table.values_mut().flat_map(|chain| &mut chain.rules) {
         if matches!(&rule.action, Action::Jump(target) if !chains.contains(target)) {
-            rule.action = Action::Nothing;
+            rule.action = Action::Continue;
         }
     }
     Some(table)
@@ -42,10 +42,10 @@ pub fn rules_of<'a>(saved: &'a str, chain: &str) -> Vec<&'a str> {
     rules.collect()
 }
 
-fn read(rule: &str, line: &str, packet: &Packet<'_>) -> Rule {
-    let words = words(rule);
+fn parse_rule(rule: &str, line: &str, packet: &Packet<'_>) -> Rule {
+    let words = split_words(rule);
     let mut words = words.iter().map(String::as_str).peekable();
-    let (mut fit, mut action, mut is_inverted) = (Fit::Yes, Action::Nothing, false);
+    let (mut fit, mut action, mut is_inverted) = (RuleMatch::Yes, Action::Continue, false);
     while let Some(word) = words.next() {
         if word == "!" {
             is_inverted = true;
@@ -67,7 +67,7 @@ fn read(rule: &str, line: &str, packet: &Packet<'_>) -> Rule {
                 };
                 break;
             }
-            _ => fit = fit.min(fits(word, value, packet).unless(is_inverted)),
+            _ => fit = fit.min(match_option(word, value, packet).invert_if(is_inverted)),
         }
         is_inverted = false;
     }
@@ -78,16 +78,18 @@ fn read(rule: &str, line: &str, packet: &Packet<'_>) -> Rule {
     }
 }
 
-fn fits(option: &str, value: &str, packet: &Packet<'_>) -> Fit {
+fn match_option(option: &str, value: &str, packet: &Packet<'_>) -> RuleMatch {
     match option {
-        "-m" | "--comment" => Fit::Yes,
-        "-p" => Fit::of(value == packet.protocol || value == "all"),
-        "--dport" | "--dports" => Fit::of(value.split(',').any(|range| has_port(range, packet.port))),
-        "-i" => fits_interface(value, packet.from),
-        "-o" => packet.to.map_or(Fit::No, |to| fits_interface(value, to)),
-        "--ctstate" | "--state" => Fit::of(value.split(',').any(|state| state == "NEW")),
-        "--dst-type" if packet.to.is_none() => Fit::of(value == "LOCAL"),
-        _ => Fit::Maybe,
+        "-m" | "--comment" => RuleMatch::Yes,
+        "-p" => RuleMatch::from_bool(value == packet.protocol || value == "all"),
+        "--dport" | "--dports" => {
+            RuleMatch::from_bool(value.split(',').any(|range| has_port(range, packet.port)))
+        }
+        "-i" => match_interface(value, packet.from),
+        "-o" => packet.to.map_or(RuleMatch::No, |to| match_interface(value, to)),
+        "--ctstate" | "--state" => RuleMatch::from_bool(value.split(',').any(|state| state == "NEW")),
+        "--dst-type" if packet.to.is_none() => RuleMatch::from_bool(value == "LOCAL"),
+        _ => RuleMatch::Maybe,
     }
 }
 

@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 use skep_model::api::finding::Finding;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Known {
+pub struct AgentReport {
     pub findings: Vec<Finding>,
     /// `None`: the node is in no swarm.
-    pub member: Option<Member>,
+    pub member: Option<MemberInfo>,
 }
 
 /// This node's role and addresses in the swarm's network.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Member {
+pub struct MemberInfo {
     pub address: IpAddr,
     pub is_manager: bool,
     /// Empty in an IPv6 swarm.

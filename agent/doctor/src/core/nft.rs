@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::packets::{Action, Chain, Fit, Packet, Rule, Table, fits_interface};
+use super::packets::{Action, Chain, Packet, Rule, RuleMatch, Table, match_interface};
 
 /// Returns the tables, keyed by `family name`. Includes only the families that IPv4 packets traverse.
 pub fn tables(ruleset: &Value, packet: &Packet<'_>) -> BTreeMap<String, Table> {
@@ -12,39 +12,39 @@ pub fn tables(ruleset: &Value, packet: &Packet<'_>) -> BTreeMap<String, Table> {
     let objects = ruleset["nftables"].as_array().into_iter().flatten();
     for object in objects {
         let (chain, rule) = (&object["chain"], &object["rule"]);
-        if let Some((table, name)) = place(chain, "name") {
+        if let Some((table, name)) = table_and_chain(chain, "name") {
             let drops = chain["policy"] == "drop";
             let made = Chain {
-                hook: (chain["type"] == "filter").then(|| word(chain, "hook").to_string()),
-                drops_rest: drops.then(|| format!("the policy of chain {name} in nftables table {table}")),
+                hook: (chain["type"] == "filter").then(|| str_field(chain, "hook").to_string()),
+                drop_policy: drops.then(|| format!("the policy of chain {name} in nftables table {table}")),
                 rules: Vec::new(),
             };
             tables.entry(table).or_default().insert(name, made);
-        } else if let Some((table, name)) = place(rule, "chain") {
+        } else if let Some((table, name)) = table_and_chain(rule, "chain") {
             let text = format!("a rule of chain {name} in nftables table {table}");
             let chain = tables.entry(table).or_default().entry(name).or_default();
-            chain.rules.extend(read(&rule["expr"], &text, packet));
+            chain.rules.extend(parse_rule(&rule["expr"], &text, packet));
         }
     }
     tables
 }
 
-fn place(object: &Value, name: &str) -> Option<(String, String)> {
+fn table_and_chain(object: &Value, name: &str) -> Option<(String, String)> {
     let family = object["family"].as_str()?;
-    let place = (
-        format!("{family} {}", word(object, "table")),
-        word(object, name).to_string(),
+    let names = (
+        format!("{family} {}", str_field(object, "table")),
+        str_field(object, name).to_string(),
     );
-    ["ip", "inet"].contains(&family).then_some(place)
+    ["ip", "inet"].contains(&family).then_some(names)
 }
 
-fn word<'a>(object: &'a Value, key: &str) -> &'a str {
+fn str_field<'a>(object: &'a Value, key: &str) -> &'a str {
     object[key].as_str().unwrap_or_default()
 }
 
 /// Parses one rule. A verdict map yields one rule for each of its elements.
-fn read(statements: &Value, text: &str, packet: &Packet<'_>) -> Vec<Rule> {
-    let mut fit = Fit::Yes;
+fn parse_rule(statements: &Value, text: &str, packet: &Packet<'_>) -> Vec<Rule> {
+    let mut fit = RuleMatch::Yes;
     let rule = |fit, action| Rule {
         fit,
         action,
@@ -57,20 +57,20 @@ fn read(statements: &Value, text: &str, packet: &Packet<'_>) -> Vec<Rule> {
         if let Some(map) = statement.get("vmap") {
             let elements = map["data"]["set"].as_array().into_iter().flatten();
             let rules = elements.filter_map(|element| {
-                let fits = fits(&map["key"], &element[0], packet);
+                let fits = match_expr(&map["key"], &element[0], packet);
                 Some(rule(fit.min(fits), verdict(&element[1])?))
             });
             return rules.collect();
         }
         fit = fit.min(match statement.get("match") {
-            Some(test) => fits(&test["left"], &test["right"], packet).unless(test["op"] == "!="),
+            Some(test) => match_expr(&test["left"], &test["right"], packet).invert_if(test["op"] == "!="),
             None if ["counter", "log", "comment"]
                 .iter()
                 .any(|kind| !statement[kind].is_null()) =>
             {
-                Fit::Yes
+                RuleMatch::Yes
             }
-            None => Fit::Maybe,
+            None => RuleMatch::Maybe,
         });
     }
     Vec::new()
@@ -78,7 +78,7 @@ fn read(statements: &Value, text: &str, packet: &Packet<'_>) -> Vec<Rule> {
 
 fn verdict(statement: &Value) -> Option<Action> {
     let (kind, value) = statement.as_object()?.iter().next()?;
-    let target = || word(value, "target").to_string();
+    let target = || str_field(value, "target").to_string();
     match kind.as_str() {
         "accept" => Some(Action::Accept),
         "drop" | "reject" => Some(Action::Drop),
@@ -89,15 +89,15 @@ fn verdict(statement: &Value) -> Option<Action> {
     }
 }
 
-fn fits(left: &Value, right: &Value, packet: &Packet<'_>) -> Fit {
+fn match_expr(left: &Value, right: &Value, packet: &Packet<'_>) -> RuleMatch {
     if let Some(values) = right["set"].as_array().or(right.as_array()) {
-        let all = values.iter().map(|value| fits(left, value, packet));
-        return all.max().unwrap_or(Fit::No);
+        let all = values.iter().map(|value| match_expr(left, value, packet));
+        return all.max().unwrap_or(RuleMatch::No);
     }
     let protocol = left["payload"]["protocol"].as_str();
     let interface = |name: Option<&str>| match (right.as_str(), name) {
-        (Some(pattern), Some(name)) => fits_interface(pattern, name),
-        _ => Fit::No,
+        (Some(pattern), Some(name)) => match_interface(pattern, name),
+        _ => RuleMatch::No,
     };
     match (
         &left["meta"]["key"],
@@ -107,16 +107,16 @@ fn fits(left: &Value, right: &Value, packet: &Packet<'_>) -> Fit {
         (Value::String(key), _, _) => match key.as_str() {
             "iifname" | "iif" => interface(Some(packet.from)),
             "oifname" | "oif" => interface(packet.to),
-            "l4proto" => Fit::of(right == packet.protocol),
-            "nfproto" => Fit::of(right == "ipv4"),
-            _ => Fit::Maybe,
+            "l4proto" => RuleMatch::from_bool(right == packet.protocol),
+            "nfproto" => RuleMatch::from_bool(right == "ipv4"),
+            _ => RuleMatch::Maybe,
         },
-        (_, Value::String(key), _) if key == "state" => Fit::of(right == "new"),
+        (_, Value::String(key), _) if key == "state" => RuleMatch::from_bool(right == "new"),
         // The packet has not been NATed.
-        (_, Value::String(key), _) if key == "status" => Fit::No,
+        (_, Value::String(key), _) if key == "status" => RuleMatch::No,
         (_, _, Value::String(field)) if field == "dport" => {
-            Fit::of([Some(packet.protocol), Some("th")].contains(&protocol))
-                .min(fits_port(right, packet.port))
+            RuleMatch::from_bool([Some(packet.protocol), Some("th")].contains(&protocol))
+                .min(match_port(right, packet.port))
         }
         // A field of another protocol, such as IPv6.
         (_, _, Value::String(_))
@@ -124,25 +124,25 @@ fn fits(left: &Value, right: &Value, packet: &Packet<'_>) -> Fit {
                 .map(Some)
                 .contains(&protocol) =>
         {
-            Fit::No
+            RuleMatch::No
         }
-        _ => Fit::Maybe,
+        _ => RuleMatch::Maybe,
     }
 }
 
-fn fits_port(right: &Value, port: u16) -> Fit {
+fn match_port(right: &Value, port: u16) -> RuleMatch {
     let port = u64::from(port);
     match (right.as_u64(), &right["range"]) {
-        (Some(number), _) => Fit::of(number == port),
+        (Some(number), _) => RuleMatch::from_bool(number == port),
         (None, Value::Array(ends)) => match (
             ends.first().and_then(Value::as_u64),
             ends.get(1).and_then(Value::as_u64),
         ) {
-            (Some(first), Some(last)) => Fit::of((first..=last).contains(&port)),
-            _ => Fit::Maybe,
+            (Some(first), Some(last)) => RuleMatch::from_bool((first..=last).contains(&port)),
+            _ => RuleMatch::Maybe,
         },
         // The name of a set.
-        _ => Fit::Maybe,
+        _ => RuleMatch::Maybe,
     }
 }
 

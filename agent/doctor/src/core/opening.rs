@@ -4,31 +4,31 @@
 use std::net::Ipv4Addr;
 
 /// Max number of nodes that a command lists.
-const NAMED: usize = 20;
+const MAX_LISTED_NODES: usize = 20;
 
 /// The tool that manages the firewall.
-pub enum Keeper<'a> {
+pub enum Frontend<'a> {
     /// With the zone of the interface towards the other nodes.
     Firewalld(&'a str),
     Ufw,
     Iptables,
     /// An nftables table that the user maintains by hand.
-    User(&'a str),
+    Nftables(&'a str),
 }
 
 /// Builds the command that opens the `closed` protocols and ports to `peers`.
-pub fn command(keeper: &Keeper<'_>, peers: &[Ipv4Addr], closed: &[(&str, u16)]) -> String {
+pub fn command(frontend: &Frontend<'_>, peers: &[Ipv4Addr], closed: &[(&str, u16)]) -> String {
     let nodes: Vec<String> = peers.iter().map(ToString::to_string).collect();
-    if !(1..=NAMED).contains(&nodes.len()) {
-        let command = for_nodes(keeper, &["ADDRESS".to_string()], closed);
+    if !(1..=MAX_LISTED_NODES).contains(&nodes.len()) {
+        let command = for_nodes(frontend, &["ADDRESS".to_string()], closed);
         return format!("for the address of each other node: {command}");
     }
-    for_nodes(keeper, &nodes, closed)
+    for_nodes(frontend, &nodes, closed)
 }
 
-fn for_nodes(keeper: &Keeper<'_>, nodes: &[String], closed: &[(&str, u16)]) -> String {
-    match keeper {
-        Keeper::Firewalld(zone) => {
+fn for_nodes(frontend: &Frontend<'_>, nodes: &[String], closed: &[(&str, u16)]) -> String {
+    match frontend {
+        Frontend::Firewalld(zone) => {
             let rule = |node: &str, (protocol, port): &(&str, u16)| {
                 format!(
                     "--add-rich-rule=\"rule family=ipv4 source address={node} port port={port} protocol={protocol} accept\""
@@ -38,22 +38,22 @@ fn for_nodes(keeper: &Keeper<'_>, nodes: &[String], closed: &[(&str, u16)]) -> S
                 let rules: Vec<String> = closed.iter().map(|port| rule(node, port)).collect();
                 format!("firewall-cmd --permanent --zone={zone} {}", rules.join(" "))
             };
-            format!("{} && firewall-cmd --reload", one_by_one(nodes, rules))
+            format!("{} && firewall-cmd --reload", for_each_node(nodes, rules))
         }
-        Keeper::Ufw => one_by_one(nodes, |node| {
+        Frontend::Ufw => for_each_node(nodes, |node| {
             let rule = |protocol: &str, ports: &str| {
                 format!("ufw allow from {node} to any port {ports} proto {protocol}")
             };
             by_protocol(closed, rule).join(" && ")
         }),
-        Keeper::Iptables => {
+        Frontend::Iptables => {
             let nodes = nodes.join(",");
             let rule = |protocol: &str, ports: &str| {
                 format!("iptables -I INPUT -s {nodes} -p {protocol} -m multiport --dports {ports} -j ACCEPT")
             };
             by_protocol(closed, rule).join(" && ")
         }
-        Keeper::User(table) => {
+        Frontend::Nftables(table) => {
             let nodes = nodes.join(", ");
             let rule = |protocol: &str, ports: &str| {
                 format!("ip saddr {{ {nodes} }} {protocol} dport {{ {ports} }} accept")
@@ -64,7 +64,7 @@ fn for_nodes(keeper: &Keeper<'_>, nodes: &[String], closed: &[(&str, u16)]) -> S
     }
 }
 
-fn one_by_one(nodes: &[String], command: impl Fn(&str) -> String) -> String {
+fn for_each_node(nodes: &[String], command: impl Fn(&str) -> String) -> String {
     match nodes {
         [node] => command(node),
         nodes => format!("for node in {}; do {}; done", nodes.join(" "), command("$node")),

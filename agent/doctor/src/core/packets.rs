@@ -23,31 +23,31 @@ impl Packet<'_> {
 
 /// Whether a rule matches the packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fit {
+pub enum RuleMatch {
     No,
     Maybe,
     Yes,
 }
 
-impl Fit {
-    pub fn of(fits: bool) -> Fit {
-        if fits { Fit::Yes } else { Fit::No }
+impl RuleMatch {
+    pub fn from_bool(fits: bool) -> RuleMatch {
+        if fits { RuleMatch::Yes } else { RuleMatch::No }
     }
 
-    pub fn unless(self, is_inverted: bool) -> Fit {
+    pub fn invert_if(self, is_inverted: bool) -> RuleMatch {
         match self {
-            Fit::Yes if is_inverted => Fit::No,
-            Fit::No if is_inverted => Fit::Yes,
+            RuleMatch::Yes if is_inverted => RuleMatch::No,
+            RuleMatch::No if is_inverted => RuleMatch::Yes,
             other => other,
         }
     }
 }
 
 /// Matches an interface name. `eth+` in iptables and `eth*` in nftables match all names with that prefix.
-pub fn fits_interface(pattern: &str, name: &str) -> Fit {
+pub fn match_interface(pattern: &str, name: &str) -> RuleMatch {
     match pattern.strip_suffix(['+', '*']) {
-        Some(start) => Fit::of(name.starts_with(start)),
-        None => Fit::of(pattern == name),
+        Some(start) => RuleMatch::from_bool(name.starts_with(start)),
+        None => RuleMatch::from_bool(pattern == name),
     }
 }
 
@@ -59,12 +59,12 @@ pub enum Action {
     Jump(String),
     Goto(String),
     /// A non-terminating action: the rule counts, logs or marks.
-    Nothing,
+    Continue,
 }
 
 #[derive(Clone, Debug)]
 pub struct Rule {
-    pub fit: Fit,
+    pub fit: RuleMatch,
     pub action: Action,
     /// The rule as shown to the user.
     pub text: String,
@@ -75,7 +75,7 @@ pub struct Chain {
     /// `input` or `forward`, if packets enter the table here.
     pub hook: Option<String>,
     /// If the chain's policy is to drop, the policy as shown to the user.
-    pub drops_rest: Option<String>,
+    pub drop_policy: Option<String>,
     pub rules: Vec<Rule>,
 }
 
@@ -84,59 +84,59 @@ pub type Table = BTreeMap<String, Chain>;
 
 /// Ordered from least to most permissive.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Fate {
+enum Verdict {
     /// Holds the text of the rule that dropped the packet.
     Dropped(String),
     /// No rule of the chain decided.
-    Through,
+    Undecided,
     Accepted,
 }
 
 /// Returns the rule that drops the packet for which the table was parsed.
 pub fn dropped_by(table: &Table, hook: &str) -> Option<String> {
     let entries = table.values().filter(|chain| chain.hook.as_deref() == Some(hook));
-    let mut dropped = entries.filter_map(|chain| match fate(table, &chain.rules) {
-        Fate::Dropped(rule) => Some(rule),
-        Fate::Through => chain.drops_rest.clone(),
-        Fate::Accepted => None,
+    let mut dropped = entries.filter_map(|chain| match evaluate(table, &chain.rules) {
+        Verdict::Dropped(rule) => Some(rule),
+        Verdict::Undecided => chain.drop_policy.clone(),
+        Verdict::Accepted => None,
     });
     dropped.next()
 }
 
-fn fate(table: &Table, rules: &[Rule]) -> Fate {
+fn evaluate(table: &Table, rules: &[Rule]) -> Verdict {
     for (number, rule) in rules.iter().enumerate() {
-        if rule.fit == Fit::No {
+        if rule.fit == RuleMatch::No {
             continue;
         }
-        let of = |chain: &String| {
+        let evaluate_chain = |chain: &String| {
             table
                 .get(chain)
-                .map_or(Fate::Through, |chain| fate(table, &chain.rules))
+                .map_or(Verdict::Undecided, |chain| evaluate(table, &chain.rules))
         };
         let outcome = match &rule.action {
-            Action::Nothing => continue,
-            Action::Accept => Fate::Accepted,
-            Action::Drop => Fate::Dropped(rule.text.clone()),
-            Action::Return => Fate::Through,
-            Action::Goto(chain) => of(chain),
-            Action::Jump(chain) => match of(chain) {
-                Fate::Through => continue,
+            Action::Continue => continue,
+            Action::Accept => Verdict::Accepted,
+            Action::Drop => Verdict::Dropped(rule.text.clone()),
+            Action::Return => Verdict::Undecided,
+            Action::Goto(chain) => evaluate_chain(chain),
+            Action::Jump(chain) => match evaluate_chain(chain) {
+                Verdict::Undecided => continue,
                 decided => decided,
             },
         };
         return match rule.fit {
-            Fit::Yes => outcome,
-            _ => outcome.max(fate(table, &rules[number + 1..])),
+            RuleMatch::Yes => outcome,
+            _ => outcome.max(evaluate(table, &rules[number + 1..])),
         };
     }
-    Fate::Through
+    Verdict::Undecided
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn rule(fit: Fit, action: Action) -> Rule {
+    fn rule(fit: RuleMatch, action: Action) -> Rule {
         Rule {
             fit,
             action,
@@ -147,11 +147,11 @@ mod tests {
     fn table(policy: Option<&str>, rules: Vec<Rule>) -> Table {
         let entry = Chain {
             hook: Some("input".to_string()),
-            drops_rest: policy.map(String::from),
+            drop_policy: policy.map(String::from),
             rules,
         };
         let closed = Chain {
-            rules: vec![rule(Fit::Yes, Action::Drop)],
+            rules: vec![rule(RuleMatch::Yes, Action::Drop)],
             ..Chain::default()
         };
         Table::from([("INPUT".to_string(), entry), ("closed".to_string(), closed)])
@@ -163,21 +163,33 @@ mod tests {
         let closed = || Action::Jump("closed".to_string());
         assert_eq!(by(None, vec![]), None);
         assert_eq!(by(Some("policy"), vec![]).as_deref(), Some("policy"));
-        let accepted = vec![rule(Fit::Yes, Action::Accept), rule(Fit::Yes, Action::Drop)];
+        let accepted = vec![
+            rule(RuleMatch::Yes, Action::Accept),
+            rule(RuleMatch::Yes, Action::Drop),
+        ];
         assert_eq!(by(Some("policy"), accepted), None);
-        let other = vec![rule(Fit::No, Action::Accept), rule(Fit::Yes, closed())];
+        let other = vec![
+            rule(RuleMatch::No, Action::Accept),
+            rule(RuleMatch::Yes, closed()),
+        ];
         assert_eq!(by(None, other).as_deref(), Some("the rule"));
-        let returned = vec![rule(Fit::Yes, Action::Return), rule(Fit::Yes, Action::Drop)];
+        let returned = vec![
+            rule(RuleMatch::Yes, Action::Return),
+            rule(RuleMatch::Yes, Action::Drop),
+        ];
         assert_eq!(by(None, returned), None);
     }
 
     #[test]
     fn doubt_is_no_fault() {
         let by = |policy, rules| dropped_by(&table(policy, rules), "input");
-        assert_eq!(by(None, vec![rule(Fit::Maybe, Action::Drop)]), None);
-        assert_eq!(by(Some("policy"), vec![rule(Fit::Maybe, Action::Accept)]), None);
+        assert_eq!(by(None, vec![rule(RuleMatch::Maybe, Action::Drop)]), None);
+        assert_eq!(
+            by(Some("policy"), vec![rule(RuleMatch::Maybe, Action::Accept)]),
+            None
+        );
         // The packet is dropped whether or not the rule matches.
-        let anyway = vec![rule(Fit::Maybe, Action::Drop)];
+        let anyway = vec![rule(RuleMatch::Maybe, Action::Drop)];
         assert_eq!(by(Some("policy"), anyway).as_deref(), Some("policy"));
     }
 }

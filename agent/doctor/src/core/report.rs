@@ -4,7 +4,7 @@
 use skep_model::api::finding::{Finding, Severity};
 
 /// Ids of findings that cause other findings, root cause first.
-const CAUSES: [&str; 7] = [
+const ROOT_CAUSES: [&str; 7] = [
     "docker-swarm",
     "disk",
     "storage",
@@ -15,17 +15,17 @@ const CAUSES: [&str; 7] = [
 ];
 
 /// Sorts the findings, and removes ignored, duplicate and already explained ones.
-pub fn ordered(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
+pub fn sort_and_filter(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
     findings.retain(|finding| !ignored.contains(&finding.id));
-    let place = |id: &str| {
-        CAUSES
+    let rank = |id: &str| {
+        ROOT_CAUSES
             .iter()
             .position(|cause| *cause == id)
-            .unwrap_or(CAUSES.len())
+            .unwrap_or(ROOT_CAUSES.len())
     };
     findings.sort_by(|a, b| {
-        let (a_place, b_place) = (place(&a.id), place(&b.id));
-        (b.severity, a_place, &a.id, &a.text).cmp(&(a.severity, b_place, &b.id, &b.text))
+        let (a_rank, b_rank) = (rank(&a.id), rank(&b.id));
+        (b.severity, a_rank, &a.id, &a.text).cmp(&(a.severity, b_rank, &b.id, &b.text))
     });
     findings.dedup();
     // Docker's own swarm uses the ports that Skep needs. Do not advise stopping it to free them.
@@ -44,10 +44,10 @@ pub fn ordered(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
     findings
 }
 
-pub fn text(findings: &[Finding]) -> String {
+pub fn render(findings: &[Finding]) -> String {
     let mut text = String::new();
     for finding in findings {
-        let severity = finding.severity.word();
+        let severity = finding.severity.as_str();
         text.push_str(&format!("{severity} {}: {}\n", finding.id, finding.text));
         if !finding.remedy.is_empty() {
             text.push_str(&format!("    fix: {}\n", finding.remedy));
@@ -56,7 +56,7 @@ pub fn text(findings: &[Finding]) -> String {
     text
 }
 
-pub fn outcome(findings: &[Finding]) -> String {
+pub fn summary(findings: &[Finding]) -> String {
     let count = |severity| {
         findings
             .iter()
@@ -78,21 +78,21 @@ mod tests {
         let slow = Finding::warning("disk-speed", "slow", "buy another");
         let down = Finding::error("network", "down", "");
         let found = vec![slow.clone(), down.clone(), slow.clone()];
-        let shown = ordered(found.clone(), &[]);
+        let shown = sort_and_filter(found.clone(), &[]);
         assert_eq!(
-            text(&shown),
+            render(&shown),
             "error network: down\nwarning disk-speed: slow\n    fix: buy another\n"
         );
-        assert_eq!(outcome(&shown), "errors: 1, warnings: 1");
-        assert_eq!(ordered(found, &["network".to_string()]), [slow]);
-        assert_eq!(outcome(&[]), "nothing is wrong");
+        assert_eq!(summary(&shown), "errors: 1, warnings: 1");
+        assert_eq!(sort_and_filter(found, &["network".to_string()]), [slow]);
+        assert_eq!(summary(&[]), "nothing is wrong");
     }
 
     #[test]
     fn a_cause_comes_before_what_follows_from_it() {
         let ids = ["agent", "disk", "network", "docker-swarm", "ports-in-use"];
         let found = ids.map(|id| Finding::error(id, id, "")).to_vec();
-        let shown: Vec<String> = ordered(found, &[])
+        let shown: Vec<String> = sort_and_filter(found, &[])
             .into_iter()
             .map(|finding| finding.id)
             .collect();
@@ -110,7 +110,7 @@ mod tests {
             on("peer-probes", &[7946]),
             on("firewall-ports", &[2377, 4789]),
         ];
-        let shown: Vec<String> = ordered(found, &[])
+        let shown: Vec<String> = sort_and_filter(found, &[])
             .into_iter()
             .map(|finding| finding.id)
             .collect();

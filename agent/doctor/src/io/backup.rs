@@ -8,18 +8,18 @@ use tokio::time::timeout;
 
 const UNIT: &str = "skep-backup.service";
 /// How long `skep status` waits for systemd.
-const ANSWER: Duration = Duration::from_secs(2);
+const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns a finding if the last backup failed. Returns `None` if systemd does not run or does not respond.
-pub async fn failure() -> Option<Finding> {
+pub async fn check() -> Option<Finding> {
     sd_notify::booted().ok().filter(|is_booted| *is_booted)?;
-    judge(property(UNIT, "ActiveState")).await
+    check_state(property(UNIT, "ActiveState")).await
 }
 
 /// `query` yields the unit's `ActiveState`.
-async fn judge(answer: impl Future<Output = anyhow::Result<String>>) -> Option<Finding> {
-    let asked = timeout(ANSWER, answer).await;
-    let state = asked.unwrap_or_else(|late| Err(late.into()));
+async fn check_state(query: impl Future<Output = anyhow::Result<String>>) -> Option<Finding> {
+    let result = timeout(SYSTEMD_TIMEOUT, query).await;
+    let state = result.unwrap_or_else(|late| Err(late.into()));
     let state = state.inspect_err(|error| tracing::debug!("the state of the backup is unknown: {error:#}"));
     let text = "the last nightly backup on this node failed";
     let remedy = "journalctl -u skep-backup says why; then systemctl start skep-backup";
@@ -35,7 +35,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_failed_backup_is_a_finding() {
-        let in_state = |state: &str| judge(ready(Ok(state.to_string())));
+        let in_state = |state: &str| check_state(ready(Ok(state.to_string())));
         assert_eq!(in_state("failed").await.unwrap().id, "backup");
         for state in ["inactive", "activating", ""] {
             assert_eq!(in_state(state).await, None, "{state}");
@@ -44,8 +44,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_systemd_that_fails_or_hangs_gives_no_finding() {
-        assert_eq!(judge(ready(Err(anyhow::anyhow!("no systemctl")))).await, None);
-        assert_eq!(timeout(2 * ANSWER, judge(pending())).await, Ok(None));
+        assert_eq!(
+            check_state(ready(Err(anyhow::anyhow!("no systemctl")))).await,
+            None
+        );
+        assert_eq!(
+            timeout(2 * SYSTEMD_TIMEOUT, check_state(pending())).await,
+            Ok(None)
+        );
     }
 
     /// systemd.service(5): `ExecStart=-...` hides a failure, and a unit with `Restart=` leaves the state `failed` by itself.

@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use anyhow::Context;
-use skep_docker::socket::hosts::Listening;
+use skep_docker::socket::hosts::ListenConfig;
 use skep_docker::socket::switch;
 use skep_host::io::system;
 use skep_host::io::systemd::property;
 use tokio::process::Command;
 
-use crate::core::engine::Silence;
+use crate::core::engine::UnitStatus;
 
 /// journalctl arguments for dockerd's last log line. Filters by command, because systemd logs under the same unit.
-const LAST_WORDS: [&str; 7] = [
+const LAST_LOG_LINE_ARGS: [&str; 7] = [
     "--unit=docker.service",
     "_COMM=dockerd",
     "--boot",
@@ -26,34 +26,34 @@ const LAST_WORDS: [&str; 7] = [
 ///
 /// # Errors
 /// systemd cannot be queried.
-pub async fn silence(socket: &Path) -> anyhow::Result<Silence> {
-    let mut silence = Silence {
+pub async fn unit_status(socket: &Path) -> anyhow::Result<UnitStatus> {
+    let mut status = UnitStatus {
         is_installed: system::docker_installed(socket),
-        ..Silence::default()
+        ..UnitStatus::default()
     };
-    if !silence.is_installed || !sd_notify::booted()? {
-        return Ok(silence);
+    if !status.is_installed || !sd_notify::booted()? {
+        return Ok(status);
     }
     let state = property("docker.service", "ActiveState").await?;
     let result = property("docker.service", "Result").await?;
-    silence.has_failed =
+    status.has_failed =
         state == "failed" || (state != "active" && !matches!(result.as_str(), "" | "success"));
-    if silence.has_failed {
-        let said = Command::new("journalctl").args(LAST_WORDS).output().await;
-        let said = said.context("run journalctl")?.stdout;
-        let line = String::from_utf8_lossy(&said).trim().to_string();
-        silence.last_words = Some(line).filter(|line| !line.is_empty());
+    if status.has_failed {
+        let output = Command::new("journalctl").args(LAST_LOG_LINE_ARGS).output().await;
+        let output = output.context("run journalctl")?.stdout;
+        let line = String::from_utf8_lossy(&output).trim().to_string();
+        status.last_log_line = Some(line).filter(|line| !line.is_empty());
     }
-    Ok(silence)
+    Ok(status)
 }
 
 /// Returns where dockerd listens. Returns the default without systemd, because Docker's socket is never moved there.
 ///
 /// # Errors
 /// systemd cannot be queried, or Docker's settings cannot be read.
-pub async fn listening() -> anyhow::Result<Listening> {
+pub async fn listen_config() -> anyhow::Result<ListenConfig> {
     if !sd_notify::booted()? {
-        return Ok(Listening::default());
+        return Ok(ListenConfig::default());
     }
-    switch::listening().await
+    switch::listen_config().await
 }

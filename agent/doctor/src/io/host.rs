@@ -12,7 +12,7 @@ use anyhow::Context;
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
 use rtnetlink::LinkVxlan;
 use skep_host::core::address::DEFAULT_PORT;
-use skep_host::core::disk_space::Room;
+use skep_host::core::disk_space::DiskSpace;
 use skep_host::io::system;
 use skep_manager::{Clock, Identity};
 use skep_network::core::fixed::VXLAN_PORT;
@@ -22,11 +22,11 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::core::host::Facts;
-use crate::core::known::Known;
+use crate::core::known::AgentReport;
 
 const BPFFS: &str = "/sys/fs/bpf";
 /// Commands that the agent runs, and the packages that provide them.
-const COMMANDS: [(&str, &str); 3] = [
+const REQUIRED_COMMANDS: [(&str, &str); 3] = [
     ("nft", "nftables"),
     ("iptables", "iptables"),
     ("nsenter", "util-linux"),
@@ -44,30 +44,37 @@ const TIME_SERVICES: [&str; 9] = [
     "vmtoolsd",
 ];
 /// Number of test writes. The fastest one counts, because any of them may have queued behind other I/O.
-const WRITES: usize = 5;
+const SYNC_SAMPLES: usize = 5;
 
 /// Gathers the host's facts. `data_root` is Docker's data directory, if Docker responds. `agent_report` is the agent's report, if it runs.
 ///
 /// # Errors
 /// Something that every Linux host has cannot be read.
-pub async fn look(state_dir: &Path, data_root: Option<&Path>, known: &Known) -> anyhow::Result<Facts> {
+pub async fn gather(
+    state_dir: &Path,
+    data_root: Option<&Path>,
+    agent_report: &AgentReport,
+) -> anyhow::Result<Facts> {
     let directories: Vec<PathBuf> = [Some(state_dir), data_root]
         .into_iter()
         .flatten()
-        .map(there)
+        .map(existing_ancestor)
         .collect();
     let written = directories.first().cloned();
-    let sync =
-        tokio::task::spawn_blocking(move || written.map(|directory| sync_time(&directory)).transpose());
+    let sync = tokio::task::spawn_blocking(move || {
+        written
+            .map(|directory| measure_sync_latency(&directory))
+            .transpose()
+    });
     let names = Identity::stored_names(state_dir);
     // The agent reports an unreadable certificate itself.
     let names = names.ok().flatten();
     Ok(Facts {
         kernel: skep_ebpf_loader::check_kernel().err().unwrap_or_default(),
-        vxlan: make_vxlan().await.err().map(|error| format!("{error:#}")),
+        vxlan: probe_vxlan().await.err().map(|error| format!("{error:#}")),
         has_bpffs: statfs(BPFFS).is_ok_and(|found| found.filesystem_type() == BPF_FS_MAGIC),
         has_cgroup2: skep_ebpf_loader::has_cgroup_root(),
-        missing: COMMANDS
+        missing_commands: REQUIRED_COMMANDS
             .into_iter()
             .filter(|(command, _)| !system::has_command(command))
             .collect(),
@@ -75,15 +82,19 @@ pub async fn look(state_dir: &Path, data_root: Option<&Path>, known: &Known) -> 
         has_modules: has_modules(),
         disks: disks(&directories)?,
         sync: sync.await.context("try the disk")??,
-        connections: connections(),
+        connections: conntrack_usage(),
         neighbours: [("ipv4", "arp_cache"), ("ipv6", "ndisc_cache")]
             .into_iter()
-            .filter_map(neighbours)
+            .filter_map(neighbour_usage)
             .collect(),
         has_time_service: has_time_service()?,
         // On a swarm member, Skep itself uses these ports.
-        taken: if names.is_none() { taken() } else { Vec::new() },
-        unreturned: unreturned(known).await?,
+        ports_in_use: if names.is_none() {
+            ports_in_use()
+        } else {
+            Vec::new()
+        },
+        rp_filtered: rp_filtered_peers(agent_report).await?,
         certificate: names.map(|names| (names.issued, names.not_after)),
         now: Clock::default().now_s(),
     })
@@ -103,8 +114,8 @@ fn has_modules() -> bool {
 }
 
 /// Tests whether the kernel can create a VXLAN device, in a temporary network namespace.
-async fn make_vxlan() -> anyhow::Result<()> {
-    let (connection, handle, _) = namespace::in_new(rtnetlink::new_connection)??;
+async fn probe_vxlan() -> anyhow::Result<()> {
+    let (connection, handle, _) = namespace::run_in_new(rtnetlink::new_connection)??;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let device = LinkVxlan::new("doctor", 1).port(VXLAN_PORT).build();
     handle.link().add(device).execute().await?;
@@ -112,7 +123,7 @@ async fn make_vxlan() -> anyhow::Result<()> {
 }
 
 /// The directory, or its nearest existing ancestor.
-fn there(directory: &Path) -> PathBuf {
+fn existing_ancestor(directory: &Path) -> PathBuf {
     let mut above = directory.ancestors();
     above
         .find(|path| path.is_dir())
@@ -121,7 +132,7 @@ fn there(directory: &Path) -> PathBuf {
 }
 
 /// Free space of the directories, with one entry per file system.
-fn disks(directories: &[PathBuf]) -> anyhow::Result<Vec<(PathBuf, Room)>> {
+fn disks(directories: &[PathBuf]) -> anyhow::Result<Vec<(PathBuf, DiskSpace)>> {
     let (mut disks, mut devices) = (Vec::new(), Vec::new());
     for directory in directories {
         let device = fs::metadata(directory)
@@ -129,26 +140,26 @@ fn disks(directories: &[PathBuf]) -> anyhow::Result<Vec<(PathBuf, Room)>> {
             .dev();
         if !devices.contains(&device) {
             devices.push(device);
-            let room = system::room(directory).with_context(|| directory.display().to_string())?;
-            disks.push((directory.clone(), room));
+            let space = system::disk_space(directory).with_context(|| directory.display().to_string())?;
+            disks.push((directory.clone(), space));
         }
     }
     Ok(disks)
 }
 
 /// Measures the latency of a synced write. Blocks. Returns zero for an unwritable disk, which [`disks`] reports.
-fn sync_time(directory: &Path) -> anyhow::Result<(PathBuf, Duration)> {
+fn measure_sync_latency(directory: &Path) -> anyhow::Result<(PathBuf, Duration)> {
     let path = directory.join(format!(".doctor-{}", std::process::id()));
     let Ok(mut file) = File::create(&path) else {
         return Ok((directory.to_path_buf(), Duration::ZERO));
     };
     let mut write = || {
-        let began = Instant::now();
+        let start = Instant::now();
         file.write_all(&[0; 4096])?;
         file.sync_data()?;
-        Ok(began.elapsed())
+        Ok(start.elapsed())
     };
-    let times: std::io::Result<Vec<Duration>> = (0..WRITES).map(|_| write()).collect();
+    let times: std::io::Result<Vec<Duration>> = (0..SYNC_SAMPLES).map(|_| write()).collect();
     fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
     // A failed write means a full disk, which is reported separately.
     let quickest = times.ok().and_then(|times| times.into_iter().min());
@@ -156,7 +167,7 @@ fn sync_time(directory: &Path) -> anyhow::Result<(PathBuf, Duration)> {
 }
 
 /// Used and max conntrack entries. Returns `None` if conntrack is not loaded yet.
-fn connections() -> Option<(u64, u64)> {
+fn conntrack_usage() -> Option<(u64, u64)> {
     let read = |name| {
         let text = fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?;
         text.trim().parse().ok()
@@ -165,7 +176,7 @@ fn connections() -> Option<(u64, u64)> {
 }
 
 /// Entries and limit of a neighbour table. Only the initial network namespace has these files.
-fn neighbours((family, table): (&'static str, &str)) -> Option<(&'static str, u64, u64)> {
+fn neighbour_usage((family, table): (&'static str, &str)) -> Option<(&'static str, u64, u64)> {
     let counts = fs::read_to_string(format!("/proc/net/stat/{table}")).ok()?;
     let entries = counts.lines().nth(1)?.split_whitespace().next()?;
     let limit = fs::read_to_string(format!("/proc/sys/net/{family}/neigh/default/gc_thresh3")).ok()?;
@@ -186,7 +197,7 @@ fn has_time_service() -> anyhow::Result<bool> {
 }
 
 /// Ports that Skep needs but another process uses.
-fn taken() -> Vec<(&'static str, u16)> {
+fn ports_in_use() -> Vec<(&'static str, u16)> {
     let is_taken = |error: &std::io::Error| error.kind() == ErrorKind::AddrInUse;
     let all = Ipv4Addr::UNSPECIFIED;
     let tcp = TcpListener::bind((all, DEFAULT_PORT)).err();
@@ -203,8 +214,8 @@ fn taken() -> Vec<(&'static str, u16)> {
 }
 
 /// Finds the peers whose packets strict `rp_filter` drops, because the route to them uses another interface than the underlay.
-async fn unreturned(known: &Known) -> anyhow::Result<Option<(String, Vec<Ipv4Addr>)>> {
-    let Some(member) = &known.member else {
+async fn rp_filtered_peers(agent_report: &AgentReport) -> anyhow::Result<Option<(String, Vec<Ipv4Addr>)>> {
+    let Some(member) = &agent_report.member else {
         return Ok(None);
     };
     let links = Links::open()?;
@@ -213,13 +224,13 @@ async fn unreturned(known: &Known) -> anyhow::Result<Option<(String, Vec<Ipv4Add
         // The agent reports a missing address itself.
         return Ok(None);
     };
-    if !sysctl::is_strict(&underlay.name)? {
+    if !sysctl::has_strict_rp_filter(&underlay.name)? {
         return Ok(None);
     }
     let mut others = Vec::new();
     for &peer in &member.peers {
         if links
-            .way_to(peer)
+            .egress_ifindex(peer)
             .await?
             .is_some_and(|interface| interface != underlay.index)
         {
@@ -231,26 +242,28 @@ async fn unreturned(known: &Known) -> anyhow::Result<Option<(String, Vec<Ipv4Add
 
 #[cfg(test)]
 mod tests {
-    use skep_manager::{Authority, KeyRequest, NODE_LIFE, make_request};
-    use skep_model::{Moment, Subject};
+    use skep_manager::{Authority, DEFAULT_NODE_CERT_LIFETIME, SigningRequest, generate_csr};
+    use skep_model::{LogPosition, Subject};
 
     use super::*;
-    use crate::core::host::judge;
+    use crate::core::host::check;
 
     #[tokio::test]
     async fn a_certificate_that_has_ended_is_found_on_the_disk() {
         let dir = tempfile::tempdir().unwrap();
-        let authority = Authority::make().unwrap();
-        let (key_pem, request) = make_request().unwrap();
+        let authority = Authority::generate().unwrap();
+        let (key_pem, request) = generate_csr().unwrap();
         let subject = Subject {
             node_id: "n1".into(),
             cluster_id: "c1".into(),
             raft_id: 0,
-            since: Moment::default(),
+            since: LogPosition::default(),
         };
-        let request = KeyRequest::read(&request).unwrap();
+        let request = SigningRequest::from_pem(&request).unwrap();
         let long_ago = Clock::default().now_s() - 100 * 86_400;
-        let cert_pem = authority.sign(&request, &subject, long_ago, NODE_LIFE).unwrap();
+        let cert_pem = authority
+            .sign(&request, &subject, long_ago, DEFAULT_NODE_CERT_LIFETIME)
+            .unwrap();
         let identity = Identity::from_pem(cert_pem, key_pem, authority.root_pem.clone()).unwrap();
         identity.store(dir.path(), None).unwrap();
         let names = Identity::stored_names(dir.path()).unwrap().unwrap();
@@ -259,7 +272,7 @@ mod tests {
             now: Clock::default().now_s(),
             ..Facts::default()
         };
-        let found = judge(&facts);
+        let found = check(&facts);
         assert!(
             found
                 .iter()

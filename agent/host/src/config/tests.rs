@@ -10,16 +10,16 @@ fn cli() -> Command {
     Command::new("skep").subcommand(Options::augment_args(Command::new("agent")))
 }
 
-fn read(text: &str) -> anyhow::Result<File> {
-    File::parse(Path::new("skep.toml"), text)
+fn read(text: &str) -> anyhow::Result<ConfigFile> {
+    ConfigFile::parse(Path::new("skep.toml"), text)
 }
 
-fn mistake(text: &str) -> String {
+fn parse_error(text: &str) -> String {
     read(text).unwrap_err().to_string()
 }
 
-fn started(file: &File, options: &[&str]) -> Vec<Setting> {
-    let command = file.defaults_of(cli());
+fn started(file: &ConfigFile, options: &[&str]) -> Vec<Setting> {
+    let command = file.apply_defaults(cli());
     let line = ["skep", "agent"].iter().chain(options);
     let matches = command.try_get_matches_from(line).unwrap();
     file.settings(matches.subcommand_matches("agent").unwrap())
@@ -33,26 +33,26 @@ fn find<'a>(settings: &'a [Setting], name: &str) -> (&'a str, String) {
 #[test]
 fn mistakes_are_named_with_their_line() {
     assert_eq!(
-        mistake("\natach = \"auto\"\nstate-dirs = 3"),
+        parse_error("\natach = \"auto\"\nstate-dirs = 3"),
         "skep.toml, line 2: there is no setting atach. Do you mean attach?\n\
          skep.toml, line 3: there is no setting state-dirs. Do you mean state-dir?"
     );
     assert_eq!(
-        mistake("attach = \"tc\""),
+        parse_error("attach = \"tc\""),
         "skep.toml, line 1: attach cannot be \"tc\": it must be one of auto, clsact"
     );
     assert_eq!(
-        mistake("help = true"),
+        parse_error("help = true"),
         "skep.toml, line 1: there is no setting help"
     );
     assert!(
-        mistake("newest-level = 99").contains("line 1: newest-level cannot be \"99\": 99 is not in 1..=")
+        parse_error("newest-level = 99").contains("line 1: newest-level cannot be \"99\": 99 is not in 1..=")
     );
-    assert!(mistake("log = \"loud\"").contains("loud is no level"));
-    assert!(mistake("socket = [\"/a\"]").contains("must be a text in quotes, not a value of type array"));
-    assert!(mistake("[agent]\nattach = \"auto\"").contains("line 1: there are no sections"));
-    assert!(mistake("log = \"info\"\nlog = \"warn\"").starts_with("skep.toml, line 2: duplicate key"));
-    assert!(mistake("log = info").starts_with("skep.toml, line 1: "));
+    assert!(parse_error("log = \"loud\"").contains("loud is no level"));
+    assert!(parse_error("socket = [\"/a\"]").contains("must be a text in quotes, not a value of type array"));
+    assert!(parse_error("[agent]\nattach = \"auto\"").contains("line 1: there are no sections"));
+    assert!(parse_error("log = \"info\"\nlog = \"warn\"").starts_with("skep.toml, line 2: duplicate key"));
+    assert!(parse_error("log = info").starts_with("skep.toml, line 1: "));
 }
 
 #[test]
@@ -81,13 +81,13 @@ fn the_example_shows_the_defaults() {
     let is_setting = |line: &&str| line.starts_with('#') && !line.starts_with("# ") && line.len() > 1;
     let lines = EXAMPLE.lines().filter(is_setting).map(|line| &line[1..]);
     let example = read(&lines.collect::<Vec<_>>().join("\n")).unwrap();
-    let mut left = File::default().alone().unwrap();
+    let mut left = ConfigFile::default().settings_without_overrides().unwrap();
     for entry in &example.entries {
         let at = left.iter().position(|setting| setting.name == entry.key);
         let setting = left.remove(at.unwrap_or_else(|| panic!("{} is there twice, or hidden", entry.key)));
         match setting.name.as_str() {
             // This default depends on the host.
-            "docker-socket" => assert_eq!(entry.value, docker_socket::PLAIN),
+            "docker-socket" => assert_eq!(entry.value, docker_socket::DEFAULT_SOCKET),
             "ingress-hook" => assert_eq!(setting.value, None),
             _ => assert_eq!(
                 setting.value.as_deref(),

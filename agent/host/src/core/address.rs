@@ -22,15 +22,15 @@ pub enum AddressError {
     #[error("interface {0} has no usable IPv4 or IPv6 address")]
     NoAddress(String),
     #[error("interface {0} has more than one {family} address ({1} and {2})", family = if .1.is_ipv4() { "IPv4" } else { "IPv6" })]
-    SeveralOnNamed(String, IpAddr, IpAddr),
+    MultipleOnNamedInterface(String, IpAddr, IpAddr),
     #[error(
         "could not choose an IP address to advertise since this system has multiple addresses on interface {0} ({1} and {2})"
     )]
-    Several(String, IpAddr, IpAddr),
+    MultipleOnInterface(String, IpAddr, IpAddr),
     #[error(
         "could not choose an IP address to advertise since this system has multiple addresses on different interfaces ({1} on {0} and {3} on {2})"
     )]
-    SeveralInterfaces(String, IpAddr, String, IpAddr),
+    MultipleInterfaces(String, IpAddr, String, IpAddr),
     #[error("could not find the system's IP address - specify one with --advertise-addr")]
     None,
     #[error(
@@ -48,7 +48,7 @@ pub enum AddressError {
 impl AddressError {
     /// Replaces `NotAnAddress` with `kind`, which names the option.
     #[must_use]
-    pub fn of(self, kind: AddressError) -> AddressError {
+    pub fn for_option(self, kind: AddressError) -> AddressError {
         if self == AddressError::NotAnAddress {
             kind
         } else {
@@ -86,7 +86,7 @@ pub fn data_path(text: &str, interfaces: &[Interface]) -> Result<IpAddr, Address
 
 /// `text` is an address, an interface's name, or either with a port.
 pub fn parse(text: &str, port: u16, interfaces: &[Interface]) -> Result<(IpAddr, u16), AddressError> {
-    let (host, port) = split(text, port)?;
+    let (host, port) = split_host_port(text, port)?;
     if let Ok(address) = host.parse() {
         return Ok((address, port));
     }
@@ -94,11 +94,11 @@ pub fn parse(text: &str, port: u16, interfaces: &[Interface]) -> Result<(IpAddr,
         .iter()
         .find(|i| i.name == host)
         .ok_or(AddressError::NotAnAddress)?;
-    let usable = usable(interface);
+    let usable = usable_addresses(interface);
     match usable.as_slice() {
         [] => Err(AddressError::NoAddress(host.to_string())),
         [only] => Ok((*only, port)),
-        [a, b, ..] => Err(AddressError::SeveralOnNamed(host.to_string(), *a, *b)),
+        [a, b, ..] => Err(AddressError::MultipleOnNamedInterface(host.to_string(), *a, *b)),
     }
 }
 
@@ -114,7 +114,7 @@ pub fn advertise(text: &str, port: u16, interfaces: &[Interface]) -> Result<(IpA
     Ok(chosen)
 }
 
-fn split(text: &str, port: u16) -> Result<(&str, u16), AddressError> {
+fn split_host_port(text: &str, port: u16) -> Result<(&str, u16), AddressError> {
     if text.parse::<IpAddr>().is_ok() {
         return Ok((text, port));
     }
@@ -134,7 +134,7 @@ fn split(text: &str, port: u16) -> Result<(&str, u16), AddressError> {
 }
 
 /// The interface's IPv4 addresses or, if it has none, its global IPv6 addresses.
-fn usable(interface: &Interface) -> Vec<IpAddr> {
+fn usable_addresses(interface: &Interface) -> Vec<IpAddr> {
     let v4: Vec<IpAddr> = interface
         .addresses
         .iter()
@@ -150,17 +150,17 @@ fn usable(interface: &Interface) -> Vec<IpAddr> {
 
 fn only_address(interfaces: &[Interface]) -> Result<IpAddr, AddressError> {
     let mut found: Option<(&str, IpAddr)> = None;
-    for interface in interfaces.iter().filter(|i| !made_by_us_or_docker(&i.name)) {
-        let addresses = usable(interface);
+    for interface in interfaces.iter().filter(|i| !is_managed_interface(&i.name)) {
+        let addresses = usable_addresses(interface);
         if let [a, b, ..] = addresses.as_slice() {
-            return Err(AddressError::Several(interface.name.clone(), *a, *b));
+            return Err(AddressError::MultipleOnInterface(interface.name.clone(), *a, *b));
         }
         let Some(address) = addresses.first() else {
             continue;
         };
         if let Some((name, other)) = found {
             let (name, here) = (name.to_string(), interface.name.clone());
-            return Err(AddressError::SeveralInterfaces(name, other, here, *address));
+            return Err(AddressError::MultipleInterfaces(name, other, here, *address));
         }
         found = Some((&interface.name, *address));
     }
@@ -168,7 +168,7 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, AddressError> {
 }
 
 /// Whether Docker or Skep created this interface, judged by its name. Docker also ignores the addresses of its own networks.
-fn made_by_us_or_docker(name: &str) -> bool {
+fn is_managed_interface(name: &str) -> bool {
     name == "lo"
         || ["docker", "br-", "veth", "skep"]
             .iter()

@@ -4,28 +4,28 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The mount point and root cgroup of each cgroup hierarchy, by v1 controller. The key `""` is cgroup v2.
-pub type Mounts = BTreeMap<String, (PathBuf, PathBuf)>;
+pub type CgroupMounts = BTreeMap<String, (PathBuf, PathBuf)>;
 
 /// Parses `/proc/self/mountinfo` (proc_pid_mountinfo(5)).
-pub fn mounts(text: &str) -> Mounts {
-    let mut mounts = Mounts::new();
+pub fn parse_mounts(text: &str) -> CgroupMounts {
+    let mut mounts = CgroupMounts::new();
     for line in text.lines() {
         let Some((mount, system)) = line.split_once(" - ") else {
             continue;
         };
         let mut words = mount.split(' ').skip(3);
-        let (Some(root), Some(place)) = (words.next(), words.next()) else {
+        let (Some(root), Some(mount_point)) = (words.next(), words.next()) else {
             continue;
         };
         let mut system = system.split(' ');
-        let place = (PathBuf::from(place), PathBuf::from(root));
+        let mount_point = (PathBuf::from(mount_point), PathBuf::from(root));
         match (system.next(), system.nth(1)) {
             (Some("cgroup2"), _) => {
-                mounts.insert(String::new(), place);
+                mounts.insert(String::new(), mount_point);
             }
             (Some("cgroup"), Some(options)) => {
                 for option in options.split(',') {
-                    mounts.insert(option.to_string(), place.clone());
+                    mounts.insert(option.to_string(), mount_point.clone());
                 }
             }
             _ => {}
@@ -35,15 +35,15 @@ pub fn mounts(text: &str) -> Mounts {
 }
 
 /// Finds a process's cgroup directory in `/proc/PID/cgroup` (cgroups(7)). `controller` is a v1 controller, or `""` for v2. Returns `None` if the process is in the root cgroup.
-pub fn folder(mounts: &Mounts, groups: &str, controller: &str) -> Option<PathBuf> {
+pub fn cgroup_dir(mounts: &CgroupMounts, groups: &str, controller: &str) -> Option<PathBuf> {
     let group = groups.lines().find_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let is_it = controllers.split(',').any(|one| one == controller);
-        is_it.then_some(group)
+        let is_match = controllers.split(',').any(|one| one == controller);
+        is_match.then_some(group)
     })?;
-    let (place, root) = mounts.get(controller)?;
+    let (mount_point, root) = mounts.get(controller)?;
     let inside = Path::new(group).strip_prefix(root).ok()?;
-    (inside != Path::new("")).then(|| place.join(inside))
+    (inside != Path::new("")).then(|| mount_point.join(inside))
 }
 
 #[cfg(test)]
@@ -54,14 +54,14 @@ mod tests {
     fn groups_of_both_versions() {
         let both = "33 32 0:30 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
                     40 32 0:40 /node /sys/fs/cgroup/unified rw,relatime shared:9 - cgroup2 cgroup2 rw\n";
-        let mounts = mounts(both);
+        let mounts = parse_mounts(both);
         let groups = "1:cpu,cpuacct:/docker/abc\n0::/node/docker/abc\n";
-        let found = |controller| folder(&mounts, groups, controller);
+        let found = |controller| cgroup_dir(&mounts, groups, controller);
         assert_eq!(found("cpuacct"), Some("/sys/fs/cgroup/cpu/docker/abc".into()));
         assert_eq!(found(""), Some("/sys/fs/cgroup/unified/docker/abc".into()));
         assert_eq!(found("memory"), None);
         assert_eq!(
-            folder(&mounts, "1:cpu:/\n", "cpu"),
+            cgroup_dir(&mounts, "1:cpu:/\n", "cpu"),
             None,
             "the root is everybody's"
         );

@@ -2,34 +2,34 @@
 //! space a full disk must regain before it is used again. `storage.rs` reacts to the result.
 
 /// Bytes that must be free. The node needs less, but other programs write to the disk, too.
-const LEAST_BYTES: u64 = 1 << 20;
-const LEAST_FILES: u64 = 16;
+const MIN_FREE_BYTES: u64 = 1 << 20;
+const MIN_FREE_INODES: u64 = 16;
 
 /// ext4 reports up to this many blocks as free that even root cannot use (`ext4_set_resv_clusters` in fs/ext4/super.c).
-const HELD_BACK: u64 = 4096;
+const EXT4_RESERVED_BLOCKS: u64 = 4096;
 
 /// The number of blocks that root can still write, given the `f_bfree` and `f_bavail` of statvfs(3).
 pub fn blocks_for_root(free: u64, available: u64) -> u64 {
-    available.max(free.saturating_sub(HELD_BACK))
+    available.max(free.saturating_sub(EXT4_RESERVED_BLOCKS))
 }
 
 /// Free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     pub is_read_only: bool,
     /// `None`: the file system has no limit.
     pub bytes: Option<u64>,
     pub files: Option<u64>,
 }
 
-impl Room {
+impl DiskSpace {
     /// Returns why nothing more should be stored here, as text to append to the directory's name. After a shortage (`was_short`), the thresholds are doubled, so that the state does not flap.
     pub fn shortage(&self, was_short: bool) -> Option<&'static str> {
         let factor = if was_short { 2 } else { 1 };
-        let lacks = |free: Option<u64>, least: u64| free.is_some_and(|free| free < least * factor);
+        let lacks = |free: Option<u64>, min: u64| free.is_some_and(|free| free < min * factor);
         if self.is_read_only {
             Some("is read-only")
-        } else if lacks(self.bytes, LEAST_BYTES) || lacks(self.files, LEAST_FILES) {
+        } else if lacks(self.bytes, MIN_FREE_BYTES) || lacks(self.files, MIN_FREE_INODES) {
             Some("is full")
         } else {
             None
@@ -50,21 +50,21 @@ mod tests {
 
     #[test]
     fn a_file_system_is_full_until_it_has_some_room_again() {
-        let room = |bytes: u64| Room {
+        let room = |bytes: u64| DiskSpace {
             is_read_only: false,
             bytes: Some(bytes),
             files: None,
         };
-        assert_eq!(room(LEAST_BYTES).shortage(false), None);
-        assert_eq!(room(LEAST_BYTES - 1).shortage(false), Some("is full"));
-        assert_eq!(room(LEAST_BYTES).shortage(true), Some("is full"));
-        assert_eq!(room(2 * LEAST_BYTES).shortage(true), None);
-        let without_files = Room {
+        assert_eq!(room(MIN_FREE_BYTES).shortage(false), None);
+        assert_eq!(room(MIN_FREE_BYTES - 1).shortage(false), Some("is full"));
+        assert_eq!(room(MIN_FREE_BYTES).shortage(true), Some("is full"));
+        assert_eq!(room(2 * MIN_FREE_BYTES).shortage(true), None);
+        let without_files = DiskSpace {
             files: Some(0),
             ..room(1 << 40)
         };
         assert_eq!(without_files.shortage(false), Some("is full"));
-        let read_only = Room {
+        let read_only = DiskSpace {
             is_read_only: true,
             ..room(1 << 40)
         };

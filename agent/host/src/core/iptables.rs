@@ -5,14 +5,14 @@ pub const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 pub const DEFAULT_BRIDGE: &str = "docker0";
 
 /// Whether Docker created this interface for containers. Docker names its bridges after the first twelve digits of the network's id.
-pub fn is_dockers(interface: &str) -> bool {
+pub fn is_docker_bridge(interface: &str) -> bool {
     let id = interface.strip_prefix("br-");
     matches!(interface, GATEWAY_BRIDGE | DEFAULT_BRIDGE)
         || id.is_some_and(|id| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }
 
 /// Splits a rule into words. Comments and log prefixes are quoted.
-pub fn words(rule: &str) -> Vec<String> {
+pub fn split_words(rule: &str) -> Vec<String> {
     let (mut words, mut word, mut is_quoted) = (Vec::new(), String::new(), false);
     let mut characters = rule.chars();
     while let Some(character) = characters.next() {

@@ -8,7 +8,7 @@ use super::address::{self, AddressError, Interface};
 use super::nat::{Nat, local_address};
 
 /// What the docker command sends without `--listen-addr`.
-const NO_LISTEN_OPTION: &str = "0.0.0.0:2377";
+const DEFAULT_LISTEN_ADDR: &str = "0.0.0.0:2377";
 
 /// The addresses of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct OwnAddresses {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OwnError {
+pub enum OwnAddressError {
     #[error(transparent)]
     Address(#[from] AddressError),
     #[error(
@@ -33,75 +33,79 @@ pub enum OwnError {
 }
 
 /// Whether sockets of this host can be bound to the address.
-pub fn is_here(address: IpAddr, interfaces: &[Interface]) -> bool {
-    let on_card = interfaces.iter().any(|card| card.addresses.contains(&address));
-    on_card || address.is_loopback() || address.is_unspecified()
+pub fn is_local_address(address: IpAddr, interfaces: &[Interface]) -> bool {
+    let on_interface = interfaces
+        .iter()
+        .any(|interface| interface.addresses.contains(&address));
+    on_interface || address.is_loopback() || address.is_unspecified()
 }
 
 impl OwnAddresses {
-    /// Whether the advertised address belongs to another host. An address that a router translates was never on a NIC (`had_card`), and is kept as long as the local data path address is on this host.
-    fn is_lost(&self, had_card: bool, nat: Option<Nat>, interfaces: &[Interface]) -> bool {
-        !is_here(self.advertise.ip(), interfaces)
-            && (had_card || !is_here(local_address(nat, self.data_path), interfaces))
+    /// Whether the advertised address belongs to another host. An address that a router translates was never on a NIC (`was_on_nic`), and is kept as long as the local data path address is on this host.
+    fn is_lost(&self, was_on_nic: bool, nat: Option<Nat>, interfaces: &[Interface]) -> bool {
+        !is_local_address(self.advertise.ip(), interfaces)
+            && (was_on_nic || !is_local_address(local_address(nat, self.data_path), interfaces))
     }
 
     /// Returns the node's new addresses. A lost address is replaced by `preferred`, or else by the only address of this host.
     ///
     /// # Errors
     /// An option is invalid or missing. Traffic of a separate data path never moves to another NIC automatically.
-    pub fn next(
+    pub fn resolve(
         &self,
         options: &AddressOptions,
-        had_card: bool,
+        was_on_nic: bool,
         nat: Option<Nat>,
         preferred: Option<IpAddr>,
         interfaces: &[Interface],
-    ) -> Result<OwnAddresses, OwnError> {
-        let here = |address| is_here(address, interfaces);
+    ) -> Result<OwnAddresses, OwnAddressError> {
+        let is_local = |address| is_local_address(address, interfaces);
         let named_listen = match options.listen.as_str() {
-            "" | NO_LISTEN_OPTION => None,
+            "" | DEFAULT_LISTEN_ADDR => None,
             text => {
                 let parsed = address::parse(text, self.listen.port(), interfaces);
-                Some(SocketAddr::from(parsed.map_err(|e| e.of(AddressError::Listen))?))
+                Some(SocketAddr::from(
+                    parsed.map_err(|e| e.for_option(AddressError::Listen))?,
+                ))
             }
         };
         let port = named_listen.unwrap_or(self.advertise).port();
         let advertise = if !options.advertise.is_empty() {
             let named = address::advertise(&options.advertise, port, interfaces);
-            named.map_err(|e| e.of(AddressError::Unspecified))?.into()
-        } else if self.is_lost(had_card, nat, interfaces) {
+            named.map_err(|e| e.for_option(AddressError::Unspecified))?.into()
+        } else if self.is_lost(was_on_nic, nat, interfaces) {
             let listening = named_listen
                 .map(|listen| listen.ip())
                 .filter(|ip| !ip.is_unspecified());
             match listening.or(preferred) {
                 Some(address) => SocketAddr::new(address, port),
                 None => address::advertise("", port, interfaces)
-                    .map_err(|error| OwnError::NoNewAddress(self.advertise.ip(), error))?
+                    .map_err(|error| OwnAddressError::NoNewAddress(self.advertise.ip(), error))?
                     .into(),
             }
         } else {
             SocketAddr::new(self.advertise.ip(), port)
         };
-        let follows = |address: IpAddr| address == self.advertise.ip() && here(advertise.ip());
+        let follows = |address: IpAddr| address == self.advertise.ip() && is_local(advertise.ip());
         let listen = named_listen.unwrap_or_else(|| {
             let address = match self.listen.ip() {
                 address if follows(address) => advertise.ip(),
-                address if here(address) => address,
+                address if is_local(address) => address,
                 _ => Ipv4Addr::UNSPECIFIED.into(),
             };
             SocketAddr::new(address, self.listen.port())
         });
         let data_path = match options.data_path.as_str() {
             "" if follows(self.data_path) => advertise.ip(),
-            "" if self.data_path == self.advertise.ip() && !here(self.data_path) => advertise.ip(),
+            "" if self.data_path == self.advertise.ip() && !is_local(self.data_path) => advertise.ip(),
             "" => self.data_path,
             text => address::data_path(text, interfaces)?,
         };
         // Only the user can tell a translated address from a lost one.
         let is_named =
             !options.data_path.is_empty() || (!options.advertise.is_empty() && data_path == advertise.ip());
-        if !is_named && !here(local_address(nat, data_path)) {
-            return Err(OwnError::DataPath(data_path));
+        if !is_named && !is_local(local_address(nat, data_path)) {
+            return Err(OwnAddressError::DataPath(data_path));
         }
         Ok(OwnAddresses {
             listen: address::listen_for(listen, advertise.ip()),
@@ -116,7 +120,7 @@ mod tests {
     use super::*;
 
     /// `stored` and the result list the listen, advertise and data path address. `options` has the same form, with `-` for an unset option.
-    fn next(stored: &str, options: &str, host: &[&str]) -> Result<String, OwnError> {
+    fn next(stored: &str, options: &str, host: &[&str]) -> Result<String, OwnAddressError> {
         let words: Vec<&str> = stored.split(' ').collect();
         let stored = OwnAddresses {
             listen: words[0].parse().unwrap(),
@@ -140,7 +144,7 @@ mod tests {
             local: [10, 0, 0, 1].into(),
             listen_port: 2377,
         };
-        let next = stored.next(&options, had_card, Some(nat), None, &interfaces)?;
+        let next = stored.resolve(&options, had_card, Some(nat), None, &interfaces)?;
         Ok(format!("{} {} {}", next.listen, next.advertise, next.data_path))
     }
 
@@ -183,12 +187,12 @@ mod tests {
         let cards = ["10.0.0.9", "10.1.0.9"];
         assert!(matches!(
             next(USUAL, NONE, &cards),
-            Err(OwnError::NoNewAddress(..))
+            Err(OwnAddressError::NoNewAddress(..))
         ));
         let private = "0.0.0.0:2377 10.0.0.1:2377 10.1.0.1";
         assert!(matches!(
             next(private, "- eth0 -", &cards),
-            Err(OwnError::DataPath(_))
+            Err(OwnAddressError::DataPath(_))
         ));
         assert_eq!(
             next(private, "- eth0 eth1", &cards).unwrap(),

@@ -15,21 +15,21 @@ pub type Label<'a> = (&'a str, &'a str);
 
 /// Builds a response in the text format.
 #[derive(Clone, Debug, Default)]
-pub struct Text(String);
+pub struct TextEncoder(String);
 
 /// The lines of one metric. Its `HELP` and `TYPE` lines are written with the first sample.
 pub struct Family<'a> {
     text: &'a mut String,
     name: &'a str,
-    head: Option<(Kind, &'a str)>,
+    header: Option<(Kind, &'a str)>,
 }
 
-impl Text {
+impl TextEncoder {
     pub fn family<'a>(&'a mut self, name: &'a str, kind: Kind, help: &'a str) -> Family<'a> {
         Family {
             text: &mut self.0,
             name,
-            head: Some((kind, help)),
+            header: Some((kind, help)),
         }
     }
 
@@ -48,13 +48,13 @@ impl Text {
 
 impl Family<'_> {
     pub fn add(&mut self, labels: &[Label<'_>], value: impl Display) {
-        self.add_part("", labels, value);
+        self.add_with_suffix("", labels, value);
     }
 
     /// Adds a sample whose name has a `suffix`, such as a histogram's `_bucket`.
-    pub fn add_part(&mut self, suffix: &str, labels: &[Label<'_>], value: impl Display) {
+    pub fn add_with_suffix(&mut self, suffix: &str, labels: &[Label<'_>], value: impl Display) {
         let name = self.name;
-        if let Some((kind, help)) = self.head.take() {
+        if let Some((kind, help)) = self.header.take() {
             let kind = match kind {
                 Kind::Counter => "counter",
                 Kind::Gauge => "gauge",

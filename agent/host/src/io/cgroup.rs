@@ -2,9 +2,9 @@
 
 use std::fs::read_to_string;
 
-use crate::core::cgroup::{self, Mounts};
+use crate::core::cgroup::{self, CgroupMounts};
 
 /// Returns no mounts if procfs cannot be read.
-pub fn mounts() -> Mounts {
-    cgroup::mounts(&read_to_string("/proc/self/mountinfo").unwrap_or_default())
+pub fn mounts() -> CgroupMounts {
+    cgroup::parse_mounts(&read_to_string("/proc/self/mountinfo").unwrap_or_default())
 }

@@ -8,26 +8,26 @@ use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the output of `iptables-save`, starting with the variant in use. Includes the other variant only if it has rules or drops packets.
 ///
 /// # Errors
 /// An installed command fails.
-pub async fn saved() -> anyhow::Result<Vec<String>> {
-    saved_by("iptables", "/proc/net/ip_tables_names").await
+pub async fn iptables_save() -> anyhow::Result<Vec<String>> {
+    save_all_variants("iptables", "/proc/net/ip_tables_names").await
 }
 
-/// Returns the output of `ip6tables-save`, as [`saved`] does for IPv4.
+/// Returns the output of `ip6tables-save`, as [`iptables_save`] does for IPv4.
 ///
 /// # Errors
 /// An installed command fails.
-pub async fn saved_v6() -> anyhow::Result<Vec<String>> {
-    saved_by("ip6tables", "/proc/net/ip6_tables_names").await
+pub async fn ip6tables_save() -> anyhow::Result<Vec<String>> {
+    save_all_variants("ip6tables", "/proc/net/ip6_tables_names").await
 }
 
 /// The file `legacy_tables` lists the legacy variant's tables. It is checked first, because running the legacy command would create missing tables.
-async fn saved_by(program: &str, legacy_tables: &str) -> anyhow::Result<Vec<String>> {
+async fn save_all_variants(program: &str, legacy_tables: &str) -> anyhow::Result<Vec<String>> {
     let Some(in_use) = run(&format!("{program}-save"), &["-t", "filter"]).await? else {
         return Ok(Vec::new());
     };
@@ -38,13 +38,13 @@ async fn saved_by(program: &str, legacy_tables: &str) -> anyhow::Result<Vec<Stri
     if has_legacy {
         for variant in ["legacy", "nft"] {
             let other = run(&format!("{program}-{variant}-save"), &["-t", "filter"]).await?;
-            all.extend(other.filter(|other| does_something(other) && rules(other) != rules(&all[0])));
+            all.extend(other.filter(|other| has_effect(other) && rules(other) != rules(&all[0])));
         }
     }
     Ok(all)
 }
 
-fn does_something(saved: &str) -> bool {
+fn has_effect(saved: &str) -> bool {
     saved.contains("\n-A ") || saved.contains(" DROP [")
 }
 
@@ -70,8 +70,8 @@ pub async fn ruleset() -> anyhow::Result<Value> {
 /// When the command fails, or takes too long.
 pub async fn run(program: &str, arguments: &[&str]) -> anyhow::Result<Option<String>> {
     let output = Command::new(program).args(arguments).kill_on_drop(true).output();
-    let output = match timeout(DEADLINE, output).await {
-        Err(_) => bail!("{program} did not answer within {} s", DEADLINE.as_secs()),
+    let output = match timeout(COMMAND_TIMEOUT, output).await {
+        Err(_) => bail!("{program} did not answer within {} s", COMMAND_TIMEOUT.as_secs()),
         Ok(Err(error)) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Ok(output) => output.with_context(|| format!("run {program}"))?,
     };

@@ -11,10 +11,10 @@ use rustls::crypto::ring::default_provider;
 use crate::causes::chain;
 
 /// ACME servers ask clients to name themselves (RFC 8555, 6.1).
-const NAME: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
+const USER_AGENT_VALUE: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
 
 #[derive(Debug, thiserror::Error)]
-pub enum WebError {
+pub enum HttpError {
     #[error("there is no certificate in PEM among the roots for the server")]
     NoRoots,
     #[error("no answer within {} s", .0.as_secs())]
@@ -23,10 +23,10 @@ pub enum WebError {
     Client(reqwest::Error),
 }
 
-impl From<reqwest::Error> for WebError {
+impl From<reqwest::Error> for HttpError {
     /// Drops the URL, because the URLs of webhooks and of S3 requests contain secrets.
-    fn from(error: reqwest::Error) -> WebError {
-        WebError::Client(error.without_url())
+    fn from(error: reqwest::Error) -> HttpError {
+        HttpError::Client(error.without_url())
     }
 }
 
@@ -40,13 +40,15 @@ fn causes(error: &reqwest::Error) -> String {
 ///
 /// # Errors
 /// If `roots` has no valid certificate.
-pub fn client(roots: Option<&[u8]>) -> Result<ClientBuilder, WebError> {
+pub fn client(roots: Option<&[u8]>) -> Result<ClientBuilder, HttpError> {
     // reqwest panics without a default provider. This call fails only if one is installed already.
     default_provider().install_default().ok();
-    let builder = Client::builder().user_agent(NAME).redirect(Policy::none());
+    let builder = Client::builder()
+        .user_agent(USER_AGENT_VALUE)
+        .redirect(Policy::none());
     match roots.map(Certificate::from_pem_bundle).transpose()? {
         None => Ok(builder),
-        Some(roots) if roots.is_empty() => Err(WebError::NoRoots),
+        Some(roots) if roots.is_empty() => Err(HttpError::NoRoots),
         Some(roots) => Ok(builder.tls_certs_only(roots)),
     }
 }
@@ -55,18 +57,18 @@ pub fn client(roots: Option<&[u8]>) -> Result<ClientBuilder, WebError> {
 ///
 /// # Errors
 /// If the server cannot be reached, or does not respond in time.
-pub async fn send(request: RequestBuilder, timeout: Duration) -> Result<Response, WebError> {
+pub async fn send(request: RequestBuilder, timeout: Duration) -> Result<Response, HttpError> {
     let response = tokio::time::timeout(timeout, request.send()).await;
-    Ok(response.map_err(|_| WebError::Timeout(timeout))??)
+    Ok(response.map_err(|_| HttpError::Timeout(timeout))??)
 }
 
 /// The earliest retry time from the `Retry-After` header, if there is one. Times are Unix seconds.
 pub fn retry_at(headers: &HeaderMap, now: i64) -> Option<i64> {
-    moment(headers.get(RETRY_AFTER)?.to_str().ok()?, now)
+    parse_retry_after(headers.get(RETRY_AFTER)?.to_str().ok()?, now)
 }
 
 /// Unix seconds of a `Retry-After` (RFC 9110, 10.2.3): a number of seconds, or a date.
-fn moment(text: &str, now: i64) -> Option<i64> {
+fn parse_retry_after(text: &str, now: i64) -> Option<i64> {
     match text.trim().parse::<u32>() {
         Ok(seconds) => Some(now + i64::from(seconds)),
         Err(_) => {
@@ -82,14 +84,17 @@ mod tests {
 
     #[test]
     fn pauses_are_numbers_or_dates() {
-        assert_eq!(moment("120", 1000), Some(1120));
-        assert_eq!(moment("Fri, 31 Dec 1999 23:59:59 GMT", 1000), Some(946_684_799));
-        assert_eq!(moment("soon", 1000), None);
+        assert_eq!(parse_retry_after("120", 1000), Some(1120));
+        assert_eq!(
+            parse_retry_after("Fri, 31 Dec 1999 23:59:59 GMT", 1000),
+            Some(946_684_799)
+        );
+        assert_eq!(parse_retry_after("soon", 1000), None);
     }
 
     #[test]
     fn a_server_needs_a_root() {
-        assert!(matches!(client(Some(b"no PEM")), Err(WebError::NoRoots)));
+        assert!(matches!(client(Some(b"no PEM")), Err(HttpError::NoRoots)));
     }
 
     #[tokio::test]

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use nix::sys::prctl::set_dumpable;
 
-const REST: Duration = Duration::from_secs(60);
+const TRIM_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Makes the allocator return each empty page at once. Without this, an agent keeps 25 MB more for a minute after it has moved a volume.
-pub fn keep_little() {
+pub fn purge_eagerly() {
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
 }
 
@@ -18,14 +18,14 @@ pub fn keep_little() {
 ///
 /// # Errors
 /// The kernel refuses the `prctl` call.
-pub fn forbid_dumps() -> nix::Result<()> {
+pub fn disable_core_dumps() -> nix::Result<()> {
     set_dumpable(false)
 }
 
 /// Trims every minute.
-pub async fn keep_trim() {
+pub async fn trim_periodically() {
     loop {
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(TRIM_INTERVAL).await;
         trim();
     }
 }

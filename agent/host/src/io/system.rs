@@ -10,7 +10,7 @@ use nix::net::if_::InterfaceFlags;
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 use crate::core::address::{Interface, wildcard};
-use crate::core::disk_space::{Room, blocks_for_root};
+use crate::core::disk_space::{DiskSpace, blocks_for_root};
 
 #[derive(Debug, thiserror::Error)]
 pub enum SystemError {
@@ -55,12 +55,12 @@ pub fn interfaces() -> Result<Vec<Interface>, SystemError> {
 /// # Errors
 /// [`SystemError::Route`].
 pub fn address_towards(remote: SocketAddr) -> Result<IpAddr, SystemError> {
-    let ask = || {
+    let lookup = || {
         let socket = UdpSocket::bind((wildcard(remote.ip()), 0))?;
         socket.connect(remote)?;
         Ok(socket.local_addr()?.ip())
     };
-    ask().map_err(|source| SystemError::Route { remote, source })
+    lookup().map_err(|source| SystemError::Route { remote, source })
 }
 
 /// Bytes of memory of this host.
@@ -80,12 +80,12 @@ pub fn memory() -> Result<u64, SystemError> {
 ///
 /// # Errors
 /// statvfs(3) fails.
-pub fn room(directory: &Path) -> std::io::Result<Room> {
+pub fn disk_space(directory: &Path) -> std::io::Result<DiskSpace> {
     let found = statvfs(directory)?;
     let blocks = blocks_for_root(found.blocks_free(), found.blocks_available());
     // A file system that reports a total of zero has no limit of its own.
     let free = |all: u64, free: u64| (all > 0).then_some(free);
-    Ok(Room {
+    Ok(DiskSpace {
         is_read_only: found.flags().contains(FsFlags::ST_RDONLY),
         bytes: free(found.blocks(), blocks * found.fragment_size()),
         files: free(found.files(), found.files_free()),
@@ -101,8 +101,8 @@ const PLUGIN_DIRS: [&str; 3] = [
 
 /// Lists the files in the plugin directories. Skips missing directories.
 pub fn plugin_files() -> BTreeSet<String> {
-    let folders = PLUGIN_DIRS.into_iter().flat_map(std::fs::read_dir);
-    let entries = folders.flatten().flatten();
+    let dirs = PLUGIN_DIRS.into_iter().flat_map(std::fs::read_dir);
+    let entries = dirs.flatten().flatten();
     entries
         .map(|entry| entry.path().to_string_lossy().into_owned())
         .collect()
@@ -113,15 +113,13 @@ pub fn docker_installed(socket: &Path) -> bool {
     let usual = ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/snap/bin"];
     socket.exists()
         || has_command("dockerd")
-        || usual
-            .iter()
-            .any(|folder| Path::new(folder).join("dockerd").exists())
+        || usual.iter().any(|dir| Path::new(dir).join("dockerd").exists())
 }
 
 /// Whether a command is in `PATH`.
 pub fn has_command(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|folder| folder.join(name).exists())
+    std::env::split_paths(&path).any(|dir| dir.join(name).exists())
 }
 
 /// The host's name.

@@ -10,8 +10,8 @@ use tokio::process::Command;
 pub async fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
     let output = call(arguments).await?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        bail!("systemctl {}: {}", arguments.join(" "), said.trim());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        bail!("systemctl {}: {}", arguments.join(" "), stderr.trim());
     }
     Ok(())
 }

@@ -14,13 +14,13 @@ use std::collections::BTreeSet;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, is_job, mode_of, node_name, replicas_of};
 
-use self::named::{Named, Part, comparable, held, is_same_network, stopped};
+use self::named::{Dependency, NormalizedState, comparable, is_same_network, stopped, with_hold_constraint};
 pub use self::scope::{Scope, Services};
 pub use self::step::{Difference, Step, network_body};
-use self::wanted::{Wanted, docker_node};
+use self::wanted::{DesiredState, docker_node};
 use super::notes::Loss;
 use super::old::OldSwarm;
-use super::translate::{Start, TranslateError, translate};
+use super::translate::{TranslateError, TranslateOptions, translate};
 
 /// Returns the steps that make `docker` match `skep` within `scope`.
 ///
@@ -28,39 +28,39 @@ use super::translate::{Start, TranslateError, translate};
 /// Skep rejects the settings or a node of the Docker swarm, so the two cannot be compared.
 pub fn compare(skep: &ClusterState, docker: &OldSwarm, scope: &Scope) -> Result<Difference, TranslateError> {
     // Compare only the objects that can be migrated. The others are missing from Skep although nobody removed them.
-    let start = Start {
+    let start = TranslateOptions {
         node_id: docker.read_from.clone(),
-        ..Start::default()
+        ..TranslateOptions::default()
     };
-    let movable = Named::of(&translate(docker, &start)?.backup.state);
+    let migratable = NormalizedState::from_state(&translate(docker, &start)?.backup.state);
     let mut difference = Difference::default();
-    let wanted = Wanted::new(skep, docker, &movable, scope, &mut difference.notes);
+    let desired = DesiredState::new(skep, docker, &migratable, scope, &mut difference.notes);
     let mut comparison = Comparison {
         docker,
-        has: &movable,
-        wanted: &wanted,
+        current: &migratable,
+        desired: &desired,
         scope,
         replaced: BTreeSet::new(),
         difference,
     };
-    comparison.networks();
-    comparison.payloads();
-    comparison.services();
-    comparison.swarm(skep);
-    comparison.nodes(skep);
+    comparison.compare_networks();
+    comparison.compare_secrets_and_configs();
+    comparison.compare_services();
+    comparison.compare_swarm_settings(skep);
+    comparison.compare_nodes(skep);
     let mut difference = comparison.difference;
-    only_skep::name(skep, docker, &wanted.objects, scope, &mut difference.notes);
+    only_skep::add_notes(skep, docker, &desired.objects, scope, &mut difference.notes);
     difference.steps.sort_by_key(Step::rank);
     Ok(difference)
 }
 
 struct Comparison<'a> {
     docker: &'a OldSwarm,
-    has: &'a Named,
-    wanted: &'a Wanted,
+    current: &'a NormalizedState,
+    desired: &'a DesiredState,
     scope: &'a Scope,
     /// The networks, secrets and configs that are removed from Docker. No service may use them at that moment.
-    replaced: BTreeSet<Part>,
+    replaced: BTreeSet<Dependency>,
     difference: Difference,
 }
 
@@ -71,38 +71,38 @@ impl Comparison<'_> {
     }
 
     fn is_removed(&self, service: &ServiceSpec) -> bool {
-        self.scope.removes
+        self.scope.prune
             && self.scope.has_service(service)
-            && !self.wanted.objects.services.contains_key(&service.name)
+            && !self.desired.objects.services.contains_key(&service.name)
     }
 
     /// Returns a Docker service that uses `part` and that no step changes.
-    fn lasting_user(&self, part: &Part) -> Option<&str> {
-        let lasts = |spec: &&ServiceSpec| {
-            !self.is_removed(spec) && !self.wanted.objects.services.contains_key(&spec.name)
+    fn unchanged_user(&self, part: &Dependency) -> Option<&str> {
+        let is_unchanged = |spec: &&ServiceSpec| {
+            !self.is_removed(spec) && !self.desired.objects.services.contains_key(&spec.name)
         };
-        let mut lasting = self.has.services.values().filter(lasts);
-        let user = lasting.find(|spec| self.has.parts(spec).contains(part));
+        let mut unchanged = self.current.services.values().filter(is_unchanged);
+        let user = unchanged.find(|spec| self.current.dependencies(spec).contains(part));
         user.map(|spec| spec.name.as_str())
     }
 
-    fn remove(&mut self, part: Part) {
-        if self.lasting_user(&part).is_none() {
+    fn remove(&mut self, part: Dependency) {
+        if self.unchanged_user(&part).is_none() {
             self.replaced.insert(part.clone());
             self.difference.steps.push(match part {
-                Part::Network(name) => Step::RemoveNetwork(name),
-                Part::Payload(kind, name) => Step::RemovePayload(kind, name),
+                Dependency::Network(name) => Step::RemoveNetwork(name),
+                Dependency::Payload(kind, name) => Step::RemovePayload(kind, name),
             });
         }
     }
 
     /// Networks, secrets and configs cannot be changed, so Docker's object of the same name is removed first.
-    fn create(&mut self, part: Part, step: Step) {
+    fn create(&mut self, part: Dependency, step: Step) {
         let title = part.title();
-        if let Some(user) = self.lasting_user(&part) {
+        if let Some(user) = self.unchanged_user(&part) {
             let text =
                 format!("{title}: Docker keeps its own version, because the service {user} uses it there");
-            self.difference.notes.leave_behind(Loss::Objects, text);
+            self.difference.notes.add_loss(Loss::Objects, text);
             return;
         }
         if self.exists(&title) {
@@ -111,26 +111,26 @@ impl Comparison<'_> {
         self.difference.steps.push(step);
     }
 
-    fn networks(&mut self) {
-        let (has, wanted) = (&self.has.networks, &self.wanted.objects.networks);
-        for (name, network) in wanted {
-            if !has.get(name).is_some_and(|own| is_same_network(network, own)) {
+    fn compare_networks(&mut self) {
+        let (current, desired) = (&self.current.networks, &self.desired.objects.networks);
+        for (name, network) in desired {
+            if !current.get(name).is_some_and(|own| is_same_network(network, own)) {
                 let step = Step::CreateNetwork(network.spec.clone());
-                self.create(Part::Network(name.clone()), step);
+                self.create(Dependency::Network(name.clone()), step);
             }
         }
-        for (name, network) in has {
-            if self.scope.removes && self.scope.has_network(&network.spec) && !wanted.contains_key(name) {
-                self.remove(Part::Network(name.clone()));
+        for (name, network) in current {
+            if self.scope.prune && self.scope.has_network(&network.spec) && !desired.contains_key(name) {
+                self.remove(Dependency::Network(name.clone()));
             }
         }
     }
 
-    fn payloads(&mut self) {
-        let (has, wanted) = (&self.has.payloads, &self.wanted.objects.payloads);
-        for (key, spec) in wanted {
+    fn compare_secrets_and_configs(&mut self) {
+        let (current, desired) = (&self.current.payloads, &self.desired.objects.payloads);
+        for (key, spec) in desired {
             let is_same = |own: &PayloadSpec| own.data == spec.data && own.templating == spec.templating;
-            match has.get(key) {
+            match current.get(key) {
                 Some(own) if own == spec => {}
                 Some(own) if is_same(own) => {
                     let step = Step::LabelPayload(key.0, spec.clone());
@@ -138,42 +138,44 @@ impl Comparison<'_> {
                 }
                 _ => {
                     let step = Step::CreatePayload(key.0, spec.clone());
-                    self.create(Part::Payload(key.0, key.1.clone()), step);
+                    self.create(Dependency::Payload(key.0, key.1.clone()), step);
                 }
             }
         }
-        for (key, spec) in has {
-            if self.scope.removes && self.scope.has_stack_of(&spec.labels) && !wanted.contains_key(key) {
-                self.remove(Part::Payload(key.0, key.1.clone()));
+        for (key, spec) in current {
+            if self.scope.prune && self.scope.has_stack_of(&spec.labels) && !desired.contains_key(key) {
+                self.remove(Dependency::Payload(key.0, key.1.clone()));
             }
         }
     }
 
-    fn services(&mut self) {
-        let (has, wanted) = (self.has, self.wanted);
-        for spec in has.services.values() {
+    fn compare_services(&mut self) {
+        let (current, desired) = (self.current, self.desired);
+        for spec in current.services.values() {
             if self.is_removed(spec) {
                 self.difference.steps.push(Step::RemoveService(spec.name.clone()));
             }
         }
-        for (name, spec) in &wanted.objects.services {
-            let own = has.services.get(name);
-            let must_stop = own.is_some_and(|own| !has.parts(own).is_disjoint(&self.replaced))
-                || (self.scope.after_restart && wanted.fragile.contains(name));
-            let is_as = |spec: &ServiceSpec| {
-                !must_stop && own.is_some_and(|own| comparable(own, spec) == comparable(spec, spec))
+        for (name, spec) in &desired.objects.services {
+            let existing = current.services.get(name);
+            let must_stop = existing
+                .is_some_and(|existing| !current.dependencies(existing).is_disjoint(&self.replaced))
+                || (self.scope.after_restart && desired.non_restarting.contains(name));
+            let matches_spec = |spec: &ServiceSpec| {
+                !must_stop
+                    && existing.is_some_and(|existing| comparable(existing, spec) == comparable(spec, spec))
             };
-            match wanted.resting.get(name) {
-                _ if is_as(spec) => {}
-                Some(_) if is_as(&held(spec)) => {}
+            match desired.dormant.get(name) {
+                _ if matches_spec(spec) => {}
+                Some(_) if matches_spec(&with_hold_constraint(spec)) => {}
                 Some(reason) => {
                     self.difference.notes.differences.push(format!(
                         "service {name}: {reason}. It goes back with the constraint {}, so that Docker does not start it",
-                        named::HOLD
+                        named::HOLD_CONSTRAINT
                     ));
-                    self.service(held(spec), own, must_stop);
+                    self.reconcile_service(with_hold_constraint(spec), existing, must_stop);
                 }
-                None => self.service(spec.clone(), own, must_stop),
+                None => self.reconcile_service(spec.clone(), existing, must_stop),
             }
         }
     }
@@ -181,26 +183,27 @@ impl Comparison<'_> {
     /// Adds the steps for one service. A service whose tasks change is stopped first, because a rolling update would let old tasks run on the new version's data.
     ///
     /// A service is recreated if its mode changes or if it uses the deprecated network list, because Docker cannot update those. Jobs are recreated too, because every update runs a job again.
-    fn service(&mut self, spec: ServiceSpec, own: Option<&ServiceSpec>, must_stop: bool) {
+    fn reconcile_service(&mut self, spec: ServiceSpec, existing: Option<&ServiceSpec>, must_stop: bool) {
         let exists = self.exists(&format!("service {}", spec.name));
         let mut originals = self.docker.services.iter();
         let has_old_list = originals.any(|old| old.spec.name == spec.name && !old.spec.networks.is_empty());
         let steps = &mut self.difference.steps;
-        let Some(own) = own.filter(|own| mode_of(own) == mode_of(&spec) && !is_job(own) && !has_old_list)
+        let Some(existing) = existing
+            .filter(|existing| mode_of(existing) == mode_of(&spec) && !is_job(existing) && !has_old_list)
         else {
             steps.extend(exists.then(|| Step::RemoveService(spec.name.clone())));
             steps.push(Step::CreateService(spec));
             return;
         };
-        let (before, after) = (comparable(own, &spec), comparable(&spec, &spec));
-        let is_scaled_to_zero = replicas_of(own) > 0 && replicas_of(&spec) == 0;
+        let (before, after) = (comparable(existing, &spec), comparable(&spec, &spec));
+        let is_scaled_to_zero = replicas_of(existing) > 0 && replicas_of(&spec) == 0;
         let was_stopped =
             must_stop || is_scaled_to_zero || before.task != after.task || before.endpoint != after.endpoint;
-        steps.extend(was_stopped.then(|| Step::StopService(stopped(own))));
+        steps.extend(was_stopped.then(|| Step::StopService(stopped(existing))));
         steps.push(Step::UpdateService { spec, was_stopped });
     }
 
-    fn swarm(&mut self, skep: &ClusterState) {
+    fn compare_swarm_settings(&mut self, skep: &ClusterState) {
         let Some(cluster) = skep.cluster.as_ref().filter(|_| self.scope.settings) else {
             return;
         };
@@ -209,8 +212,8 @@ impl Comparison<'_> {
             cluster.spec.with_defaults(),
         );
         spec.name.clone_from(&own.name);
-        spec.labels.retain(|key, _| !only_skep::is_label(key));
-        let skeps = own.labels.iter().filter(|(key, _)| only_skep::is_label(key));
+        spec.labels.retain(|key, _| !only_skep::is_skep_label(key));
+        let skeps = own.labels.iter().filter(|(key, _)| only_skep::is_skep_label(key));
         spec.labels
             .extend(skeps.map(|(key, value)| (key.clone(), value.clone())));
         spec.ca.force_rotate = own.ca.force_rotate;
@@ -221,12 +224,12 @@ impl Comparison<'_> {
         }
     }
 
-    fn nodes(&mut self, skep: &ClusterState) {
+    fn compare_nodes(&mut self, skep: &ClusterState) {
         for node in self.scope.nodes.iter().filter_map(|id| skep.nodes.get(id)) {
             let name = node_name(node).to_string();
             let Some(own) = docker_node(self.docker, node) else {
                 let text = format!("node {name}: the Docker swarm does not have it");
-                self.difference.notes.leave_behind(Loss::Objects, text);
+                self.difference.notes.add_loss(Loss::Objects, text);
                 continue;
             };
             let spec = NodeSpec {

@@ -11,7 +11,7 @@ use skep_model::*;
 use skep_orchestrator::state::{By, ClusterState, is_job, replicas_of};
 
 use super::inventory::{Inventory, TaskContainer};
-use super::needs::{has_host_data, is_global, varies};
+use super::needs::{has_host_data, has_variable_source, is_global};
 use super::old::{OldService, OldSwarm};
 use super::served::not_running_in_docker;
 
@@ -50,7 +50,7 @@ impl Baseline {
             let now = RunningService {
                 name: service.spec.name.clone(),
                 spec_digest: spec_digest(&service.spec),
-                tasks: running(service, hosts, |_| true),
+                tasks: running_tasks(service, hosts, |_| true),
             };
             let earlier = self.services.get(&service.id);
             if earlier.is_none_or(|earlier| {
@@ -111,14 +111,14 @@ fn spec_digest(spec: &ServiceSpec) -> String {
 
 /// Whether every task gets the same source for this mount. Skep replaces Docker's socket with its own.
 fn is_stable(mount: &Mount) -> bool {
-    !mount.source.is_empty() && !mount.source.ends_with(".sock") && !varies(mount)
+    !mount.source.is_empty() && !mount.source.ends_with(".sock") && !has_variable_source(mount)
 }
 
 /// Returns the service's running tasks, capped at the desired number. An update can briefly run more.
-fn running(
+fn running_tasks(
     service: &Service,
     hosts: &Inventories,
-    counts: impl Fn(&TaskContainer) -> bool,
+    include: impl Fn(&TaskContainer) -> bool,
 ) -> Vec<RunningTask> {
     let (spec, mut tasks) = (&service.spec, Vec::new());
     let stable = spec.task.container.mounts.iter().filter(|mount| is_stable(mount));
@@ -128,7 +128,7 @@ fn running(
             .tasks
             .iter()
             .filter(|task| task.service_id == service.id);
-        for container in own.filter(|task| task.is_running && counts(task)) {
+        for container in own.filter(|task| task.is_running && include(task)) {
             let (node_id, mut mounts) = (node_id.clone(), container.mounts.clone());
             mounts.retain(|target, _| targets.contains(&target.as_str()));
             tasks.push(RunningTask { node_id, mounts });
@@ -151,7 +151,7 @@ fn compare(
         let task = skep.tasks.get(&container.task_id);
         task.is_some_and(|task| task.status.state() == TaskState::Running && !task.status.unhealthy)
     };
-    let mut after = running(service, hosts, is_ready);
+    let mut after = running_tasks(service, hosts, is_ready);
     let needs_host = has_host_data(&service.spec) || is_global(&service.spec);
     let mut unmatched = Vec::new();
     for task in before {
@@ -215,7 +215,7 @@ mod tests {
         state
     }
 
-    fn on(node_id: &str, task_id: &str, source: &str) -> Inventories {
+    fn inventories(node_id: &str, task_id: &str, source: &str) -> Inventories {
         let tasks = vec![TaskContainer {
             task_id: task_id.into(),
             service_id: "db".into(),
@@ -233,33 +233,33 @@ mod tests {
     #[test]
     fn the_state_the_host_and_the_mounts_of_a_task_are_compared() {
         let (skep, mut baseline) = (state("/srv"), Baseline::default());
-        baseline.update(&skep, &on("a", "old", "/srv"));
+        baseline.update(&skep, &inventories("a", "old", "/srv"));
         // A repeated command finds the tasks stopped.
         baseline.update(&skep, &Inventories::new());
         let said = |skep: &ClusterState, hosts: Inventories| baseline.differences(skep, &hosts).concat();
-        assert_eq!(said(&skep, on("a", "t", "/srv")), "");
+        assert_eq!(said(&skep, inventories("a", "t", "/srv")), "");
         assert_eq!(
-            said(&skep, on("b", "t", "/srv")),
+            said(&skep, inventories("b", "t", "/srv")),
             "db: the task that ran on a now runs on b"
         );
         assert_eq!(
-            said(&skep, on("a", "starting", "/srv")),
+            said(&skep, inventories("a", "starting", "/srv")),
             "db: the task that ran on a does not run"
         );
-        assert!(said(&skep, on("a", "t", "/other")).contains("now has the mounts"));
+        assert!(said(&skep, inventories("a", "t", "/other")).contains("now has the mounts"));
         assert_eq!(
             said(&ClusterState::default(), Inventories::new()),
             "db: the service is missing"
         );
-        assert_eq!(said(&state("/deployed"), on("b", "t", "/deployed")), "");
+        assert_eq!(said(&state("/deployed"), inventories("b", "t", "/deployed")), "");
     }
 
     #[test]
     fn a_task_without_data_may_change_its_host() {
         let (skep, mut baseline) = (state("/run/docker.sock"), Baseline::default());
-        baseline.update(&skep, &on("a", "old", "/run/docker.sock"));
+        baseline.update(&skep, &inventories("a", "old", "/run/docker.sock"));
         assert_eq!(
-            baseline.differences(&skep, &on("b", "t", "/run/skep/docker.sock")),
+            baseline.differences(&skep, &inventories("b", "t", "/run/skep/docker.sock")),
             [""; 0]
         );
     }

@@ -12,11 +12,13 @@ use super::firewall::host::HostRules;
 pub fn differences(state: &ClusterState, hosts: &[HostRules]) -> Vec<String> {
     let mut notes = Vec::new();
     for service in state.services.values() {
-        notes.extend(of_service(state, service).map(|text| format!("service {}: {text}", service.spec.name)));
+        notes.extend(
+            service_differences(state, service).map(|text| format!("service {}: {text}", service.spec.name)),
+        );
     }
     for host in hosts {
         notes.extend(
-            of_host(host)
+            host_differences(host)
                 .iter()
                 .map(|text| format!("host {}: {text}", host.host)),
         );
@@ -25,7 +27,7 @@ pub fn differences(state: &ClusterState, hosts: &[HostRules]) -> Vec<String> {
     notes
 }
 
-fn of_service(state: &ClusterState, service: &Service) -> impl Iterator<Item = &'static str> {
+fn service_differences(state: &ClusterState, service: &Service) -> impl Iterator<Item = &'static str> {
     let container = &service.spec.task.container;
     let is_overlay = |id: &String| {
         state
@@ -34,7 +36,10 @@ fn of_service(state: &ClusterState, service: &Service) -> impl Iterator<Item = &
             .is_some_and(|network| !network.spec.is_node_local())
     };
     let networks = networks_of(&service.spec);
-    let overlays = networks.iter().filter(|asked| is_overlay(&asked.target)).count();
+    let overlays = networks
+        .iter()
+        .filter(|attachment| is_overlay(&attachment.target))
+        .count();
     let has_local_network = overlays < networks.len();
     let in_mesh = service
         .ports
@@ -42,7 +47,7 @@ fn of_service(state: &ClusterState, service: &Service) -> impl Iterator<Item = &
         .any(|port| port.publish_mode() == PublishMode::Ingress);
     // In Swarm, the container has one more interface, on docker_gwbridge.
     let last_interface = format!("eth{}", overlays + usize::from(in_mesh));
-    let words = words(container);
+    let words = setting_tokens(container);
     let addresses: Vec<IpAddr> = words.iter().filter_map(|word| word.parse().ok()).collect();
     let ingress = state.ingress().into_iter().flat_map(|network| &network.ipam);
     let mut ingress = ingress.filter_map(|ipam| ipam.subnet.parse::<IpNet>().ok());
@@ -89,7 +94,7 @@ fn of_service(state: &ClusterState, service: &Service) -> impl Iterator<Item = &
 }
 
 /// The names and IPv4 addresses in the container's command, environment and sysctls, in lower case.
-fn words(container: &ContainerSpec) -> Vec<String> {
+fn setting_tokens(container: &ContainerSpec) -> Vec<String> {
     let texts = [&container.command, &container.args, &container.env]
         .into_iter()
         .flatten()
@@ -98,7 +103,7 @@ fn words(container: &ContainerSpec) -> Vec<String> {
     words.map(str::to_lowercase).collect()
 }
 
-fn of_host(host: &HostRules) -> Vec<String> {
+fn host_differences(host: &HostRules) -> Vec<String> {
     let subnets = gwbridge_subnets(&host.v4.routes);
     let filters = host.v4.filters.iter().flat_map(|saved| saved.lines());
     let forwarding = filters.filter(|rule| rule.starts_with("-A DOCKER-USER "));
@@ -173,7 +178,7 @@ mod tests {
             service.spec.task.networks[0].target = "app".into();
             service.spec.task.container.env = vec![env.into()];
             service.spec.task.container.capability_add = vec![capability.into()];
-            of_service(&state, &service).collect::<String>()
+            service_differences(&state, &service).collect::<String>()
         };
         assert_eq!(notes("BIND=eth0", "CAP_CHOWN"), "");
         assert!(notes("WG_DEVICE=eth1", "").contains("interface"));
@@ -189,13 +194,13 @@ mod tests {
         host.v4.filters = vec![
             "-A DOCKER-USER ! -i docker_gwbridge -j DROP\n-A DOCKER-USER -s 172.16.0.0/12 -j RETURN".into(),
         ];
-        assert!(of_host(&host).is_empty());
+        assert!(host_differences(&host).is_empty());
         host.v4
             .filters
             .push("-A DOCKER-USER -d 169.254.169.254/32 -i docker_gwbridge -j DROP".into());
         host.nat = "-A POSTROUTING -s 172.18.0.0/16 -j SNAT --to-source 192.0.2.7".into();
         host.v6.routes += "\nfd00:1::/64 dev docker_gwbridge proto kernel";
         host.dockerd_flags = ["--dns", "--debug"].map(String::from).into();
-        assert_eq!(of_host(&host).len(), 4);
+        assert_eq!(host_differences(&host).len(), 4);
     }
 }

@@ -13,7 +13,7 @@ mod tests;
 
 use serde_json::{Value, json};
 
-use declared::{Declared, STACK_LABEL};
+use declared::{Declarations, STACK_LABEL};
 use values::{put, remaining, text};
 
 /// A stack file, and what the file cannot express.
@@ -35,7 +35,7 @@ pub fn export(stack: &str, services: &[Value], networks: &[Value]) -> Option<Exp
         return None;
     }
     specs.sort_by_key(|spec| text(&spec["Name"]));
-    let mut declared = Declared::new(stack, networks);
+    let mut declared = Declarations::new(stack, networks);
     let (mut written, mut notes) = (json!({}), Vec::new());
     for spec in specs {
         let name = text(&spec["Name"]);
@@ -51,8 +51,8 @@ pub fn export(stack: &str, services: &[Value], networks: &[Value]) -> Option<Exp
         notes.extend(differences.iter().map(|note| format!("service {name}: {note}")));
         written[key] = service;
     }
-    let (mut file, of_networks) = declared.finish();
-    notes.extend(of_networks);
+    let (mut file, network_notes) = declared.finish();
+    notes.extend(network_notes);
     file["version"] = json!(version(&written));
     put(&mut file, "services", written);
     Some(Export {

@@ -11,36 +11,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use skep_host::core::iptables::{DEFAULT_BRIDGE, GATEWAY_BRIDGE};
-use skep_model::{PortConfig, Protocol, PublishMode, Word};
+use skep_model::{PortConfig, Protocol, PublishMode, StringEnum};
 use skep_orchestrator::network::allow;
 use skep_orchestrator::state::{networks_of, uses_ingress};
 
 use self::host::{Filter, Port};
 pub use self::host::{HostRules, Listings};
-use skep_network::core::clients::{Clients, NOBODY};
+use skep_network::core::clients::{AddressSet, NOBODY};
 
 use super::old::{OldService, OldSwarm};
 
 /// Who may connect to published ports: the value of `--allow [SERVICE=]NETWORKS`.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Allowed {
+pub struct AllowRule {
     /// The service's name. `None` sets the default for all other services.
     pub service: Option<String>,
     /// A valid value of the label `skep.ingress.allow`.
     pub networks: String,
 }
 
-impl FromStr for Allowed {
+impl FromStr for AllowRule {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Allowed, String> {
+    fn from_str(text: &str) -> Result<AllowRule, String> {
         let (service, networks) = match text.split_once('=') {
             Some((service, networks)) => (Some(service.to_string()), networks),
             None => (None, text),
         };
         allow::parse(networks)?;
         let networks = networks.to_string();
-        Ok(Allowed { service, networks })
+        Ok(AllowRule { service, networks })
     }
 }
 
@@ -48,11 +48,11 @@ impl FromStr for Allowed {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Firewall {
     /// The labels to set, including the user's. A later entry overrides an earlier one.
-    pub allowed: Vec<Allowed>,
+    pub allowed: Vec<AllowRule>,
     /// The rules in `DOCKER-USER`, grouped by host. Empty if no rule can block a packet.
     pub rules: Vec<String>,
     /// The plan's lines about each service whose rules cannot be translated. The migration must not start while there are any.
-    pub unanswered: Vec<String>,
+    pub unresolved: Vec<String>,
 }
 
 /// Whether a rule in the host's chain `DOCKER-USER` can block a packet.
@@ -63,72 +63,74 @@ pub fn has_rules(host: &HostRules) -> bool {
 /// Combines the rules of `hosts` with the user's `--allow` options. No service becomes more open than it was on any host, unless an option says so. An option without a service name replaces the whole translation.
 ///
 /// The swarm's default admits only clients that all services admit, because a recreated service has no label.
-pub fn combine(old: &OldSwarm, hosts: &[HostRules], answers: &[Allowed]) -> Firewall {
+pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> Firewall {
     let hosts: Vec<Host<'_>> = hosts.iter().map(Host::read).collect();
     let mut firewall = Firewall {
         rules: hosts.iter().flat_map(Host::lines).collect(),
         ..Firewall::default()
     };
-    let answer = |service: Option<&str>| {
-        answers
+    let user_rule = |service: Option<&str>| {
+        overrides
             .iter()
-            .rfind(|answer| answer.service.as_deref() == service)
+            .rfind(|user_rule| user_rule.service.as_deref() == service)
     };
-    if !firewall.rules.is_empty() && answer(None).is_none() {
+    if !firewall.rules.is_empty() && user_rule(None).is_none() {
         let new_port = Port {
             protocol: "tcp",
             published: None,
             target: None,
             bridge: Some(GATEWAY_BRIDGE),
         };
-        let mut default = Verdict::of(&hosts, &[(String::new(), new_port)]).clients;
+        let mut default = Verdict::evaluate(&hosts, &[(String::new(), new_port)]).clients;
         let mut services = Vec::from_iter(old.services.iter().filter(|service| !service.ports.is_empty()));
         services.sort_by_key(|service| &service.spec.name);
         for service in services {
             let name = &service.spec.name;
             let own = service.spec.labels.get(allow::LABEL);
-            let clients = match answer(Some(name.as_str())) {
-                Some(answer) => Clients::allowed_by(&allow::parse(&answer.networks).unwrap_or_default()),
+            let clients = match user_rule(Some(name.as_str())) {
+                Some(user_rule) => {
+                    AddressSet::from_allow_list(&allow::parse(&user_rule.networks).unwrap_or_default())
+                }
                 // The label is in the service's stack file already.
                 None if own.is_some_and(|label| allow::parse(label).is_ok()) => continue,
                 None => firewall.translate(old, &hosts, service),
             };
-            default = default.and(&clients);
+            default = default.intersection(&clients);
         }
-        if default != Clients::all() {
+        if default != AddressSet::all() {
             firewall.allow(None, &default);
         } else if hosts.len() == 1 {
             // Only a single host can do without the labels. Several hosts migrate in steps, and an earlier step may have set a default. An open service then needs its own label.
             firewall.allowed.clear();
         }
     }
-    firewall.allowed.extend_from_slice(answers);
+    firewall.allowed.extend_from_slice(overrides);
     firewall
 }
 
 impl Firewall {
     /// Adds the label for `service`, and a note if the user must decide. Returns the clients that may connect.
-    fn translate(&mut self, old: &OldSwarm, hosts: &[Host<'_>], service: &OldService) -> Clients {
+    fn translate(&mut self, old: &OldSwarm, hosts: &[Host<'_>], service: &OldService) -> AddressSet {
         let name = &service.spec.name;
-        let Verdict { clients, mut reasons } = Verdict::of(hosts, &ports_of(old, service));
+        let Verdict { clients, mut reasons } = Verdict::evaluate(hosts, &ports_of(old, service));
         let cannot_limit = |port: &&PortConfig| port.published_port == 0 || port.protocol() == Protocol::Sctp;
         if let Some(port) = service
             .ports
             .iter()
             .find(cannot_limit)
-            .filter(|_| clients != Clients::all())
+            .filter(|_| clients != AddressSet::all())
         {
             reasons.push(format!("Skep cannot limit port {}", port_name(port)));
         }
-        if let Err(reason) = allow::parse(&clients.label()) {
+        if let Err(reason) = allow::parse(&clients.to_label()) {
             reasons.push(reason);
         }
         let label = self.allow(Some(name.as_str()), &clients);
         if !reasons.is_empty() {
-            self.unanswered.push(format!("{name}:"));
-            self.unanswered
+            self.unresolved.push(format!("{name}:"));
+            self.unresolved
                 .extend(reasons.iter().map(|reason| format!("  {reason}")));
-            self.unanswered.push(format!(
+            self.unresolved.push(format!(
                 "  Say who may connect. This answer opens nothing, but may lock clients out: --allow {name}={label}"
             ));
         }
@@ -136,10 +138,10 @@ impl Firewall {
     }
 
     /// Adds a label, and returns its value. A list that is too long for a label admits nobody.
-    fn allow(&mut self, service: Option<&str>, clients: &Clients) -> String {
-        let label = Some(clients.label()).filter(|label| allow::parse(label).is_ok());
+    fn allow(&mut self, service: Option<&str>, clients: &AddressSet) -> String {
+        let label = Some(clients.to_label()).filter(|label| allow::parse(label).is_ok());
         let networks = label.unwrap_or_else(|| NOBODY.to_string());
-        self.allowed.push(Allowed {
+        self.allowed.push(AllowRule {
             service: service.map(String::from),
             networks: networks.clone(),
         });
@@ -186,8 +188,8 @@ impl Host<'_> {
     fn read(rules: &HostRules) -> Host<'_> {
         Host {
             name: &rules.host,
-            v4: Filter::read(&rules.v4, &rules.nat, Clients::all_v4()),
-            v6: Filter::read(&rules.v6, "", Clients::all_v6()),
+            v4: Filter::read(&rules.v4, &rules.nat, AddressSet::all_v4()),
+            v6: Filter::read(&rules.v6, "", AddressSet::all_v6()),
         }
     }
 
@@ -204,26 +206,26 @@ impl Host<'_> {
 
 /// The clients that can reach all ports of a service on all hosts.
 struct Verdict {
-    clients: Clients,
+    clients: AddressSet,
     /// The reasons why `clients` may be too restrictive.
     reasons: Vec<String>,
 }
 
 impl Verdict {
     /// Evaluates `ports` on all hosts. Differences in IPv6 need no decision by the user, because Docker Swarm's routing mesh has no IPv6.
-    fn of(hosts: &[Host<'_>], ports: &[(String, Port<'_>)]) -> Verdict {
-        let (mut v4, mut v6) = (Clients::all_v4(), Clients::all_v6());
+    fn evaluate(hosts: &[Host<'_>], ports: &[(String, Port<'_>)]) -> Verdict {
+        let (mut v4, mut v6) = (AddressSet::all_v4(), AddressSet::all_v6());
         let mut reasons = Vec::new();
-        let mut places: BTreeMap<Clients, BTreeMap<&str, BTreeSet<&str>>> = BTreeMap::new();
+        let mut by_clients: BTreeMap<AddressSet, BTreeMap<&str, BTreeSet<&str>>> = BTreeMap::new();
         for host in hosts {
-            let mut doubtful = BTreeSet::new();
+            let mut ambiguous = BTreeSet::new();
             for (name, port) in ports {
-                let passage = host.v4.passage(*port);
-                v4 = v4.and(&passage.clients);
-                v6 = v6.and(&host.v6.passage(*port).clients);
-                doubtful.extend(passage.doubtful);
-                let place = places.entry(passage.clients).or_default();
-                place.entry(name.as_str()).or_default().insert(host.name);
+                let access = host.v4.access(*port);
+                v4 = v4.intersection(&access.clients);
+                v6 = v6.intersection(&host.v6.access(*port).clients);
+                ambiguous.extend(access.ambiguous);
+                let by_port = by_clients.entry(access.clients).or_default();
+                by_port.entry(name.as_str()).or_default().insert(host.name);
             }
             let reason = |rule: &String| {
                 format!(
@@ -231,15 +233,15 @@ impl Verdict {
                     host.name
                 )
             };
-            reasons.extend(doubtful.iter().map(reason));
+            reasons.extend(ambiguous.iter().map(reason));
         }
-        if places.len() > 1 {
+        if by_clients.len() > 1 {
             reasons.push("a service has one list for all ports and hosts, but its rules differ:".to_string());
-            for (clients, ports) in &places {
+            for (clients, ports) in &by_clients {
                 let admitted = match clients {
                     _ if clients.is_empty() => "nobody".to_string(),
-                    _ if *clients == Clients::all_v4() => "everybody".to_string(),
-                    _ => clients.label(),
+                    _ if *clients == AddressSet::all_v4() => "everybody".to_string(),
+                    _ => clients.to_label(),
                 };
                 for (port, hosts) in ports {
                     let hosts = Vec::from_iter(hosts.iter().copied()).join(", ");
@@ -248,11 +250,11 @@ impl Verdict {
             }
         }
         // A user who restricts IPv4 and has no IPv6 rules does not intend to allow all of IPv6.
-        if v4 != Clients::all_v4() && v6 == Clients::all_v6() {
-            v6 = Clients::default();
+        if v4 != AddressSet::all_v4() && v6 == AddressSet::all_v6() {
+            v6 = AddressSet::default();
         }
         Verdict {
-            clients: v4.or(&v6),
+            clients: v4.union(&v6),
             reasons,
         }
     }
@@ -260,8 +262,8 @@ impl Verdict {
 
 /// The ports of `service` whose packets pass through `DOCKER-USER`, each with its name.
 fn ports_of(old: &OldSwarm, service: &OldService) -> Vec<(String, Port<'static>)> {
-    let asked = networks_of(&service.spec);
-    let is_used = |id: &String| asked.iter().any(|network| network.target == *id);
+    let attachments = networks_of(&service.spec);
+    let is_used = |id: &String| attachments.iter().any(|network| network.target == *id);
     let networks = Vec::from_iter(old.networks.iter().filter(|network| is_used(&network.id)));
     if networks.iter().any(|network| network.spec.name == "host") {
         return Vec::new();
@@ -274,7 +276,7 @@ fn ports_of(old: &OldSwarm, service: &OldService) -> Vec<(String, Port<'static>)
     let port = |config: &PortConfig| {
         let is_in_mesh = config.publish_mode() == PublishMode::Ingress;
         let port = Port {
-            protocol: config.protocol().word(),
+            protocol: config.protocol().as_str(),
             published: u16::try_from(config.published_port)
                 .ok()
                 .filter(|number| *number != 0),
@@ -295,8 +297,8 @@ fn port_name(port: &PortConfig) -> String {
         0 => format!(
             "{}/{} (published on any free port)",
             port.target_port,
-            port.protocol().word()
+            port.protocol().as_str()
         ),
-        number => format!("{number}/{}", port.protocol().word()),
+        number => format!("{number}/{}", port.protocol().as_str()),
     }
 }

@@ -47,7 +47,7 @@ pub fn groups(state: &ClusterState) -> Vec<Group> {
         };
         let networks = networks_of(&service.spec)
             .iter()
-            .filter_map(|asked| state.networks.get(&asked.target));
+            .filter_map(|attachment| state.networks.get(&attachment.target));
         let overlays = networks.filter(|network| !network.spec.is_node_local());
         let mut own = Group {
             members: BTreeSet::from([member]),

@@ -117,7 +117,7 @@ fn is_current(inventory: &Inventory, task: &TaskContainer) -> bool {
 }
 
 /// Returns the holds that must remain after `holds` are released. They cover what a task's container used before and no container uses now, such as anonymous volumes and the volume of a finished job. `in_use` has the volumes and image ids of all other containers.
-pub fn kept(holds: &[Hold], in_use: &BTreeSet<String>) -> Vec<Hold> {
+pub fn retained(holds: &[Hold], in_use: &BTreeSet<String>) -> Vec<Hold> {
     let (mut kept, mut volumes) = (Vec::new(), BTreeMap::new());
     for hold in holds {
         match hold {
@@ -176,7 +176,7 @@ mod tests {
         assert!(holds.contains(&Hold::OtherVolumes(set("nfs"))));
         assert_eq!(missing(&inventory, &set("spare"), &holds), []);
         assert_eq!(
-            content(&kept(&holds, &set("data"))),
+            content(&retained(&holds, &set("data"))),
             set(&format!("results {anonymous} built"))
         );
     }

@@ -19,7 +19,7 @@ pub enum ImportError {
 
 /// What to import besides the services.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Rest {
+pub enum ImportScope {
     /// Import only the objects that the services need.
     Needed,
     /// Also import the networks, secrets and configs that no service needs.
@@ -30,7 +30,7 @@ pub enum Rest {
 pub struct Import {
     pub changes: Vec<Change>,
     /// The errors for unused objects that could not be imported.
-    pub left_out: Vec<String>,
+    pub skipped: Vec<String>,
 }
 
 /// Returns the initial state for the first migrated host. It keeps all networks, so that no new network takes one of their subnets.
@@ -75,10 +75,10 @@ fn needed_by(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
 }
 
 /// Returns the names of the services that exist in both swarms with different ids. A migration keeps ids, so such a service was deployed to the wrong swarm.
-pub fn on_wrong_side(old: &ClusterState, skep: &ClusterState) -> Vec<String> {
+pub fn name_collisions(old: &ClusterState, skep: &ClusterState) -> Vec<String> {
     let services = old.services.values().filter(|service| {
-        let namesake = skep.service_named(&service.spec.name);
-        namesake.is_some_and(|namesake| namesake.id != service.id)
+        let same_name = skep.service_named(&service.spec.name);
+        same_name.is_some_and(|same_name| same_name.id != service.id)
     });
     services.map(|service| service.spec.name.clone()).collect()
 }
@@ -91,7 +91,7 @@ pub fn import(
     from: &ClusterState,
     skep: &ClusterState,
     ids: &BTreeSet<String>,
-    rest: Rest,
+    scope: ImportScope,
 ) -> Result<Import, ImportError> {
     let services = || ids.iter().filter_map(|id| from.services.get(id));
     let needed: BTreeSet<&String> = services().flat_map(|service| needed_by(&service.spec)).collect();
@@ -99,10 +99,10 @@ pub fn import(
     for (id, what, change) in missing(from, skep) {
         if needed.contains(id) {
             import.add(&mut state, what, change)?;
-        } else if rest == Rest::All
+        } else if scope == ImportScope::All
             && let Err(error) = import.add(&mut state, what, change)
         {
-            import.left_out.push(error.to_string());
+            import.skipped.push(error.to_string());
         }
     }
     // The scheduler runs between the commands. Pinned tasks go first, so that other tasks do not take the resources of their nodes.
@@ -164,7 +164,7 @@ fn missing<'a>(from: &'a ClusterState, skep: &ClusterState) -> Vec<(&'a String, 
                 id: id.clone(),
                 spec: payload.spec.clone(),
             };
-            let what = format!("{} {}", kind.word(), payload.spec.name);
+            let what = format!("{} {}", kind.as_str(), payload.spec.name);
             missing.push((id, what, Change::CreatePayload(create)));
         }
     }
@@ -177,7 +177,7 @@ impl Import {
             change: Some(change),
             ..Command::default()
         };
-        if let Some(refused) = state.apply(state.index + 1, &command).refused {
+        if let Some(refused) = state.apply(state.index + 1, &command).rejection {
             let reason = refused.message;
             return Err(ImportError::Refused { what, reason });
         }

@@ -22,7 +22,7 @@ pub fn is_global(spec: &ServiceSpec) -> bool {
 }
 
 /// Global services mount these directories to monitor their hosts, often without `read_only`.
-const OF_THE_HOST: [&str; 7] = [
+const SYSTEM_DIRS: [&str; 7] = [
     "/proc",
     "/sys",
     "/dev",
@@ -33,7 +33,7 @@ const OF_THE_HOST: [&str; 7] = [
 ];
 
 /// These paths exist on every host, and services mount them read-only.
-const ON_EVERY_HOST: [&str; 8] = [
+const COMMON_HOST_PATHS: [&str; 8] = [
     "/etc/localtime",
     "/etc/timezone",
     "/etc/hostname",
@@ -45,15 +45,15 @@ const ON_EVERY_HOST: [&str; 8] = [
 ];
 
 fn is_system_path(path: &str) -> bool {
-    path == "/" || OF_THE_HOST.iter().any(|folder| is_within(path, folder))
+    path == "/" || SYSTEM_DIRS.iter().any(|dir| is_within(path, dir))
 }
 
 /// Whether a task can leave data in this mount.
 fn holds_data(spec: &ServiceSpec, mount: &Mount) -> bool {
-    let watches = is_global(spec) && is_system_path(&mount.source);
+    let monitors_host = is_global(spec) && is_system_path(&mount.source);
     match mount.kind() {
         MountKind::Volume => !mount.source.is_empty(),
-        MountKind::Bind => !mount.read_only && !mount.source.ends_with(".sock") && !watches,
+        MountKind::Bind => !mount.read_only && !mount.source.ends_with(".sock") && !monitors_host,
         _ => false,
     }
 }
@@ -64,7 +64,7 @@ fn is_host_data(spec: &ServiceSpec, mount: &Mount) -> bool {
     match mount.kind() {
         MountKind::Bind if mount.read_only => {
             let is_common =
-                is_system_path(source) || ON_EVERY_HOST.iter().any(|path| is_within(source, path));
+                is_system_path(source) || COMMON_HOST_PATHS.iter().any(|path| is_within(source, path));
             !is_global(spec) && !is_common && !source.ends_with(".sock")
         }
         MountKind::Bind => holds_data(spec, mount),
@@ -81,11 +81,11 @@ fn is_host_data(spec: &ServiceSpec, mount: &Mount) -> bool {
 /// Returns the mounts that tie the service's tasks to their old hosts.
 pub fn host_data(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     let mounts = spec.task.container.mounts.iter();
-    mounts.filter(|mount| !is_off(spec, AFFINITY_LABEL) && is_host_data(spec, mount))
+    mounts.filter(|mount| !is_disabled(spec, AFFINITY_LABEL) && is_host_data(spec, mount))
 }
 
 /// Whether the mount's source is a template that depends on the node, or differs for each new task.
-pub fn varies(mount: &Mount) -> bool {
+pub fn has_variable_source(mount: &Mount) -> bool {
     let mut fields = [".Node.", ".Task.ID", ".Task.Name"].into_iter();
     mount.source.contains("{{") && fields.any(|field| mount.source.contains(field))
 }
@@ -94,7 +94,7 @@ pub fn has_host_data(spec: &ServiceSpec) -> bool {
     host_data(spec).next().is_some()
 }
 
-fn is_off(spec: &ServiceSpec, label: &str) -> bool {
+fn is_disabled(spec: &ServiceSpec, label: &str) -> bool {
     spec.labels.get(label).is_some_and(|value| value == "false")
 }
 
@@ -106,11 +106,11 @@ pub fn may_overlap(spec: &ServiceSpec) -> bool {
         .mounts
         .iter()
         .any(|mount| holds_data(spec, mount));
-    !has_data && !is_off(spec, OVERLAP_LABEL)
+    !has_data && !is_disabled(spec, OVERLAP_LABEL)
 }
 
 /// Returns the ids of the services that run in both swarms during the whole migration. Each task runs in the swarm that its host belongs to.
-pub fn on_both_sides(state: &ClusterState) -> BTreeSet<String> {
+pub fn in_both_swarms(state: &ClusterState) -> BTreeSet<String> {
     let follows_hosts = |id: &String| {
         let spec = &state.services[id].spec;
         is_global(spec) && may_overlap(spec)
@@ -127,7 +127,7 @@ pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) ->
     let has_data = has_host_data(spec);
     let running = tasks
         .iter()
-        .filter(|task| has_data && task.service_id == service.id && task.is_wanted() && !is_job(spec));
+        .filter(|task| has_data && task.service_id == service.id && task.is_desired() && !is_job(spec));
     // Each task of a global service follows its own host, and a service without replicas starts nothing.
     let starts_pinned = !is_global(spec) && (is_job(spec) || replicas_of(spec) > 0);
     let pins = service
@@ -154,5 +154,5 @@ pub fn meets_constraints(spec: &ServiceSpec, node: &Node) -> bool {
         .iter()
         .flat_map(|placement| &placement.constraints);
     let constraints: Vec<String> = constraints.cloned().collect();
-    constraint::unmet(&constraints, node).is_none()
+    constraint::first_unmet(&constraints, node).is_none()
 }

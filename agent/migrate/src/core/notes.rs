@@ -91,7 +91,7 @@ pub struct Notes {
     /// The objects and settings that are not migrated.
     pub left_behind: Vec<Note>,
     /// The reasons why the result may differ from what ran: damaged files, unconfirmed changes, unfinished updates.
-    pub doubts: Vec<Note>,
+    pub uncertainties: Vec<Note>,
     /// The things that are migrated but behave differently.
     pub differences: Vec<String>,
 }
@@ -101,25 +101,29 @@ pub struct Notes {
 pub struct NotAccepted(String);
 
 impl Notes {
-    pub fn leave_behind(&mut self, kind: Loss, text: impl Into<String>) {
+    pub fn add_loss(&mut self, kind: Loss, text: impl Into<String>) {
         let text = text.into();
         self.left_behind.push(Note { kind, text });
     }
 
-    pub fn doubt(&mut self, kind: Loss, text: impl Into<String>) {
+    pub fn add_uncertainty(&mut self, kind: Loss, text: impl Into<String>) {
         let text = text.into();
-        self.doubts.push(Note { kind, text });
+        self.uncertainties.push(Note { kind, text });
     }
 
     /// # Errors
     /// Something is lost or uncertain, and its kind is not in `accepted`.
     pub fn check(&self, accepted: &[Loss]) -> Result<(), NotAccepted> {
-        let kinds = self.left_behind.iter().chain(&self.doubts).map(|note| note.kind);
-        let open: BTreeSet<Loss> = kinds.filter(|kind| !accepted.contains(kind)).collect();
-        match open.is_empty() {
+        let kinds = self
+            .left_behind
+            .iter()
+            .chain(&self.uncertainties)
+            .map(|note| note.kind);
+        let unaccepted: BTreeSet<Loss> = kinds.filter(|kind| !accepted.contains(kind)).collect();
+        match unaccepted.is_empty() {
             true => Ok(()),
             false => Err(NotAccepted(
-                Vec::from_iter(open.into_iter().map(Loss::name)).join(","),
+                Vec::from_iter(unaccepted.into_iter().map(Loss::name)).join(","),
             )),
         }
     }
@@ -132,9 +136,9 @@ mod tests {
     #[test]
     fn accepting_one_kind_of_loss_accepts_no_other() {
         let mut notes = Notes::default();
-        notes.leave_behind(Loss::Containers, "container a");
-        notes.leave_behind(Loss::Services, "service b");
-        notes.doubt(Loss::Data, "service c");
+        notes.add_loss(Loss::Containers, "container a");
+        notes.add_loss(Loss::Services, "service b");
+        notes.add_uncertainty(Loss::Data, "service c");
         let containers = "containers".parse().unwrap();
         assert_eq!(
             notes.check(&[containers]),

@@ -18,7 +18,7 @@ pub use self::service::OldService;
 pub use self::task::OldTask;
 use super::notes::{Loss, Notes};
 use super::store::{Kind, Store, title};
-use super::wire::{self, Message, Remark};
+use super::wire::{self, FieldIssue, Message};
 
 /// The parts of a Docker swarm that Skep can use. Nothing is allocated or validated yet.
 #[derive(Clone, Default)]
@@ -28,7 +28,7 @@ pub struct OldSwarm {
     /// The id of the manager whose files were read; empty if unknown.
     pub read_from: String,
     /// The time of the newest change in the files.
-    pub newest: Timestamp,
+    pub last_changed_at: Timestamp,
     pub nodes: Vec<Node>,
     /// The networks. Their specs include the subnets that the old swarm allocated.
     pub networks: Vec<Network>,
@@ -46,50 +46,50 @@ impl OldSwarm {
             read_from: store.node_id.clone(),
             ..OldSwarm::default()
         };
-        for text in &store.doubts {
-            old.notes.doubt(Loss::Changes, text);
+        for text in &store.warnings {
+            old.notes.add_uncertainty(Loss::Changes, text);
         }
         for ((kind, id), object) in &store.objects {
             old.titles.insert(id.clone(), title(*kind, object));
             let meta = Message::parse(object).map(|mut object| parts::meta(&mut object));
-            old.newest = old.newest.max(meta.unwrap_or_default().updated_at);
+            old.last_changed_at = old.last_changed_at.max(meta.unwrap_or_default().updated_at);
             old.add(*kind, object);
         }
         old
     }
 
     fn add(&mut self, kind: Kind, object: &[u8]) {
-        let mut reading = Reading {
+        let mut reader = ObjectReader {
             kind,
             object,
             notes: &mut self.notes,
         };
         match kind {
-            Kind::Cluster => self.cluster = reading.always(cluster::cluster),
-            Kind::Node => self.nodes.push(reading.always(node::node)),
-            Kind::Network => self.networks.extend(reading.whole(network::network)),
-            Kind::Secret => self.payloads.extend(reading.whole(parts::secret)),
-            Kind::Config => self.payloads.extend(reading.whole(parts::config)),
-            Kind::Service => self.services.extend(reading.whole(service::service)),
-            Kind::Task => self.tasks.push(reading.always(task::task)),
+            Kind::Cluster => self.cluster = reader.read_lossy(cluster::cluster),
+            Kind::Node => self.nodes.push(reader.read_lossy(node::node)),
+            Kind::Network => self.networks.extend(reader.read_strict(network::network)),
+            Kind::Secret => self.payloads.extend(reader.read_strict(parts::secret)),
+            Kind::Config => self.payloads.extend(reader.read_strict(parts::config)),
+            Kind::Service => self.services.extend(reader.read_strict(service::service)),
+            Kind::Task => self.tasks.push(reader.read_lossy(task::task)),
             Kind::Volume | Kind::Resource | Kind::Extension => {
                 let text = format!("{}: Skep has no such objects", title(kind, object));
-                self.notes.leave_behind(Loss::Objects, text);
+                self.notes.add_loss(Loss::Objects, text);
             }
         }
     }
 }
 
 /// Reads one object, and adds its problems to the notes.
-struct Reading<'a> {
+struct ObjectReader<'a> {
     kind: Kind,
     object: &'a [u8],
     notes: &'a mut Notes,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> ObjectReader<'a> {
     /// Reads an object that is migrated even if some of its settings are lost.
-    fn always<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> T {
+    fn read_lossy<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> T {
         let (value, remarks) = wire::read(self.object, reader);
         for remark in &remarks {
             self.note(Loss::Settings, remark, "only this setting is left behind");
@@ -98,31 +98,32 @@ impl<'a> Reading<'a> {
     }
 
     /// Reads an object, or returns `None` if it has an unsupported or unreadable setting. Unknown settings are only noted.
-    fn whole<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> Option<T> {
+    fn read_strict<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> Option<T> {
         let (value, remarks) = wire::read(self.object, reader);
-        let is_whole = remarks.iter().all(|remark| matches!(remark, Remark::Unknown(_)));
-        let whole = format!("the whole {} is left behind", self.kind.word());
-        let (loss, outcome) = match (is_whole, self.kind) {
+        let is_usable = remarks
+            .iter()
+            .all(|remark| matches!(remark, FieldIssue::Unknown(_)));
+        let skipped = format!("the whole {} is left behind", self.kind.as_str());
+        let (loss, outcome) = match (is_usable, self.kind) {
             (true, _) => (Loss::Settings, "only this setting is left behind"),
-            (false, Kind::Service) => (Loss::Services, whole.as_str()),
-            (false, _) => (Loss::Objects, whole.as_str()),
+            (false, Kind::Service) => (Loss::Services, skipped.as_str()),
+            (false, _) => (Loss::Objects, skipped.as_str()),
         };
         for remark in &remarks {
             self.note(loss, remark, outcome);
         }
-        is_whole.then_some(value)
+        is_usable.then_some(value)
     }
 
-    fn note(&mut self, loss: Loss, remark: &Remark, outcome: &str) {
+    fn note(&mut self, loss: Loss, remark: &FieldIssue, outcome: &str) {
         let reason = match remark {
-            Remark::Unknown(path) => {
+            FieldIssue::Unknown(path) => {
                 format!("this version of Skep does not know one of its settings ({path})")
             }
-            Remark::Unreadable(path) => format!("Skep cannot read one of its settings ({path})"),
-            Remark::Unsupported(feature) => format!("Skep does not support {feature}"),
+            FieldIssue::Unreadable(path) => format!("Skep cannot read one of its settings ({path})"),
+            FieldIssue::Unsupported(feature) => format!("Skep does not support {feature}"),
         };
         let title = title(self.kind, self.object);
-        self.notes
-            .leave_behind(loss, format!("{title}: {reason}; {outcome}"));
+        self.notes.add_loss(loss, format!("{title}: {reason}; {outcome}"));
     }
 }

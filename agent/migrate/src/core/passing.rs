@@ -2,24 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use skep_model::{PortConfig, Protocol, PublishMode, Service, Word};
-use skep_network::core::clients::Clients;
-use skep_network::core::forwarding::table::{PassedPort, Transport};
+use skep_model::{PortConfig, Protocol, PublishMode, Service, StringEnum};
+use skep_network::core::clients::AddressSet;
+use skep_network::core::forwarding::table::{ForwardedPort, Transport};
 use skep_orchestrator::gateway::is_gateway;
-use skep_orchestrator::network::allow::Limits;
+use skep_orchestrator::network::allow::AllowLists;
 use skep_orchestrator::network::ingress::ADDRESS_LABEL;
 use skep_orchestrator::state::ClusterState;
 
-use super::firewall::rule::addresses;
+use super::firewall::rule::parse_addresses;
 
 /// If this service label is `false`, none of the service's ports are forwarded.
 pub const LABEL: &str = "skep.migrate.pass-on";
 
-/// Returns the ports of `service` that can be forwarded, with empty `from` and `to`. [`remarks`] lists the other ports.
-pub fn ports_of(state: &ClusterState, service: &Service) -> Vec<PassedPort> {
-    let allowed = Limits::read(state).of(&service.spec.labels);
-    let passed = |port: &PortConfig| {
-        Some(PassedPort {
+/// Returns the ports of `service` that can be forwarded, with empty `from` and `to`. [`plan_notes`] lists the other ports.
+pub fn forwardable_ports(state: &ClusterState, service: &Service) -> Vec<ForwardedPort> {
+    let allowed = AllowLists::from_state(state).for_labels(&service.spec.labels);
+    let forwarded = |port: &PortConfig| {
+        Some(ForwardedPort {
             protocol: transport(service, port).ok()?,
             number: u16::try_from(port.published_port).ok()?,
             from: BTreeSet::new(),
@@ -29,7 +29,7 @@ pub fn ports_of(state: &ClusterState, service: &Service) -> Vec<PassedPort> {
             needs_address: port.publish_mode() == PublishMode::Host,
         })
     };
-    service.ports.iter().filter_map(passed).collect()
+    service.ports.iter().filter_map(forwarded).collect()
 }
 
 /// Returns the port's protocol, or the reason why the port cannot be forwarded.
@@ -61,26 +61,26 @@ pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
     if !service.spec.task.container.image.contains("traefik") {
         return false;
     }
-    let of = |texts: Vec<&str>| {
+    let parse_all = |texts: Vec<&str>| {
         texts
             .into_iter()
-            .filter_map(|text| addresses(text.trim()))
-            .fold(Clients::default(), |all, more| all.or(&more))
+            .filter_map(|text| parse_addresses(text.trim()))
+            .fold(AddressSet::default(), |all, more| all.union(&more))
     };
-    let hosts = of(state.nodes.values().map(|node| node.address.as_str()).collect());
+    let hosts = parse_all(state.nodes.values().map(|node| node.address.as_str()).collect());
     let subnets = state.ingress().into_iter().flat_map(|network| &network.ipam);
-    let mesh = of(subnets.map(|ipam| ipam.subnet.as_str()).collect());
+    let mesh = parse_all(subnets.map(|ipam| ipam.subnet.as_str()).collect());
     let mut labels = state.services.values().flat_map(|service| &service.spec.labels);
     labels.any(|(key, value)| {
         key.to_lowercase().ends_with("list.sourcerange") && {
-            let admitted = of(value.split(',').collect());
-            !admitted.and(&hosts).is_empty() && admitted.and(&mesh).is_empty()
+            let admitted = parse_all(value.split(',').collect());
+            !admitted.intersection(&hosts).is_empty() && admitted.intersection(&mesh).is_empty()
         }
     })
 }
 
 /// Returns the plan's lines about ports that are not forwarded, or are forwarded only in some networks.
-pub fn remarks(state: &ClusterState) -> Vec<String> {
+pub fn plan_notes(state: &ClusterState) -> Vec<String> {
     let (mut lines, mut hidden) = (Vec::new(), BTreeSet::new());
     for service in state.services.values() {
         for port in &service.ports {
@@ -102,7 +102,7 @@ pub fn remarks(state: &ClusterState) -> Vec<String> {
                 0 => port.target_port,
                 number => number,
             };
-            let (name, protocol) = (&service.spec.name, port.protocol().word());
+            let (name, protocol) = (&service.spec.name, port.protocol().as_str());
             lines.push(format!("{name}: port {number}/{protocol} {remark}"));
         }
     }
@@ -144,7 +144,7 @@ mod tests {
             let mut state = ClusterState::default();
             state.nodes.insert("n".to_string(), Arc::new(node));
             state.services.insert("s".to_string(), Arc::new(service));
-            remarks(&state).concat()
+            plan_notes(&state).concat()
         };
         assert!(
             remarks_for("127.0.0.1/32, 192.168.0.0/16").starts_with("proxy: port 443/tcp is not passed on")

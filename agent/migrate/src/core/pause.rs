@@ -11,17 +11,17 @@ use skep_model::{HealthConfig, Nanos, ServiceSpec};
 use skep_orchestrator::state::{is_job, mode_of, replicas_of};
 
 /// Docker's defaults.
-const GRACE: Duration = Duration::from_secs(10);
-const HEALTH_INTERVAL: Duration = Duration::from_secs(30);
-const START_INTERVAL: Duration = Duration::from_secs(5);
+const DEFAULT_STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
+const DEFAULT_HEALTH_INTERVAL: Duration = Duration::from_secs(30);
+const DEFAULT_START_INTERVAL: Duration = Duration::from_secs(5);
 /// The assumed time to stop a container that handles its stop signal, and to start a container if no start could be measured.
-const MOMENT: Duration = Duration::from_secs(1);
+const ASSUMED_START_STOP_TIME: Duration = Duration::from_secs(1);
 /// Longer start times are ignored. Swarm creates a restarted task's container at once but starts it only after the restart delay of 5 s, so such times are misleading.
-const LONGEST_START: Duration = Duration::from_millis(4500);
+const MAX_MEASURED_START_TIME: Duration = Duration::from_millis(4500);
 /// Docker's assumed startup time, used if systemd has no record of it.
-const DOCKER_START: Duration = Duration::from_secs(5);
+const ASSUMED_DOCKER_START_TIME: Duration = Duration::from_secs(5);
 /// The assumed time for Skep to take over the socket, restore the swarm, elect a leader and load its eBPF programs.
-const SKEP_START: Duration = Duration::from_secs(5);
+const ASSUMED_SKEP_START_TIME: Duration = Duration::from_secs(5);
 
 /// The measurements of one running container.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub struct Container {
 
 /// The measurements of one host. With the default value, the estimate uses only the services' settings.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Measured {
+pub struct HostMeasurements {
     pub containers: Vec<Container>,
     /// The service images that the host does not have.
     pub missing_images: BTreeSet<String>,
@@ -53,86 +53,101 @@ pub struct Measured {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pause {
+pub struct Downtime {
     /// The time until the last service responds again.
     pub total: Duration,
     /// User-facing lines that break down `total`, and list what is not counted.
     pub reasons: Vec<String>,
 }
 
-impl fmt::Display for Pause {
+impl fmt::Display for Downtime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "about {:.0} s", self.total.as_secs_f64())
     }
 }
 
-impl Pause {
+impl Downtime {
     fn add(&mut self, time: Duration, reason: &str) {
         self.total += time;
         self.reasons
             .push(format!("{:4.1} s  {reason}", time.as_secs_f64()));
     }
 
-    pub fn text(&self) -> String {
+    pub fn summary(&self) -> String {
         format!("The services pause for {self}:\n  {}", self.reasons.join("\n  "))
     }
 }
 
 /// Estimates the downtime of services that are stopped in one swarm and then started in the other.
-pub fn of_services(specs: &[&ServiceSpec], measured: &Measured) -> Pause {
+pub fn for_services(specs: &[&ServiceSpec], measured: &HostMeasurements) -> Downtime {
     let is_own = |container: &&Container| {
         specs
             .iter()
             .any(|spec| container.service.as_ref() == Some(&spec.name))
     };
-    let mut pause = Pause::default();
-    stop(&mut pause, specs, measured.containers.iter().filter(is_own));
-    start(&mut pause, specs, measured);
-    pause
+    let mut downtime = Downtime::default();
+    add_stop_time(&mut downtime, specs, measured.containers.iter().filter(is_own));
+    add_start_time(&mut downtime, specs, measured);
+    downtime
 }
 
 /// Estimates the downtime of a host that is migrated in place. Docker waits for all containers to stop, including standalone ones. `docker_start` is how long Docker's last start took.
-pub fn of_host(specs: &[&ServiceSpec], measured: &Measured, docker_start: Option<Duration>) -> Pause {
-    let mut pause = Pause::default();
-    stop(&mut pause, specs, measured.containers.iter());
+pub fn for_host(
+    specs: &[&ServiceSpec],
+    measured: &HostMeasurements,
+    docker_start: Option<Duration>,
+) -> Downtime {
+    let mut downtime = Downtime::default();
+    add_stop_time(&mut downtime, specs, measured.containers.iter());
     match docker_start {
-        Some(time) => pause.add(time, "Docker starts, as at its last start"),
-        None => pause.add(DOCKER_START, "Docker starts (assumed)"),
+        Some(time) => downtime.add(time, "Docker starts, as at its last start"),
+        None => downtime.add(ASSUMED_DOCKER_START_TIME, "Docker starts (assumed)"),
     }
-    pause.add(SKEP_START, "Skep takes over (assumed)");
-    start(&mut pause, specs, measured);
-    pause
+    downtime.add(ASSUMED_SKEP_START_TIME, "Skep takes over (assumed)");
+    add_start_time(&mut downtime, specs, measured);
+    downtime
 }
 
-fn stop<'a>(pause: &mut Pause, specs: &[&ServiceSpec], containers: impl Iterator<Item = &'a Container>) {
+fn add_stop_time<'a>(
+    downtime: &mut Downtime,
+    specs: &[&ServiceSpec],
+    containers: impl Iterator<Item = &'a Container>,
+) {
     let grace = |container: &Container| {
         let spec = specs
             .iter()
             .find(|spec| container.service.as_ref() == Some(&spec.name));
-        let asked = spec.and_then(|spec| spec.task.container.stop_grace_period);
-        container.grace.or(asked.map(duration)).unwrap_or(GRACE)
+        let configured = spec.and_then(|spec| spec.task.container.stop_grace_period);
+        container
+            .grace
+            .or(configured.map(duration))
+            .unwrap_or(DEFAULT_STOP_GRACE_PERIOD)
     };
-    let deaf = containers.filter(|container| container.ignores_stop_signal);
-    match deaf
+    let ignoring_signal = containers.filter(|container| container.ignores_stop_signal);
+    match ignoring_signal
         .map(|own| (grace(own), own.service.as_ref().unwrap_or(&own.name)))
         .max()
     {
-        Some((time, name)) if time > MOMENT => {
-            pause.add(
+        Some((time, name)) if time > ASSUMED_START_STOP_TIME => {
+            downtime.add(
                 time,
                 &format!("{name} ignores its stop signal, and is killed after its grace period"),
             );
         }
-        _ => pause.add(MOMENT, "the containers stop"),
+        _ => downtime.add(ASSUMED_START_STOP_TIME, "the containers stop"),
     }
 }
 
-fn start(pause: &mut Pause, specs: &[&ServiceSpec], measured: &Measured) {
-    let specs: Vec<&ServiceSpec> = specs.iter().copied().filter(|spec| tasks(spec) > 0).collect();
-    let count: u64 = specs.iter().map(|spec| tasks(spec)).sum();
+fn add_start_time(downtime: &mut Downtime, specs: &[&ServiceSpec], measured: &HostMeasurements) {
+    let specs: Vec<&ServiceSpec> = specs
+        .iter()
+        .copied()
+        .filter(|spec| task_count(spec) > 0)
+        .collect();
+    let count: u64 = specs.iter().map(|spec| task_count(spec)).sum();
     let times = measured.containers.iter().filter_map(|container| container.start);
     // Containers that started together have slowed each other down, so the fastest start is the cost of one container.
-    let one = times.filter(|time| *time < LONGEST_START).min();
+    let one = times.filter(|time| *time < MAX_MEASURED_START_TIME).min();
     let rounds = u32::try_from(count.div_ceil(measured.cpus.max(1).into())).unwrap_or(u32::MAX);
     let source = if one.is_some() {
         "by their last start"
@@ -140,12 +155,15 @@ fn start(pause: &mut Pause, specs: &[&ServiceSpec], measured: &Measured) {
         "assumed"
     };
     let reason = format!("the containers start ({count} of them, {source})");
-    pause.add(one.unwrap_or(MOMENT).saturating_mul(rounds), &reason);
+    downtime.add(
+        one.unwrap_or(ASSUMED_START_STOP_TIME).saturating_mul(rounds),
+        &reason,
+    );
     let waits = specs
         .iter()
         .filter_map(|spec| Some((healthy_after(spec, measured)?, &spec.name)));
     if let Some((time, name)) = waits.max() {
-        pause.add(time, &format!("{name} waits for its first good health check"));
+        downtime.add(time, &format!("{name} waits for its first good health check"));
     }
     let images = specs.iter().map(|spec| spec.task.container.image.as_str());
     let missing: BTreeSet<&str> = images
@@ -153,17 +171,17 @@ fn start(pause: &mut Pause, specs: &[&ServiceSpec], measured: &Measured) {
         .collect();
     if !missing.is_empty() {
         let missing = Vec::from_iter(missing).join(", ");
-        pause.reasons.push(format!(
+        downtime.reasons.push(format!(
             "Not counted: pulling {missing}. Do that before with `docker pull`."
         ));
     }
-    pause
+    downtime
         .reasons
         .push("Not counted: the time that your programs need to finish and to get ready.".to_string());
 }
 
 /// Returns the number of tasks that must start on one host. Jobs count as zero, because nobody waits for them.
-fn tasks(spec: &ServiceSpec) -> u64 {
+fn task_count(spec: &ServiceSpec) -> u64 {
     match mode_of(spec) {
         _ if is_job(spec) => 0,
         "global" => 1,
@@ -172,7 +190,7 @@ fn tasks(spec: &ServiceSpec) -> u64 {
 }
 
 /// Estimates the time until the first successful health check, or returns `None` if the service has no health check. Docker runs the first check one interval after the start.
-fn healthy_after(spec: &ServiceSpec, measured: &Measured) -> Option<Duration> {
+fn healthy_after(spec: &ServiceSpec, measured: &HostMeasurements) -> Option<Duration> {
     let own = || {
         measured
             .containers
@@ -188,9 +206,9 @@ fn healthy_after(spec: &ServiceSpec, measured: &Measured) -> Option<Duration> {
     match check.test.first().map(String::as_str) {
         None | Some("NONE") => None,
         _ if check.start_period > 0 && measured.has_start_interval => {
-            Some(or(check.start_interval, START_INTERVAL))
+            Some(or(check.start_interval, DEFAULT_START_INTERVAL))
         }
-        _ => Some(or(check.interval, HEALTH_INTERVAL)),
+        _ => Some(or(check.interval, DEFAULT_HEALTH_INTERVAL)),
     }
 }
 
@@ -229,19 +247,22 @@ mod tests {
             ignores_stop_signal: true,
             ..container(None, 5200)
         };
-        let measured = Measured {
+        let measured = HostMeasurements {
             containers: vec![container(Some("web"), 500), container(Some("web"), 900), deaf],
             cpus: 2,
-            ..Measured::default()
+            ..HostMeasurements::default()
         };
         let specs = [&service("web", 4), &service("idle", 0)];
-        assert_eq!(of_services(&specs, &measured).total, Duration::from_secs(1 + 1));
-        let host = of_host(&specs, &measured, Some(Duration::from_secs(2)));
-        assert_eq!(host.total, Duration::from_secs(10 + 2 + 1) + SKEP_START);
+        assert_eq!(for_services(&specs, &measured).total, Duration::from_secs(1 + 1));
+        let host = for_host(&specs, &measured, Some(Duration::from_secs(2)));
+        assert_eq!(
+            host.total,
+            Duration::from_secs(10 + 2 + 1) + ASSUMED_SKEP_START_TIME
+        );
         assert!(
-            host.text().contains("10.0 s  plain ignores its stop signal"),
+            host.summary().contains("10.0 s  plain ignores its stop signal"),
             "{}",
-            host.text()
+            host.summary()
         );
     }
 
@@ -254,17 +275,17 @@ mod tests {
             start_period: 60_000_000_000,
             ..HealthConfig::default()
         });
-        let mut measured = Measured::default();
-        assert_eq!(healthy_after(&db, &measured), Some(HEALTH_INTERVAL));
+        let mut measured = HostMeasurements::default();
+        assert_eq!(healthy_after(&db, &measured), Some(DEFAULT_HEALTH_INTERVAL));
         measured.has_start_interval = true;
-        assert_eq!(healthy_after(&db, &measured), Some(START_INTERVAL));
+        assert_eq!(healthy_after(&db, &measured), Some(DEFAULT_START_INTERVAL));
         measured.containers.push(Container {
             healthy_after: Some(Duration::from_secs(12)),
             ..container(Some("db"), 1000)
         });
         measured.missing_images.insert("postgres".to_string());
-        let pause = of_services(&[&db], &measured);
+        let pause = for_services(&[&db], &measured);
         assert_eq!(pause.to_string(), "about 14 s");
-        assert!(pause.text().contains("Not counted: pulling postgres"));
+        assert!(pause.summary().contains("Not counted: pulling postgres"));
     }
 }

@@ -10,19 +10,23 @@ use super::groups::{Group, groups};
 use super::needs::{host_data, is_global};
 use super::notes::lines;
 use super::old::OldSwarm;
-use super::translate::Translated;
+use super::translate::Translation;
 
 /// The differences that apply to every migration.
-const ALWAYS: [&str; 3] = [
+const GENERAL_DIFFERENCES: [&str; 3] = [
     "every task starts in a new container, and tasks and services get new addresses in the same subnets",
     "certificates and join tokens are new",
     "all other differences: /usr/share/doc/skep/docs/differences.md",
 ];
 
-pub fn text(old: &OldSwarm, translated: &Translated) -> String {
+pub fn render(old: &OldSwarm, translated: &Translation) -> String {
     let (state, notes) = (&translated.backup.state, &translated.notes);
-    let newest = jiff::Timestamp::from_second(old.newest / 1_000_000_000).unwrap_or_default();
-    let differences = notes.differences.iter().cloned().chain(ALWAYS.map(String::from));
+    let newest = jiff::Timestamp::from_second(old.last_changed_at / 1_000_000_000).unwrap_or_default();
+    let differences = notes
+        .differences
+        .iter()
+        .cloned()
+        .chain(GENERAL_DIFFERENCES.map(String::from));
     let sections = [
         ("Nodes", nodes(old, &translated.backup.node_id)),
         (
@@ -38,9 +42,9 @@ pub fn text(old: &OldSwarm, translated: &Translated) -> String {
         ),
         (
             "UNANSWERED: the move does not begin without --allow",
-            translated.firewall.unanswered.clone(),
+            translated.firewall.unresolved.clone(),
         ),
-        ("UNCERTAIN", lines(&notes.doubts)),
+        ("UNCERTAIN", lines(&notes.uncertainties)),
         ("LEFT BEHIND", lines(&notes.left_behind)),
     ];
     let mut text = format!(
@@ -67,15 +71,15 @@ fn counts(state: &ClusterState) -> String {
         (state.configs.len(), "config"),
         (logins, "registry login"),
     ];
-    let all = all.map(|(count, word)| format!("{count} {word}{}", if count == 1 { "" } else { "s" }));
+    let all = all.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
     all.join(", ")
 }
 
 fn nodes(old: &OldSwarm, own_id: &str) -> Vec<String> {
     let line = |node: &Node| {
         let mut facts = vec![
-            node.spec.role().word().to_string(),
-            node.spec.availability().word().to_string(),
+            node.spec.role().as_str().to_string(),
+            node.spec.availability().as_str().to_string(),
         ];
         facts.extend((node.state() == NodeState::Down).then(|| "down".to_string()));
         facts.extend(
@@ -106,11 +110,11 @@ fn data(old: &OldSwarm, state: &ClusterState) -> Vec<String> {
             let pins = pins(state, service, "runs only on");
             lines.push(format!("{name}: volume {volumes} on {hosts}{pins}"));
         }
-        let folders = sources(host_data(&service.spec).filter(|mount| !is_local_volume(mount)));
-        if !folders.is_empty() {
+        let dirs = sources(host_data(&service.spec).filter(|mount| !is_local_volume(mount)));
+        if !dirs.is_empty() {
             let pins = pins(state, service, "starts on");
             lines.push(format!(
-                "{name}: {folders} on {hosts}{pins}; after the move, only constraints keep tasks with such folders"
+                "{name}: {dirs} on {hosts}{pins}; after the move, only constraints keep tasks with such folders"
             ));
         }
     }
@@ -157,7 +161,7 @@ fn ports(state: &ClusterState) -> Vec<String> {
     let line = |service: &std::sync::Arc<Service>| {
         let ports = service.ports.iter().map(|port| match port.published_port {
             0 => format!("any free port for {}", port.target_port),
-            number => format!("{number}/{}", port.protocol().word()),
+            number => format!("{number}/{}", port.protocol().as_str()),
         });
         format!("{}: {}", service.spec.name, Vec::from_iter(ports).join(", "))
     };

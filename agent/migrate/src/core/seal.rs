@@ -14,7 +14,7 @@ use super::wire::Message;
 
 pub const UNLOCK_PREFIX: &str = "SWMKEY-1-";
 /// The PEM headers that hold the record keys. During a key rotation, a record may be encrypted with either key.
-const HEADERS: [&str; 2] = ["raft-dek:", "raft-dek-pending:"];
+const KEY_HEADERS: [&str; 2] = ["raft-dek:", "raft-dek-pending:"];
 /// The values of `MaybeEncryptedRecord.Algorithm`.
 const PLAIN: u64 = 0;
 const SECRETBOX: u64 = 1;
@@ -27,7 +27,7 @@ pub enum KeyError {
     #[error("this swarm locks its managers: its unlock key is needed")]
     Locked,
     #[error("this is no unlock key: an unlock key is {UNLOCK_PREFIX} followed by 43 characters")]
-    NoUnlockKey,
+    InvalidUnlockKey,
     #[error(
         "the unlock key does not open these files. If the key was rotated while this manager was down, try the earlier key"
     )]
@@ -51,7 +51,7 @@ impl Keys {
         let mut failure = KeyError::Damaged;
         let mut keys = Vec::new();
         for line in text.lines() {
-            let value = HEADERS.iter().find_map(|header| line.strip_prefix(header));
+            let value = KEY_HEADERS.iter().find_map(|header| line.strip_prefix(header));
             match value.map(|value| header_key(value.trim(), unlock_key)) {
                 Some(Ok(key)) => keys.push(key),
                 Some(Err(error)) => failure = error,
@@ -66,9 +66,9 @@ impl Keys {
     }
 
     /// Decrypts a `MaybeEncryptedRecord`. Returns `None` if the record is damaged, or if none of the keys fits.
-    pub fn open(&self, record: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+    pub fn decrypt(&self, record: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let mut record = Message::parse(record)?;
-        let (algorithm, sealed, nonce) = (record.number(1), record.bytes(2), record.bytes(3));
+        let (algorithm, sealed, nonce) = (record.uint64(1), record.bytes(2), record.bytes(3));
         self.0.iter().find_map(|key| match algorithm {
             SECRETBOX => open_secretbox(key, nonce, sealed),
             FERNET => open_fernet(key, sealed),
@@ -78,14 +78,14 @@ impl Keys {
 }
 
 /// Formats an unlock key in the form that users see.
-pub fn unlock_text(key: &[u8]) -> String {
+pub fn format_unlock_key(key: &[u8]) -> String {
     format!("{UNLOCK_PREFIX}{}", STANDARD_NO_PAD.encode(key))
 }
 
 fn header_key(value: &str, unlock_key: Option<&str>) -> Result<Key, KeyError> {
     let bytes = Zeroizing::new(STANDARD.decode(value).map_err(|_| KeyError::Damaged)?);
     let mut record = Message::parse(&bytes).ok_or(KeyError::Damaged)?;
-    match record.number(1) {
+    match record.uint64(1) {
         PLAIN => key(record.bytes(2)).ok_or(KeyError::Damaged),
         SECRETBOX | FERNET => {
             let encoded = unlock_key
@@ -95,8 +95,8 @@ fn header_key(value: &str, unlock_key: Option<&str>) -> Result<Key, KeyError> {
             let decoded = encoded.and_then(|encoded| STANDARD_NO_PAD.decode(encoded).ok());
             let unlock_key = decoded
                 .and_then(|bytes| key(&bytes))
-                .ok_or(KeyError::NoUnlockKey)?;
-            let opened = Keys(vec![unlock_key]).open(&bytes);
+                .ok_or(KeyError::InvalidUnlockKey)?;
+            let opened = Keys(vec![unlock_key]).decrypt(&bytes);
             key(&opened.ok_or(KeyError::WrongUnlockKey)?).ok_or(KeyError::Damaged)
         }
         _ => Err(KeyError::Damaged),

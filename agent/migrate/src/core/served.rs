@@ -5,59 +5,62 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use skep_model::*;
-use skep_network::core::forwarding::table::{PassedPort, Passing};
+use skep_network::core::forwarding::table::{ForwardedPort, ForwardingTable};
 use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::{
     ClusterState, is_assigned, is_job, is_wanted, node_name, replicas_of, task_name,
 };
 
 use super::groups::groups;
-use super::needs::{can_run_on, is_global, on_both_sides};
+use super::needs::{can_run_on, in_both_swarms, is_global};
 use super::old::{OldService, OldSwarm, OldTask};
-use super::passing::{ports_of, would_trust_hosts};
+use super::passing::{forwardable_ports, would_trust_hosts};
 
 type Ids = BTreeSet<String>;
 /// Maps each service id to the ids of the nodes on which the service has a running task.
-pub type Places = BTreeMap<String, Ids>;
+pub type ServiceNodes = BTreeMap<String, Ids>;
 
 /// One of the two swarms: Docker Swarm or Skep.
 pub struct Side<'a> {
     pub state: &'a ClusterState,
     /// The nodes that are active in this swarm, and are not about to leave it.
     pub hosts: Ids,
-    pub places: Places,
+    pub service_nodes: ServiceNodes,
 }
 
-pub fn places_in_docker(old: &OldSwarm) -> Places {
+pub fn service_nodes_in_docker(old: &OldSwarm) -> ServiceNodes {
     let running = old
         .tasks
         .iter()
-        .filter(|task| task.is_wanted() && task.status.state() == TaskState::Running);
-    places(running.map(|task| (&task.service_id, &task.node_id)))
+        .filter(|task| task.is_desired() && task.status.state() == TaskState::Running);
+    group_by_service(running.map(|task| (&task.service_id, &task.node_id)))
 }
 
-pub fn places_in_skep(state: &ClusterState) -> Places {
-    let running = state.tasks.values().filter(|task| is_wanted(task) && runs(task));
-    places(running.map(|task| (&task.service_id, &task.node_id)))
+pub fn service_nodes_in_skep(state: &ClusterState) -> ServiceNodes {
+    let running = state
+        .tasks
+        .values()
+        .filter(|task| is_wanted(task) && is_running(task));
+    group_by_service(running.map(|task| (&task.service_id, &task.node_id)))
 }
 
-fn places<'a>(tasks: impl Iterator<Item = (&'a String, &'a String)>) -> Places {
-    let mut places = Places::new();
+fn group_by_service<'a>(tasks: impl Iterator<Item = (&'a String, &'a String)>) -> ServiceNodes {
+    let mut nodes = ServiceNodes::new();
     for (service_id, node_id) in tasks {
-        places
+        nodes
             .entry(service_id.clone())
             .or_default()
             .insert(node_id.clone());
     }
-    places
+    nodes
 }
 
-fn runs(task: &Task) -> bool {
+fn is_running(task: &Task) -> bool {
     task.status.state() == TaskState::Running
 }
 
 /// Returns the reason if the service `id` is not running in Skep yet. `before` says where services ran in Docker Swarm. A service that did not run there is not expected to run in Skep. Once one task runs, unassigned tasks are ignored, because they may be waiting for more hosts.
-pub fn not_running(skep: &ClusterState, id: &str, before: &Places) -> Option<String> {
+pub fn not_running(skep: &ClusterState, id: &str, before: &ServiceNodes) -> Option<String> {
     let (service, ran_on) = (skep.services.get(id)?, before.get(id)?);
     let spec = &service.spec;
     let mut hosts = skep.ready_nodes().filter(|node| can_run_on(spec, node));
@@ -67,7 +70,7 @@ pub fn not_running(skep: &ClusterState, id: &str, before: &Places) -> Option<Str
         .filter(|task| task.service_id == id && is_wanted(task));
     let tasks: Vec<&Task> = tasks.map(|task| &**task).collect();
     // Completed tasks count too, because the restart policy may not replace them.
-    let has_started = |task: &&Task| runs(task) || task.status.state() == TaskState::Complete;
+    let has_started = |task: &&Task| is_running(task) || task.status.state() == TaskState::Complete;
     let is_expected = |task: &Task| match is_global(spec) {
         true => ran_on.contains(&task.node_id) && skep.may_run(&task.node_id),
         false => is_assigned(task) || !tasks.iter().any(has_started),
@@ -76,7 +79,7 @@ pub fn not_running(skep: &ClusterState, id: &str, before: &Places) -> Option<Str
         return None;
     }
     if let Some(task) = tasks.iter().find(|task| is_expected(task) && !has_started(task)) {
-        let reason = [task.status.err.as_str(), task.status.state().word()];
+        let reason = [task.status.err.as_str(), task.status.state().as_str()];
         let reason = reason.into_iter().find(|text| !text.is_empty());
         return Some(format!("{}: {}", task_name(task), reason.unwrap_or_default()));
     }
@@ -93,9 +96,14 @@ pub fn not_running(skep: &ClusterState, id: &str, before: &Places) -> Option<Str
 }
 
 /// Builds the forwarding table. `addresses` maps each node id to its address. A host-mode port is forwarded only by the hosts that served it according to `before`.
-pub fn table(addresses: &BTreeMap<String, Ipv4Addr>, docker: &Side, skep: &Side, before: &Places) -> Passing {
-    let (both, everybody) = (
-        on_both_sides(docker.state),
+pub fn forwarding_table(
+    addresses: &BTreeMap<String, Ipv4Addr>,
+    docker: &Side,
+    skep: &Side,
+    before: &ServiceNodes,
+) -> ForwardingTable {
+    let (both, all_nodes) = (
+        in_both_swarms(docker.state),
         Ids::from_iter(addresses.keys().cloned()),
     );
     let has_taken_over =
@@ -107,7 +115,7 @@ pub fn table(addresses: &BTreeMap<String, Ipv4Addr>, docker: &Side, skep: &Side,
         .collect();
     let all: BTreeSet<&String> = staying.iter().chain(skep.state.services.keys()).collect();
     let addresses_of = |ids: &Ids| ids.iter().filter_map(|id| addresses.get(id).copied()).collect();
-    let mut ports: Vec<PassedPort> = Vec::new();
+    let mut ports: Vec<ForwardedPort> = Vec::new();
     for id in all {
         let side = if staying.contains(id) { docker } else { skep };
         let sides = if both.contains(id) {
@@ -117,16 +125,16 @@ pub fn table(addresses: &BTreeMap<String, Ipv4Addr>, docker: &Side, skep: &Side,
         };
         let service = &side.state.services[id];
         let must_not_hide = !staying.contains(id) && would_trust_hosts(side.state, service);
-        let mut passed = ports_of(side.state, service);
-        passed.retain(|port| port.needs_address || !must_not_hide);
-        for port in passed {
+        let mut forwarded = forwardable_ports(side.state, service);
+        forwarded.retain(|port| port.needs_address || !must_not_hide);
+        for port in forwarded {
             let to: Ids = sides.iter().flat_map(|side| side.serving(id, &port)).collect();
             let from = if port.needs_address {
                 before.get(id)
             } else {
-                Some(&everybody)
+                Some(&all_nodes)
             };
-            ports.push(PassedPort {
+            ports.push(ForwardedPort {
                 from: from.map(addresses_of).unwrap_or_default(),
                 to: addresses_of(&to),
                 ..port
@@ -134,9 +142,9 @@ pub fn table(addresses: &BTreeMap<String, Ipv4Addr>, docker: &Side, skep: &Side,
         }
     }
     let named = |service: &Arc<Service>| (service.spec.name.clone(), service.id.clone());
-    Passing {
+    ForwardingTable {
         hosts: addresses.values().copied().collect(),
-        ports: without_clashes(&ports),
+        ports: resolve_conflicts(&ports),
         in_skep: skep.state.services.values().map(named).collect(),
         steered_from: String::new(),
     }
@@ -144,9 +152,9 @@ pub fn table(addresses: &BTreeMap<String, Ipv4Addr>, docker: &Side, skep: &Side,
 
 impl Side<'_> {
     /// Returns the nodes of this swarm that serve a port of the service.
-    fn serving(&self, id: &str, port: &PassedPort) -> Ids {
-        match self.places.get(id) {
-            Some(places) if port.needs_address => places & &self.hosts,
+    fn serving(&self, id: &str, port: &ForwardedPort) -> Ids {
+        match self.service_nodes.get(id) {
+            Some(nodes) if port.needs_address => nodes & &self.hosts,
             Some(_) => self.hosts.clone(),
             None => Ids::new(),
         }
@@ -154,14 +162,14 @@ impl Side<'_> {
 }
 
 /// Resolves conflicts between services that share a host-mode port. A host that serves the port does not forward it, and no host forwards it twice.
-fn without_clashes(ports: &[PassedPort]) -> Vec<PassedPort> {
-    let mut kept: Vec<PassedPort> = Vec::new();
+fn resolve_conflicts(ports: &[ForwardedPort]) -> Vec<ForwardedPort> {
+    let mut kept: Vec<ForwardedPort> = Vec::new();
     for port in ports.iter().filter(|port| !port.to.is_empty()) {
-        let is_same = |other: &&PassedPort| (other.protocol, other.number) == (port.protocol, port.number);
+        let is_same = |other: &&ForwardedPort| (other.protocol, other.number) == (port.protocol, port.number);
         let serving = ports.iter().filter(is_same).flat_map(|other| &other.to);
-        let passing = kept.iter().filter(is_same).flat_map(|other| &other.from);
-        let taken: BTreeSet<Ipv4Addr> = serving.chain(passing).copied().collect();
-        kept.push(PassedPort {
+        let forwarding = kept.iter().filter(is_same).flat_map(|other| &other.from);
+        let taken: BTreeSet<Ipv4Addr> = serving.chain(forwarding).copied().collect();
+        kept.push(ForwardedPort {
             from: &port.from - &taken,
             ..port.clone()
         });
@@ -170,9 +178,9 @@ fn without_clashes(ports: &[PassedPort]) -> Vec<PassedPort> {
 }
 
 /// Returns the reason if a service is not running in Docker Swarm after `undo`. Only services that ran in Skep's `last` state, or earlier in Docker Swarm (`before`), are checked. They are matched by name, because Docker gives restored services new ids.
-pub fn not_back(docker: &OldSwarm, last: &Backup, before: &Places) -> Option<String> {
+pub fn not_running_after_undo(docker: &OldSwarm, last: &Backup, before: &ServiceNodes) -> Option<String> {
     let skep = &last.state;
-    let in_skep = places_in_skep(skep);
+    let in_skep = service_nodes_in_skep(skep);
     let has_run = |service: &Service| before.contains_key(&service.id) || in_skep.contains_key(&service.id);
     let is_expected = |service: &&OldService| {
         let spec = &service.spec;
@@ -183,7 +191,7 @@ pub fn not_back(docker: &OldSwarm, last: &Backup, before: &Places) -> Option<Str
                 .is_some_and(|service| has_run(service))
     };
     let mut expected = docker.services.iter().filter(is_expected);
-    expected.find_map(|service| not_running_in_docker(docker, service, last.made_at))
+    expected.find_map(|service| not_running_in_docker(docker, service, last.created_at))
 }
 
 /// Returns the reason if the service is not running in Docker Swarm. Errors of tasks created before `since` are ignored.
@@ -194,11 +202,11 @@ pub(super) fn not_running_in_docker(
 ) -> Option<String> {
     let tasks = || docker.tasks.iter().filter(|task| task.service_id == service.id);
     let has_started = |task: &OldTask| match task.status.state() {
-        TaskState::Running => task.is_wanted(),
+        TaskState::Running => task.is_desired(),
         state => state == TaskState::Complete,
     };
     let is_starting = |task: &OldTask| {
-        task.is_wanted() && !task.node_id.is_empty() && task.status.state() < TaskState::Running
+        task.is_desired() && !task.node_id.is_empty() && task.status.state() < TaskState::Running
     };
     if tasks().any(has_started) && !tasks().any(is_starting) {
         return None;

@@ -8,7 +8,7 @@ use skep_model::*;
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::groups::{Group, groups};
-use super::needs::{can_run_on, data_hosts, may_overlap, on_both_sides};
+use super::needs::{can_run_on, data_hosts, in_both_swarms, may_overlap};
 use super::old::OldTask;
 
 type Ids = BTreeSet<String>;
@@ -22,31 +22,31 @@ pub enum Step {
 }
 
 /// The progress of a migration.
-pub struct Sides<'a> {
+pub struct MigrationState<'a> {
     /// The current state of the old swarm, translated to Skep's types.
     pub state: &'a ClusterState,
     pub tasks: &'a [OldTask],
     /// All nodes, with their roles and availability as they would be without the migration.
     pub nodes: Vec<Node>,
     /// The nodes that are in Skep.
-    pub moved: Ids,
+    pub migrated: Ids,
     /// The ids of the services that Skep has.
     pub imported: Ids,
     /// The manager that runs the command.
-    pub last: String,
+    pub last_node: String,
 }
 
-impl Sides<'_> {
+impl MigrationState<'_> {
     /// Returns all remaining steps. `first` is a node that the user wants to migrate next.
     pub fn steps(&self, mut first: Option<&str>) -> Vec<Step> {
-        let (mut steps, mut moved, mut left) = (Vec::new(), self.moved.clone(), self.groups());
+        let (mut steps, mut moved, mut left) = (Vec::new(), self.migrated.clone(), self.groups());
         while self.nodes.iter().any(|node| !moved.contains(&node.id)) {
-            let after = self.next(&moved, &left, first.take());
+            let after = self.after_next_batch(&moved, &left, first.take());
             // Until half of the hosts are migrated, Docker Swarm has more capacity for the tasks.
             let is_half = 2 * moved.len() >= self.nodes.len();
             let goes_ahead = |group: &mut Group| {
                 let is_due = is_half || !self.can_stay(group, &after);
-                let can_go = !moved.is_empty() && self.lacks(group, &moved).is_none();
+                let can_go = !moved.is_empty() && self.missing_node(group, &moved).is_none();
                 (is_due && can_go) || !group.services.is_disjoint(&self.imported)
             };
             let (overlapping, stopping): (Vec<Group>, Vec<Group>) = left
@@ -72,7 +72,7 @@ impl Sides<'_> {
 
     /// Returns the groups that Docker Swarm cannot run once these hosts have left too.
     pub fn leaving_with(&self, hosts: &Ids) -> Vec<Group> {
-        let (mut groups, gone) = (self.groups(), hosts | &self.moved);
+        let (mut groups, gone) = (self.groups(), hosts | &self.migrated);
         groups.retain(|group| !self.can_stay(group, &gone));
         groups
     }
@@ -96,33 +96,38 @@ impl Sides<'_> {
     }
 
     fn groups(&self) -> Vec<Group> {
-        let (mut groups, both) = (groups(self.state), on_both_sides(self.state));
+        let (mut groups, both) = (groups(self.state), in_both_swarms(self.state));
         groups.retain(|group| group.services.is_disjoint(&both));
         groups
     }
 
     /// Returns the nodes that are not in `moved`, in migration order.
-    fn waiting(&self, moved: &Ids) -> Vec<&Node> {
+    fn pending_nodes(&self, moved: &Ids) -> Vec<&Node> {
         let mut nodes: Vec<&Node> = self
             .nodes
             .iter()
             .filter(|node| !moved.contains(&node.id))
             .collect();
-        nodes.sort_by_key(|&node| (node.id == self.last, is_manager(node), node_name(node)));
+        nodes.sort_by_key(|&node| (node.id == self.last_node, is_manager(node), node_name(node)));
         nodes
     }
 
     /// Returns the nodes that will be in Skep after the next batch of hosts is migrated.
-    fn next(&self, moved: &Ids, groups: &[Group], first: Option<&str>) -> Ids {
-        let waiting = self.waiting(moved);
+    fn after_next_batch(&self, moved: &Ids, groups: &[Group], first: Option<&str>) -> Ids {
+        let waiting = self.pending_nodes(moved);
         let choices = waiting.iter().map(|node| {
-            let after = self.with_companions(moved, &node.id, groups);
+            let after = self.with_required_nodes(moved, &node.id, groups);
             let has_manager = waiting
                 .iter()
                 .any(|node| is_manager(node) && after.contains(&node.id));
             let is_other = first != Some(node.id.as_str());
             (
-                (is_other, after.contains(&self.last), has_manager, after.len()),
+                (
+                    is_other,
+                    after.contains(&self.last_node),
+                    has_manager,
+                    after.len(),
+                ),
                 after,
             )
         });
@@ -131,15 +136,15 @@ impl Sides<'_> {
     }
 
     /// Adds `id` to `moved`, and then adds more nodes until every group can run in one of the two swarms.
-    fn with_companions(&self, moved: &Ids, id: &str, groups: &[Group]) -> Ids {
+    fn with_required_nodes(&self, moved: &Ids, id: &str, groups: &[Group]) -> Ids {
         let (mut after, mut next) = (moved.clone(), Some(id.to_string()));
         while let Some(id) = next {
-            if id == self.last {
+            if id == self.last_node {
                 return self.nodes.iter().map(|node| node.id.clone()).collect();
             }
             after.insert(id);
             let mut leaving = groups.iter().filter(|group| !self.can_stay(group, &after));
-            next = leaving.find_map(|group| self.lacks(group, &after));
+            next = leaving.find_map(|group| self.missing_node(group, &after));
         }
         after
     }
@@ -151,14 +156,14 @@ impl Sides<'_> {
             let hosts: Ids = hosts.map(|node| node.id.clone()).collect();
             hosts.is_empty() || !hosts.is_subset(gone)
         };
-        !gone.contains(&self.last)
+        !gone.contains(&self.last_node)
             && self.data_hosts(group).is_disjoint(gone)
             && self.services(group).all(keeps_a_host)
     }
 
     /// Returns a node that Skep needs in addition to `moved` to run the group.
-    fn lacks(&self, group: &Group, moved: &Ids) -> Option<String> {
-        let (waiting, data) = (self.waiting(moved), self.data_hosts(group));
+    fn missing_node(&self, group: &Group, moved: &Ids) -> Option<String> {
+        let (waiting, data) = (self.pending_nodes(moved), self.data_hosts(group));
         let for_service = |service: &Service| {
             let spec = &service.spec;
             if self.has_host(spec, moved) || !self.nodes.iter().any(|node| can_run_on(spec, node)) {

@@ -36,9 +36,9 @@ pub struct Files {
 
 /// How to treat changes that may never have been committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unconfirmed {
-    Leave,
-    Take,
+pub enum UnconfirmedPolicy {
+    Skip,
+    Apply,
     /// Applies them without a warning, because the swarm is still running and will commit them.
     Trust,
 }
@@ -80,9 +80,9 @@ const KINDS: [(Kind, &str, u64, u64); 10] = [
 ];
 
 impl Kind {
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         let found = KINDS.iter().find(|(kind, ..)| *kind == self);
-        found.map_or("", |(_, word, ..)| word)
+        found.map_or("", |(_, name, ..)| name)
     }
 }
 
@@ -93,7 +93,7 @@ pub struct Store {
     pub objects: BTreeMap<(Kind, String), Zeroizing<Vec<u8>>>,
     /// The id of the manager whose files were read. Empty if the log does not contain it.
     pub node_id: String,
-    pub doubts: Vec<String>,
+    pub warnings: Vec<String>,
     /// The Raft ids of the managers.
     members: BTreeSet<u64>,
     /// The index and term of the last entry that was read.
@@ -107,7 +107,7 @@ impl Store {
     pub fn read(
         files: &Files,
         unlock_key: Option<&str>,
-        unconfirmed: Unconfirmed,
+        unconfirmed: UnconfirmedPolicy,
     ) -> Result<Store, StoreError> {
         let keys = Keys::read(&files.key_file, unlock_key)?;
         let mut log = Log::default();
@@ -118,20 +118,24 @@ impl Store {
         for file in files.snapshots.iter().rev() {
             match store.load(&file.bytes, &keys) {
                 Ok(()) => break,
-                Err(reason) => store.doubts.push(format!("the snapshot {} {reason}", file.name)),
+                Err(reason) => store
+                    .warnings
+                    .push(format!("the snapshot {} {reason}", file.name)),
             }
         }
-        store.doubts.append(&mut log.damage);
+        store.warnings.append(&mut log.damage);
         if log.node_id.is_empty() {
             store
-                .doubts
+                .warnings
                 .push("there is no log, or its beginning is missing".to_string());
         }
         store.replay(&log, &keys, unconfirmed);
         store.node_id = log.node_id;
         if !store.objects.keys().any(|(kind, _)| *kind == Kind::Cluster) {
-            store.doubts.push("the swarm's own record is missing".to_string());
-            return Err(StoreError::Empty(store.doubts));
+            store
+                .warnings
+                .push("the swarm's own record is missing".to_string());
+            return Err(StoreError::Empty(store.warnings));
         }
         Ok(store)
     }
@@ -140,11 +144,11 @@ impl Store {
         const DAMAGED: &str = "is damaged";
         let snapshot = wal::snapshot(file).ok_or(DAMAGED)?;
         let plain = keys
-            .open(snapshot.sealed)
+            .decrypt(snapshot.encrypted)
             .ok_or("does not open with the key in swarm-node.key")?;
         let mut content = Message::parse(&plain).ok_or(DAMAGED)?;
         let mut objects = Message::parse(content.bytes(3)).ok_or(DAMAGED)?;
-        let members = content.message(2, "", |members| members.list(1, "", |member| member.number(1)));
+        let members = content.message(2, "", |members| members.list(1, "", |member| member.uint64(1)));
         self.members = members.into_iter().collect();
         (self.index, self.term) = (snapshot.index, snapshot.term);
         for (kind, _, tag, _) in KINDS {
@@ -153,13 +157,13 @@ impl Store {
                     .insert((kind, id(object)), Zeroizing::new(object.to_vec()));
             }
         }
-        if objects.has_rest() {
-            self.doubt_unknown_kind();
+        if objects.has_unread() {
+            self.warn_unknown_kind();
         }
         Ok(())
     }
 
-    fn replay(&mut self, log: &Log, keys: &Keys, unconfirmed: Unconfirmed) {
+    fn replay(&mut self, log: &Log, keys: &Keys, unconfirmed: UnconfirmedPolicy) {
         let mut is_certain = true;
         for (index, entry) in log.entries.range(self.index.saturating_add(1)..) {
             if *index - 1 != self.index {
@@ -172,14 +176,14 @@ impl Store {
             is_certain &= *index <= log.commit || self.members.len() == 1;
             let rule = (!is_certain).then_some(unconfirmed);
             let applied = keys
-                .open(entry.sealed)
+                .decrypt(entry.encrypted)
                 .and_then(|plain| match entry.changes_members {
                     true => self.change_members(&plain),
                     false => self.change_objects(&plain, rule),
                 });
             if applied.is_none() {
                 let text = format!("entry {index} of the log does not open with the key in swarm-node.key");
-                self.doubts.push(text);
+                self.warnings.push(text);
                 break;
             }
             (self.index, self.term) = (*index, entry.term);
@@ -191,7 +195,7 @@ impl Store {
             .map_or(0, |last| *last)
             .max(log.commit);
         if last > self.index {
-            self.doubts.push(format!(
+            self.warnings.push(format!(
                 "the log can be followed only up to entry {} of {last}: all later changes are missing",
                 self.index
             ));
@@ -200,7 +204,7 @@ impl Store {
 
     fn change_members(&mut self, change: &[u8]) -> Option<()> {
         let mut change = Message::parse(change)?;
-        match (change.number(2), change.number(3)) {
+        match (change.uint64(2), change.uint64(3)) {
             (ADD_MEMBER, id) => self.members.insert(id),
             (REMOVE_MEMBER, id) => self.members.remove(&id),
             _ => false,
@@ -209,18 +213,18 @@ impl Store {
     }
 
     /// `unconfirmed` is `None` for an entry that is known to be committed.
-    fn change_objects(&mut self, request: &[u8], unconfirmed: Option<Unconfirmed>) -> Option<()> {
+    fn change_objects(&mut self, request: &[u8], unconfirmed: Option<UnconfirmedPolicy>) -> Option<()> {
         for action in Message::parse(request)?.all_bytes(2) {
             let mut action = Message::parse(action)?;
             let Some((kind, _, _, tag)) = KINDS.into_iter().find(|(.., tag)| action.has(*tag)) else {
-                self.doubt_unknown_kind();
+                self.warn_unknown_kind();
                 continue;
             };
-            let (verb, object) = (action.number(1), action.bytes(tag));
+            let (verb, object) = (action.uint64(1), action.bytes(tag));
             let key = (kind, id(object));
-            if let Some(rule) = unconfirmed.filter(|_| self.is_by_user(&key, verb, object)) {
-                self.doubt_unconfirmed(kind, verb, object, rule);
-                if rule == Unconfirmed::Leave {
+            if let Some(rule) = unconfirmed.filter(|_| self.changes_settings(&key, verb, object)) {
+                self.warn_unconfirmed(kind, verb, object, rule);
+                if rule == UnconfirmedPolicy::Skip {
                     continue;
                 }
             }
@@ -233,35 +237,35 @@ impl Store {
     }
 
     /// Whether an action changes settings. Other actions only record observed state, which is valid even if it was never committed.
-    fn is_by_user(&self, key: &(Kind, String), verb: u64, object: &[u8]) -> bool {
+    fn changes_settings(&self, key: &(Kind, String), verb: u64, object: &[u8]) -> bool {
         let is_same = |known: &Zeroizing<Vec<u8>>| field(known, 3) == field(object, 3);
         key.0 != Kind::Task && (verb == REMOVE || !self.objects.get(key).is_some_and(is_same))
     }
 
-    fn doubt_unconfirmed(&mut self, kind: Kind, verb: u64, object: &[u8], rule: Unconfirmed) {
+    fn warn_unconfirmed(&mut self, kind: Kind, verb: u64, object: &[u8], rule: UnconfirmedPolicy) {
         let change = match verb {
             CREATE => "creation",
             REMOVE => "removal",
             _ => "last update",
         };
         let outcome = match rule {
-            Unconfirmed::Leave => "The change is left out; --with-unconfirmed takes it",
-            Unconfirmed::Take => "The change is taken",
-            Unconfirmed::Trust => return,
+            UnconfirmedPolicy::Skip => "The change is left out; --with-unconfirmed takes it",
+            UnconfirmedPolicy::Apply => "The change is taken",
+            UnconfirmedPolicy::Trust => return,
         };
-        self.doubt(format!(
+        self.warn(format!(
             "{}: this manager does not know whether a majority confirmed its {change}. {outcome}",
             title(kind, object)
         ));
     }
 
-    fn doubt_unknown_kind(&mut self) {
-        self.doubt("the swarm has objects of a kind that this version of Skep does not know".to_string());
+    fn warn_unknown_kind(&mut self) {
+        self.warn("the swarm has objects of a kind that this version of Skep does not know".to_string());
     }
 
-    fn doubt(&mut self, text: String) {
-        if !self.doubts.contains(&text) {
-            self.doubts.push(text);
+    fn warn(&mut self, text: String) {
+        if !self.warnings.contains(&text) {
+            self.warnings.push(text);
         }
     }
 }
@@ -283,7 +287,7 @@ pub fn title(kind: Kind, object: &[u8]) -> String {
     };
     match (kind, name) {
         (Kind::Cluster, _) => "the swarm".to_string(),
-        (_, []) => format!("{} {}", kind.word(), id(object)),
-        _ => format!("{} {}", kind.word(), String::from_utf8_lossy(name)),
+        (_, []) => format!("{} {}", kind.as_str(), id(object)),
+        _ => format!("{} {}", kind.as_str(), String::from_utf8_lossy(name)),
     }
 }

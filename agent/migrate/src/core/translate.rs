@@ -17,9 +17,9 @@ use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::{ClusterState, networks_of, node_name};
 use skep_orchestrator::{awaited, labels, level};
 
-pub use self::builder::Start;
+pub use self::builder::TranslateOptions;
 use self::builder::{Builder, builtin};
-pub(crate) use self::services::with_chosen_ports;
+pub(crate) use self::services::with_allocated_ports;
 use super::firewall::{self, Firewall};
 use super::needs::is_global;
 use super::notes::{Loss, Notes};
@@ -31,7 +31,7 @@ const DRIVERS: [&str; 6] = [OVERLAY, "bridge", "macvlan", "ipvlan", "host", "nul
 /// `skep migrate run` drains a single host before it stops Docker. This node label records the availability from before the drain.
 pub const AVAILABILITY_LABEL: &str = "skep.migrate.availability";
 
-pub struct Translated {
+pub struct Translation {
     pub backup: Backup,
     pub notes: Notes,
     pub firewall: Firewall,
@@ -59,12 +59,12 @@ pub fn node_named<'a>(old: &'a OldSwarm, name: &str) -> Option<&'a Node> {
 
 /// # Errors
 /// Skep rejects the swarm's settings or a node, or `start.allowed` names an unknown service. Other rejected objects are only noted as lost.
-pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateError> {
+pub fn translate(old: &OldSwarm, start: &TranslateOptions) -> Result<Translation, TranslateError> {
     let old = &*before_drain(old);
     let firewall = firewall::combine(old, &start.firewalls, &start.allowed);
     let mut builder = Builder {
         old,
-        start,
+        options: start,
         allowed: &firewall.allowed,
         state: ClusterState::default(),
         now: start.now,
@@ -78,14 +78,14 @@ pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateE
     if let Some(name) = named.find(|name| !is_known(name)) {
         return Err(TranslateError::NoService(name.clone()));
     }
-    builder.swarm()?;
-    builder.networks();
-    builder.payloads();
-    builder.services();
+    builder.create_swarm()?;
+    builder.create_networks();
+    builder.create_secrets_and_configs();
+    builder.create_services();
     for (object, warning) in labels::stored_warnings(&builder.state) {
         builder.notes.differences.push(format!("{object}: {warning}"));
     }
-    builder.plain_containers();
+    builder.note_standalone_containers();
     builder.await_nodes()?;
     builder.remove_superseded_nodes()?;
     builder
@@ -96,12 +96,12 @@ pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateE
             &start.firewalls,
         ));
     let backup = Backup {
-        made_at: old.newest,
+        created_at: old.last_changed_at,
         node_id: start.node_id.clone(),
         state: builder.state,
     };
     let notes = builder.notes;
-    Ok(Translated {
+    Ok(Translation {
         backup,
         notes,
         firewall,
@@ -124,15 +124,15 @@ fn before_drain(old: &OldSwarm) -> Cow<'_, OldSwarm> {
 
 impl Builder<'_> {
     /// Applies a change whose rejection fails the whole translation. `id` identifies the object for the error message.
-    fn require(&mut self, id: &str, change: Change) -> Result<(), TranslateError> {
+    fn apply_required(&mut self, id: &str, change: Change) -> Result<(), TranslateError> {
         let what = self.title(id);
         self.apply(change)
             .map_err(|reason| TranslateError::Refused { what, reason })
     }
 
     /// Creates the swarm and its nodes. All nodes are ready and active at first, so that they can be given the history of their tasks.
-    fn swarm(&mut self) -> Result<(), TranslateError> {
-        let (old, own_id) = (self.old, &self.start.node_id);
+    fn create_swarm(&mut self) -> Result<(), TranslateError> {
+        let (old, own_id) = (self.old, &self.options.node_id);
         let mut cluster = Cluster {
             id: old.cluster.id.clone(),
             spec: old.cluster.spec.clone(),
@@ -141,10 +141,10 @@ impl Builder<'_> {
             subnet_size: old.cluster.subnet_size,
             data_path_port: old.cluster.data_path_port,
             unlock_key: old.cluster.unlock_key.clone(),
-            level: level::NEWEST,
-            ..self.start.keys.clone()
+            level: level::LATEST,
+            ..self.options.keys.clone()
         };
-        self.allow(None, &mut cluster.spec.labels);
+        self.set_allow_label(None, &mut cluster.spec.labels);
         let new_host = Node {
             id: own_id.clone(),
             ..Node::default()
@@ -154,22 +154,22 @@ impl Builder<'_> {
         let id = "ingress".to_string();
         let init = InitCluster {
             cluster,
-            node: ready(own.unwrap_or(&new_host), Role::Manager),
+            node: ready_node(own.unwrap_or(&new_host), Role::Manager),
             ingress_network_id: id.clone(),
             ingress_subnet: String::new(),
         };
-        self.require(&old.cluster.id, Change::InitCluster(init.into()))?;
-        self.require(&old.cluster.id, Change::RemoveNetwork(RemoveNetwork { id }))?;
+        self.apply_required(&old.cluster.id, Change::InitCluster(init.into()))?;
+        self.apply_required(&old.cluster.id, Change::RemoveNetwork(RemoveNetwork { id }))?;
         for node in old.nodes.iter().filter(|node| node.id != *own_id) {
             let create = CreateNode {
-                node: ready(node, Role::Worker),
+                node: ready_node(node, Role::Worker),
             };
-            self.require(&node.id, Change::CreateNode(create))?;
+            self.apply_required(&node.id, Change::CreateNode(create))?;
         }
         Ok(())
     }
 
-    fn networks(&mut self) {
+    fn create_networks(&mut self) {
         let old = self.old;
         let mut networks: Vec<&Network> = old
             .networks
@@ -181,15 +181,15 @@ impl Builder<'_> {
         for network in networks {
             let (id, spec) = (network.id.clone(), network.spec.clone());
             if let Err(reason) = self.apply(Change::CreateNetwork(CreateNetwork { id, spec })) {
-                self.leave_behind(Loss::Objects, &network.id, &reason);
+                self.add_loss(Loss::Objects, &network.id, &reason);
                 continue;
             }
-            if let Some(mut made) = self.state.networks.edit(&network.id) {
-                made.meta.created_at = network.meta.created_at;
+            if let Some(mut created) = self.state.networks.edit(&network.id) {
+                created.meta.created_at = network.meta.created_at;
             }
             let driver = &network.spec.driver;
             if !DRIVERS.contains(&driver.as_str()) {
-                self.notes.doubt(Loss::Settings, format!(
+                self.notes.add_uncertainty(Loss::Settings, format!(
                     "{}: each node makes its own network with the plugin {driver}, and the managers give out no addresses",
                     self.title(&network.id)
                 ));
@@ -197,7 +197,7 @@ impl Builder<'_> {
         }
     }
 
-    fn payloads(&mut self) {
+    fn create_secrets_and_configs(&mut self) {
         for (kind, payload) in &self.old.payloads {
             let create = CreatePayload {
                 kind: (*kind).into(),
@@ -205,22 +205,22 @@ impl Builder<'_> {
                 spec: payload.spec.clone(),
             };
             if let Err(reason) = self.apply(Change::CreatePayload(create)) {
-                self.leave_behind(Loss::Objects, &payload.id, &reason);
+                self.add_loss(Loss::Objects, &payload.id, &reason);
             }
             let stored = match kind {
                 PayloadKind::Secret => &mut self.state.secrets,
                 PayloadKind::Config => &mut self.state.configs,
             };
-            if let Some(made) = stored.get_mut(&payload.id) {
-                Arc::make_mut(made).meta.created_at = payload.meta.created_at;
+            if let Some(created) = stored.get_mut(&payload.id) {
+                Arc::make_mut(created).meta.created_at = payload.meta.created_at;
             }
         }
     }
 
-    fn plain_containers(&mut self) {
-        for task in self.old.tasks.iter().filter(|task| task.is_wanted()) {
-            if let Some(container) = &task.plain_container {
-                self.notes.leave_behind(Loss::Containers, format!(
+    fn note_standalone_containers(&mut self) {
+        for task in self.old.tasks.iter().filter(|task| task.is_desired()) {
+            if let Some(container) = &task.standalone_container {
+                self.notes.add_loss(Loss::Containers, format!(
                     "container {container:.12} on {}: it belongs to no service and loses the network {}. Create it again after the move",
                     self.title(&task.node_id),
                     task.networks.join(", ")
@@ -243,15 +243,15 @@ impl Builder<'_> {
                     ..old.spec.clone()
                 },
             };
-            self.require(&old.id, Change::UpdateNode(update))?;
-            if old.id != self.start.node_id {
+            self.apply_required(&old.id, Change::UpdateNode(update))?;
+            if old.id != self.options.node_id {
                 let report = ReportNode {
                     id: old.id.clone(),
                     state: Some(NodeState::Down.into()),
-                    message: Some(awaited::MESSAGE.to_string()),
+                    message: Some(awaited::STATUS_MESSAGE.to_string()),
                     ..ReportNode::default()
                 };
-                self.require(&old.id, Change::ReportNode(report))?;
+                self.apply_required(&old.id, Change::ReportNode(report))?;
             }
         }
         Ok(())
@@ -266,11 +266,11 @@ impl Builder<'_> {
                 let mut pins = service.import.iter().flat_map(|import| &import.pins);
                 !is_global(&service.spec) && pins.any(|pin| pin.node_id == node.id)
             });
-            if !is_superseded || has_data || node.id == self.start.node_id {
+            if !is_superseded || has_data || node.id == self.options.node_id {
                 continue;
             }
             let (id, force) = (node.id.clone(), true);
-            self.require(&node.id, Change::RemoveNode(RemoveNode { id, force }))?;
+            self.apply_required(&node.id, Change::RemoveNode(RemoveNode { id, force }))?;
             self.notes.differences.push(format!(
                 "{} ({}): it is removed, because it is down and a newer node has its name",
                 self.title(&node.id),
@@ -292,17 +292,17 @@ fn usage(old: &OldSwarm, network: &Network) -> (bool, usize, usize) {
     (network.spec.ingress, tasks.count(), services.count())
 }
 
-fn ready(old: &Node, role: Role) -> Node {
+fn ready_node(old: &Node, role: Role) -> Node {
     Node {
         spec: NodeSpec {
             role: role.into(),
             availability: Availability::Active.into(),
             ..old.spec.clone()
         },
-        awaited_as: Some(old.spec.role),
+        imported_role: Some(old.spec.role),
         state: NodeState::Ready.into(),
         manager_address: String::new(),
-        newest_level: level::NEWEST,
+        max_level: level::LATEST,
         ..old.clone()
     }
 }

@@ -18,7 +18,7 @@ pub struct Entry<'a> {
     pub term: u64,
     /// Whether the entry adds or removes a manager. Otherwise the entry changes objects.
     pub changes_members: bool,
-    pub sealed: &'a [u8],
+    pub encrypted: &'a [u8],
 }
 
 /// The contents of one manager's log files.
@@ -66,26 +66,26 @@ impl<'a> Log<'a> {
     /// Adds one record. Returns `None` if it is damaged.
     fn add(&mut self, record: &'a [u8], crc: &mut u32) -> Option<()> {
         let mut record = Message::parse(record)?;
-        let (kind, stored_crc, data) = (record.number(1), record.small(2), record.bytes(3));
+        let (kind, stored_crc, data) = (record.uint64(1), record.uint32(2), record.bytes(3));
         let before = std::mem::replace(crc, stored_crc);
         if kind != CRC && crc32c::crc32c_append(before, data) != stored_crc {
             return None;
         }
         let mut data = Message::parse(data)?;
         match kind {
-            METADATA => self.node_id = data.text(2),
+            METADATA => self.node_id = data.string(2),
             ENTRY => {
                 let entry = Entry {
                     changes_members: data.flag(1),
-                    term: data.number(2),
-                    sealed: data.bytes(4),
+                    term: data.uint64(2),
+                    encrypted: data.bytes(4),
                 };
                 // A new leader overwrites entries that were never committed.
-                let index = data.number(3);
+                let index = data.uint64(3);
                 self.entries.split_off(&index);
                 self.entries.insert(index, entry);
             }
-            STATE => self.commit = self.commit.max(data.number(3)),
+            STATE => self.commit = self.commit.max(data.uint64(3)),
             _ => {}
         }
         Some(())
@@ -105,18 +105,18 @@ fn frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
 pub struct Snapshot<'a> {
     pub index: u64,
     pub term: u64,
-    pub sealed: &'a [u8],
+    pub encrypted: &'a [u8],
 }
 
 /// Parses a snapshot file. Returns `None` if it is damaged.
 pub fn snapshot(file: &[u8]) -> Option<Snapshot<'_>> {
     let mut file = Message::parse(file)?;
-    let (crc, data) = (file.small(1), file.bytes(2));
+    let (crc, data) = (file.uint32(1), file.bytes(2));
     let mut snapshot = Message::parse(data).filter(|_| crc32c::crc32c(data) == crc)?;
     let mut metadata = Message::parse(snapshot.bytes(2))?;
     Some(Snapshot {
-        index: metadata.number(2),
-        term: metadata.number(3),
-        sealed: snapshot.bytes(1),
+        index: metadata.uint64(2),
+        term: metadata.uint64(3),
+        encrypted: snapshot.bytes(1),
     })
 }

@@ -7,7 +7,7 @@ use skep_model::{Labels, Nanos};
 
 /// A problem that a reader found in a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Remark {
+pub enum FieldIssue {
     /// The path of a field that is set, and that the reader does not know.
     Unknown(String),
     /// The path of a field that is invalid, or has a value that the reader does not know.
@@ -26,22 +26,22 @@ enum Value<'a> {
 #[derive(Default)]
 pub struct Message<'a> {
     fields: Vec<(u64, Value<'a>)>,
-    remarks: Vec<Remark>,
+    issues: Vec<FieldIssue>,
 }
 
 /// Reads a whole message with `reader`.
-pub fn read<'a, T>(bytes: &'a [u8], reader: impl FnOnce(&mut Message<'a>) -> T) -> (T, Vec<Remark>) {
+pub fn read<'a, T>(bytes: &'a [u8], reader: impl FnOnce(&mut Message<'a>) -> T) -> (T, Vec<FieldIssue>) {
     let mut message = Message::parse(bytes).unwrap_or_else(|| Message {
         fields: Vec::new(),
-        remarks: vec![Remark::Unreadable("all fields".to_string())],
+        issues: vec![FieldIssue::Unreadable("all fields".to_string())],
     });
     let value = reader(&mut message);
     let is_set = |(_, value): &&(u64, Value)| !matches!(value, Value::Number(0) | Value::Bytes([]));
     let unknown = message.fields.iter().filter(is_set);
-    let unknown = unknown.map(|(tag, _)| Remark::Unknown(format!("field {tag}")));
-    message.remarks.extend(unknown);
-    message.remarks.dedup();
-    (value, message.remarks)
+    let unknown = unknown.map(|(tag, _)| FieldIssue::Unknown(format!("field {tag}")));
+    message.issues.extend(unknown);
+    message.issues.dedup();
+    (value, message.issues)
 }
 
 impl<'a> Message<'a> {
@@ -70,7 +70,7 @@ impl<'a> Message<'a> {
     }
 
     /// Whether any field was not read.
-    pub fn has_rest(&self) -> bool {
+    pub fn has_unread(&self) -> bool {
         !self.fields.is_empty()
     }
 
@@ -85,19 +85,19 @@ impl<'a> Message<'a> {
     }
 
     /// Records that the message uses a feature that Skep does not support.
-    pub fn refuse(&mut self, feature: &'static str) {
-        self.remarks.push(Remark::Unsupported(feature));
+    pub fn mark_unsupported(&mut self, feature: &'static str) {
+        self.issues.push(FieldIssue::Unsupported(feature));
     }
 
     /// Records the feature as unsupported if the field is present.
-    pub fn refuse_field(&mut self, tag: u64, feature: &'static str) {
+    pub fn mark_unsupported_if_set(&mut self, tag: u64, feature: &'static str) {
         if !self.take(tag).is_empty() {
-            self.refuse(feature);
+            self.mark_unsupported(feature);
         }
     }
 
-    pub fn unreadable(&mut self, tag: u64) {
-        self.remarks.push(Remark::Unreadable(format!("field {tag}")));
+    pub fn mark_unreadable(&mut self, tag: u64) {
+        self.issues.push(FieldIssue::Unreadable(format!("field {tag}")));
     }
 
     fn take(&mut self, tag: u64) -> Vec<Value<'a>> {
@@ -105,40 +105,40 @@ impl<'a> Message<'a> {
         taken.map(|(_, value)| value).collect()
     }
 
-    pub fn number(&mut self, tag: u64) -> u64 {
+    pub fn uint64(&mut self, tag: u64) -> u64 {
         match self.take(tag).pop() {
             None => 0,
             Some(Value::Number(number)) => number,
             Some(Value::Bytes(_)) => {
-                self.unreadable(tag);
+                self.mark_unreadable(tag);
                 0
             }
         }
     }
 
     /// Reads an `int64` or an `int32`.
-    pub fn signed(&mut self, tag: u64) -> i64 {
-        self.number(tag).cast_signed()
+    pub fn int64(&mut self, tag: u64) -> i64 {
+        self.uint64(tag).cast_signed()
     }
 
-    pub fn small(&mut self, tag: u64) -> u32 {
-        u32::try_from(self.number(tag)).unwrap_or_else(|_| {
-            self.unreadable(tag);
+    pub fn uint32(&mut self, tag: u64) -> u32 {
+        u32::try_from(self.uint64(tag)).unwrap_or_else(|_| {
+            self.mark_unreadable(tag);
             0
         })
     }
 
     pub fn flag(&mut self, tag: u64) -> bool {
-        self.number(tag) != 0
+        self.uint64(tag) != 0
     }
 
     /// Reads an enum. `values` lists Skep's value for each of swarmkit's numbers, starting at 0.
-    pub fn choice<T: Copy + Into<i32>>(&mut self, tag: u64, values: &[T]) -> i32 {
-        let value = usize::try_from(self.number(tag))
+    pub fn enumeration<T: Copy + Into<i32>>(&mut self, tag: u64, values: &[T]) -> i32 {
+        let value = usize::try_from(self.uint64(tag))
             .ok()
             .and_then(|at| values.get(at));
         value.map(|value| (*value).into()).unwrap_or_else(|| {
-            self.unreadable(tag);
+            self.mark_unreadable(tag);
             0
         })
     }
@@ -149,7 +149,7 @@ impl<'a> Message<'a> {
         for value in self.take(tag) {
             match value {
                 Value::Bytes(bytes) => all.push(bytes),
-                Value::Number(_) => self.unreadable(tag),
+                Value::Number(_) => self.mark_unreadable(tag),
             }
         }
         all
@@ -159,17 +159,17 @@ impl<'a> Message<'a> {
         self.all_bytes(tag).pop().unwrap_or_default()
     }
 
-    pub fn texts(&mut self, tag: u64) -> Vec<String> {
+    pub fn strings(&mut self, tag: u64) -> Vec<String> {
         let all = self.all_bytes(tag).into_iter();
         let texts: Result<_, _> = all.map(|bytes| String::from_utf8(bytes.to_vec())).collect();
         texts.unwrap_or_else(|_| {
-            self.unreadable(tag);
+            self.mark_unreadable(tag);
             Vec::new()
         })
     }
 
-    pub fn text(&mut self, tag: u64) -> String {
-        self.texts(tag).pop().unwrap_or_default()
+    pub fn string(&mut self, tag: u64) -> String {
+        self.strings(tag).pop().unwrap_or_default()
     }
 
     /// Reads a repeated message. `name` becomes part of the field paths in issues.
@@ -196,31 +196,30 @@ impl<'a> Message<'a> {
 
     fn inner<T>(&mut self, bytes: &'a [u8], name: &str, reader: impl FnOnce(&mut Message<'a>) -> T) -> T {
         let (value, remarks) = read(bytes, reader);
-        self.remarks
-            .extend(remarks.into_iter().map(|remark| match remark {
-                Remark::Unknown(path) => Remark::Unknown(format!("{name}, {path}")),
-                Remark::Unreadable(path) => Remark::Unreadable(format!("{name}, {path}")),
-                unsupported => unsupported,
-            }));
+        self.issues.extend(remarks.into_iter().map(|remark| match remark {
+            FieldIssue::Unknown(path) => FieldIssue::Unknown(format!("{name}, {path}")),
+            FieldIssue::Unreadable(path) => FieldIssue::Unreadable(format!("{name}, {path}")),
+            unsupported => unsupported,
+        }));
         value
     }
 
     /// Reads a `map<string, string>`.
     pub fn labels(&mut self, tag: u64) -> Labels {
-        let pairs = self.list(tag, "a map", |pair| (pair.text(1), pair.text(2)));
+        let pairs = self.list(tag, "a map", |pair| (pair.string(1), pair.string(2)));
         pairs.into_iter().collect()
     }
 
     /// Reads a `google.protobuf.Duration` or `Timestamp`.
     pub fn nanos(&mut self, tag: u64) -> Option<Nanos> {
         self.optional(tag, "a time", |time| {
-            let whole = time.signed(1).saturating_mul(1_000_000_000);
-            whole.saturating_add(time.signed(2))
+            let whole = time.int64(1).saturating_mul(1_000_000_000);
+            whole.saturating_add(time.int64(2))
         })
     }
 
     /// Reads a message that wraps one number in field 1: `Int64Value`, `BoolValue` or swarmkit's `Version`.
     pub fn wrapped(&mut self, tag: u64) -> Option<u64> {
-        self.optional(tag, "a number", |wrapper| wrapper.number(1))
+        self.optional(tag, "a number", |wrapper| wrapper.uint64(1))
     }
 }

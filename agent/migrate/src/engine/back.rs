@@ -6,27 +6,27 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use skep_client::json::text;
-use skep_client::post_slowly;
+use skep_client::post_long_running;
 use skep_host::say;
 use skep_model::{ClusterSpec, PayloadKind, ServiceSpec};
 use skep_orchestrator::backup::{Backup, BackupKey};
 use skep_orchestrator::level;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::engine_api::{Api, Refusal};
+use super::engine_api::{EngineApi, EngineApiError};
 use crate::core::back::{Difference, Step, network_body};
 
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// An update is retried if Docker changed the object just before it.
-const TRIES: u32 = 10;
+const MAX_UPDATE_ATTEMPTS: u32 = 10;
 /// Max attempts at the remaining steps.
-const ROUNDS: u32 = 3;
+const MAX_ROUNDS: u32 = 3;
 /// How long Docker may refuse a network because the containers of its predecessor are still being removed.
-const NETWORK_PATIENCE: Duration = Duration::from_secs(30);
+const NETWORK_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Docker is given to create and schedule tasks.
-const SCHEDULING: Duration = Duration::from_secs(1);
+const SCHEDULING_DELAY: Duration = Duration::from_secs(1);
 /// How long tasks may take to stop, in addition to their grace period.
-const STOP_PATIENCE: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the state of this manager's swarm, with all secrets. Changes nothing, and writes nothing to disk.
 ///
@@ -34,28 +34,28 @@ const STOP_PATIENCE: Duration = Duration::from_secs(30);
 /// This host is not a Skep manager, or the swarm has no leader.
 pub async fn skep_state() -> anyhow::Result<Backup> {
     let key = BackupKey::new(rand::random());
-    let sealed = post_slowly(
+    let sealed = post_long_running(
         "/skep/backup/own-key",
         json!({"key": key.text()}).to_string().into(),
     )
     .await?;
-    Ok(Backup::open(&sealed, &key, level::NEWEST)?)
+    Ok(Backup::open(&sealed, &key, level::LATEST)?)
 }
 
 /// Applies the steps that `compare` returns to the Docker manager at `socket`. A busy swarm may fail a request with a timeout but still execute it. So after a failure, this compares again and applies the remaining steps.
 ///
 /// # Errors
 /// The Engine still does not respond, or still rejects steps.
-pub async fn write_patiently(
+pub async fn write_with_retry(
     socket: &Path,
     mut compare: impl FnMut() -> anyhow::Result<Difference>,
 ) -> anyhow::Result<()> {
-    for _ in 1..ROUNDS {
+    for _ in 1..MAX_ROUNDS {
         let Err(error) = write(socket, &compare()?).await else {
             return Ok(());
         };
         say!("trying again, because of this error: {error:#}");
-        sleep(SCHEDULING).await;
+        sleep(SCHEDULING_DELAY).await;
     }
     write(socket, &compare()?).await
 }
@@ -65,10 +65,10 @@ async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
     let mut failures = Vec::new();
     for step in &difference.steps {
         say!("{step}");
-        let Err(error) = carry_out(Api(socket), step).await else {
+        let Err(error) = apply_step(EngineApi(socket), step).await else {
             continue;
         };
-        if !error.is::<Refusal>() {
+        if !error.is::<EngineApiError>() {
             return Err(error.context(step.to_string()));
         }
         say!("  Docker refuses: {error}");
@@ -82,12 +82,12 @@ async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
         "Docker has refused these steps:\n  {}",
         failures.join("\n  ")
     );
-    forget_stops(Api(socket), difference).await
+    reset_rollback_specs(EngineApi(socket), difference).await
 }
 
 /// Gives each stopped service one more update that changes nothing. Otherwise `docker service rollback` would stop the service again. Skips services with pending tasks, because Docker would never schedule those tasks after an update.
-async fn forget_stops(api: Api<'_>, difference: &Difference) -> anyhow::Result<()> {
-    let end = Instant::now() + SCHEDULING;
+async fn reset_rollback_specs(api: EngineApi<'_>, difference: &Difference) -> anyhow::Result<()> {
+    let end = Instant::now() + SCHEDULING_DELAY;
     for step in &difference.steps {
         let Step::UpdateService {
             spec,
@@ -108,33 +108,33 @@ async fn forget_stops(api: Api<'_>, difference: &Difference) -> anyhow::Result<(
     Ok(())
 }
 
-async fn tasks(api: Api<'_>, service: &str) -> anyhow::Result<Vec<Value>> {
+async fn tasks(api: EngineApi<'_>, service: &str) -> anyhow::Result<Vec<Value>> {
     let id = id_of(api, "/services", service).await?;
     let id = id.with_context(|| format!("{service} was removed meanwhile"))?;
     api.filtered("/tasks", "service", &id).await
 }
 
-async fn carry_out(api: Api<'_>, step: &Step) -> anyhow::Result<()> {
+async fn apply_step(api: EngineApi<'_>, step: &Step) -> anyhow::Result<()> {
     match step {
         Step::RemoveService(name) => remove(api, "/services", name).await,
         Step::StopService(spec) => {
             update_service(api, spec, 1).await?;
             wait_until_stopped(api, spec).await
         }
-        Step::RemovePayload(kind, name) => remove(api, payloads(*kind), name).await,
-        Step::RemoveNetwork(name) => patiently(async || remove(api, "/networks", name).await).await,
+        Step::RemovePayload(kind, name) => remove(api, collection_path(*kind), name).await,
+        Step::RemoveNetwork(name) => retry_rejected(async || remove(api, "/networks", name).await).await,
         Step::CreateNetwork(spec) => {
-            patiently(async || api.post("/networks/create", &network_body(spec), None).await).await
+            retry_rejected(async || api.post("/networks/create", &network_body(spec), None).await).await
         }
         Step::CreatePayload(kind, spec) => {
-            let path = format!("{}/create", payloads(*kind));
+            let path = format!("{}/create", collection_path(*kind));
             api.post(&path, &json!(spec), None).await
         }
         Step::LabelPayload(kind, spec) => {
-            let path = path_of(api, payloads(*kind), &spec.name).await?;
-            update(api, &path, None, |own| own["Labels"] = json!(spec.labels)).await
+            let path = path_of(api, collection_path(*kind), &spec.name).await?;
+            update(api, &path, None, |current| current["Labels"] = json!(spec.labels)).await
         }
-        Step::UpdateSwarm(spec) => update(api, "/swarm", None, |own| set_settings(own, spec)).await,
+        Step::UpdateSwarm(spec) => update(api, "/swarm", None, |current| set_settings(current, spec)).await,
         Step::UpdateService { spec, .. } => update_service(api, spec, 0).await,
         Step::CreateService(spec) => {
             let login = spec.task.container.registry_auth.as_deref();
@@ -142,7 +142,10 @@ async fn carry_out(api: Api<'_>, step: &Step) -> anyhow::Result<()> {
                 .await
         }
         Step::UpdateNode { id, spec, .. } => {
-            update(api, &format!("/nodes/{id}"), None, |own| *own = json!(spec)).await
+            update(api, &format!("/nodes/{id}"), None, |current| {
+                *current = json!(spec)
+            })
+            .await
         }
     }
 }
@@ -152,7 +155,7 @@ async fn carry_out(api: Api<'_>, step: &Step) -> anyhow::Result<()> {
 /// # Errors
 /// When the Engine does not answer, or refuses.
 pub async fn update(
-    api: Api<'_>,
+    api: EngineApi<'_>,
     path: &str,
     login: Option<&str>,
     change: impl Fn(&mut Value),
@@ -168,7 +171,7 @@ pub async fn update(
             return Ok(());
         };
         object = api.get(path).await?;
-        if object["Version"]["Index"] == version || tries == TRIES {
+        if object["Version"]["Index"] == version || tries == MAX_UPDATE_ATTEMPTS {
             return Err(error);
         }
         tries += 1;
@@ -176,29 +179,31 @@ pub async fn update(
 }
 
 /// `force` is added to Docker's counter of forced updates.
-async fn update_service(api: Api<'_>, spec: &ServiceSpec, force: u64) -> anyhow::Result<()> {
+async fn update_service(api: EngineApi<'_>, spec: &ServiceSpec, force: u64) -> anyhow::Result<()> {
     let (path, new) = (
         path_of(api, "/services", &spec.name).await?,
         with_ids(api, spec).await?,
     );
-    let change = |own: &mut Value| {
-        let count = own["TaskTemplate"]["ForceUpdate"].as_u64().unwrap_or_default();
-        own.clone_from(&new);
-        own["TaskTemplate"]["ForceUpdate"] = json!(count + force);
+    let change = |current: &mut Value| {
+        let count = current["TaskTemplate"]["ForceUpdate"]
+            .as_u64()
+            .unwrap_or_default();
+        current.clone_from(&new);
+        current["TaskTemplate"]["ForceUpdate"] = json!(count + force);
     };
     update(api, &path, spec.task.container.registry_auth.as_deref(), change).await
 }
 
 /// Replaces the swarm's spec, but keeps its certificate authority settings, which Skep does not have.
-fn set_settings(own: &mut Value, spec: &ClusterSpec) {
-    let authority = own["CAConfig"].take();
-    *own = json!(spec);
-    own["CAConfig"] = authority;
-    own["CAConfig"]["NodeCertExpiry"] = json!(spec.ca.node_cert_expiry);
+fn set_settings(current: &mut Value, spec: &ClusterSpec) {
+    let authority = current["CAConfig"].take();
+    *current = json!(spec);
+    current["CAConfig"] = authority;
+    current["CAConfig"]["NodeCertExpiry"] = json!(spec.ca.node_cert_expiry);
 }
 
 /// Docker finds networks by name, but needs the ids of secrets and configs.
-async fn with_ids(api: Api<'_>, spec: &ServiceSpec) -> anyhow::Result<Value> {
+async fn with_ids(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<Value> {
     let mut spec = spec.clone();
     let container = &mut spec.task.container;
     let all = [
@@ -208,7 +213,7 @@ async fn with_ids(api: Api<'_>, spec: &ServiceSpec) -> anyhow::Result<Value> {
     for (kind, references) in all {
         for reference in references {
             // Docker refuses the service if the id is empty.
-            reference.id = id_of(api, payloads(kind), &reference.name)
+            reference.id = id_of(api, collection_path(kind), &reference.name)
                 .await?
                 .unwrap_or_default();
         }
@@ -217,48 +222,48 @@ async fn with_ids(api: Api<'_>, spec: &ServiceSpec) -> anyhow::Result<Value> {
 }
 
 /// A node that is down never reports that its tasks have ended, so the wait has a limit.
-async fn wait_until_stopped(api: Api<'_>, spec: &ServiceSpec) -> anyhow::Result<()> {
+async fn wait_until_stopped(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<()> {
     let grace = spec.task.container.stop_grace_period.unwrap_or_default();
-    let end = Instant::now() + STOP_PATIENCE + Duration::from_nanos(grace.unsigned_abs());
-    let is_left = |task: &Value| {
+    let end = Instant::now() + STOP_TIMEOUT + Duration::from_nanos(grace.unsigned_abs());
+    let is_active = |task: &Value| {
         matches!(task["DesiredState"].as_str(), Some("ready" | "running"))
             || task["Status"]["State"] == "running"
     };
-    while tasks(api, &spec.name).await?.iter().any(is_left) {
+    while tasks(api, &spec.name).await?.iter().any(is_active) {
         if Instant::now() >= end {
             say!("  some of its tasks have not stopped yet");
             break;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-async fn patiently(call: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let end = Instant::now() + NETWORK_PATIENCE;
+async fn retry_rejected(call: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let end = Instant::now() + NETWORK_RETRY_TIMEOUT;
     loop {
         match call().await {
-            Err(error) if error.is::<Refusal>() && Instant::now() < end => sleep(LOOK).await,
+            Err(error) if error.is::<EngineApiError>() && Instant::now() < end => sleep(POLL_INTERVAL).await,
             result => return result,
         }
     }
 }
 
-fn payloads(kind: PayloadKind) -> &'static str {
+fn collection_path(kind: PayloadKind) -> &'static str {
     match kind {
         PayloadKind::Secret => "/secrets",
         PayloadKind::Config => "/configs",
     }
 }
 
-async fn remove(api: Api<'_>, kind: &str, name: &str) -> anyhow::Result<()> {
+async fn remove(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<()> {
     match id_of(api, kind, name).await? {
         Some(id) => api.delete(&format!("{kind}/{id}")).await,
         None => Ok(()),
     }
 }
 
-async fn path_of(api: Api<'_>, kind: &str, name: &str) -> anyhow::Result<String> {
+async fn path_of(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<String> {
     let id = id_of(api, kind, name).await?;
     Ok(format!(
         "{kind}/{}",
@@ -267,7 +272,7 @@ async fn path_of(api: Api<'_>, kind: &str, name: &str) -> anyhow::Result<String>
 }
 
 /// Matches the exact name. In a path, Docker would treat a name such as `db` as a prefix of another object's id.
-async fn id_of(api: Api<'_>, kind: &str, name: &str) -> anyhow::Result<Option<String>> {
+async fn id_of(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<Option<String>> {
     let id = |object: &Value| match kind {
         "/networks" => (object["Name"] == name && object["Scope"] == "swarm").then(|| text(&object["Id"])),
         _ => (object["Spec"]["Name"] == name).then(|| text(&object["ID"])),

@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use serde::de::IgnoredAny;
 use serde_json::json;
-use skep_host::docker_socket::of_engine;
+use skep_host::docker_socket::engine_socket;
 use skep_host::say;
 use skep_model::{Availability, ServiceSpec};
 use skep_orchestrator::backup::Backup;
 
-use super::engine_api::Api;
+use super::engine_api::EngineApi;
 use super::retry::retry;
 use super::{back, inventory, progress};
 use crate::core::old::OldSwarm;
@@ -23,7 +23,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Drains the node of a Docker swarm. The same update saves the node's availability in a label, for the translation and for [`undo`].
-pub async fn docker(old: &OldSwarm) -> anyhow::Result<()> {
+pub async fn in_docker(old: &OldSwarm) -> anyhow::Result<()> {
     say!("stopping the tasks in Docker Swarm");
     update_docker_node(old, |spec| {
         if spec["Labels"][AVAILABILITY_LABEL].is_null() {
@@ -35,7 +35,7 @@ pub async fn docker(old: &OldSwarm) -> anyhow::Result<()> {
     wait_until_stopped(old.services.iter().map(|service| &service.spec)).await
 }
 
-/// Restores the availability that the node had in Docker Swarm before [`docker`].
+/// Restores the availability that the node had in Docker Swarm before [`in_docker`].
 pub async fn undo(old: &OldSwarm) -> anyhow::Result<()> {
     update_docker_node(old, |spec| {
         let labels = spec["Labels"].as_object_mut();
@@ -48,12 +48,12 @@ pub async fn undo(old: &OldSwarm) -> anyhow::Result<()> {
 
 /// Unlocks Docker if needed. With autolock, it is locked after each start.
 pub async fn unlock(old: &OldSwarm) -> anyhow::Result<()> {
-    let socket = of_engine(None);
-    if Api(&socket).get("/info").await?["Swarm"]["LocalNodeState"] != "locked" {
+    let socket = engine_socket(None);
+    if EngineApi(&socket).get("/info").await?["Swarm"]["LocalNodeState"] != "locked" {
         return Ok(());
     }
     let key = json!({"UnlockKey": old.cluster.unlock_key});
-    Api(&socket)
+    EngineApi(&socket)
         .post("/swarm/unlock", &key, None)
         .await
         .context("unlock the Docker swarm")
@@ -61,15 +61,15 @@ pub async fn unlock(old: &OldSwarm) -> anyhow::Result<()> {
 
 async fn update_docker_node(old: &OldSwarm, change: impl Fn(&mut serde_json::Value)) -> anyhow::Result<()> {
     unlock(old).await?;
-    let (socket, path) = (of_engine(None), format!("/nodes/{}", old.read_from));
-    let update = async || back::update(Api(&socket), &path, None, &change).await;
+    let (socket, path) = (engine_socket(None), format!("/nodes/{}", old.read_from));
+    let update = async || back::update(EngineApi(&socket), &path, None, &change).await;
     retry(UPDATE_TIMEOUT, update)
         .await
         .context("update this node in Docker Swarm")
 }
 
 /// Drains this host's node in Skep's swarm.
-pub async fn skep(swarm: &Backup) -> anyhow::Result<()> {
+pub async fn in_skep(swarm: &Backup) -> anyhow::Result<()> {
     say!("stopping the tasks in Skep");
     let path = format!("/nodes/{}", swarm.node_id);
     let update = async || {

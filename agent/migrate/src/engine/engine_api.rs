@@ -11,24 +11,26 @@ use hyper::{Method, Request};
 use serde_json::{Value, json};
 use skep_client::escape;
 use skep_client::json::list;
-use skep_common::http::speak;
+use skep_common::http::send_request;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-const DEADLINE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client for the Engine at this socket.
 #[derive(Clone, Copy)]
-pub struct Api<'a>(pub &'a Path);
+pub struct EngineApi<'a>(pub &'a Path);
 
-impl Api<'_> {
+impl EngineApi<'_> {
     /// Returns `None` if the Engine has no such object.
     pub async fn find(self, path: &str) -> anyhow::Result<Option<Value>> {
-        self.call(Method::GET, path, None, None).await?.found()
+        self.call(Method::GET, path, None, None)
+            .await?
+            .into_optional_json()
     }
 
     pub async fn get(self, path: &str) -> anyhow::Result<Value> {
-        self.call(Method::GET, path, None, None).await?.ok()
+        self.call(Method::GET, path, None, None).await?.into_json()
     }
 
     /// Lists the objects at `path` that pass one filter.
@@ -41,7 +43,7 @@ impl Api<'_> {
     pub async fn post(self, path: &str, body: &Value, login: Option<&str>) -> anyhow::Result<()> {
         self.call(Method::POST, path, Some(body), login)
             .await?
-            .ok()
+            .into_json()
             .map(drop)
     }
 
@@ -49,7 +51,7 @@ impl Api<'_> {
     pub async fn delete(self, path: &str) -> anyhow::Result<()> {
         self.call(Method::DELETE, path, None, None)
             .await?
-            .found()
+            .into_optional_json()
             .map(drop)
     }
 
@@ -59,7 +61,7 @@ impl Api<'_> {
         path: &str,
         body: Option<&Value>,
         login: Option<&str>,
-    ) -> anyhow::Result<Answer> {
+    ) -> anyhow::Result<EngineResponse> {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -73,34 +75,34 @@ impl Api<'_> {
         let body = body.map(Value::to_string).unwrap_or_default();
         let request = request.body(Full::new(Bytes::from(body)))?;
         let call = async {
-            let response = speak(UnixStream::connect(self.0).await?, request).await?;
+            let response = send_request(UnixStream::connect(self.0).await?, request).await?;
             let status = response.status();
             let body = response.into_body().collect().await?.to_bytes();
-            anyhow::Ok(Answer { status, body })
+            anyhow::Ok(EngineResponse { status, body })
         };
-        let answer = timeout(DEADLINE, call)
+        let reply = timeout(REQUEST_TIMEOUT, call)
             .await
             .unwrap_or_else(|_| Err(anyhow!("no answer")));
-        answer.with_context(|| format!("ask the Docker Engine at {}", self.0.display()))
+        reply.with_context(|| format!("ask the Docker Engine at {}", self.0.display()))
     }
 }
 
 /// An error response from the Engine.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Refusal(String);
+pub struct EngineApiError(String);
 
-struct Answer {
+struct EngineResponse {
     status: hyper::StatusCode,
     body: Bytes,
 }
 
-impl Answer {
-    fn ok(self) -> anyhow::Result<Value> {
+impl EngineResponse {
+    fn into_json(self) -> anyhow::Result<Value> {
         let json = serde_json::from_slice::<Value>(&self.body);
         if !self.status.is_success() {
             let message = json.unwrap_or_default()["message"].as_str().map(String::from);
-            return Err(Refusal(message.unwrap_or_else(|| self.status.to_string())).into());
+            return Err(EngineApiError(message.unwrap_or_else(|| self.status.to_string())).into());
         }
         ensure!(
             json.is_ok() || self.body.is_empty(),
@@ -109,10 +111,10 @@ impl Answer {
         Ok(json.unwrap_or_default())
     }
 
-    fn found(self) -> anyhow::Result<Option<Value>> {
+    fn into_optional_json(self) -> anyhow::Result<Option<Value>> {
         match self.status {
             hyper::StatusCode::NOT_FOUND => Ok(None),
-            _ => self.ok().map(Some),
+            _ => self.into_json().map(Some),
         }
     }
 }

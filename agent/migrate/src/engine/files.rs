@@ -8,20 +8,20 @@ use skep_host::say;
 use tokio::process::Command;
 
 /// The path of the copy that `skep migrate run` makes.
-pub fn backup_of(folder: &Path) -> PathBuf {
-    folder.with_file_name("swarm.backup")
+pub fn backup_path(swarm_dir: &Path) -> PathBuf {
+    swarm_dir.with_file_name("swarm.backup")
 }
 
 /// Durably replaces `to` with a copy of Docker's `swarm` directory. Does nothing on a worker.
-pub async fn save(folder: &Path, to: &Path) -> anyhow::Result<()> {
-    if !folder.join("raft/wal-v3-encrypted").exists() {
+pub async fn save(swarm_dir: &Path, to: &Path) -> anyhow::Result<()> {
+    if !swarm_dir.join("raft/wal-v3-encrypted").exists() {
         return Ok(());
     }
-    let draft = disk::draft_of(to);
+    let draft = disk::temp_path(to);
     remove(&draft)?;
     run(Command::new("cp")
         .args(["--archive", "--sparse=always"])
-        .arg(folder)
+        .arg(swarm_dir)
         .arg(&draft))
     .await?;
     run(Command::new("sync").arg("--file-system").arg(&draft)).await?;
@@ -32,7 +32,7 @@ pub async fn save(folder: &Path, to: &Path) -> anyhow::Result<()> {
 }
 
 pub fn remove(copy: &Path) -> anyhow::Result<()> {
-    disk::remove_folder(copy).with_context(|| format!("remove {}", copy.display()))
+    disk::remove_dir_all(copy).with_context(|| format!("remove {}", copy.display()))
 }
 
 async fn run(command: &mut Command) -> anyhow::Result<()> {

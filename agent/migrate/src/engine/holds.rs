@@ -9,16 +9,16 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 use skep_client::json::{list, text};
 use skep_docker::engine::Engine;
-use skep_host::docker_socket::of_engine;
+use skep_host::docker_socket::engine_socket;
 use skep_host::say;
 use skep_orchestrator::state::ClusterState;
 
-use super::engine_api::{Api, Refusal};
+use super::engine_api::{EngineApi, EngineApiError};
 use super::inventory;
-use crate::core::holds::{Hold, kept, missing};
+use crate::core::holds::{Hold, missing, retained};
 use crate::core::inventory::Inventory;
 
-pub const NOT_BACK: &str = "not all services run yet: `docker service ls` shows which. Volumes and images stay protected from pruning \
+pub const NOT_ALL_RUNNING: &str = "not all services run yet: `docker service ls` shows which. Volumes and images stay protected from pruning \
                             until you run `skep migrate release` on each host";
 const LABEL: &str = "com.docker.skep.hold";
 /// The image of the containers that hold volumes. It has no files.
@@ -35,34 +35,34 @@ pub fn images_of(state: &ClusterState) -> BTreeSet<String> {
 }
 
 /// Protects this host's volumes, the images of its tasks, and these `images`, until [`release`]. Returns the host's inventory. Idempotent, even after an error.
-pub async fn place(images: &BTreeSet<String>) -> anyhow::Result<Inventory> {
+pub async fn acquire(images: &BTreeSet<String>) -> anyhow::Result<Inventory> {
     let inventory = inventory::read().await?;
-    let existing = holds(&inventory::containers().await?)?;
+    let existing = parse_holds(&inventory::containers().await?)?;
     let new = missing(&inventory, &image_ids(images).await?, &existing);
     if !new.is_empty() {
         say!("protecting volumes and images from pruning");
     }
-    make_image_for(&new).await?;
+    ensure_empty_image(&new).await?;
     let all = existing
         .iter()
         .map(|hold| (hold, false))
         .chain(new.iter().map(|hold| (hold, true)));
     let placed = stream::iter(all)
         .map(Ok)
-        .try_for_each_concurrent(MAX_CONCURRENT, |(hold, is_new)| place_one(hold, is_new));
+        .try_for_each_concurrent(MAX_CONCURRENT, |(hold, is_new)| acquire_one(hold, is_new));
     placed.await.context("protect volumes and images from pruning")?;
     Ok(inventory)
 }
 
-async fn place_one(hold: &Hold, is_new: bool) -> anyhow::Result<()> {
-    let name = name(hold);
+async fn acquire_one(hold: &Hold, is_new: bool) -> anyhow::Result<()> {
+    let name = container_name(hold);
     if is_new {
         create(&name, &idle_container(hold)?).await?;
     }
     if !hold.runs() {
         return Ok(());
     }
-    match (Engine::new(of_engine(None)).start(&name).await, hold.image()) {
+    match (Engine::new(engine_socket(None)).start(&name).await, hold.image()) {
         (Err(error), Some(image)) if error.status().is_some() => {
             say!(
                 "the image {image:.19} is safe from `docker image prune`, but not from `docker system prune`: {error}"
@@ -76,7 +76,7 @@ async fn place_one(hold: &Hold, is_new: bool) -> anyhow::Result<()> {
 /// Removes the holds. Volumes and images that lost their container in the migration get a stopped container, and are listed.
 pub async fn release() -> anyhow::Result<()> {
     let containers = inventory::containers().await?;
-    let holds = holds(&containers)?;
+    let holds = parse_holds(&containers)?;
     if holds.is_empty() {
         return Ok(());
     }
@@ -91,17 +91,17 @@ pub async fn release() -> anyhow::Result<()> {
     let in_use = volumes
         .chain(others().map(|container| &container["ImageID"]))
         .map(text);
-    let kept = kept(&holds, &in_use.collect());
-    make_image_for(&kept).await?;
+    let kept = retained(&holds, &in_use.collect());
+    ensure_empty_image(&kept).await?;
     for hold in &kept {
         let name = format!("skep-kept-{}", hold.id());
-        create(&name, &container(hold)).await?;
+        create(&name, &container_body(hold)).await?;
         say!("No task uses these now. The stopped container {name} keeps them until you remove it:");
         hold.lines().iter().for_each(|line| say!("  {line}"));
     }
-    let socket = of_engine(None);
+    let socket = engine_socket(None);
     let engine = &Engine::new(socket.clone());
-    let remove = |hold| async move { engine.remove(&name(hold)).await };
+    let remove = |hold| async move { engine.remove(&container_name(hold)).await };
     stream::iter(&holds)
         .map(Ok)
         .try_for_each_concurrent(MAX_CONCURRENT, remove)
@@ -111,16 +111,18 @@ pub async fn release() -> anyhow::Result<()> {
         .iter()
         .all(|container| container["Image"] != EMPTY_IMAGE)
     {
-        Api(&socket).delete(&format!("/images/{EMPTY_IMAGE}")).await?;
+        EngineApi(&socket)
+            .delete(&format!("/images/{EMPTY_IMAGE}"))
+            .await?;
     }
     Ok(())
 }
 
-fn name(hold: &Hold) -> String {
+fn container_name(hold: &Hold) -> String {
     format!("skep-hold-{}", hold.id())
 }
 
-fn holds(containers: &[Value]) -> anyhow::Result<Vec<Hold>> {
+fn parse_holds(containers: &[Value]) -> anyhow::Result<Vec<Hold>> {
     let labels = containers
         .iter()
         .filter_map(|container| container["Labels"][LABEL].as_str());
@@ -133,33 +135,33 @@ fn holds(containers: &[Value]) -> anyhow::Result<Vec<Hold>> {
 
 /// Leaves out the images that this host does not have.
 async fn image_ids(images: &BTreeSet<String>) -> anyhow::Result<BTreeSet<String>> {
-    let (socket, mut ids) = (of_engine(None), BTreeSet::new());
+    let (socket, mut ids) = (engine_socket(None), BTreeSet::new());
     for image in images {
-        match Api(&socket).find(&format!("/images/{image}/json")).await {
+        match EngineApi(&socket).find(&format!("/images/{image}/json")).await {
             // The name is not a valid image reference.
-            Err(error) if error.is::<Refusal>() => {}
+            Err(error) if error.is::<EngineApiError>() => {}
             found => ids.extend(found?.map(|image| text(&image["Id"]))),
         }
     }
     Ok(ids)
 }
 
-async fn make_image_for(holds: &[Hold]) -> anyhow::Result<()> {
-    let engine = Engine::new(of_engine(None));
+async fn ensure_empty_image(holds: &[Hold]) -> anyhow::Result<()> {
+    let engine = Engine::new(engine_socket(None));
     if holds.iter().any(|hold| hold.image().is_none()) && !engine.has_image(EMPTY_IMAGE).await? {
-        engine.make_own_image(EMPTY_IMAGE).await?;
+        engine.create_builtin_image(EMPTY_IMAGE).await?;
     }
     Ok(())
 }
 
 async fn create(name: &str, body: &Value) -> anyhow::Result<()> {
-    let (socket, path) = (of_engine(None), format!("/containers/create?name={name}"));
-    let created = Api(&socket).post(&path, body, None).await;
+    let (socket, path) = (engine_socket(None), format!("/containers/create?name={name}"));
+    let created = EngineApi(&socket).post(&path, body, None).await;
     created.with_context(|| format!("create the container {name}"))
 }
 
 /// The body of a container that uses the held volumes or image. It has no runnable program.
-fn container(hold: &Hold) -> Value {
+fn container_body(hold: &Hold) -> Value {
     let mount = |volume: &String| {
         let target = format!("/volumes/{volume}");
         json!({"Type": "volume", "Source": volume, "Target": target, "ReadOnly": true, "VolumeOptions": {"NoCopy": true}})
@@ -174,7 +176,7 @@ fn container(hold: &Hold) -> Value {
 /// A container that runs the host's `sleep` with the host's libraries, so that no program of the image runs. Docker starts it before it
 /// serves its API or starts any task.
 fn idle_container(hold: &Hold) -> anyhow::Result<Value> {
-    let mut body = container(hold);
+    let mut body = container_body(hold);
     body["Labels"] = json!({LABEL: serde_json::to_string(hold)?});
     if !hold.runs() {
         return Ok(body);
@@ -214,9 +216,6 @@ fn c_library(maps: &str) -> Option<(PathBuf, PathBuf)> {
             .find(|path| prefixes.iter().any(|prefix| path.contains(prefix)))
             .map(Path::new)
     };
-    let folder = find(&["/libc.so", "/libc-2."])?.parent()?;
-    Some((
-        find(&["/ld-linux", "/ld-2."])?.to_path_buf(),
-        folder.to_path_buf(),
-    ))
+    let dir = find(&["/libc.so", "/libc-2."])?.parent()?;
+    Some((find(&["/ld-linux", "/ld-2."])?.to_path_buf(), dir.to_path_buf()))
 }

@@ -30,32 +30,33 @@ use skep_host::say;
 use skep_model::{Node, NodeState, TaskState};
 use skep_orchestrator::state::node_name;
 
-use self::mover::{Mover, PATIENCE, TASK_PATIENCE, World};
-use self::orders::{Order, Swarm};
-pub use self::record::Record;
+use self::mover::{Migrator, ObservedState, SWARM_TIMEOUT, TASK_TIMEOUT};
+use self::orders::{HostRequest, Swarm};
+pub use self::record::MigrationRecord;
 use crate::core::groups::Group;
-use crate::core::import::{ImportError, on_wrong_side};
+use crate::core::import::{ImportError, name_collisions};
 use crate::core::needs::may_overlap;
 use crate::core::old::{OldSwarm, OldTask};
 use crate::core::steps::Step;
 use skep_client::json::{list, text};
-use skep_host::docker_socket::of_engine;
+use skep_host::docker_socket::engine_socket;
 
 use self::record::{Host, Ids, Phase};
 use self::step::first_not_running;
-use super::engine_api::Api;
-use super::parcel::Parcel;
+use super::engine_api::EngineApi;
+use super::parcel::SealedState;
 use super::progress::{self, Counts};
-use super::reading::{Consent, Reader, Source, is_in_docker_swarm};
+use super::reading::{ConsentOptions, SourceOptions, SwarmReader, is_in_docker_swarm};
 use super::retry::retry;
 use super::{inventory, verify};
 
 /// Prevents two commands from coordinating the same migration.
-const LOCK: &str = "/run/skep-migrate.lock";
-const AGAIN: &str = "the move has stopped. `skep migrate run` goes on, and `skep migrate undo` goes back";
+const LOCK_FILE: &str = "/run/skep-migrate.lock";
+const RESUME_HINT: &str =
+    "the move has stopped. `skep migrate run` goes on, and `skep migrate undo` goes back";
 
 #[derive(Debug, clap::Args)]
-pub struct Reach {
+pub struct SshOptions {
     /// The command that reaches another host as root, with {address} or {name} in the place of the host. For example:
     /// 'ssh admin@{name} sudo' [default: ssh root@{address}]
     #[arg(long, value_name = "COMMAND")]
@@ -63,27 +64,34 @@ pub struct Reach {
 }
 
 /// Whether this host has begun a multi-host migration, or is a manager of a Docker swarm that needs one.
-pub fn are_several(folder: &Path, reader: &mut Reader) -> anyhow::Result<bool> {
-    let is_in_docker = is_in_docker_swarm(folder);
-    Ok(Record::path(folder).exists() || (is_in_docker && reader.read_quietly(folder)?.nodes.len() > 1))
+pub fn is_multi_host(swarm_dir: &Path, reader: &mut SwarmReader) -> anyhow::Result<bool> {
+    let is_in_docker = is_in_docker_swarm(swarm_dir);
+    Ok(MigrationRecord::path(swarm_dir).exists()
+        || (is_in_docker && reader.read_quietly(swarm_dir)?.nodes.len() > 1))
 }
 
 /// Connects to all hosts. Resumes the migration that this host has begun, or else prepares a new one. Changes nothing.
-async fn open(folder: PathBuf, mut reader: Reader, reach: Reach) -> anyhow::Result<Mover> {
-    if let Some(mut record) = Record::load(&folder)? {
-        record.ssh = reach.ssh.unwrap_or(record.ssh);
+async fn open(
+    swarm_dir: PathBuf,
+    mut reader: SwarmReader,
+    ssh_options: SshOptions,
+) -> anyhow::Result<Migrator> {
+    if let Some(mut record) = MigrationRecord::load(&swarm_dir)? {
+        record.ssh = ssh_options.ssh.unwrap_or(record.ssh);
         record.choices = reader.follow(record.choices);
-        return Mover::connect(folder, record, reader).await;
+        return Migrator::connect(swarm_dir, record, reader).await;
     }
-    let old = reader.read(&folder)?;
+    let old = reader.read(&swarm_dir)?;
     // Translate once to detect invalid options, which later reads ignore.
     reader.translate(&old, None)?;
-    let record = Record {
+    let record = MigrationRecord {
         hosts: hosts_of(&old).await?,
         own: old.read_from.clone(),
-        ssh: reach.ssh.unwrap_or_else(|| link::SSH.to_string()),
+        ssh: ssh_options
+            .ssh
+            .unwrap_or_else(|| link::DEFAULT_SSH_COMMAND.to_string()),
         choices: Default::default(),
-        before: Counts::of(&old),
+        before: Counts::from_swarm(&old),
         baseline: Default::default(),
         places: Default::default(),
         moved: Ids::new(),
@@ -91,38 +99,38 @@ async fn open(folder: PathBuf, mut reader: Reader, reach: Reach) -> anyhow::Resu
     };
     record.own_host()?;
     say!("checking {} hosts", record.hosts.len());
-    let mut mover = Mover::connect(folder, record, reader).await?;
-    let facts = mover.facts().await?;
-    if let Some(host) = mover
+    let mut migrator = Migrator::connect(swarm_dir, record, reader).await?;
+    let facts = migrator.facts().await?;
+    if let Some(host) = migrator
         .record
         .hosts
         .iter()
-        .find(|host| !facts[&host.id].works_in(Swarm::Docker))
+        .find(|host| !facts[&host.id].is_active_in(Swarm::Docker))
     {
         bail!(
             "{} does not work in this Docker swarm. If a move has begun, go on where it was started",
             host.name
         );
     }
-    let check = |host: &Host| Order::Check {
+    let check = |host: &Host| HostRequest::Check {
         address: host.address,
     };
-    mover.record.choices.firewalls = mover.order_all(&mover.record.hosts, check).await?;
-    let inventories = mover.inventories(|_| Order::Inventory).await?;
-    mover.set_volumes(inventories);
-    Ok(mover)
+    migrator.record.choices.firewalls = migrator.call_all(&migrator.record.hosts, check).await?;
+    let inventories = migrator.inventories(|_| HostRequest::Inventory).await?;
+    migrator.set_volumes(inventories);
+    Ok(migrator)
 }
 
 /// The addresses come from Docker's API. The files often have 0.0.0.0 or 127.0.0.1 as the address of a manager.
 async fn hosts_of(old: &OldSwarm) -> anyhow::Result<Vec<Host>> {
-    let listed = Api(&of_engine(None)).get("/nodes").await;
+    let listed = EngineApi(&engine_socket(None)).get("/nodes").await;
     let listed = listed.context(
         "the Docker swarm does not answer. A swarm that no longer works needs `skep migrate rescue`",
     )?;
     let address = |id: &str| -> Option<IpAddr> {
         let node = list(&listed).iter().find(|node| node["ID"] == id)?;
-        let of_manager = text(&node["ManagerStatus"]["Addr"]).parse::<SocketAddr>().ok();
-        of_manager
+        let manager_address = text(&node["ManagerStatus"]["Addr"]).parse::<SocketAddr>().ok();
+        manager_address
             .map(|address| address.ip())
             .or_else(|| text(&node["Status"]["Addr"]).parse().ok())
     };
@@ -150,7 +158,7 @@ async fn hosts_of(old: &OldSwarm) -> anyhow::Result<Vec<Host>> {
 }
 
 fn lock() -> anyhow::Result<File> {
-    let file = File::create(LOCK).with_context(|| format!("create {LOCK}"))?;
+    let file = File::create(LOCK_FILE).with_context(|| format!("create {LOCK_FILE}"))?;
     ensure!(
         file.try_lock().is_ok(),
         "another `skep migrate` is at work on this host"
@@ -159,17 +167,17 @@ fn lock() -> anyhow::Result<File> {
 }
 
 /// `skep migrate plan`. If a host is not ready for the migration, the plan is still shown, and the command fails.
-pub async fn plan(folder: PathBuf, reader: Reader, reach: Reach) -> anyhow::Result<()> {
-    match open(folder.clone(), reader.clone(), reach).await {
-        Ok(mut mover) => {
-            show_plan(&mut mover, None).await?;
+pub async fn plan(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOptions) -> anyhow::Result<()> {
+    match open(swarm_dir.clone(), reader.clone(), ssh_options).await {
+        Ok(mut migrator) => {
+            show_plan(&mut migrator, None).await?;
             say!("Nothing was changed. `skep migrate run` takes these steps.");
             Ok(())
         }
-        Err(error) if Record::path(&folder).exists() => Err(error),
+        Err(error) if MigrationRecord::path(&swarm_dir).exists() => Err(error),
         Err(error) => {
             let mut reader = reader;
-            let old = reader.read_quietly(&folder)?;
+            let old = reader.read_quietly(&swarm_dir)?;
             let own = old.nodes.iter().find(|node| node.id == old.read_from);
             say!("{}\n", reader.plan(&old, &reader.translate(&old, own)?));
             Err(error.context("nothing was changed, and the move could not begin"))
@@ -177,22 +185,24 @@ pub async fn plan(folder: PathBuf, reader: Reader, reach: Reach) -> anyhow::Resu
     }
 }
 
-async fn show_plan(mover: &mut Mover, until: Option<&str>) -> anyhow::Result<World> {
-    let world = mover.look().await?;
-    let measured = mover.order_all(&mover.record.hosts, |_| Order::Measure).await?;
-    let ids = mover.record.hosts.iter().map(|host| host.id.clone());
+async fn show_plan(migrator: &mut Migrator, until: Option<&str>) -> anyhow::Result<ObservedState> {
+    let observed = migrator.observe().await?;
+    let measured = migrator
+        .call_all(&migrator.record.hosts, |_| HostRequest::Measure)
+        .await?;
+    let ids = migrator.record.hosts.iter().map(|host| host.id.clone());
     say!(
         "{}\n",
-        tell::plan(mover, &world, &ids.zip(measured).collect(), until)
+        tell::plan(migrator, &observed, &ids.zip(measured).collect(), until)
     );
-    let inventories = mover.inventories(|_| Order::Inventory).await?;
-    let hosts = mover.record.hosts.iter();
+    let inventories = migrator.inventories(|_| HostRequest::Inventory).await?;
+    let hosts = migrator.record.hosts.iter();
     inventory::show_anonymous_volumes(hosts.map(|host| (host.name.as_str(), &inventories[&host.id])));
-    Ok(world)
+    Ok(observed)
 }
 
-pub async fn status(folder: PathBuf, reader: Reader, reach: Reach) -> anyhow::Result<()> {
-    let record = Record::load(&folder)?.context("no move has begun")?;
+pub async fn status(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOptions) -> anyhow::Result<()> {
+    let record = MigrationRecord::load(&swarm_dir)?.context("no move has begun")?;
     say!("{}", tell::phase(&record));
     match record.phase {
         Phase::Done => return progress::show().await,
@@ -202,36 +212,38 @@ pub async fn status(folder: PathBuf, reader: Reader, reach: Reach) -> anyhow::Re
     }
     // If another command is running, it keeps the port forwarding table up to date itself.
     let lock = lock();
-    let mut mover = open(folder, reader, reach).await?;
-    let renews = lock.is_ok() && mover.record.phase == Phase::BetweenSteps;
-    if renews {
-        mover.read_firewalls().await?;
+    let mut migrator = open(swarm_dir, reader, ssh_options).await?;
+    let should_refresh = lock.is_ok() && migrator.record.phase == Phase::BetweenSteps;
+    if should_refresh {
+        migrator.read_firewalls().await?;
     }
-    let world = mover.look().await?;
-    let sealed = Parcel::beside(&mover.folder).load()?.map(|backup| backup.state);
+    let observed = migrator.observe().await?;
+    let sealed = SealedState::beside(&migrator.swarm_dir)
+        .load()?
+        .map(|backup| backup.state);
     say!(
         "\n{}",
-        tell::sides(&mover.record, &world, &sealed.unwrap_or_default())
+        tell::placement(&migrator.record, &observed, &sealed.unwrap_or_default())
     );
-    if renews {
-        mover.pass_on(&world).await?;
+    if should_refresh {
+        migrator.update_forwarding(&observed).await?;
     }
-    refuse_wrong_side(&world)
+    ensure_no_duplicates(&observed)
 }
 
 /// Migrates all hosts, or stops after the host `until`.
 pub async fn run(
-    folder: PathBuf,
-    reader: Reader,
-    reach: Reach,
-    consent: Consent,
+    swarm_dir: PathBuf,
+    reader: SwarmReader,
+    ssh_options: SshOptions,
+    consent: ConsentOptions,
     until: Option<String>,
 ) -> anyhow::Result<()> {
     let _lock = lock()?;
-    let has_begun = Record::path(&folder).exists();
-    let mut mover = open(folder, reader, reach).await?;
+    let has_begun = MigrationRecord::path(&swarm_dir).exists();
+    let mut migrator = open(swarm_dir, reader, ssh_options).await?;
     let until = until.map(|name| {
-        let host = mover
+        let host = migrator
             .record
             .hosts
             .iter()
@@ -240,45 +252,47 @@ pub async fn run(
             .with_context(|| format!("the swarm has no node {name}"))
     });
     let until = until.transpose()?;
-    match mover.record.phase {
+    match migrator.record.phase {
         Phase::Done => {
             say!("All hosts have moved already.");
             progress::show().await?;
-            if mover.record.baseline.is_empty() {
+            if migrator.record.baseline.is_empty() {
                 return Ok(());
             }
-            mover.forget_removed_services().await?;
-            return mover.verify(verify::START_TIMEOUT).await;
+            migrator.forget_removed_services().await?;
+            return migrator.verify(verify::START_TIMEOUT).await;
         }
         Phase::Undoing { .. } => bail!("the move is being undone: finish that with `skep migrate undo`"),
         _ => {}
     }
     if has_begun {
-        say!("{}", tell::phase(&mover.record));
+        say!("{}", tell::phase(&migrator.record));
         confirm(consent.yes, "Go on with the move?")?;
-        mover
-            .order_all::<()>(&mover.record.hosts, |_| Order::Wake)
+        migrator
+            .call_all::<()>(&migrator.record.hosts, |_| HostRequest::StartServices)
             .await?;
-        mover.read_firewalls().await?;
-        mover.forget_removed_services().await?;
+        migrator.read_firewalls().await?;
+        migrator.forget_removed_services().await?;
     } else {
-        let world = show_plan(&mut mover, until.as_deref()).await?;
-        mover.reader.check(&world.docker, &consent)?;
+        let observed = show_plan(&mut migrator, until.as_deref()).await?;
+        migrator.reader.check(&observed.docker, &consent)?;
         confirm(consent.yes, "Take these steps?")?;
-        let managers = mover.record.hosts.iter().filter(|host| host.is_manager());
-        mover.order_all::<()>(managers, |_| Order::SaveFiles).await?;
-        mover.enter(Phase::BetweenSteps)?;
+        let managers = migrator.record.hosts.iter().filter(|host| host.is_manager());
+        migrator
+            .call_all::<()>(managers, |_| HostRequest::SaveFiles)
+            .await?;
+        migrator.enter_phase(Phase::BetweenSteps)?;
     }
-    take_steps(&mut mover, &consent, until.as_deref())
+    run_steps(&mut migrator, &consent, until.as_deref())
         .await
-        .context(AGAIN)?;
-    match mover.record.moved.contains(&mover.record.own) {
-        true => finish(&mut mover).await,
+        .context(RESUME_HINT)?;
+    match migrator.record.moved.contains(&migrator.record.own) {
+        true => finish(&mut migrator).await,
         false => {
-            let world = mover.world().await?;
+            let observed = migrator.refresh().await?;
             say!(
                 "\n{}\n\n`skep migrate run` moves the other hosts.",
-                tell::sides(&mover.record, &world, &Default::default())
+                tell::placement(&migrator.record, &observed, &Default::default())
             );
             Ok(())
         }
@@ -286,14 +300,14 @@ pub async fn run(
 }
 
 /// The plan does not know where an unmigrated service has its data. A drain could start that service on an empty volume.
-fn refuse_left_behind(world: &World, hosts: &Ids) -> anyhow::Result<()> {
-    let old = &world.old;
+fn ensure_no_data_left_behind(observed: &ObservedState, hosts: &Ids) -> anyhow::Result<()> {
+    let old = &observed.old;
     let is_safe = |id: &String| {
         let has_no_data = old
             .services
             .iter()
             .any(|own| own.id == *id && may_overlap(&own.spec));
-        has_no_data || world.docker.backup.state.services.contains_key(id)
+        has_no_data || observed.docker.backup.state.services.contains_key(id)
     };
     let runs_there =
         |task: &&OldTask| task.desired_state == TaskState::Running && hosts.contains(&task.node_id);
@@ -310,34 +324,41 @@ fn refuse_left_behind(world: &World, hosts: &Ids) -> anyhow::Result<()> {
     }
 }
 
-async fn take_steps(mover: &mut Mover, consent: &Consent, until: Option<&str>) -> anyhow::Result<()> {
+async fn run_steps(
+    migrator: &mut Migrator,
+    consent: &ConsentOptions,
+    until: Option<&str>,
+) -> anyhow::Result<()> {
     // A service that does not start stops the migration once. The user decides whether to continue without it.
     let mut has_stepped = false;
     loop {
-        if let Phase::Switching { hosts, services } = mover.record.phase.clone() {
-            mover.switch(hosts, services).await?;
+        if let Phase::Switching { hosts, services } = migrator.record.phase.clone() {
+            migrator.switch(hosts, services).await?;
             has_stepped = true;
         }
-        if mover.record.moved.contains(&mover.record.own) {
+        if migrator.record.moved.contains(&migrator.record.own) {
             return Ok(());
         }
-        let world = match has_stepped {
-            true => mover.watch(TASK_PATIENCE, unsettled).await?,
-            false => mover.world().await?,
+        let observed = match has_stepped {
+            true => migrator.wait_until(TASK_TIMEOUT, pending_reason).await?,
+            false => migrator.refresh().await?,
         };
-        if until.is_some_and(|id| mover.record.moved.contains(id)) {
+        if until.is_some_and(|id| migrator.record.moved.contains(id)) {
             return Ok(());
         }
-        refuse_wrong_side(&world)?;
-        refuse_other_nodes(&mover.record, &world.old)?;
-        mover.hold_and_record(&world).await?;
+        ensure_no_duplicates(&observed)?;
+        ensure_same_nodes(&migrator.record, &observed.old)?;
+        migrator.hold_and_record(&observed).await?;
         // Retry, because a service update that has just begun makes the check fail only until it ends.
-        let world = retry(PATIENCE, async || {
-            let world = mover.look().await?;
-            mover.reader.check(&world.docker, consent).map(|()| world)
+        let observed = retry(SWARM_TIMEOUT, async || {
+            let observed = migrator.observe().await?;
+            migrator
+                .reader
+                .check(&observed.docker, consent)
+                .map(|()| observed)
         });
-        let world = world.await?;
-        let sides = world.sides(&mover.record);
+        let observed = observed.await?;
+        let sides = observed.sides(&migrator.record);
         let step = sides.steps(until).into_iter().next().context("no step is left")?;
         say!("\n{}", tell::step(&sides, &step, None));
         let ids = |groups: Vec<Group>| {
@@ -347,31 +368,35 @@ async fn take_steps(mover: &mut Mover, consent: &Consent, until: Option<&str>) -
                 .collect::<Ids>()
         };
         match step {
-            Step::Overlap(groups) => mover.overlap(&world, &ids(groups)).await?,
+            Step::Overlap(groups) => migrator.overlap(&observed, &ids(groups)).await?,
             Step::Switch { hosts, groups } => {
-                refuse_left_behind(&world, &hosts)?;
-                mover.begin_switch(&world, hosts, ids(groups))?;
+                ensure_no_data_left_behind(&observed, &hosts)?;
+                migrator.begin_switch(&observed, hosts, ids(groups))?;
             }
         }
     }
 }
 
 /// Why the last step is not finished: a migrated service does not run, or Docker Swarm is still replacing tasks of a drained host.
-fn unsettled(world: &World, record: &Record) -> Option<String> {
-    let docker = &world.docker.backup.state.services;
-    let moved = world.skep.services.keys().filter(|id| !docker.contains_key(*id));
-    first_not_running(world, record, &moved.cloned().collect())
-        .or_else(|| undo::starting_in_docker(world, record))
+fn pending_reason(observed: &ObservedState, record: &MigrationRecord) -> Option<String> {
+    let docker = &observed.docker.backup.state.services;
+    let moved = observed
+        .skep
+        .services
+        .keys()
+        .filter(|id| !docker.contains_key(*id));
+    first_not_running(observed, record, &moved.cloned().collect())
+        .or_else(|| undo::starting_in_docker(observed, record))
 }
 
-fn refuse_wrong_side(world: &World) -> anyhow::Result<()> {
-    match on_wrong_side(&world.docker.backup.state, &world.skep).as_slice() {
+fn ensure_no_duplicates(observed: &ObservedState) -> anyhow::Result<()> {
+    match name_collisions(&observed.docker.backup.state, &observed.skep).as_slice() {
         [] => Ok(()),
         names => Err(ImportError::OnBothSides(names.join(", ")).into()),
     }
 }
 
-fn refuse_other_nodes(record: &Record, old: &OldSwarm) -> anyhow::Result<()> {
+fn ensure_same_nodes(record: &MigrationRecord, old: &OldSwarm) -> anyhow::Result<()> {
     let (then, now): (Ids, Ids) = (
         record.hosts.iter().map(|host| host.id.clone()).collect(),
         old.nodes.iter().map(|node| node.id.clone()).collect(),
@@ -385,32 +410,40 @@ fn refuse_other_nodes(record: &Record, old: &OldSwarm) -> anyhow::Result<()> {
 }
 
 /// Waits for the tasks, ends the port forwarding, and shows the result.
-async fn finish(mover: &mut Mover) -> anyhow::Result<()> {
+async fn finish(migrator: &mut Migrator) -> anyhow::Result<()> {
     say!("\nWaiting for the last tasks.");
-    let missing = |world: &World, record: &Record| {
-        first_not_running(world, record, &world.skep.services.keys().cloned().collect())
+    let missing = |observed: &ObservedState, record: &MigrationRecord| {
+        first_not_running(
+            observed,
+            record,
+            &observed.skep.services.keys().cloned().collect(),
+        )
     };
     // After a timeout, the comparison names the missing tasks without waiting again.
-    let timeout = match mover.watch(TASK_PATIENCE, missing).await {
+    let timeout = match migrator.wait_until(TASK_TIMEOUT, missing).await {
         Ok(_) => verify::START_TIMEOUT,
         Err(error) => {
             say!("{error:#}");
             Duration::ZERO
         }
     };
-    mover.end_passing().await.context(AGAIN)?;
-    Parcel::beside(&mover.folder).delete()?;
-    mover.enter(Phase::Done)?;
+    migrator.stop_forwarding().await.context(RESUME_HINT)?;
+    SealedState::beside(&migrator.swarm_dir).delete()?;
+    migrator.enter_phase(Phase::Done)?;
     say!("\nAll hosts have moved.");
-    progress::show_after(&mover.record.before).await?;
-    say!("\n{}", tell::way_back(&mover.folder));
-    mover.verify(timeout).await
+    progress::show_after(&migrator.record.before).await?;
+    say!("\n{}", tell::undo_hint(&migrator.swarm_dir));
+    migrator.verify(timeout).await
 }
 
-pub async fn undo(folder: PathBuf, reach: Reach, options: super::undo::Options) -> anyhow::Result<()> {
+pub async fn undo(
+    swarm_dir: PathBuf,
+    ssh_options: SshOptions,
+    options: super::undo::Options,
+) -> anyhow::Result<()> {
     let _lock = lock()?;
-    let reader = Reader::new(Source::newest(options.key_file)).await?;
-    open(folder, reader, reach)
+    let reader = SwarmReader::new(SourceOptions::newest(options.key_file)).await?;
+    open(swarm_dir, reader, ssh_options)
         .await?
         .undo(&options.consent, options.discard_changes)
         .await

@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::Value;
 use skep_client::prompt::confirm;
-use skep_common::{disk, or_empty};
+use skep_common::{default_if_not_found, disk};
 use skep_docker::engine::Engine;
 use skep_docker::socket::switch;
-use skep_host::core::own_addresses::is_here;
-use skep_host::docker_socket::of_engine;
+use skep_host::core::own_addresses::is_local_address;
+use skep_host::docker_socket::engine_socket;
 use skep_host::io::system::interfaces;
 use skep_host::io::systemd::systemctl;
 use skep_host::say;
@@ -21,58 +21,64 @@ use skep_model::restore::AddressOptions;
 use skep_orchestrator::state::node_name;
 use tokio::time::{Instant, sleep};
 
-use super::parcel::Parcel;
+use super::parcel::SealedState;
 use super::progress::{self, Counts};
-use super::reading::{Consent, Reader, docker_folder, hand_over, is_in_docker_swarm, remember_data_root};
+use super::reading::{
+    ConsentOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm, remember_data_root, start_in_skep,
+};
 use super::retry::retry;
 use super::verify::{self, BaselineFile};
 use super::{back, drain, files, holds, inventory, measure};
 use crate::core::old::OldSwarm;
-use crate::core::translate::Translated;
+use crate::core::translate::Translation;
 
-pub const HALF_MOVED: &str = "This host is between Docker Swarm and Skep, and its services do not run. \
+pub const MIGRATION_INCOMPLETE: &str = "This host is between Docker Swarm and Skep, and its services do not run. \
                               `skep migrate run` goes on, and `skep migrate undo` goes back";
-pub const HALF_BACK: &str = "This host's way back to Docker Swarm is not finished. Repeat `skep migrate undo`. With \
+pub const UNDO_INCOMPLETE: &str = "This host's way back to Docker Swarm is not finished. Repeat `skep migrate undo`. With \
                              --discard-changes, it gives up the changes that Docker has not taken yet";
 /// How long the agent may take to respond after its start.
-const AGENT_PATIENCE: Duration = Duration::from_secs(60);
+const AGENT_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The path of the old `swarm` directory after the migration.
-pub fn saved(folder: &Path) -> PathBuf {
-    folder.with_file_name("swarm.before-skep")
+pub fn saved_swarm_dir(swarm_dir: &Path) -> PathBuf {
+    swarm_dir.with_file_name("swarm.before-skep")
 }
 
-pub async fn is_half_moved(folder: &Path) -> bool {
-    saved(folder).exists() && !progress::get("/info").await.is_ok_and(|info| is_member(&info))
+pub async fn is_migration_incomplete(swarm_dir: &Path) -> bool {
+    saved_swarm_dir(swarm_dir).exists() && !progress::get("/info").await.is_ok_and(|info| is_member(&info))
 }
 
 pub fn is_member(info: &Value) -> bool {
     info["Swarm"]["LocalNodeState"] != "inactive"
 }
 
-pub fn say_way_back(folder: &Path) {
-    if saved(folder).exists() {
+pub fn print_undo_hint(swarm_dir: &Path) {
+    if saved_swarm_dir(swarm_dir).exists() {
         say!(
             "\n`skep migrate undo` goes back to Docker Swarm, on the host where the move began. When you no longer need that, delete {} and {}: \
              they may have old secrets.",
-            saved(folder).display(),
-            files::backup_of(folder).display()
+            saved_swarm_dir(swarm_dir).display(),
+            files::backup_path(swarm_dir).display()
         );
     }
 }
 
-pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOptions) -> anyhow::Result<()> {
-    let folder = docker_folder().await;
-    let (saved, is_in_docker) = (saved(&folder), is_in_docker_swarm(&folder));
+pub async fn run(
+    mut reader: SwarmReader,
+    consent: ConsentOptions,
+    mut addresses: AddressOptions,
+) -> anyhow::Result<()> {
+    let swarm_dir = docker_swarm_dir().await;
+    let (saved, is_in_docker) = (saved_swarm_dir(&swarm_dir), is_in_docker_swarm(&swarm_dir));
     ensure!(is_in_docker || saved.exists(), "this host is in no Docker swarm");
     ensure!(
         !(is_in_docker && saved.exists()),
         "{} is left from an earlier move: delete it, or move it elsewhere",
         saved.display()
     );
-    ensure!(!Parcel::beside(&folder).exists(), HALF_BACK);
-    let baseline = BaselineFile::beside(&folder);
-    if !is_in_docker && !is_half_moved(&folder).await {
+    ensure!(!SealedState::beside(&swarm_dir).exists(), UNDO_INCOMPLETE);
+    let baseline = BaselineFile::beside(&swarm_dir);
+    if !is_in_docker && !is_migration_incomplete(&swarm_dir).await {
         say!("This host has moved already.");
         progress::show().await?;
         if !baseline.exists() {
@@ -81,7 +87,7 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
         baseline.retain(&back::skep_state().await?.state)?;
         return finish(&baseline, baseline.wait_for_skep().await).await;
     }
-    let old = reader.read(if is_in_docker { &folder } else { &saved })?;
+    let old = reader.read(if is_in_docker { &swarm_dir } else { &saved })?;
     let mut translated = reader.translate(&old, Some(only_node(&old)?))?;
     keep_address(only_node(&old)?, &mut addresses)?;
     switch::check().await?;
@@ -92,8 +98,8 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
         // An earlier attempt may have stopped Docker.
         start_docker().await?;
         inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
-        let pause = estimate.insert(measure::in_place(&translated.backup.state).await?);
-        say!("{}\n", pause.text());
+        let pause = estimate.insert(measure::estimate_in_place(&translated.backup.state).await?);
+        say!("{}\n", pause.summary());
         question = format!(
             "Docker restarts. All containers of this host stop, and start again after {pause}. Go on?"
         );
@@ -101,21 +107,21 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
     reader.check(&translated, &consent)?;
     confirm(consent.yes, &question)?;
     if is_in_docker {
-        files::save(&folder, &files::backup_of(&folder)).await?;
+        files::save(&swarm_dir, &files::backup_path(&swarm_dir)).await?;
         baseline.hold_and_record(&translated.backup).await?;
     }
     let begin = Instant::now();
     if is_in_docker {
-        translated = leave_docker(&mut reader, &old, &folder, &consent).await?;
+        translated = leave_docker(&mut reader, &old, &swarm_dir, &consent).await?;
     }
     baseline.retain(&translated.backup.state)?;
     let started = async {
         switch::take().await?;
         start_plain_containers().await?;
         agent_info().await?;
-        hand_over(&translated.backup, addresses).await
+        start_in_skep(&translated.backup, addresses).await
     };
-    started.await.context(HALF_MOVED)?;
+    started.await.context(MIGRATION_INCOMPLETE)?;
     let compared = baseline.wait_for_skep().await;
     say!("\nThis host has moved.");
     if let Some(estimate) = estimate {
@@ -125,8 +131,8 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
         );
         say!("The pause until all tasks ran was {bound}{seconds:.0} s. The estimate was {estimate}.");
     }
-    progress::show_after(&Counts::of(&old)).await?;
-    say_way_back(&folder);
+    progress::show_after(&Counts::from_swarm(&old)).await?;
+    print_undo_hint(&swarm_dir);
     finish(&baseline, compared).await
 }
 
@@ -140,41 +146,41 @@ async fn finish(baseline: &BaselineFile, compared: anyhow::Result<()>) -> anyhow
 
 /// Stops the tasks and Docker, and renames Docker's `swarm` directory. Returns the swarm's final state.
 async fn leave_docker(
-    reader: &mut Reader,
+    reader: &mut SwarmReader,
     old: &OldSwarm,
-    folder: &Path,
-    consent: &Consent,
-) -> anyhow::Result<Translated> {
-    drain::docker(old).await.context(HALF_MOVED)?;
-    stop_docker().await.context(HALF_MOVED)?;
-    let error = match set_aside(reader, folder, consent) {
+    swarm_dir: &Path,
+    consent: &ConsentOptions,
+) -> anyhow::Result<Translation> {
+    drain::in_docker(old).await.context(MIGRATION_INCOMPLETE)?;
+    stop_docker().await.context(MIGRATION_INCOMPLETE)?;
+    let error = match detach_swarm_dir(reader, swarm_dir, consent) {
         Ok(translated) => return Ok(translated),
         Err(error) => error,
     };
     let resumed = async {
         start_plain_containers().await?;
-        resume_docker_swarm(reader, folder).await
+        resume_docker_swarm(reader, swarm_dir).await
     };
     resumed.await.with_context(|| format!("{error:#}"))?;
     Err(error.context("this host stays in the Docker swarm"))
 }
 
 /// Lets Docker Swarm start its tasks again, waits for those that ran before, and removes what the migration has left.
-pub async fn resume_docker_swarm(reader: &mut Reader, folder: &Path) -> anyhow::Result<()> {
-    drain::undo(&reader.read_quietly(folder)?).await?;
-    let file = BaselineFile::beside(folder);
+pub async fn resume_docker_swarm(reader: &mut SwarmReader, swarm_dir: &Path) -> anyhow::Result<()> {
+    drain::undo(&reader.read_quietly(swarm_dir)?).await?;
+    let file = BaselineFile::beside(swarm_dir);
     let baseline = file.load()?;
     let all_run = retry(verify::START_TIMEOUT, async || {
-        let missing = baseline.not_running_in_docker(&reader.read_quietly(folder)?);
+        let missing = baseline.not_running_in_docker(&reader.read_quietly(swarm_dir)?);
         missing.map_or(Ok(()), |reason| Err(anyhow!(reason)))
     })
     .await;
     if all_run.is_ok() {
         holds::release().await?;
-        files::remove(&files::backup_of(folder))?;
+        files::remove(&files::backup_path(swarm_dir))?;
     }
     file.delete()?;
-    all_run.context(holds::NOT_BACK)
+    all_run.context(holds::NOT_ALL_RUNNING)
 }
 
 fn only_node(old: &OldSwarm) -> anyhow::Result<&Node> {
@@ -199,7 +205,7 @@ fn keep_address(node: &Node, addresses: &mut AddressOptions) -> anyhow::Result<(
     ensure!(
         node.address
             .parse()
-            .is_ok_and(|address| is_here(address, &interfaces)),
+            .is_ok_and(|address| is_local_address(address, &interfaces)),
         "no interface of this host has the old manager's address {}: name another with --advertise-addr",
         node.address
     );
@@ -208,31 +214,39 @@ fn keep_address(node: &Node, addresses: &mut AddressOptions) -> anyhow::Result<(
 }
 
 /// Reads the stopped swarm again, because somebody may have deployed meanwhile. Then renames its directory, so that Docker no longer finds it.
-fn set_aside(reader: &mut Reader, folder: &Path, consent: &Consent) -> anyhow::Result<Translated> {
-    let old = reader.read(folder)?;
+fn detach_swarm_dir(
+    reader: &mut SwarmReader,
+    swarm_dir: &Path,
+    consent: &ConsentOptions,
+) -> anyhow::Result<Translation> {
+    let old = reader.read(swarm_dir)?;
     let translated = reader.translate(&old, Some(only_node(&old)?))?;
     reader.check(&translated, consent)?;
-    rename(folder, &saved(folder))?;
-    say!("the old swarm is kept in {}", saved(folder).display());
+    rename(swarm_dir, &saved_swarm_dir(swarm_dir))?;
+    say!(
+        "the old swarm is kept in {}",
+        saved_swarm_dir(swarm_dir).display()
+    );
     Ok(translated)
 }
 
 /// Starts the agent if necessary, and returns what `docker info` shows.
 pub async fn agent_info() -> anyhow::Result<Value> {
     systemctl(&["start", "skep.service"]).await?;
-    let end = Instant::now() + AGENT_PATIENCE;
+    let end = Instant::now() + AGENT_START_TIMEOUT;
     loop {
         match progress::get("/info").await {
             Err(_) if Instant::now() < end => sleep(Duration::from_millis(200)).await,
-            answer => return answer,
+            result => return result,
         }
     }
 }
 
 /// Returns the path and the contents of the file that lists the standalone containers that ran before Docker was stopped.
 async fn plain_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
-    let path = docker_folder().await.with_file_name("swarm.plain-containers");
-    let names = or_empty(disk::read(&path)).with_context(|| format!("read {}", path.display()))?;
+    let path = docker_swarm_dir().await.with_file_name("swarm.plain-containers");
+    let names =
+        default_if_not_found(disk::read(&path)).with_context(|| format!("read {}", path.display()))?;
     let names = String::from_utf8_lossy(&names)
         .lines()
         .map(String::from)
@@ -246,7 +260,11 @@ pub async fn stop_docker() -> anyhow::Result<()> {
     start_docker().await?;
     remember_data_root().await?;
     let (path, mut names) = plain_containers().await?;
-    names.extend(Engine::new(of_engine(None)).running_plain_containers().await?);
+    names.extend(
+        Engine::new(engine_socket(None))
+            .running_plain_containers()
+            .await?,
+    );
     disk::replace(&path, names.join("\n").as_bytes()).with_context(|| format!("write {}", path.display()))?;
     say!("stopping Docker and its containers");
     // Units that need Docker would be stopped with it, and not started again.
@@ -268,7 +286,7 @@ pub async fn start_docker() -> anyhow::Result<()> {
 /// Starts Docker, and the containers that [`stop_docker`] has recorded. Docker itself starts only containers with a restart policy. A container that fails to start is reported, and the migration continues.
 pub async fn start_plain_containers() -> anyhow::Result<()> {
     start_docker().await?;
-    let (engine, (path, names)) = (Engine::new(of_engine(None)), plain_containers().await?);
+    let (engine, (path, names)) = (Engine::new(engine_socket(None)), plain_containers().await?);
     for name in &names {
         if let Err(error) = engine.start(name).await {
             say!("the container {name} ran before, and does not start again: {error}");

@@ -3,17 +3,17 @@
 use serde_json::Value;
 use skep_client::json::{list, text};
 use skep_docker::engine::create::label;
-use skep_host::docker_socket::of_engine;
+use skep_host::docker_socket::engine_socket;
 use skep_host::say;
 
-use super::engine_api::Api;
+use super::engine_api::EngineApi;
 use crate::core::inventory::{Inventory, TaskContainer, anonymous_volumes};
 
 pub async fn read() -> anyhow::Result<Inventory> {
-    let socket = of_engine(None);
+    let socket = engine_socket(None);
     let (volumes, images) = (
-        Api(&socket).get("/volumes").await?,
-        Api(&socket).get("/images/json").await?,
+        EngineApi(&socket).get("/volumes").await?,
+        EngineApi(&socket).get("/images/json").await?,
     );
     let is_local = |volume: &&Value| {
         volume["Driver"] == "local"
@@ -48,7 +48,12 @@ pub fn show_anonymous_volumes<'a>(hosts: impl IntoIterator<Item = (&'a str, &'a 
 
 /// All containers of this host, including stopped ones.
 pub async fn containers() -> anyhow::Result<Vec<Value>> {
-    Ok(list(&Api(&of_engine(None)).get("/containers/json?all=true").await?).to_vec())
+    Ok(list(
+        &EngineApi(&engine_socket(None))
+            .get("/containers/json?all=true")
+            .await?,
+    )
+    .to_vec())
 }
 
 /// `None` if the container belongs to no service, or to one of Skep's own services, whose images and files the agent creates itself.

@@ -9,51 +9,53 @@ use jiff::Timestamp;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use skep_client::json::{list, text};
-use skep_host::docker_socket::of_engine;
+use skep_host::docker_socket::engine_socket;
 use skep_host::io::systemd::property;
 use skep_model::ServiceSpec;
 use skep_orchestrator::state::ClusterState;
 
-use super::engine_api::Api;
-use crate::core::pause::{self, Container, Measured, Pause};
+use super::engine_api::EngineApi;
+use crate::core::pause::{self, Container, Downtime, HostMeasurements};
 
 /// Docker keeps this many results of a health check.
-const HEALTH_LOG: usize = 5;
+const HEALTH_LOG_LEN: usize = 5;
 
 /// Estimates this host's downtime for an in-place migration of these services.
 ///
 /// # Errors
 /// When the Docker Engine does not answer.
-pub async fn in_place(state: &ClusterState) -> anyhow::Result<Pause> {
+pub async fn estimate_in_place(state: &ClusterState) -> anyhow::Result<Downtime> {
     let specs: Vec<&ServiceSpec> = state.services.values().map(|service| &service.spec).collect();
-    let measured = containers(&of_engine(None), &specs).await?;
-    Ok(pause::of_host(&specs, &measured, docker_start().await))
+    let measured = measure_containers(&engine_socket(None), &specs).await?;
+    Ok(pause::for_host(&specs, &measured, docker_start_duration().await))
 }
 
 /// Inspects the running containers of this host, and checks which images of `specs` are missing. `socket` is the Docker Engine's.
 ///
 /// # Errors
 /// When the Docker Engine does not answer.
-pub async fn containers(socket: &Path, specs: &[&ServiceSpec]) -> anyhow::Result<Measured> {
-    let api = Api(socket);
+pub async fn measure_containers(socket: &Path, specs: &[&ServiceSpec]) -> anyhow::Result<HostMeasurements> {
+    let api = EngineApi(socket);
     let info = api.get("/info").await?;
     let major = text(&info["ServerVersion"])
         .split('.')
         .next()
         .and_then(|major| major.parse::<u32>().ok());
-    let mut measured = Measured {
+    let mut measured = HostMeasurements {
         cpus: info["NCPU"]
             .as_u64()
             .and_then(|count| count.try_into().ok())
             .unwrap_or(1),
         has_start_interval: major >= Some(25),
-        ..Measured::default()
+        ..HostMeasurements::default()
     };
     for row in list(&api.get("/containers/json").await?) {
         let inspected = api
             .find(&format!("/containers/{}/json", text(&row["Id"])))
             .await?;
-        measured.containers.extend(inspected.as_ref().map(container));
+        measured
+            .containers
+            .extend(inspected.as_ref().map(measure_container));
     }
     let images: BTreeSet<&String> = specs.iter().map(|spec| &spec.task.container.image).collect();
     for image in images {
@@ -65,33 +67,33 @@ pub async fn containers(socket: &Path, specs: &[&ServiceSpec]) -> anyhow::Result
     Ok(measured)
 }
 
-fn container(inspected: &Value) -> Container {
+fn measure_container(inspected: &Value) -> Container {
     let (config, state) = (&inspected["Config"], &inspected["State"]);
-    let of_process =
+    let read_proc =
         |file: &str| std::fs::read_to_string(format!("/proc/{}/{file}", state["Pid"])).unwrap_or_default();
-    let status = of_process("status");
+    let status = read_proc("status");
     let checks = list(&state["Health"]["Log"]);
     let first_good = checks.iter().find(|check| check["ExitCode"] == 0);
-    let first_good = first_good.filter(|_| checks.len() < HEALTH_LOG);
+    let first_good = first_good.filter(|_| checks.len() < HEALTH_LOG_LEN);
     // An init such as tini waits for signals without a handler, and forwards them.
-    let has_init = inspected["HostConfig"]["Init"] == true || of_process("wchan").contains("sigtimedwait");
+    let has_init = inspected["HostConfig"]["Init"] == true || read_proc("wchan").contains("sigtimedwait");
     let signal = config["StopSignal"].as_str().unwrap_or("SIGTERM");
     Container {
         service: config["Labels"]["com.docker.swarm.service.name"]
             .as_str()
             .map(String::from),
         name: text(&inspected["Name"]).trim_start_matches('/').to_string(),
-        ignores_stop_signal: !has_init && ignores(&status, signal),
+        ignores_stop_signal: !has_init && ignores_signal(&status, signal),
         grace: config["StopTimeout"].as_u64().map(Duration::from_secs),
-        start: between(&inspected["Created"], &state["StartedAt"]),
+        start: duration_between(&inspected["Created"], &state["StartedAt"]),
         health: serde_json::from_value(config["Healthcheck"].clone()).ok(),
-        healthy_after: first_good.and_then(|check| between(&state["StartedAt"], &check["End"])),
+        healthy_after: first_good.and_then(|check| duration_between(&state["StartedAt"], &check["End"])),
     }
 }
 
 /// The first process of a container gets a signal only if it has a handler for it, or has blocked it in order to wait for it
 /// (pid_namespaces(7)). `status` is the process's file in `/proc`. Returns false if that file or the signal is unknown.
-fn ignores(status: &str, signal: &str) -> bool {
+fn ignores_signal(status: &str, signal: &str) -> bool {
     let name = format!("SIG{}", signal.to_uppercase().trim_start_matches("SIG"));
     let number = signal
         .parse()
@@ -108,13 +110,13 @@ fn ignores(status: &str, signal: &str) -> bool {
     lacks("SigCgt:") && lacks("SigBlk:")
 }
 
-fn between(from: &Value, to: &Value) -> Option<Duration> {
+fn duration_between(from: &Value, to: &Value) -> Option<Duration> {
     let time = |value: &Value| value.as_str()?.parse::<Timestamp>().ok();
     time(to)?.duration_since(time(from)?).try_into().ok()
 }
 
 /// How long the last start of Docker's unit took. `None` on a host without systemd.
-async fn docker_start() -> Option<Duration> {
+async fn docker_start_duration() -> Option<Duration> {
     let micros = async |name: &str| property("docker.service", name).await.ok()?.parse::<u64>().ok();
     let begin = micros("ExecMainStartTimestampMonotonic")
         .await
@@ -131,10 +133,10 @@ mod tests {
     fn a_signal_without_a_handler_is_ignored() {
         let catches_quit = "Name:\tnginx\nSigBlk:\t0000000000000000\nSigCgt:\t0000000000000004\n";
         for signal in ["SIGQUIT", "quit", "3", "SIGKILL", "SIGRTMIN+3"] {
-            assert!(!ignores(catches_quit, signal), "{signal}");
+            assert!(!ignores_signal(catches_quit, signal), "{signal}");
         }
-        assert!(ignores(catches_quit, "SIGTERM"));
-        assert!(!ignores("SigBlk:\t4000\nSigCgt:\t0\n", "SIGTERM"));
-        assert!(!ignores("", "SIGTERM"));
+        assert!(ignores_signal(catches_quit, "SIGTERM"));
+        assert!(!ignores_signal("SigBlk:\t4000\nSigCgt:\t0\n", "SIGTERM"));
+        assert!(!ignores_signal("", "SIGTERM"));
     }
 }

@@ -7,19 +7,19 @@ use skep_common::{disk, if_found};
 use skep_orchestrator::backup::{Backup, BackupKey};
 use skep_orchestrator::level;
 
-const KEY: &str = "/etc/skep/migrate-undo.key";
+const KEY_FILE: &str = "/etc/skep/migrate-undo.key";
 
-pub struct Parcel {
+pub struct SealedState {
     file: PathBuf,
     key: PathBuf,
 }
 
-impl Parcel {
+impl SealedState {
     /// The file lies next to Docker's `swarm` directory.
-    pub fn beside(folder: &Path) -> Parcel {
-        Parcel {
-            file: folder.with_file_name("swarm.from-skep"),
-            key: PathBuf::from(KEY),
+    pub fn beside(swarm_dir: &Path) -> SealedState {
+        SealedState {
+            file: swarm_dir.with_file_name("swarm.from-skep"),
+            key: PathBuf::from(KEY_FILE),
         }
     }
 
@@ -33,8 +33,8 @@ impl Parcel {
             Some(key) => key,
             None => {
                 let key = BackupKey::new(rand::random());
-                let folder = self.key.parent().map_or(Ok(()), disk::make_folder);
-                let written = folder.and_then(|()| disk::replace(&self.key, key.text().as_bytes()));
+                let created = self.key.parent().map_or(Ok(()), disk::create_dir_all);
+                let written = created.and_then(|()| disk::replace(&self.key, key.text().as_bytes()));
                 written.with_context(|| format!("write {}", self.key.display()))?;
                 key
             }
@@ -51,16 +51,16 @@ impl Parcel {
         let missing = || format!("{}: its key {} is missing", reading(), self.key.display());
         let key = self.read_key()?.with_context(missing)?;
         Ok(Some(
-            Backup::open(&sealed, &key, level::NEWEST).with_context(reading)?,
+            Backup::open(&sealed, &key, level::LATEST).with_context(reading)?,
         ))
     }
 
     /// The key is deleted last, because an interrupted command could not resume from a state without its key.
     pub fn delete(&self) -> anyhow::Result<()> {
         for path in [
-            &disk::draft_of(&self.file),
+            &disk::temp_path(&self.file),
             &self.file,
-            &disk::draft_of(&self.key),
+            &disk::temp_path(&self.key),
             &self.key,
         ] {
             disk::remove(path).with_context(|| format!("remove {}", path.display()))?;
@@ -82,14 +82,14 @@ mod tests {
 
     #[test]
     fn the_state_opens_only_with_its_key_and_both_are_deleted() {
-        let folder = tempfile::tempdir().unwrap();
-        let parcel = Parcel {
-            file: folder.path().join("state"),
-            key: folder.path().join("etc/key"),
+        let dir = tempfile::tempdir().unwrap();
+        let parcel = SealedState {
+            file: dir.path().join("state"),
+            key: dir.path().join("etc/key"),
         };
         assert!(parcel.load().unwrap().is_none());
         let backup = Backup {
-            made_at: 1,
+            created_at: 1,
             node_id: "swordfish".to_string(),
             state: Default::default(),
         };

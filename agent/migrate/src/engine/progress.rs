@@ -29,7 +29,7 @@ pub struct Counts {
 
 impl Counts {
     /// Also counts the objects that are not migrated.
-    pub fn of(old: &OldSwarm) -> Counts {
+    pub fn from_swarm(old: &OldSwarm) -> Counts {
         let count = |kind: &str| {
             old.titles
                 .values()
@@ -37,7 +37,9 @@ impl Counts {
                 .count()
         };
         let runs = |task: &&OldTask| {
-            task.is_wanted() && task.status.state() == TaskState::Running && task.plain_container.is_none()
+            task.is_desired()
+                && task.status.state() == TaskState::Running
+                && task.standalone_container.is_none()
         };
         Counts {
             services: count("service "),
@@ -88,7 +90,7 @@ async fn report(heading: &str) -> anyhow::Result<()> {
         say!("\nNot running (`skep explain SERVICE` says more):");
         idle.iter().for_each(|line| say!("  {line}"));
     }
-    let joins = joins(&get("/swarm").await?, &get("/nodes").await?);
+    let joins = join_commands(&get("/swarm").await?, &get("/nodes").await?);
     if !joins.is_empty() {
         say!(
             "\nThese hosts have not joined yet. Each gets its node id, labels and role back by its own line. Run \
@@ -111,15 +113,15 @@ fn is_waiting(task: &Value) -> bool {
 /// Returns a line for each task that should run but does not, and for each task that has failed and has no successor. A task that
 /// waits for its restart has no error of its own, so the error of its predecessor is the reason.
 fn not_running(services: &Value, tasks: &Value) -> BTreeSet<String> {
-    let mut places: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
+    let mut slots: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
     for task in list(tasks) {
         if let Some(service) = list(services)
             .iter()
             .find(|service| service["ID"] == task["ServiceID"])
         {
-            let place = task.get("Slot").unwrap_or(&task["NodeID"]);
-            let name = format!("{}.{}", text(&service["Spec"]["Name"]), text(place));
-            places.entry(name).or_default().push(task);
+            let slot = task.get("Slot").unwrap_or(&task["NodeID"]);
+            let name = format!("{}.{}", text(&service["Spec"]["Name"]), text(slot));
+            slots.entry(name).or_default().push(task);
         }
     }
     let line = |(name, mut tasks): (String, Vec<&Value>)| {
@@ -136,10 +138,10 @@ fn not_running(services: &Value, tasks: &Value) -> BTreeSet<String> {
         };
         (is_waiting(newest) || state == "failed" || state == "rejected").then(|| format!("{name}: {reason}"))
     };
-    places.into_iter().filter_map(line).collect()
+    slots.into_iter().filter_map(line).collect()
 }
 
-fn joins(swarm: &Value, nodes: &Value) -> Vec<String> {
+fn join_commands(swarm: &Value, nodes: &Value) -> Vec<String> {
     let leader = list(nodes)
         .iter()
         .find(|node| node["ManagerStatus"]["Leader"] == true);

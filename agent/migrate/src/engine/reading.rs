@@ -4,13 +4,13 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use skep_client::prompt::{confirm, hidden_answer};
+use skep_client::prompt::{confirm, prompt_hidden};
 use skep_client::restore;
 use skep_common::disk;
 use skep_docker::engine::Engine;
 use skep_docker::socket::switch;
-use skep_host::docker_socket::of_engine;
-use skep_host::io::firewall::{run, saved, saved_v6};
+use skep_host::docker_socket::engine_socket;
+use skep_host::io::firewall::{ip6tables_save, iptables_save, run};
 use skep_host::io::system::hostname;
 use skep_host::{say, say_error};
 use skep_manager::{Clock, new_keys};
@@ -19,22 +19,22 @@ use skep_model::id::object_id;
 use skep_model::restore::AddressOptions;
 use skep_orchestrator::backup::{Backup, BackupKey};
 
-use super::engine_api::Api;
-use crate::core::firewall::{Allowed, HostRules, Listings};
+use super::engine_api::EngineApi;
+use crate::core::firewall::{AllowRule, HostRules, Listings};
 use crate::core::inventory::HostVolumes;
 use crate::core::notes::Loss;
 use crate::core::old::OldSwarm;
 use crate::core::plan;
 use crate::core::seal::KeyError;
-use crate::core::store::{Store, StoreError, Unconfirmed};
-use crate::core::translate::{Start, Translated, translate};
+use crate::core::store::{Store, StoreError, UnconfirmedPolicy};
+use crate::core::translate::{TranslateOptions, Translation, translate};
 use crate::io::folder;
 
 /// Holds Docker's data root from when `skep migrate` last stopped Docker. It need not survive a reboot, after which Docker runs again.
-const DATA_ROOT: &str = "/run/skep-migrate.data-root";
+const DATA_ROOT_FILE: &str = "/run/skep-migrate.data-root";
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Source {
+pub struct SourceOptions {
     /// Read the unlock key of a swarm with autolock from this file, instead of from standard input
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
@@ -43,13 +43,13 @@ pub struct Source {
     with_unconfirmed: bool,
     /// Who may connect to published ports, in place of what the rules in DOCKER-USER say: `all`, or networks separated by commas. Can be repeated
     #[arg(long, value_name = "[SERVICE=]NETWORKS")]
-    allow: Vec<Allowed>,
+    allow: Vec<AllowRule>,
 }
 
-impl Source {
+impl SourceOptions {
     /// Options that include the swarm's very last change, as the manager itself does when it resumes.
-    pub fn newest(key_file: Option<PathBuf>) -> Source {
-        Source {
+    pub fn newest(key_file: Option<PathBuf>) -> SourceOptions {
+        SourceOptions {
             key_file,
             with_unconfirmed: true,
             allow: Vec::new(),
@@ -58,7 +58,7 @@ impl Source {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Consent {
+pub struct ConsentOptions {
     /// Do not ask
     #[arg(short, long)]
     pub yes: bool,
@@ -68,10 +68,10 @@ pub struct Consent {
 }
 
 /// The `swarm` directory of this host's Docker Engine.
-pub async fn docker_folder() -> PathBuf {
-    let root = match Engine::new(of_engine(None)).info().await {
+pub async fn docker_swarm_dir() -> PathBuf {
+    let root = match Engine::new(engine_socket(None)).info().await {
         Ok(info) => info.data_root,
-        Err(_) => std::fs::read_to_string(DATA_ROOT).map_or_else(|_| switch::data_root(), PathBuf::from),
+        Err(_) => std::fs::read_to_string(DATA_ROOT_FILE).map_or_else(|_| switch::data_root(), PathBuf::from),
     };
     root.join("swarm")
 }
@@ -79,20 +79,20 @@ pub async fn docker_folder() -> PathBuf {
 /// Call this before Docker is stopped. A stopped Engine cannot be asked for its data root, and its settings lack one that is set by
 /// `dockerd --data-root`.
 pub async fn remember_data_root() -> anyhow::Result<()> {
-    let root = Engine::new(of_engine(None)).info().await?.data_root;
-    disk::replace_unsynced(Path::new(DATA_ROOT), root.as_os_str().as_encoded_bytes())
-        .with_context(|| format!("write {DATA_ROOT}"))
+    let root = Engine::new(engine_socket(None)).info().await?.data_root;
+    disk::replace_unsynced(Path::new(DATA_ROOT_FILE), root.as_os_str().as_encoded_bytes())
+        .with_context(|| format!("write {DATA_ROOT_FILE}"))
 }
 
 /// Whether an Engine with this `swarm` directory starts in Swarm mode.
-pub fn is_in_docker_swarm(folder: &Path) -> bool {
-    folder.join("docker-state.json").exists()
+pub fn is_in_docker_swarm(swarm_dir: &Path) -> bool {
+    swarm_dir.join("docker-state.json").exists()
 }
 
 /// Who may connect to published ports, and which host has which volumes. A multi-host migration persists this, because a host can lose its firewall rules in a restart.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-pub struct Choices {
-    pub allow: Vec<Allowed>,
+pub struct TranslationInputs {
+    pub allow: Vec<AllowRule>,
     /// The result of [`host_rules`] on each host.
     pub firewalls: Vec<HostRules>,
     pub volumes: HostVolumes,
@@ -107,12 +107,12 @@ pub async fn host_rules() -> anyhow::Result<HostRules> {
     };
     // A kernel without IPv6 has neither its rules nor its routes.
     let v6 = match Path::new("/proc/net/if_inet6").exists() {
-        true => listings(saved_v6().await?, "-6").await?,
+        true => listings(ip6tables_save().await?, "-6").await?,
         false => Listings::default(),
     };
     Ok(HostRules {
         host: hostname()?,
-        v4: listings(saved().await?, "-4").await?,
+        v4: listings(iptables_save().await?, "-4").await?,
         v6,
         nat: run("iptables-save", &["-t", "nat"]).await?.unwrap_or_default(),
         dockerd_flags: dockerd_flags()
@@ -124,7 +124,7 @@ pub async fn host_rules() -> anyhow::Result<HostRules> {
 
 /// Empty if dockerd does not run. The values are left out, because they may hold passwords.
 fn dockerd_flags() -> std::io::Result<Vec<String>> {
-    let read = |path: &str| skep_common::or_empty(std::fs::read_to_string(path));
+    let read = |path: &str| skep_common::default_if_not_found(std::fs::read_to_string(path));
     let Ok(pid) = read("/var/run/docker.pid")?.trim().parse::<u32>() else {
         return Ok(Vec::new());
     };
@@ -139,12 +139,12 @@ fn dockerd_flags() -> std::io::Result<Vec<String>> {
 }
 
 #[derive(Clone)]
-pub struct Reader {
+pub struct SwarmReader {
     /// Set while a running swarm is migrated host by host.
     is_following: bool,
     /// Set if the swarm is known to have a leader.
-    is_working: bool,
-    source: Source,
+    has_leader: bool,
+    source: SourceOptions,
     /// The user is asked only once.
     unlock_key: Option<String>,
     /// The firewalls whose rules in `DOCKER-USER` become allow lists. Initially only this host's.
@@ -152,8 +152,8 @@ pub struct Reader {
     volumes: HostVolumes,
 }
 
-impl Reader {
-    pub async fn new(source: Source) -> anyhow::Result<Reader> {
+impl SwarmReader {
+    pub async fn new(source: SourceOptions) -> anyhow::Result<SwarmReader> {
         ensure!(
             nix::unistd::geteuid().is_root(),
             "only root can read the old swarm and the firewall: use sudo"
@@ -161,18 +161,18 @@ impl Reader {
         let read = |path: &PathBuf| {
             std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
         };
-        Ok(Reader {
+        Ok(SwarmReader {
             unlock_key: source.key_file.as_ref().map(read).transpose()?,
             firewalls: vec![host_rules().await?],
             volumes: HostVolumes::new(),
             is_following: false,
-            is_working: false,
+            has_leader: false,
             source,
         })
     }
 
     /// Switches to reading a running swarm whose services leave it one after the other. Returns `choices` with the user's options added.
-    pub fn follow(&mut self, mut choices: Choices) -> Choices {
+    pub fn follow(&mut self, mut choices: TranslationInputs) -> TranslationInputs {
         choices
             .allow
             .retain(|earlier| !self.source.allow.contains(earlier));
@@ -185,8 +185,9 @@ impl Reader {
     }
 
     /// Checks whether this host's Docker swarm has a leader, which will confirm its last change. The files alone cannot show that.
-    pub async fn trust_working_swarm(&mut self, folder: &Path) {
-        self.is_working = is_in_docker_swarm(folder) && Api(&of_engine(None)).get("/nodes").await.is_ok();
+    pub async fn detect_leader(&mut self, swarm_dir: &Path) {
+        self.has_leader =
+            is_in_docker_swarm(swarm_dir) && EngineApi(&engine_socket(None)).get("/nodes").await.is_ok();
     }
 
     pub fn read(&mut self, path: &Path) -> anyhow::Result<OldSwarm> {
@@ -197,13 +198,13 @@ impl Reader {
     pub fn read_quietly(&mut self, path: &Path) -> anyhow::Result<OldSwarm> {
         let files = folder::read(path)?;
         let unconfirmed = match self.source.with_unconfirmed {
-            _ if self.is_following || self.is_working => Unconfirmed::Trust,
-            true => Unconfirmed::Take,
-            false => Unconfirmed::Leave,
+            _ if self.is_following || self.has_leader => UnconfirmedPolicy::Trust,
+            true => UnconfirmedPolicy::Apply,
+            false => UnconfirmedPolicy::Skip,
         };
         let mut store = Store::read(&files, self.unlock_key.as_deref(), unconfirmed);
         if let Err(StoreError::Key(KeyError::Locked)) = store {
-            let key = hidden_answer("This swarm locks its managers. Enter its unlock key (SWMKEY-1-...):")?;
+            let key = prompt_hidden("This swarm locks its managers. Enter its unlock key (SWMKEY-1-...):")?;
             ensure!(
                 !key.is_empty(),
                 "{}: enter it, or use --key-file",
@@ -217,13 +218,13 @@ impl Reader {
     }
 
     /// `own` is this host's node in the old swarm.
-    pub fn translate(&self, old: &OldSwarm, own: Option<&Node>) -> anyhow::Result<Translated> {
+    pub fn translate(&self, old: &OldSwarm, own: Option<&Node>) -> anyhow::Result<Translation> {
         let mut allowed = self.source.allow.clone();
         if self.is_following {
             let is_there = |name: &String| old.services.iter().any(|service| service.spec.name == *name);
             allowed.retain(|allowed| allowed.service.as_ref().is_none_or(is_there));
         }
-        let start = Start {
+        let start = TranslateOptions {
             keys: new_keys()?,
             node_id: own.map_or_else(|| object_id(rand::random()), |node| node.id.clone()),
             allowed,
@@ -234,16 +235,16 @@ impl Reader {
         Ok(translate(old, &start)?)
     }
 
-    pub fn plan(&self, old: &OldSwarm, translated: &Translated) -> String {
-        plan::text(old, translated)
+    pub fn plan(&self, old: &OldSwarm, translated: &Translation) -> String {
+        plan::render(old, translated)
     }
 
     /// Shows the plan, and fails unless the user has agreed to all of it.
-    pub fn agree(
+    pub fn confirm_plan(
         &self,
         old: &OldSwarm,
-        translated: &Translated,
-        consent: &Consent,
+        translated: &Translation,
+        consent: &ConsentOptions,
         question: &str,
     ) -> anyhow::Result<()> {
         say!("{}\n", self.plan(old, translated));
@@ -252,9 +253,9 @@ impl Reader {
     }
 
     /// Fails if the migration would open ports or lose something, and the options do not allow that.
-    pub fn check(&self, translated: &Translated, consent: &Consent) -> anyhow::Result<()> {
+    pub fn check(&self, translated: &Translation, consent: &ConsentOptions) -> anyhow::Result<()> {
         ensure!(
-            translated.firewall.unanswered.is_empty(),
+            translated.firewall.unresolved.is_empty(),
             "Skep cannot translate all rules in DOCKER-USER (the plan lists them as UNANSWERED): say with --allow who may connect"
         );
         Ok(translated.notes.check(&consent.accept_loss)?)
@@ -262,7 +263,7 @@ impl Reader {
 }
 
 /// Makes the agent start the swarm from `backup`. The backup and its key exist only in memory.
-pub async fn hand_over(backup: &Backup, addresses: AddressOptions) -> anyhow::Result<()> {
+pub async fn start_in_skep(backup: &Backup, addresses: AddressOptions) -> anyhow::Result<()> {
     say!("starting the swarm in Skep");
     let key = BackupKey::new(rand::random());
     restore::send(backup.seal(&key, rand::random())?, &key, addresses).await?;

@@ -5,19 +5,21 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use skep_client::post_slowly;
+use skep_client::post_long_running;
 use skep_client::prompt::confirm;
-use skep_client::restore::Addresses;
+use skep_client::restore::AddressArgs;
 use skep_common::disk;
-use skep_host::docker_socket::of_engine;
+use skep_host::docker_socket::engine_socket;
 use skep_host::io::system::hostname;
 use skep_host::say;
 
-use super::engine_api::Api;
-use super::hosts::Record;
+use super::engine_api::EngineApi;
+use super::hosts::MigrationRecord;
 use super::in_place::is_member;
-use super::parcel::Parcel;
-use super::reading::{Consent, Reader, Source, docker_folder, hand_over, is_in_docker_swarm};
+use super::parcel::SealedState;
+use super::reading::{
+    ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm, start_in_skep,
+};
 use super::{files, holds, inventory, progress};
 use crate::core::translate::node_named;
 use crate::forwarding;
@@ -32,22 +34,22 @@ pub async fn leave(yes: bool) -> anyhow::Result<()> {
         yes,
         "This host leaves its swarm, and its tasks are killed. Go on?",
     )?;
-    let folder = docker_folder().await;
+    let swarm_dir = docker_swarm_dir().await;
     // On a host that has left already, no container shows which images the services need.
     let inventory = inventory::read().await?;
     let images = match inventory.tasks.is_empty() {
         true => inventory.local_images,
         false => BTreeSet::new(),
     };
-    holds::place(&images).await?;
-    abandon_migration(&folder).await?;
-    if is_in_docker_swarm(&folder) {
-        files::save(&folder, &folder.with_file_name("swarm.before-leave")).await?;
-        Api(&of_engine(None))
+    holds::acquire(&images).await?;
+    abandon_migration(&swarm_dir).await?;
+    if is_in_docker_swarm(&swarm_dir) {
+        files::save(&swarm_dir, &swarm_dir.with_file_name("swarm.before-leave")).await?;
+        EngineApi(&engine_socket(None))
             .post("/swarm/leave?force=true", &Value::Null, None)
             .await?;
     } else if is_member(&progress::get("/info").await?) {
-        post_slowly("/swarm/leave?force=true", bytes::Bytes::new()).await?;
+        post_long_running("/swarm/leave?force=true", bytes::Bytes::new()).await?;
     }
     say!(
         "This host is in no swarm. Its volumes and images are protected from pruning until `skep migrate release`."
@@ -56,20 +58,20 @@ pub async fn leave(yes: bool) -> anyhow::Result<()> {
 }
 
 pub async fn run(
-    folder: PathBuf,
+    swarm_dir: PathBuf,
     node: Option<String>,
-    source: Source,
-    consent: Consent,
-    addresses: Addresses,
+    source: SourceOptions,
+    consent: ConsentOptions,
+    addresses: AddressArgs,
 ) -> anyhow::Result<()> {
-    let own_folder = docker_folder().await;
+    let own_swarm_dir = docker_swarm_dir().await;
     ensure!(
-        !is_in_docker_swarm(&own_folder),
+        !is_in_docker_swarm(&own_swarm_dir),
         "this host is still in a Docker swarm. Copy that folder to a safe place, run `skep migrate leave` and \
          `skep docker-socket take`, and then give the copy to `skep migrate rescue`"
     );
-    let mut reader = Reader::new(source).await?;
-    let old = reader.read(&folder)?;
+    let mut reader = SwarmReader::new(source).await?;
+    let old = reader.read(&swarm_dir)?;
     let own = node_named(&old, &node.clone().map_or_else(hostname, Ok)?);
     if let Some(name) = node {
         ensure!(
@@ -80,12 +82,12 @@ pub async fn run(
     let translated = reader.translate(&old, own)?;
     let question =
         "The services start on this host. If the old swarm still runs somewhere, they then run twice. Go on?";
-    reader.agree(&old, &translated, &consent, question)?;
-    holds::place(&holds::images_of(&translated.backup.state)).await?;
-    hand_over(&translated.backup, addresses.into()).await?;
-    abandon_migration(&own_folder).await?;
+    reader.confirm_plan(&old, &translated, &consent, question)?;
+    holds::acquire(&holds::images_of(&translated.backup.state)).await?;
+    start_in_skep(&translated.backup, addresses.into()).await?;
+    abandon_migration(&own_swarm_dir).await?;
     say!("This host is the only manager now.\n");
-    progress::show_after(&progress::Counts::of(&old)).await?;
+    progress::show_after(&progress::Counts::from_swarm(&old)).await?;
     say!(
         "\nWhen all services run, end the protection from pruning with `skep migrate release` on every host."
     );
@@ -98,12 +100,12 @@ pub async fn release(yes: bool) -> anyhow::Result<()> {
         nix::unistd::geteuid().is_root(),
         "only root can do this: use sudo"
     );
-    let record = Record::load(&docker_folder().await)?;
+    let record = MigrationRecord::load(&docker_swarm_dir().await)?;
     ensure!(
         record.is_none_or(|record| record.is_done()),
         "a migration is under way: finish it with `skep migrate run` or `skep migrate undo`"
     );
-    if forwarding::under_way()?.is_some() {
+    if forwarding::migration_notice()?.is_some() {
         confirm(
             yes,
             "This host still forwards ports for a migration. Was that migration abandoned?",
@@ -116,11 +118,11 @@ pub async fn release(yes: bool) -> anyhow::Result<()> {
 }
 
 /// Removes what an unfinished migration of several hosts has left on this host.
-async fn abandon_migration(folder: &Path) -> anyhow::Result<()> {
+async fn abandon_migration(swarm_dir: &Path) -> anyhow::Result<()> {
     forwarding::clear().await?;
-    let record = Record::path(folder);
+    let record = MigrationRecord::path(swarm_dir);
     if record.exists() {
-        Parcel::beside(folder).delete()?;
+        SealedState::beside(swarm_dir).delete()?;
     }
     disk::remove(&record).with_context(|| format!("remove {}", record.display()))
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 use skep_host::say;
 use tokio::time::{Instant, sleep};
 
-const INTERVAL: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// How often the reason for waiting is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The connection to a host has ended, so repeating the request is useless.
 #[derive(Debug, thiserror::Error)]
 #[error("no connection to {0}")]
-pub struct Lost(pub String);
+pub struct ConnectionLost(pub String);
 
 /// Repeats `attempt` until it succeeds, a connection is lost, or the timeout expires. Periodically prints the last error.
 pub async fn retry<T>(
@@ -24,7 +24,7 @@ pub async fn retry<T>(
     loop {
         match attempt().await {
             Ok(value) => return Ok(value),
-            Err(error) if error.is::<Lost>() => return Err(error),
+            Err(error) if error.is::<ConnectionLost>() => return Err(error),
             Err(error) if begin.elapsed() >= timeout => {
                 return Err(error.context(format!("waited for {} s", timeout.as_secs())));
             }
@@ -34,6 +34,6 @@ pub async fn retry<T>(
             }
             Err(_) => {}
         }
-        sleep(INTERVAL).await;
+        sleep(RETRY_DELAY).await;
     }
 }

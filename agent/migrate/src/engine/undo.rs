@@ -6,20 +6,20 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use skep_client::post_slowly;
+use skep_client::post_long_running;
 use skep_client::prompt::confirm;
 use skep_docker::engine::Engine;
 use skep_docker::socket::switch;
-use skep_host::docker_socket::of_engine;
+use skep_host::docker_socket::engine_socket;
 use skep_host::say;
 use skep_orchestrator::backup::Backup;
 
 use super::in_place::{
-    HALF_BACK, agent_info, is_member, rename, resume_docker_swarm, saved, start_docker,
+    UNDO_INCOMPLETE, agent_info, is_member, rename, resume_docker_swarm, saved_swarm_dir, start_docker,
     start_plain_containers, stop_docker,
 };
-use super::parcel::Parcel;
-use super::reading::{Consent, Reader, Source, docker_folder, is_in_docker_swarm};
+use super::parcel::SealedState;
+use super::reading::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm};
 use super::verify::BaselineFile;
 use super::{back, drain, holds};
 use crate::core::back::{Difference, Scope, Step, compare};
@@ -34,7 +34,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
     #[command(flatten)]
-    pub consent: Consent,
+    pub consent: ConsentOptions,
 }
 
 /// The changes made in Skep that `undo` writes into the Docker swarm.
@@ -46,31 +46,31 @@ struct Changes {
 }
 
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let folder = docker_folder().await;
-    let (saved, parcel) = (saved(&folder), Parcel::beside(&folder));
-    let is_away = saved.exists();
+    let swarm_dir = docker_swarm_dir().await;
+    let (saved, sealed_state) = (saved_swarm_dir(&swarm_dir), SealedState::beside(&swarm_dir));
+    let is_migrated = saved.exists();
     ensure!(
-        is_away || is_in_docker_swarm(&folder),
+        is_migrated || is_in_docker_swarm(&swarm_dir),
         "there is no way back: {} does not exist",
         saved.display()
     );
     ensure!(
-        !(is_away && is_in_docker_swarm(&folder)),
+        !(is_migrated && is_in_docker_swarm(&swarm_dir)),
         "this host is in another Docker swarm now: leave that swarm first"
     );
-    let mut reader = Reader::new(Source::newest(options.key_file.clone())).await?;
-    let baseline = BaselineFile::beside(&folder);
+    let mut reader = SwarmReader::new(SourceOptions::newest(options.key_file.clone())).await?;
+    let baseline = BaselineFile::beside(&swarm_dir);
     start_docker().await?;
-    if !is_away && !parcel.exists() {
+    if !is_migrated && !sealed_state.exists() {
         start_plain_containers().await?;
         say!("This host is in its Docker swarm already.");
-        parcel.delete()?;
+        sealed_state.delete()?;
         if baseline.exists() {
-            resume_docker_swarm(&mut reader, &folder).await?;
+            resume_docker_swarm(&mut reader, &swarm_dir).await?;
         }
         return Ok(());
     }
-    let is_in_skep = is_away && is_alone_in_skep(&agent_info().await?)?;
+    let is_in_skep = is_migrated && is_alone_in_skep(&agent_info().await?)?;
     let running = match is_in_skep {
         true => Some(back::skep_state().await?),
         false => None,
@@ -78,63 +78,63 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     // An interrupted `undo` may have drained the node. The saved state then predates that drain.
     let is_current = running
         .as_ref()
-        .is_some_and(|skep| !(drain::is_drained(skep) && parcel.exists()));
+        .is_some_and(|skep| !(drain::is_drained(skep) && sealed_state.exists()));
     let skep = match (options.discard_changes, is_current) {
         (true, _) => None,
         (false, true) => Some(back::skep_state().await?),
-        (false, false) => parcel.load()?,
+        (false, false) => sealed_state.load()?,
     };
     // A multi-host undo was interrupted at its very end. Its saved state lacks the services that were never migrated.
-    if !is_away && skep.as_ref().is_some_and(|skep| skep.state.nodes.len() > 1) {
+    if !is_migrated && skep.as_ref().is_some_and(|skep| skep.state.nodes.len() > 1) {
         say!("All hosts are in their Docker swarm already.");
-        return parcel.delete();
+        return sealed_state.delete();
     }
-    let source = if is_away { &saved } else { &folder };
+    let source = if is_migrated { &saved } else { &swarm_dir };
     let mut changes = skep
         .map(|skep| Changes::find(&mut reader, skep, source))
         .transpose()?;
-    agree(changes.as_ref(), &options, is_away)?;
+    confirm_undo(changes.as_ref(), &options, is_migrated)?;
     match &mut changes {
         Some(changes) if is_current => {
             changes.refresh(&options.consent).await?;
-            parcel.store(&changes.skep)?;
+            sealed_state.store(&changes.skep)?;
         }
         Some(_) => {}
-        None => parcel.delete()?,
+        None => sealed_state.delete()?,
     }
-    let finished = go_back(&mut reader, &folder, running.as_ref(), changes.as_ref());
-    finished.await.context(HALF_BACK)?;
-    parcel.delete()?;
-    resume_docker_swarm(&mut reader, &folder).await?;
+    let finished = roll_back(&mut reader, &swarm_dir, running.as_ref(), changes.as_ref());
+    finished.await.context(UNDO_INCOMPLETE)?;
+    sealed_state.delete()?;
+    resume_docker_swarm(&mut reader, &swarm_dir).await?;
     say!("This host is in its Docker swarm again.");
     Ok(())
 }
 
 /// `running` is Skep's swarm, if this host is still in it.
-async fn go_back(
-    reader: &mut Reader,
-    folder: &Path,
+async fn roll_back(
+    reader: &mut SwarmReader,
+    swarm_dir: &Path,
     running: Option<&Backup>,
     changes: Option<&Changes>,
 ) -> anyhow::Result<()> {
-    if saved(folder).exists() {
+    if saved_swarm_dir(swarm_dir).exists() {
         // Docker may return to earlier images, and this host may have left Skep's swarm without `undo`.
-        let old = reader.read_quietly(&saved(folder))?;
+        let old = reader.read_quietly(&saved_swarm_dir(swarm_dir))?;
         let images = old
             .services
             .iter()
             .map(|service| service.spec.task.container.image.clone());
-        holds::place(&images.collect()).await?;
-        let baseline = BaselineFile::beside(folder);
+        holds::acquire(&images.collect()).await?;
+        let baseline = BaselineFile::beside(swarm_dir);
         baseline.create()?;
         if let Some(skep) = running {
             baseline.hold_and_record(skep).await?;
-            drain::skep(skep).await?;
+            drain::in_skep(skep).await?;
         }
-        give_folder_back(folder, running.is_some()).await?;
+        restore_swarm_dir(swarm_dir, running.is_some()).await?;
     }
     let written = match changes {
-        Some(changes) => changes.write(reader, folder).await,
+        Some(changes) => changes.write(reader, swarm_dir).await,
         None => Ok(()),
     };
     start_plain_containers().await.and(written)
@@ -151,16 +151,18 @@ fn is_alone_in_skep(info: &Value) -> anyhow::Result<bool> {
     Ok(is_member(info))
 }
 
-fn agree(changes: Option<&Changes>, options: &Options, is_away: bool) -> anyhow::Result<()> {
+fn confirm_undo(changes: Option<&Changes>, options: &Options, is_migrated: bool) -> anyhow::Result<()> {
     match changes {
         Some(changes) => {
-            say!("{}\n", changes.difference.text());
+            say!("{}\n", changes.difference.summary());
             changes.difference.notes.check(&options.consent.accept_loss)?;
         }
-        None if is_away => say!("The swarm returns to how it was before the move. Volumes stay as they are."),
+        None if is_migrated => {
+            say!("The swarm returns to how it was before the move. Volumes stay as they are.")
+        }
         None => say!("What Docker has not taken yet is given up."),
     }
-    let question = match is_away {
+    let question = match is_migrated {
         true => "Docker restarts. All containers of this host stop, and start again. Go on?",
         false => "Go on?",
     };
@@ -168,8 +170,8 @@ fn agree(changes: Option<&Changes>, options: &Options, is_away: bool) -> anyhow:
 }
 
 impl Changes {
-    fn find(reader: &mut Reader, skep: Backup, folder: &Path) -> anyhow::Result<Changes> {
-        let docker = reader.read(folder)?;
+    fn find(reader: &mut SwarmReader, skep: Backup, swarm_dir: &Path) -> anyhow::Result<Changes> {
+        let docker = reader.read(swarm_dir)?;
         Ok(Changes {
             difference: difference(&skep, &docker, true)?,
             skep,
@@ -178,7 +180,7 @@ impl Changes {
     }
 
     /// Reads Skep's state again, because somebody may have deployed while the prompt was waiting.
-    async fn refresh(&mut self, consent: &Consent) -> anyhow::Result<()> {
+    async fn refresh(&mut self, consent: &ConsentOptions) -> anyhow::Result<()> {
         self.skep = back::skep_state().await?;
         self.difference = difference(&self.skep, &self.docker, true)?;
         Ok(self.difference.notes.check(&consent.accept_loss)?)
@@ -186,12 +188,12 @@ impl Changes {
 
     /// `run` has left the node drained, so no old version of a service starts on the data of a new version. The step for the node ends
     /// the drain.
-    async fn write(&self, reader: &mut Reader, folder: &Path) -> anyhow::Result<()> {
-        let socket = of_engine(None);
+    async fn write(&self, reader: &mut SwarmReader, swarm_dir: &Path) -> anyhow::Result<()> {
+        let socket = engine_socket(None);
         drain::unlock(&self.docker).await?;
-        let compare = || difference(&self.skep, &reader.read(folder)?, true);
-        back::write_patiently(&socket, compare).await?;
-        let left = difference(&self.skep, &reader.read(folder)?, false)?.steps;
+        let compare = || difference(&self.skep, &reader.read(swarm_dir)?, true);
+        back::write_with_retry(&socket, compare).await?;
+        let left = difference(&self.skep, &reader.read(swarm_dir)?, false)?.steps;
         if left.is_empty() {
             say!("compared again: Docker has taken all changes");
         } else {
@@ -214,20 +216,20 @@ fn difference(skep: &Backup, docker: &OldSwarm, after_restart: bool) -> anyhow::
 }
 
 /// Starts Docker with its old swarm. The caller must start the standalone containers.
-pub async fn give_folder_back(folder: &Path, is_in_skep: bool) -> anyhow::Result<()> {
+pub async fn restore_swarm_dir(swarm_dir: &Path, is_in_skep: bool) -> anyhow::Result<()> {
     if is_in_skep {
         say!("leaving Skep's swarm");
-        post_slowly("/swarm/leave?force=true", bytes::Bytes::new()).await?;
+        post_long_running("/swarm/leave?force=true", bytes::Bytes::new()).await?;
     }
     switch::release().await?;
-    switch::end_live_restore().await?;
+    switch::remove_live_restore().await?;
     ensure!(
-        !Engine::new(of_engine(None)).info().await?.live_restore,
+        !Engine::new(engine_socket(None)).info().await?.live_restore,
         "Docker does not start in Swarm mode with live-restore: remove that option of dockerd, restart Docker, and repeat this command"
     );
     stop_docker().await?;
     // Docker has created an empty directory, which the rename replaces.
-    let renamed = rename(&saved(folder), folder);
+    let renamed = rename(&saved_swarm_dir(swarm_dir), swarm_dir);
     start_docker().await?;
     if renamed.is_err() {
         start_plain_containers().await?;

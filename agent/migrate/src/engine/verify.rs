@@ -32,8 +32,8 @@ pub struct BaselineFile(PathBuf);
 
 impl BaselineFile {
     /// The file lies next to Docker's `swarm` directory.
-    pub fn beside(folder: &Path) -> BaselineFile {
-        BaselineFile(folder.with_file_name("swarm.baseline.json"))
+    pub fn beside(swarm_dir: &Path) -> BaselineFile {
+        BaselineFile(swarm_dir.with_file_name("swarm.baseline.json"))
     }
 
     pub fn exists(&self) -> bool {
@@ -51,7 +51,7 @@ impl BaselineFile {
 
     /// Protects this host's volumes and images, and records which tasks of `swarm` run. Call this before any task stops.
     pub async fn hold_and_record(&self, swarm: &Backup) -> anyhow::Result<()> {
-        let inventory = holds::place(&holds::images_of(&swarm.state)).await?;
+        let inventory = holds::acquire(&holds::images_of(&swarm.state)).await?;
         let mut baseline = self.load()?;
         baseline.update(&swarm.state, &[(swarm.node_id.clone(), inventory)].into());
         self.store(baseline, &swarm.state)

@@ -5,64 +5,68 @@ use std::path::Path;
 use anyhow::Context;
 use futures_util::future::try_join_all;
 use skep_host::io::system::interfaces;
-use skep_network::core::forwarding::host::{HIDDEN, HostTable};
-use skep_network::core::forwarding::rules::{self, Way};
-use skep_network::core::forwarding::targets::{Health, Test};
-use skep_network::io::forwarding_file::PassingFile;
+use skep_network::core::forwarding::host::{HostTable, MARK_MASQUERADED};
+use skep_network::core::forwarding::rules::{self, PortForward};
+use skep_network::core::forwarding::targets::{ConnectTest, TargetHealth};
+use skep_network::io::forwarding_file::PortForwardingFile;
 use skep_network::io::{iptables, nft, routes};
 
 use super::test;
 
 /// How many test rounds run for a new table before a port is left without targets. Other hosts may get the table a moment later.
-const FIRST_ROUNDS: u32 = 3;
+const INITIAL_TEST_ROUNDS: u32 = 3;
 
 #[derive(Debug)]
-pub struct Kernel {
+pub struct PortForwarder {
     host: HostTable,
-    health: Health,
+    health: TargetHealth,
     /// The script that is in force. It is empty if an earlier agent wrote the table.
     script: String,
     /// The warnings that were logged last. `None` until the targets of this table have been tested.
     logged: Option<Vec<String>>,
 }
 
-impl Kernel {
-    pub fn new(host: HostTable) -> Kernel {
-        Kernel {
+impl PortForwarder {
+    pub fn new(host: HostTable) -> PortForwarder {
+        PortForwarder {
             host,
-            health: Health::default(),
+            health: TargetHealth::default(),
             script: String::new(),
             logged: None,
         }
     }
 
     /// Whether `other` numbers all hosts as the current table does, so that marks and routes stay the same.
-    pub fn has_hosts_of(&self, other: &HostTable) -> bool {
+    pub fn has_same_hosts(&self, other: &HostTable) -> bool {
         self.host.own == other.own && self.host.table.hosts == other.table.hosts
     }
 
     /// Switches to a table with the same hosts. Their test results are kept.
-    pub fn change(&mut self, host: HostTable) {
+    pub fn set_table(&mut self, host: HostTable) {
         (self.host, self.logged) = (host, None);
     }
 
     /// Adds what is missing after a boot, a start of Docker or a reload of the firewall.
     pub async fn repair(&mut self) -> anyhow::Result<()> {
-        iptables::let_passed_through().await?;
-        routes::change(&rules::routes(&self.host)).await?;
-        if !nft::has_passing().await? {
+        iptables::add_forwarded_rule().await?;
+        routes::run_batch(&rules::routes(&self.host)).await?;
+        if !nft::has_forwarding_table().await? {
             self.script.clear();
-            self.write().await?;
+            self.apply_rules().await?;
         }
         Ok(())
     }
 
     /// Tests the targets, and sends new connections to the best ones.
-    pub async fn follow_targets(&mut self) -> anyhow::Result<()> {
-        let rounds = if self.logged.is_none() { FIRST_ROUNDS } else { 1 };
+    pub async fn refresh_targets(&mut self) -> anyhow::Result<()> {
+        let rounds = if self.logged.is_none() {
+            INITIAL_TEST_ROUNDS
+        } else {
+            1
+        };
         for _ in 0..rounds {
-            self.test().await?;
-            if self.ways().iter().all(|(_, targets)| !targets.is_empty()) {
+            self.test_targets().await?;
+            if self.forwards().iter().all(|(_, targets)| !targets.is_empty()) {
                 break;
             }
         }
@@ -71,14 +75,18 @@ impl Kernel {
             warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
             self.logged = Some(warnings);
         }
-        self.write().await
+        self.apply_rules().await
     }
 
-    async fn test(&mut self) -> anyhow::Result<()> {
-        let kept = self.host.kept();
-        let run = |test: Test| {
-            let mark = if test.is_foreign { kept? } else { HIDDEN };
-            Some(async move { test::run(test, mark).await.map(|answer| (test, answer)) })
+    async fn test_targets(&mut self) -> anyhow::Result<()> {
+        let transparent_mark = self.host.transparent_mark();
+        let run = |test: ConnectTest| {
+            let mark = if test.is_spoofed {
+                transparent_mark?
+            } else {
+                MARK_MASQUERADED
+            };
+            Some(async move { test::run(test, mark).await.map(|result| (test, result)) })
         };
         let tests: Vec<_> = self
             .health
@@ -87,7 +95,7 @@ impl Kernel {
             .filter_map(run)
             .collect();
         let results = try_join_all(tests).await.context("test the other hosts")?;
-        self.health.note(results);
+        self.health.record(results);
         Ok(())
     }
 
@@ -95,17 +103,17 @@ impl Kernel {
         self.health.warnings(&self.host)
     }
 
-    async fn write(&mut self) -> anyhow::Result<()> {
-        let script = rules::script(&self.host, &self.ways(), &interfaces()?);
+    async fn apply_rules(&mut self) -> anyhow::Result<()> {
+        let script = rules::script(&self.host, &self.forwards(), &interfaces()?);
         if script != self.script {
-            nft::apply_passing(&script).await?;
+            nft::apply_forwarding_table(&script).await?;
             self.script = script;
         }
         Ok(())
     }
 
-    fn ways(&self) -> Vec<Way<'_>> {
-        let ports = self.host.leaving();
+    fn forwards(&self) -> Vec<PortForward<'_>> {
+        let ports = self.host.forwarded_ports();
         ports
             .map(|port| (port, self.health.targets(&self.host, port)))
             .collect()
@@ -117,7 +125,7 @@ impl Kernel {
 /// # Errors
 /// When a step fails. The file is removed last, so that the removal can be retried.
 pub async fn remove(state_dir: &Path) -> anyhow::Result<()> {
-    let file = PassingFile::new(state_dir);
+    let file = PortForwardingFile::new(state_dir);
     if file.exists() {
         remove_rules().await?;
     }
@@ -125,7 +133,7 @@ pub async fn remove(state_dir: &Path) -> anyhow::Result<()> {
 }
 
 pub async fn remove_rules() -> anyhow::Result<()> {
-    nft::apply_passing(&rules::removal()).await?;
-    routes::change(&rules::routes_removal()).await?;
-    Ok(iptables::stop_passed().await?)
+    nft::apply_forwarding_table(&rules::removal_script()).await?;
+    routes::run_batch(&rules::routes_removal()).await?;
+    Ok(iptables::remove_forwarded_rule().await?)
 }

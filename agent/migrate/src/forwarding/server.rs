@@ -7,18 +7,18 @@ use anyhow::{Context, anyhow};
 use skep_common::{chain, json_lines};
 use skep_network::Driver;
 use skep_network::core::forwarding::host::HostTable;
-use skep_network::io::forwarding_file::PassingFile;
+use skep_network::io::forwarding_file::PortForwardingFile;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::kernel::{self, Kernel};
+use super::kernel::{self, PortForwarder};
 
 /// The pause between two rounds of tests.
-const TEST_PAUSE: Duration = Duration::from_millis(400);
+const TEST_INTERVAL: Duration = Duration::from_millis(400);
 /// How often rules that another program has removed are restored.
-const REPAIR: Duration = Duration::from_secs(2);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a client may take to send its request.
-const REQUEST: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The warnings about the table that is now in force, or an error.
 pub type Reply = Result<Vec<String>, String>;
@@ -27,38 +27,38 @@ pub struct Server {
     state_dir: PathBuf,
     driver: Driver,
     /// `None` while this host takes part in no migration.
-    kernel: Option<Kernel>,
+    forwarder: Option<PortForwarder>,
     repair_due: Instant,
     /// The error of the last round, stored so that it is logged only once.
-    failure: Option<String>,
+    last_error: Option<String>,
 }
 
 /// Never returns. The rules stay in force when the task ends.
 pub async fn serve(listener: UnixListener, state_dir: PathBuf, driver: Driver) {
-    let stored = PassingFile::new(&state_dir).load().unwrap_or_else(|error| {
+    let stored = PortForwardingFile::new(&state_dir).load().unwrap_or_else(|error| {
         tracing::error!(error = %chain(&error), "no ports are passed on: run `skep migrate status` where the move was started");
         None
     });
     let mut server = Server {
         state_dir,
         driver,
-        kernel: stored.map(Kernel::new),
+        forwarder: stored.map(PortForwarder::new),
         repair_due: Instant::now(),
-        failure: None,
+        last_error: None,
     };
     loop {
-        let failure = server.round().await.err().map(|error| format!("{error:#}"));
-        if let Some(causes) = failure.as_ref().filter(|_| failure != server.failure) {
+        let failure = server.run_round().await.err().map(|error| format!("{error:#}"));
+        if let Some(causes) = failure.as_ref().filter(|_| failure != server.last_error) {
             tracing::warn!(error = %causes, "pass ports on to other hosts");
         }
-        server.failure = failure;
+        server.last_error = failure;
         tokio::select! {
-            () = sleep(TEST_PAUSE), if server.kernel.is_some() => {}
+            () = sleep(TEST_INTERVAL), if server.forwarder.is_some() => {}
             accepted = listener.accept() => {
-                let answered = async { server.answer(accepted?.0).await };
-                if let Err(error) = answered.await {
+                let handled = async { server.handle_connection(accepted?.0).await };
+                if let Err(error) = handled.await {
                     tracing::warn!(error = format!("{error:#}"), "take a table of passed ports");
-                    sleep(TEST_PAUSE).await;
+                    sleep(TEST_INTERVAL).await;
                 }
             }
         }
@@ -66,22 +66,22 @@ pub async fn serve(listener: UnixListener, state_dir: PathBuf, driver: Driver) {
 }
 
 impl Server {
-    async fn round(&mut self) -> anyhow::Result<()> {
-        let Some(kernel) = &mut self.kernel else {
+    async fn run_round(&mut self) -> anyhow::Result<()> {
+        let Some(forwarder) = &mut self.forwarder else {
             return Ok(());
         };
         let mut repaired = Ok(());
         if self.repair_due <= Instant::now() {
-            repaired = kernel.repair().await;
-            self.repair_due = Instant::now() + REPAIR;
+            repaired = forwarder.repair().await;
+            self.repair_due = Instant::now() + REPAIR_INTERVAL;
         }
-        kernel.follow_targets().await.and(repaired)
+        forwarder.refresh_targets().await.and(repaired)
     }
 
-    async fn answer(&mut self, mut stream: UnixStream) -> anyhow::Result<()> {
-        let line = timeout(REQUEST, json_lines::Reader::new(&mut stream).read_line()).await??;
+    async fn handle_connection(&mut self, mut stream: UnixStream) -> anyhow::Result<()> {
+        let line = timeout(REQUEST_TIMEOUT, json_lines::Reader::new(&mut stream).read_line()).await??;
         let changed = match json_lines::parse(&line) {
-            Ok(host) => self.change(host).await,
+            Ok(host) => self.update(host).await,
             Err(error) => Err(error).context("read the table of passed ports"),
         };
         let reply: Reply = changed.map_err(|error| format!("{error:#}"));
@@ -89,30 +89,34 @@ impl Server {
     }
 
     /// Sets or removes the table. A table that was stored but could not be applied is retried in later rounds.
-    async fn change(&mut self, host: Option<HostTable>) -> anyhow::Result<Vec<String>> {
+    async fn update(&mut self, host: Option<HostTable>) -> anyhow::Result<Vec<String>> {
         match host {
-            Some(host) => self.adopt(host).await?,
+            Some(host) => self.install(host).await?,
             None => {
-                self.kernel = None;
+                self.forwarder = None;
                 kernel::remove(&self.state_dir).await?;
             }
         }
         // The data plane reads the stored table.
         self.driver.apply_if_running().await?;
-        Ok(self.kernel.as_ref().map(Kernel::warnings).unwrap_or_default())
+        Ok(self
+            .forwarder
+            .as_ref()
+            .map(PortForwarder::warnings)
+            .unwrap_or_default())
     }
 
-    async fn adopt(&mut self, host: HostTable) -> anyhow::Result<()> {
+    async fn install(&mut self, host: HostTable) -> anyhow::Result<()> {
         host.table.check(host.own).map_err(|reason| anyhow!(reason))?;
-        PassingFile::new(&self.state_dir).save(&host)?;
-        match &mut self.kernel {
-            Some(kernel) if kernel.has_hosts_of(&host) => kernel.change(host),
+        PortForwardingFile::new(&self.state_dir).save(&host)?;
+        match &mut self.forwarder {
+            Some(kernel) if kernel.has_same_hosts(&host) => kernel.set_table(host),
             other => {
-                *other = Some(Kernel::new(host));
+                *other = Some(PortForwarder::new(host));
                 kernel::remove_rules().await?;
             }
         }
         self.repair_due = Instant::now();
-        self.round().await
+        self.run_round().await
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use skep_network::core::forwarding::targets::{Answer, Test};
+use skep_network::core::forwarding::targets::{ConnectResult, ConnectTest};
 use socket2::SockRef;
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
@@ -17,7 +17,7 @@ const DEADLINE: Duration = Duration::from_millis(400);
 ///
 /// # Errors
 /// When no socket can be made.
-pub async fn run(test: Test, mark: u32) -> io::Result<Answer> {
+pub async fn run(test: ConnectTest, mark: u32) -> io::Result<ConnectResult> {
     let socket = TcpSocket::new_v4()?;
     let options = SockRef::from(&socket);
     options.set_mark(mark)?;
@@ -25,9 +25,9 @@ pub async fn run(test: Test, mark: u32) -> io::Result<Answer> {
     options.set_linger(Some(Duration::ZERO))?;
     Ok(
         match timeout(DEADLINE, socket.connect((test.host, test.port).into())).await {
-            Ok(Ok(_)) => Answer::Accepted,
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Answer::Refused,
-            Ok(Err(_)) | Err(_) => Answer::Silence,
+            Ok(Ok(_)) => ConnectResult::Accepted,
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => ConnectResult::Refused,
+            Ok(Err(_)) | Err(_) => ConnectResult::TimedOut,
         },
     )
 }

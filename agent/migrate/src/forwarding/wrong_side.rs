@@ -5,22 +5,22 @@ use std::time::Duration;
 
 use skep_docker::engine::Engine;
 use skep_host::io::systemd;
-use skep_network::io::forwarding_file::PassingFile;
+use skep_network::io::forwarding_file::PortForwardingFile;
 
 use crate::core::import::ImportError;
 
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Calls `show` whenever the warning changes. `None` means that the conflict is resolved. Never returns.
 pub async fn watch(state_dir: &Path, engine: &Engine, show: impl Fn(Option<&str>)) {
-    let mut shown = None;
+    let mut last = None;
     loop {
-        tokio::time::sleep(LOOK).await;
-        match complaint(state_dir, engine).await {
-            Ok(now) if now == shown => {}
-            Ok(now) => {
-                show(now.as_deref());
-                shown = now;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match conflict_warning(state_dir, engine).await {
+            Ok(current) if current == last => {}
+            Ok(current) => {
+                show(current.as_deref());
+                last = current;
             }
             // Workers cannot list services, and Docker restarts during a migration.
             Err(error) => tracing::debug!(error = format!("{error:#}"), "list the services of Docker Swarm"),
@@ -32,8 +32,8 @@ pub async fn watch(state_dir: &Path, engine: &Engine, show: impl Fn(Option<&str>
 ///
 /// # Errors
 /// When the migration's table is damaged, or this host is not a working manager of Docker Swarm.
-pub async fn complaint(state_dir: &Path, engine: &Engine) -> anyhow::Result<Option<String>> {
-    let Some(host) = PassingFile::new(state_dir).load()? else {
+pub async fn conflict_warning(state_dir: &Path, engine: &Engine) -> anyhow::Result<Option<String>> {
+    let Some(host) = PortForwardingFile::new(state_dir).load()? else {
         return Ok(None);
     };
     // A request to the Engine's socket would start an Engine that the migration has stopped.

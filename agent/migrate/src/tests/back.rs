@@ -11,8 +11,8 @@ use super::*;
 use crate::core::back::{Difference, Scope, Services, Step, compare};
 
 fn both(name: &str) -> (ClusterState, OldSwarm) {
-    let old = Recording::of("debian-13", name).old();
-    (moved(&old, "host1").backup.state, old)
+    let old = Recording::new("debian-13", name).old();
+    (migrate_on(&old, "host1").backup.state, old)
 }
 
 fn all(skep: &ClusterState, old: &OldSwarm) -> Difference {
@@ -56,8 +56,8 @@ fn remove_from_docker(old: &mut OldSwarm, name: &str) {
 #[test]
 fn an_unchanged_swarm_needs_no_step_and_keeps_what_was_left_behind() {
     for engine in ENGINES {
-        let old = Recording::of(engine, "one").old();
-        let skep = moved(&old, "host1").backup.state;
+        let old = Recording::new(engine, "one").old();
+        let skep = migrate_on(&old, "host1").backup.state;
         assert!(old.titles.values().any(|title| title == "service windows"));
         let difference = all(&skep, &old);
         assert_eq!(steps(&difference), [""; 0]);
@@ -98,7 +98,7 @@ fn a_secret_with_new_data_is_replaced_while_its_users_are_stopped() {
     assert!(
         matches!(&difference.steps[0], Step::StopService(spec) if spec.task.container.secrets.is_empty())
     );
-    assert!(!difference.text().contains("swordfish"));
+    assert!(!difference.summary().contains("swordfish"));
     let spec = written(&difference, "shop_web");
     assert!(spec.task.container.registry_auth.is_some());
     assert_eq!(spec.task.networks[0].target, "shop_default");
@@ -117,11 +117,11 @@ fn a_scope_leaves_other_stacks_alone() {
             stacks: BTreeSet::from(["blog".to_string()]),
             services: BTreeSet::new(),
         },
-        removes: true,
+        prune: true,
         ..Scope::default()
     };
     let keeping = Scope {
-        removes: false,
+        prune: false,
         ..Scope::everything(&skep)
     };
     for scope in [blog, keeping] {
@@ -224,7 +224,7 @@ fn what_only_skep_has_is_named_and_not_written() {
         difference.notes.left_behind.len(),
         named.len(),
         "{}",
-        difference.text()
+        difference.summary()
     );
     for (note, part) in difference.notes.left_behind.iter().zip(named) {
         assert!(note.text.contains(part), "{note}");

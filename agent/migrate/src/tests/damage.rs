@@ -14,12 +14,12 @@ fn secrets(store: &Store) -> usize {
 
 #[test]
 fn a_locked_manager_needs_its_unlock_key() {
-    let [files, other] = ENGINES.map(|engine| Recording::of(engine, "two-locked"));
-    let refusal = |key: Option<&str>| Store::read(&files.files(), key, Unconfirmed::Leave).err();
+    let [files, other] = ENGINES.map(|engine| Recording::new(engine, "two-locked"));
+    let refusal = |key: Option<&str>| Store::read(&files.files(), key, UnconfirmedPolicy::Skip).err();
     assert_eq!(refusal(None), Some(KeyError::Locked.into()));
     assert_eq!(
         refusal(Some("SWMKEY-1-short")),
-        Some(KeyError::NoUnlockKey.into())
+        Some(KeyError::InvalidUnlockKey.into())
     );
     assert_eq!(
         refusal(other.unlock_key().as_deref()),
@@ -31,13 +31,13 @@ fn a_locked_manager_needs_its_unlock_key() {
 #[test]
 fn a_swarm_in_fips_mode_gives_the_same_objects() {
     let [fips, usual, other] =
-        ["fips", "debian-12", "debian-13"].map(|engine| Recording::of(engine, "two-locked"));
+        ["fips", "debian-12", "debian-13"].map(|engine| Recording::new(engine, "two-locked"));
     let (store, expected) = (
         fips.open(&fips.files()).unwrap(),
         usual.open(&usual.files()).unwrap(),
     );
     assert!(store.objects == expected.objects);
-    assert_eq!(store.doubts, expected.doubts);
+    assert_eq!(store.warnings, expected.warnings);
     assert_eq!(
         other.open(&fips.files()).err(),
         Some(KeyError::WrongUnlockKey.into())
@@ -47,8 +47,8 @@ fn a_swarm_in_fips_mode_gives_the_same_objects() {
 #[test]
 fn records_may_be_sealed_with_the_pending_key() {
     let (recording, other) = (
-        Recording::of("debian-12", "three"),
-        Recording::of("debian-13", "three"),
+        Recording::new("debian-12", "three"),
+        Recording::new("debian-13", "three"),
     );
     let mut files = recording.files();
     let pending = String::from_utf8(files.key_file)
@@ -67,19 +67,19 @@ fn records_may_be_sealed_with_the_pending_key() {
 #[test]
 fn a_change_that_no_majority_confirmed_is_named_and_taken_only_on_request() {
     for engine in ENGINES {
-        let files = Recording::of(engine, "three-without-quorum").files();
-        for (rule, count) in [(Unconfirmed::Leave, 2), (Unconfirmed::Take, 3)] {
+        let files = Recording::new(engine, "three-without-quorum").files();
+        for (rule, count) in [(UnconfirmedPolicy::Skip, 2), (UnconfirmedPolicy::Apply, 3)] {
             let store = Store::read(&files, None, rule).unwrap();
             assert_eq!(secrets(&store), count);
-            assert_eq!(store.doubts.len(), 1, "{:?}", store.doubts);
-            assert!(store.doubts[0].starts_with("secret unconfirmed: this manager does not know whether"));
+            assert_eq!(store.warnings.len(), 1, "{:?}", store.warnings);
+            assert!(store.warnings[0].starts_with("secret unconfirmed: this manager does not know whether"));
         }
     }
 }
 
 #[test]
 fn a_torn_end_costs_only_the_last_record() {
-    let recording = Recording::of("debian-12", "one");
+    let recording = Recording::new("debian-12", "one");
     let mut files = recording.files();
     let whole = recording.open(&files).unwrap();
     let log = &mut files.logs[0].bytes;
@@ -88,21 +88,21 @@ fn a_torn_end_costs_only_the_last_record() {
     let torn = recording.open(&files).unwrap();
     assert!(torn.objects.keys().eq(whole.objects.keys()));
     assert!(
-        torn.doubts[0].contains("is damaged or cut off at byte"),
+        torn.warnings[0].contains("is damaged or cut off at byte"),
         "{:?}",
-        torn.doubts
+        torn.warnings
     );
 }
 
 #[test]
 fn a_snapshot_alone_gives_the_swarm_of_its_time() {
-    let recording = Recording::of("debian-12", "two-locked");
+    let recording = Recording::new("debian-12", "two-locked");
     let mut files = recording.files();
     files.logs.clear();
     let store = recording.open(&files).unwrap();
-    assert!(store.doubts[0].contains("no log"), "{:?}", store.doubts);
+    assert!(store.warnings[0].contains("no log"), "{:?}", store.warnings);
     assert!(
-        moved(&OldSwarm::read(&store), "host1")
+        migrate_on(&OldSwarm::read(&store), "host1")
             .backup
             .state
             .service_named("db")
@@ -111,9 +111,9 @@ fn a_snapshot_alone_gives_the_swarm_of_its_time() {
 }
 
 /// A fixed series of numbers, so that a failure can be repeated.
-struct Dice(u64);
+struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     fn below(&mut self, limit: usize) -> usize {
         self.0 = self
             .0
@@ -139,10 +139,10 @@ impl Dice {
 fn damaged_files_give_an_error_or_a_doubt_or_the_same_swarm() {
     let (mut refused, mut doubted) = (0, 0);
     for (number, recording) in Recording::all()
-        .chain([Recording::of("fips", "two-locked")])
+        .chain([Recording::new("fips", "two-locked")])
         .enumerate()
     {
-        let (files, mut dice) = (recording.files(), Dice(number as u64));
+        let (files, mut dice) = (recording.files(), SeededRng(number as u64));
         let whole = recording.open(&files).unwrap();
         for round in 0..25 {
             let mut files = files.clone();
@@ -160,12 +160,12 @@ fn damaged_files_give_an_error_or_a_doubt_or_the_same_swarm() {
             };
             let is_same = store.objects == whole.objects;
             assert!(
-                is_same || !store.doubts.is_empty(),
+                is_same || !store.warnings.is_empty(),
                 "{recording:?}, round {round}"
             );
             doubted += usize::from(!is_same);
             let old = OldSwarm::read(&store);
-            crate::core::plan::text(&old, &moved(&old, "host1"));
+            crate::core::plan::render(&old, &migrate_on(&old, "host1"));
         }
     }
     assert!(
@@ -177,8 +177,8 @@ fn damaged_files_give_an_error_or_a_doubt_or_the_same_swarm() {
 /// Checksums and encryption keep damaged data from the object decoders. A newer Engine could still write anything.
 #[test]
 fn no_content_of_an_object_causes_a_panic() {
-    let recording = Recording::of("debian-13", "three");
-    let (whole, mut dice) = (recording.open(&recording.files()).unwrap(), Dice(0));
+    let recording = Recording::new("debian-13", "three");
+    let (whole, mut dice) = (recording.open(&recording.files()).unwrap(), SeededRng(0));
     let mut losses = 0;
     for _ in 0..100 {
         let mut store = Store::default();

@@ -9,12 +9,12 @@ use skep_orchestrator::state::{ClusterState, is_wanted};
 use super::planners::{apply, apply_at, join, open_session, settle, settle_at};
 use super::*;
 use crate::core::back::{Scope, Step, compare};
-use crate::core::import::{Rest, import, without_services};
+use crate::core::import::{ImportScope, import, without_services};
 use crate::core::needs::data_hosts;
 
 /// A swarm with the single service `far`, which has no constraints and runs on host4. host4 is paused, and host3 is drained.
 fn swarm(change: impl FnOnce(&mut ServiceSpec)) -> OldSwarm {
-    let mut old = Recording::of("debian-13", "three").old();
+    let mut old = Recording::new("debian-13", "three").old();
     old.services.retain(|service| service.spec.name == "far");
     old.services[0].spec.task.placement = None;
     change(&mut old.services[0].spec);
@@ -46,7 +46,7 @@ fn admit(state: &mut ClusterState, old: &OldSwarm, host: &str) {
 
 /// The swarm after host1 has founded it and all other hosts have joined.
 fn migrated(old: &OldSwarm) -> ClusterState {
-    let mut state = moved(old, "host1").backup.state;
+    let mut state = migrate_on(old, "host1").backup.state;
     settle(&mut state);
     for host in ["host2", "host3", "host4"] {
         admit(&mut state, old, host);
@@ -81,12 +81,15 @@ fn a_task_with_any_data_starts_on_its_paused_host() {
     device.volume.driver.options = options.map(|(key, value)| (key.into(), value.into())).into();
     for mount in [bind("/srv/db", false), bind("/srv/site", true), device, volume] {
         let old = with_mount(mount.clone());
-        let whole = moved(&old, "host1").backup.state;
+        let whole = migrate_on(&old, "host1").backup.state;
         let hosts = data_hosts(whole.service_named("far").unwrap(), &whole, &old.tasks);
         assert_eq!(hosts, BTreeSet::from([id(&old, "host4")]), "{mount:?}");
         let (mut stepwise, ids) = (without_services(&whole), whole.services.keys().cloned().collect());
-        for change in import(&whole, &stepwise, &ids, Rest::Needed).unwrap().changes {
-            assert_eq!(apply(&mut stepwise, change).refused, None);
+        for change in import(&whole, &stepwise, &ids, ImportScope::Needed)
+            .unwrap()
+            .changes
+        {
+            assert_eq!(apply(&mut stepwise, change).rejection, None);
         }
         for mut state in [whole, stepwise] {
             assert_eq!(settle(&mut state), ["far@"], "{mount:?}");
@@ -138,7 +141,7 @@ fn a_task_with_data_is_scheduled_before_other_tasks() {
     (other.id, other.spec.name) = ("other".into(), "other".into());
     other.spec.task.container.mounts.clear();
     old.services.push(other);
-    let mut state = moved(&old, "host1").backup.state;
+    let mut state = migrate_on(&old, "host1").backup.state;
     settle(&mut state);
     // The task without data has waited longer.
     let waiting = state
@@ -180,7 +183,7 @@ fn restart_attempts_count_only_after_the_startup_period() {
 #[test]
 fn undo_keeps_a_task_with_its_bind_mount() {
     let old = with_mount(bind("/srv/db", false));
-    let skep = moved(&old, "host1").backup.state;
+    let skep = migrate_on(&old, "host1").backup.state;
     let steps = compare(&skep, &old, &Scope::everything(&skep)).unwrap().steps;
     let constraints = steps.iter().find_map(|step| match step {
         Step::UpdateService { spec, .. } => Some(&spec.task.placement.as_ref()?.constraints),
@@ -214,14 +217,14 @@ fn scaled_up(source: &str, volumes: &[(&str, &str)], replicas: u64) -> (String, 
             .or_default()
             .insert(volume.to_string());
     }
-    let Translated { backup, notes, .. } = translate(&old, &start).unwrap();
+    let Translation { backup, notes, .. } = translate(&old, &start).unwrap();
     let mut state = backup.state;
     for host in ["host2", "host4"] {
         admit(&mut state, &old, host);
     }
     state.services.edit(&old.services[0].id).unwrap().spec.mode = mode(replicas);
     (
-        crate::core::notes::lines(&notes.doubts).concat(),
+        crate::core::notes::lines(&notes.uncertainties).concat(),
         settle(&mut state),
     )
 }

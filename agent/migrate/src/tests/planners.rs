@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use skep_model::*;
-use skep_orchestrator::state::{ClusterState, node_name, takes_place};
+use skep_orchestrator::state::{ClusterState, node_name, occupies_slot};
 use skep_orchestrator::{awaited, level, newcomers, plan};
 
 use super::*;
@@ -16,7 +16,7 @@ pub fn apply_at(state: &mut ClusterState, now: Timestamp, change: Change) -> App
     let command = Command {
         now,
         change: Some(change),
-        ticket: None,
+        request_id: None,
     };
     state.apply(state.index + 1, &command)
 }
@@ -42,7 +42,7 @@ pub fn settle_at(state: &mut ClusterState, now: Timestamp) -> Vec<String> {
             apply_at(state, now, change);
         }
     }
-    let wanted = state.tasks.values().filter(|task| takes_place(task));
+    let wanted = state.tasks.values().filter(|task| occupies_slot(task));
     let host = |task: &Task| state.nodes.get(&task.node_id).map_or("", |node| node_name(node));
     let mut all: Vec<String> = wanted
         .map(|task| format!("{}@{}", task.service.name, host(task)))
@@ -51,15 +51,15 @@ pub fn settle_at(state: &mut ClusterState, now: Timestamp) -> Vec<String> {
     all
 }
 
-pub fn join(state: &mut ClusterState, id: &str, awaited_as: Option<Role>) -> Option<Refused> {
+pub fn join(state: &mut ClusterState, id: &str, awaited_as: Option<Role>) -> Option<Rejection> {
     let node = Node {
         id: id.to_string(),
-        awaited_as: awaited_as.map(i32::from),
+        imported_role: awaited_as.map(i32::from),
         description: state.nodes[id].description.clone(),
-        newest_level: level::NEWEST,
+        max_level: level::LATEST,
         ..Node::default()
     };
-    apply(state, Change::CreateNode(CreateNode { node })).refused
+    apply(state, Change::CreateNode(CreateNode { node })).rejection
 }
 
 pub fn open_session(state: &mut ClusterState, id: &str) {
@@ -68,23 +68,25 @@ pub fn open_session(state: &mut ClusterState, id: &str) {
         state: Some(NodeState::Ready.into()),
         ..ReportNode::default()
     };
-    assert_eq!(apply(state, Change::ReportNode(report)).refused, None);
+    assert_eq!(apply(state, Change::ReportNode(report)).rejection, None);
 }
 
 #[test]
 fn what_ran_starts_and_what_had_finished_does_not() {
     for engine in ENGINES {
-        let mut state = moved(&Recording::of(engine, "one").old(), "host1").backup.state;
+        let mut state = migrate_on(&Recording::new(engine, "one").old(), "host1")
+            .backup
+            .state;
         assert_eq!(settle(&mut state), ["db@host1"]);
     }
 }
 
 #[test]
 fn a_task_waits_for_the_host_with_its_volume() {
-    let old = Recording::of("debian-13", "three").old();
-    let mut state = moved(&old, "another host").backup.state;
+    let old = Recording::new("debian-13", "three").old();
+    let mut state = migrate_on(&old, "another host").backup.state;
     assert_eq!(settle(&mut state), ["db@", "far@"]);
-    let late = NOW + 2 * newcomers::PATIENCE;
+    let late = NOW + 2 * newcomers::FIRST_SESSION_TIMEOUT;
     assert_eq!(newcomers::overdue(&state, &BTreeSet::new(), late).count(), 0);
     let host1 = node_named(&old, "host1").unwrap();
     assert_eq!(join(&mut state, &host1.id, Some(Role::Manager)), None);
@@ -94,20 +96,23 @@ fn a_task_waits_for_the_host_with_its_volume() {
 
 #[test]
 fn an_awaited_node_is_taken_once_and_only_by_its_token() {
-    let old = Recording::of("debian-12", "three").old();
-    let mut state = moved(&old, "host1").backup.state;
+    let old = Recording::new("debian-12", "three").old();
+    let mut state = migrate_on(&old, "host1").backup.state;
     let host4 = node_named(&old, "host4").unwrap();
     let index = state.nodes[&host4.id].index;
     assert!(join(&mut state, &host4.id, None).is_some());
     // The host's first join fails before its first session.
     for _ in 0..2 {
-        assert_eq!(awaited::open_role(&state.nodes[&host4.id]), Some(Role::Worker));
+        assert_eq!(
+            awaited::claimable_role(&state.nodes[&host4.id]),
+            Some(Role::Worker)
+        );
         assert_eq!(join(&mut state, &host4.id, Some(Role::Worker)), None);
     }
     open_session(&mut state, &host4.id);
     let node = &state.nodes[&host4.id];
     assert_eq!(
-        (&node.spec, node.index, awaited::open_role(node)),
+        (&node.spec, node.index, awaited::claimable_role(node)),
         (&host4.spec, index, None)
     );
     assert!(join(&mut state, &host4.id, Some(Role::Worker)).is_some());
@@ -115,33 +120,33 @@ fn an_awaited_node_is_taken_once_and_only_by_its_token() {
 
 #[test]
 fn a_dead_node_with_the_name_of_a_newer_node_is_not_awaited() {
-    let mut old = Recording::of("debian-12", "three").old();
+    let mut old = Recording::new("debian-12", "three").old();
     let living = node_named(&old, "host4").unwrap().clone();
     old.nodes.push(Node {
         id: "dead".to_string(),
         state: NodeState::Down.into(),
         ..living.clone()
     });
-    let nodes = moved(&old, "host1").backup.state.nodes;
+    let nodes = migrate_on(&old, "host1").backup.state.nodes;
     assert!(nodes.contains_key(&living.id) && !nodes.contains_key("dead"));
     for task in old.tasks.iter_mut().filter(|task| task.node_id == living.id) {
         task.node_id = "dead".to_string();
     }
     assert!(
-        moved(&old, "host1").backup.state.nodes.contains_key("dead"),
+        migrate_on(&old, "host1").backup.state.nodes.contains_key("dead"),
         "it has data"
     );
 }
 
 #[test]
 fn a_node_that_the_migration_has_drained_gets_its_availability_back() {
-    let mut old = Recording::of("debian-12", "one").old();
+    let mut old = Recording::new("debian-12", "one").old();
     let before = old.nodes[0].spec.clone();
     let spec = &mut old.nodes[0].spec;
     spec.set_availability(Availability::Drain);
     spec.labels
         .insert(crate::core::translate::AVAILABILITY_LABEL.into(), "active".into());
-    let mut state = moved(&old, "host1").backup.state;
+    let mut state = migrate_on(&old, "host1").backup.state;
     assert_eq!(state.nodes[&old.nodes[0].id].spec, before);
     assert_eq!(settle(&mut state), ["db@host1"]);
 }

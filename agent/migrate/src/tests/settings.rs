@@ -23,7 +23,7 @@ fn text(value: &Value) -> &str {
 #[test]
 fn services_are_what_dockers_api_showed() {
     for recording in Recording::all() {
-        let Translated { backup, notes, .. } = moved(&recording.old(), "host1");
+        let Translation { backup, notes, .. } = migrate_on(&recording.old(), "host1");
         let shown = recording.api("services");
         assert_eq!(
             backup.state.services.len(),
@@ -38,7 +38,7 @@ fn services_are_what_dockers_api_showed() {
         );
         // No host was asked for the volume of this service, which has no tasks.
         let is_expected = |note: &String| note.starts_with("[data] service newer:");
-        assert!(lines(&notes.doubts).iter().all(is_expected), "{notes:?}");
+        assert!(lines(&notes.uncertainties).iter().all(is_expected), "{notes:?}");
         for shown in list(&shown)
             .iter()
             .filter(|shown| shown["Spec"]["Name"] != "windows")
@@ -68,7 +68,7 @@ fn services_are_what_dockers_api_showed() {
 #[test]
 fn networks_keep_their_ids_subnets_and_options() {
     for recording in Recording::all() {
-        let state = moved(&recording.old(), "host1").backup.state;
+        let state = migrate_on(&recording.old(), "host1").backup.state;
         let shown = recording.api("networks");
         assert_eq!(state.networks.len(), list(&shown).len(), "{recording:?}");
         for shown in list(&shown) {
@@ -97,7 +97,7 @@ fn networks_keep_their_ids_subnets_and_options() {
 #[test]
 fn secrets_and_configs_are_the_same_byte_by_byte() {
     for recording in Recording::all() {
-        let state = moved(&recording.old(), "host1").backup.state;
+        let state = migrate_on(&recording.old(), "host1").backup.state;
         for (page, stored) in [("secrets", &state.secrets), ("configs", &state.configs)] {
             let shown = recording.api(page);
             assert_eq!(stored.len(), list(&shown).len(), "{recording:?}");
@@ -120,7 +120,7 @@ fn secrets_and_configs_are_the_same_byte_by_byte() {
 #[test]
 fn the_swarm_and_its_nodes_keep_their_ids_and_settings() {
     for recording in Recording::all() {
-        let state = moved(&recording.old(), "host1").backup.state;
+        let state = migrate_on(&recording.old(), "host1").backup.state;
         let (cluster, shown) = (state.cluster.as_ref().unwrap(), recording.api("swarm"));
         assert_eq!(cluster.id, text(&shown["ID"]));
         assert_eq!(cluster.spec, from_value(shown["Spec"].clone()).unwrap());
@@ -145,7 +145,7 @@ fn the_swarm_and_its_nodes_keep_their_ids_and_settings() {
         for shown in list(&shown) {
             let node = &state.nodes[text(&shown["ID"])];
             let spec = NodeSpec {
-                role: node.awaited_as.unwrap(),
+                role: node.imported_role.unwrap(),
                 ..node.spec.clone()
             };
             assert_eq!(spec, from_value(shown["Spec"].clone()).unwrap());
@@ -169,8 +169,8 @@ fn with_extra(message: &[u8], path: &[u32], extra: &[u8]) -> Vec<u8> {
 }
 
 /// The translation after the object with this title got a number in a field of the message at `path`.
-fn with_field(kind: Kind, title: &str, path: &[u32], tag: u32, number: u64) -> Translated {
-    let recording = Recording::of("debian-12", "one");
+fn with_field(kind: Kind, title: &str, path: &[u32], tag: u32, number: u64) -> Translation {
+    let recording = Recording::new("debian-12", "one");
     let mut store = recording.open(&recording.files()).unwrap();
     let mut extra = Vec::new();
     uint64::encode(tag, &number, &mut extra);
@@ -179,7 +179,7 @@ fn with_field(kind: Kind, title: &str, path: &[u32], tag: u32, number: u64) -> T
             **object = with_extra(object, path, &extra);
         }
     }
-    let mut translated = moved(&OldSwarm::read(&store), "host1");
+    let mut translated = migrate_on(&OldSwarm::read(&store), "host1");
     translated
         .notes
         .left_behind
@@ -241,9 +241,9 @@ fn firewalls() -> Vec<firewall::HostRules> {
 
 #[test]
 fn rules_in_docker_user_and_answers_become_labels() {
-    let old = Recording::of("debian-12", "one").old();
+    let old = Recording::new("debian-12", "one").old();
     let with = |options: &[&str]| {
-        let start = Start {
+        let start = TranslateOptions {
             allowed: options.iter().map(|text| text.parse().unwrap()).collect(),
             firewalls: firewalls(),
             ..start(&old, "host1")
@@ -255,31 +255,31 @@ fn rules_in_docker_user_and_answers_become_labels() {
         (&["shop_web=all"][..], ["10.0.0.0/8,192.0.2.7", "all"], true),
         (&["10.2.0.0/16", "shop_web=all"][..], ["10.2.0.0/16", "all"], true),
     ] {
-        let Translated { backup, firewall, .. } = with(options).unwrap();
+        let Translation { backup, firewall, .. } = with(options).unwrap();
         let of_swarm = &backup.state.cluster.as_ref().unwrap().spec.labels;
         let of_web = &backup.state.service_named("shop_web").unwrap().spec.labels;
         assert_eq!(
             [of_swarm, of_web].map(|labels| labels["skep.ingress.allow"].as_str()),
             expected
         );
-        assert_eq!(firewall.unanswered.is_empty(), is_answered);
+        assert_eq!(firewall.unresolved.is_empty(), is_answered);
     }
     assert_eq!(
         with(&["shop=all"]).err(),
         Some(TranslateError::NoService("shop".to_string()))
     );
-    assert!("web=everybody".parse::<firewall::Allowed>().is_err());
+    assert!("web=everybody".parse::<firewall::AllowRule>().is_err());
 }
 
 #[test]
 fn the_plan_says_what_moves() {
-    let mut old = Recording::of("debian-12", "three").old();
-    (old.cluster.id, old.newest) = ("ID".to_string(), 0);
-    let start = Start {
+    let mut old = Recording::new("debian-12", "three").old();
+    (old.cluster.id, old.last_changed_at) = ("ID".to_string(), 0);
+    let start = TranslateOptions {
         firewalls: firewalls(),
         ..start(&old, "host1")
     };
-    insta::assert_snapshot!(plan::text(&old, &translate(&old, &start).unwrap()));
+    insta::assert_snapshot!(plan::render(&old, &translate(&old, &start).unwrap()));
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn a_service_with_an_unknown_label_is_migrated_with_a_warning() {
             .spec
             .labels
             .insert("skep.ingres.allow".into(), "all".into());
-        let Translated { backup, notes, .. } = moved(&old, "host1");
+        let Translation { backup, notes, .. } = migrate_on(&old, "host1");
         assert!(backup.state.service_named("shop_web").is_some());
         assert!(
             notes
@@ -308,7 +308,7 @@ fn a_service_with_an_unknown_label_is_migrated_with_a_warning() {
 
 #[test]
 fn of_two_networks_with_one_subnet_the_used_one_is_kept() {
-    let mut old = Recording::of("debian-12", "one").old();
+    let mut old = Recording::new("debian-12", "one").old();
     let mut unused = old
         .networks
         .iter()
@@ -317,7 +317,7 @@ fn of_two_networks_with_one_subnet_the_used_one_is_kept() {
         .clone();
     (unused.id, unused.spec.name) = ("0".to_string(), "unused".to_string());
     old.networks.insert(0, unused);
-    let state = moved(&old, "host1").backup.state;
+    let state = migrate_on(&old, "host1").backup.state;
     assert!(state.network_named("shared").is_some() && state.network_named("unused").is_none());
     assert!(state.service_named("shop_web").is_some());
 }

@@ -9,10 +9,10 @@ use skep_orchestrator::state::ClusterState;
 
 use super::planners::{apply, settle};
 use super::*;
-use crate::core::import::{ImportError, Rest, import, without_services};
+use crate::core::import::{ImportError, ImportScope, import, without_services};
 use crate::core::old::{OldService, OldTask};
-use crate::core::served::{Places, Side, not_back, table};
-use crate::core::steps::{Sides, Step};
+use crate::core::served::{ServiceNodes, Side, forwarding_table, not_running_after_undo};
+use crate::core::steps::{MigrationState, Step};
 
 fn ids(text: &str) -> BTreeSet<String> {
     text.split_whitespace().map(String::from).collect()
@@ -99,13 +99,13 @@ fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
 /// The steps, from `m1`: `[HOSTS] SERVICES` for a switch, and `~SERVICES` for an overlap.
 fn steps(services: &[&str], first: Option<&str>) -> String {
     let (state, tasks) = swarm(services);
-    let sides = Sides {
+    let sides = MigrationState {
         state: &state,
         tasks: &tasks,
         nodes: state.nodes.values().map(|node| Node::clone(node)).collect(),
-        moved: ids(""),
+        migrated: ids(""),
         imported: ids(""),
-        last: "m1".to_string(),
+        last_node: "m1".to_string(),
     };
     let text = |step: Step| {
         let (head, groups) = match step {
@@ -163,7 +163,7 @@ fn a_service_moves_before_its_last_host_does() {
 fn ports_are_passed_to_the_side_where_the_whole_group_runs() {
     let (docker, _) = swarm(&["web stack:s mesh:80", "api stack:s", "db host:5432"]);
     let places = |pairs: &[(&str, &str)]| {
-        Places::from_iter(pairs.iter().map(|(id, hosts)| (id.to_string(), ids(hosts))))
+        ServiceNodes::from_iter(pairs.iter().map(|(id, hosts)| (id.to_string(), ids(hosts))))
     };
     let before = places(&[("web", "m1"), ("api", "m1"), ("db", "w2 m2")]);
     let addresses = BTreeMap::from_iter(
@@ -187,14 +187,14 @@ fn ports_are_passed_to_the_side_where_the_whole_group_runs() {
         let docker = Side {
             state: &docker,
             hosts: ids("m1 m2 w3"),
-            places: before.clone(),
+            service_nodes: before.clone(),
         };
         let skep = Side {
             state: &skep,
             hosts: ids("w1"),
-            places: places(&[("web", "w1")]),
+            service_nodes: places(&[("web", "w1")]),
         };
-        let ports = table(&addresses, &docker, &skep, &before).ports;
+        let ports = forwarding_table(&addresses, &docker, &skep, &before).ports;
         let hosts = |all: &BTreeSet<std::net::Ipv4Addr>| {
             String::from_iter(all.iter().map(|host| host.octets()[3].to_string()))
         };
@@ -212,21 +212,21 @@ fn ports_are_passed_to_the_side_where_the_whole_group_runs() {
 #[test]
 fn imported_services_are_planned_like_those_of_a_rescue() {
     for engine in ENGINES {
-        let old = Recording::of(engine, "three").old();
-        let mut whole = moved(&old, "host1").backup.state;
+        let old = Recording::new(engine, "three").old();
+        let mut whole = migrate_on(&old, "host1").backup.state;
         let mut state = without_services(&whole);
         let all: BTreeSet<String> = whole.services.keys().cloned().collect();
         for (id, rest) in all
             .iter()
-            .map(|id| (ids(id), Rest::Needed))
-            .chain([(ids(""), Rest::All)])
+            .map(|id| (ids(id), ImportScope::Needed))
+            .chain([(ids(""), ImportScope::All)])
         {
             for change in import(&whole, &state, &id, rest).unwrap().changes {
-                assert_eq!(apply(&mut state, change).refused, None);
+                assert_eq!(apply(&mut state, change).rejection, None);
             }
         }
         assert!(
-            import(&whole, &state, &all, Rest::All)
+            import(&whole, &state, &all, ImportScope::All)
                 .unwrap()
                 .changes
                 .is_empty()
@@ -256,7 +256,10 @@ fn imported_services_are_planned_like_those_of_a_rescue() {
         service.id = "deployed again".to_string();
         let refusal = ImportError::OnBothSides(service.spec.name.clone());
         drop(service);
-        assert_eq!(import(&again, &state, &all, Rest::Needed).err(), Some(refusal));
+        assert_eq!(
+            import(&again, &state, &all, ImportScope::Needed).err(),
+            Some(refusal)
+        );
         assert_eq!(settle(&mut state), settle(&mut whole));
     }
 }
@@ -265,7 +268,7 @@ fn imported_services_are_planned_like_those_of_a_rescue() {
 fn undo_waits_for_a_service_that_has_a_new_id_and_names_its_error() {
     let (skep, _) = swarm(&["web"]);
     let web = skep.service_named("web").unwrap();
-    let before = Places::from([(web.id.clone(), ids("w1"))]);
+    let before = ServiceNodes::from([(web.id.clone(), ids("w1"))]);
     let task = |state: TaskState, desired_state, err: &str| OldTask {
         service_id: "new".to_string(),
         node_id: "w1".to_string(),
@@ -277,7 +280,7 @@ fn undo_waits_for_a_service_that_has_a_new_id_and_names_its_error() {
         },
         ..OldTask::default()
     };
-    let missing = |tasks: &[OldTask], before: &Places| {
+    let missing = |tasks: &[OldTask], before: &ServiceNodes| {
         let service = OldService {
             id: "new".to_string(),
             spec: web.spec.clone(),
@@ -291,14 +294,14 @@ fn undo_waits_for_a_service_that_has_a_new_id_and_names_its_error() {
         let last = Backup {
             state: skep.clone(),
             node_id: String::new(),
-            made_at: 0,
+            created_at: 0,
         };
-        not_back(&docker, &last, before)
+        not_running_after_undo(&docker, &last, before)
     };
     let running = task(TaskState::Running, TaskState::Running, "");
     let failed = task(TaskState::Failed, TaskState::Shutdown, "port is taken");
     let restarting = task(TaskState::Ready, TaskState::Ready, "");
-    assert_eq!(missing(&[], &Places::new()), None, "it never ran");
+    assert_eq!(missing(&[], &ServiceNodes::new()), None, "it never ran");
     assert_eq!(missing(&[], &before).unwrap(), "web is starting in Docker Swarm");
     assert_eq!(missing(&[running.clone(), failed.clone()], &before), None);
     let earlier = OldTask {
@@ -309,6 +312,6 @@ fn undo_waits_for_a_service_that_has_a_new_id_and_names_its_error() {
         missing(&[earlier], &before).unwrap(),
         "web is starting in Docker Swarm"
     );
-    let said = missing(&[running, failed, restarting], &before).unwrap();
-    assert!(said.ends_with("Its last error: port is taken"), "{said}");
+    let output = missing(&[running, failed, restarting], &before).unwrap();
+    assert!(output.ends_with("Its last error: port is taken"), "{output}");
 }

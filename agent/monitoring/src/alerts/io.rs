@@ -6,32 +6,32 @@ use std::time::Duration;
 use http::header::CONTENT_TYPE;
 use http::{StatusCode, Uri};
 use http_body_util::{BodyExt, Limited};
-use skep_host::io::http_client::{self, WebError};
+use skep_host::io::http_client::{self, HttpError};
 use skep_model::api::alerts::WebhookResponse;
 use tokio::time::timeout;
 
 use crate::alerts::core::message::Message;
 use crate::alerts::core::webhook::Webhook;
 
-const DEADLINE: Duration = Duration::from_secs(10);
-const ANSWER: usize = 4096;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_RESPONSE_BYTES: usize = 4096;
 /// Max characters of a response that are shown to users.
-const SHOWN: usize = 200;
+const MAX_EXCERPT_CHARS: usize = 200;
 /// Any substring of a secret of this length is redacted from a response, because a server may echo a secret truncated or escaped.
-const PIECE: usize = 8;
+const REDACT_WINDOW: usize = 8;
 
 /// These errors contain neither the webhook's address nor its token, because both are secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum PostError {
     #[error(transparent)]
-    Web(#[from] WebError),
+    Web(#[from] HttpError),
     #[error("make the message")]
     Message(#[from] serde_json::Error),
-    #[error("it answered {status}{}", colon(.text))]
+    #[error("it answered {status}{}", with_colon(.text))]
     Refused { status: StatusCode, text: String },
 }
 
-fn colon(text: &str) -> String {
+fn with_colon(text: &str) -> String {
     match text {
         "" => String::new(),
         text => format!(": {text}"),
@@ -42,18 +42,18 @@ fn colon(text: &str) -> String {
 /// The server is unreachable, or its response is not a success.
 pub async fn post(webhook: &Webhook, message: &Message) -> Result<WebhookResponse, PostError> {
     // A new client each time: months may pass between two alerts.
-    let client = http_client::client(None)?.build().map_err(WebError::from)?;
+    let client = http_client::client(None)?.build().map_err(HttpError::from)?;
     let mut request = client.post(&webhook.url).header(CONTENT_TYPE, "application/json");
     if let Some(token) = &webhook.token {
         request = request.bearer_auth(token);
     }
-    let answer = http_client::send(request.body(serde_json::to_vec(message)?), DEADLINE).await?;
+    let answer = http_client::send(request.body(serde_json::to_vec(message)?), REQUEST_TIMEOUT).await?;
     let status = answer.status();
-    let body = Limited::new(reqwest::Body::from(answer), ANSWER).collect();
+    let body = Limited::new(reqwest::Body::from(answer), MAX_RESPONSE_BYTES).collect();
     // The status decides success, so a failure to read the body is ignored.
-    let body = timeout(DEADLINE, body).await.ok().and_then(Result::ok);
+    let body = timeout(REQUEST_TIMEOUT, body).await.ok().and_then(Result::ok);
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-    let text = told(&String::from_utf8_lossy(&body), webhook);
+    let text = response_excerpt(&String::from_utf8_lossy(&body), webhook);
     match status.is_success() {
         true => Ok(WebhookResponse {
             status: status.as_u16(),
@@ -64,7 +64,7 @@ pub async fn post(webhook: &Webhook, message: &Message) -> Result<WebhookRespons
 }
 
 /// Shortens a response to one line, and redacts the URL and the token if the server echoes them.
-fn told(text: &str, webhook: &Webhook) -> String {
+fn response_excerpt(text: &str, webhook: &Webhook) -> String {
     let uri: Option<Uri> = webhook.url.parse().ok();
     let path = uri.as_ref().map(|uri| uri.path().trim_start_matches('/'));
     let query = uri.as_ref().and_then(Uri::query).unwrap_or_default();
@@ -74,19 +74,19 @@ fn told(text: &str, webhook: &Webhook) -> String {
     let secrets = secrets
         .into_iter()
         .flatten()
-        .chain(values.filter(|value| value.len() >= PIECE / 2));
-    let text = without(text, secrets);
+        .chain(values.filter(|value| value.len() >= REDACT_WINDOW / 2));
+    let text = redact(text, secrets);
     let words: Vec<&str> = text.split_whitespace().collect();
-    words.join(" ").chars().take(SHOWN).collect()
+    words.join(" ").chars().take(MAX_EXCERPT_CHARS).collect()
 }
 
 /// Replaces each run of text that matches a secret, or part of one, with three dots.
-fn without<'a>(text: &str, secrets: impl Iterator<Item = &'a str>) -> String {
+fn redact<'a>(text: &str, secrets: impl Iterator<Item = &'a str>) -> String {
     let text: Vec<char> = text.chars().collect();
     let mut is_secret = vec![false; text.len()];
     for secret in secrets.filter(|secret| !secret.is_empty()) {
         let secret: Vec<char> = secret.chars().collect();
-        let length = secret.len().min(PIECE);
+        let length = secret.len().min(REDACT_WINDOW);
         let pieces: BTreeSet<&[char]> = secret.windows(length).collect();
         for (at, window) in text.windows(length).enumerate() {
             if pieces.contains(window) {
@@ -95,8 +95,8 @@ fn without<'a>(text: &str, secrets: impl Iterator<Item = &'a str>) -> String {
         }
     }
     let marked: Vec<(char, bool)> = text.into_iter().zip(is_secret).collect();
-    let stretches = marked.chunk_by(|one, next| one.1 && next.1);
-    let shown = stretches.map(|stretch| match stretch[0] {
+    let runs = marked.chunk_by(|one, next| one.1 && next.1);
+    let shown = runs.map(|stretch| match stretch[0] {
         (character, false) => character.to_string(),
         (_, true) => "...".to_string(),
     });
@@ -121,7 +121,7 @@ mod tests {
             (r#"{"token":"0123456789\/abcdefghij"}"#, r#"{"token":"...\..."}"#),
             ("0123456789/a is unknown", "... is unknown"),
         ] {
-            assert_eq!(told(answer, &webhook), shown);
+            assert_eq!(response_excerpt(answer, &webhook), shown);
         }
     }
 }

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use skep_acme::core::certificate::Certificate;
 use skep_acme::core::names::from_title;
 use skep_acme::core::progress::Progress;
-use skep_acme::core::stock::{Order, Stored};
+use skep_acme::core::stock::{Order, StoredCertificate};
 use skep_model::PayloadSpec;
 
 use super::*;
 
 const DAY: i64 = 24 * 3600;
 
-fn ending(stock: &Stock) -> Vec<String> {
-    let facts = Facts {
+fn expiry_faults(stock: &Inventory) -> Vec<String> {
+    let facts = Observations {
         certificates: certificates(stock),
-        ..Facts::default()
+        ..Observations::default()
     };
     let faults = all(&ClusterState::default(), &facts).into_iter();
     faults.map(|fault| fault.finding.text).collect()
@@ -23,14 +23,14 @@ fn ending(stock: &Stock) -> Vec<String> {
 
 #[test]
 fn a_certificate_that_ends_is_named() {
-    let stored = |title: &str, not_after: i64, acme: Option<&str>| Stored {
+    let stored = |title: &str, not_after: i64, acme: Option<&str>| StoredCertificate {
         id: title.into(),
         name: title.into(),
         title: title.into(),
         version: 1,
         created_at: 0,
         acme: acme.map(Into::into),
-        read: Ok(Arc::new(Certificate {
+        parsed: Ok(Arc::new(Certificate {
             names: from_title(title),
             not_before: not_after - 90 * DAY,
             not_after,
@@ -42,9 +42,9 @@ fn a_certificate_that_ends_is_named() {
         version: 1,
         spec: PayloadSpec::default(),
         names: from_title("a.example.com"),
-        progress: Progress::begun("https://ca").failed("port 80 is closed", 0, None),
+        progress: Progress::new("https://ca").failed("port 80 is closed", 0, None),
     };
-    let stock = Stock {
+    let stock = Inventory {
         certificates: vec![
             stored("a.example.com", 5 * DAY, Some("https://ca")),
             stored("b.example.com", -DAY, None),
@@ -53,34 +53,34 @@ fn a_certificate_that_ends_is_named() {
             stored("*.example.com,d.example.com", 80 * DAY, None),
         ],
         orders: vec![order],
-        ..Stock::default()
+        ..Inventory::default()
     };
     // Once the wildcard certificate exists, it covers the other names, too.
-    let only = |range: std::ops::Range<usize>| Stock {
+    let only = |range: std::ops::Range<usize>| Inventory {
         certificates: stock.certificates[range].to_vec(),
         ..stock.clone()
     };
     assert_eq!(
-        ending(&only(0..3)),
+        expiry_faults(&only(0..3)),
         [
             "the certificate for a.example.com expires in 5 days, and ordering a new one fails: port 80 is closed",
             "the certificate for b.example.com has expired"
         ]
     );
-    assert!(ending(&only(3..5)).is_empty(), "there is a newer one");
+    assert!(expiry_faults(&only(3..5)).is_empty(), "there is a newer one");
 }
 
-fn fault(id: &str, node: &str) -> Fault {
-    Fault::new(node, Finding::warning(id, format!("{id} {node}"), ""))
+fn fault(id: &str, node: &str) -> HealthIssue {
+    HealthIssue::new(node, Finding::warning(id, format!("{id} {node}"), ""))
 }
 
 #[test]
 fn a_hundred_dead_nodes_leave_room_for_other_faults() {
     let down = (0..100).map(|number| fault("node-down", &number.to_string()));
-    let found = listed(down.chain([fault("service", "web")]).collect(), "own");
+    let found = to_findings(down.chain([fault("service", "web")]).collect(), "own");
     let texts: Vec<&str> = found.iter().map(|finding| finding.text.as_str()).collect();
     assert_eq!(
-        texts[NAMED - 1..],
+        texts[MAX_LISTED_NODES - 1..],
         ["node-down 4", "nodes that are down, too: 95 more", "service web"]
     );
 }
@@ -88,5 +88,5 @@ fn a_hundred_dead_nodes_leave_room_for_other_faults() {
 #[test]
 fn a_node_does_not_quote_itself() {
     let faults = vec![fault("node", "n1"), fault("disk-full", "n1"), fault("node", "n2")];
-    assert_eq!(listed(faults, "n1"), [fault("node", "n2").finding]);
+    assert_eq!(to_findings(faults, "n1"), [fault("node", "n2").finding]);
 }

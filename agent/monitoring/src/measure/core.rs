@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 /// Parses the number after the key `name` at the start of a line, as in `cpu.stat`.
-pub fn value(text: &str, name: &str) -> Option<u64> {
+pub fn parse_value(text: &str, name: &str) -> Option<u64> {
     let lines = text.lines().filter_map(|line| line.split_once([' ', ':']));
     let mut found = lines.filter(|(key, _)| *key == name);
     found.next()?.1.split_ascii_whitespace().next()?.parse().ok()
 }
 
 /// Bytes read and written: sums of all devices in `io.stat` or in `blkio.throttle.io_service_bytes`.
-pub fn transferred(text: &str) -> (u64, u64) {
+pub fn parse_io_bytes(text: &str) -> (u64, u64) {
     let mut sums = (0, 0);
     for line in text.lines() {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
@@ -35,7 +35,7 @@ pub fn transferred(text: &str) -> (u64, u64) {
 
 /// Traffic counters of a network interface. `received` and `sent` are bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Passed {
+pub struct InterfaceStats {
     pub received: u64,
     pub received_packets: u64,
     pub sent: u64,
@@ -43,25 +43,25 @@ pub struct Passed {
 }
 
 /// Parses `/proc/PID/net/dev` into counters by interface.
-pub fn interfaces(text: &str) -> BTreeMap<String, Passed> {
+pub fn parse_net_dev(text: &str) -> BTreeMap<String, InterfaceStats> {
     let interfaces = text.lines().filter_map(|line| line.split_once(':'));
     let read = interfaces.map(|(name, numbers)| {
         let numbers: Vec<u64> = numbers.split_ascii_whitespace().flat_map(str::parse).collect();
         let number = |at: usize| numbers.get(at).copied().unwrap_or(0);
-        let passed = Passed {
+        let stats = InterfaceStats {
             received: number(0),
             received_packets: number(1),
             sent: number(8),
             sent_packets: number(9),
         };
-        (name.trim().to_string(), passed)
+        (name.trim().to_string(), stats)
     });
     read.collect()
 }
 
 /// I/O counters of a disk. `reads` and `writes` are operations, `read` and `written` are bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Worked {
+pub struct DiskStats {
     pub reads: u64,
     pub read: u64,
     pub writes: u64,
@@ -69,9 +69,9 @@ pub struct Worked {
 }
 
 /// Parses `/proc/diskstats` into counters by device, including partitions.
-pub fn disks(text: &str) -> BTreeMap<String, Worked> {
+pub fn parse_diskstats(text: &str) -> BTreeMap<String, DiskStats> {
     /// Always 512 bytes, whatever the disk's real sector size (Documentation/admin-guide/iostats.rst).
-    const SECTOR: u64 = 512;
+    const SECTOR_SIZE: u64 = 512;
     let read = text.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
         let number = |at: usize| {
@@ -80,19 +80,19 @@ pub fn disks(text: &str) -> BTreeMap<String, Worked> {
                 .and_then(|word| word.parse::<u64>().ok())
                 .unwrap_or(0)
         };
-        let worked = Worked {
+        let stats = DiskStats {
             reads: number(3),
-            read: number(5) * SECTOR,
+            read: number(5) * SECTOR_SIZE,
             writes: number(7),
-            written: number(9) * SECTOR,
+            written: number(9) * SECTOR_SIZE,
         };
-        Some((words.get(2)?.to_string(), worked))
+        Some((words.get(2)?.to_string(), stats))
     });
     read.collect()
 }
 
 /// Parses `/proc/stat` into the number of CPUs and their busy time, in ticks of 1/100 s.
-pub fn busy(text: &str) -> (u32, u64) {
+pub fn parse_cpu_ticks(text: &str) -> (u32, u64) {
     let cpus = text.lines().filter(|line| {
         let number = line.strip_prefix("cpu").unwrap_or("");
         number.starts_with(|c: char| c.is_ascii_digit())
@@ -111,14 +111,17 @@ mod tests {
 
     #[test]
     fn numbers_of_groups() {
-        assert_eq!(value("usage_usec 15\nuser_usec 3\n", "usage_usec"), Some(15));
-        assert_eq!(value("MemTotal:   2048 kB\n", "MemTotal"), Some(2048));
         assert_eq!(
-            transferred("254:0 rbytes=5 wbytes=7 rios=1\n253:0 rbytes=1 wbytes=0\n"),
+            parse_value("usage_usec 15\nuser_usec 3\n", "usage_usec"),
+            Some(15)
+        );
+        assert_eq!(parse_value("MemTotal:   2048 kB\n", "MemTotal"), Some(2048));
+        assert_eq!(
+            parse_io_bytes("254:0 rbytes=5 wbytes=7 rios=1\n253:0 rbytes=1 wbytes=0\n"),
             (6, 7)
         );
         assert_eq!(
-            transferred("254:0 Read 5\n254:0 Write 7\n254:0 Sync 9\nTotal 12\n"),
+            parse_io_bytes("254:0 Read 5\n254:0 Write 7\n254:0 Sync 9\nTotal 12\n"),
             (5, 7)
         );
     }
@@ -126,22 +129,22 @@ mod tests {
     #[test]
     fn numbers_of_the_host() {
         let stat = "cpu  10 1 5 900 30 2 3 4 0 0\ncpu0 5 1 2 450 15 1 1 2 0 0\ncpu1 5 0 3 450 15 1 2 2 0 0\nctxt 9\n";
-        assert_eq!(busy(stat), (2, 21));
+        assert_eq!(parse_cpu_ticks(stat), (2, 21));
         let dev = " face |bytes\n    lo: 99 1 0 0 0 0 0 0 99 1 0 0 0 0 0 0\n  eth0: 5 1 0 0 0 0 0 0 7 2 0 0 0 0 0 0\n";
-        let passed = Passed {
+        let passed = InterfaceStats {
             received: 5,
             received_packets: 1,
             sent: 7,
             sent_packets: 2,
         };
-        assert_eq!(interfaces(dev).get("eth0"), Some(&passed));
+        assert_eq!(parse_net_dev(dev).get("eth0"), Some(&passed));
         let disk = " 254       0 vda 10 1 16 9 20 2 32 9 0 1 1\n 254       1 vda1 1 0 8 0 0 0 0 0 0 0 0\n";
-        let worked = Worked {
+        let worked = DiskStats {
             reads: 10,
             read: 8192,
             writes: 20,
             written: 16384,
         };
-        assert_eq!(disks(disk).get("vda"), Some(&worked));
+        assert_eq!(parse_diskstats(disk).get("vda"), Some(&worked));
     }
 }

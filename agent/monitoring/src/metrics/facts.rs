@@ -10,7 +10,7 @@ use skep_docker::engine::create::label;
 use skep_host::causes::chain;
 use skep_host::io::cgroup::mounts;
 use skep_manager::Manager;
-use skep_model::TaskItem;
+use skep_model::TaskAssignment;
 use skep_network::Driver;
 use skep_network::core::links::{TUNNEL_NAME, VXLAN_NAME};
 use skep_orchestrator::state::ClusterState;
@@ -18,21 +18,21 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::core::cadvisor::Container;
-use super::core::exporter::Host;
-use super::core::node::{self, Life};
-use super::core::swarm::{self, Failures};
+use super::core::exporter::HostStats;
+use super::core::node::{self, Validity};
+use super::core::swarm::{self, TaskFailures};
 use super::core::usage::Usage;
 use super::io;
 use crate::context::{HostContext, NodeContext};
 use crate::faults;
 use crate::measure::io::{MemoryUse, interfaces, memory};
-use crate::measure::{measure, processes};
+use crate::measure::{measure, task_pids};
 
 /// Longer than the election after a leader's failure.
-const ELECTION: Duration = Duration::from_secs(10);
+const ELECTION_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The sources of all metrics.
-pub struct Source {
+pub struct Collector {
     pub host_context: HostContext,
     pub context: NodeContext,
     pub driver: Driver,
@@ -43,13 +43,13 @@ pub struct Source {
 #[derive(Default)]
 pub struct Counters {
     pub usage: Usage,
-    pub failures: Failures,
+    pub failures: TaskFailures,
     cache: faults::Cache,
     /// When this manager last had a leader.
-    led_at: Option<Instant>,
+    leader_seen_at: Option<Instant>,
 }
 
-pub async fn node(source: &Source) -> node::Facts {
+pub async fn node(source: &Collector) -> node::Facts {
     let context = &source.context;
     let measure = measure(&source.host_context, Some(context)).await;
     let (process, interfaces) = blocking(|| (io::process(), interfaces())).await;
@@ -57,7 +57,7 @@ pub async fn node(source: &Source) -> node::Facts {
         measure,
         process,
         overlay: [VXLAN_NAME, TUNNEL_NAME].map(|name| interfaces.get(name).copied()),
-        certificate: context.identity.borrow().names().map(|names| Life {
+        certificate: context.identity.borrow().names().map(|names| Validity {
             begin: names.issued,
             end: names.not_after,
         }),
@@ -74,11 +74,11 @@ pub async fn node(source: &Source) -> node::Facts {
         };
         let counts = network.dns_counts();
         facts.dns_queries = Outcome::ALL
-            .map(|outcome| (outcome.name(), counts.of(outcome)))
+            .map(|outcome| (outcome.name(), counts.get(outcome)))
             .to_vec();
         let items = context.desired.borrow().items.clone();
         let own = items.swarm.as_ref().map(|swarm| swarm.self_index);
-        let held = network.held().borrow().clone();
+        let held = network.floating_ip_owners().borrow().clone();
         let addresses = items.ingress_addresses.values().filter_map(|item| {
             let held = held.get(&item.index).filter(|held| held.holder == own)?;
             Some((item.address.ip().to_string(), held.since_unix_ms))
@@ -88,7 +88,7 @@ pub async fn node(source: &Source) -> node::Facts {
     facts
 }
 
-pub fn leads(source: &Source, manager: &Manager) -> bool {
+pub fn is_leader(source: &Collector, manager: &Manager) -> bool {
     let leader = manager.leader();
     let leader = leader.borrow();
     leader
@@ -97,32 +97,34 @@ pub fn leads(source: &Source, manager: &Manager) -> bool {
 }
 
 pub fn swarm(
-    source: &Source,
+    source: &Collector,
     manager: &Manager,
     state: &ClusterState,
     counters: &mut Counters,
 ) -> swarm::Facts {
     let now = source.host_context.clock.now_s();
-    let known = faults::facts(manager, state, &mut counters.cache, now);
+    let health_facts = faults::gather_facts(manager, state, &mut counters.cache, now);
     let has_leader = manager.leader().borrow().is_some();
     if has_leader {
-        counters.led_at = Some(Instant::now());
+        counters.leader_seen_at = Some(Instant::now());
     }
     swarm::Facts {
-        faults: faults::all(state, &known),
-        known,
-        is_leader: leads(source, manager),
+        issues: faults::all(state, &health_facts),
+        health_facts,
+        is_leader: is_leader(source, manager),
         has_leader,
-        is_current: counters.led_at.is_some_and(|at| at.elapsed() < ELECTION),
-        log: manager.log_figures(),
+        is_current: counters
+            .leader_seen_at
+            .is_some_and(|at| at.elapsed() < ELECTION_GRACE_PERIOD),
+        log: manager.log_stats(),
     }
 }
 
 /// The tasks' containers that run here, and the host.
-pub async fn containers(source: &Source) -> (Vec<Container>, Host) {
+pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
     let context = &source.context;
     let mut measure = measure(&source.host_context, Some(context)).await;
-    let (pids, now) = (processes(context), source.host_context.clock.now_s());
+    let (pids, now) = (task_pids(context), source.host_context.clock.now_s());
     let (mut host, memory) = blocking(move || {
         let mounts = mounts();
         let memory = pids
@@ -131,7 +133,7 @@ pub async fn containers(source: &Source) -> (Vec<Container>, Host) {
         (io::host(now), memory.collect::<BTreeMap<String, MemoryUse>>())
     })
     .await;
-    host.cards = std::mem::take(&mut measure.host.cards);
+    host.interfaces = std::mem::take(&mut measure.host.cards);
     let items = context.desired.borrow().items.clone();
     let statuses = Arc::clone(&context.statuses.borrow());
     let containers = items.tasks.values().filter_map(|task| {
@@ -150,7 +152,7 @@ pub async fn containers(source: &Source) -> (Vec<Container>, Host) {
 }
 
 /// Rebuilds the labels of the task's container.
-fn labels(task: &TaskItem, node_id: &str) -> BTreeMap<String, String> {
+fn labels(task: &TaskAssignment, node_id: &str) -> BTreeMap<String, String> {
     let mut labels: BTreeMap<String, String> = task.spec.container.labels.clone().into_iter().collect();
     let own = [
         (label::TASK_ID, task.id.clone()),

@@ -4,31 +4,31 @@ use std::fs::{read_dir, read_to_string};
 
 use nix::sys::statvfs::statvfs;
 
-use super::core::exporter::Host;
-use super::core::node::Process;
-use crate::measure::core::value;
+use super::core::exporter::HostStats;
+use super::core::node::ProcessStats;
+use crate::measure::core::parse_value;
 use crate::measure::io::disks;
 
 /// Reads the agent's own resource usage. Values that cannot be read are 0.
-pub fn process() -> Process {
+pub fn process() -> ProcessStats {
     let stat = read_to_string("/proc/self/stat").unwrap_or_default();
     // The name may contain spaces, so parse after it: state, then utime and stime as fields 14 and 15 of proc_pid_stat(5).
     let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
     let ticks = fields.split(' ').skip(11).take(2);
     let ticks: u64 = ticks.filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
     let status = read_to_string("/proc/self/status").unwrap_or_default();
-    Process {
+    ProcessStats {
         cpu: ticks as f64 / 100.0,
-        memory: value(&status, "VmRSS").unwrap_or(0) * 1024,
+        memory: parse_value(&status, "VmRSS").unwrap_or(0) * 1024,
         open_files: read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64),
     }
 }
 
 /// Reads the host's statistics, except those of its network interfaces. `now` is Unix time.
-pub fn host(now: i64) -> Host {
+pub fn host(now: i64) -> HostStats {
     let text = |path: &str| read_to_string(path).unwrap_or_default();
     let root = statvfs("/").ok();
-    Host {
+    HostStats {
         stat: text("/proc/stat"),
         memory: text("/proc/meminfo"),
         load: text("/proc/loadavg"),
@@ -38,6 +38,6 @@ pub fn host(now: i64) -> Host {
             (root.blocks() * size, root.blocks_available() * size)
         }),
         now,
-        ..Host::default()
+        ..HostStats::default()
     }
 }

@@ -2,19 +2,24 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use skep_host::core::prometheus::{CONTENT_TYPE, Text};
-use skep_model::MetricsItem;
+use skep_host::core::prometheus::{CONTENT_TYPE, TextEncoder};
+use skep_model::MetricsAssignment;
 
 use super::core::readers::targets;
 use super::core::{self, cadvisor};
-use super::facts::{self, Source};
+use super::facts::{self, Collector};
 
 /// A response's content type and body.
-type Page = (&'static str, String);
+type Content = (&'static str, String);
 
-impl Source {
+impl Collector {
     /// Renders the endpoint at `path`. The error is the message for the client.
-    pub async fn page(&self, path: &str, client: IpAddr, settings: &MetricsItem) -> Result<Page, String> {
+    pub async fn render(
+        &self,
+        path: &str,
+        client: IpAddr,
+        settings: &MetricsAssignment,
+    ) -> Result<Content, String> {
         let page =
             match path.trim_end_matches('/') {
                 "/metrics" => self.node().await,
@@ -30,7 +35,7 @@ impl Source {
         Ok((CONTENT_TYPE, page.finish()))
     }
 
-    fn targets(&self, settings: &MetricsItem, client: IpAddr, path: &str) -> Result<Page, String> {
+    fn targets(&self, settings: &MetricsAssignment, client: IpAddr, path: &str) -> Result<Content, String> {
         let items = self.context.desired.borrow().items.clone();
         let listen = settings.listen.parse::<SocketAddr>();
         let listen =
@@ -40,35 +45,35 @@ impl Source {
         Ok(("application/json", found.to_string()))
     }
 
-    async fn node(&self) -> Text {
+    async fn node(&self) -> TextEncoder {
         let facts = facts::node(self).await;
         let items = self.context.desired.borrow().items.clone();
-        let mut text = Text::default();
+        let mut text = TextEncoder::default();
         let usage = &mut self.counters.lock().await.usage;
-        usage.take(&facts.measure.tasks, |id| {
+        usage.update(&facts.measure.tasks, |id| {
             items.tasks.get(id).map(|task| task.service.name.as_str())
         });
         core::node::write(&mut text, &facts, usage);
         if let Some(network) = &*self.context.network.borrow() {
-            network.requests().borrow().write(&mut text);
+            network.gateway_counters().borrow().write(&mut text);
         }
         text
     }
 
-    async fn swarm(&self) -> Result<Text, String> {
+    async fn swarm(&self) -> Result<TextEncoder, String> {
         let manager = self.context.manager();
         let manager = manager.ok_or("this node is not a manager: ask one for the metrics of the swarm\n")?;
         let state = manager.state().borrow().clone();
         let counters = &mut *self.counters.lock().await;
         let facts = facts::swarm(self, &manager, &state, counters);
-        let mut text = Text::default();
-        counters.failures.take(&state);
+        let mut text = TextEncoder::default();
+        counters.failures.update(&state);
         core::swarm::write(&mut text, &state, &facts, &counters.failures);
         Ok(text)
     }
 
-    async fn cadvisor(&self) -> Text {
-        let mut text = Text::default();
+    async fn cadvisor(&self) -> TextEncoder {
+        let mut text = TextEncoder::default();
         let (containers, host) = facts::containers(self).await;
         cadvisor::containers(&mut text, &containers, &host);
         let desired = self.context.desired.borrow().clone();
@@ -77,7 +82,7 @@ impl Source {
         cadvisor::node(&mut text, &self.context.node_id, hostname);
         core::exporter::write(&mut text, &host);
         if let Some(manager) = self.context.manager()
-            && facts::leads(self, &manager)
+            && facts::is_leader(self, &manager)
         {
             cadvisor::services(&mut text, &manager.state().borrow().clone());
         }

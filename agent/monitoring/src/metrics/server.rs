@@ -15,69 +15,79 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use skep_common::accept;
-use skep_common::limiter::{Limits, Place, Places};
+use skep_common::limiter::{FairLimiter, FairPermit, Limits};
 use skep_host::causes::chain;
-use skep_model::MetricsItem;
+use skep_model::MetricsAssignment;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::core::readers::{may_read, refusal};
-use super::facts::Source;
+use super::core::readers::{forbidden_message, may_read};
+use super::facts::Collector;
 
 #[cfg(test)]
 mod tests;
 
 /// Applies separately to allowed and to denied clients. All containers of another node share that node's address.
-const CONNECTIONS: Limits = Limits {
-    in_all: 64,
-    of_one: 16,
+const CONNECTION_LIMITS: Limits = Limits {
+    max_total: 64,
+    max_per_client: 16,
     grace: Duration::ZERO,
 };
 /// Timeouts for a client's first request, and for each further one.
-const FIRST: Duration = Duration::from_secs(5);
-const IDLE: Duration = Duration::from_secs(150);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// Timeout for a denied client's request.
-const REFUSAL: Duration = Duration::from_secs(1);
+const DENIED_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Max size of a request's headers, in bytes.
-const HEAD: usize = 16 << 10;
+const MAX_HEADER_SIZE: usize = 16 << 10;
 
-type Answer = Response<Full<Bytes>>;
+type HttpResponse = Response<Full<Bytes>>;
 
 /// Serves until the future is dropped.
-pub async fn serve(listener: TcpListener, source: &Arc<Source>, settings: &MetricsItem) -> Infallible {
-    let is_reader = |client| {
+pub async fn serve(
+    listener: TcpListener,
+    source: &Arc<Collector>,
+    settings: &MetricsAssignment,
+) -> Infallible {
+    let is_allowed = |client| {
         let client = source.driver.resolve_alias(client);
         may_read(client, settings, &source.context.desired.borrow().items)
     };
     let (source, settings) = (Arc::clone(source), Arc::new(settings.clone()));
     let respond = move |request, client| {
         let (source, settings) = (Arc::clone(&source), Arc::clone(&settings));
-        async move { answer(&request, client, &source, &settings).await }
+        async move { handle_request(&request, client, &source, &settings).await }
     };
-    share(listener, is_reader, respond).await
+    accept_connections(listener, is_allowed, respond).await
 }
 
 /// Accepts connections, and gives each client a fair share of them.
-async fn share<F: Future<Output = Answer> + Send>(
+async fn accept_connections<F: Future<Output = HttpResponse> + Send>(
     listener: TcpListener,
-    is_reader: impl Fn(IpAddr) -> bool,
+    is_allowed: impl Fn(IpAddr) -> bool,
     respond: impl Fn(Request<Incoming>, IpAddr) -> F + Clone + Send + Sync + 'static,
 ) -> Infallible {
-    let (readers, strangers) = (Places::new(CONNECTIONS), Places::new(CONNECTIONS));
+    let (allowed, denied) = (
+        FairLimiter::new(CONNECTION_LIMITS),
+        FairLimiter::new(CONNECTION_LIMITS),
+    );
     let connection = |stream, client| {
-        let is_reader = is_reader(client);
-        let place = if is_reader { &readers } else { &strangers }.take(client);
+        let is_allowed = is_allowed(client);
+        let permit = if is_allowed { &allowed } else { &denied }.acquire(client);
         let respond = respond.clone();
         async move {
-            if is_reader {
-                let talking = talk(stream, &place, |request| respond(request, client));
-                place.hold(talking).await;
+            if is_allowed {
+                let serving = serve_connection(stream, &permit, |request| respond(request, client));
+                permit.run_until_evicted(serving).await;
             } else {
-                place
-                    .hold(timeout(REFUSAL, refuse(stream, refusal(client))))
+                permit
+                    .run_until_evicted(timeout(
+                        DENIED_REQUEST_TIMEOUT,
+                        refuse(stream, forbidden_message(client)),
+                    ))
                     .await;
             }
         }
@@ -85,38 +95,38 @@ async fn share<F: Future<Output = Answer> + Send>(
     accept(&listener, &mut JoinSet::new(), connection).await
 }
 
-async fn talk<F: Future<Output = Answer>>(
+async fn serve_connection<F: Future<Output = HttpResponse>>(
     stream: TcpStream,
-    place: &Place,
+    permit: &FairPermit,
     respond: impl Fn(Request<Incoming>) -> F,
 ) {
-    let asked = Notify::new();
+    let request_received = Notify::new();
     let service = service_fn(|request| {
-        asked.notify_one();
-        place.renew();
+        request_received.notify_one();
+        permit.renew();
         respond(request).map(Ok::<_, Infallible>)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(IDLE)
-        .max_buf_size(HEAD)
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(MAX_HEADER_SIZE)
         .serve_connection(TokioIo::new(stream), service);
     tokio::select! {
-        Err(_) = timeout(FIRST, asked.notified()) => tracing::debug!("a client of the metrics asked nothing"),
+        Err(_) = timeout(FIRST_REQUEST_TIMEOUT, request_received.notified()) => tracing::debug!("a client of the metrics asked nothing"),
         ended = connection => if let Err(error) = ended {
             tracing::debug!(error = %chain(&error), "a client of the metrics left");
         },
     }
 }
 
-async fn answer(
+async fn handle_request(
     request: &Request<Incoming>,
     client: IpAddr,
-    source: &Source,
-    settings: &MetricsItem,
-) -> Answer {
+    source: &Collector,
+    settings: &MetricsAssignment,
+) -> HttpResponse {
     let found = match *request.method() {
-        Method::GET | Method::HEAD => source.page(request.uri().path(), client, settings).await,
+        Method::GET | Method::HEAD => source.render(request.uri().path(), client, settings).await,
         _ => Err("metrics can only be read\n".to_string()),
     };
     let (status, kind, text) = match found {
@@ -136,9 +146,9 @@ async fn refuse(mut stream: TcpStream, reason: String) -> std::io::Result<()> {
         return Ok(());
     }
     let length = reason.len();
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{reason}"
     );
-    stream.write_all(answer.as_bytes()).await?;
+    stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await
 }

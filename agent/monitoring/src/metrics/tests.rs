@@ -7,32 +7,32 @@ use std::sync::Arc;
 
 use skep_dns::Outcome;
 use skep_ebpf_loader::{FlowUsage, TableUsage};
-use skep_gateway::feed::{Counted, Counts};
-use skep_host::core::prometheus::Text;
-use skep_manager::LogFigures;
+use skep_gateway::feed::{Counts, RouterCounts};
+use skep_host::core::prometheus::TextEncoder;
+use skep_manager::LogStats;
 use skep_model::*;
-use skep_network::gateway::core::tally::Tally;
+use skep_network::gateway::core::tally::GatewayStats;
 use skep_orchestrator::faults;
 use skep_orchestrator::state::ClusterState;
 
 use super::core::cadvisor::{self, Container};
-use super::core::exporter::{self, Host};
-use super::core::node::{self, Life, Process};
+use super::core::exporter::{self, HostStats};
+use super::core::node::{self, ProcessStats, Validity};
 use super::core::readers::{may_read, targets};
-use super::core::swarm::{self, Failures};
+use super::core::swarm::{self, TaskFailures};
 use super::core::usage::Usage;
-use crate::measure::core::{Passed, Worked};
+use crate::measure::core::{DiskStats, InterfaceStats};
 use crate::measure::io::MemoryUse;
 
 mod queries;
 
-fn folder() -> PathBuf {
+fn golden_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/metrics/golden")
 }
 
-fn check(name: &str, text: Text) {
+fn check(name: &str, text: TextEncoder) {
     let text = text.finish().replace(env!("CARGO_PKG_VERSION"), "VERSION");
-    let path = folder().join(name);
+    let path = golden_dir().join(name);
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, &text).unwrap();
     }
@@ -43,8 +43,8 @@ fn check(name: &str, text: Text) {
     );
 }
 
-fn task(cpu: u64) -> TaskMeasure {
-    TaskMeasure {
+fn task(cpu: u64) -> TaskUsageStats {
+    TaskUsageStats {
         cpu: Some(cpu * 1_000_000_000),
         memory: Some(1 << 20),
         memory_limit: Some(1 << 30),
@@ -55,18 +55,18 @@ fn task(cpu: u64) -> TaskMeasure {
     }
 }
 
-fn measure() -> Measure {
-    let card = CardMeasure {
+fn measure() -> NodeUsageStats {
+    let card = InterfaceUsageStats {
         received: 11,
         sent: 12,
     };
-    let disk = DiskMeasure {
+    let disk = DiskUsageStats {
         size: 100,
         available: 40,
     };
-    Measure {
+    NodeUsageStats {
         at: 0,
-        host: HostMeasure {
+        host: HostUsageStats {
             started_at: 1_700_000_000_000_000_000,
             cpus: 2,
             cpu: 1_500_000_000,
@@ -75,7 +75,7 @@ fn measure() -> Measure {
             memory_available: 1024,
             cards: BTreeMap::from([("eth0".to_string(), card)]),
             disks: BTreeMap::from([("/var/lib/docker".to_string(), disk)]),
-            ..HostMeasure::default()
+            ..HostUsageStats::default()
         },
         tasks: BTreeMap::from([("a".to_string(), task(5)), ("b".to_string(), task(7))]),
         drops: BTreeMap::from([("NoRoute".to_string(), 3)]),
@@ -87,14 +87,14 @@ fn a_node_says_this() {
     let mut usage = Usage::default();
     let service = |_: &str| Some("web");
     // Earlier usage is excluded, and a new task counts from its start.
-    usage.take(&BTreeMap::from([("a".to_string(), task(4))]), service);
-    usage.take(&measure().tasks, service);
+    usage.update(&BTreeMap::from([("a".to_string(), task(4))]), service);
+    usage.update(&measure().tasks, service);
     let table = TableUsage {
         used: 5,
         limit: 65536,
         bytes: 0,
     };
-    let passed = Passed {
+    let passed = InterfaceStats {
         received: 1000,
         received_packets: 10,
         sent: 2000,
@@ -109,20 +109,20 @@ fn a_node_says_this() {
         dns_queries: Outcome::ALL.map(|outcome| (outcome.name(), 1)).to_vec(),
         overlay: [Some(passed), None],
         held: vec![("192.0.2.100".to_string(), 1_700_000_000_500)],
-        certificate: Some(Life {
+        certificate: Some(Validity {
             begin: 1_790_000_000,
             end: 1_800_000_000,
         }),
-        process: Process {
+        process: ProcessStats {
             cpu: 1.25,
             memory: 30 << 20,
             open_files: 40,
         },
     };
-    let mut text = Text::default();
+    let mut text = TextEncoder::default();
     node::write(&mut text, &facts, &usage);
-    let mut tally = Tally::default();
-    let counted = Counted {
+    let mut tally = GatewayStats::default();
+    let counted = RouterCounts {
         router: "shop".to_string(),
         service: "web".to_string(),
         counts: Counts::default(),
@@ -202,39 +202,39 @@ fn a_manager_says_this_of_the_swarm() {
     let schedule = ("skep.cron.schedule".to_string(), "@daily".to_string());
     backup.spec.labels.extend([schedule]);
     state.services.insert("b".to_string(), Arc::new(backup));
-    let mut failures = Failures::default();
+    let mut failures = TaskFailures::default();
     with_task(&mut state, "old", TaskState::Failed);
-    failures.take(&state);
+    failures.update(&state);
     with_task(&mut state, "new", TaskState::Failed);
-    failures.take(&state);
-    failures.take(&state);
+    failures.update(&state);
+    failures.update(&state);
     let certificate = faults::Certificate {
-        begin: 1_790_000_000,
-        end: 1_800_000_000,
+        not_before: 1_790_000_000,
+        not_after: 1_800_000_000,
         ..faults::Certificate::default()
     };
-    let known = faults::Facts {
-        answering: [1, 2].into(),
+    let known = faults::Observations {
+        reachable_managers: [1, 2].into(),
         certificates: [("shop.example.com".to_string(), certificate)].into(),
-        ..faults::Facts::default()
+        ..faults::Observations::default()
     };
     let facts = swarm::Facts {
-        faults: faults::find(&state, &known),
-        known,
+        issues: faults::find(&state, &known),
+        health_facts: known,
         is_leader: true,
         has_leader: true,
         is_current: true,
-        log: LogFigures {
+        log: LogStats {
             term: 4,
             last: 120,
             applied: 119,
             snapshot: 100,
         },
     };
-    let mut text = Text::default();
+    let mut text = TextEncoder::default();
     swarm::write(&mut text, &state, &facts, &failures);
     check("swarm.txt", text);
-    let mut text = Text::default();
+    let mut text = TextEncoder::default();
     let stale = swarm::Facts {
         is_current: false,
         ..facts
@@ -263,27 +263,27 @@ fn boards_for_cadvisor_get_this() {
         started_at: 1_700_000_000,
         measure: task(5),
         memory: MemoryUse {
-            all: 3 << 20,
-            processes: 1 << 20,
-            files: 2 << 20,
+            total: 3 << 20,
+            anon: 1 << 20,
+            page_cache: 2 << 20,
         },
     };
-    let worked = Worked {
+    let worked = DiskStats {
         reads: 1,
         read: 512,
         writes: 2,
         written: 1024,
     };
-    let host = Host {
+    let host = HostStats {
         stat: "cpu  1 2 3 4 5 6 7 8 0 0\ncpu0 1 2 3 4 5 6 7 8 0 0\nbtime 1700000000\n".to_string(),
         memory: "MemTotal: 4 kB\nActive(anon): 1 kB\nHugePages_Total: 0\n".to_string(),
         load: "0.10 0.20 0.30 1/200 4242\n".to_string(),
         disks: BTreeMap::from([("vda".to_string(), worked)]),
-        cards: measure().host.cards,
+        interfaces: measure().host.cards,
         root: Some((100, 40)),
         now: 1_700_000_100,
     };
-    let mut text = Text::default();
+    let mut text = TextEncoder::default();
     cadvisor::containers(&mut text, &[container], &host);
     cadvisor::node(&mut text, "n1", "one");
     exporter::write(&mut text, &host);
@@ -295,34 +295,34 @@ fn boards_for_cadvisor_get_this() {
 
 #[test]
 fn the_swarm_may_read_and_strangers_may_not() {
-    let peer = |id: &str, underlay: &str| PeerItem {
+    let peer = |id: &str, underlay: &str| PeerAssignment {
         node_id: id.to_string(),
         hostname: id.to_string(),
         underlay: underlay.to_string(),
-        ..PeerItem::default()
+        ..PeerAssignment::default()
     };
     let subnet = IpamConfig {
         subnet: "203.0.113.0/24".to_string(),
         ..IpamConfig::default()
     };
-    let network = NetworkItem {
+    let network = NetworkAssignment {
         ipam: vec![subnet],
-        ..NetworkItem::default()
+        ..NetworkAssignment::default()
     };
-    let managers = SwarmItem {
+    let managers = SwarmAssignment {
         manager_ids: vec![ManagerId {
             node_id: "n1".to_string(),
             raft_id: 1,
         }],
-        ..SwarmItem::default()
+        ..SwarmAssignment::default()
     };
-    let mut items = Items::from_iter([
-        Items::of(peer("n1", "198.51.100.1")),
-        Items::of(peer("n2", "198.51.100.2")),
+    let mut items = Assignments::from_iter([
+        Assignments::single(peer("n1", "198.51.100.1")),
+        Assignments::single(peer("n2", "198.51.100.2")),
     ]);
     items.put(network);
     items.put(managers);
-    let settings = MetricsItem {
+    let settings = MetricsAssignment {
         listen: "0.0.0.0:7946".to_string(),
         allowed: vec!["10.0.0.0/8".parse().unwrap()],
     };

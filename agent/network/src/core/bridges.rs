@@ -13,7 +13,7 @@ use skep_model::GWBRIDGE;
 
 use crate::core::links::Snapshot;
 use crate::core::problems::Problem;
-use crate::core::records::{Bridges, Local};
+use crate::core::records::{Bridges, ConnectedEndpoint};
 
 impl Bridges {
     pub fn gwbridge_name(&self) -> &str {
@@ -21,7 +21,7 @@ impl Bridges {
     }
 
     /// The indexes of the bridges into which containers may open connections.
-    pub fn open(&self, snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> BTreeSet<u32> {
+    pub fn reachable(&self, snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> BTreeSet<u32> {
         let foreign = self.foreign.iter().filter_map(|name| snapshot.by_name(name));
         let uplinks = uplinks
             .iter()
@@ -31,7 +31,11 @@ impl Bridges {
     }
 
     /// The data plane's entry for `docker_gwbridge`. Endpoints on internal networks get no alias.
-    pub fn entry(&self, snapshot: &Snapshot, locals: &BTreeMap<String, Local>) -> Option<GwbridgeEntry> {
+    pub fn gwbridge_entry(
+        &self,
+        snapshot: &Snapshot,
+        locals: &BTreeMap<String, ConnectedEndpoint>,
+    ) -> Option<GwbridgeEntry> {
         let link = snapshot.by_name(self.gwbridge_name()).filter(|link| link.up)?;
         let address = link.subnets.iter().find_map(|subnet| match subnet {
             IpNet::V4(subnet) if alias(*subnet, 0).is_some() => Some(*subnet),
@@ -72,14 +76,17 @@ pub fn alias_routes(bridge: Ipv4Net) -> Ipv4Subnets {
 }
 
 /// Warns if an endpoint has no alias although it should have one.
-pub fn missing_aliases(entry: Option<&GwbridgeEntry>, locals: &BTreeMap<String, Local>) -> Option<Problem> {
-    let wanted = locals
+pub fn missing_aliases(
+    entry: Option<&GwbridgeEntry>,
+    locals: &BTreeMap<String, ConnectedEndpoint>,
+) -> Option<Problem> {
+    let expected = locals
         .values()
         .filter(|local| local.alias_index.is_some())
         .count();
     let cause = match entry {
-        None if wanted > 0 => "is missing or down",
-        Some(entry) if entry.aliases.len() < wanted => "has too few addresses",
+        None if expected > 0 => "is missing or down",
+        Some(entry) if entry.aliases.len() < expected => "has too few addresses",
         _ => return None,
     };
     Some(Problem::warning(

@@ -9,36 +9,43 @@ use skep_ebpf_loader::FlowReport;
 
 use crate::core::problems::Problem;
 
-/// The warning is raised when the table is `TIGHT` percent full, and cleared below `RELAXED` percent.
-const TIGHT: u64 = 80;
-const RELAXED: u64 = 70;
+/// The warning is raised when the table is `HIGH_WATERMARK_PERCENT` percent full, and cleared below `LOW_WATERMARK_PERCENT` percent.
+const HIGH_WATERMARK_PERCENT: u64 = 80;
+const LOW_WATERMARK_PERCENT: u64 = 70;
 /// How long the warning stays after connections were evicted from the full table.
-const REMEMBERED: Duration = Duration::from_secs(600);
+const EVICTION_WARNING_DURATION: Duration = Duration::from_secs(600);
 
 const REMEDY: &str = "skep net flows shows the numbers, and skep flows who connects. Block unwanted clients with skep.ingress.allow, \
                       or spread the tasks over more nodes";
 
 /// Remembers whether the flow table is nearly full, and when connections were last evicted.
 #[derive(Debug, Default)]
-pub struct Crowding {
-    is_tight: bool,
+pub struct FlowPressure {
+    is_nearly_full: bool,
     evicted_at: Option<Duration>,
 }
 
-impl Crowding {
+impl FlowPressure {
     /// Records the newest report on the flow table, and returns a warning if one is needed.
-    pub fn judge(&mut self, report: &FlowReport, now: Duration) -> Option<Problem> {
+    pub fn update(&mut self, report: &FlowReport, now: Duration) -> Option<Problem> {
         let limit = report.limit;
-        let percent = if self.is_tight { RELAXED } else { TIGHT };
-        self.is_tight = report.established * 100 >= u64::from(limit) * percent;
+        let percent = if self.is_nearly_full {
+            LOW_WATERMARK_PERCENT
+        } else {
+            HIGH_WATERMARK_PERCENT
+        };
+        self.is_nearly_full = report.established * 100 >= u64::from(limit) * percent;
         if report.evicted > 0 {
             self.evicted_at = Some(now);
         }
-        let text = if self.evicted_at.is_some_and(|at| now < at + REMEMBERED) {
+        let text = if self
+            .evicted_at
+            .is_some_and(|at| now < at + EVICTION_WARNING_DURATION)
+        {
             format!(
                 "the table of connections was full lately (it holds {limit}), so idle connections were ended to make room"
             )
-        } else if self.is_tight {
+        } else if self.is_nearly_full {
             format!(
                 "the table of connections is nearly full (it holds {limit}); in a full table, idle connections are ended"
             )
@@ -55,7 +62,7 @@ mod tests {
 
     #[test]
     fn the_warning_comes_early_and_does_not_flap() {
-        let mut crowding = Crowding::default();
+        let mut crowding = FlowPressure::default();
         for (second, established, evicted, said) in [
             (0, 790, 0, None),
             (10, 800, 0, Some("is nearly full")),
@@ -73,7 +80,7 @@ mod tests {
                 ..FlowReport::default()
             };
             let text = crowding
-                .judge(&report, Duration::from_secs(second))
+                .update(&report, Duration::from_secs(second))
                 .map(|problem| problem.text);
             assert_eq!(text.is_some(), said.is_some(), "{second}: {text:?}");
             assert!(

@@ -13,9 +13,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use skep_dns::{Client, Inside, StartingTask, Table, Zone};
+use skep_dns::{Client, ContainerResolver, StartingTask, Table, Zone};
 use skep_model::{
-    Address, EndpointItem, Items, NetworkAttachment, NetworkItem, ServiceItem, TaskItem, TaskState,
+    Address, Assignments, EndpointAssignment, NetworkAssignment, NetworkAttachment, ServiceAssignment,
+    TaskAssignment, TaskState,
 };
 
 /// Docker's embedded resolver, in each container that is on a user-defined network.
@@ -23,26 +24,26 @@ pub const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const DNS_PORT: u16 = 53;
 
 /// Builds the table for a node with these assignments. `namespaces` are the network namespaces of local containers, by address.
-pub fn table(items: &Items, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
-    let known = Known::new(items, namespaces);
+pub fn table(items: &Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
+    let builder = TableBuilder::new(items, namespaces);
     let mut table = Table::default();
     for network in items.networks.values().filter(|network| !network.ingress) {
         table
             .networks
-            .insert(network.network_id.clone(), known.zone(network));
+            .insert(network.network_id.clone(), builder.zone(network));
     }
-    table.clients = known.clients(namespaces);
+    table.clients = builder.clients(namespaces);
     table
 }
 
 /// The assignments, indexed for building the table, and the local containers that may send queries.
-struct Known<'a> {
-    items: &'a Items,
+struct TableBuilder<'a> {
+    items: &'a Assignments,
     containers: BTreeMap<String, Container<'a>>,
     /// By network id.
-    services: BTreeMap<&'a str, Vec<&'a ServiceItem>>,
+    services: BTreeMap<&'a str, Vec<&'a ServiceAssignment>>,
     /// By network id. Draining endpoints are omitted, because names do not resolve to them.
-    endpoints: BTreeMap<&'a str, Vec<&'a EndpointItem>>,
+    endpoints: BTreeMap<&'a str, Vec<&'a EndpointAssignment>>,
 }
 
 /// A local container.
@@ -50,7 +51,7 @@ struct Known<'a> {
 struct Container<'a> {
     attachments: Vec<&'a NetworkAttachment>,
     /// Docker's resolver in the container may know more than the node's servers.
-    asks_docker: bool,
+    uses_docker_resolver: bool,
     /// The container may run a VPN. Queries that the node forwarded would bypass its tunnel and its firewall.
     has_net_admin: bool,
     service_id: &'a str,
@@ -58,15 +59,15 @@ struct Container<'a> {
     links: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-impl<'a> Known<'a> {
-    fn new(items: &'a Items, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Self {
+impl<'a> TableBuilder<'a> {
+    fn new(items: &'a Assignments, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Self {
         let mut containers: BTreeMap<String, Container> = BTreeMap::new();
         // Clients come from task assignments, not endpoints: a task sends queries from its start to its end, but has an endpoint only while it runs. Ended tasks are omitted, because their addresses may have been reassigned.
         let tasks = items.tasks.values();
         for task in tasks.filter(|task| task.observed_state <= TaskState::Running as i32) {
             let container = Container {
                 attachments: task.networks.iter().collect(),
-                asks_docker: has_servers(task) || task.has_node_local_network(),
+                uses_docker_resolver: has_nameservers(task) || task.has_node_local_network(),
                 has_net_admin: task.has_net_admin(),
                 service_id: &task.service_id,
                 links: BTreeMap::new(),
@@ -84,7 +85,7 @@ impl<'a> Known<'a> {
             };
             let container = containers.entry(container).or_default();
             container.attachments.push(&attachment.network);
-            container.asks_docker = true;
+            container.uses_docker_resolver = true;
             let links = attachment
                 .links
                 .iter()
@@ -113,14 +114,14 @@ impl<'a> Known<'a> {
         }
     }
 
-    fn zone(&self, network: &NetworkItem) -> Zone {
+    fn zone(&self, network: &NetworkAssignment) -> Zone {
         let mut zone = Zone {
             name: network.name.clone(),
             ..Zone::default()
         };
         let id = network.network_id.as_str();
         let endpoints = self.endpoints.get(id).map_or(&[][..], Vec::as_slice);
-        let mut tasks: BTreeMap<&str, Vec<&EndpointItem>> = BTreeMap::new();
+        let mut tasks: BTreeMap<&str, Vec<&EndpointAssignment>> = BTreeMap::new();
         for endpoint in endpoints {
             tasks.entry(&endpoint.service_id).or_default().push(endpoint);
         }
@@ -150,7 +151,7 @@ impl<'a> Known<'a> {
                 all.map(|address| address.ip())
             };
             let namespace = addresses().find_map(|address| namespaces.get(&address));
-            let mut networks: Vec<&NetworkItem> = attachments
+            let mut networks: Vec<&NetworkAssignment> = attachments
                 .iter()
                 .filter_map(|attached| self.items.networks.get(&attached.network_id))
                 .collect();
@@ -173,9 +174,9 @@ impl<'a> Known<'a> {
                 internal_only,
                 service_id: container.service_id.to_string(),
                 links: container.links.clone(),
-                own: namespace
-                    .filter(|_| container.asks_docker || (container.has_net_admin && !internal_only))
-                    .map(|namespace| Inside {
+                resolver: namespace
+                    .filter(|_| container.uses_docker_resolver || (container.has_net_admin && !internal_only))
+                    .map(|namespace| ContainerResolver {
                         namespace: namespace.clone(),
                         address: SocketAddr::new(DOCKER_RESOLVER.into(), DNS_PORT),
                     }),
@@ -187,13 +188,13 @@ impl<'a> Known<'a> {
     }
 }
 
-fn add_service(zone: &mut Zone, service: &ServiceItem, tasks: &[&EndpointItem]) {
+fn add_service(zone: &mut Zone, service: &ServiceAssignment, tasks: &[&EndpointAssignment]) {
     let vips = ips(&service.vips);
     for name in std::iter::once(&service.name).chain(&service.aliases) {
         if vips.is_empty() {
             add_endpoints(zone, name, tasks);
         } else {
-            add_all(zone, name, &vips);
+            add_name(zone, name, &vips);
         }
         add_endpoints(zone, &format!("tasks.{name}"), tasks);
     }
@@ -201,7 +202,7 @@ fn add_service(zone: &mut Zone, service: &ServiceItem, tasks: &[&EndpointItem]) 
         .extend(vips.into_iter().map(|vip| (vip, service.name.clone())));
 }
 
-fn add_endpoints(zone: &mut Zone, name: &str, endpoints: &[&EndpointItem]) {
+fn add_endpoints(zone: &mut Zone, name: &str, endpoints: &[&EndpointAssignment]) {
     let mut running = Vec::new();
     for endpoint in endpoints {
         if !endpoint.resolves_early {
@@ -216,7 +217,7 @@ fn add_endpoints(zone: &mut Zone, name: &str, endpoints: &[&EndpointItem]) {
             }
         }
     }
-    add_all(zone, name, &running);
+    add_name(zone, name, &running);
 }
 
 /// The form in which the table stores a name.
@@ -224,13 +225,13 @@ fn key(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }
 
-fn has_servers(task: &TaskItem) -> bool {
+fn has_nameservers(task: &TaskAssignment) -> bool {
     let dns = task.spec.container.dns.as_ref();
     dns.is_some_and(|dns| !dns.nameservers.is_empty())
 }
 
 /// Adds a name, even without addresses: the name of a service without tasks still belongs to the swarm, and must not be forwarded to other servers.
-fn add_all(zone: &mut Zone, name: &str, addresses: &[IpAddr]) {
+fn add_name(zone: &mut Zone, name: &str, addresses: &[IpAddr]) {
     if name.is_empty() {
         return;
     }

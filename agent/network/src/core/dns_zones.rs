@@ -8,25 +8,26 @@ use std::net::IpAddr;
 
 use skep_dns::zones::{Entry, Port, SERVER, Zones};
 use skep_model::{
-    Address, IngressMode, Items, NamedItem, PeerItem, PortConfig, Protocol, PublishMode, PublishedItem, ip_of,
+    Address, Assignments, IngressMode, PeerAssignment, PortConfig, Protocol, PublishMode,
+    PublishedServiceAssignment, ServiceDnsAssignment, parse_ip,
 };
 
 /// The inputs from which the zones are built.
-pub struct Scene<'a> {
-    pub items: &'a Items,
+pub struct ZoneInputs<'a> {
+    pub items: &'a Assignments,
     /// By node index: `false` while the node fails its probes. Nodes without an entry count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
     /// Nodes that fail their probes, but whose kernel still responds. Their tasks are used only if a service has no others.
     pub silent: &'a BTreeSet<u32>,
     pub self_index: u32,
     /// This node's own addresses for clients.
-    pub own: &'a [IpAddr],
+    pub own_addresses: &'a [IpAddr],
     /// The host names that the gateway has routers for, in lower case.
     pub hosts: &'a BTreeSet<String>,
 }
 
 /// IANA service names of well-known ports, as used in SRV records.
-const KNOWN: &[(u32, &str)] = &[
+const WELL_KNOWN_PORTS: &[(u32, &str)] = &[
     (22, "ssh"),
     (25, "smtp"),
     (80, "http"),
@@ -47,23 +48,23 @@ const KNOWN: &[(u32, &str)] = &[
     (27017, "mongodb"),
 ];
 
-pub fn zones(scene: &Scene<'_>) -> Zones {
+pub fn zones(inputs: &ZoneInputs<'_>) -> Zones {
     let mut zones = Zones::default();
-    for zone in scene.items.zones.keys() {
+    for zone in inputs.items.zones.keys() {
         zones.add_zone(zone);
-        let servers = scene.everywhere(true);
-        zones.add(zone, SERVER, of_addresses(servers));
-        for named in scene.items.named.values() {
-            scene.add_service(&mut zones, zone, named);
+        let servers = inputs.mesh_addresses(true);
+        zones.add(zone, SERVER, address_entry(servers));
+        for named in inputs.items.named.values() {
+            inputs.add_service(&mut zones, zone, named);
         }
-        let mut gateways = scene.items.named.values().filter(|named| named.is_gateway);
+        let mut gateways = inputs.items.named.values().filter(|named| named.is_gateway);
         let gateway = gateways
             .next()
-            .map(|gateway| scene.addresses(gateway))
+            .map(|gateway| inputs.addresses(gateway))
             .unwrap_or_default();
-        for host in scene.hosts {
-            if let Some(name) = name_in(host, zone) {
-                zones.add(zone, name, of_addresses(gateway.clone()));
+        for host in inputs.hosts {
+            if let Some(name) = relative_name(host, zone) {
+                zones.add(zone, name, address_entry(gateway.clone()));
             }
         }
     }
@@ -71,7 +72,7 @@ pub fn zones(scene: &Scene<'_>) -> Zones {
 }
 
 /// The part of `host` before the zone's name; empty for the zone itself.
-fn name_in<'a>(host: &'a str, zone: &str) -> Option<&'a str> {
+fn relative_name<'a>(host: &'a str, zone: &str) -> Option<&'a str> {
     let front = host.strip_suffix(zone)?;
     if front.is_empty() {
         Some(front)
@@ -80,15 +81,15 @@ fn name_in<'a>(host: &'a str, zone: &str) -> Option<&'a str> {
     }
 }
 
-fn of_addresses(addresses: Vec<IpAddr>) -> Entry {
+fn address_entry(addresses: Vec<IpAddr>) -> Entry {
     Entry {
         addresses,
         ports: Vec::new(),
     }
 }
 
-impl Scene<'_> {
-    fn add_service(&self, zones: &mut Zones, zone: &str, named: &NamedItem) {
+impl ZoneInputs<'_> {
+    fn add_service(&self, zones: &mut Zones, zone: &str, named: &ServiceDnsAssignment) {
         let ports = self.ports(named);
         if ports.is_empty() {
             return;
@@ -97,7 +98,7 @@ impl Scene<'_> {
             let name = name.to_ascii_lowercase();
             // If a router has this host name, the name leads to the gateway.
             if !self.hosts.contains(&format!("{name}.{zone}")) {
-                zones.add(zone, &name, of_addresses(self.addresses(named)));
+                zones.add(zone, &name, address_entry(self.addresses(named)));
             }
             for port in &ports {
                 let Ok(number) = u16::try_from(port.published_port) else {
@@ -107,18 +108,18 @@ impl Scene<'_> {
                     host: name.clone(),
                     number,
                 };
-                for (word, transport) in words(port) {
+                for (label, transport) in srv_labels(port) {
                     let entry = Entry {
                         ports: vec![target.clone()],
                         ..Entry::default()
                     };
-                    zones.add(zone, &format!("_{word}._{transport}.{name}"), entry);
+                    zones.add(zone, &format!("_{label}._{transport}.{name}"), entry);
                 }
             }
         }
     }
 
-    fn ports<'a>(&'a self, named: &'a NamedItem) -> Vec<&'a PortConfig> {
+    fn ports<'a>(&'a self, named: &'a ServiceDnsAssignment) -> Vec<&'a PortConfig> {
         let published = self
             .published(named)
             .into_iter()
@@ -127,14 +128,14 @@ impl Scene<'_> {
         published.chain(&named.host_ports).collect()
     }
 
-    fn published(&self, named: &NamedItem) -> Option<&PublishedItem> {
+    fn published(&self, named: &ServiceDnsAssignment) -> Option<&PublishedServiceAssignment> {
         self.items.published.get(&named.service_id)
     }
 
     /// The addresses at which clients can currently reach the service.
-    fn addresses(&self, named: &NamedItem) -> Vec<IpAddr> {
-        let nodes = self.living().filter(|node| named.nodes.contains(&node.index));
-        let mut nodes: Vec<&PeerItem> = nodes.collect();
+    fn addresses(&self, named: &ServiceDnsAssignment) -> Vec<IpAddr> {
+        let nodes = self.live_nodes().filter(|node| named.nodes.contains(&node.index));
+        let mut nodes: Vec<&PeerAssignment> = nodes.collect();
         if nodes.is_empty() {
             let silent = self
                 .items
@@ -145,7 +146,12 @@ impl Scene<'_> {
         }
         let published = self.published(named);
         let has_v6 = published.is_none_or(|published| published.has_ipv6);
-        let on_nodes = || nodes.iter().flat_map(|node| self.of_node(node, has_v6)).collect();
+        let on_nodes = || {
+            nodes
+                .iter()
+                .flat_map(|node| self.node_addresses(node, has_v6))
+                .collect()
+        };
         match published {
             _ if nodes.is_empty() => Vec::new(),
             // A host-mode port is open only on the nodes that run a task.
@@ -154,25 +160,27 @@ impl Scene<'_> {
             Some(published) => match published.ingress_address {
                 Some(address) => vec![address.ip()],
                 None if published.mode() == IngressMode::Local => on_nodes(),
-                None => self.everywhere(has_v6),
+                None => self.mesh_addresses(has_v6),
             },
         }
     }
 
     /// The addresses on which all published ports answer. Ingress addresses outlive nodes, so the nodes' own addresses are used only
     /// for an address family that has no ingress address.
-    fn everywhere(&self, has_v6: bool) -> Vec<IpAddr> {
-        let shared: Vec<IpAddr> = shared(self.items)
+    fn mesh_addresses(&self, has_v6: bool) -> Vec<IpAddr> {
+        let shared: Vec<IpAddr> = shared_addresses(self.items)
             .filter(|address| has_v6 || address.is_ipv4())
             .collect();
-        let nodes = self.living().flat_map(|node| self.of_node(node, has_v6));
+        let nodes = self
+            .live_nodes()
+            .flat_map(|node| self.node_addresses(node, has_v6));
         let is_missing =
             |address: &IpAddr| !shared.iter().any(|shared| shared.is_ipv4() == address.is_ipv4());
         let nodes: Vec<IpAddr> = nodes.filter(is_missing).collect();
         shared.into_iter().chain(nodes).collect()
     }
 
-    fn living(&self) -> impl Iterator<Item = &PeerItem> {
+    fn live_nodes(&self) -> impl Iterator<Item = &PeerAssignment> {
         let is_alive = |index| index == self.self_index || self.alive.get(&index).copied().unwrap_or(true);
         let nodes = self.items.peers.values();
         nodes.filter(move |node| node.ready && is_alive(node.index))
@@ -180,13 +188,13 @@ impl Scene<'_> {
 
     /// A node's addresses for clients: those in its label, else its data path address. A node knows only its own IPv6 addresses, so
     /// each node answers with its own.
-    fn of_node(&self, node: &PeerItem, has_v6: bool) -> Vec<IpAddr> {
+    fn node_addresses(&self, node: &PeerAssignment, has_v6: bool) -> Vec<IpAddr> {
         let labelled = node.client_addresses.iter().map(|address| address.ip());
         let mut addresses: Vec<IpAddr> = labelled.collect();
         if addresses.is_empty() {
-            addresses.extend(ip_of(&node.underlay));
+            addresses.extend(parse_ip(&node.underlay));
             if node.index == self.self_index {
-                addresses.extend(self.own.iter().filter(|address| address.is_ipv6()));
+                addresses.extend(self.own_addresses.iter().filter(|address| address.is_ipv6()));
             }
         }
         addresses.retain(|address| has_v6 || address.is_ipv4());
@@ -195,7 +203,7 @@ impl Scene<'_> {
 }
 
 /// Ingress addresses that are not dedicated to one service.
-pub fn shared(items: &Items) -> impl Iterator<Item = IpAddr> {
+pub fn shared_addresses(items: &Assignments) -> impl Iterator<Item = IpAddr> {
     let shared = items
         .ingress_addresses
         .values()
@@ -205,13 +213,15 @@ pub fn shared(items: &Items) -> impl Iterator<Item = IpAddr> {
 
 /// The labels for a port in the name of an SRV record, with the transport: the number of the container's port, and the port's name. A
 /// TCP port without a name counts as HTTP.
-fn words(port: &PortConfig) -> Vec<(String, &'static str)> {
+fn srv_labels(port: &PortConfig) -> Vec<(String, &'static str)> {
     let transport = match port.protocol() {
         Protocol::Tcp => "tcp",
         Protocol::Udp => "udp",
         Protocol::Sctp => "sctp",
     };
-    let known = KNOWN.iter().find(|(number, _)| *number == port.target_port);
+    let known = WELL_KNOWN_PORTS
+        .iter()
+        .find(|(number, _)| *number == port.target_port);
     let name = match known {
         _ if !port.name.is_empty() => port.name.to_ascii_lowercase(),
         Some((_, name)) => name.to_string(),

@@ -12,11 +12,11 @@ use skep_ebpf_loader::{
 
 use crate::core::bridges::first_alias;
 use crate::core::fixed::RESOLVER;
-use crate::core::forwarding::host::ACCEPTED;
+use crate::core::forwarding::host::MARK_ACCEPTED;
 use crate::core::host_ports::PortRecord;
 use crate::core::links::{ENDPOINT_GROUP, HOST_NAME, NAME_PREFIX};
 use crate::core::ports::{Port, protocol_name, ranges};
-use crate::core::records::Local;
+use crate::core::records::ConnectedEndpoint;
 
 /// The name of Skep's nftables table, which is in the family `inet`.
 pub const TABLE: &str = "skep";
@@ -28,9 +28,9 @@ pub struct FirewallInputs<'a> {
     /// The published ports on which this node accepts connections.
     pub ports: &'a BTreeSet<Port>,
     /// Published ports that are served on only one floating IP.
-    pub dedicated: Vec<Dedicated>,
+    pub dedicated: Vec<DedicatedPort>,
     /// The connected container endpoints on this node. Their `docker run -p` ports get rules.
-    pub locals: Vec<&'a Local>,
+    pub locals: Vec<&'a ConnectedEndpoint>,
     pub gwbridge: Option<&'a GwbridgeEntry>,
     /// The indexes of the bridges that containers may reach. All other bridges count as Docker's.
     pub open_bridges: BTreeSet<u32>,
@@ -43,19 +43,19 @@ pub struct FirewallInputs<'a> {
     /// The node's advertised address, if the node is behind one-to-one NAT.
     pub public_address: Option<IpAddr>,
     /// The text of additional chains, which come from `network/core/limits.rs` and `network/core/source_ports.rs`.
-    pub limits: String,
+    pub extra_chains: String,
 }
 
 /// A port that is published on only one ingress address. The node's own connections to it are redirected to the address `placeholder`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Dedicated {
+pub struct DedicatedPort {
     pub address: Ipv4Addr,
     pub placeholder: Ipv4Addr,
     pub port: Port,
 }
 
 /// Lists the ports that are published on only one ingress address.
-pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
+pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
     let placeholders = placeholders(&tables.ingress);
     let ports = tables.published.iter().filter_map(|entry| {
         if entry.flags & published::HOST != 0 {
@@ -68,13 +68,13 @@ pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
             protocol: entry.protocol,
             number: entry.published_port,
         };
-        Some(Dedicated {
+        Some(DedicatedPort {
             address,
             placeholder,
             port,
         })
     });
-    let mut found: Vec<Dedicated> = ports.collect();
+    let mut found: Vec<DedicatedPort> = ports.collect();
     found.sort_unstable();
     found
 }
@@ -121,7 +121,7 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let node = inputs.node_address;
     let group = ENDPOINT_GROUP;
     let data_path_port = inputs.data_path_port;
-    let limits = &inputs.limits;
+    let limits = &inputs.extra_chains;
     let hairpin = hairpin_chains(inputs, &open);
     format!(
         "table inet {TABLE}
@@ -308,7 +308,7 @@ fn gwbridge_chains(inputs: &FirewallInputs<'_>, bridge: &GwbridgeEntry) -> Strin
 }
 
 /// The endpoint's alias, or its own address if it has none.
-fn alias_of(inputs: &FirewallInputs<'_>, local: &Local) -> Ipv4Addr {
+fn alias_of(inputs: &FirewallInputs<'_>, local: &ConnectedEndpoint) -> Ipv4Addr {
     let alias = inputs
         .gwbridge
         .and_then(|bridge| bridge.aliases.get(&local.address));
@@ -316,7 +316,11 @@ fn alias_of(inputs: &FirewallInputs<'_>, local: &Local) -> Ipv4Addr {
 }
 
 /// Returns the rules for ports that containers on overlays publish with `docker run -p`. `wildcard` is the match for 0.0.0.0.
-fn port_rules(inputs: &FirewallInputs<'_>, wildcard: &str, target: impl Fn(&Local) -> Ipv4Addr) -> String {
+fn port_rules(
+    inputs: &FirewallInputs<'_>,
+    wildcard: &str,
+    target: impl Fn(&ConnectedEndpoint) -> Ipv4Addr,
+) -> String {
     let mut rules = String::new();
     for local in &inputs.locals {
         for record in local.ports.iter().filter(|record| record.host_ip.is_ipv4()) {
@@ -402,23 +406,23 @@ pub fn is_own_rule(line: &str) -> bool {
 /// The comment that marks our rules.
 const COMMENT: &str = "skep";
 
-/// The comment that marks [`passed_rule`].
-const PASSED_COMMENT: &str = "skep-move";
+/// The comment that marks [`forwarded_rule`].
+const FORWARDED_COMMENT: &str = "skep-move";
 
 /// The `iptables` arguments of the rule that accepts forwarded connections (`network/core/passing/`). The forwarding host has already checked them.
-pub fn passed_rule() -> Vec<String> {
+pub fn forwarded_rule() -> Vec<String> {
     let rule = format!(
-        "-m connmark --mark {ACCEPTED:#x}/{ACCEPTED:#x} -m comment --comment {PASSED_COMMENT} -j ACCEPT"
+        "-m connmark --mark {MARK_ACCEPTED:#x}/{MARK_ACCEPTED:#x} -m comment --comment {FORWARDED_COMMENT} -j ACCEPT"
     );
     rule.split(' ').map(str::to_string).collect()
 }
 
-/// Whether [`passed_rule`] comes before all rules of other programs in the output of `iptables -S CHAIN`.
-pub fn is_passed_rule_first(listed: &str) -> bool {
+/// Whether [`forwarded_rule`] comes before all rules of other programs in the output of `iptables -S CHAIN`.
+pub fn is_forwarded_rule_first(listed: &str) -> bool {
     let mut rules = listed
         .lines()
         .filter(|line| line.starts_with("-A ") && !is_own_rule(line));
-    rules.next().is_some_and(|rule| rule.contains(PASSED_COMMENT))
+    rules.next().is_some_and(|rule| rule.contains(FORWARDED_COMMENT))
 }
 
 /// The `ip6tables` arguments of the rule that accepts bridged frames. It does not match [`is_own_rule`], because it must stay as long as the DROP policy does.
@@ -430,7 +434,7 @@ pub fn bridged_rule() -> Vec<String> {
 /// The rule that lets containers reach their node's DNS and metrics.
 fn resolver_rule() -> Vec<String> {
     let (any, resolver) = (format!("{NAME_PREFIX}+"), RESOLVER.to_string());
-    let words = [
+    let args = [
         "-i",
         &any,
         "-d",
@@ -442,7 +446,7 @@ fn resolver_rule() -> Vec<String> {
         "-j",
         "ACCEPT",
     ];
-    words.map(str::to_string).to_vec()
+    args.map(str::to_string).to_vec()
 }
 
 /// The rule that lets the node's processes reach published ports. Oracle's images reject all output to link-local addresses.
@@ -491,7 +495,7 @@ mod tests {
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             data_path_port: 4789,
             public_address: None,
-            limits: String::new(),
+            extra_chains: String::new(),
         };
         let script = script(&inputs);
         assert_eq!(
@@ -516,7 +520,7 @@ mod tests {
                 protocol: Protocol::Tcp,
                 number: 80,
             }]),
-            dedicated: vec![Dedicated {
+            dedicated: vec![DedicatedPort {
                 address,
                 placeholder,
                 port: Port {
@@ -531,7 +535,7 @@ mod tests {
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             data_path_port: 4789,
             public_address: None,
-            limits: String::new(),
+            extra_chains: String::new(),
         };
         let script = script(&inputs);
         let at = |rule: &str| script.find(rule).unwrap_or_else(|| panic!("{rule} in {script}"));
@@ -594,7 +598,7 @@ mod tests {
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             data_path_port: 4789,
             public_address: None,
-            limits: String::new(),
+            extra_chains: String::new(),
         };
         assert!(!script(&inputs).contains("dnat ip"));
     }

@@ -8,29 +8,29 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use skep_ebpf_loader::IngressEntry;
 use skep_failover::Held;
-use skep_model::{IngressAddressItem, Items, ProviderState};
+use skep_model::{Assignments, IngressAddressAssignment, ProviderState};
 
 use crate::core::links::{Link, NAME_PREFIX, Snapshot};
 
 /// Index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
 /// With this many observers or fewer, no majority survives a failure: see `docs/ingress.md`.
-const PAIR: usize = 2;
+const MAX_OBSERVERS_WITHOUT_MAJORITY: usize = 2;
 
 /// Where and how this node would hold one floating IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Home {
+pub struct Placement {
     pub address: IpAddr,
     pub dedicated: bool,
     /// None: this node has no interface for it.
     pub interface: Option<Interface>,
     /// The swarm is too small for a majority, so a node that loses contact with the other checks its own link.
-    pub pair: bool,
+    pub is_two_node: bool,
     /// The owners that have an ingress hook and have not confirmed that the provider routes the address to them.
     pub unconfirmed: BTreeSet<u32>,
 }
 
-impl Home {
+impl Placement {
     /// Whether the provider may still route the address to the previous active node, which is alive. Clouds filter source addresses, so replies must not leave through the new active node yet.
     pub fn awaits_provider(&self, held: &Held, dead: &BTreeSet<u32>) -> bool {
         let is_unconfirmed = match held.holder {
@@ -49,7 +49,7 @@ pub struct Interface {
     pub mac: [u8; 6],
     pub carrier: bool,
     /// The node's own address on the interface, the source of ARP requests to the router.
-    pub own: Option<Ipv4Addr>,
+    pub own_address: Option<Ipv4Addr>,
     /// The gateway of the default route through this interface.
     pub router: Option<Ipv4Addr>,
     /// The address's subnet, if no address of this node already gives the kernel a route to it.
@@ -57,19 +57,19 @@ pub struct Interface {
 }
 
 /// Keyed by lease index.
-pub type Homes = BTreeMap<u32, Home>;
+pub type Placements = BTreeMap<u32, Placement>;
 
 /// Computes the placements of all floating IPs on this node, and the problems with them.
-pub fn homes(
-    items: &Items,
+pub fn placements(
+    items: &Assignments,
     snapshot: &Snapshot,
     data_path_address: IpAddr,
     self_index: u32,
-) -> (Homes, Vec<String>) {
-    let (mut homes, mut problems) = (Homes::new(), Vec::new());
+) -> (Placements, Vec<String>) {
+    let (mut by_index, mut problems) = (Placements::new(), Vec::new());
     for item in items.ingress_addresses.values() {
         let (address, subnet) = (item.address.ip(), item.address.net());
-        let mut link = choose(item, subnet, snapshot, data_path_address);
+        let mut link = choose_link(item, subnet, snapshot, data_path_address);
         // A running interface with IPv6 has at least a link-local address.
         let lacks_ipv6 = |link: &Link| link.running && !link.addresses.iter().any(IpAddr::is_ipv6);
         if let Some(link) = link.take_if(|link| address.is_ipv6() && lacks_ipv6(link)) {
@@ -98,32 +98,35 @@ pub fn homes(
             .provider
             .iter()
             .filter(|(_, status)| status.state() != ProviderState::Assigned);
-        let home = Home {
+        let placement = Placement {
             address,
             dedicated: item.dedicated,
             interface,
-            pair: item.observers.len() <= PAIR,
+            is_two_node: item.observers.len() <= MAX_OBSERVERS_WITHOUT_MAJORITY,
             unconfirmed: unconfirmed.map(|(node, _)| *node).collect(),
         };
-        homes.insert(item.index, home);
+        by_index.insert(item.index, placement);
     }
-    (homes, problems)
+    (by_index, problems)
 }
 
 /// Converts the placements to entries for the data plane.
-pub fn entries(homes: &Homes) -> Vec<IngressEntry> {
-    let entries = homes.values().map(|home| IngressEntry {
-        address: home.address,
-        ifindex: home.interface.as_ref().map_or(0, |interface| interface.index),
-        dedicated: home.dedicated,
+pub fn entries(placements: &Placements) -> Vec<IngressEntry> {
+    let entries = placements.values().map(|placement| IngressEntry {
+        address: placement.address,
+        ifindex: placement
+            .interface
+            .as_ref()
+            .map_or(0, |interface| interface.index),
+        dedicated: placement.dedicated,
     });
     entries.collect()
 }
 
 /// Prefers the named interface, then one in the address's subnet. Otherwise the address is routed: a public address arrives on the
 /// interface of the default route, and a private one on that of the data path.
-fn choose<'a>(
-    item: &IngressAddressItem,
+fn choose_link<'a>(
+    item: &IngressAddressAssignment,
     subnet: IpNet,
     snapshot: &'a Snapshot,
     data_path_address: IpAddr,
@@ -180,7 +183,7 @@ fn interface(link: &Link, subnet: IpNet, snapshot: &Snapshot) -> Option<Interfac
         name: link.name.clone(),
         mac: link.mac.as_slice().try_into().ok()?,
         carrier: link.running,
-        own: own.or(first),
+        own_address: own.or(first),
         router: snapshot.routers.get(&link.index).copied(),
         route,
     })
@@ -221,21 +224,21 @@ mod tests {
         }
     }
 
-    fn items(address: &str, interface: &str, observers: &[u32]) -> Items {
-        Items::of(IngressAddressItem {
+    fn items(address: &str, interface: &str, observers: &[u32]) -> Assignments {
+        Assignments::single(IngressAddressAssignment {
             id: "a".to_string(),
             index: 9,
             address: address.parse().unwrap(),
             interface: interface.to_string(),
             owners: vec![1],
             observers: observers.to_vec(),
-            ..IngressAddressItem::default()
+            ..IngressAddressAssignment::default()
         })
     }
 
-    fn home(address: &str, interface: &str) -> (Home, Vec<String>) {
+    fn home(address: &str, interface: &str) -> (Placement, Vec<String>) {
         let items = items(address, interface, &[1, 2, 3]);
-        let (mut homes, problems) = homes(&items, &snapshot(), IpAddr::from([10, 0, 0, 1]), 1);
+        let (mut homes, problems) = placements(&items, &snapshot(), IpAddr::from([10, 0, 0, 1]), 1);
         (homes.remove(&9).unwrap(), problems)
     }
 
@@ -246,7 +249,7 @@ mod tests {
         assert_eq!(problems, [""; 0]);
         assert_eq!(home.address, IpAddr::from([192, 168, 50, 100]));
         assert_eq!((interface.index, interface.route), (3, None));
-        assert_eq!(interface.own, Some(Ipv4Addr::new(192, 168, 50, 1)));
+        assert_eq!(interface.own_address, Some(Ipv4Addr::new(192, 168, 50, 1)));
         assert_eq!(interface.router, Some(Ipv4Addr::new(192, 168, 50, 254)));
     }
 
@@ -276,7 +279,7 @@ mod tests {
         snapshot.links.push(link(5, "eth3", &["2001:db8:1::1/64"]));
         snapshot.default_routes_v6 = [5].into();
         let items = items("2001:db8:2::7/128", "", &[1, 2, 3]);
-        let (homes, _) = homes(&items, &snapshot, IpAddr::from([10, 0, 0, 1]), 1);
+        let (homes, _) = placements(&items, &snapshot, IpAddr::from([10, 0, 0, 1]), 1);
         assert_eq!(homes[&9].interface.as_ref().unwrap().name, "eth3");
     }
 
@@ -300,7 +303,7 @@ mod tests {
     #[test]
     fn a_named_interface_wins_and_is_missed() {
         let interface = home("192.168.50.100/24", "eth2").0.interface.unwrap();
-        assert_eq!((interface.index, interface.own), (4, None));
+        assert_eq!((interface.index, interface.own_address), (4, None));
         // The route to the subnet goes through eth1. A second route would split the subnet.
         assert_eq!(interface.route, None);
         let (missing, problems) = home("192.168.50.100/24", "eth7");
@@ -324,13 +327,13 @@ mod tests {
     #[test]
     fn entries_say_where_the_address_is() {
         let snapshot = snapshot();
-        let (homes, _) = homes(
+        let (homes, _) = placements(
             &items("192.168.50.100/24", "eth7", &[1, 2]),
             &snapshot,
             IpAddr::from([10, 0, 0, 1]),
             2,
         );
-        assert!(homes[&9].pair);
+        assert!(homes[&9].is_two_node);
         let expected = IngressEntry {
             address: IpAddr::from([192, 168, 50, 100]),
             ifindex: 0,

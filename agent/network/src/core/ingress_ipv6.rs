@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_model::{Items, PublishedItem, TaskItem, v4};
+use skep_model::{Assignments, PublishedServiceAssignment, TaskAssignment, v4};
 use skep_orchestrator::network::ingress_ipv6::LABEL;
 
-use crate::core::ports::{Port, by_cause, protocol_name, protocol_of};
+use crate::core::ports::{Port, group_by_cause, protocol_name, protocol_of};
 use crate::core::problems::Problem;
-use crate::core::records::Local;
+use crate::core::records::ConnectedEndpoint;
 
 /// A task's endpoint on the ingress network.
 pub struct Backend<'a> {
-    pub local: &'a Local,
-    pub task: &'a TaskItem,
-    pub service: &'a PublishedItem,
+    pub local: &'a ConnectedEndpoint,
+    pub task: &'a TaskAssignment,
+    pub service: &'a PublishedServiceAssignment,
 }
 
 impl Backend<'_> {
@@ -39,7 +39,10 @@ impl Backend<'_> {
     }
 }
 
-pub fn backends<'a>(items: &'a Items, locals: &'a BTreeMap<String, Local>) -> Vec<Backend<'a>> {
+pub fn backends<'a>(
+    items: &'a Assignments,
+    locals: &'a BTreeMap<String, ConnectedEndpoint>,
+) -> Vec<Backend<'a>> {
     let locals: BTreeMap<_, _> = locals
         .values()
         .map(|local| ((local.vni, local.address), local))
@@ -54,17 +57,19 @@ pub fn backends<'a>(items: &'a Items, locals: &'a BTreeMap<String, Local>) -> Ve
 }
 
 /// Returns the warnings about a service that has IPv6 turned on, but listens on `ports` only for IPv4.
-pub fn ipv4_only(service: &str, ports: &BTreeSet<Port>) -> Vec<Problem> {
-    let ranges = by_cause(
+pub fn ipv4_only_warnings(service: &str, ports: &BTreeSet<Port>) -> Vec<Problem> {
+    let ranges = group_by_cause(
         ports
             .iter()
             .map(|port| (port.number, protocol_name(port.protocol))),
     );
     let causes = ranges.map(|(ports, protocol)| format!("listens on port {ports}/{protocol} only for IPv4"));
-    causes.map(|cause| refuses_ipv6(service, &cause)).collect()
+    causes
+        .map(|cause| ipv6_refused_warning(service, &cause))
+        .collect()
 }
 
-pub fn refuses_ipv6(service: &str, cause: &str) -> Problem {
+pub fn ipv6_refused_warning(service: &str, cause: &str) -> Problem {
     let text = format!("service {service} refuses IPv6 clients: it {cause}");
     let remedy =
         format!("make it listen on [::], or run docker service update --label-add {LABEL}=false {service}");

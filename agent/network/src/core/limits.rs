@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use skep_ebpf_loader::{
     IngressEntry, Protocol, PublishedEntry, PublishedTask, Tables, UplinkEntry, published, rows,
 };
-use skep_model::{Address, Items, PublishMode, TaskItem};
+use skep_model::{Address, Assignments, PublishMode, TaskAssignment};
 
 use crate::core::links::{ENDPOINT_GROUP, HOST_NAME};
 use crate::core::ports::{Port, protocol_name, protocol_of};
@@ -23,14 +23,14 @@ pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
 /// Returns the data plane entries for host-mode ports that have an allow list. Each port gets one entry for the node's own addresses,
 /// and one for each dedicated ingress address. A dedicated address needs its own entries, because the eBPF programs use no other
 /// entries for that address.
-pub fn host_entries(items: &Items, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
-    let mut tasks: BTreeMap<Port, &TaskItem> = BTreeMap::new();
+pub fn host_entries(items: &Assignments, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
+    let mut tasks: BTreeMap<Port, &TaskAssignment> = BTreeMap::new();
     for task in items.tasks.values() {
         for port in host_ports(task) {
-            let known = tasks.entry(port).or_insert(task);
+            let current = tasks.entry(port).or_insert(task);
             // When a new task replaces an old one on the port, the new task's allow list applies.
-            if known.is_leaving() {
-                *known = task;
+            if current.should_stop() {
+                *current = task;
             }
         }
     }
@@ -60,7 +60,7 @@ pub fn host_entries(items: &Items, ingress: &[IngressEntry]) -> Vec<PublishedEnt
     entries
 }
 
-fn host_ports(task: &TaskItem) -> impl Iterator<Item = Port> {
+fn host_ports(task: &TaskAssignment) -> impl Iterator<Item = Port> {
     let ports = task.ports.iter();
     let ports = ports.filter(|port| port.publish_mode == PublishMode::Host as i32);
     ports.filter_map(|port| {
@@ -73,7 +73,7 @@ fn host_ports(task: &TaskItem) -> impl Iterator<Item = Port> {
 
 /// The addresses on which a port is served: one floating IP, or all addresses of one family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
+enum AddressScope {
     Address(IpAddr),
     V4,
     V6,
@@ -85,8 +85,8 @@ enum Place {
 /// Packets from uplinks are checked here, too, because the uplink's eBPF program lets through packets that it cannot parse. Examples
 /// are packets with many IPv6 headers or stacked VLAN tags. The stack would deliver these to a host-mode port, or to the mesh.
 pub fn chain(tables: &Tables) -> String {
-    let v4 = tables.published.iter().map(|entry| (Place::V4, entry));
-    let v6 = tables.published_v6.iter().map(|entry| (Place::V6, entry));
+    let v4 = tables.published.iter().map(|entry| (AddressScope::V4, entry));
+    let v6 = tables.published_v6.iter().map(|entry| (AddressScope::V6, entry));
     let limited: Vec<_> = v4
         .chain(v6)
         .filter(|(_, entry)| !entry.allowed.is_empty())
@@ -96,13 +96,13 @@ pub fn chain(tables: &Tables) -> String {
     }
     // Each distinct allow list gets one chain, and a map leads from each port to its chain.
     let mut lists: BTreeMap<&[IpNet], usize> = BTreeMap::new();
-    let mut ports: BTreeMap<(Place, Protocol), BTreeMap<u16, usize>> = BTreeMap::new();
+    let mut ports: BTreeMap<(AddressScope, Protocol), BTreeMap<u16, usize>> = BTreeMap::new();
     for shared in limited.chunk_by(|(_, one), (_, other)| Arc::ptr_eq(&one.allowed, &other.allowed)) {
         let next = lists.len();
         let list = *lists.entry(&shared[0].1.allowed).or_insert(next);
         for (family, entry) in shared {
-            let place = entry.ingress_address.map_or(*family, Place::Address);
-            let numbers = ports.entry((place, entry.protocol)).or_default();
+            let scope = entry.ingress_address.map_or(*family, AddressScope::Address);
+            let numbers = ports.entry((scope, entry.protocol)).or_default();
             numbers.insert(entry.published_port, list);
         }
     }
@@ -112,16 +112,16 @@ pub fn chain(tables: &Tables) -> String {
         .collect();
     let rules = |is_dedicated: bool| -> String {
         let ports = ports.iter();
-        let ports = ports.filter(|((place, _), _)| matches!(place, Place::Address(_)) == is_dedicated);
-        ports.map(|(key, numbers)| rule(*key, numbers)).collect()
+        let ports = ports.filter(|((scope, _), _)| matches!(scope, AddressScope::Address(_)) == is_dedicated);
+        ports.map(|(key, numbers)| dispatch_rule(*key, numbers)).collect()
     };
-    let (of_dedicated, of_others) = (rules(true), rules(false));
+    let (dedicated_rules, other_rules) = (rules(true), rules(false));
     let dedicated = tables.ingress.iter().filter(|entry| entry.dedicated);
-    let dedicated = accept("", "daddr", dedicated.map(|entry| entry.address));
-    let uplinks = interfaces(tables.uplinks.iter());
-    let primary = interfaces(tables.uplinks.iter().filter(|uplink| !uplink.is_secondary));
+    let dedicated = accept_rules("", "daddr", dedicated.map(|entry| entry.address));
+    let uplinks = interface_set(tables.uplinks.iter());
+    let primary = interface_set(tables.uplinks.iter().filter(|uplink| !uplink.is_secondary));
     let nodes = tables.nodes.iter().map(|node| node.underlay);
-    let nodes = accept(
+    let nodes = accept_rules(
         &format!("iif {primary} "),
         "saddr",
         nodes.chain(tables.node_aliases.keys().copied()),
@@ -136,30 +136,30 @@ pub fn chain(tables: &Tables) -> String {
 \t\tmeta iifkind \"bridge\" iif != {uplinks} accept
 \t\tct direction reply accept
 \t\ttcp flags & (syn | rst) == rst accept
-{of_dedicated}{dedicated}{of_others}\t}}
+{dedicated_rules}{dedicated}{other_rules}\t}}
 "
     )
 }
 
 /// Formats a set of interfaces. No interface has the index 0.
-fn interfaces<'a>(uplinks: impl Iterator<Item = &'a UplinkEntry>) -> String {
-    set(uplinks.map(|uplink| uplink.ifindex.to_string())).unwrap_or("{ 0 }".to_string())
+fn interface_set<'a>(uplinks: impl Iterator<Item = &'a UplinkEntry>) -> String {
+    nft_set(uplinks.map(|uplink| uplink.ifindex.to_string())).unwrap_or("{ 0 }".to_string())
 }
 
 /// Formats a set in nft's syntax. Returns `None` if there are no elements, because nft has no empty sets.
-fn set(elements: impl Iterator<Item = String>) -> Option<String> {
+fn nft_set(elements: impl Iterator<Item = String>) -> Option<String> {
     let elements: BTreeSet<String> = elements.collect();
     let elements: Vec<String> = elements.into_iter().collect();
     (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
 }
 
 /// Returns the rules that accept packets that match `condition`, and whose `field` is one of `addresses`.
-fn accept(condition: &str, field: &str, addresses: impl Iterator<Item = IpAddr>) -> String {
+fn accept_rules(condition: &str, field: &str, addresses: impl Iterator<Item = IpAddr>) -> String {
     let (v4, v6): (Vec<IpAddr>, _) = addresses.partition(IpAddr::is_ipv4);
     let rules = [("ip", v4), ("ip6", v6)]
         .into_iter()
         .filter_map(|(family, addresses)| {
-            let addresses = set(addresses.iter().map(ToString::to_string))?;
+            let addresses = nft_set(addresses.iter().map(ToString::to_string))?;
             Some(format!("\t\t{condition}{family} {field} {addresses} accept\n"))
         });
     rules.collect()
@@ -167,13 +167,13 @@ fn accept(condition: &str, field: &str, addresses: impl Iterator<Item = IpAddr>)
 
 /// Returns the rule that sends each packet to the allow-list chain of its port. The rule also matches broadcasts and multicasts,
 /// because UDP sockets receive them.
-fn rule((place, protocol): (Place, Protocol), lists: &BTreeMap<u16, usize>) -> String {
+fn dispatch_rule((scope, protocol): (AddressScope, Protocol), lists: &BTreeMap<u16, usize>) -> String {
     const TYPES: &str = "fib daddr type { local, broadcast, anycast, multicast }";
-    let destination = match place {
-        Place::Address(IpAddr::V4(address)) => format!("ip daddr {address}"),
-        Place::Address(IpAddr::V6(address)) => format!("ip6 daddr {address}"),
-        Place::V4 => format!("meta nfproto ipv4 {TYPES}"),
-        Place::V6 => format!("meta nfproto ipv6 {TYPES}"),
+    let destination = match scope {
+        AddressScope::Address(IpAddr::V4(address)) => format!("ip daddr {address}"),
+        AddressScope::Address(IpAddr::V6(address)) => format!("ip6 daddr {address}"),
+        AddressScope::V4 => format!("meta nfproto ipv4 {TYPES}"),
+        AddressScope::V6 => format!("meta nfproto ipv6 {TYPES}"),
     };
     let lists = lists
         .iter()
@@ -189,16 +189,16 @@ fn rule((place, protocol): (Place, Protocol), lists: &BTreeMap<u16, usize>) -> S
 /// Returns the chain that accepts packets from the `allowed` networks and drops all others.
 fn list_chain(list: usize, allowed: &[IpNet]) -> String {
     /// Lists up to this length get one rule per network instead of a set, because each set slows down the creation of further sets.
-    const SHORT: usize = 32;
+    const MAX_INLINE_NETWORKS: usize = 32;
     // Older versions of nft refuse networks that overlap.
     let allowed = IpNet::aggregate(&allowed.to_vec());
-    let rules = |(word, is_v4): (&str, bool)| -> String {
+    let rules = |(family, is_v4): (&str, bool)| -> String {
         let networks = allowed.iter().filter(|net| net.addr().is_ipv4() == is_v4);
         let mut networks: Vec<String> = networks.map(ToString::to_string).collect();
-        if networks.len() > SHORT {
-            networks = set(networks.into_iter()).into_iter().collect();
+        if networks.len() > MAX_INLINE_NETWORKS {
+            networks = nft_set(networks.into_iter()).into_iter().collect();
         }
-        let rule = |networks: &String| format!("\t\t{word} saddr {networks} accept\n");
+        let rule = |networks: &String| format!("\t\t{family} saddr {networks} accept\n");
         networks.iter().map(rule).collect()
     };
     let rules = [("ip", true), ("ip6", false)].map(rules).concat();
@@ -211,14 +211,14 @@ mod tests {
 
     use super::*;
 
-    fn task(id: &str, state: TaskState, allowed: &[&str]) -> Items {
+    fn task(id: &str, state: TaskState, allowed: &[&str]) -> Assignments {
         let port = PortConfig {
             target_port: 80,
             published_port: 8090,
             publish_mode: PublishMode::Host as i32,
             ..Default::default()
         };
-        Items::of(TaskItem {
+        Assignments::single(TaskAssignment {
             id: id.to_string(),
             desired_state: state as i32,
             ports: vec![port],

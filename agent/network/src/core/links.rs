@@ -114,7 +114,7 @@ impl Snapshot {
 }
 
 /// Whether Skep's four node interfaces are up with the given indexes and MTU, and `skep0` has its MAC and the resolver's address.
-pub fn stand(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, resolver: Ipv4Addr) -> bool {
+pub fn are_node_links_intact(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, resolver: Ipv4Addr) -> bool {
     let is_right = |name: &str, index: u32| {
         snapshot
             .by_name(name)
@@ -141,9 +141,10 @@ pub const fn overlay_mtu(underlay_mtu: u32, underlay: IpAddr) -> u32 {
 /// Limits `mtu` to the network's MTU option minus 50 bytes for outer headers. Like Docker, this subtracts 50 on any underlay (moby
 /// daemon/libnetwork/drivers/overlay, `maxMTU`). An option of 0 is ignored.
 pub fn network_mtu(mtu: u32, option: Option<&str>) -> u32 {
-    let wish = option.and_then(|text| text.parse::<u32>().ok());
-    wish.filter(|&wish| wish != 0)
-        .map_or(mtu, |wish| mtu.min(wish.saturating_sub(50)))
+    let requested = option.and_then(|text| text.parse::<u32>().ok());
+    requested
+        .filter(|&requested| requested != 0)
+        .map_or(mtu, |requested| mtu.min(requested.saturating_sub(50)))
 }
 
 #[cfg(test)]

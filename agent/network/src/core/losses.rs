@@ -13,63 +13,66 @@ const DELETED_TABLE: u16 = NFTABLES | 2;
 const DELETED_RULE: u16 = NFTABLES | 8;
 /// The message type that ends a transaction.
 const NEW_GENERATION: u16 = NFTABLES | 15;
-const HEADER: usize = 16;
+const HEADER_LEN: usize = 16;
 /// The offset of the table's name in a message. The name follows the header, `nfgenmsg` and the first attribute's header.
-const NAME: usize = HEADER + 4 + 4;
+const NAME_OFFSET: usize = HEADER_LEN + 4 + 4;
 /// The name of firewalld's table. If this table is created, firewalld has just started and does not know Skep's interfaces.
-const FIREWALLD: &str = "firewalld";
+const FIREWALLD_TABLE: &str = "firewalld";
 
 /// Records whether the current nftables transaction has removed Skep's table or rules.
 #[derive(Debug, Default)]
-pub struct Losses {
-    table: bool,
-    way: bool,
+pub struct RuleLossDetector {
+    table_lost: bool,
+    rules_lost: bool,
 }
 
-impl Losses {
+impl RuleLossDetector {
     /// Reads a datagram. Returns `true` if it ends a transaction that removed Skep's table or rules.
     pub fn read(&mut self, mut datagram: &[u8]) -> bool {
-        let mut is_told = false;
+        let mut is_lost = false;
         while let Some((message, rest)) = split(datagram) {
             datagram = rest;
             match u16::from_ne_bytes([message[4], message[5]]) {
-                DELETED_TABLE if is_of(message, TABLE) => self.table = true,
-                NEW_TABLE if is_of(message, TABLE) => self.table = false,
-                NEW_TABLE if is_of(message, FIREWALLD) => self.way = true,
-                DELETED_RULE if is_for_us(message) => self.way = true,
+                DELETED_TABLE if is_for_table(message, TABLE) => self.table_lost = true,
+                NEW_TABLE if is_for_table(message, TABLE) => self.table_lost = false,
+                NEW_TABLE if is_for_table(message, FIREWALLD_TABLE) => self.rules_lost = true,
+                DELETED_RULE if mentions_skep_interface(message) => self.rules_lost = true,
                 NEW_GENERATION => {
-                    let Losses { table, way } = std::mem::take(self);
-                    is_told |= table || way;
+                    let RuleLossDetector {
+                        table_lost: table,
+                        rules_lost: way,
+                    } = std::mem::take(self);
+                    is_lost |= table || way;
                 }
                 _ => {}
             }
         }
-        is_told
+        is_lost
     }
 }
 
 /// Splits a datagram into its first message and the rest.
 fn split(datagram: &[u8]) -> Option<(&[u8], &[u8])> {
     let length = u32::from_ne_bytes(*datagram.first_chunk()?) as usize;
-    let message = datagram.get(..length).filter(|_| length >= HEADER)?;
+    let message = datagram.get(..length).filter(|_| length >= HEADER_LEN)?;
     let next = length.next_multiple_of(4).min(datagram.len());
     Some((message, &datagram[next..]))
 }
 
-fn name(message: &[u8]) -> &[u8] {
-    message.get(NAME..).unwrap_or_default()
+fn table_name(message: &[u8]) -> &[u8] {
+    message.get(NAME_OFFSET..).unwrap_or_default()
 }
 
-fn is_of(message: &[u8], table: &str) -> bool {
-    let rest = name(message).strip_prefix(table.as_bytes());
+fn is_for_table(message: &[u8], table: &str) -> bool {
+    let rest = table_name(message).strip_prefix(table.as_bytes());
     rest.is_some_and(|rest| rest.first() == Some(&0))
 }
 
 /// Whether the message is about a rule for Skep's interfaces. The rule must be in another program's table. Skep's own tables are
 /// ignored, because Skep replaces all their rules at each change.
-fn is_for_us(message: &[u8]) -> bool {
+fn mentions_skep_interface(message: &[u8]) -> bool {
     let ours = NAME_PREFIX.as_bytes();
-    !name(message).starts_with(ours) && name(message).windows(ours.len()).any(|part| part == ours)
+    !table_name(message).starts_with(ours) && table_name(message).windows(ours.len()).any(|part| part == ours)
 }
 
 #[cfg(test)]
@@ -83,7 +86,7 @@ mod tests {
         body.extend(1_u16.to_ne_bytes());
         body.extend(table.as_bytes());
         body.push(0);
-        let length = (HEADER + body.len()) as u32;
+        let length = (HEADER_LEN + body.len()) as u32;
         let mut message = length.to_ne_bytes().to_vec();
         message.extend(kind.to_ne_bytes());
         message.extend([0; 10]);
@@ -98,7 +101,7 @@ mod tests {
         let gone = message(DELETED_TABLE, TABLE);
         let back = message(NEW_TABLE, TABLE);
         let other = message(NEW_TABLE, "skeptic");
-        let mut losses = Losses::default();
+        let mut losses = RuleLossDetector::default();
         assert!(!losses.read(&[&gone[..], &back, &end].concat()));
         assert!(losses.read(&[&gone[..], &other, &end].concat()));
         // A transaction may span several datagrams, and is reported only once.
@@ -111,7 +114,8 @@ mod tests {
     #[test]
     fn a_rule_for_our_interfaces_is_missed_in_the_tables_of_others() {
         let end = message(NEW_GENERATION, "");
-        let told = |kind, text: &str| Losses::default().read(&[&message(kind, text)[..], &end].concat());
+        let told =
+            |kind, text: &str| RuleLossDetector::default().read(&[&message(kind, text)[..], &end].concat());
         assert!(told(DELETED_RULE, "filter\0FORWARD\0skep"));
         assert!(!told(DELETED_RULE, "filter\0FORWARD\0docker0"));
         assert!(!told(DELETED_RULE, "skep_dns\0first\0skep"));
@@ -123,10 +127,10 @@ mod tests {
     fn what_is_cut_off_says_nothing() {
         let whole = message(DELETED_TABLE, TABLE);
         for length in 0..whole.len() - 4 {
-            let mut losses = Losses::default();
+            let mut losses = RuleLossDetector::default();
             assert!(!losses.read(&whole[..length]), "{length}");
             assert!(!losses.read(&message(NEW_GENERATION, "")), "{length}");
         }
-        assert!(!Losses::default().read(&[0; 64]));
+        assert!(!RuleLossDetector::default().read(&[0; 64]));
     }
 }

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 use skep_ebpf_loader::Tables;
-use skep_model::{Items, PeerItem, ip_of};
+use skep_model::{Assignments, PeerAssignment, parse_ip};
 
 /// Shared address space (RFC 6598), which Tailscale uses, and the benchmarking range (RFC 2544).
 const NOT_ROUTED: [Ipv4Net; 2] = [
@@ -28,18 +28,18 @@ pub fn is_public(address: IpAddr) -> bool {
         || NOT_ROUTED.iter().any(|range| range.contains(&address)))
 }
 
-pub fn advertises_public(peer: &PeerItem) -> bool {
-    ip_of(&peer.underlay).is_some_and(is_public)
+pub fn advertises_public(peer: &PeerAssignment) -> bool {
+    parse_ip(&peer.underlay).is_some_and(is_public)
 }
 
-fn own(items: &Items) -> Option<&PeerItem> {
+fn own_peer(items: &Assignments) -> Option<&PeerAssignment> {
     items.peers.get(&items.swarm.as_ref()?.self_node_id)
 }
 
 /// The address that `from` uses for `to`. Packets of `to` arrive at `from` with this source.
-pub fn between(from: &PeerItem, to: &PeerItem) -> Option<IpAddr> {
+pub fn address_between(from: &PeerAssignment, to: &PeerAssignment) -> Option<IpAddr> {
     let Some(local) = &to.local_address else {
-        return ip_of(&to.underlay);
+        return parse_ip(&to.underlay);
     };
     let same_site = from.site == to.site && to.site.as_ref().is_some_and(|site| !site.is_empty());
     // Packets to a private address do not pass the router that translates to a public address.
@@ -47,23 +47,23 @@ pub fn between(from: &PeerItem, to: &PeerItem) -> Option<IpAddr> {
     if same_site || bypasses_nat {
         Some(local.ip())
     } else {
-        ip_of(&to.underlay)
+        parse_ip(&to.underlay)
     }
 }
 
 /// The address that this node uses for `peer`.
-pub fn address(items: &Items, peer: &PeerItem) -> Option<IpAddr> {
-    own(items).map_or_else(|| ip_of(&peer.underlay), |own| between(own, peer))
+pub fn peer_address(items: &Assignments, peer: &PeerAssignment) -> Option<IpAddr> {
+    own_peer(items).map_or_else(|| parse_ip(&peer.underlay), |own| address_between(own, peer))
 }
 
 /// This node's advertised address, if that is translated to `local`.
-pub fn translated_address(items: &Items, local: IpAddr) -> Option<IpAddr> {
-    let own = own(items).filter(|own| own.local_address.is_some())?;
-    ip_of(&own.underlay).filter(|advertised| *advertised != local)
+pub fn translated_address(items: &Assignments, local: IpAddr) -> Option<IpAddr> {
+    let own = own_peer(items).filter(|own| own.local_address.is_some())?;
+    parse_ip(&own.underlay).filter(|advertised| *advertised != local)
 }
 
 /// Makes the data plane send from `local`, and recognize the advertised addresses that `tables.nodes` lacks.
-pub fn add_nat_addresses(tables: &mut Tables, items: &Items, self_index: u32, local: IpAddr) {
+pub fn add_nat_addresses(tables: &mut Tables, items: &Assignments, self_index: u32, local: IpAddr) {
     if let Some(own) = tables.nodes.iter_mut().find(|node| node.index == self_index) {
         own.underlay = local;
     }
@@ -73,16 +73,18 @@ pub fn add_nat_addresses(tables: &mut Tables, items: &Items, self_index: u32, lo
         .values()
         .filter(|peer| peer.local_address.is_some() && peer.index != self_index);
     tables.node_aliases = translated
-        .filter_map(|peer| Some((ip_of(&peer.underlay)?, peer.index)))
+        .filter_map(|peer| Some((parse_ip(&peer.underlay)?, peer.index)))
         .collect();
 }
 
 /// The indexes of the nodes whose path to this node has a public address at either end.
-pub fn public_peers(items: &Items) -> Vec<u32> {
-    let Some(own) = own(items) else { return Vec::new() };
+pub fn public_peers(items: &Assignments) -> Vec<u32> {
+    let Some(own) = own_peer(items) else {
+        return Vec::new();
+    };
     let others = items.peers.values().filter(|peer| peer.index != own.index);
     let public = others.filter(|peer| {
-        [between(own, peer), between(peer, own)]
+        [address_between(own, peer), address_between(peer, own)]
             .into_iter()
             .flatten()
             .any(is_public)
@@ -95,13 +97,13 @@ mod tests {
     use super::*;
 
     /// Parses `ADVERTISED [LOCAL [SITE]]`.
-    fn peer(text: &str) -> PeerItem {
+    fn peer(text: &str) -> PeerAssignment {
         let mut words = text.split(' ');
-        PeerItem {
+        PeerAssignment {
             underlay: words.next().unwrap().to_string(),
             local_address: words.next().map(|word| word.parse().unwrap()),
             site: words.next().map(String::from),
-            ..PeerItem::default()
+            ..PeerAssignment::default()
         }
     }
 
@@ -115,7 +117,11 @@ mod tests {
             ("10.0.0.1", "203.0.113.2 10.0.0.2", "10.0.0.2"),
             ("172.16.0.1", "172.16.0.2 10.0.0.2", "172.16.0.2"),
         ] {
-            assert_eq!(between(&peer(from), &peer(to)), ip_of(expected), "{from} to {to}");
+            assert_eq!(
+                address_between(&peer(from), &peer(to)),
+                parse_ip(expected),
+                "{from} to {to}"
+            );
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use skep_ebpf_loader::Protocol;
-use skep_model::{Items, Protocol as ModelProtocol, PublishMode};
+use skep_model::{Assignments, Protocol as ModelProtocol, PublishMode};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Port {
@@ -36,7 +36,7 @@ pub fn protocol_of(number: i32) -> Option<Protocol> {
 }
 
 /// The ports that every node serves on its own addresses. Ports that are tied to a floating IP are left out.
-pub fn published_ports(items: &Items) -> BTreeSet<Port> {
+pub fn published_ports(items: &Assignments) -> BTreeSet<Port> {
     let services = items.published.values();
     let ports = services
         .filter(|service| service.ingress_address.is_none())
@@ -67,16 +67,18 @@ pub fn ranges(numbers: impl IntoIterator<Item = u16>) -> Vec<String> {
 }
 
 /// Groups failed ports by cause, so that even thousands of ports need only one short message for each cause.
-pub fn by_cause<C: Ord>(ports: impl IntoIterator<Item = (u16, C)>) -> impl Iterator<Item = (String, C)> {
-    const NAMED: usize = 10;
+pub fn group_by_cause<C: Ord>(
+    ports: impl IntoIterator<Item = (u16, C)>,
+) -> impl Iterator<Item = (String, C)> {
+    const MAX_LISTED_RANGES: usize = 10;
     let mut causes: BTreeMap<C, Vec<u16>> = BTreeMap::new();
     for (number, cause) in ports {
         causes.entry(cause).or_default().push(number);
     }
     causes.into_iter().map(|(cause, numbers)| {
         let mut ranges = ranges(numbers);
-        if ranges.len() > NAMED {
-            ranges.truncate(NAMED);
+        if ranges.len() > MAX_LISTED_RANGES {
+            ranges.truncate(MAX_LISTED_RANGES);
             ranges.push("...".to_string());
         }
         (ranges.join(","), cause)
@@ -93,7 +95,7 @@ mod tests {
             .chain([80, 80, 443])
             .map(|port| (port, "busy"));
         let scattered = (1..1000).map(|port| (2 * port, "full"));
-        let texts: Vec<_> = by_cause(ports.chain(scattered)).collect();
+        let texts: Vec<_> = group_by_cause(ports.chain(scattered)).collect();
         assert_eq!(texts[0], ("80,443,50000-65535".to_string(), "busy"));
         assert_eq!(texts[1], ("2,4,6,8,10,12,14,16,18,20,...".to_string(), "full"));
     }

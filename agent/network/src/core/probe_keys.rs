@@ -2,14 +2,14 @@
 //! when to replace a key.
 
 use skep_failover::Keys;
-use skep_model::Items;
+use skep_model::Assignments;
 
 /// Returns the key that signs probes. During a key rotation, also returns a second key that is accepted on received probes.
-pub fn probe_keys(items: &Items) -> Keys {
+pub fn probe_keys(items: &Assignments) -> Keys {
     let Some(swarm) = &items.swarm else {
         return Keys::default();
     };
-    let keys = [&swarm.probe_key, &swarm.other_probe_key];
+    let keys = [&swarm.probe_key, &swarm.secondary_probe_key];
     // An absent key is empty, so the conversion fails and the key is skipped.
     Keys::new(keys.into_iter().filter_map(|key| key.as_slice().try_into().ok()))
 }

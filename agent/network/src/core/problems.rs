@@ -3,13 +3,13 @@
 use skep_model::api::finding::{Finding, Severity};
 
 /// The remedy for problems that only the agent can fix, or that the agent's log explains in more detail.
-const RETRY: &str = "the agent tries again by itself; see journalctl -u skep";
+const RETRY_REMEDY: &str = "the agent tries again by itself; see journalctl -u skep";
 
-pub const PORT: &str = "stop what has the port (ss -tulnp names it), or publish another one";
+pub const PORT_REMEDY: &str = "stop what has the port (ss -tulnp names it), or publish another one";
 /// The remedy for disabled IP forwarding. Skep does not enable forwarding if dockerd's firewall rules are missing, because the host
 /// would then be an open router.
-pub const FORWARDING: &str = "sysctl -w net.ipv4.ip_forward=1, and write net.ipv4.ip_forward=1 into /etc/sysctl.d/99-skep.conf for the next boot";
-pub const ADDRESS: &str = "give an interface of this host that address again, or run docker swarm leave --force and join with the new one";
+pub const FORWARDING_REMEDY: &str = "sysctl -w net.ipv4.ip_forward=1, and write net.ipv4.ip_forward=1 into /etc/sysctl.d/99-skep.conf for the next boot";
+pub const ADDRESS_REMEDY: &str = "give an interface of this host that address again, or run docker swarm leave --force and join with the new one";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
@@ -49,7 +49,7 @@ impl Problem {
 
 impl From<String> for Problem {
     fn from(text: String) -> Problem {
-        Problem::new(text, RETRY)
+        Problem::new(text, RETRY_REMEDY)
     }
 }
 

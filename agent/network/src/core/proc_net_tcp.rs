@@ -21,15 +21,15 @@ pub struct Sockets {
     pub listening: BTreeSet<u16>,
     /// Incoming connections that still have data to exchange, or data that the client has not acknowledged. An unacknowledged FIN alone
     /// does not count: a client that is gone would keep the task for two minutes (`tcp_orphan_retries`).
-    pub served: usize,
+    pub open_connections: usize,
 }
 
 /// Reads both tables; lines that describe no socket are skipped.
-pub fn read(tcp: &str, tcp6: &str) -> Sockets {
-    let lines: Vec<Line> = [tcp, tcp6]
+pub fn parse(tcp: &str, tcp6: &str) -> Sockets {
+    let lines: Vec<SocketEntry> = [tcp, tcp6]
         .iter()
         .flat_map(|t| t.lines())
-        .filter_map(line)
+        .filter_map(parse_line)
         .collect();
     let listening = lines.iter().filter(|l| l.state == LISTEN);
     let all: BTreeSet<u16> = listening.clone().map(|l| l.port).collect();
@@ -37,19 +37,19 @@ pub fn read(tcp: &str, tcp6: &str) -> Sockets {
         .iter()
         .filter(|l| !l.loopback && l.is_open() && all.contains(&l.port));
     Sockets {
-        served: served.count(),
+        open_connections: served.count(),
         listening: listening.filter(|l| !l.loopback).map(|l| l.port).collect(),
     }
 }
 
 /// Returns the ports in one TCP or UDP table that accept clients from outside the container.
 pub fn server_ports(table: &str) -> BTreeSet<u16> {
-    let lines = table.lines().filter_map(line);
+    let lines = table.lines().filter_map(parse_line);
     let servers = lines.filter(|line| matches!(line.state, LISTEN | CLOSE) && !line.loopback);
     servers.map(|line| line.port).collect()
 }
 
-struct Line {
+struct SocketEntry {
     port: u16,
     state: u8,
     /// Bytes that the peer has not acknowledged. A FIN counts as one.
@@ -57,7 +57,7 @@ struct Line {
     loopback: bool,
 }
 
-impl Line {
+impl SocketEntry {
     fn is_open(&self) -> bool {
         match self.state {
             ESTABLISHED | SYN_RECV | CLOSE_WAIT => true,
@@ -68,12 +68,12 @@ impl Line {
 }
 
 /// Parses `sl local_address rem_address st tx_queue:rx_queue ...`. All numbers are hexadecimal. Only addresses are printed as 32-bit words in host byte order.
-fn line(text: &str) -> Option<Line> {
+fn parse_line(text: &str) -> Option<SocketEntry> {
     let mut words = text.split_ascii_whitespace().skip(1);
     let (address, port) = words.next()?.split_once(':')?;
     let state = words.nth(1)?;
     let (unacknowledged, _) = words.next()?.split_once(':')?;
-    Some(Line {
+    Some(SocketEntry {
         port: u16::from_str_radix(port, 16).ok()?,
         state: u8::from_str_radix(state, 16).ok()?,
         unacknowledged: u32::from_str_radix(unacknowledged, 16).ok()?,
@@ -123,16 +123,16 @@ mod tests {
     #[test]
     #[cfg(target_endian = "little")]
     fn what_came_in_and_is_not_over_is_served() {
-        let sockets = read(TCP, TCP6);
+        let sockets = parse(TCP, TCP6);
         assert_eq!(sockets.listening, BTreeSet::from([80, 8080]));
         assert_eq!(
-            sockets.served, 4,
+            sockets.open_connections, 4,
             "neither what is over but for its end, nor what the task opened itself, nor its talk with itself"
         );
     }
 
     #[test]
     fn nonsense_is_nothing() {
-        assert_eq!(read("", "a b c\n 1: zz:50 x 0A\n"), Sockets::default());
+        assert_eq!(parse("", "a b c\n 1: zz:50 x 0A\n"), Sockets::default());
     }
 }

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 pub const TABLE: &str = "skep_dns";
 
 /// A rate limit that is shared by a group of senders.
-struct Limit {
+struct RateLimit {
     /// Part of the name of the nft set that counts the queries.
     name: &'static str,
     /// The nft expression that masks a sender's address, so that all senders in a group share one counter.
@@ -20,61 +20,61 @@ struct Limit {
     rate: u32,
 }
 
-const ADDRESS: Limit = Limit {
+const PER_ADDRESS: RateLimit = RateLimit {
     name: "asked",
     mask: "",
     rate: 1000,
 };
-const SUBNET: Limit = Limit {
+const PER_SUBNET: RateLimit = RateLimit {
     mask: " and ffff:ffff:ffff:ffff::",
-    ..ADDRESS
+    ..PER_ADDRESS
 };
 /// The limit for a whole IPv6 /48. The limit per /64 is not enough, because the owner of a /48 has 65,536 such subnets.
-const SITE: Limit = Limit {
+const PER_SITE: RateLimit = RateLimit {
     name: "site",
     mask: " and ffff:ffff:ffff::",
     rate: 10_000,
 };
 
 /// The nft keyword, set type and limits of each address family. The /64 limit is checked first, so one client cannot exhaust its /48.
-const FAMILIES: [(&str, &str, &[Limit]); 2] = [
-    ("ip", "ipv4_addr", &[ADDRESS]),
-    ("ip6", "ipv6_addr", &[SUBNET, SITE]),
+const FAMILIES: [(&str, &str, &[RateLimit]); 2] = [
+    ("ip", "ipv4_addr", &[PER_ADDRESS]),
+    ("ip6", "ipv6_addr", &[PER_SUBNET, PER_SITE]),
 ];
 
 /// Returns the script for `nft -f` that replaces the table. If `addresses` is empty, the script removes the table.
 pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
-    let gone = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
+    let removal = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
     if addresses.is_empty() {
-        return gone;
+        return removal;
     }
-    let (mut sets, mut questions, mut replies) = (String::new(), String::new(), String::new());
-    for (word, kind, limits) in FAMILIES {
+    let (mut sets, mut queries, mut replies) = (String::new(), String::new(), String::new());
+    for (family, kind, limits) in FAMILIES {
         let ours = addresses
             .iter()
-            .filter(|address| address.is_ipv4() == (word == "ip"));
+            .filter(|address| address.is_ipv4() == (family == "ip"));
         let ours: Vec<String> = ours.map(ToString::to_string).collect();
         if ours.is_empty() {
             continue;
         }
         let ours = ours.join(", ");
-        let asked = format!("\t\t{word} daddr {{ {ours} }} udp dport 53");
-        for Limit { name, mask, rate } in limits {
-            let (set, burst) = (format!("skep_{name}_{word}"), 2 * rate);
+        let is_query = format!("\t\t{family} daddr {{ {ours} }} udp dport 53");
+        for RateLimit { name, mask, rate } in limits {
+            let (set, burst) = (format!("skep_{name}_{family}"), 2 * rate);
             sets +=
                 &format!("\tset {set} {{ type {kind}; size 16384; flags dynamic,timeout; timeout 10s; }}\n");
-            questions += &format!(
-                "{asked} update @{set} {{ {word} saddr{mask} limit rate over {rate}/second burst {burst} packets }} counter drop\n"
+            queries += &format!(
+                "{is_query} update @{set} {{ {family} saddr{mask} limit rate over {rate}/second burst {burst} packets }} counter drop\n"
             );
         }
-        questions += &format!("{asked} notrack\n");
-        replies += &format!("\t\t{word} saddr {{ {ours} }} udp sport 53 notrack\n");
+        queries += &format!("{is_query} notrack\n");
+        replies += &format!("\t\t{family} saddr {{ {ours} }} udp sport 53 notrack\n");
     }
     format!(
-        "{gone}table inet {TABLE} {{
+        "{removal}table inet {TABLE} {{
 {sets}\tchain skep_questions {{
 \t\ttype filter hook prerouting priority raw; policy accept;
-{questions}\t}}
+{queries}\t}}
 \tchain skep_replies {{
 \t\ttype filter hook output priority raw; policy accept;
 {replies}\t}}

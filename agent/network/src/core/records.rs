@@ -12,19 +12,19 @@ use std::path::PathBuf;
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use skep_docker::core::driver_protocol;
-use skep_docker::core::driver_protocol::{TWIN_NETWORK, TWIN_VNI};
-use skep_model::{Items, MTU_OPTION, NO_GATEWAY_OPTION, NetworkAttachment, v4};
+use skep_docker::core::driver_protocol::{NETWORK_ID_OPTION, VNI_OPTION};
+use skep_model::{Assignments, MTU_OPTION, NO_GATEWAY_OPTION, NetworkAttachment, v4};
 
 use crate::core::host_ports::PortRecord;
 use crate::core::links::NAME_PREFIX;
 
 /// The reason why the driver refuses a request from Docker. The user sees it as the error of `docker run` or of a task.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum RequestError {
     #[error(
         "networks of driver skep are made by Skep: use `docker network create --driver overlay` on Skep's socket"
     )]
-    NotATwin,
+    NotAnOverlay,
     #[error("network {network} has {what} {value:?}, which is not valid")]
     BadOption {
         network: String,
@@ -47,7 +47,7 @@ pub enum Refusal {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DriverRecords {
     /// The local Docker networks that stand for overlays, by the Engine's network id.
-    pub twins: BTreeMap<String, TwinRecord>,
+    pub twins: BTreeMap<String, LocalNetworkRecord>,
     /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has created on this node.
     pub parts: BTreeMap<String, String>,
     /// The container endpoints, by the Engine's endpoint id.
@@ -68,7 +68,7 @@ pub struct Bridges {
 
 /// The settings of the local Docker network that represents an overlay on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TwinRecord {
+pub struct LocalNetworkRecord {
     /// The network's id in the swarm.
     pub network_id: String,
     pub vni: u32,
@@ -120,7 +120,7 @@ const RESOLVER_PREFIXES: [u8; 6] = [32, 31, 30, 29, 28, 27];
 
 /// A connected container endpoint on this node, in the form that the data plane and DNS use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Local {
+pub struct ConnectedEndpoint {
     /// The network's id in the swarm.
     pub network_id: String,
     pub vni: u32,
@@ -136,7 +136,7 @@ pub struct Local {
     pub ports: Vec<PortRecord>,
 }
 
-impl Local {
+impl ConnectedEndpoint {
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         let v6 = self.address_v6.map(IpAddr::V6);
         [IpAddr::V4(self.address)].into_iter().chain(v6)
@@ -159,7 +159,7 @@ pub struct JoinPlan {
     pub is_first: bool,
     /// The network's MTU option.
     pub mtu: Option<String>,
-    pub answer: driver_protocol::Joined,
+    pub response: driver_protocol::JoinResponse,
 }
 
 impl DriverRecords {
@@ -167,12 +167,12 @@ impl DriverRecords {
     ///
     /// # Errors
     /// When the network lacks the options with which Skep ties it to an overlay.
-    pub fn create_network(&mut self, request: &driver_protocol::CreateNetwork) -> Result<(), Refusal> {
-        let options = request.generic();
-        let (Some(network_id), Some(vni)) = (options.get(TWIN_NETWORK), options.get(TWIN_VNI)) else {
-            return Err(Refusal::NotATwin);
+    pub fn create_network(&mut self, request: &driver_protocol::CreateNetwork) -> Result<(), RequestError> {
+        let options = request.generic_options();
+        let (Some(network_id), Some(vni)) = (options.get(NETWORK_ID_OPTION), options.get(VNI_OPTION)) else {
+            return Err(RequestError::NotAnOverlay);
         };
-        let bad = |what, value: &str| Refusal::BadOption {
+        let bad = |what, value: &str| RequestError::BadOption {
             network: network_id.clone(),
             what,
             value: value.to_string(),
@@ -188,7 +188,7 @@ impl DriverRecords {
             Err(_) => Err(bad("subnet", pool)),
         };
         let gateway_text = gateway.split('/').next().unwrap_or_default();
-        let record = TwinRecord {
+        let record = LocalNetworkRecord {
             network_id: network_id.clone(),
             vni: vni.parse().map_err(|_| bad("VNI", vni))?,
             subnet: subnet(pool)?,
@@ -215,25 +215,25 @@ impl DriverRecords {
     /// When the network is unknown, the address is not assigned to this node, or a connected endpoint already has the address.
     pub fn create_endpoint(
         &mut self,
-        items: &Items,
+        items: &Assignments,
         request: &driver_protocol::CreateEndpoint,
-    ) -> Result<driver_protocol::CreatedEndpoint, Refusal> {
-        let twin = self.twin(&request.network_id)?;
-        let asked = request.interface.clone().unwrap_or_default();
-        let address = asked
+    ) -> Result<driver_protocol::CreateEndpointResponse, RequestError> {
+        let local_network = self.local_network(&request.network_id)?;
+        let requested = request.interface.clone().unwrap_or_default();
+        let address = requested
             .address
             .split('/')
             .next()
             .and_then(|text| text.parse::<Ipv4Addr>().ok());
-        let assigned = assigned_addresses(items, &twin.network_id);
-        let not_assigned = |address: &str| Refusal::NotAssigned {
+        let assigned = assigned_addresses(items, &local_network.network_id);
+        let not_assigned = |address: &str| RequestError::NotAssigned {
             address: address.to_string(),
-            network: twin.network_id.clone(),
+            network: local_network.network_id.clone(),
         };
         let Some(address) = address.filter(|address| assigned.contains(&IpAddr::V4(*address))) else {
-            return Err(not_assigned(&asked.address));
+            return Err(not_assigned(&requested.address));
         };
-        let address_v6 = match asked.address_ipv6.split('/').next().unwrap_or_default() {
+        let address_v6 = match requested.address_ipv6.split('/').next().unwrap_or_default() {
             "" => None,
             text => {
                 let address = text.parse().ok();
@@ -243,7 +243,7 @@ impl DriverRecords {
         };
         let options = request.options.as_ref();
         let leaves_elsewhere = options.is_some_and(|options| options.contains_key(NO_GATEWAY_OPTION))
-            || leaves_elsewhere(items, &twin.network_id, address);
+            || has_external_gateway(items, &local_network.network_id, address);
         let taken = self.endpoints.iter().any(|(id, other)| {
             *id != request.endpoint_id
                 && other.twin == request.network_id
@@ -251,8 +251,8 @@ impl DriverRecords {
                 && other.joined.is_some()
         });
         if taken {
-            let network = twin.network_id.clone();
-            return Err(Refusal::InUse { address, network });
+            let network = local_network.network_id.clone();
+            return Err(RequestError::InUse { address, network });
         }
         // Removes any stale endpoint with this address. Such an endpoint remains when Docker never sends a Leave for a container.
         self.endpoints
@@ -266,12 +266,12 @@ impl DriverRecords {
             ports: Vec::new(),
         };
         self.endpoints.insert(request.endpoint_id.clone(), record);
-        let mac_address = if asked.mac_address.is_empty() {
+        let mac_address = if requested.mac_address.is_empty() {
             mac_text(address)
         } else {
             String::new()
         };
-        Ok(driver_protocol::CreatedEndpoint {
+        Ok(driver_protocol::CreateEndpointResponse {
             interface: driver_protocol::Interface {
                 mac_address,
                 ..Default::default()
@@ -285,15 +285,19 @@ impl DriverRecords {
         record.joined.map(|joined| joined.host_name)
     }
 
-    /// Chooses the interface names, container number and routes for a Join. The caller creates the veth, then calls [`Self::plugged`].
+    /// Chooses the interface names, container number and routes for a Join. The caller creates the veth, then calls [`Self::set_ifindex`].
     ///
     /// # Errors
     /// When the network or the endpoint is unknown.
-    pub fn join(&mut self, request: &driver_protocol::Join, resolver: Ipv4Addr) -> Result<JoinPlan, Refusal> {
-        let twin = self.twin(&request.network_id)?.clone();
+    pub fn join(
+        &mut self,
+        request: &driver_protocol::Join,
+        resolver: Ipv4Addr,
+    ) -> Result<JoinPlan, RequestError> {
+        let network = self.local_network(&request.network_id)?.clone();
         let endpoint_id = &request.endpoint_id;
         if !self.endpoints.contains_key(endpoint_id) {
-            return Err(Refusal::UnknownEndpoint(endpoint_id.clone()));
+            return Err(RequestError::UnknownEndpoint(endpoint_id.clone()));
         }
         let siblings: Vec<&JoinRecord> = self
             .endpoints
@@ -311,11 +315,11 @@ impl DriverRecords {
         let is_first = siblings.is_empty();
         let container = siblings.first().map(|joined| joined.container);
         let container = container.unwrap_or_else(|| self.next_container());
-        let alias_index = self.free_alias_index().filter(|_| !twin.internal);
+        let alias_index = self.free_alias_index().filter(|_| !network.internal);
         let short: String = endpoint_id.chars().take(10).collect();
         let host_name = format!("{NAME_PREFIX}{short}");
         let Some(record) = self.endpoints.get_mut(endpoint_id) else {
-            return Err(Refusal::UnknownEndpoint(endpoint_id.clone()));
+            return Err(RequestError::UnknownEndpoint(endpoint_id.clone()));
         };
         record.joined = Some(JoinRecord {
             sandbox_key: request.sandbox_key.clone(),
@@ -328,20 +332,20 @@ impl DriverRecords {
         let container_name = format!("{NAME_PREFIX}c{short}");
         let to_resolver = resolver_prefix.and_then(|prefix| Ipv4Net::new(resolver, prefix).ok());
         Ok(JoinPlan {
-            network_id: twin.network_id.clone(),
-            answer: answer(&container_name, &twin, record, to_resolver),
+            network_id: network.network_id.clone(),
+            response: join_response(&container_name, &network, record, to_resolver),
             address: record.address,
             has_v6: record.address_v6.is_some(),
             is_first,
-            has_route_placeholder: default_gateway_v6(&twin, record).is_some(),
-            mtu: twin.mtu,
+            has_route_placeholder: default_gateway_v6(&network, record).is_some(),
+            mtu: network.mtu,
             host_name,
             container_name,
         })
     }
 
     /// Records the interface index of the veth that was created for a Join.
-    pub fn plugged(&mut self, endpoint_id: &str, ifindex: u32) {
+    pub fn set_ifindex(&mut self, endpoint_id: &str, ifindex: u32) {
         let record = self.endpoints.get_mut(endpoint_id);
         if let Some(joined) = record.and_then(|endpoint| endpoint.joined.as_mut()) {
             joined.ifindex = Some(ifindex);
@@ -384,38 +388,38 @@ impl DriverRecords {
     }
 
     /// Returns the connected endpoints, by the Engine's endpoint id.
-    pub fn locals(&self) -> BTreeMap<String, Local> {
-        let plugged = self.endpoints.iter().filter_map(|(id, endpoint)| {
+    pub fn connected_endpoints(&self) -> BTreeMap<String, ConnectedEndpoint> {
+        let connected = self.endpoints.iter().filter_map(|(id, endpoint)| {
             let joined = endpoint.joined.as_ref()?;
-            let twin = self.twins.get(&endpoint.twin)?;
-            let local = Local {
-                network_id: twin.network_id.clone(),
-                vni: twin.vni,
+            let network = self.twins.get(&endpoint.twin)?;
+            let local = ConnectedEndpoint {
+                network_id: network.network_id.clone(),
+                vni: network.vni,
                 address: endpoint.address,
                 address_v6: endpoint.address_v6,
                 ifindex: joined.ifindex?,
                 container: joined.container,
                 namespace: PathBuf::from(&joined.sandbox_key),
-                internal: twin.internal,
+                internal: network.internal,
                 alias_index: joined.alias_index,
                 ports: endpoint.ports.clone(),
             };
             Some((id.clone(), local))
         });
-        plugged.collect()
+        connected.collect()
     }
 
     /// Maps the Engine's id of each local network to the swarm's id of that network.
-    pub fn twin_ids(&self) -> BTreeMap<String, String> {
-        let twins = self.twins.iter();
-        let twins = twins.map(|(id, twin)| (id.clone(), twin.network_id.clone()));
-        twins.chain(self.parts.clone()).collect()
+    pub fn local_network_ids(&self) -> BTreeMap<String, String> {
+        let networks = self.twins.iter();
+        let networks = networks.map(|(id, network)| (id.clone(), network.network_id.clone()));
+        networks.chain(self.parts.clone()).collect()
     }
 
-    fn twin(&self, network_id: &str) -> Result<&TwinRecord, Refusal> {
+    fn local_network(&self, network_id: &str) -> Result<&LocalNetworkRecord, RequestError> {
         self.twins
             .get(network_id)
-            .ok_or_else(|| Refusal::UnknownNetwork(network_id.to_string()))
+            .ok_or_else(|| RequestError::UnknownNetwork(network_id.to_string()))
     }
 
     fn free_alias_index(&self) -> Option<u32> {
@@ -450,26 +454,27 @@ pub fn route_placeholder(endpoint: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::new(0x100, 0, 0, 0, 0x736b, 0x6570, 0, 0) | endpoint.to_ipv6_compatible()
 }
 
-fn default_gateway_v6(twin: &TwinRecord, endpoint: &EndpointRecord) -> Option<Ipv6Addr> {
-    twin.gateway_v6
-        .filter(|_| endpoint.address_v6.is_some() && !twin.internal)
+fn default_gateway_v6(network: &LocalNetworkRecord, endpoint: &EndpointRecord) -> Option<Ipv6Addr> {
+    network
+        .gateway_v6
+        .filter(|_| endpoint.address_v6.is_some() && !network.internal)
 }
 
 /// Builds the response to Docker's Join call. All subnets of a network are on-link and share the first subnet's gateway. The IPv6 default route is an explicit static route. Otherwise Docker would use the same network for the IPv4 and IPv6 default routes, although IPv6 clients may come in through another network.
-fn answer(
+fn join_response(
     container_name: &str,
-    twin: &TwinRecord,
+    network: &LocalNetworkRecord,
     endpoint: &EndpointRecord,
     resolver: Option<Ipv4Net>,
-) -> driver_protocol::Joined {
+) -> driver_protocol::JoinResponse {
     let own = endpoint.address;
-    let is_others = |subnet: &&String| match subnet.parse::<IpNet>() {
+    let is_other_subnet = |subnet: &&String| match subnet.parse::<IpNet>() {
         Ok(IpNet::V4(subnet)) => !subnet.contains(&own),
         Ok(IpNet::V6(subnet)) => endpoint.address_v6.is_some_and(|own| !subnet.contains(&own)),
         Err(_) => false,
     };
-    let subnets = [&twin.subnet].into_iter().chain(&twin.more_subnets);
-    let neighbours = subnets.filter(is_others).cloned();
+    let subnets = [&network.subnet].into_iter().chain(&network.more_subnets);
+    let neighbours = subnets.filter(is_other_subnet).cloned();
     let resolver = resolver.map(|resolver| resolver.trunc().to_string());
     let routes = neighbours
         .chain(resolver)
@@ -478,14 +483,14 @@ fn answer(
             route_type: driver_protocol::ROUTE_CONNECTED,
             next_hop: String::new(),
         });
-    let outward = default_gateway_v6(twin, endpoint);
-    let outward = outward.map(|gateway| driver_protocol::StaticRoute {
+    let default_v6 = default_gateway_v6(network, endpoint);
+    let default_v6 = default_v6.map(|gateway| driver_protocol::StaticRoute {
         destination: format!("{}/128", route_placeholder(endpoint.address)),
         route_type: driver_protocol::ROUTE_NEXT_HOP,
         next_hop: gateway.to_string(),
     });
-    let has_no_gateway = twin.internal || endpoint.leaves_elsewhere;
-    driver_protocol::Joined {
+    let has_no_gateway = network.internal || endpoint.leaves_elsewhere;
+    driver_protocol::JoinResponse {
         interface_name: driver_protocol::InterfaceName {
             src_name: container_name.to_string(),
             dst_prefix: "eth".to_string(),
@@ -493,11 +498,11 @@ fn answer(
         gateway: if has_no_gateway {
             String::new()
         } else {
-            twin.gateway.to_string()
+            network.gateway.to_string()
         },
-        static_routes: routes.chain(outward).collect(),
+        static_routes: routes.chain(default_v6).collect(),
         // If the container later loses its other network, Docker gives it a default route through docker_gwbridge.
-        disable_gateway_service: twin.internal,
+        disable_gateway_service: network.internal,
     }
 }
 
@@ -513,23 +518,23 @@ fn mac_text(address: Ipv4Addr) -> String {
 
 /// Whether the task with this address is also on a network in which the local Engine assigns the addresses. If so, the task's default
 /// route uses that network's gateway, as in Swarm.
-fn leaves_elsewhere(items: &Items, network_id: &str, address: Ipv4Addr) -> bool {
-    let is_here = |attachment: &NetworkAttachment| {
+fn has_external_gateway(items: &Assignments, network_id: &str, address: Ipv4Addr) -> bool {
+    let is_this_endpoint = |attachment: &NetworkAttachment| {
         attachment.network_id == network_id && v4(&attachment.addresses) == Some(address)
     };
-    let is_way_out = |attachment: &NetworkAttachment| {
+    let has_gateway = |attachment: &NetworkAttachment| {
         let network = items.networks.get(&attachment.network_id);
         attachment.addresses.is_empty() && !network.is_some_and(|network| network.internal)
     };
     let mut tasks = items.tasks.values();
-    tasks.any(|task| task.networks.iter().any(is_here) && task.networks.iter().any(is_way_out))
+    tasks.any(|task| task.networks.iter().any(is_this_endpoint) && task.networks.iter().any(has_gateway))
 }
 
 /// The addresses that the swarm has assigned in this network to this node's tasks and attached containers.
-fn assigned_addresses(items: &Items, network_id: &str) -> BTreeSet<IpAddr> {
-    let of_tasks = items.tasks.values().flat_map(|task| &task.networks);
-    let of_others = items.attachments.values().map(|attachment| &attachment.network);
-    let attachments = of_tasks.chain(of_others);
+fn assigned_addresses(items: &Assignments, network_id: &str) -> BTreeSet<IpAddr> {
+    let from_tasks = items.tasks.values().flat_map(|task| &task.networks);
+    let from_containers = items.attachments.values().map(|attachment| &attachment.network);
+    let attachments = from_tasks.chain(from_containers);
     let ours = attachments.filter(|attachment| attachment.network_id == network_id);
     let addresses = ours
         .flat_map(|attachment| &attachment.addresses)

@@ -19,8 +19,8 @@ pub fn defaults(resolv_conf: &str, daemon_json: &str) -> DnsConfig {
         let values = settings[key].as_array().into_iter().flatten();
         values.filter_map(Value::as_str).map(str::to_string).collect()
     };
-    let search = lines_of(resolv_conf, "search").last().unwrap_or_default();
-    let options: Vec<String> = lines_of(resolv_conf, "options")
+    let search = directive_values(resolv_conf, "search").last().unwrap_or_default();
+    let options: Vec<String> = directive_values(resolv_conf, "options")
         .flatten()
         .filter(|option| !option.starts_with("ndots:"))
         .collect();
@@ -32,7 +32,7 @@ pub fn defaults(resolv_conf: &str, daemon_json: &str) -> DnsConfig {
 }
 
 /// The values of each line that begins with `keyword`.
-fn lines_of(resolv_conf: &str, keyword: &str) -> impl Iterator<Item = Vec<String>> {
+fn directive_values(resolv_conf: &str, keyword: &str) -> impl Iterator<Item = Vec<String>> {
     resolv_conf.lines().filter_map(move |line| {
         let mut words = line.split_whitespace();
         (words.next()? == keyword).then(|| words.map(str::to_string).collect())
@@ -50,17 +50,17 @@ pub fn resolv_conf(resolver: Ipv4Addr, defaults: &DnsConfig, dns: Option<&DnsCon
     let mut text = format!("nameserver {resolver}\n");
     // "." stands for no search domain (docker --dns-search=.).
     if !search.is_empty() && search != ["."] {
-        line(&mut text, "search", &search.join(" "));
+        write_line(&mut text, "search", &search.join(" "));
     }
     let mut options = or_default(&dns.options, &defaults.options);
     if !options.iter().any(|o| o.starts_with("ndots:")) {
         options.push("ndots:0".to_string());
     }
-    line(&mut text, "options", &options.join(" "));
+    write_line(&mut text, "options", &options.join(" "));
     text
 }
 
-fn line(text: &mut String, key: &str, value: &str) {
+fn write_line(text: &mut String, key: &str, value: &str) {
     writeln!(text, "{key} {value}").expect("a String takes every write");
 }
 

@@ -2,12 +2,12 @@
 
 use ipnet::IpNet;
 use skep_ebpf_loader::{MAX_ROUTED_NETWORKS, RouterEntry};
-use skep_model::{Items, ip_of, v4};
+use skep_model::{Assignments, parse_ip, v4};
 use skep_orchestrator::network::sources::{LABEL, MAX_NETWORKS, overlaps};
 
 const _: () = assert!(MAX_NETWORKS <= MAX_ROUTED_NETWORKS);
 
-pub fn entries(items: &Items, problems: &mut Vec<String>) -> Vec<RouterEntry> {
+pub fn entries(items: &Assignments, problems: &mut Vec<String>) -> Vec<RouterEntry> {
     let mut entries = Vec::new();
     for endpoint in items
         .endpoints
@@ -37,9 +37,9 @@ pub fn entries(items: &Items, problems: &mut Vec<String>) -> Vec<RouterEntry> {
     entries
 }
 
-fn used_by_swarm(items: &Items) -> impl Iterator<Item = IpNet> {
+fn used_by_swarm(items: &Assignments) -> impl Iterator<Item = IpNet> {
     let subnets = items.networks.values().flat_map(|network| &network.ipam);
-    let nodes = items.peers.values().filter_map(|peer| ip_of(&peer.underlay));
+    let nodes = items.peers.values().filter_map(|peer| parse_ip(&peer.underlay));
     let ingress = items.ingress_addresses.values().map(|item| item.address.ip());
     subnets
         .filter_map(|ipam| ipam.subnet.parse().ok())
@@ -48,21 +48,21 @@ fn used_by_swarm(items: &Items) -> impl Iterator<Item = IpNet> {
 
 #[cfg(test)]
 mod tests {
-    use skep_model::{EndpointItem, NetworkItem, PeerItem};
+    use skep_model::{EndpointAssignment, NetworkAssignment, PeerAssignment};
 
     use super::*;
 
     #[test]
     fn a_node_that_joins_inside_a_routed_network_closes_it() {
-        let mut items = Items::of(NetworkItem::default());
-        items.put(EndpointItem {
+        let mut items = Assignments::single(NetworkAssignment::default());
+        items.put(EndpointAssignment {
             addresses: vec!["10.0.1.5/24".parse().unwrap()],
             sources: ["10.8.0.0/24", "10.9.0.0/24"]
                 .map(|text| text.parse().unwrap())
                 .into(),
             ..Default::default()
         });
-        items.put(PeerItem {
+        items.put(PeerAssignment {
             underlay: "10.9.0.7".into(),
             ..Default::default()
         });

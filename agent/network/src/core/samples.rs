@@ -8,15 +8,15 @@ use std::path::PathBuf;
 use ipnet::Ipv4Net;
 use skep_ebpf_loader::{GwbridgeEntry, IngressEntry, NodeEntry, Protocol, Tables, UplinkEntry};
 use skep_host::core::address::Interface;
-use skep_model::{Items, PortConfig, PublishMode, TaskItem};
+use skep_model::{Assignments, PortConfig, PublishMode, TaskAssignment};
 
-use crate::core::firewall::{Dedicated, FirewallInputs, script};
+use crate::core::firewall::{DedicatedPort, FirewallInputs, script};
 use crate::core::forwarding::host::HostTable;
 use crate::core::forwarding::rules;
-use crate::core::forwarding::table::{PassedPort, Passing, Transport};
+use crate::core::forwarding::table::{ForwardedPort, ForwardingTable, Transport};
 use crate::core::host_ports::PortRecord;
 use crate::core::ports::Port;
-use crate::core::records::Local;
+use crate::core::records::ConnectedEndpoint;
 use crate::core::{limits, questions, sandbox, source_ports};
 
 /// Addresses that are reserved for documentation (RFC 5737).
@@ -31,32 +31,32 @@ const PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(169, 254, 2, 7);
 pub fn scripts() -> [String; 5] {
     let outside = [IpAddr::V4(NODE), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1])];
     [
-        host(),
+        host_script(),
         questions::script(&BTreeSet::from(outside)),
-        sandbox::names_table(),
-        sandbox::UNTRACKED.to_string(),
-        passing(),
+        sandbox::dns_redirect_script(),
+        sandbox::NOTRACK_SCRIPT.to_string(),
+        port_forwarding_script(),
     ]
 }
 
-fn passing() -> String {
-    let host = passed_ports();
-    let ways = host
-        .leaving()
+fn port_forwarding_script() -> String {
+    let host = forwarding_table();
+    let forwards = host
+        .forwarded_ports()
         .map(|port| (port, Vec::from_iter(port.to.iter().copied())));
-    let ways: Vec<rules::Way<'_>> = ways.collect();
+    let forwards: Vec<rules::PortForward<'_>> = forwards.collect();
     let interfaces = [Interface {
         name: "docker0".to_string(),
         addresses: vec![NODE.into()],
     }];
     // The second script is that of a host behind NAT.
-    rules::script(&host, &ways, &interfaces) + &rules::script(&host, &ways, &[])
+    rules::script(&host, &forwards, &interfaces) + &rules::script(&host, &forwards, &[])
 }
 
 /// Returns the table of a host that forwards two ports to two other hosts: a TCP port with an allow list, and a UDP port that needs client addresses.
-pub fn passed_ports() -> HostTable {
+pub fn forwarding_table() -> HostTable {
     let others = BTreeSet::from([2, 3].map(|last| Ipv4Addr::new(192, 0, 2, last)));
-    let limited = PassedPort {
+    let limited = ForwardedPort {
         protocol: Transport::Tcp,
         number: 80,
         from: BTreeSet::from([NODE]),
@@ -64,25 +64,25 @@ pub fn passed_ports() -> HostTable {
         allowed: "198.51.100.0/24".parse().into_iter().collect(),
         needs_address: false,
     };
-    let with_address = PassedPort {
+    let with_address = ForwardedPort {
         protocol: Transport::Udp,
         number: 53,
         allowed: Vec::new(),
         needs_address: true,
         ..limited.clone()
     };
-    let table = Passing {
+    let table = ForwardingTable {
         hosts: others.into_iter().chain([NODE]).collect(),
         ports: vec![limited, with_address],
-        ..Passing::default()
+        ..ForwardingTable::default()
     };
     HostTable { own: NODE, table }
 }
 
-fn host() -> String {
+fn host_script() -> String {
     let port = |protocol, number| Port { protocol, number };
     let ports = [port(Protocol::Tcp, 80), port(Protocol::Udp, 53)];
-    let dedicated = Dedicated {
+    let dedicated = DedicatedPort {
         address: INGRESS,
         placeholder: PLACEHOLDER,
         port: ports[0],
@@ -104,19 +104,19 @@ fn host() -> String {
         node_address: NODE,
         data_path_port: 4789,
         public_address: Some(INGRESS.into()),
-        limits: limits::chain(&limited()) + &source_ports::chains(&limited()),
+        extra_chains: limits::chain(&allow_list_tables()) + &source_ports::chains(&allow_list_tables()),
     })
 }
 
 /// Returns a container with two `docker run -p` ports. One port is bound to all addresses, and the other to a single address.
-fn container() -> Local {
+fn container() -> ConnectedEndpoint {
     let port = |protocol: Protocol, host_ip| PortRecord {
         protocol: protocol.number(),
         host_ip,
         host_port: 8080,
         container_port: 80,
     };
-    Local {
+    ConnectedEndpoint {
         network_id: String::new(),
         vni: 0,
         address: Ipv4Addr::new(198, 51, 100, 2),
@@ -134,7 +134,7 @@ fn container() -> Local {
 }
 
 /// Returns sample tables whose ports are restricted with `skep.ingress.allow`.
-fn limited() -> Tables {
+fn allow_list_tables() -> Tables {
     let port = PortConfig {
         published_port: 8090,
         publish_mode: PublishMode::Host as i32,
@@ -143,20 +143,20 @@ fn limited() -> Tables {
     let networks: [IpAddr; 2] = [NODE.into(), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 2])];
     // With this many networks, the rules use a set.
     let many = (0..40).map(|number| IpAddr::from([198, 51, 100, 2 * number]));
-    let task = TaskItem {
+    let task = TaskAssignment {
         ports: vec![port],
         allowed: many
             .chain([networks[1]])
             .flat_map(|address| address.to_string().parse())
             .collect(),
-        ..TaskItem::default()
+        ..TaskAssignment::default()
     };
     let ingress = vec![IngressEntry {
         address: INGRESS.into(),
         ifindex: LOOPBACK,
         dedicated: true,
     }];
-    let published = limits::host_entries(&Items::of(task), &ingress);
+    let published = limits::host_entries(&Assignments::single(task), &ingress);
     Tables {
         published_v6: published.iter().take(1).cloned().collect(),
         published,

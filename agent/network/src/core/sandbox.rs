@@ -3,7 +3,7 @@
 
 use std::net::SocketAddrV4;
 
-use skep_dns::INSIDE_MARK;
+use skep_dns::CONTAINER_QUERY_MARK;
 
 use crate::core::dns_records::DOCKER_RESOLVER;
 
@@ -13,10 +13,10 @@ pub const LISTEN_ADDRESS: SocketAddrV4 = SocketAddrV4::new(DOCKER_RESOLVER, 6105
 
 /// Returns the script that redirects a container's DNS queries to [`LISTEN_ADDRESS`]. Docker's resolver does not know the swarm's
 /// names. The node's DNS can still query Docker's resolver, because the rules skip its marked packets.
-pub fn names_table() -> String {
-    let ask = |protocol: &str| {
+pub fn dns_redirect_script() -> String {
+    let redirect = |protocol: &str| {
         format!(
-            "ip daddr {DOCKER_RESOLVER} meta mark != {INSIDE_MARK:#x} {protocol} dport 53 dnat to {LISTEN_ADDRESS}"
+            "ip daddr {DOCKER_RESOLVER} meta mark != {CONTAINER_QUERY_MARK:#x} {protocol} dport 53 dnat to {LISTEN_ADDRESS}"
         )
     };
     format!(
@@ -29,20 +29,20 @@ pub fn names_table() -> String {
 \t}}
 }}
 ",
-        no_names_table(),
-        ask("udp"),
-        ask("tcp"),
+        dns_redirect_removal_script(),
+        redirect("udp"),
+        redirect("tcp"),
     )
 }
 
 /// The script that removes the redirection, so that Docker's resolver answers again.
-pub fn no_names_table() -> &'static str {
+pub fn dns_redirect_removal_script() -> &'static str {
     "table ip skep_names\ndelete table ip skep_names\n"
 }
 
 /// The script that turns off connection tracking in a container. Tracking is one of the costliest steps on a packet's path, and a full
 /// table (nf_conntrack_max) would end connections. The loopback stays tracked, because DNS queries need NAT there.
-pub const UNTRACKED: &str = "table inet skep
+pub const NOTRACK_SCRIPT: &str = "table inet skep
 delete table inet skep
 table inet skep {
 \tchain skep_in {

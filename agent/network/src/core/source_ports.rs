@@ -12,7 +12,7 @@ use crate::core::links::ENDPOINT_GROUP;
 use crate::core::ports::{protocol_name, ranges};
 
 /// The lowest port that a process can bind without privileges.
-const FIRST_PORT: u16 = 1024;
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
 /// Returns the nft set and chains that move outgoing connections off published ports; empty if no port is published.
 ///
@@ -23,12 +23,12 @@ pub fn chains(tables: &Tables) -> String {
     let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex);
     let ingress = tables.ingress.iter().map(|entry| entry.ifindex);
     let uplinks: BTreeSet<u32> = uplinks.chain(ingress).filter(|ifindex| *ifindex != 0).collect();
-    let (mut sort, mut change, mut check) = (String::new(), String::new(), String::new());
+    let (mut dispatch, mut remap, mut check) = (String::new(), String::new(), String::new());
     for protocol in [Protocol::Tcp, Protocol::Udp] {
         let name = protocol_name(protocol);
         let (v4, v6) = (
-            taken(&tables.published, protocol),
-            taken(&tables.published_v6, protocol),
+            intercepted_ports(&tables.published, protocol),
+            intercepted_ports(&tables.published_v6, protocol),
         );
         let Some((first, last)) = widest_gap(&(&v4 | &v6)) else {
             continue;
@@ -38,13 +38,13 @@ pub fn chains(tables: &Tables) -> String {
                 // The set has no name, because nft 1.0.6 crashes when listing a named port set if a newer nft has created that set.
                 let ports = ranges(ports).join(", ");
                 let is_taken = format!("meta nfproto {family} {name} sport {{ {ports} }}");
-                sort += &format!("\t\t{is_taken} goto skep_other_port_{name}\n");
+                dispatch += &format!("\t\t{is_taken} goto skep_other_port_{name}\n");
                 check += &format!("\t\t{is_taken} goto skep_taken_port\n");
             }
         }
-        change += &other_port(name, first, last);
+        remap += &remap_chain(name, first, last);
     }
-    if sort.is_empty() || uplinks.is_empty() {
+    if dispatch.is_empty() || uplinks.is_empty() {
         return String::new();
     }
     let uplinks: Vec<String> = uplinks.iter().map(ToString::to_string).collect();
@@ -53,10 +53,10 @@ pub fn chains(tables: &Tables) -> String {
         "\tset skep_masqueraded {{
 \t\ttype iface_index . nf_proto; flags dynamic; size 4096;
 \t}}
-{change}\tchain skep_source_ports {{
+{remap}\tchain skep_source_ports {{
 \t\ttype nat hook postrouting priority srcnat - 1; policy accept;
 \t\toif != {{ {uplinks} }} accept
-{sort}\t}}
+{dispatch}\t}}
 \tchain skep_taken_port {{
 \t\tfib saddr type local add @skep_masqueraded {{ meta iif . meta nfproto }} counter drop
 \t}}
@@ -71,7 +71,7 @@ pub fn chains(tables: &Tables) -> String {
 }
 
 /// Returns the chain that replaces a published source port. Even the node's own sockets can get such a port while the agent is down.
-fn other_port(name: &str, first: u16, last: u16) -> String {
+fn remap_chain(name: &str, first: u16, last: u16) -> String {
     let masquerade = format!("meta l4proto {name} masquerade to :{first}-{last}");
     format!(
         "\tchain skep_other_port_{name} {{
@@ -87,7 +87,7 @@ fn other_port(name: &str, first: u16, last: u16) -> String {
 
 /// Returns the ports that the uplink's eBPF program intercepts or checks on the node's own addresses. UDP ports in host mode are left
 /// out. A UDP server may send first, and its peers expect the packets to come from the server's own port.
-fn taken(entries: &[PublishedEntry], protocol: Protocol) -> BTreeSet<u16> {
+fn intercepted_ports(entries: &[PublishedEntry], protocol: Protocol) -> BTreeSet<u16> {
     let is_taken = |entry: &&PublishedEntry| {
         let keeps_port = entry.flags & published::HOST != 0 && protocol == Protocol::Udp;
         entry.protocol == protocol && entry.ingress_address.is_none() && !keeps_port
@@ -101,8 +101,8 @@ fn widest_gap(taken: &BTreeSet<u16>) -> Option<(u16, u16)> {
     if taken.is_empty() {
         return None;
     }
-    let above = || taken.range(FIRST_PORT..).copied();
-    let firsts = [Some(FIRST_PORT)]
+    let above = || taken.range(FIRST_UNPRIVILEGED_PORT..).copied();
+    let firsts = [Some(FIRST_UNPRIVILEGED_PORT)]
         .into_iter()
         .chain(above().map(|port| port.checked_add(1)));
     let lasts = above().map(|port| port - 1).chain([u16::MAX]);

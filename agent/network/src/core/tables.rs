@@ -13,37 +13,37 @@ use skep_ebpf_loader::{
     Tables, UplinkEntry, published,
 };
 use skep_model::{
-    Address, EndpointItem, IngressMode, IpamConfig, Items, MTU_OPTION, NetworkItem, PortConfig, PublishMode,
-    PublishedItem, ip_of, v4, v6,
+    Address, Assignments, EndpointAssignment, IngressMode, IpamConfig, MTU_OPTION, NetworkAssignment,
+    PortConfig, PublishMode, PublishedServiceAssignment, parse_ip, v4, v6,
 };
 use skep_orchestrator::network::ingress_ipv6;
 
 use crate::core::fixed::RESOLVER;
-use crate::core::floating_ips::{self, Homes};
+use crate::core::floating_ips::{self, Placements};
 use crate::core::links::network_mtu;
 use crate::core::ports::{Port, protocol_of};
-use crate::core::records::Local;
+use crate::core::records::ConnectedEndpoint;
 use crate::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
 use crate::core::{limits, paths, routers};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
-    pub items: &'a Items,
+    pub items: &'a Assignments,
     /// Whether each node is alive according to the probes, by node index. Nodes without an entry count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
     /// Nodes whose agent does not respond to probes, but whose kernel still does.
     pub silent: &'a BTreeSet<u32>,
     /// The connected container endpoints on this node, by the Engine's endpoint id.
-    pub locals: &'a BTreeMap<String, Local>,
+    pub locals: &'a BTreeMap<String, ConnectedEndpoint>,
     pub uplinks: &'a [UplinkEntry],
     /// Ports that another process on this node has bound. The data plane does not serve these ports.
-    pub held: &'a BTreeSet<Port>,
+    pub occupied_ports: &'a BTreeSet<Port>,
     /// The hashes of the tasks that each node reports as ended, by node index. `items` may still list these tasks.
     pub withdrawn: &'a BTreeMap<u32, BTreeSet<u64>>,
     /// For each ingress address, this node's interface for that address.
-    pub homes: &'a Homes,
+    pub floating_ip_interfaces: &'a Placements,
     /// Each node's addresses inside the tunnel of encrypted networks, by node index. Packets are sent to the last address.
-    pub ways: &'a BTreeMap<u32, Vec<Ipv4Addr>>,
+    pub tunnel_addresses: &'a BTreeMap<u32, Vec<Ipv4Addr>>,
     pub self_index: u32,
     /// The size in bytes of the largest IP packet that a container may send.
     pub mtu: u32,
@@ -55,12 +55,12 @@ impl Inputs<'_> {
     }
 
     fn is_withdrawn(&self, node: u32, task_id: &str) -> bool {
-        let theirs = self.withdrawn.get(&node);
-        theirs.is_some_and(|theirs| theirs.contains(&task_hash(task_id)))
+        let hashes = self.withdrawn.get(&node);
+        hashes.is_some_and(|hashes| hashes.contains(&task_hash(task_id)))
     }
 
     /// Whether the endpoint can currently accept connections, as far as this node knows.
-    fn is_reachable(&self, endpoint: &EndpointItem) -> bool {
+    fn is_reachable(&self, endpoint: &EndpointAssignment) -> bool {
         if self.is_withdrawn(endpoint.node_index, &endpoint.id) {
             return false;
         }
@@ -75,34 +75,34 @@ impl Inputs<'_> {
 
     /// Returns a predicate that tells whether an endpoint gets new connections. Normally only reachable endpoints qualify. If a
     /// service has no reachable endpoint on a network, it falls back on nodes whose agent is down.
-    fn chooser(&self) -> impl Fn(&EndpointItem) -> bool {
-        let is_first = |endpoint: &EndpointItem| !endpoint.draining && self.is_reachable(endpoint);
+    fn backend_filter(&self) -> impl Fn(&EndpointAssignment) -> bool {
+        let is_preferred = |endpoint: &EndpointAssignment| !endpoint.draining && self.is_reachable(endpoint);
         // `served` lists the services that have a reachable endpoint. It is filled only while some node's agent is down.
         let endpoints = self.items.endpoints.values();
-        let first = endpoints.filter(|endpoint| !self.silent.is_empty() && is_first(endpoint));
-        let served: BTreeSet<(&str, &str)> = first
+        let preferred = endpoints.filter(|endpoint| !self.silent.is_empty() && is_preferred(endpoint));
+        let served: BTreeSet<(&str, &str)> = preferred
             .filter(|endpoint| !endpoint.service_id.is_empty())
             .map(|endpoint| (endpoint.network_id.as_str(), endpoint.service_id.as_str()))
             .collect();
         move |endpoint| {
-            let is_second = self.silent.contains(&endpoint.node_index)
+            let is_fallback = self.silent.contains(&endpoint.node_index)
                 && !endpoint.draining
                 && !self.is_withdrawn(endpoint.node_index, &endpoint.id)
                 && !served.contains(&(endpoint.network_id.as_str(), endpoint.service_id.as_str()));
-            is_second || is_first(endpoint)
+            is_fallback || is_preferred(endpoint)
         }
     }
 }
 
 /// The data plane's tables, and a message for each network or port that had to be left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Built {
+pub struct BuildOutput {
     pub tables: Tables,
     pub problems: Vec<String>,
 }
 
-pub fn build(inputs: &Inputs<'_>) -> Built {
-    let mut built = Built::default();
+pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
+    let mut built = BuildOutput::default();
     let networks = networks(inputs.items);
     for network in networks.values() {
         match network_entries(network, inputs.mtu) {
@@ -115,13 +115,13 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
     built.tables.mesh_encrypted = is_mesh_encrypted(inputs.items);
     built.tables.metrics_port = metrics_port(inputs.items);
     built.tables.uplinks = inputs.uplinks.to_vec();
-    built.tables.ingress = floating_ips::entries(inputs.homes);
+    built.tables.ingress = floating_ips::entries(inputs.floating_ip_interfaces);
     built.tables.nodes = node_entries(inputs);
     built.tables.endpoints = endpoint_entries(inputs, &networks);
     built.tables.routers = routers::entries(inputs.items, &mut built.problems);
     built.tables.services = service_entries(inputs, &networks);
     for published in inputs.items.published.values() {
-        publish(inputs, published, &mut built);
+        add_published_ports(inputs, published, &mut built);
     }
     let key = |entry: &PublishedEntry| (entry.protocol, entry.published_port, entry.ingress_address);
     let in_mesh: BTreeSet<_> = built.tables.published.iter().map(key).collect();
@@ -139,9 +139,9 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
 }
 
 /// Returns a copy of the assignments for DNS and the gateway. In the copy, endpoints that get no new connections are marked as draining.
-pub fn visible(inputs: &Inputs<'_>) -> Items {
+pub fn effective_assignments(inputs: &Inputs<'_>) -> Assignments {
     let mut items = inputs.items.clone();
-    let is_chosen = inputs.chooser();
+    let is_chosen = inputs.backend_filter();
     for endpoint in items.endpoints.values_mut() {
         // This node knows before the managers whether its own standalone containers run.
         if inputs.items.attachments.contains_key(&endpoint.id) {
@@ -175,7 +175,7 @@ pub fn task_hash(task_id: &str) -> u64 {
 }
 
 /// The overlay networks by id. The data plane does not handle other networks.
-pub fn networks(items: &Items) -> BTreeMap<&str, &NetworkItem> {
+pub fn networks(items: &Assignments) -> BTreeMap<&str, &NetworkAssignment> {
     let networks = items.networks.values().filter(|network| !network.is_node_local());
     networks
         .map(|network| (network.network_id.as_str(), network))
@@ -183,7 +183,7 @@ pub fn networks(items: &Items) -> BTreeMap<&str, &NetworkItem> {
 }
 
 /// Returns one data plane entry for each address family of the network.
-fn network_entries(network: &NetworkItem, mtu: u32) -> Result<Vec<NetworkEntry>, String> {
+fn network_entries(network: &NetworkAssignment, mtu: u32) -> Result<Vec<NetworkEntry>, String> {
     let (v6, v4): (Vec<&IpamConfig>, _) = network.ipam.iter().partition(|ipam| ipam.is_ipv6());
     if v4.is_empty() {
         return Err(format!("network {} has no subnet", network.name));
@@ -210,18 +210,22 @@ fn derived_ingress_entry(inputs: &Inputs<'_>, entries: &[NetworkEntry]) -> Optio
 }
 
 /// Builds the entry for one address family. All `subnets` belong to that family and use the first subnet's gateway.
-fn network_entry(network: &NetworkItem, subnets: &[&IpamConfig], mtu: u32) -> Result<NetworkEntry, String> {
+fn network_entry(
+    network: &NetworkAssignment,
+    subnets: &[&IpamConfig],
+    mtu: u32,
+) -> Result<NetworkEntry, String> {
     let invalid = |what: &str, text: &str| format!("network {}: {what} {text:?} is not valid", network.name);
     let ipam = subnets.first().ok_or_else(|| invalid("subnet", ""))?;
     let subnet = ipam.subnet.parse().map_err(|_| invalid("subnet", &ipam.subnet))?;
-    let gateway = ip_of(&ipam.gateway).ok_or_else(|| invalid("gateway", &ipam.gateway))?;
+    let gateway = parse_ip(&ipam.gateway).ok_or_else(|| invalid("gateway", &ipam.gateway))?;
     Ok(NetworkEntry {
         vni: network.vni,
         subnet,
         more_subnets: subnets.len() > 1,
         gateway,
         mtu: network_mtu(
-            mtu_of(network, mtu),
+            container_mtu(network, mtu),
             network.options.get(MTU_OPTION).map(String::as_str),
         ),
         internal: network.internal,
@@ -231,7 +235,7 @@ fn network_entry(network: &NetworkItem, subnets: &[&IpamConfig], mtu: u32) -> Re
 }
 
 /// Returns the MTU of containers on this network, given the `mtu` of unencrypted networks.
-pub fn mtu_of(network: &NetworkItem, mtu: u32) -> u32 {
+pub fn container_mtu(network: &NetworkAssignment, mtu: u32) -> u32 {
     if network.encrypted {
         encrypted_mtu(mtu)
     } else {
@@ -244,20 +248,27 @@ fn node_entries(inputs: &Inputs<'_>) -> Vec<NodeEntry> {
         // The two nodes' links may have different MTUs, and the smaller one counts.
         let mtu = match peer.mtu {
             0 => inputs.mtu,
-            theirs => inputs.mtu.min(theirs),
+            peer_mtu => inputs.mtu.min(peer_mtu),
         };
         Some(NodeEntry {
             index: peer.index,
-            underlay: paths::address(inputs.items, peer)?,
+            underlay: paths::peer_address(inputs.items, peer)?,
             mtu,
             encrypted_mtu: encrypted_mtu(mtu),
-            tunnel: inputs.ways.get(&peer.index).cloned().unwrap_or_default(),
+            tunnel: inputs
+                .tunnel_addresses
+                .get(&peer.index)
+                .cloned()
+                .unwrap_or_default(),
         })
     });
     entries.collect()
 }
 
-fn endpoint_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>) -> Vec<EndpointEntry> {
+fn endpoint_entries(
+    inputs: &Inputs<'_>,
+    networks: &BTreeMap<&str, &NetworkAssignment>,
+) -> Vec<EndpointEntry> {
     // Local endpoints come from the driver, not from the managers. A task's network must work before the task's process starts, and
     // before any manager knows that the task runs.
     let mut entries: BTreeMap<(u32, IpAddr), EndpointEntry> = BTreeMap::new();
@@ -276,8 +287,8 @@ fn endpoint_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>
             entries.insert((local.vni, address), entry);
         }
     }
-    let elsewhere = inputs.items.endpoints.values();
-    for endpoint in elsewhere.filter(|endpoint| endpoint.node_index != inputs.self_index) {
+    let remote = inputs.items.endpoints.values();
+    for endpoint in remote.filter(|endpoint| endpoint.node_index != inputs.self_index) {
         let Some(network) = networks.get(endpoint.network_id.as_str()) else {
             continue;
         };
@@ -293,7 +304,7 @@ fn endpoint_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>
     entries.into_values().collect()
 }
 
-fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>) -> Vec<ServiceEntry> {
+fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkAssignment>) -> Vec<ServiceEntry> {
     let mut entries = Vec::new();
     let all = backends(inputs);
     for service in inputs.items.services.values() {
@@ -320,7 +331,7 @@ fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>)
 /// The addresses of the tasks that can be reached, by the ids of their service and network.
 fn backends<'a>(inputs: &Inputs<'a>) -> BTreeMap<(&'a str, &'a str), Vec<IpAddr>> {
     let mut backends: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
-    let (endpoints, is_chosen) = (inputs.items.endpoints.values(), inputs.chooser());
+    let (endpoints, is_chosen) = (inputs.items.endpoints.values(), inputs.backend_filter());
     for endpoint in endpoints.filter(|endpoint| is_chosen(endpoint)) {
         let key = (endpoint.service_id.as_str(), endpoint.network_id.as_str());
         let addresses = endpoint.addresses.iter().map(|address| address.ip());
@@ -330,7 +341,7 @@ fn backends<'a>(inputs: &Inputs<'a>) -> BTreeMap<(&'a str, &'a str), Vec<IpAddr>
 }
 
 /// Adds the ports of one service. All these ports share one list of tasks and one list of allowed clients.
-fn publish(inputs: &Inputs<'_>, published: &PublishedItem, built: &mut Built) {
+fn add_published_ports(inputs: &Inputs<'_>, published: &PublishedServiceAssignment, built: &mut BuildOutput) {
     let name = &published.service_name;
     let Ok(rows_log2) = u8::try_from(published.rows.rows_log2) else {
         let problem = format!("service {name}: 2^{} rows are too many", published.rows.rows_log2);
@@ -345,14 +356,14 @@ fn publish(inputs: &Inputs<'_>, published: &PublishedItem, built: &mut Built) {
     let allowed = limits::networks(&published.allowed);
     let ports = published.ports.iter();
     for port in ports.filter(|port| port.publish_mode == PublishMode::Ingress as i32) {
-        let (port, target_port) = match numbers(port) {
+        let (port, target_port) = match validate_port(port) {
             Ok(numbers) => numbers,
             Err(problem) => {
                 built.problems.push(format!("service {name}: {problem}"));
                 continue;
             }
         };
-        if published.ingress_address.is_none() && inputs.held.contains(&port) {
+        if published.ingress_address.is_none() && inputs.occupied_ports.contains(&port) {
             continue;
         }
         let entry = |tasks: &Arc<[PublishedTask]>| PublishedEntry {
@@ -374,7 +385,7 @@ fn publish(inputs: &Inputs<'_>, published: &PublishedItem, built: &mut Built) {
 }
 
 /// Validates a port's configuration, and returns the published port and the target port.
-fn numbers(port: &PortConfig) -> Result<(Port, u16), String> {
+fn validate_port(port: &PortConfig) -> Result<(Port, u16), String> {
     let protocol = protocol_of(port.protocol).ok_or_else(|| {
         format!(
             "port {} uses a protocol that is not supported",
@@ -392,14 +403,14 @@ fn numbers(port: &PortConfig) -> Result<(Port, u16), String> {
 /// The tasks that get the service's connections. `pick` chooses a task's address of one family.
 fn published_tasks(
     inputs: &Inputs<'_>,
-    published: &PublishedItem,
+    published: &PublishedServiceAssignment,
     pick: impl Fn(&[Address]) -> Option<IpAddr>,
 ) -> Arc<[PublishedTask]> {
-    let theirs = published.tasks.iter().filter(|task| {
+    let eligible = published.tasks.iter().filter(|task| {
         !inputs.is_withdrawn(task.node_index, &task.task_id)
             && (published.mode() != IngressMode::Local || task.node_index == inputs.self_index)
     });
-    let tasks = theirs.filter_map(|task| {
+    let tasks = eligible.filter_map(|task| {
         Some(PublishedTask {
             task_hash: task_hash(&task.task_id),
             address: pick(&task.addresses)?,
@@ -411,16 +422,21 @@ fn published_tasks(
 }
 
 /// The flags that tell the data plane how to treat packets of the service's ports.
-fn flags(item: &PublishedItem) -> u32 {
-    let of_mode = match item.mode() {
+fn flags(item: &PublishedServiceAssignment) -> u32 {
+    let mode_flags = match item.mode() {
         IngressMode::Mesh | IngressMode::Local => 0,
         IngressMode::Dsr => published::DSR,
     };
-    of_mode | if item.by_client { published::BY_CLIENT } else { 0 }
+    mode_flags
+        | if item.client_affinity {
+            published::BY_CLIENT
+        } else {
+            0
+        }
 }
 
 /// The metrics port that containers reach on the resolver's address. `None` if metrics are off or use another address.
-fn metrics_port(items: &Items) -> Option<u16> {
+fn metrics_port(items: &Assignments) -> Option<u16> {
     let listen: SocketAddr = items.swarm.as_ref()?.metrics.as_ref()?.listen.parse().ok()?;
     (listen.ip().is_unspecified() || listen.ip() == RESOLVER).then_some(listen.port())
 }

@@ -5,30 +5,30 @@ use std::mem::take;
 use std::net::{IpAddr, SocketAddr};
 
 use skep_ebpf_loader::FlowSample;
-use skep_model::{Flow, FlowEnd, Items, NetworkItem, PublishMode, Timestamp, ip_of};
+use skep_model::{Assignments, Flow, FlowEnd, NetworkAssignment, PublishMode, Timestamp, parse_ip};
 use skep_orchestrator::network::ingress_ipv6::dual_stack;
 
 use crate::core::ports::protocol_of;
-use crate::core::records::Local;
+use crate::core::records::ConnectedEndpoint;
 
 /// The maximum number of connections in one batch for `skep flows`. Packets of further connections are not counted.
-const MOST: usize = 8192;
+const MAX_FLOWS_PER_BATCH: usize = 8192;
 
 /// The packets and bytes since the last batch, by connection.
 #[derive(Debug, Default)]
-pub struct Sums(BTreeMap<FlowSample, (u64, u64)>);
+pub struct FlowAggregator(BTreeMap<FlowSample, (u64, u64)>);
 
-impl Sums {
-    pub fn add(&mut self, mut seen: FlowSample) {
+impl FlowAggregator {
+    pub fn add(&mut self, mut sample: FlowSample) {
         // Skips the ARP requests that containers send before they open a connection.
-        if seen.ends.is_none() && seen.dropped.is_none() {
+        if sample.ends.is_none() && sample.dropped.is_none() {
             return;
         }
-        let (packets, bytes) = (take(&mut seen.packets), take(&mut seen.bytes));
-        if self.0.len() >= MOST && !self.0.contains_key(&seen) {
+        let (packets, bytes) = (take(&mut sample.packets), take(&mut sample.bytes));
+        if self.0.len() >= MAX_FLOWS_PER_BATCH && !self.0.contains_key(&sample) {
             return;
         }
-        let sum = self.0.entry(seen).or_default();
+        let sum = self.0.entry(sample).or_default();
         sum.0 += packets;
         sum.1 += bytes;
     }
@@ -38,16 +38,21 @@ impl Sums {
     }
 
     /// Returns the totals as flows with names, and resets them.
-    pub fn flows(&mut self, items: &Items, locals: &BTreeMap<String, Local>, at: Timestamp) -> Vec<Flow> {
-        let names = Names::new(items, locals);
+    pub fn take_flows(
+        &mut self,
+        items: &Assignments,
+        locals: &BTreeMap<String, ConnectedEndpoint>,
+        at: Timestamp,
+    ) -> Vec<Flow> {
+        let names = NameIndex::new(items, locals);
         let own = items.swarm.as_ref().map_or(0, |swarm| swarm.self_index);
         let node = names.node(own);
-        let flow = |(seen, (packets, bytes)): (FlowSample, (u64, u64))| Flow {
+        let flow = |(sample, (packets, bytes)): (FlowSample, (u64, u64))| Flow {
             at,
             node: node.clone(),
             packets,
             bytes,
-            ..names.flow(&seen)
+            ..names.flow(&sample)
         };
         take(&mut self.0).into_iter().map(flow).collect()
     }
@@ -55,17 +60,17 @@ impl Sums {
 
 /// The service, task and node that an address belongs to.
 #[derive(Clone, Debug, Default)]
-struct Who {
+struct AddressOwner {
     service: String,
     task: String,
     node: String,
 }
 
-struct Names<'a> {
+struct NameIndex<'a> {
     /// The networks, by VNI.
-    networks: BTreeMap<u32, &'a NetworkItem>,
+    networks: BTreeMap<u32, &'a NetworkAssignment>,
     /// The owner of each address, by network id and address.
-    known: BTreeMap<(&'a str, IpAddr), Who>,
+    owners: BTreeMap<(&'a str, IpAddr), AddressOwner>,
     /// The service name of each published port, by protocol and port number.
     published: BTreeMap<(u8, u16), &'a str>,
     /// The host names, by node index.
@@ -75,19 +80,19 @@ struct Names<'a> {
     interfaces: BTreeMap<u32, (IpAddr, u32)>,
 }
 
-impl<'a> Names<'a> {
-    fn new(items: &'a Items, locals: &BTreeMap<String, Local>) -> Self {
+impl<'a> NameIndex<'a> {
+    fn new(items: &'a Assignments, locals: &BTreeMap<String, ConnectedEndpoint>) -> Self {
         let peers = items.peers.values();
         let mut names = Self {
             networks: items.networks.values().map(|one| (one.vni, one)).collect(),
-            known: BTreeMap::new(),
-            published: published(items),
+            owners: BTreeMap::new(),
+            published: services_by_port(items),
             nodes: peers
                 .clone()
                 .map(|one| (one.index, one.hostname.as_str()))
                 .collect(),
             node_addresses: peers
-                .filter_map(|one| Some((ip_of(&one.underlay)?, one.hostname.as_str())))
+                .filter_map(|one| Some((parse_ip(&one.underlay)?, one.hostname.as_str())))
                 .collect(),
             interfaces: locals
                 .values()
@@ -106,37 +111,41 @@ impl<'a> Names<'a> {
             .map_or_else(String::new, ToString::to_string)
     }
 
-    fn add_services(&mut self, items: &'a Items) {
+    fn add_services(&mut self, items: &'a Assignments) {
         for service in items.services.values() {
             for vip in &service.vips {
-                let who = Who {
+                let owner = AddressOwner {
                     service: service.name.clone(),
-                    ..Who::default()
+                    ..AddressOwner::default()
                 };
-                self.known.insert((&service.network_id, vip.ip()), who);
+                self.owners.insert((&service.network_id, vip.ip()), owner);
             }
         }
     }
 
     /// Adds the addresses of this node's own tasks. `items.endpoints` does not list a task that is still starting.
-    fn add_own_tasks(&mut self, items: &'a Items) {
+    fn add_own_tasks(&mut self, items: &'a Assignments) {
         let Some(swarm) = &items.swarm else { return };
         for task in items.tasks.values() {
-            let who = Who {
+            let owner = AddressOwner {
                 service: task.service.name.clone(),
-                task: format!("{}.{}", task.service.name, task.place(&swarm.self_node_id)),
+                task: format!(
+                    "{}.{}",
+                    task.service.name,
+                    task.slot_or_node_id(&swarm.self_node_id)
+                ),
                 node: self.node(swarm.self_index),
             };
             for network in &task.networks {
                 for address in dual_stack(&network.addresses) {
-                    self.known
-                        .insert((&network.network_id, address.ip()), who.clone());
+                    self.owners
+                        .insert((&network.network_id, address.ip()), owner.clone());
                 }
             }
         }
     }
 
-    fn add_endpoints(&mut self, items: &'a Items) {
+    fn add_endpoints(&mut self, items: &'a Assignments) {
         let services = items.services.values();
         let mut services: BTreeMap<&str, &str> = services
             .map(|one| (one.service_id.as_str(), one.name.as_str()))
@@ -148,55 +157,55 @@ impl<'a> Names<'a> {
             let ending = format!(".{}", endpoint.id);
             let task = name.strip_suffix(&ending).unwrap_or(name);
             let service = services.get(endpoint.service_id.as_str());
-            let who = Who {
+            let owner = AddressOwner {
                 service: service.map_or_else(String::new, ToString::to_string),
                 task: task.to_string(),
                 node: self.node(endpoint.node_index),
             };
             for address in &endpoint.addresses {
-                self.known
-                    .insert((&endpoint.network_id, address.ip()), who.clone());
+                self.owners
+                    .insert((&endpoint.network_id, address.ip()), owner.clone());
             }
         }
     }
 
-    fn flow(&self, seen: &FlowSample) -> Flow {
-        let (own, vni) = match self.interfaces.get(&seen.ifindex) {
+    fn flow(&self, sample: &FlowSample) -> Flow {
+        let (own, vni) = match self.interfaces.get(&sample.ifindex) {
             Some((address, vni)) => (Some(*address), *vni),
             None => (None, 0),
         };
-        let vni = if seen.network == 0 { vni } else { seen.network };
+        let vni = if sample.network == 0 { vni } else { sample.network };
         let network = self.networks.get(&vni).copied();
-        let (from, to) = match seen.ends {
+        let (from, to) = match sample.ends {
             Some((source, destination)) => {
-                let from = self.sender(network, source, seen.entry);
-                let to = self.receiver(network, seen, destination, from.task.is_empty());
+                let from = self.sender(network, source, sample.entry);
+                let to = self.receiver(network, sample, destination, from.task.is_empty());
                 // A refusal is shown as the connection attempt that was refused, so the refusal's source and destination are swapped.
-                if seen.refuses { (to, from) } else { (from, to) }
+                if sample.refuses { (to, from) } else { (from, to) }
             }
             // The packet's headers were not read, but its interface shows who sent it.
             None => {
-                let from = own.map(|own| self.end(network, (own, 0).into()));
+                let from = own.map(|own| self.flow_end(network, (own, 0).into()));
                 (from.unwrap_or_default(), FlowEnd::default())
             }
         };
         Flow {
             from,
             to,
-            protocol: protocol(seen.protocol),
+            protocol: protocol_label(sample.protocol),
             network: network
                 .filter(|network| !network.ingress)
                 .map_or_else(String::new, |network| network.name.clone()),
-            dropped: seen
+            dropped: sample
                 .dropped
                 .map_or_else(String::new, |reason| format!("{reason:?}")),
-            refused: seen.refuses,
+            refused: sample.refuses,
             ..Flow::default()
         }
     }
 
-    fn sender(&self, network: Option<&NetworkItem>, source: SocketAddr, entry: u32) -> FlowEnd {
-        let mut from = self.end(network, source);
+    fn sender(&self, network: Option<&NetworkAssignment>, source: SocketAddr, entry: u32) -> FlowEnd {
+        let mut from = self.flow_end(network, source);
         // A link-local source address means that the node's own process connects to a published port, so the node is the sender.
         if from.node.is_empty() && matches!(source.ip(), IpAddr::V4(address) if address.is_link_local()) {
             from.node = self.node(entry);
@@ -207,28 +216,28 @@ impl<'a> Names<'a> {
     /// Names the destination of a packet. `is_client` means that the sender is not a container on the network.
     fn receiver(
         &self,
-        network: Option<&NetworkItem>,
-        seen: &FlowSample,
+        network: Option<&NetworkAssignment>,
+        sample: &FlowSample,
         dialed: SocketAddr,
         is_client: bool,
     ) -> FlowEnd {
-        let mut to = self.end(network, dialed);
-        if seen.dropped.is_some()
+        let mut to = self.flow_end(network, dialed);
+        if sample.dropped.is_some()
             && to.service.is_empty()
             && to.task.is_empty()
-            && let Some(who) = self.elsewhere(dialed.ip())
+            && let Some(owner) = self.find_in_any_network(dialed.ip())
         {
-            to.service.clone_from(&who.service);
-            to.task.clone_from(&who.task);
-            to.node.clone_from(&who.node);
+            to.service.clone_from(&owner.service);
+            to.task.clone_from(&owner.task);
+            to.node.clone_from(&owner.node);
         }
         if to.service.is_empty() && is_client {
-            let service = self.published.get(&(seen.protocol, dialed.port()));
+            let service = self.published.get(&(sample.protocol, dialed.port()));
             to.service = service.map_or_else(String::new, ToString::to_string);
         }
-        match seen.task {
+        match sample.task {
             Some(task) => {
-                let chosen = self.end(network, task);
+                let chosen = self.flow_end(network, task);
                 let service = if chosen.service.is_empty() {
                     to.service
                 } else {
@@ -242,30 +251,30 @@ impl<'a> Names<'a> {
 
     /// Searches all networks for the owner of an address, and returns the owner if there is exactly one. This is needed because a
     /// dropped packet may be addressed to a container that shares no network with the sender.
-    fn elsewhere(&self, address: IpAddr) -> Option<&Who> {
+    fn find_in_any_network(&self, address: IpAddr) -> Option<&AddressOwner> {
         let networks = self.networks.values();
-        let mut found = networks.filter_map(|one| self.known.get(&(one.network_id.as_str(), address)));
+        let mut found = networks.filter_map(|one| self.owners.get(&(one.network_id.as_str(), address)));
         found.next().filter(|_| found.next().is_none())
     }
 
-    fn end(&self, network: Option<&NetworkItem>, at: SocketAddr) -> FlowEnd {
-        let known = network.and_then(|network| self.known.get(&(network.network_id.as_str(), at.ip())));
-        let mut who = known.cloned().unwrap_or_default();
+    fn flow_end(&self, network: Option<&NetworkAssignment>, at: SocketAddr) -> FlowEnd {
+        let known = network.and_then(|network| self.owners.get(&(network.network_id.as_str(), at.ip())));
+        let mut owner = known.cloned().unwrap_or_default();
         if known.is_none() {
             let node = self.node_addresses.get(&at.ip());
-            who.node = node.map_or_else(String::new, ToString::to_string);
+            owner.node = node.map_or_else(String::new, ToString::to_string);
         }
         FlowEnd {
             address: at.ip().to_string(),
             port: at.port(),
-            service: who.service,
-            task: who.task,
-            node: who.node,
+            service: owner.service,
+            task: owner.task,
+            node: owner.node,
         }
     }
 }
 
-fn published(items: &Items) -> BTreeMap<(u8, u16), &str> {
+fn services_by_port(items: &Assignments) -> BTreeMap<(u8, u16), &str> {
     let mut found = BTreeMap::new();
     for service in items.published.values() {
         let ports = service.ports.iter();
@@ -280,7 +289,7 @@ fn published(items: &Items) -> BTreeMap<(u8, u16), &str> {
     found
 }
 
-fn protocol(number: u8) -> String {
+fn protocol_label(number: u8) -> String {
     match number {
         0 => String::new(),
         1 | 58 => "icmp".to_string(),

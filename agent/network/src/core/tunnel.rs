@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use skep_ebpf_loader::TUNNEL_ADDRESSES;
-use skep_model::{Items, PeerItem, TunnelKey};
+use skep_model::{Assignments, PeerAssignment, TunnelKey};
 use skep_wireguard::device::Peer;
 use skep_wireguard::key::{Bytes, PrivateKey};
 
@@ -20,9 +20,9 @@ const FIRST_PORT: u16 = 7947;
 /// How many low bits of a tunnel address hold the node's index. The next bit selects one of the node's two WireGuard devices.
 const INDEX_BITS: u32 = 27;
 /// A key pair is replaced after this many seconds, as in Swarm.
-const LIFE_S: u64 = 12 * 3600;
+const KEY_LIFETIME_SECS: u64 = 12 * 3600;
 /// How many seconds the old key pair is kept for packets that are still in flight.
-const LAST_S: u64 = 10;
+const OLD_KEY_GRACE_SECS: u64 = 10;
 
 /// A node's address inside the tunnel. The address is unique, because node indexes are never reused.
 pub fn address(index: u32, slot: u32) -> Ipv4Addr {
@@ -37,42 +37,42 @@ pub fn port(slot: u32) -> u16 {
 /// The MTU of a WireGuard device, given the containers' MTU on unencrypted networks. It is the underlay's MTU minus the headers (IPv4
 /// 20, UDP 8, WireGuard 32), rounded down to WireGuard's padding of 16 bytes.
 pub const fn device_mtu(overlay_mtu: u32) -> u32 {
-    (overlay_mtu + VXLAN).saturating_sub(60) & !15
+    (overlay_mtu + VXLAN_OVERHEAD).saturating_sub(60) & !15
 }
 
 /// The MTU of containers on encrypted networks.
 pub const fn encrypted_mtu(overlay_mtu: u32) -> u32 {
-    device_mtu(overlay_mtu).saturating_sub(VXLAN)
+    device_mtu(overlay_mtu).saturating_sub(VXLAN_OVERHEAD)
 }
 
 /// The bytes that VXLAN over IPv4 adds to a packet, including the inner Ethernet header.
-const VXLAN: u32 = 50;
+const VXLAN_OVERHEAD: u32 = 50;
 
 /// Whether this node has anything to encrypt.
-pub fn is_needed(items: &Items) -> bool {
+pub fn is_needed(items: &Assignments) -> bool {
     is_mesh_encrypted(items) || items.networks.values().any(|network| network.encrypted)
 }
 
 /// Whether packets of published ports are encrypted.
-pub fn is_mesh_encrypted(items: &Items) -> bool {
+pub fn is_mesh_encrypted(items: &Assignments) -> bool {
     items.swarm.as_ref().is_some_and(|swarm| swarm.mesh_encrypted)
 }
 
-fn nodes(items: &Items) -> impl Iterator<Item = &PeerItem> {
+fn nodes(items: &Assignments) -> impl Iterator<Item = &PeerAssignment> {
     items.peers.values().filter(|peer| !peer.tunnel_keys.is_empty())
 }
 
-fn keys(peer: &PeerItem) -> impl Iterator<Item = (u32, Bytes)> {
+fn keys(peer: &PeerAssignment) -> impl Iterator<Item = (u32, Bytes)> {
     let keys = peer.tunnel_keys.iter();
     keys.filter_map(|key| Some((key.slot, key.public_key.as_slice().try_into().ok()?)))
 }
 
 /// The peers of this node's devices, by public key. If two nodes claim the same key, that key is left out.
-pub fn peers(items: &Items) -> BTreeMap<Bytes, Peer> {
+pub fn peers(items: &Assignments) -> BTreeMap<Bytes, Peer> {
     let mut peers = BTreeMap::new();
-    let mut twice = BTreeSet::new();
+    let mut duplicates = BTreeSet::new();
     for node in nodes(items) {
-        let Some(underlay) = paths::address(items, node) else {
+        let Some(underlay) = paths::peer_address(items, node) else {
             continue;
         };
         for (slot, key) in keys(node) {
@@ -81,32 +81,36 @@ pub fn peers(items: &Items) -> BTreeMap<Bytes, Peer> {
                 address: address(node.index, slot),
             };
             if peers.insert(key, peer).is_some() {
-                twice.insert(key);
+                duplicates.insert(key);
             }
         }
     }
-    peers.retain(|key, _| !twice.contains(key));
+    peers.retain(|key, _| !duplicates.contains(key));
     peers
 }
 
 /// Each node's addresses inside the tunnel, by node index. Packets may come from any of these addresses, and are sent to the last one.
 /// The last address belongs to the newest key that has a session, so a new key is used only once it works.
-pub fn ways(
-    items: &Items,
-    known: &BTreeMap<Bytes, Peer>,
+pub fn tunnel_addresses(
+    items: &Assignments,
+    peers: &BTreeMap<Bytes, Peer>,
     sessions: &BTreeSet<Bytes>,
 ) -> BTreeMap<u32, Vec<Ipv4Addr>> {
-    let of_node = |node: &PeerItem| {
-        let mut keys: Vec<(u32, Bytes)> = keys(node).filter(|(_, key)| known.contains_key(key)).collect();
+    let node_addresses = |node: &PeerAssignment| {
+        let mut keys: Vec<(u32, Bytes)> = keys(node).filter(|(_, key)| peers.contains_key(key)).collect();
         keys.sort_by_key(|(_, key)| sessions.contains(key));
         let addresses: Vec<Ipv4Addr> = keys.iter().map(|(slot, _)| address(node.index, *slot)).collect();
         (!addresses.is_empty()).then_some((node.index, addresses))
     };
-    nodes(items).filter_map(of_node).collect()
+    nodes(items).filter_map(node_addresses).collect()
 }
 
 /// Whether this node has a WireGuard session with every live node. A node without a session has not learned this node's key yet.
-pub fn reached(items: &Items, sessions: &BTreeSet<Bytes>, is_alive: impl Fn(u32) -> bool) -> bool {
+pub fn has_all_sessions(
+    items: &Assignments,
+    sessions: &BTreeSet<Bytes>,
+    is_alive: impl Fn(u32) -> bool,
+) -> bool {
     nodes(items)
         .filter(|node| is_alive(node.index))
         .all(|node| keys(node).any(|(_, key)| sessions.contains(&key)))
@@ -116,7 +120,7 @@ pub fn reached(items: &Items, sessions: &BTreeSet<Bytes>, is_alive: impl Fn(u32)
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keys {
     /// The newest pair is last.
-    pub pairs: Vec<Pair>,
+    pub pairs: Vec<TunnelKeyPair>,
     /// The slot (WireGuard device) through which this node sends.
     pub sending: u32,
     /// The Unix time in seconds at which this node began to send with the newest key pair.
@@ -124,14 +128,14 @@ pub struct Keys {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pair {
+pub struct TunnelKeyPair {
     pub slot: u32,
     private_key: Bytes,
     /// The Unix time in seconds at which the pair was generated.
     made_s: u64,
 }
 
-impl Pair {
+impl TunnelKeyPair {
     pub fn private_key(&self) -> PrivateKey {
         PrivateKey::new(self.private_key)
     }
@@ -139,7 +143,7 @@ impl Pair {
 
 impl Keys {
     pub fn new(key: &PrivateKey, now_s: u64) -> Self {
-        let pair = Pair {
+        let pair = TunnelKeyPair {
             slot: 0,
             private_key: *key.bytes(),
             made_s: now_s,
@@ -151,22 +155,22 @@ impl Keys {
         }
     }
 
-    fn newest(&self) -> Option<&Pair> {
+    fn newest(&self) -> Option<&TunnelKeyPair> {
         self.pairs.last()
     }
 
     /// Whether the key pair should be replaced. A pair whose creation time is far in the future (a wrong clock) is replaced, too.
-    pub fn is_old(&self, now_s: u64) -> bool {
+    pub fn is_expired(&self, now_s: u64) -> bool {
         self.newest()
-            .is_none_or(|pair| now_s.abs_diff(pair.made_s) >= LIFE_S)
+            .is_none_or(|pair| now_s.abs_diff(pair.made_s) >= KEY_LIFETIME_SECS)
     }
 
     /// Starts a key rotation. Returns `false` if one is already in progress.
-    pub fn renew(&mut self, key: &PrivateKey, now_s: u64) -> bool {
+    pub fn start_rotation(&mut self, key: &PrivateKey, now_s: u64) -> bool {
         let [old] = self.pairs.as_slice() else {
             return false;
         };
-        let pair = Pair {
+        let pair = TunnelKeyPair {
             slot: 1 - (old.slot & 1),
             private_key: *key.bytes(),
             made_s: now_s,
@@ -189,7 +193,7 @@ impl Keys {
             return reached;
         }
         // The old pair can be removed soon, because other nodes switch to the newest key once they have a session with it.
-        let is_over = reached && now_s.abs_diff(self.since_s) >= LAST_S;
+        let is_over = reached && now_s.abs_diff(self.since_s) >= OLD_KEY_GRACE_SECS;
         if is_over {
             self.pairs.remove(0);
         }
@@ -197,7 +201,7 @@ impl Keys {
     }
 
     /// Drops all key pairs except the newest. Call this only while no device exists, because a device may still use an older pair.
-    pub fn settle(&mut self) {
+    pub fn retain_newest(&mut self) {
         if let Some(newest) = self.pairs.pop() {
             self.sending = newest.slot;
             self.pairs = vec![newest];
@@ -206,7 +210,7 @@ impl Keys {
 
     /// The public keys, in the form that is sent to other nodes.
     pub fn public(&self) -> Vec<TunnelKey> {
-        let key = |pair: &Pair| TunnelKey {
+        let key = |pair: &TunnelKeyPair| TunnelKey {
             slot: pair.slot,
             public_key: pair.private_key().public().to_vec(),
         };
@@ -216,7 +220,7 @@ impl Keys {
 
 #[cfg(test)]
 mod tests {
-    use skep_model::NetworkItem;
+    use skep_model::NetworkAssignment;
 
     use super::*;
 
@@ -224,23 +228,23 @@ mod tests {
         [byte; 32]
     }
 
-    fn peer(index: u32, keys: &[(u32, u8)]) -> Items {
+    fn peer(index: u32, keys: &[(u32, u8)]) -> Assignments {
         let key = |&(slot, byte): &(u32, u8)| TunnelKey {
             slot,
             public_key: key(byte).to_vec(),
         };
-        Items::of(PeerItem {
+        Assignments::single(PeerAssignment {
             node_id: format!("n{index}"),
             index,
             underlay: format!("192.0.2.{index}"),
             tunnel_keys: keys.iter().map(key).collect(),
-            ..PeerItem::default()
+            ..PeerAssignment::default()
         })
     }
 
     #[test]
     fn peers_are_those_with_keys() {
-        let items = Items::from_iter([peer(1, &[]), peer(2, &[(0, 2)]), peer(3, &[(0, 3), (1, 4)])]);
+        let items = Assignments::from_iter([peer(1, &[]), peer(2, &[(0, 2)]), peer(3, &[(0, 3), (1, 4)])]);
         let peers = peers(&items);
         let shown: Vec<String> = peers
             .iter()
@@ -255,44 +259,45 @@ mod tests {
             ]
         );
         // The new key is used only once it has a session.
-        let way =
-            |sessions: &[u8]| ways(&items, &peers, &sessions.iter().map(|k| key(*k)).collect())[&3].clone();
+        let way = |sessions: &[u8]| {
+            tunnel_addresses(&items, &peers, &sessions.iter().map(|k| key(*k)).collect())[&3].clone()
+        };
         let (old, new) = (Ipv4Addr::new(240, 0, 0, 3), Ipv4Addr::new(248, 0, 0, 3));
         assert_eq!(way(&[]), [old, new]);
         assert_eq!(way(&[3]), [new, old]);
         assert_eq!(way(&[3, 4]), [old, new]);
         let none = BTreeMap::new();
-        assert!(ways(&items, &none, &BTreeSet::new()).is_empty());
+        assert!(tunnel_addresses(&items, &none, &BTreeSet::new()).is_empty());
     }
 
     #[test]
     fn a_key_is_of_one_node() {
-        let items = Items::from_iter([peer(2, &[(0, 2)]), peer(3, &[(0, 2), (1, 4)])]);
+        let items = Assignments::from_iter([peer(2, &[(0, 2)]), peer(3, &[(0, 2), (1, 4)])]);
         assert_eq!(peers(&items).into_keys().collect::<Vec<_>>(), [key(4)]);
     }
 
     #[test]
     fn a_replacement_waits_for_all_who_live() {
-        let items = Items::from_iter([peer(2, &[(0, 2)]), peer(3, &[(0, 3), (1, 4)])]);
+        let items = Assignments::from_iter([peer(2, &[(0, 2)]), peer(3, &[(0, 3), (1, 4)])]);
         let sessions = |keys: &[u8]| keys.iter().map(|k| key(*k)).collect();
-        assert!(!reached(&items, &sessions(&[2]), |_| true));
-        assert!(reached(&items, &sessions(&[2]), |index| index != 3));
-        assert!(reached(&items, &sessions(&[2, 4]), |_| true));
+        assert!(!has_all_sessions(&items, &sessions(&[2]), |_| true));
+        assert!(has_all_sessions(&items, &sessions(&[2]), |index| index != 3));
+        assert!(has_all_sessions(&items, &sessions(&[2, 4]), |_| true));
 
         let mut keys = Keys::new(&PrivateKey::new(key(1)), 0);
-        assert!(!keys.is_old(LIFE_S - 1) && keys.is_old(LIFE_S));
+        assert!(!keys.is_expired(KEY_LIFETIME_SECS - 1) && keys.is_expired(KEY_LIFETIME_SECS));
         assert!(!keys.advance(true, 1));
-        assert!(keys.renew(&PrivateKey::new(key(2)), LIFE_S));
-        assert!(!keys.renew(&PrivateKey::new(key(3)), LIFE_S));
-        assert!(!keys.is_old(LIFE_S));
+        assert!(keys.start_rotation(&PrivateKey::new(key(2)), KEY_LIFETIME_SECS));
+        assert!(!keys.start_rotation(&PrivateKey::new(key(3)), KEY_LIFETIME_SECS));
+        assert!(!keys.is_expired(KEY_LIFETIME_SECS));
         assert_eq!(keys.public().iter().map(|k| k.slot).collect::<Vec<_>>(), [0, 1]);
-        assert!(!keys.advance(false, LIFE_S) && keys.sending == 0);
-        assert!(keys.advance(true, LIFE_S + 1) && keys.sending == 1);
-        assert!(!keys.advance(true, LIFE_S + LAST_S) && keys.pairs.len() == 2);
-        assert!(keys.advance(true, LIFE_S + 1 + LAST_S) && keys.pairs.len() == 1);
-        assert!(keys.renew(&PrivateKey::new(key(4)), 2 * LIFE_S));
+        assert!(!keys.advance(false, KEY_LIFETIME_SECS) && keys.sending == 0);
+        assert!(keys.advance(true, KEY_LIFETIME_SECS + 1) && keys.sending == 1);
+        assert!(!keys.advance(true, KEY_LIFETIME_SECS + OLD_KEY_GRACE_SECS) && keys.pairs.len() == 2);
+        assert!(keys.advance(true, KEY_LIFETIME_SECS + 1 + OLD_KEY_GRACE_SECS) && keys.pairs.len() == 1);
+        assert!(keys.start_rotation(&PrivateKey::new(key(4)), 2 * KEY_LIFETIME_SECS));
         assert_eq!(keys.public().iter().map(|k| k.slot).collect::<Vec<_>>(), [1, 0]);
-        keys.settle();
+        keys.retain_newest();
         assert_eq!((keys.pairs.len(), keys.sending), (1, 0));
     }
 
@@ -306,21 +311,24 @@ mod tests {
     #[test]
     fn a_node_without_encrypted_networks_needs_no_tunnel() {
         let network = |encrypted| {
-            Items::of(NetworkItem {
+            Assignments::single(NetworkAssignment {
                 encrypted,
-                ..NetworkItem::default()
+                ..NetworkAssignment::default()
             })
         };
-        assert!(!is_needed(&Items::from_iter([network(false), peer(2, &[])])));
-        assert!(is_needed(&Items::from_iter([network(true)])));
+        assert!(!is_needed(&Assignments::from_iter([
+            network(false),
+            peer(2, &[])
+        ])));
+        assert!(is_needed(&Assignments::from_iter([network(true)])));
     }
 
     #[test]
     fn a_clock_that_was_ahead_keeps_no_key_pair_for_years() {
         let (now_s, ahead_s) = (1_800_000_000, 1_900_000_000);
         let mut keys = Keys::new(&PrivateKey::new([1; 32]), ahead_s);
-        assert!(!keys.is_old(ahead_s - 60) && keys.is_old(now_s));
-        assert!(keys.renew(&PrivateKey::new([2; 32]), ahead_s) && keys.advance(true, ahead_s));
+        assert!(!keys.is_expired(ahead_s - 60) && keys.is_expired(now_s));
+        assert!(keys.start_rotation(&PrivateKey::new([2; 32]), ahead_s) && keys.advance(true, ahead_s));
         assert!(keys.advance(true, now_s) && keys.pairs.len() == 1);
     }
 }

@@ -10,30 +10,33 @@ use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use rtnetlink::{RouteMessageBuilder, new_connection};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::core::records::{Local, route_placeholder};
-use crate::io::links::{LinkError, change};
+use crate::core::records::{ConnectedEndpoint, route_placeholder};
+use crate::io::links::{LinkError, netlink_error};
 use crate::io::{namespace, sandbox};
 
 /// The base metric, to which each endpoint adds its interface index. It is above the kernel's default of 1024, so that the task's own default route wins.
-const METRIC: u32 = 1 << 20;
+const BASE_METRIC: u32 = 1 << 20;
 
 /// Returns `false` if the namespace or the placeholder does not exist.
 ///
 /// # Errors
 /// When the kernel refuses a request. The placeholder then stays.
-pub async fn replace_placeholder(local: &Local) -> Result<bool, LinkError> {
+pub async fn replace_placeholder(local: &ConnectedEndpoint) -> Result<bool, LinkError> {
     let path = &local.namespace;
     let address = route_placeholder(local.address);
-    if !sandbox::is_there(path) {
+    if !sandbox::exists(path) {
         return Ok(false);
     }
-    let (connection, handle, _) = namespace::inside(path, new_connection)?.map_err(LinkError::Open)?;
+    let (connection, handle, _) = namespace::run_at_path(path, new_connection)?.map_err(LinkError::Open)?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let routes = handle
         .route()
         .get(RouteMessageBuilder::<Ipv6Addr>::new().build())
         .execute();
-    let routes: Vec<RouteMessage> = routes.try_collect().await.map_err(change("list", "routes"))?;
+    let routes: Vec<RouteMessage> = routes
+        .try_collect()
+        .await
+        .map_err(netlink_error("list", "routes"))?;
     let destination = RouteAttribute::Destination(RouteAddress::Inet6(address));
     let Some(placeholder) = routes
         .into_iter()
@@ -46,15 +49,17 @@ pub async fn replace_placeholder(local: &Local) -> Result<bool, LinkError> {
         .iter()
         .filter(|attribute| matches!(attribute, RouteAttribute::Gateway(_) | RouteAttribute::Oif(_)));
     let mut default = RouteMessageBuilder::<Ipv6Addr>::new()
-        .priority(METRIC + local.ifindex)
+        .priority(BASE_METRIC + local.ifindex)
         .build();
     default.attributes.extend(next_hop.cloned());
     let add = handle.route().add(default).replace();
-    add.execute().await.map_err(change("add route to", "::/0"))?;
+    add.execute()
+        .await
+        .map_err(netlink_error("add route to", "::/0"))?;
     let delete = handle.route().del(placeholder);
     delete
         .execute()
         .await
-        .map_err(change("delete route to", &address))?;
+        .map_err(netlink_error("delete route to", &address))?;
     Ok(true)
 }

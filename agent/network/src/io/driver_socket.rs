@@ -11,14 +11,14 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::{Json, Router};
 use serde_json::{Value, json};
-use skep_common::{FileContext, FileError, or_empty};
+use skep_common::{FileContext, FileError, default_if_not_found};
 use skep_host::causes::chain;
 use tokio::net::UnixListener;
 
 use crate::driver::Driver;
 
 /// The file name of the socket. The Engine finds the driver by this name.
-const NAME: &str = "skep.sock";
+const SOCKET_NAME: &str = "skep.sock";
 
 /// Binds `<plugin_dir>/skep.sock`, replacing a stale socket file, and serves `driver` on it for as long as the process lives.
 ///
@@ -27,14 +27,14 @@ const NAME: &str = "skep.sock";
 /// # Errors
 /// When the socket cannot be made.
 pub fn serve(plugin_dir: &Path, driver: Driver) -> Result<(), FileError> {
-    let path = plugin_dir.join(NAME);
+    let path = plugin_dir.join(SOCKET_NAME);
 
     fs::create_dir_all(plugin_dir).on_file("make the folder of the driver's socket", &path)?;
-    withdraw(plugin_dir)?;
+    remove(plugin_dir)?;
     let listener = UnixListener::bind(&path).on_file("bind the driver's socket", &path)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600))
         .on_file("set the mode of the driver's socket", &path)?;
-    let router = Router::new().fallback(answer).with_state(driver);
+    let router = Router::new().fallback(handle_request).with_state(driver);
     tokio::spawn(async move {
         if let Err(error) = axum::serve(listener, router).await {
             tracing::error!(error = %chain(&error), "the driver's socket has failed");
@@ -48,14 +48,14 @@ pub fn serve(plugin_dir: &Path, driver: Driver) -> Result<(), FileError> {
 ///
 /// # Errors
 /// When the file cannot be removed.
-pub fn withdraw(plugin_dir: &Path) -> Result<(), FileError> {
-    let path = plugin_dir.join(NAME);
-    or_empty(fs::remove_file(&path)).on_file("remove the driver's socket", &path)
+pub fn remove(plugin_dir: &Path) -> Result<(), FileError> {
+    let path = plugin_dir.join(SOCKET_NAME);
+    default_if_not_found(fs::remove_file(&path)).on_file("remove the driver's socket", &path)
 }
 
-async fn answer(State(driver): State<Driver>, uri: Uri, body: Bytes) -> Json<Value> {
+async fn handle_request(State(driver): State<Driver>, uri: Uri, body: Bytes) -> Json<Value> {
     let operation = uri.path().trim_start_matches('/');
-    match driver.call(operation, &body).await {
+    match driver.handle_call(operation, &body).await {
         Ok(value) => {
             tracing::debug!(operation, "driver call");
             Json(value)

@@ -16,9 +16,9 @@ use crate::core::links::NAME_PREFIX;
 use crate::io::tool::ToolError;
 
 /// The timeout is long because firewalld does not respond while it reloads its rules.
-const DEADLINE: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Both paths exist on every host where firewalld runs.
-const NEEDS: [&str; 2] = ["/etc/firewalld", "/run/dbus/system_bus_socket"];
+const REQUIRED_PATHS: [&str; 2] = ["/etc/firewalld", "/run/dbus/system_bus_socket"];
 const SERVICE: &str = "org.fedoraproject.FirewallD1";
 /// The firewalld zone that accepts and forwards all packets. This zone always exists.
 const ZONE: &str = "trusted";
@@ -28,19 +28,19 @@ const ZONE: &str = "trusted";
 /// # Errors
 /// When firewalld refuses.
 pub async fn ensure() -> Result<(), ToolError> {
-    if !runs().await? {
+    if !is_running().await? {
         return Ok(());
     }
-    match trust().await {
+    match trust_interfaces().await {
         // The error is ignored if firewalld has stopped in the meantime.
-        Err(_) if !runs().await? => Ok(()),
+        Err(_) if !is_running().await? => Ok(()),
         result => result,
     }
 }
 
-async fn trust() -> Result<(), ToolError> {
-    if zone().await?.is_empty() {
-        change("trust Skep's interfaces", "addInterface").await?;
+async fn trust_interfaces() -> Result<(), ToolError> {
+    if current_zone().await?.is_empty() {
+        change_zone("trust Skep's interfaces", "addInterface").await?;
     }
     Ok(())
 }
@@ -50,14 +50,14 @@ async fn trust() -> Result<(), ToolError> {
 /// # Errors
 /// When firewalld refuses.
 pub async fn remove() -> Result<(), ToolError> {
-    if runs().await? && zone().await? == ZONE {
-        change("forget Skep's interfaces", "removeInterface").await?;
+    if is_running().await? && current_zone().await? == ZONE {
+        change_zone("forget Skep's interfaces", "removeInterface").await?;
     }
     Ok(())
 }
 
-async fn runs() -> Result<bool, ToolError> {
-    if !NEEDS.iter().all(|path| Path::new(path).exists()) {
+async fn is_running() -> Result<bool, ToolError> {
+    if !REQUIRED_PATHS.iter().all(|path| Path::new(path).exists()) {
         return Ok(false);
     }
     let bus = [
@@ -65,27 +65,32 @@ async fn runs() -> Result<bool, ToolError> {
         "/org/freedesktop/DBus",
         "org.freedesktop.DBus",
     ];
-    ask("say whether it runs", bus, &["NameHasOwner", "s", SERVICE]).await
+    dbus_call("say whether it runs", bus, &["NameHasOwner", "s", SERVICE]).await
 }
 
 /// Returns the firewalld zone of Skep's interfaces; empty if they are in no zone.
-async fn zone() -> Result<String, ToolError> {
-    let question = ["getZoneOfInterface", "s", &interfaces()];
-    ask("name a zone", ZONES, &question).await
+async fn current_zone() -> Result<String, ToolError> {
+    let args = ["getZoneOfInterface", "s", &interface_pattern()];
+    dbus_call("name a zone", ZONE_OBJECT, &args).await
 }
 
-async fn change(operation: &'static str, method: &str) -> Result<(), ToolError> {
-    let _zone: String = ask(operation, ZONES, &[method, "ss", ZONE, &interfaces()]).await?;
+async fn change_zone(operation: &'static str, method: &str) -> Result<(), ToolError> {
+    let _zone: String = dbus_call(
+        operation,
+        ZONE_OBJECT,
+        &[method, "ss", ZONE, &interface_pattern()],
+    )
+    .await?;
     Ok(())
 }
 
 /// The pattern that matches all our interfaces.
-fn interfaces() -> String {
+fn interface_pattern() -> String {
     format!("{NAME_PREFIX}+")
 }
 
 /// The D-Bus service, object and interface for zones.
-const ZONES: [&str; 3] = [
+const ZONE_OBJECT: [&str; 3] = [
     SERVICE,
     "/org/fedoraproject/FirewallD1",
     "org.fedoraproject.FirewallD1.zone",
@@ -93,29 +98,29 @@ const ZONES: [&str; 3] = [
 
 /// What `busctl --json=short` prints.
 #[derive(Deserialize)]
-struct Answer<T> {
+struct BusctlReply<T> {
     data: [T; 1],
 }
 
-async fn ask<T: DeserializeOwned>(
+async fn dbus_call<T: DeserializeOwned>(
     operation: &'static str,
     object: [&str; 3],
-    question: &[&str],
+    args: &[&str],
 ) -> Result<T, ToolError> {
     let mut busctl = Command::new("busctl");
     busctl.args(["--json=short", "--auto-start=no", "call"]);
     // The variable is removed, because systemd would otherwise treat busctl's error reports as messages from the agent.
     busctl.env_remove("NOTIFY_SOCKET");
-    let output = busctl.args(object).args(question).kill_on_drop(true).output();
-    let output = timeout(DEADLINE, output)
+    let output = busctl.args(object).args(args).kill_on_drop(true).output();
+    let output = timeout(CALL_TIMEOUT, output)
         .await
-        .map_err(|_| ToolError::TimedOut("firewalld", operation, DEADLINE))?
+        .map_err(|_| ToolError::TimedOut("firewalld", operation, CALL_TIMEOUT))?
         .map_err(|source| ToolError::Run("busctl", operation, source))?;
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stderr).trim().to_string();
         return Err(ToolError::Refused("firewalld", operation, message));
     }
     let read = serde_json::from_slice(&output.stdout);
-    let Answer { data: [answer] } = read.map_err(|error| ToolError::Read("busctl", error))?;
-    Ok(answer)
+    let BusctlReply { data: [value] } = read.map_err(|error| ToolError::Read("busctl", error))?;
+    Ok(value)
 }

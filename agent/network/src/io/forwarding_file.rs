@@ -9,9 +9,9 @@ use skep_common::{FileContext, FileError, disk};
 use crate::core::forwarding::host::HostTable;
 
 #[derive(Clone, Debug)]
-pub struct PassingFile(PathBuf);
+pub struct PortForwardingFile(PathBuf);
 
-impl PassingFile {
+impl PortForwardingFile {
     pub fn new(state_dir: &Path) -> Self {
         Self(state_dir.join("network").join("passing.json"))
     }
@@ -28,7 +28,7 @@ impl PassingFile {
         let operation = "read the table of passed ports";
         match checked_file::read(&self.0) {
             Content::Missing => Ok(None),
-            Content::Whole(bytes) => serde_json::from_slice(&bytes).on_file(operation, &self.0),
+            Content::Intact(bytes) => serde_json::from_slice(&bytes).on_file(operation, &self.0),
             Content::Damaged(reason) => Err(io::Error::other(reason)).on_file(operation, &self.0),
         }
     }
@@ -40,8 +40,8 @@ impl PassingFile {
     pub fn save(&self, host: &HostTable) -> Result<(), FileError> {
         let operation = "write the table of passed ports";
         let bytes = serde_json::to_vec(host).on_file(operation, &self.0)?;
-        let folder = self.0.parent().unwrap_or(Path::new("/"));
-        let written = disk::make_folder(folder).and_then(|()| checked_file::write(&self.0, &bytes, true));
+        let dir = self.0.parent().unwrap_or(Path::new("/"));
+        let written = disk::create_dir_all(dir).and_then(|()| checked_file::write(&self.0, &bytes, true));
         written.on_file(operation, &self.0)
     }
 

@@ -21,33 +21,33 @@ const DNS_PORT: u16 = 53;
 
 /// The ports that this process holds. Dropping the value releases them all.
 #[derive(Debug)]
-pub struct Guards {
+pub struct PortGuards {
     sockets: BTreeMap<Port, Vec<Socket>>,
     /// The maximum number of ports that are reserved with open sockets.
-    most: usize,
+    max_open: usize,
 }
 
-impl Default for Guards {
+impl Default for PortGuards {
     fn default() -> Self {
         Self {
             sockets: BTreeMap::new(),
-            most: usize::try_from(raise_file_limit() / 2).unwrap_or(usize::MAX),
+            max_open: usize::try_from(raise_file_limit() / 2).unwrap_or(usize::MAX),
         }
     }
 }
 
 /// Raises the limit on open files as far as allowed, and returns it. Without systemd, the agent often starts with a limit of 1024.
 fn raise_file_limit() -> u64 {
-    const USUAL: u64 = 1024;
-    getrlimit(Resource::RLIMIT_NOFILE).map_or(USUAL, |(soft, hard)| {
+    const DEFAULT_LIMIT: u64 = 1024;
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(DEFAULT_LIMIT, |(soft, hard)| {
         setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard)
     })
 }
 
-impl Guards {
+impl PortGuards {
     /// Reserves `ports` and releases all others. `own` lists the node's addresses. Returns the error for each port that could not be
     /// bound, usually because another process uses it. The next call tries these ports again.
-    pub fn hold(&mut self, ports: &BTreeSet<Port>, own: &[IpAddr]) -> BTreeMap<Port, std::io::Error> {
+    pub fn reserve(&mut self, ports: &BTreeSet<Port>, own: &[IpAddr]) -> BTreeMap<Port, std::io::Error> {
         self.sockets.retain(|port, _| ports.contains(port));
         let mut failed = BTreeMap::new();
         let mut open = self
@@ -61,7 +61,7 @@ impl Guards {
             }
             match bind_all(port, own) {
                 Ok(mut sockets) => {
-                    if open >= self.most {
+                    if open >= self.max_open {
                         sockets.clear();
                     }
                     open += usize::from(!sockets.is_empty());
@@ -137,11 +137,11 @@ mod tests {
     fn ports_do_not_take_all_files() {
         isolate();
         let wanted = [8080, 8081, 8082].map(tcp);
-        let mut guards = Guards {
+        let mut guards = PortGuards {
             sockets: BTreeMap::new(),
-            most: 1,
+            max_open: 1,
         };
-        assert!(guards.hold(&BTreeSet::from(wanted), &[]).is_empty());
+        assert!(guards.reserve(&BTreeSet::from(wanted), &[]).is_empty());
         assert_eq!(guards.sockets.len(), 3);
         assert_eq!(guards.sockets.values().flatten().count(), 1);
     }
@@ -153,12 +153,12 @@ mod tests {
         let address = (Ipv4Addr::UNSPECIFIED, 8080);
         let other = TcpListener::bind(address).unwrap();
         let wanted = BTreeSet::from([tcp(address.1)]);
-        let mut guards = Guards::default();
-        assert_eq!(guards.hold(&wanted, &[]).len(), 1);
+        let mut guards = PortGuards::default();
+        assert_eq!(guards.reserve(&wanted, &[]).len(), 1);
         drop(other);
-        until(|| guards.hold(&wanted, &[]).is_empty());
+        until(|| guards.reserve(&wanted, &[]).is_empty());
         assert!(TcpListener::bind(address).is_err());
-        assert!(guards.hold(&BTreeSet::new(), &[]).is_empty());
+        assert!(guards.reserve(&BTreeSet::new(), &[]).is_empty());
         until(|| TcpListener::bind(address).is_ok());
     }
 }

@@ -25,7 +25,7 @@ const DNS_PORT: u16 = 53;
 const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const BACKLOG: i32 = 1024;
 /// A released port stays bound until its proxy has stopped, and until child processes that are starting have called `exec`.
-const RELEASE_POLL: Duration = Duration::from_millis(25);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RELEASE_ATTEMPTS: u32 = 40;
 
 #[derive(Debug, thiserror::Error)]
@@ -107,7 +107,7 @@ impl HostPorts {
             match self.bind_all(request, &records, retries).await {
                 Ok(reserved) => return Ok(reserved),
                 Err((_, error)) if !is_fixed && error.kind() == ErrorKind::AddrInUse => {}
-                Err((record, error)) => return Err(describe(&record, &error)),
+                Err((record, error)) => return Err(describe_bind_error(&record, &error)),
             }
         }
         Err("all ports of the range are in use".to_string())
@@ -131,7 +131,7 @@ impl HostPorts {
                     Err(error) if retries > 0 && error.kind() == ErrorKind::AddrInUse => retries -= 1,
                     Err(error) => return Err((*record, error)),
                 }
-                sleep(RELEASE_POLL).await;
+                sleep(RELEASE_POLL_INTERVAL).await;
             };
             reserved.extend(reservation.map(|reservation| (*record, reservation)));
         }
@@ -164,7 +164,7 @@ impl HostPorts {
                         "the container at {} publishes port {}, but cannot reserve it: {}",
                         endpoint.address,
                         record.port(),
-                        describe(record, &error)
+                        describe_bind_error(record, &error)
                     )),
                 }
             }
@@ -228,7 +228,7 @@ fn bind(address: IpAddr, port: Port) -> io::Result<Socket> {
 }
 
 /// Formats a bind error in Docker's wording. It must be lower case: the task reconciler treats the capitalized form as an IP address conflict, and would retry silently.
-fn describe(record: &PortRecord, error: &io::Error) -> String {
+fn describe_bind_error(record: &PortRecord, error: &io::Error) -> String {
     let address = SocketAddr::new(record.host_ip, record.host_port);
     let protocol = protocol_name(record.port().protocol);
     if error.kind() != ErrorKind::AddrInUse {

@@ -11,15 +11,15 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::core::firewall::{
-    Chain, bridged_rule, chain_for_rules, is_own_rule, is_passed_rule_first, may_block, passed_rule,
+    Chain, bridged_rule, chain_for_rules, forwarded_rule, is_forwarded_rule_first, is_own_rule, may_block,
 };
-use crate::core::refusal::reason;
+use crate::core::refusal::first_error;
 use crate::io::sysctl;
 use crate::io::tool::ToolError;
 
 const IPV4: &str = "iptables";
 const IPV6: &str = "ip6tables";
-const DEADLINE: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Inserts Skep's accept rules at the top of DOCKER-USER or FORWARD, and removes them from FORWARD if they are not needed there. If
 /// INPUT or OUTPUT may block packets to Skep's addresses, adds a rule there, too. Returns whether DOCKER-USER is in use. In that case,
@@ -32,7 +32,7 @@ pub async fn ensure() -> Result<bool, ToolError> {
     for chain in [Chain::Input, Chain::Output] {
         if list(IPV4, chain)
             .await?
-            .is_some_and(|rules| may_block(chain, &rules) && count(&rules) == 0)
+            .is_some_and(|rules| may_block(chain, &rules) && count_own_rules(&rules) == 0)
         {
             add_to(IPV4, chain).await?;
         }
@@ -55,9 +55,9 @@ pub async fn restrict_ipv6_forwarding() -> Result<(), ToolError> {
     // The rule is added only if br_netfilter is loaded. Otherwise it would load the module, which also starts filtering bridged IPv4.
     if forward.contains("-P FORWARD ACCEPT") && sysctl::has_bridge_netfilter() {
         let rule = bridged_rule();
-        if !has(IPV6, Chain::Forward, &rule).await? {
+        if !has_rule(IPV6, Chain::Forward, &rule).await? {
             let operation = "add the rule that accepts bridged frames";
-            accepted(
+            check_status(
                 IPV6,
                 operation,
                 run(IPV6, operation, &["-A", "FORWARD"], &rule).await?,
@@ -65,7 +65,7 @@ pub async fn restrict_ipv6_forwarding() -> Result<(), ToolError> {
         }
     }
     let operation = "set the FORWARD policy";
-    accepted(
+    check_status(
         IPV6,
         operation,
         run(IPV6, operation, &["-P", "FORWARD", "DROP"], &[]).await?,
@@ -78,16 +78,16 @@ async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
         return Ok(false);
     };
     let chain = chain_for_rules(&forward);
-    if chain != Some(Chain::Forward) && count(&forward) > 0 {
+    if chain != Some(Chain::Forward) && count_own_rules(&forward) > 0 {
         remove_from(tool, Chain::Forward).await?;
     }
     match chain {
-        Some(Chain::Forward) if count(&forward) < Chain::Forward.rules().len() => {
+        Some(Chain::Forward) if count_own_rules(&forward) < Chain::Forward.rules().len() => {
             add_to(tool, Chain::Forward).await?
         }
         Some(Chain::DockerUser) => {
             let rules = list(tool, Chain::DockerUser).await?.unwrap_or_default();
-            if count(&rules) < Chain::DockerUser.rules().len() {
+            if count_own_rules(&rules) < Chain::DockerUser.rules().len() {
                 add_to(tool, Chain::DockerUser).await?;
             }
         }
@@ -103,7 +103,10 @@ async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
 pub async fn remove() -> Result<(), ToolError> {
     for tool in [IPV4, IPV6] {
         for chain in [Chain::DockerUser, Chain::Forward, Chain::Input, Chain::Output] {
-            if list(tool, chain).await?.is_some_and(|rules| count(&rules) > 0) {
+            if list(tool, chain)
+                .await?
+                .is_some_and(|rules| count_own_rules(&rules) > 0)
+            {
                 remove_from(tool, chain).await?;
             }
         }
@@ -115,7 +118,7 @@ pub async fn remove() -> Result<(), ToolError> {
 ///
 /// # Errors
 /// When iptables refuses.
-pub async fn let_passed_through() -> Result<(), ToolError> {
+pub async fn add_forwarded_rule() -> Result<(), ToolError> {
     let Some(chain) = list(IPV4, Chain::Forward)
         .await?
         .as_deref()
@@ -125,16 +128,16 @@ pub async fn let_passed_through() -> Result<(), ToolError> {
     };
     if list(IPV4, chain)
         .await?
-        .is_none_or(|listed| is_passed_rule_first(&listed))
+        .is_none_or(|listed| is_forwarded_rule_first(&listed))
     {
         return Ok(());
     }
-    stop_passed().await?;
+    remove_forwarded_rule().await?;
     let operation = "add the rule that accepts passed connections";
-    accepted(
+    check_status(
         IPV4,
         operation,
-        run(IPV4, operation, &["-I", chain.name()], &passed_rule()).await?,
+        run(IPV4, operation, &["-I", chain.name()], &forwarded_rule()).await?,
     )
 }
 
@@ -142,11 +145,14 @@ pub async fn let_passed_through() -> Result<(), ToolError> {
 ///
 /// # Errors
 /// When iptables refuses.
-pub async fn stop_passed() -> Result<(), ToolError> {
-    let (rule, operation) = (passed_rule(), "remove the rule that accepts passed connections");
+pub async fn remove_forwarded_rule() -> Result<(), ToolError> {
+    let (rule, operation) = (
+        forwarded_rule(),
+        "remove the rule that accepts passed connections",
+    );
     for chain in [Chain::DockerUser, Chain::Forward] {
-        while list(IPV4, chain).await?.is_some() && has(IPV4, chain, &rule).await? {
-            accepted(
+        while list(IPV4, chain).await?.is_some() && has_rule(IPV4, chain, &rule).await? {
+            check_status(
                 IPV4,
                 operation,
                 run(IPV4, operation, &["-D", chain.name()], &rule).await?,
@@ -156,7 +162,7 @@ pub async fn stop_passed() -> Result<(), ToolError> {
     Ok(())
 }
 
-fn count(rules: &str) -> usize {
+fn count_own_rules(rules: &str) -> usize {
     rules.lines().filter(|line| is_own_rule(line)).count()
 }
 
@@ -174,9 +180,9 @@ async fn list(tool: &'static str, chain: Chain) -> Result<Option<String>, ToolEr
 
 async fn add_to(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
     for rule in chain.rules() {
-        if !has(tool, chain, &rule).await? {
+        if !has_rule(tool, chain, &rule).await? {
             let operation = "add a rule that lets containers' packets pass";
-            accepted(
+            check_status(
                 tool,
                 operation,
                 run(tool, operation, &["-I", chain.name()], &rule).await?,
@@ -188,9 +194,9 @@ async fn add_to(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
 
 async fn remove_from(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
     for rule in chain.rules() {
-        if has(tool, chain, &rule).await? {
+        if has_rule(tool, chain, &rule).await? {
             let operation = "remove a rule that lets containers' packets pass";
-            accepted(
+            check_status(
                 tool,
                 operation,
                 run(tool, operation, &["-D", chain.name()], &rule).await?,
@@ -200,16 +206,16 @@ async fn remove_from(tool: &'static str, chain: Chain) -> Result<(), ToolError> 
     Ok(())
 }
 
-async fn has(tool: &'static str, chain: Chain, rule: &[String]) -> Result<bool, ToolError> {
+async fn has_rule(tool: &'static str, chain: Chain, rule: &[String]) -> Result<bool, ToolError> {
     let output = run(tool, "check a rule", &["-C", chain.name()], rule).await?;
     Ok(output.status.success())
 }
 
-fn accepted(tool: &'static str, operation: &'static str, output: Output) -> Result<(), ToolError> {
+fn check_status(tool: &'static str, operation: &'static str, output: Output) -> Result<(), ToolError> {
     if output.status.success() {
         return Ok(());
     }
-    let message = reason(&String::from_utf8_lossy(&output.stderr));
+    let message = first_error(&String::from_utf8_lossy(&output.stderr));
     Err(ToolError::Refused(tool, operation, message))
 }
 
@@ -221,8 +227,8 @@ async fn run(
 ) -> Result<Output, ToolError> {
     let mut command = Command::new(tool);
     command.arg("--wait").args(head).args(rule).kill_on_drop(true);
-    let output = timeout(DEADLINE, command.output())
+    let output = timeout(COMMAND_TIMEOUT, command.output())
         .await
-        .map_err(|_| ToolError::TimedOut(tool, operation, DEADLINE))?;
+        .map_err(|_| ToolError::TimedOut(tool, operation, COMMAND_TIMEOUT))?;
     output.map_err(|source| ToolError::Run(tool, operation, source))
 }

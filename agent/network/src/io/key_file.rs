@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use skep_common::blocking::in_place;
-use skep_common::{FileContext, FileError, disk, or_empty};
+use skep_common::{FileContext, FileError, default_if_not_found, disk};
 
 use crate::core::tunnel::Keys;
 
@@ -26,7 +26,7 @@ impl KeyFile {
     /// # Errors
     /// When the file is there and cannot be read.
     pub fn load(&self) -> Result<Option<Keys>, FileError> {
-        let bytes = or_empty(in_place(|| disk::read(&self.path)));
+        let bytes = default_if_not_found(in_place(|| disk::read(&self.path)));
         let bytes = bytes.on_file("read the node's WireGuard keys", &self.path)?;
         let keys: Option<Keys> = serde_json::from_slice(&bytes).ok();
         Ok(keys.filter(|keys| !keys.pairs.is_empty()))
@@ -38,7 +38,7 @@ impl KeyFile {
     /// When the keys cannot be written. The old keys then stay.
     pub fn save(&self, keys: &Keys) -> Result<(), FileError> {
         let write = || {
-            disk::make_folder(self.path.parent().unwrap_or(Path::new("/")))?;
+            disk::create_dir_all(self.path.parent().unwrap_or(Path::new("/")))?;
             disk::replace(&self.path, &serde_json::to_vec(keys)?)
         };
         in_place(write).on_file("write the node's WireGuard keys", &self.path)

@@ -26,9 +26,9 @@ use skep_host::causes::chain;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
-use self::read::{is_bridge, is_of_the_swarm, read_hops, read_link, read_route, read_route_v6, read_subnet};
+use self::read::{is_bridge, is_floating_ip, read_hops, read_link, read_route, read_route_v6, read_subnet};
 use crate::core::bridges::alias_routes;
-use crate::core::fixed::{MESH_ADDRESS, PROTOCOL, RESOLVER};
+use crate::core::fixed::{MESH_ADDRESS, RESOLVER, ROUTE_PROTOCOL};
 use crate::core::links::{
     HOST_MAC, HOST_NAME, HOST_PEER_NAME, Link, NODE_LINKS, Snapshot, TUNNEL_NAME, VXLAN_NAME, Vxlan,
 };
@@ -37,7 +37,7 @@ use crate::io::namespace::Namespace;
 use crate::io::sysctl;
 
 /// The pause before subscribing to rtnetlink events again after their stream has ended.
-const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
 /// A placeholder VNI for creating the VXLAN device. An `external` device ignores it, because each packet has its own VNI.
 const NO_VNI: u32 = 0;
 
@@ -64,7 +64,7 @@ pub enum LinkError {
 
 impl LinkError {
     /// Whether the error means that the interface name is already in use.
-    pub fn is_taken(&self) -> bool {
+    pub fn is_name_in_use(&self) -> bool {
         let Self::Change { source, .. } = self else {
             return false;
         };
@@ -77,7 +77,7 @@ impl LinkError {
 pub struct Links {
     handle: Handle,
     /// Serialises dumps, because a second dump on the same socket gets EBUSY (net/netlink/af_netlink.c, __netlink_dump_start).
-    listing: Arc<Mutex<()>>,
+    dump_lock: Arc<Mutex<()>>,
 }
 
 /// Indexes of the interfaces that the data plane is attached to.
@@ -100,7 +100,7 @@ impl Links {
         tokio::spawn(connection);
         Ok(Self {
             handle,
-            listing: Arc::default(),
+            dump_lock: Arc::default(),
         })
     }
 
@@ -117,9 +117,9 @@ impl Links {
                     Some(_) => changes.send_modify(|count| *count += 1),
                     // The kernel ends the stream when there are too many events at once, so the task subscribes again.
                     None => {
-                        sleep(REOPEN_PAUSE).await;
+                        sleep(RESUBSCRIBE_DELAY).await;
                         match subscribe() {
-                            Ok(again) => messages = again,
+                            Ok(stream) => messages = stream,
                             Err(error) => {
                                 tracing::warn!(error = %chain(&error), "cannot subscribe to interface changes")
                             }
@@ -167,13 +167,13 @@ impl Links {
     }
 
     async fn interfaces(&self) -> Result<Vec<LinkMessage>, LinkError> {
-        let _listing = self.listing.lock().await;
+        let _guard = self.dump_lock.lock().await;
         let messages = self.handle.link().get().execute().try_collect().await;
-        messages.map_err(change("list", "interfaces"))
+        messages.map_err(netlink_error("list", "interfaces"))
     }
 
     async fn subnets(&self) -> Result<BTreeMap<u32, Vec<IpNet>>, LinkError> {
-        let listing = self.listing.lock().await;
+        let guard = self.dump_lock.lock().await;
         let messages = self
             .handle
             .address()
@@ -181,10 +181,10 @@ impl Links {
             .execute()
             .try_collect::<Vec<_>>()
             .await;
-        drop(listing);
-        let messages = messages.map_err(change("list", "addresses"))?;
+        drop(guard);
+        let messages = messages.map_err(netlink_error("list", "addresses"))?;
         let mut subnets: BTreeMap<u32, Vec<IpNet>> = BTreeMap::new();
-        for message in messages.iter().filter(|message| !is_of_the_swarm(message)) {
+        for message in messages.iter().filter(|message| !is_floating_ip(message)) {
             if let Some(subnet) = read_subnet(message) {
                 subnets.entry(message.header.index).or_default().push(subnet);
             }
@@ -193,7 +193,7 @@ impl Links {
     }
 
     async fn routes(&self, all: RouteMessage) -> Result<Vec<RouteMessage>, LinkError> {
-        let _listing = self.listing.lock().await;
+        let _guard = self.dump_lock.lock().await;
         let messages = self
             .handle
             .route()
@@ -201,22 +201,22 @@ impl Links {
             .execute()
             .try_collect::<Vec<RouteMessage>>()
             .await;
-        messages.map_err(change("list", "routes"))
+        messages.map_err(netlink_error("list", "routes"))
     }
 
     /// Returns the index of the interface through which the kernel routes packets to `address`.
     ///
     /// # Errors
     /// When the kernel has no route to the address.
-    pub async fn way_to(&self, address: Ipv4Addr) -> Result<Option<u32>, LinkError> {
-        let question = RouteMessageBuilder::<Ipv4Addr>::new()
+    pub async fn egress_ifindex(&self, address: Ipv4Addr) -> Result<Option<u32>, LinkError> {
+        let request = RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(address, 32)
             .build();
-        let mut answers = self.handle.route().get(question).execute();
-        let route = answers
+        let mut responses = self.handle.route().get(request).execute();
+        let route = responses
             .try_next()
             .await
-            .map_err(change("find a route to", &address))?;
+            .map_err(netlink_error("find a route to", &address))?;
         Ok(route.and_then(|route| read_hops(&route).first().map(|(interface, _)| *interface)))
     }
 
@@ -263,7 +263,7 @@ impl Links {
             request
                 .execute()
                 .await
-                .map_err(change("add address", &RESOLVER))?;
+                .map_err(netlink_error("add address", &RESOLVER))?;
         }
         Ok(NodeLinks {
             vxlan: vxlan.index,
@@ -285,9 +285,12 @@ impl Links {
                 .output_interface(host)
                 .gateway(MESH_ADDRESS)
                 .pref_source(bridge.addr())
-                .protocol(RouteProtocol::Other(PROTOCOL));
+                .protocol(RouteProtocol::Other(ROUTE_PROTOCOL));
             let request = self.handle.route().add(route.build()).replace();
-            request.execute().await.map_err(change("add route to", &prefix))?;
+            request
+                .execute()
+                .await
+                .map_err(netlink_error("add route to", &prefix))?;
         }
         Ok(())
     }
@@ -295,14 +298,14 @@ impl Links {
     async fn ensure_vxlan(&self, snapshot: &Snapshot, port: u16) -> Result<(), LinkError> {
         // The kernel allows several VXLAN devices on one port if their VNIs differ. Skep refuses to share the port, because its
         // flow-based device would either steal or lose packets, depending on the order of the devices.
-        let rival = snapshot
+        let conflicting = snapshot
             .links
             .iter()
             .filter(|link| ![VXLAN_NAME, TUNNEL_NAME].contains(&link.name.as_str()))
             .find(|link| link.vxlan.is_some_and(|vxlan| vxlan.port == port));
-        if let Some(rival) = rival {
+        if let Some(conflicting) = conflicting {
             return Err(LinkError::PortTaken {
-                name: rival.name.clone(),
+                name: conflicting.name.clone(),
                 port,
             });
         }
@@ -312,10 +315,10 @@ impl Links {
             }
             self.remove(VXLAN_NAME).await?;
         }
-        self.make_vxlan(VXLAN_NAME, port).await
+        self.create_vxlan(VXLAN_NAME, port).await
     }
 
-    async fn make_vxlan(&self, name: &str, port: u16) -> Result<(), LinkError> {
+    async fn create_vxlan(&self, name: &str, port: u16) -> Result<(), LinkError> {
         let device = LinkVxlan::new(name, NO_VNI).port(port).learning(false);
         self.add(name, device.collect_metadata(true).build()).await
     }
@@ -325,7 +328,7 @@ impl Links {
     ///
     /// # Errors
     /// When the kernel refuses a change. A partly configured pair is removed by the next attempt or by [`Links::remove`].
-    pub async fn plug(
+    pub async fn create_endpoint_veth(
         &self,
         host_name: &str,
         container_name: &str,
@@ -359,7 +362,7 @@ impl Links {
         vxlan.and(tunnel)
     }
 
-    async fn named(&self, name: &str) -> Result<Option<Link>, LinkError> {
+    async fn find_by_name(&self, name: &str) -> Result<Option<Link>, LinkError> {
         // This lists all interfaces. A lookup by name would have to distinguish "no such device" from other errors.
         let messages = self.interfaces().await?;
         Ok(messages.iter().map(read_link).find(|link| link.name == name))
@@ -367,7 +370,7 @@ impl Links {
 
     /// The index of an interface that was just created.
     async fn index_of(&self, name: &str) -> Result<u32, LinkError> {
-        let link = self.named(name).await?;
+        let link = self.find_by_name(name).await?;
         Ok(link.ok_or_else(|| LinkError::Vanished(name.to_string()))?.index)
     }
 
@@ -376,13 +379,13 @@ impl Links {
     /// # Errors
     /// When the kernel refuses.
     pub async fn remove(&self, name: &str) -> Result<(), LinkError> {
-        let Some(link) = self.named(name).await? else {
+        let Some(link) = self.find_by_name(name).await? else {
             return Ok(());
         };
         match self.handle.link().del(link.index).execute().await {
             // The interface vanished after the look-up.
             Err(rtnetlink::Error::NetlinkError(message)) if message.raw_code() == -libc::ENODEV => Ok(()),
-            result => result.map_err(change("remove", &name)),
+            result => result.map_err(netlink_error("remove", &name)),
         }
     }
 
@@ -392,7 +395,7 @@ impl Links {
             .add(message)
             .execute()
             .await
-            .map_err(change("make", &name))
+            .map_err(netlink_error("make", &name))
     }
 
     async fn set(&self, operation: &'static str, name: &str, message: LinkMessage) -> Result<(), LinkError> {
@@ -401,10 +404,10 @@ impl Links {
             .set(message)
             .execute()
             .await
-            .map_err(change(operation, &name))
+            .map_err(netlink_error(operation, &name))
     }
 
-    async fn route_to(
+    async fn add_route(
         &self,
         address: Ipv4Addr,
         prefix: u8,
@@ -415,7 +418,7 @@ impl Links {
             .destination_prefix(address, prefix)
             .output_interface(interface)
             .scope(RouteScope::Link)
-            .protocol(RouteProtocol::Other(PROTOCOL));
+            .protocol(RouteProtocol::Other(ROUTE_PROTOCOL));
         if let Some(source) = source {
             route = route.pref_source(source);
         }
@@ -426,18 +429,23 @@ impl Links {
             .replace()
             .execute()
             .await
-            .map_err(change("add route to", &address))
+            .map_err(netlink_error("add route to", &address))
     }
 
-    async fn neighbour(&self, address: Ipv4Addr, interface: u32, mac: &[u8]) -> Result<(), LinkError> {
+    async fn add_neighbour(&self, address: Ipv4Addr, interface: u32, mac: &[u8]) -> Result<(), LinkError> {
         let request = self.handle.neighbours().add(interface, IpAddr::V4(address));
         let request = request.link_layer_address(mac).replace();
-        request.execute().await.map_err(change("add neighbour", &address))
+        request
+            .execute()
+            .await
+            .map_err(netlink_error("add neighbour", &address))
     }
 }
 
 fn set_node_sysctls() -> Result<(), LinkError> {
-    NODE_LINKS.into_iter().try_for_each(sysctl::container_facing)?;
+    NODE_LINKS
+        .into_iter()
+        .try_for_each(sysctl::configure_container_facing)?;
     NODE_LINKS.into_iter().try_for_each(sysctl::disable_ipv6)?;
     Ok(sysctl::route_localnet(HOST_NAME, true)?)
 }
@@ -455,7 +463,7 @@ fn subscribe() -> Result<impl Stream<Item = impl Send> + Send + Unpin + 'static,
     Ok(messages)
 }
 
-pub fn change<T: ToString + ?Sized>(
+pub fn netlink_error<T: ToString + ?Sized>(
     operation: &'static str,
     object: &T,
 ) -> impl FnOnce(rtnetlink::Error) -> LinkError {

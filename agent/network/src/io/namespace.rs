@@ -27,15 +27,15 @@ impl Namespace {
     /// # Errors
     /// When the namespace cannot be made, mounted or opened.
     pub fn open(path: &Path) -> Result<Self, FileError> {
-        let is_there = is_there(path).on_file("look at the network namespace", path)?;
-        if !is_there {
-            make(path).on_file("make the network namespace", path)?;
+        let is_mounted = exists(path).on_file("look at the network namespace", path)?;
+        if !is_mounted {
+            create(path).on_file("make the network namespace", path)?;
         }
         let file = File::open(path).on_file("open the network namespace", path)?;
         Ok(Self {
             path: path.to_path_buf(),
             file,
-            is_new: !is_there,
+            is_new: !is_mounted,
         })
     }
 
@@ -67,7 +67,7 @@ impl Namespace {
 ///
 /// # Errors
 /// When the path cannot be inspected.
-pub fn is_there(path: &Path) -> io::Result<bool> {
+pub fn exists(path: &Path) -> io::Result<bool> {
     match File::open(path) {
         Ok(file) => Ok(fstatfs(file)?.filesystem_type() == NSFS_MAGIC),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -79,7 +79,7 @@ pub fn is_there(path: &Path) -> io::Result<bool> {
 ///
 /// # Errors
 /// When the thread cannot enter the namespace.
-pub fn inside<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T, FileError> {
+pub fn run_at_path<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T, FileError> {
     let file = File::open(path);
     file.and_then(|file| run_in(&file, work))
         .on_file("enter the network namespace", path)
@@ -89,7 +89,7 @@ pub fn inside<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T
 ///
 /// # Errors
 /// When the kernel cannot create the namespace.
-pub fn in_new<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
+pub fn run_in_new<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let runtime = Handle::current();
     on_thread(|| {
         let _entered = runtime.enter();
@@ -107,7 +107,7 @@ fn run_in<T: Send>(namespace: &File, work: impl FnOnce() -> T + Send) -> io::Res
     })
 }
 
-fn make(path: &Path) -> io::Result<()> {
+fn create(path: &Path) -> io::Result<()> {
     File::create(path)?;
     on_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
@@ -129,6 +129,6 @@ fn make(path: &Path) -> io::Result<()> {
 
 /// Runs `work` on a new thread, so that no runtime thread changes its namespace. The runtime's other tasks keep running meanwhile.
 fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    let ended = in_place(|| thread::scope(|scope| scope.spawn(work).join()));
-    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    let joined = in_place(|| thread::scope(|scope| scope.spawn(work).join()));
+    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -11,12 +11,12 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::core::firewall::TABLE;
-use crate::core::refusal::reason;
-use crate::core::sandbox::UNTRACKED;
+use crate::core::refusal::first_error;
+use crate::core::sandbox::NOTRACK_SCRIPT;
 use crate::core::{forwarding, questions, samples};
 use crate::io::tool::ToolError;
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Replaces Skep's nftables table in one transaction.
 ///
@@ -38,7 +38,7 @@ pub async fn exists() -> Result<bool, ToolError> {
 ///
 /// # Errors
 /// When nft is not installed.
-pub async fn has_passing() -> Result<bool, ToolError> {
+pub async fn has_forwarding_table() -> Result<bool, ToolError> {
     has_chain(["ip", forwarding::rules::TABLE, "skep_signs"]).await
 }
 
@@ -46,7 +46,7 @@ pub async fn has_passing() -> Result<bool, ToolError> {
 ///
 /// # Errors
 /// When nft is missing or refuses the script. The old table then stays in force.
-pub async fn apply_passing(script: &str) -> Result<(), ToolError> {
+pub async fn apply_forwarding_table(script: &str) -> Result<(), ToolError> {
     run("replace table skep_passing", &["-f", "-"], script).await
 }
 
@@ -68,7 +68,7 @@ async fn has_chain([family, table, chain]: [&str; 3]) -> Result<bool, ToolError>
 ///
 /// # Errors
 /// When nft is missing or refuses the script. The old table then stays in force.
-pub async fn apply_questions(script: &str) -> Result<(), ToolError> {
+pub async fn apply_dns_rate_limit(script: &str) -> Result<(), ToolError> {
     run("replace table skep_dns", &["-f", "-"], script).await
 }
 
@@ -77,8 +77,8 @@ pub async fn apply_questions(script: &str) -> Result<(), ToolError> {
 /// # Errors
 /// When nft is missing or refuses the script.
 pub async fn remove() -> Result<(), ToolError> {
-    let questions = questions::script(&BTreeSet::new());
-    let script = format!("{questions}table inet {TABLE}\ndelete table inet {TABLE}\n");
+    let dns_removal = questions::script(&BTreeSet::new());
+    let script = format!("{dns_removal}table inet {TABLE}\ndelete table inet {TABLE}\n");
     run("remove table skep", &["-f", "-"], &script).await
 }
 
@@ -86,8 +86,13 @@ pub async fn remove() -> Result<(), ToolError> {
 ///
 /// # Errors
 /// When the namespace is gone, nft is missing, or nft refuses the script.
-pub async fn untrack(namespace: &str) -> Result<(), ToolError> {
-    apply_inside(Path::new(namespace), "leave a container untracked", UNTRACKED).await
+pub async fn disable_conntrack(namespace: &str) -> Result<(), ToolError> {
+    apply_inside(
+        Path::new(namespace),
+        "leave a container untracked",
+        NOTRACK_SCRIPT,
+    )
+    .await
 }
 
 /// Checks that nft and the kernel accept all kinds of rules that Skep writes. Nothing is changed.
@@ -104,22 +109,22 @@ pub async fn check() -> Result<(), ToolError> {
 /// Runs a script in the network namespace of a container.
 ///
 /// # Errors
-/// The same errors as for [`untrack`].
+/// The same errors as for [`disable_conntrack`].
 pub async fn apply_inside(namespace: &Path, operation: &'static str, script: &str) -> Result<(), ToolError> {
     let mut nsenter = Command::new("nsenter");
     nsenter.arg(format!("--net={}", namespace.display()));
     nsenter.args(["nft", "-f", "-"]);
-    finish("nft", operation, nsenter, script).await
+    run_with_input("nft", operation, nsenter, script).await
 }
 
 async fn run(operation: &'static str, arguments: &[&str], input: &str) -> Result<(), ToolError> {
     let mut nft = Command::new("nft");
     nft.args(arguments);
-    finish("nft", operation, nft, input).await
+    run_with_input("nft", operation, nft, input).await
 }
 
 /// Runs `command` with `input` on its stdin, under a timeout. Errors name the program as `tool`.
-pub(super) async fn finish(
+pub(super) async fn run_with_input(
     tool: &'static str,
     operation: &'static str,
     mut command: Command,
@@ -141,9 +146,9 @@ pub(super) async fn finish(
         }
     };
     let work = async { tokio::join!(writing, child.wait_with_output()) };
-    let (written, output) = timeout(DEADLINE, work)
+    let (written, output) = timeout(COMMAND_TIMEOUT, work)
         .await
-        .map_err(|_| ToolError::TimedOut(tool, operation, DEADLINE))?;
+        .map_err(|_| ToolError::TimedOut(tool, operation, COMMAND_TIMEOUT))?;
     let output = output.map_err(run_error)?;
     // The exit status is checked first. If nft refuses a script and exits early, its message is more useful than "broken pipe".
     if output.status.success() {
@@ -151,7 +156,7 @@ pub(super) async fn finish(
     }
     let printed = String::from_utf8_lossy(&output.stderr);
     tracing::debug!(operation, %printed, "{tool} refused");
-    let message = reason(&printed);
+    let message = first_error(&printed);
     Err(ToolError::Refused(tool, operation, message))
 }
 
@@ -164,7 +169,7 @@ mod tests {
         let mut refuses = Command::new("sh");
         refuses.args(["-c", "echo 'Error: no such word' >&2; exit 1"]);
         let more_than_a_pipe_holds = "#".repeat(2 << 20);
-        let error = finish("nft", "check", refuses, &more_than_a_pipe_holds)
+        let error = run_with_input("nft", "check", refuses, &more_than_a_pipe_holds)
             .await
             .unwrap_err();
         assert!(error.to_string().contains("no such word"), "{error}");

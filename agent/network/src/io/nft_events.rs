@@ -11,13 +11,13 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::core::losses::Losses;
-use crate::io::readable::readable;
+use crate::core::losses::RuleLossDetector;
+use crate::io::readable::register_readable;
 
 /// The bit mask of the netlink multicast group NFNLGRP_NFTABLES.
 const GROUP: u32 = 1 << 6;
 /// Size of the receive buffer. The kernel's datagrams are smaller (NLMSG_GOODSIZE).
-const DATAGRAM: usize = 64 << 10;
+const RECV_BUFFER_SIZE: usize = 64 << 10;
 
 pub struct NftEvents(AsyncFd<OwnedFd>);
 
@@ -29,7 +29,7 @@ impl NftEvents {
         let netfilter = SockProtocol::NetlinkNetFilter;
         let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, netfilter)?;
         bind(socket.as_raw_fd(), &NetlinkAddr::new(0, GROUP))?;
-        Ok(Self(readable(socket)?))
+        Ok(Self(register_readable(socket)?))
     }
 
     /// Waits until Skep's rules are removed. Also returns if the kernel dropped unread messages, because one of them may have reported
@@ -37,13 +37,13 @@ impl NftEvents {
     ///
     /// # Errors
     /// When the socket fails.
-    pub async fn loss(&self) -> io::Result<()> {
-        let mut losses = Losses::default();
-        let mut datagram = vec![0; DATAGRAM];
+    pub async fn wait_for_rule_loss(&self) -> io::Result<()> {
+        let mut detector = RuleLossDetector::default();
+        let mut datagram = vec![0; RECV_BUFFER_SIZE];
         loop {
             let receive = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), &mut datagram, MsgFlags::empty())?);
             match self.0.async_io(Interest::READABLE, receive).await {
-                Ok(length) if !losses.read(&datagram[..length]) => {}
+                Ok(length) if !detector.read(&datagram[..length]) => {}
                 Err(error) if error.raw_os_error() != Some(Errno::ENOBUFS as i32) => return Err(error),
                 _ => return Ok(()),
             }

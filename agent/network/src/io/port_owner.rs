@@ -15,8 +15,8 @@ pub fn find(address: IpAddr, port: u16, transport: &str) -> Option<(String, u32)
     let sockets: Vec<String> = tables.flat_map(|table| inodes(&table, address, port)).collect();
     let sockets: Vec<String> = sockets.iter().map(|inode| format!("socket:[{inode}]")).collect();
     let processes = fs::read_dir("/proc").ok()?.flatten();
-    let mut numbers = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let owner = numbers.find(|number| has_one(&Path::new("/proc").join(number.to_string()), &sockets))?;
+    let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let owner = pids.find(|pid| has_any_socket(&Path::new("/proc").join(pid.to_string()), &sockets))?;
     let name = fs::read_to_string(format!("/proc/{owner}/comm")).ok()?;
     Some((name.trim().to_string(), owner))
 }
@@ -50,7 +50,7 @@ fn parse(text: &str) -> Option<IpAddr> {
     }
 }
 
-fn has_one(process: &Path, sockets: &[String]) -> bool {
+fn has_any_socket(process: &Path, sockets: &[String]) -> bool {
     let Ok(files) = fs::read_dir(process.join("fd")) else {
         return false;
     };

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_common::limiter::{Limits, Place, Places};
+use skep_common::limiter::{FairLimiter, FairPermit, Limits};
 use skep_common::{accept, chain};
 use skep_ebpf_loader::Protocol;
 use socket2::{SockRef, Socket};
@@ -19,20 +19,20 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The limits apply to all ports together. UDP has separate limits, because spoofed datagrams must not evict TCP connections.
-const TCP_CONNECTIONS: Limits = Limits {
-    in_all: 16_384,
-    of_one: 4096,
+const TCP_CONNECTION_LIMITS: Limits = Limits {
+    max_total: 16_384,
+    max_per_client: 4096,
     grace: Duration::ZERO,
 };
-const UDP_FLOWS: Limits = Limits {
-    in_all: 1024,
-    of_one: 256,
+const UDP_FLOW_LIMITS: Limits = Limits {
+    max_total: 1024,
+    max_per_client: 256,
     grace: Duration::ZERO,
 };
 const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The maximum number of queued datagrams per flow. Further ones are dropped.
-const UDP_QUEUE: usize = 64;
-const MAX_DATAGRAM: usize = 65_535;
+const UDP_QUEUE_SIZE: usize = 64;
+const MAX_DATAGRAM_SIZE: usize = 65_535;
 
 /// Maps the address of each local endpoint to its alias, at which the host reaches it (`core/bridges.rs`).
 pub type Aliases = BTreeMap<Ipv4Addr, Ipv4Addr>;
@@ -40,8 +40,8 @@ pub type Aliases = BTreeMap<Ipv4Addr, Ipv4Addr>;
 #[derive(Debug)]
 pub struct Proxy {
     aliases: watch::Receiver<Aliases>,
-    connections: Places,
-    flows: Places,
+    connections: FairLimiter,
+    flows: FairLimiter,
 }
 
 #[derive(Clone)]
@@ -62,8 +62,8 @@ impl Proxy {
     pub fn new(aliases: watch::Receiver<Aliases>) -> Self {
         Self {
             aliases,
-            connections: Places::new(TCP_CONNECTIONS),
-            flows: Places::new(UDP_FLOWS),
+            connections: FairLimiter::new(TCP_CONNECTION_LIMITS),
+            flows: FairLimiter::new(UDP_FLOW_LIMITS),
         }
     }
 
@@ -96,12 +96,12 @@ impl Proxy {
     }
 }
 
-async fn serve_tcp(listener: TcpListener, target: Target, places: Places) {
+async fn serve_tcp(listener: TcpListener, target: Target, limiter: FairLimiter) {
     let connection = |stream, client| {
-        let place = places.take(client);
+        let permit = limiter.acquire(client);
         let target = target.clone();
         async move {
-            if let Some(Err(error)) = place.hold(proxy_tcp(stream, target)).await {
+            if let Some(Err(error)) = permit.run_until_evicted(proxy_tcp(stream, target)).await {
                 tracing::debug!(error = %chain(&error), %client, "a proxied connection failed");
             }
         }
@@ -118,7 +118,7 @@ async fn proxy_tcp(mut client: TcpStream, target: Target) -> io::Result<()> {
     Ok(())
 }
 
-async fn serve_udp(socket: Arc<UdpSocket>, target: Target, places: Places) {
+async fn serve_udp(socket: Arc<UdpSocket>, target: Target, limiter: FairLimiter) {
     let mut queues: HashMap<SocketAddr, mpsc::Sender<Vec<u8>>> = HashMap::new();
     let mut flows = JoinSet::new();
     loop {
@@ -138,13 +138,13 @@ async fn serve_udp(socket: Arc<UdpSocket>, target: Target, places: Places) {
             }
         };
         let queue = queues.entry(client).or_insert_with(|| {
-            let (queue, datagrams) = mpsc::channel(UDP_QUEUE);
-            let place = places.take(client.ip());
+            let (queue, datagrams) = mpsc::channel(UDP_QUEUE_SIZE);
+            let permit = limiter.acquire(client.ip());
             let socket = socket.clone();
             let target = target.clone();
             flows.spawn(async move {
-                if let Some(Err(error)) = place
-                    .hold(proxy_udp(&socket, client, datagrams, target, &place))
+                if let Some(Err(error)) = permit
+                    .run_until_evicted(proxy_udp(&socket, client, datagrams, target, &permit))
                     .await
                 {
                     tracing::debug!(error = %chain(&error), %client, "a proxied UDP flow failed");
@@ -164,7 +164,7 @@ async fn proxy_udp(
     client: SocketAddr,
     mut datagrams: mpsc::Receiver<Vec<u8>>,
     target: Target,
-    place: &Place,
+    permit: &FairPermit,
 ) -> io::Result<()> {
     let container = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     container.connect(target.address()?).await?;
@@ -174,14 +174,14 @@ async fn proxy_udp(
             reply = receive(&container) => socket.send_to(&reply?.0, client).await?,
             () = sleep(UDP_IDLE_TIMEOUT) => return Ok(()),
         };
-        place.renew();
+        permit.renew();
     }
 }
 
 /// Receives a datagram. No buffer is allocated while waiting, because a container may publish thousands of ports.
 async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     socket.peek_sender().await?;
-    let mut datagram = Vec::with_capacity(MAX_DATAGRAM);
+    let mut datagram = Vec::with_capacity(MAX_DATAGRAM_SIZE);
     let (_, sender) = socket.recv_buf_from(&mut datagram).await?;
     datagram.shrink_to_fit();
     Ok((datagram, sender))

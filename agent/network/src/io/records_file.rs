@@ -47,7 +47,7 @@ impl RecordsFile {
     pub fn load(&mut self) -> DriverRecords {
         let memory = read(&self.memory);
         self.on_disk = read(&self.disk);
-        self.is_behind = memory.is_some() && memory.as_ref().map(networks) != self.on_disk;
+        self.is_behind = memory.is_some() && memory.as_ref().map(persistent_part) != self.on_disk;
         memory.or(self.on_disk.clone()).unwrap_or_default()
     }
 
@@ -60,7 +60,7 @@ impl RecordsFile {
         let operation = "write the network driver's records";
         let bytes = serde_json::to_vec(records).on_file(operation, &self.memory)?;
         checked_file::write(&self.memory, &bytes, false).on_file(operation, &self.memory)?;
-        let networks = networks(records);
+        let networks = persistent_part(records);
         let written = match self.on_disk.as_ref() == Some(&networks) {
             true => Ok(()),
             false => self.write_to_disk(&networks),
@@ -79,7 +79,7 @@ impl RecordsFile {
     }
 
     fn write_to_disk(&self, networks: &DriverRecords) -> io::Result<()> {
-        in_place(|| disk::make_folder(self.disk.parent().unwrap_or(Path::new("/"))))?;
+        in_place(|| disk::create_dir_all(self.disk.parent().unwrap_or(Path::new("/"))))?;
         checked_file::write(&self.disk, &serde_json::to_vec(networks)?, true)
     }
 
@@ -90,7 +90,7 @@ impl RecordsFile {
 }
 
 /// The part of the records that outlives a reboot.
-fn networks(records: &DriverRecords) -> DriverRecords {
+fn persistent_part(records: &DriverRecords) -> DriverRecords {
     DriverRecords {
         twins: records.twins.clone(),
         parts: records.parts.clone(),
@@ -101,13 +101,13 @@ fn networks(records: &DriverRecords) -> DriverRecords {
 fn read(path: &Path) -> Option<DriverRecords> {
     let reason = match checked_file::read(path) {
         Content::Missing => return None,
-        Content::Whole(bytes) => match serde_json::from_slice(&bytes) {
+        Content::Intact(bytes) => match serde_json::from_slice(&bytes) {
             Ok(records) => return Some(records),
             Err(error) => error.to_string(),
         },
         Content::Damaged(reason) => reason,
     };
-    let aside = checked_file::put_aside(path);
+    let aside = checked_file::retain_damaged(path);
     tracing::error!(path = %path.display(), reason, ?aside, "the network driver's records are damaged");
     None
 }
@@ -145,7 +145,7 @@ mod tests {
         let damage = || fs::write(disk.join("network/driver.json"), "{}").unwrap();
         damage();
         assert_eq!(file.load(), records(0));
-        assert_eq!(checked_file::kept_aside(&disk.join("network")).len(), 1);
+        assert_eq!(checked_file::list_damaged(&disk.join("network")).len(), 1);
         // Only the file on disk is damaged. It must be marked for rewriting, because a reboot would remove the copy in memory.
         file.save(&records(3)).unwrap();
         damage();
@@ -160,7 +160,7 @@ mod tests {
         let mut file = RecordsFile::open(&disk, &memory).unwrap();
         file.save(&records(1)).unwrap();
         // A folder at this path makes each further write to the disk fail.
-        fs::create_dir(disk::draft_of(&file.disk)).unwrap();
+        fs::create_dir(disk::temp_path(&file.disk)).unwrap();
         let with_container = DriverRecords {
             last_container: 7,
             ..records(1)

@@ -11,9 +11,9 @@ use crate::core::resolv_conf;
 
 const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 const DNS_PORT: u16 = 53;
-const PATH: &str = "/etc/resolv.conf";
-/// The address of systemd-resolved's stub. If [`PATH`] lists only this server, Skep reads [`SYSTEMD_PATH`] instead, as Docker does.
-const STUB: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// The address of systemd-resolved's stub. If [`RESOLV_CONF`] lists only this server, Skep reads [`SYSTEMD_PATH`] instead, as Docker does.
+const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
 
 /// The node's name servers, in order. Empty if there is no file.
@@ -29,11 +29,11 @@ pub fn upstreams() -> Result<Vec<SocketAddr>, FileError> {
     if !configured.is_empty() {
         return Ok(configured);
     }
-    let servers = read(PATH)?;
-    if matches!(servers[..], [only] if only.ip() == STUB) {
-        let behind = read(SYSTEMD_PATH)?;
-        if !behind.is_empty() {
-            return Ok(behind);
+    let servers = read_servers(RESOLV_CONF)?;
+    if matches!(servers[..], [only] if only.ip() == STUB_RESOLVER) {
+        let systemd_servers = read_servers(SYSTEMD_PATH)?;
+        if !systemd_servers.is_empty() {
+            return Ok(systemd_servers);
         }
     }
     Ok(servers)
@@ -44,7 +44,10 @@ pub fn upstreams() -> Result<Vec<SocketAddr>, FileError> {
 /// # Errors
 /// When a file is there and cannot be read.
 pub fn defaults() -> Result<DnsConfig, FileError> {
-    Ok(resolv_conf::defaults(&text(PATH)?, &daemon_json()?))
+    Ok(resolv_conf::defaults(
+        &read_or_empty(RESOLV_CONF)?,
+        &daemon_json()?,
+    ))
 }
 
 /// The contents of Docker's `daemon.json`. Empty if there is no file.
@@ -52,14 +55,16 @@ pub fn defaults() -> Result<DnsConfig, FileError> {
 /// # Errors
 /// When the file is there and cannot be read.
 pub fn daemon_json() -> Result<String, FileError> {
-    text(DAEMON_JSON)
+    read_or_empty(DAEMON_JSON)
 }
 
-fn read(path: &'static str) -> Result<Vec<SocketAddr>, FileError> {
-    Ok(skep_dns::core::upstreams::upstreams(&text(path)?))
+fn read_servers(path: &'static str) -> Result<Vec<SocketAddr>, FileError> {
+    Ok(skep_dns::core::upstreams::parse_nameservers(&read_or_empty(
+        path,
+    )?))
 }
 
-fn text(path: &'static str) -> Result<String, FileError> {
+fn read_or_empty(path: &'static str) -> Result<String, FileError> {
     let text = if_found(fs::read_to_string(path)).on_file("read", path)?;
     Ok(text.unwrap_or_default())
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use skep_common::{FileContext, FileError, or_empty};
+use skep_common::{FileContext, FileError, default_if_not_found};
 use skep_dns::{ServerError, Sockets};
 use skep_host::causes::chain;
 
 use crate::core::ports::{Port, protocol_name};
 use crate::core::proc_net_tcp::server_ports;
-use crate::core::sandbox::{LISTEN_ADDRESS, names_table, no_names_table};
+use crate::core::sandbox::{LISTEN_ADDRESS, dns_redirect_removal_script, dns_redirect_script};
 use crate::io::tool::ToolError;
 use crate::io::{namespace, nft};
 
@@ -26,9 +26,9 @@ pub enum SandboxError {
 }
 
 /// Whether the namespace exists. If the check fails, the namespace counts as missing.
-pub fn is_there(namespace: &Path) -> bool {
-    match namespace::is_there(namespace) {
-        Ok(there) => there,
+pub fn exists(namespace: &Path) -> bool {
+    match namespace::exists(namespace) {
+        Ok(exists) => exists,
         Err(error) => {
             tracing::debug!(error = %chain(&error), namespace = %namespace.display(), "cannot inspect a container's namespace");
             false
@@ -41,7 +41,7 @@ pub fn is_there(namespace: &Path) -> bool {
 /// # Errors
 /// When the namespace cannot be entered, or the port is taken there.
 pub fn bind(namespace: &Path) -> Result<Sockets, SandboxError> {
-    Ok(namespace::inside(namespace, || {
+    Ok(namespace::run_at_path(namespace, || {
         Sockets::bind(LISTEN_ADDRESS.into())
     })??)
 }
@@ -51,22 +51,32 @@ pub fn bind(namespace: &Path) -> Result<Sockets, SandboxError> {
 /// # Errors
 /// When the rules cannot be applied in the namespace.
 pub async fn redirect(namespace: &Path) -> Result<(), SandboxError> {
-    Ok(nft::apply_inside(namespace, "redirect a container's DNS queries", &names_table()).await?)
+    Ok(nft::apply_inside(
+        namespace,
+        "redirect a container's DNS queries",
+        &dns_redirect_script(),
+    )
+    .await?)
 }
 
 /// Removes the redirection, so that Docker's resolver answers the container again.
 ///
 /// # Errors
 /// When the rules cannot be applied in the namespace. It is not an error if the container has exited meanwhile.
-pub async fn release_names(namespace: &Path) -> Result<(), SandboxError> {
-    match release(namespace).await {
-        Err(_) if !is_there(namespace) => Ok(()),
+pub async fn remove_redirect(namespace: &Path) -> Result<(), SandboxError> {
+    match apply_removal(namespace).await {
+        Err(_) if !exists(namespace) => Ok(()),
         released => released,
     }
 }
 
-async fn release(namespace: &Path) -> Result<(), SandboxError> {
-    Ok(nft::apply_inside(namespace, "remove a container's DNS redirect", no_names_table()).await?)
+async fn apply_removal(namespace: &Path) -> Result<(), SandboxError> {
+    Ok(nft::apply_inside(
+        namespace,
+        "remove a container's DNS redirect",
+        dns_redirect_removal_script(),
+    )
+    .await?)
 }
 
 /// Returns those of `ports` for which the container has an IPv4 socket, but no IPv6 socket.
@@ -77,10 +87,10 @@ pub fn ipv4_only_ports(namespace: &Path, ports: &BTreeSet<Port>) -> Result<BTree
     let read = |table: &str| {
         let path = Path::new("/proc/thread-self/net").join(table);
         // A kernel without IPv6 has no tables for it.
-        let text = or_empty(fs::read_to_string(&path)).on_file("read", &path)?;
+        let text = default_if_not_found(fs::read_to_string(&path)).on_file("read", &path)?;
         Ok::<_, FileError>(server_ports(&text))
     };
-    namespace::inside(namespace, || {
+    namespace::run_at_path(namespace, || {
         let mut found = BTreeSet::new();
         for protocol in BTreeSet::from_iter(ports.iter().map(|port| port.protocol)) {
             let table = protocol_name(protocol);

@@ -7,16 +7,16 @@ use std::{fs, io};
 
 use skep_common::{FileContext, FileError};
 
-const IPV6: &str = "/proc/sys/net/ipv6/conf";
+const IPV6_CONF_DIR: &str = "/proc/sys/net/ipv6/conf";
 /// Skep raises the limits of each neighbour table to at least these values. The kernel begins to evict entries at `gc_thresh2`
 /// (default 512), and refuses new entries at `gc_thresh3` (default 1,024).
-const NEIGHBOURS: [(&str, u64); 2] = [("gc_thresh3", 32_768), ("gc_thresh2", 16_384)];
+const NEIGHBOUR_TABLE_LIMITS: [(&str, u64); 2] = [("gc_thresh3", 32_768), ("gc_thresh2", 16_384)];
 
 /// Applies the settings for an interface whose packets come from or go to containers.
 ///
 /// # Errors
 /// When a setting cannot be written.
-pub fn container_facing(interface: &str) -> Result<(), FileError> {
+pub fn configure_container_facing(interface: &str) -> Result<(), FileError> {
     // Loose reverse-path filtering (2) is needed, because a container on two networks may send through either one. The loose setting
     // overrides a strict setting (1) in `all`, because the kernel uses the larger of the two values.
     write_ipv4(interface, "rp_filter", "2")?;
@@ -29,7 +29,7 @@ pub fn container_facing(interface: &str) -> Result<(), FileError> {
 /// # Errors
 /// When the setting cannot be written.
 pub fn disable_ipv6(interface: &str) -> Result<(), FileError> {
-    let ipv6 = Path::new(IPV6).join(interface).join("disable_ipv6");
+    let ipv6 = Path::new(IPV6_CONF_DIR).join(interface).join("disable_ipv6");
     if ipv6.exists() {
         write(ipv6, "1")?;
     }
@@ -41,7 +41,7 @@ pub fn disable_ipv6(interface: &str) -> Result<(), FileError> {
 /// # Errors
 /// When the setting cannot be written.
 pub fn set_ipv6(interface: &str, enabled: bool) -> Result<(), FileError> {
-    let path = Path::new(IPV6).join(interface).join("disable_ipv6");
+    let path = Path::new(IPV6_CONF_DIR).join(interface).join("disable_ipv6");
     write(path, if enabled { "0" } else { "1" })
 }
 
@@ -58,7 +58,7 @@ pub fn route_localnet(interface: &str, allow: bool) -> Result<(), FileError> {
 ///
 /// # Errors
 /// When the setting cannot be read.
-pub fn is_strict(interface: &str) -> Result<bool, FileError> {
+pub fn has_strict_rp_filter(interface: &str) -> Result<bool, FileError> {
     let read = |scope: &str| {
         let path = Path::new("/proc/sys/net/ipv4/conf").join(scope).join("rp_filter");
         let value = fs::read_to_string(&path).on_file("read", &path)?;
@@ -73,7 +73,7 @@ pub fn is_strict(interface: &str) -> Result<bool, FileError> {
 /// # Errors
 /// When the setting cannot be read or written.
 pub fn allow_asymmetric_routes(interface: &str) -> Result<(), FileError> {
-    if is_strict(interface)? {
+    if has_strict_rp_filter(interface)? {
         write_ipv4(interface, "rp_filter", "2")?;
     }
     Ok(())
@@ -94,7 +94,7 @@ pub fn is_forwarding() -> Result<bool, FileError> {
 ///
 /// # Errors
 /// When the setting cannot be written.
-pub fn forward() -> Result<(), FileError> {
+pub fn enable_forwarding() -> Result<(), FileError> {
     write(PathBuf::from("/proc/sys/net/ipv4/ip_forward"), "1")
 }
 
@@ -105,7 +105,7 @@ pub fn has_bridge_netfilter() -> bool {
 
 /// Whether the node forwards IPv6. A kernel without IPv6 does not.
 pub fn is_forwarding_ipv6() -> bool {
-    has_value(&Path::new(IPV6).join("all/forwarding"), "1")
+    has_value(&Path::new(IPV6_CONF_DIR).join("all/forwarding"), "1")
 }
 
 /// Returns the sysctl directories of the interfaces that accept router advertisements only while IPv6 forwarding is off.
@@ -113,7 +113,7 @@ pub fn is_forwarding_ipv6() -> bool {
 /// # Errors
 /// When the interfaces cannot be listed.
 pub fn autoconfigured_interfaces() -> Result<Vec<PathBuf>, FileError> {
-    let root = Path::new(IPV6);
+    let root = Path::new(IPV6_CONF_DIR);
     let mut found = Vec::new();
     for entry in fs::read_dir(root).on_file("list", root)? {
         let scope = entry.on_file("list", root)?.path();
@@ -140,8 +140,8 @@ pub fn keep_router_advertisements(interfaces: &BTreeSet<PathBuf>) -> Result<(), 
 ///
 /// # Errors
 /// When the setting cannot be written.
-pub fn forward_ipv6() -> Result<(), FileError> {
-    write(Path::new(IPV6).join("all/forwarding"), "1")
+pub fn enable_ipv6_forwarding() -> Result<(), FileError> {
+    write(Path::new(IPV6_CONF_DIR).join("all/forwarding"), "1")
 }
 
 /// Lets the host route IPv6 through a container's interface. The host gets no link-local address there, and so sends nothing itself.
@@ -155,7 +155,7 @@ pub fn route_ipv6(interface: &str) -> Result<(), FileError> {
         ("forwarding", "1"),
         ("disable_ipv6", "0"),
     ] {
-        write(Path::new(IPV6).join(interface).join(name), value)?;
+        write(Path::new(IPV6_CONF_DIR).join(interface).join(name), value)?;
     }
     Ok(())
 }
@@ -170,12 +170,12 @@ pub fn enlarge_neighbour_tables() -> Result<(), FileError> {
     families.try_for_each(|family| raise_limits(Path::new(&format!("/proc/sys/net/{family}/neigh/default"))))
 }
 
-fn raise_limits(folder: &Path) -> Result<(), FileError> {
-    for (name, least) in NEIGHBOURS {
-        let path = folder.join(name);
+fn raise_limits(dir: &Path) -> Result<(), FileError> {
+    for (name, min) in NEIGHBOUR_TABLE_LIMITS {
+        let path = dir.join(name);
         match fs::read_to_string(&path) {
-            Ok(limit) if limit.trim().parse().is_ok_and(|limit: u64| limit >= least) => {}
-            Ok(_) => write(path, &least.to_string())?,
+            Ok(limit) if limit.trim().parse().is_ok_and(|limit: u64| limit >= min) => {}
+            Ok(_) => write(path, &min.to_string())?,
             // The file exists only in the host's initial network namespace. The IPv6 file also needs a kernel with IPv6.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error).on_file("read", &path),
@@ -209,13 +209,13 @@ mod tests {
 
     #[test]
     fn limits_of_neighbours_are_raised_and_never_lowered() {
-        let folder = tempfile::tempdir().unwrap();
-        raise_limits(folder.path()).unwrap();
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
-        let [soft, hard] = ["gc_thresh2", "gc_thresh3"].map(|name| folder.path().join(name));
+        let dir = tempfile::tempdir().unwrap();
+        raise_limits(dir.path()).unwrap();
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+        let [soft, hard] = ["gc_thresh2", "gc_thresh3"].map(|name| dir.path().join(name));
         fs::write(&soft, "512\n").unwrap();
         fs::write(&hard, "262144\n").unwrap();
-        raise_limits(folder.path()).unwrap();
+        raise_limits(dir.path()).unwrap();
         let limits = [soft, hard].map(|path| fs::read_to_string(path).unwrap());
         assert_eq!(limits, ["16384", "262144\n"]);
     }

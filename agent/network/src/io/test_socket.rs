@@ -10,12 +10,12 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::core::reach::frame::Way;
+use crate::core::reach::frame::PathKind;
 use crate::io::namespace::Namespace;
-use crate::io::readable::readable;
+use crate::io::readable::register_readable;
 
 /// The buffer is large, because a manager of a large swarm gets many responses at once.
-const RECEIVE_BUFFER: usize = 1 << 20;
+const RECV_BUFFER_SIZE: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum TestSocketError {
@@ -30,7 +30,7 @@ pub enum TestSocketError {
 }
 
 pub struct TestSocket {
-    received: AsyncFd<Socket>,
+    receiver: AsyncFd<Socket>,
     plain: UdpSocket,
     /// The socket in the namespace of encrypted networks.
     tunnel: UdpSocket,
@@ -45,19 +45,19 @@ impl TestSocket {
     pub fn open(address: IpAddr, port: u16, namespace: &Namespace) -> Result<Self, TestSocketError> {
         let any = Ipv4Addr::UNSPECIFIED.into();
         Ok(Self {
-            received: packets().map_err(TestSocketError::Packets)?,
-            plain: udp(address)?,
-            tunnel: namespace.run(|| udp(any))??,
+            receiver: open_packet_socket().map_err(TestSocketError::Packets)?,
+            plain: open_udp_socket(address)?,
+            tunnel: namespace.run(|| open_udp_socket(any))??,
             port,
         })
     }
 
     /// # Errors
     /// When the kernel refuses the packet.
-    pub fn send(&self, way: Way, to: IpAddr, bytes: &[u8]) -> io::Result<()> {
-        let socket = match way {
-            Way::Plain => &self.plain,
-            Way::Tunnel => &self.tunnel,
+    pub fn send(&self, path: PathKind, to: IpAddr, bytes: &[u8]) -> io::Result<()> {
+        let socket = match path {
+            PathKind::Plain => &self.plain,
+            PathKind::Tunnel => &self.tunnel,
         };
         socket.send_to(bytes, (to, self.port)).map(|_| ())
     }
@@ -68,22 +68,22 @@ impl TestSocket {
     /// When the socket fails.
     pub async fn receive(&self, buffer: &mut [u8]) -> Result<usize, TestSocketError> {
         let received = self
-            .received
+            .receiver
             .async_io(Interest::READABLE, |mut socket| socket.read(buffer));
         received.await.map_err(TestSocketError::Receive)
     }
 }
 
 /// A packet socket that receives only the tests' EtherType, so it does not slow down other packets.
-fn packets() -> io::Result<AsyncFd<Socket>> {
+fn open_packet_socket() -> io::Result<AsyncFd<Socket>> {
     let protocol = Protocol::from(i32::from(ETHERTYPE_TEST.to_be()));
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;
     socket.set_nonblocking(true)?;
-    socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
-    readable(socket)
+    socket.set_recv_buffer_size(RECV_BUFFER_SIZE)?;
+    register_readable(socket)
 }
 
-fn udp(address: IpAddr) -> Result<UdpSocket, TestSocketError> {
+fn open_udp_socket(address: IpAddr) -> Result<UdpSocket, TestSocketError> {
     let bound = UdpSocket::bind((address, 0)).and_then(|socket| {
         socket.set_nonblocking(true)?;
         Ok(socket)

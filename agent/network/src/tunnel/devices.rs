@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use skep_common::FileError;
 use skep_host::logging;
-use skep_wireguard::device::{Change, Seen};
+use skep_wireguard::device::{Change, DeviceStatus};
 use skep_wireguard::{control, kernel, tun};
 use tokio::process::Command;
 use tokio::sync::Notify;
@@ -21,10 +21,10 @@ use crate::io::links::{LinkError, Links};
 use crate::io::namespace::Namespace;
 
 /// The timeout for creating a device. It covers two waits: until the device's name is free, and until the device first responds.
-const START: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(20);
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A `skep tunnel` process that does not respond for this long is replaced.
-const SILENCE: Duration = Duration::from_secs(30);
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelError {
@@ -33,7 +33,7 @@ pub enum TunnelError {
     #[error("start skep tunnel: {0}")]
     Start(#[source] std::io::Error),
     #[error("ask skep tunnel: {0}")]
-    Ask(#[source] std::io::Error),
+    Control(#[source] std::io::Error),
     #[error("the kernel's WireGuard: {0}")]
     Kernel(#[source] std::io::Error),
     #[error(transparent)]
@@ -43,7 +43,7 @@ pub enum TunnelError {
 }
 
 /// The namespace, directory and node address that the WireGuard devices use.
-pub struct Site {
+pub struct DeviceContext {
     pub namespace: Arc<Namespace>,
     /// The directory for the control sockets of `skep tunnel` processes.
     pub run_dir: PathBuf,
@@ -54,17 +54,17 @@ pub struct Site {
 pub struct Devices {
     /// The rtnetlink connection to the namespace of the WireGuard devices.
     inside: Links,
-    way: Way,
+    backend: Backend,
 }
 
-enum Way {
+enum Backend {
     Kernel {
         /// The rtnetlink connection to the node's own namespace.
         node: Links,
     },
-    Processes {
+    Userspace {
         /// The time of the last response from any `skep tunnel` process.
-        heard: Instant,
+        last_response: Instant,
         died: Arc<Notify>,
     },
 }
@@ -72,22 +72,27 @@ enum Way {
 impl Devices {
     /// # Errors
     /// When the namespace cannot be entered, or the check for the kernel's WireGuard fails.
-    pub fn open(site: &Site) -> Result<Self, TunnelError> {
-        let (inside, in_kernel) = site.namespace.run(|| (Links::open(), kernel::is_there()))?;
-        let way = if in_kernel.map_err(TunnelError::Kernel)? {
-            Way::Kernel { node: Links::open()? }
+    pub fn open(context: &DeviceContext) -> Result<Self, TunnelError> {
+        let (inside, in_kernel) = context
+            .namespace
+            .run(|| (Links::open(), kernel::is_supported()))?;
+        let backend = if in_kernel.map_err(TunnelError::Kernel)? {
+            Backend::Kernel { node: Links::open()? }
         } else {
-            Way::Processes {
-                heard: Instant::now(),
+            Backend::Userspace {
+                last_response: Instant::now(),
                 died: Arc::default(),
             }
         };
-        let name = match way {
-            Way::Kernel { .. } => "the kernel",
-            Way::Processes { .. } => "user space",
+        let name = match backend {
+            Backend::Kernel { .. } => "the kernel",
+            Backend::Userspace { .. } => "user space",
         };
         tracing::info!("encrypted networks have their WireGuard in {name}");
-        Ok(Self { inside: inside?, way })
+        Ok(Self {
+            inside: inside?,
+            backend,
+        })
     }
 
     pub fn links(&self) -> &Links {
@@ -95,10 +100,10 @@ impl Devices {
     }
 
     /// Waits until a `skep tunnel` process exits. Never returns if the devices are in the kernel.
-    pub async fn ended(&self) {
-        match &self.way {
-            Way::Kernel { .. } => std::future::pending().await,
-            Way::Processes { died, .. } => died.notified().await,
+    pub async fn wait_for_exit(&self) {
+        match &self.backend {
+            Backend::Kernel { .. } => std::future::pending().await,
+            Backend::Userspace { died, .. } => died.notified().await,
         }
     }
 
@@ -106,34 +111,42 @@ impl Devices {
     ///
     /// # Errors
     /// When the device does not respond.
-    pub async fn get(&mut self, site: &Site, slot: u32) -> Result<Option<Seen>, TunnelError> {
-        match &mut self.way {
-            Way::Kernel { .. } => match site.namespace.run(|| kernel::get(&name(slot)))? {
+    pub async fn get(
+        &mut self,
+        context: &DeviceContext,
+        slot: u32,
+    ) -> Result<Option<DeviceStatus>, TunnelError> {
+        match &mut self.backend {
+            Backend::Kernel { .. } => match context.namespace.run(|| kernel::get(&device_name(slot)))? {
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
-                seen => seen.map(Some).map_err(TunnelError::Kernel),
+                status => status.map(Some).map_err(TunnelError::Kernel),
             },
-            Way::Processes { heard, .. } => match control::get(&socket(&site.run_dir, slot)).await {
-                Ok(seen) => {
+            Backend::Userspace {
+                last_response: heard, ..
+            } => match control::get(&socket_path(&context.run_dir, slot)).await {
+                Ok(status) => {
                     *heard = Instant::now();
-                    Ok(Some(seen))
+                    Ok(Some(status))
                 }
-                Err(error) if is_gone(&error) || heard.elapsed() > SILENCE => Ok(None),
-                Err(error) => Err(TunnelError::Ask(error)),
+                Err(error) if is_gone(&error) || heard.elapsed() > UNRESPONSIVE_TIMEOUT => Ok(None),
+                Err(error) => Err(TunnelError::Control(error)),
             },
         }
     }
 
     /// # Errors
     /// When the device cannot be reached, or refuses the change.
-    pub async fn set(&self, site: &Site, slot: u32, change: &Change) -> Result<(), TunnelError> {
-        match &self.way {
-            Way::Kernel { .. } => {
-                let told = site.namespace.run(|| kernel::set(&name(slot), change))?;
-                told.map_err(TunnelError::Kernel)
+    pub async fn set(&self, context: &DeviceContext, slot: u32, change: &Change) -> Result<(), TunnelError> {
+        match &self.backend {
+            Backend::Kernel { .. } => {
+                let result = context
+                    .namespace
+                    .run(|| kernel::set(&device_name(slot), change))?;
+                result.map_err(TunnelError::Kernel)
             }
-            Way::Processes { .. } => {
-                let told = control::set(&socket(&site.run_dir, slot), change).await;
-                told.map_err(TunnelError::Ask)
+            Backend::Userspace { .. } => {
+                let result = control::set(&socket_path(&context.run_dir, slot), change).await;
+                result.map_err(TunnelError::Control)
             }
         }
     }
@@ -142,21 +155,27 @@ impl Devices {
     ///
     /// # Errors
     /// When the kernel refuses, or the process does not start.
-    pub async fn make(&mut self, site: &Site, slot: u32) -> Result<Seen, TunnelError> {
-        end(&site.run_dir, slot).await?;
-        let deadline = Instant::now() + START;
-        match &mut self.way {
-            Way::Kernel { node } => {
-                while let Err(error) = node.make_wireguard(&name(slot), &site.namespace).await {
-                    wait_for_name(error, LinkError::is_taken, deadline).await?;
+    pub async fn create(&mut self, context: &DeviceContext, slot: u32) -> Result<DeviceStatus, TunnelError> {
+        stop_process(&context.run_dir, slot).await?;
+        let deadline = Instant::now() + START_TIMEOUT;
+        match &mut self.backend {
+            Backend::Kernel { node } => {
+                while let Err(error) = node
+                    .create_wireguard(&device_name(slot), &context.namespace)
+                    .await
+                {
+                    wait_for_name(error, LinkError::is_name_in_use, deadline).await?;
                 }
-                let seen = site.namespace.run(|| kernel::get(&name(slot)))?;
-                seen.map_err(TunnelError::Kernel)
+                let status = context.namespace.run(|| kernel::get(&device_name(slot)))?;
+                status.map_err(TunnelError::Kernel)
             }
-            Way::Processes { heard, died } => {
-                let seen = start(site, slot, deadline, died.clone()).await?;
+            Backend::Userspace {
+                last_response: heard,
+                died,
+            } => {
+                let status = start_process(context, slot, deadline, died.clone()).await?;
                 *heard = Instant::now();
-                Ok(seen)
+                Ok(status)
             }
         }
     }
@@ -165,10 +184,10 @@ impl Devices {
     ///
     /// # Errors
     /// When the device cannot be removed.
-    pub async fn end(&self, site: &Site, slot: u32) -> Result<(), TunnelError> {
-        match &self.way {
-            Way::Kernel { .. } => Ok(self.inside.remove(&name(slot)).await?),
-            Way::Processes { .. } => end(&site.run_dir, slot).await,
+    pub async fn remove(&self, context: &DeviceContext, slot: u32) -> Result<(), TunnelError> {
+        match &self.backend {
+            Backend::Kernel { .. } => Ok(self.inside.remove(&device_name(slot)).await?),
+            Backend::Userspace { .. } => stop_process(&context.run_dir, slot).await,
         }
     }
 }
@@ -178,14 +197,19 @@ async fn wait_for_name<E>(error: E, is_taken: impl Fn(&E) -> bool, deadline: Ins
     if !is_taken(&error) || Instant::now() > deadline {
         return Err(error);
     }
-    sleep(LOOK).await;
+    sleep(POLL_INTERVAL).await;
     Ok(())
 }
 
-async fn start(site: &Site, slot: u32, deadline: Instant, died: Arc<Notify>) -> Result<Seen, TunnelError> {
-    let (name, socket) = (name(slot), socket(&site.run_dir, slot));
+async fn start_process(
+    context: &DeviceContext,
+    slot: u32,
+    deadline: Instant,
+    died: Arc<Notify>,
+) -> Result<DeviceStatus, TunnelError> {
+    let (name, socket) = (device_name(slot), socket_path(&context.run_dir, slot));
     let device = loop {
-        match site.namespace.run(|| tun::make(&name))? {
+        match context.namespace.run(|| tun::create(&name))? {
             Ok(device) => break device,
             Err(error) => {
                 let is_taken = |error: &io::Error| error.kind() == ErrorKind::ResourceBusy;
@@ -198,10 +222,10 @@ async fn start(site: &Site, slot: u32, deadline: Instant, died: Arc<Notify>) -> 
     let mut command = Command::new("/proc/self/exe");
     command
         .arg("tunnel")
-        .args(["--address", &site.address.to_string()])
+        .args(["--address", &context.address.to_string()])
         .arg("--control")
         .arg(&socket)
-        .envs(logging::variable())
+        .envs(logging::env_var())
         .stdin(Stdio::from(device))
         .stdout(Stdio::null())
         .process_group(0);
@@ -215,9 +239,9 @@ async fn start(site: &Site, slot: u32, deadline: Instant, died: Arc<Notify>) -> 
     });
     loop {
         match control::get(&socket).await {
-            Ok(seen) => return Ok(seen),
-            Err(error) if Instant::now() > deadline => return Err(TunnelError::Ask(error)),
-            Err(_) => sleep(LOOK).await,
+            Ok(status) => return Ok(status),
+            Err(error) if Instant::now() > deadline => return Err(TunnelError::Control(error)),
+            Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -227,26 +251,26 @@ fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
 }
 
-fn socket(run_dir: &Path, slot: u32) -> PathBuf {
+fn socket_path(run_dir: &Path, slot: u32) -> PathBuf {
     run_dir.join(format!("tunnel-{slot}.sock"))
 }
 
-pub fn name(slot: u32) -> String {
+pub fn device_name(slot: u32) -> String {
     format!("skep-wg{slot}")
 }
 
 /// Stops the `skep tunnel` process of this slot, if there is one.
-async fn end(run_dir: &Path, slot: u32) -> Result<(), TunnelError> {
-    control::end(&socket(run_dir, slot))
+async fn stop_process(run_dir: &Path, slot: u32) -> Result<(), TunnelError> {
+    control::kill_process(&socket_path(run_dir, slot))
         .await
-        .map_err(TunnelError::Ask)
+        .map_err(TunnelError::Control)
 }
 
 /// Stops all `skep tunnel` processes when the node leaves its swarm or gets a new namespace. Kernel devices vanish with the namespace.
 ///
 /// # Errors
 /// When a process cannot be stopped.
-pub async fn end_all(run_dir: &Path) -> Result<(), TunnelError> {
-    end(run_dir, 0).await?;
-    end(run_dir, 1).await
+pub async fn stop_all_processes(run_dir: &Path) -> Result<(), TunnelError> {
+    stop_process(run_dir, 0).await?;
+    stop_process(run_dir, 1).await
 }

@@ -15,52 +15,52 @@ use skep_acme::core::certificate;
 use skep_acme::core::names::{Names, covers};
 use skep_dns::zones::SERVER;
 use skep_manager::Identity;
-use skep_model::{CertificateItem, Items};
+use skep_model::{Assignments, CertificateAssignment};
 
 /// The ALPN protocol name that DNS-over-TLS clients may send (RFC 7858, 3.1).
-const PROTOCOL: &[u8] = b"dot";
+const ALPN_PROTOCOL: &[u8] = b"dot";
 
 #[derive(Debug, Default)]
-pub struct Certificates(RwLock<Known>);
+pub struct Certificates(RwLock<CertificateCache>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct CertificateCache {
     /// The node's own certificate, and the PEM text that it was read from.
     own: Option<(String, Arc<CertifiedKey>)>,
-    items: Vec<CertificateItem>,
+    items: Vec<CertificateAssignment>,
     gateway: Vec<(Names, Arc<CertifiedKey>)>,
     /// If the client sends no server name (SNI), the certificate is looked up under these names.
-    usual: Vec<String>,
+    default_names: Vec<String>,
 }
 
 impl Certificates {
     /// Reads the certificates that have changed. Returns an error text if the node's own certificate cannot be used.
-    pub fn follow(&self, identity: &Identity, items: &Items) -> Option<String> {
-        let mut known = self.0.write();
-        let known = &mut *known;
+    pub fn sync(&self, identity: &Identity, items: &Assignments) -> Option<String> {
+        let mut cache = self.0.write();
+        let cache = &mut *cache;
         let zones = items.zones.keys();
-        known.usual = zones
+        cache.default_names = zones
             .flat_map(|zone| [format!("{SERVER}.{zone}"), zone.clone()])
             .collect();
-        if !known.items.iter().eq(items.certificates.values()) {
-            known.items = items.certificates.values().cloned().collect();
-            let read = known.items.iter().filter_map(|item| {
+        if !cache.items.iter().eq(items.certificates.values()) {
+            cache.items = items.certificates.values().cloned().collect();
+            let read = cache.items.iter().filter_map(|item| {
                 let names = certificate::read(&item.pem).ok()?.names;
                 // Invalid certificates are skipped here, and the gateway reports them.
-                Some((names, key(&item.pem, &item.pem).ok()?))
+                Some((names, certified_key(&item.pem, &item.pem).ok()?))
             });
-            known.gateway = read.collect();
+            cache.gateway = read.collect();
         }
-        if known
+        if cache
             .own
             .as_ref()
             .is_some_and(|(pem, _)| *pem == identity.cert_pem)
         {
             return None;
         }
-        match key(identity.cert_pem.as_bytes(), identity.key_pem.as_bytes()) {
+        match certified_key(identity.cert_pem.as_bytes(), identity.key_pem.as_bytes()) {
             Ok(key) => {
-                known.own = Some((identity.cert_pem.clone(), key));
+                cache.own = Some((identity.cert_pem.clone(), key));
                 None
             }
             Err(error) => Some(format!(
@@ -76,31 +76,31 @@ impl Certificates {
             .with_safe_default_protocol_versions()?
             .with_no_client_auth();
         let mut config = builder.with_cert_resolver(Arc::clone(self) as Arc<dyn ResolvesServerCert>);
-        config.alpn_protocols = vec![PROTOCOL.to_vec()];
+        config.alpn_protocols = vec![ALPN_PROTOCOL.to_vec()];
         Ok(Arc::new(config))
     }
 }
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let known = self.0.read();
-        known.choose(hello.server_name())
+        let cache = self.0.read();
+        cache.choose(hello.server_name())
     }
 }
 
-impl Known {
-    fn choose(&self, asked: Option<&str>) -> Option<Arc<CertifiedKey>> {
+impl CertificateCache {
+    fn choose(&self, server_name: Option<&str>) -> Option<Arc<CertifiedKey>> {
         let for_name = |name: &str| self.gateway.iter().find(|(names, _)| covers(names, name));
-        let found = match asked {
+        let found = match server_name {
             Some(name) => for_name(name),
-            None => self.usual.iter().find_map(|name| for_name(name)),
+            None => self.default_names.iter().find_map(|name| for_name(name)),
         };
         let own = || self.own.as_ref().map(|(_, key)| key);
         found.map(|(_, key)| key).or_else(own).cloned()
     }
 }
 
-fn key(chain: &[u8], key: &[u8]) -> anyhow::Result<Arc<CertifiedKey>> {
+fn certified_key(chain: &[u8], key: &[u8]) -> anyhow::Result<Arc<CertifiedKey>> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
     let key = PrivateKeyDer::from_pem_slice(key)?;
     Ok(Arc::new(CertifiedKey::from_der(
@@ -113,11 +113,11 @@ fn key(chain: &[u8], key: &[u8]) -> anyhow::Result<Arc<CertifiedKey>> {
 #[cfg(test)]
 mod tests {
     use rcgen::{CertificateParams, KeyPair};
-    use skep_model::ZoneItem;
+    use skep_model::ZoneAssignment;
 
     use super::*;
 
-    fn made(name: &str) -> (String, String) {
+    fn self_signed(name: &str) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(vec![name.to_string()]).unwrap();
         (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn the_gateways_certificate_comes_first_where_it_fits() {
-        let (own, own_key) = made("n1");
+        let (own, own_key) = self_signed("n1");
         let identity = Identity {
             node_id: "n1".to_string(),
             cluster_id: String::new(),
@@ -135,19 +135,19 @@ mod tests {
             key_pem: own_key,
             root_pem: String::new(),
         };
-        let (wild, wild_key) = made("*.swarm.lan");
-        let mut items = Items::of(ZoneItem {
+        let (wild, wild_key) = self_signed("*.swarm.lan");
+        let mut items = Assignments::single(ZoneAssignment {
             name: "swarm.lan".to_string(),
         });
         let certificates = Certificates::default();
-        let chosen = |items: &Items, asked| {
-            assert_eq!(certificates.follow(&identity, items), None);
+        let chosen = |items: &Assignments, asked| {
+            assert_eq!(certificates.sync(&identity, items), None);
             let known = certificates.0.read();
             known.choose(asked).unwrap().cert[0].clone()
         };
         let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         assert_eq!(chosen(&items, None), der(&own));
-        items.put(CertificateItem {
+        items.put(CertificateAssignment {
             id: "c".to_string(),
             name: "wild".to_string(),
             pem: format!("{wild}{wild_key}").into(),

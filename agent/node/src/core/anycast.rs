@@ -1,20 +1,24 @@
 //! Decides whether a router should send clients to this node. `ingress/io/anycast.rs` keeps the routes that a BGP daemon exports.
 
-use skep_model::Items;
+use skep_model::Assignments;
 
-use crate::core::condition::{Condition, Part};
+use crate::core::condition::{Component, Condition};
 
 /// Returns why this node must not get traffic, or `None` if it can serve. `is_isolated`: no other node responds to probes.
 ///
 /// A full disk or a stopped Engine is no reason, because the node still forwards connections to other nodes.
-pub fn reason_to_withdraw(items: &Items, condition: &Condition, is_isolated: bool) -> Option<&'static str> {
+pub fn reason_to_withdraw(
+    items: &Assignments,
+    condition: &Condition,
+    is_isolated: bool,
+) -> Option<&'static str> {
     let swarm = items.swarm.as_ref()?;
     if swarm.is_drained {
         return Some("the node is drained");
     }
     if condition
-        .problem(Part::NetworkStart)
-        .or(condition.problem(Part::Outage))
+        .problem(Component::NetworkStart)
+        .or(condition.problem(Component::Outage))
         .is_some()
     {
         return Some("the node's network is down");
@@ -29,21 +33,21 @@ pub fn reason_to_withdraw(items: &Items, condition: &Condition, is_isolated: boo
 
 #[cfg(test)]
 mod tests {
-    use skep_model::{PeerItem, SwarmItem};
+    use skep_model::{PeerAssignment, SwarmAssignment};
 
     use super::*;
 
     fn withdraws(nodes: u32, condition: &Condition, is_isolated: bool) -> bool {
-        let mut items = Items::of(SwarmItem {
+        let mut items = Assignments::single(SwarmAssignment {
             self_index: 1,
-            ..SwarmItem::default()
+            ..SwarmAssignment::default()
         });
         for index in 1..=nodes {
-            items.put(PeerItem {
+            items.put(PeerAssignment {
                 node_id: index.to_string(),
                 index,
                 ready: true,
-                ..PeerItem::default()
+                ..PeerAssignment::default()
             });
         }
         reason_to_withdraw(&items, condition, is_isolated).is_some()
@@ -61,9 +65,9 @@ mod tests {
     #[test]
     fn only_problems_of_the_network_withdraw() {
         for (part, expected) in [
-            (Part::NetworkStart, true),
-            (Part::Outage, true),
-            (Part::Engine, false),
+            (Component::NetworkStart, true),
+            (Component::Outage, true),
+            (Component::Engine, false),
         ] {
             let mut condition = Condition::default();
             condition.set_problems(part, ["broken".to_string()]);

@@ -8,7 +8,7 @@ use skep_network::core::links::{Link, Snapshot};
 
 /// A NIC as it was when it had one of this node's addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Card {
+pub struct Nic {
     pub name: String,
     /// Empty if the NIC has no hardware address, as with a VPN.
     pub mac: Vec<u8>,
@@ -17,22 +17,22 @@ pub struct Card {
 }
 
 /// Maps each address of this node to the NIC that has it, or had it last.
-pub type Cards = BTreeMap<IpAddr, Card>;
+pub type NicsByAddress = BTreeMap<IpAddr, Nic>;
 
 /// What happened to an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
-    Stays(Card),
+pub enum AddressChange {
+    Unchanged(Nic),
     /// The same NIC has exactly one new address instead.
-    Follows(IpAddr),
+    Replaced(IpAddr),
     /// The address is gone, and there is no clear replacement.
     Gone,
 }
 
-impl Card {
-    fn of(link: &Link, address: IpAddr) -> Card {
+impl Nic {
+    fn from_link(link: &Link, address: IpAddr) -> Nic {
         let others = link.addresses.iter().filter(|other| **other != address);
-        Card {
+        Nic {
             name: link.name.clone(),
             mac: link.mac.clone(),
             beside: others.copied().collect(),
@@ -40,60 +40,60 @@ impl Card {
     }
 
     /// Neither the name nor the hardware address alone identifies a NIC: NICs get renamed, and a VLAN has its parent's hardware address.
-    pub fn is_same(&self, other: &Card) -> bool {
+    pub fn is_same(&self, other: &Nic) -> bool {
         (&self.name, &self.mac) == (&other.name, &other.mac)
     }
 }
 
-pub fn fate(address: IpAddr, known: &Cards, snapshot: &Snapshot) -> Fate {
+pub fn detect_change(address: IpAddr, known: &NicsByAddress, snapshot: &Snapshot) -> AddressChange {
     if let Some(link) = snapshot.by_address(address) {
-        return Fate::Stays(Card::of(link, address));
+        return AddressChange::Unchanged(Nic::from_link(link, address));
     }
-    let Some(card) = known.get(&address) else {
-        return Fate::Gone;
+    let Some(nic) = known.get(&address) else {
+        return AddressChange::Gone;
     };
     let links = snapshot
         .links
         .iter()
-        .filter(|link| link.up && card.is_same(&Card::of(link, address)));
+        .filter(|link| link.up && nic.is_same(&Nic::from_link(link, address)));
     let mut next = links.flat_map(|link| &link.addresses).filter(|next| {
         let is_useful = match next {
             // A NIC assigns itself a link-local address while no DHCP server responds.
             IpAddr::V4(v4) => !v4.is_link_local(),
             IpAddr::V6(v6) => !v6.is_unicast_link_local(),
         };
-        is_useful && next.is_ipv4() == address.is_ipv4() && !card.beside.contains(next)
+        is_useful && next.is_ipv4() == address.is_ipv4() && !nic.beside.contains(next)
     });
     match (next.next(), next.next()) {
-        (Some(next), None) => Fate::Follows(*next),
-        _ => Fate::Gone,
+        (Some(next), None) => AddressChange::Replaced(*next),
+        _ => AddressChange::Gone,
     }
 }
 
 /// Returns the NICs to remember for this node's addresses, and whether an address is gone and has a replacement. For `settled` addresses, the NIC's list of other addresses is not updated: an address that was added later may be the replacement, because some hosts have both for a while.
-pub fn learn(
+pub fn update_nics(
     own: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,
-    known: &Cards,
+    known: &NicsByAddress,
     snapshot: &Snapshot,
-) -> (Cards, bool) {
-    let (mut cards, mut has_moved) = (Cards::new(), false);
+) -> (NicsByAddress, bool) {
+    let (mut nics, mut has_moved) = (NicsByAddress::new(), false);
     for &address in own {
         let before = known.get(&address).cloned();
-        let card = match fate(address, known, snapshot) {
-            Fate::Stays(now) => {
+        let nic = match detect_change(address, known, snapshot) {
+            AddressChange::Unchanged(now) => {
                 let settled = before.filter(|before| settled.contains(&address) && before.is_same(&now));
                 Some(settled.unwrap_or(now))
             }
-            Fate::Follows(_) => {
+            AddressChange::Replaced(_) => {
                 has_moved = true;
                 before
             }
-            Fate::Gone => before,
+            AddressChange::Gone => before,
         };
-        cards.extend(card.map(|card| (address, card)));
+        nics.extend(nic.map(|nic| (address, nic)));
     }
-    (cards, has_moved)
+    (nics, has_moved)
 }
 
 #[cfg(test)]
@@ -126,16 +126,16 @@ mod tests {
     }
 
     /// Returns what happens to 10.0.0.5 on the private interface when the node later has these links.
-    fn later(links: Vec<Link>) -> Fate {
+    fn later(links: Vec<Link>) -> AddressChange {
         let own = ip("10.0.0.5");
         let before = node(vec![
             link(1, "private", &["10.0.0.5", "10.9.0.1", "fe80::1"]),
             link(2, "public", &["203.0.113.5"]),
         ]);
-        let Fate::Stays(card) = fate(own, &Cards::new(), &before) else {
+        let AddressChange::Unchanged(card) = detect_change(own, &NicsByAddress::new(), &before) else {
             panic!("it is there")
         };
-        fate(own, &Cards::from([(own, card)]), &node(links))
+        detect_change(own, &NicsByAddress::from([(own, card)]), &node(links))
     }
 
     #[test]
@@ -144,18 +144,21 @@ mod tests {
         let private = |addresses: &[&str]| link(1, "private", addresses);
         assert_eq!(
             later(vec![private(&["10.9.0.1", "10.0.0.7", "fe80::1"]), public()]),
-            Fate::Follows(ip("10.0.0.7"))
+            AddressChange::Replaced(ip("10.0.0.7"))
         );
         // No new address, no reachable one, or more than one.
-        assert_eq!(later(vec![private(&["10.9.0.1"]), public()]), Fate::Gone);
-        assert_eq!(later(vec![private(&["169.254.7.7"]), public()]), Fate::Gone);
+        assert_eq!(later(vec![private(&["10.9.0.1"]), public()]), AddressChange::Gone);
+        assert_eq!(
+            later(vec![private(&["169.254.7.7"]), public()]),
+            AddressChange::Gone
+        );
         assert_eq!(
             later(vec![private(&["10.0.0.7", "10.0.0.8"]), public()]),
-            Fate::Gone
+            AddressChange::Gone
         );
         assert!(matches!(
             later(vec![private(&["10.0.0.5", "10.0.0.7"])]),
-            Fate::Stays(_)
+            AddressChange::Unchanged(_)
         ));
     }
 
@@ -167,26 +170,32 @@ mod tests {
         };
         assert_eq!(
             later(vec![link(2, "public", &["203.0.113.5", "203.0.113.6"]), vpn()]),
-            Fate::Gone
+            AddressChange::Gone
         );
         // The names were swapped, or another interface replaced the private one.
-        assert_eq!(later(vec![link(2, "private", &["203.0.113.5"])]), Fate::Gone);
+        assert_eq!(
+            later(vec![link(2, "private", &["203.0.113.5"])]),
+            AddressChange::Gone
+        );
         // A VLAN on the same interface.
-        assert_eq!(later(vec![link(1, "private.7", &["10.7.0.1"])]), Fate::Gone);
+        assert_eq!(
+            later(vec![link(1, "private.7", &["10.7.0.1"])]),
+            AddressChange::Gone
+        );
         // The address itself may move to another interface.
         assert!(matches!(
             later(vec![link(4, "bond0", &["10.0.0.5"])]),
-            Fate::Stays(_)
+            AddressChange::Unchanged(_)
         ));
     }
 
     #[test]
     fn an_address_that_comes_before_the_old_one_goes_follows_it() {
         let own = BTreeSet::from([ip("10.0.0.5")]);
-        let look = |settled: &BTreeSet<IpAddr>, known: &Cards, addresses: &[&str]| {
-            learn(&own, settled, known, &node(vec![link(1, "eth0", addresses)]))
+        let look = |settled: &BTreeSet<IpAddr>, known: &NicsByAddress, addresses: &[&str]| {
+            update_nics(&own, settled, known, &node(vec![link(1, "eth0", addresses)]))
         };
-        let (cards, _) = look(&BTreeSet::new(), &Cards::new(), &["10.0.0.5"]);
+        let (cards, _) = look(&BTreeSet::new(), &NicsByAddress::new(), &["10.0.0.5"]);
         let (cards, has_moved) = look(&own, &cards, &["10.0.0.5", "10.0.0.7"]);
         assert!(!has_moved);
         let (after, has_moved) = look(&own, &cards, &["10.0.0.7"]);
@@ -198,6 +207,9 @@ mod tests {
     fn of_an_address_that_no_card_had_nothing_is_known() {
         let behind_nat = ip("198.51.100.1");
         let now = node(vec![link(1, "eth0", &["10.0.0.5"])]);
-        assert_eq!(fate(behind_nat, &Cards::new(), &now), Fate::Gone);
+        assert_eq!(
+            detect_change(behind_nat, &NicsByAddress::new(), &now),
+            AddressChange::Gone
+        );
     }
 }

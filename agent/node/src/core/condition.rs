@@ -1,6 +1,6 @@
 //! Holds the facts that a node has detected about itself, and the list of its problems. Together they form the node's *condition*. [`Condition::hello`] turns the condition into the node status for the managers.
 //!
-//! To report a new kind of problem, add a [`Part`] here and call `View::set_problem` where the problem is found.
+//! To report a new kind of problem, add a [`Component`] here and call `View::set_problem` where the problem is found.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use skep_model::{NodeDescription, ProviderReport, TunnelKey};
 
 /// A component of the node that can have problems. `Status.Message` in `docker node inspect` lists the problems in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum Component {
     /// The state directory cannot be written.
     Storage,
     /// The network does not come up.
@@ -30,28 +30,28 @@ pub enum Part {
     /// The last network reconciliation failed in part.
     Network,
     /// The connectivity tests between this node and others failed.
-    Reach,
+    Connectivity,
     /// The routes for BGP cannot be updated.
     Anycast,
 }
 
-impl Part {
+impl Component {
     /// Whether the node gets no new tasks while this component has a problem.
-    fn keeps_tasks_away(self) -> bool {
+    fn blocks_scheduling(self) -> bool {
         matches!(
             self,
-            Part::Storage | Part::NetworkStart | Part::Engine | Part::Outage
+            Component::Storage | Component::NetworkStart | Component::Engine | Component::Outage
         )
     }
 
     /// The check name and the remedy that `skep status` and `skep doctor` show with a problem. `None`: `daemon/findings.rs` chooses them, because they depend on further facts.
     fn advice(self) -> Option<(&'static str, &'static str)> {
         match self {
-            Part::Metrics => Some((
+            Component::Metrics => Some((
                 "metrics",
                 "ss -ltnp shows who has the port. Choose another one: skep metrics on --listen PORT",
             )),
-            Part::Anycast => Some((
+            Component::Anycast => Some((
                 "network-problem",
                 "the agent retries every second; see ip route show table 7946",
             )),
@@ -64,7 +64,7 @@ impl Part {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Condition {
     /// Invariant: contains no empty lists and no empty texts.
-    problems: BTreeMap<Part, Vec<String>>,
+    problems: BTreeMap<Component, Vec<String>>,
     /// Networks that this node has besides the swarm's, as CIDR texts.
     pub local_networks: Vec<String>,
     /// See [`NodeDescription::local_address`].
@@ -77,39 +77,42 @@ pub struct Condition {
     /// `None` without an ingress hook.
     pub provider: Option<ProviderReport>,
     /// Indexes of the nodes that are unreachable over overlay networks. `None` until all were tested.
-    pub cut: Option<BTreeSet<u32>>,
+    pub unreachable_nodes: Option<BTreeSet<u32>>,
 }
 
 impl Condition {
     /// Replaces the problems of one component. Empty texts are ignored.
-    pub fn set_problems(&mut self, part: Part, texts: impl IntoIterator<Item = String>) {
+    pub fn set_problems(&mut self, component: Component, texts: impl IntoIterator<Item = String>) {
         let texts = texts.into_iter().filter(|text| !text.is_empty());
-        self.problems.insert(part, texts.collect());
+        self.problems.insert(component, texts.collect());
         self.problems.retain(|_, texts| !texts.is_empty());
     }
 
     /// The first problem of a component.
-    pub fn problem(&self, part: Part) -> Option<&String> {
-        self.problems.get(&part)?.first()
+    pub fn problem(&self, component: Component) -> Option<&String> {
+        self.problems.get(&component)?.first()
     }
 
-    fn problems(&self) -> impl Iterator<Item = (Part, &str)> {
-        let parts = self.problems.iter();
-        parts.flat_map(|(part, texts)| texts.iter().map(|text| (*part, text.as_str())))
+    fn problems(&self) -> impl Iterator<Item = (Component, &str)> {
+        let components = self.problems.iter();
+        components.flat_map(|(component, texts)| texts.iter().map(|text| (*component, text.as_str())))
     }
 
     /// The problems that have a fixed name and remedy.
     pub fn findings(&self) -> impl Iterator<Item = Finding> {
-        let finding =
-            |(part, text): (Part, &str)| part.advice().map(|(id, remedy)| Finding::error(id, text, remedy));
+        let finding = |(component, text): (Component, &str)| {
+            component
+                .advice()
+                .map(|(id, remedy)| Finding::error(id, text, remedy))
+        };
         self.problems().filter_map(finding)
     }
 
     /// Builds the node status. `fixed` holds the fields that never change in a membership. Without `engine`, the status has no description at all, and the managers keep the one they have.
-    pub fn hello(&self, fixed: &NodeStatus, engine: Option<NodeDescription>) -> NodeStatus {
-        let mut said = BTreeSet::new();
+    pub fn node_status(&self, fixed: &NodeStatus, engine: Option<NodeDescription>) -> NodeStatus {
+        let mut seen = BTreeSet::new();
         let texts = self.problems().map(|(_, text)| text);
-        let texts: Vec<&str> = texts.filter(|text| said.insert(*text)).collect();
+        let texts: Vec<&str> = texts.filter(|text| seen.insert(*text)).collect();
         NodeStatus {
             description: engine.map(|engine| NodeDescription {
                 local_networks: self.local_networks.clone(),
@@ -122,8 +125,11 @@ impl Condition {
                 ..engine
             }),
             message: texts.join("; "),
-            is_unschedulable: self.problems.keys().any(|part| part.keeps_tasks_away()),
-            reach: self.cut.as_ref().map(|cut| Reachability {
+            is_unschedulable: self
+                .problems
+                .keys()
+                .any(|component| component.blocks_scheduling()),
+            reach: self.unreachable_nodes.as_ref().map(|cut| Reachability {
                 unreachable: cut.iter().copied().collect(),
             }),
             ..fixed.clone()
@@ -135,7 +141,7 @@ impl Condition {
 mod tests {
     use super::*;
 
-    fn with(problems: &[(Part, &str)]) -> Condition {
+    fn with(problems: &[(Component, &str)]) -> Condition {
         let mut condition = Condition::default();
         for (part, text) in problems {
             condition.set_problems(*part, [text.to_string()]);
@@ -143,50 +149,55 @@ mod tests {
         condition
     }
 
-    fn said(problems: &[(Part, &str)]) -> (String, bool) {
-        let hello = with(problems).hello(&NodeStatus::default(), None);
+    fn summary(problems: &[(Component, &str)]) -> (String, bool) {
+        let hello = with(problems).node_status(&NodeStatus::default(), None);
         (hello.message, hello.is_unschedulable)
     }
 
     #[test]
     fn the_worst_problems_come_first_and_none_is_said_twice() {
         let problems = [
-            (Part::Reach, "c"),
-            (Part::Network, "b"),
-            (Part::Outage, "b"),
-            (Part::Storage, "a"),
+            (Component::Connectivity, "c"),
+            (Component::Network, "b"),
+            (Component::Outage, "b"),
+            (Component::Storage, "a"),
         ];
-        assert_eq!(said(&problems).0, "a; b; c");
+        assert_eq!(summary(&problems).0, "a; b; c");
     }
 
     #[test]
     fn only_problems_that_hinder_containers_keep_tasks_away() {
-        for part in [Part::Storage, Part::NetworkStart, Part::Engine, Part::Outage] {
-            assert!(said(&[(part, "x")]).1, "{part:?}");
+        for part in [
+            Component::Storage,
+            Component::NetworkStart,
+            Component::Engine,
+            Component::Outage,
+        ] {
+            assert!(summary(&[(part, "x")]).1, "{part:?}");
         }
         for part in [
-            Part::Role,
-            Part::Metrics,
-            Part::ManagerData,
-            Part::Manager,
-            Part::Network,
-            Part::Reach,
+            Component::Role,
+            Component::Metrics,
+            Component::ManagerData,
+            Component::Manager,
+            Component::Network,
+            Component::Connectivity,
         ] {
-            assert_eq!(said(&[(part, "x")]), ("x".to_string(), false), "{part:?}");
+            assert_eq!(summary(&[(part, "x")]), ("x".to_string(), false), "{part:?}");
         }
     }
 
     #[test]
     fn a_problem_that_is_over_leaves_no_trace() {
         assert_eq!(
-            with(&[(Part::Engine, "x"), (Part::Engine, "")]),
+            with(&[(Component::Engine, "x"), (Component::Engine, "")]),
             Condition::default()
         );
     }
 
     #[test]
     fn a_problem_with_advice_is_a_finding() {
-        let condition = with(&[(Part::Metrics, "taken"), (Part::Storage, "full")]);
+        let condition = with(&[(Component::Metrics, "taken"), (Component::Storage, "full")]);
         let found: Vec<_> = condition.findings().map(|found| (found.id, found.text)).collect();
         assert_eq!(found, [("metrics".to_string(), "taken".to_string())]);
     }
@@ -195,17 +206,20 @@ mod tests {
     fn facts_are_added_to_the_description_of_the_engine() {
         let condition = Condition {
             mtu: 1450,
-            cut: Some([3].into()),
+            unreachable_nodes: Some([3].into()),
             ..Condition::default()
         };
         let engine = NodeDescription {
             hostname: "a".into(),
             ..NodeDescription::default()
         };
-        let hello = condition.hello(&NodeStatus::default(), Some(engine));
+        let hello = condition.node_status(&NodeStatus::default(), Some(engine));
         let description = hello.description.unwrap();
         assert_eq!((description.hostname.as_str(), description.mtu), ("a", 1450));
         assert_eq!(hello.reach.unwrap().unreachable, [3]);
-        assert_eq!(condition.hello(&NodeStatus::default(), None).description, None);
+        assert_eq!(
+            condition.node_status(&NodeStatus::default(), None).description,
+            None
+        );
     }
 }

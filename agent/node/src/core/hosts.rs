@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use skep_model::{Items, TaskItem};
+use skep_model::{Assignments, TaskAssignment};
 
 /// The lines that Docker writes for every container.
 const STANDARD_LINES: &str = "127.0.0.1\tlocalhost
@@ -14,7 +14,7 @@ ff02::2\tip6-allrouters
 ";
 
 /// The addresses of the task's host name. `None` if Docker's own file is right: the task is not on the ingress network, or only there.
-pub fn own_addresses(task: &TaskItem, items: &Items) -> Option<Vec<IpAddr>> {
+pub fn own_addresses(task: &TaskAssignment, items: &Assignments) -> Option<Vec<IpAddr>> {
     let is_ingress = |id: &String| items.networks.get(id).is_some_and(|network| network.ingress);
     let others = task
         .networks
@@ -32,7 +32,7 @@ pub fn own_addresses(task: &TaskItem, items: &Items) -> Option<Vec<IpAddr>> {
 }
 
 /// The text of the file. Each of `extra_hosts` has the form `ADDRESS NAME...`.
-pub fn hosts(extra_hosts: &[String], hostname: &str, addresses: &[IpAddr]) -> String {
+pub fn hosts_file(extra_hosts: &[String], hostname: &str, addresses: &[IpAddr]) -> String {
     let mut text = STANDARD_LINES.to_string();
     for entry in extra_hosts {
         let mut words = entry.split_whitespace();

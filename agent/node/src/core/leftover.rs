@@ -5,12 +5,16 @@ use std::collections::BTreeSet;
 
 use skep_docker::core::container::Phase;
 use skep_model::TaskState;
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 
 use super::plan::Observed;
 
-/// Returns the tasks in `made` whose container has ended or will never start. Until the managers have sent a complete set, an unknown task may belong to an earlier session, and is not returned.
-pub fn leftover(made: &BTreeSet<String>, desired: &Desired, observed: &Observed) -> Vec<String> {
+/// Returns the tasks in `with_files` whose container has ended or will never start. Until the managers have sent a complete set, an unknown task may belong to an earlier session, and is not returned.
+pub fn stale_tasks(
+    with_files: &BTreeSet<String>,
+    desired: &DesiredState,
+    observed: &Observed,
+) -> Vec<String> {
     let tasks = &desired.items.tasks;
     let is_needed = |id: &String| {
         let phases = || {
@@ -22,14 +26,14 @@ pub fn leftover(made: &BTreeSet<String>, desired: &Desired, observed: &Observed)
         }
         match tasks.get(id) {
             Some(task) => {
-                !task.is_leaving()
+                !task.should_stop()
                     && observed.state_of(task) <= TaskState::Running as i32
                     && !phases().any(|p| matches!(p, Phase::Exited { .. }))
             }
             None => !desired.complete,
         }
     };
-    made.iter().filter(|id| !is_needed(id)).cloned().collect()
+    with_files.iter().filter(|id| !is_needed(id)).cloned().collect()
 }
 
 #[cfg(test)]
@@ -37,25 +41,25 @@ mod tests {
     use std::sync::Arc;
 
     use skep_docker::core::container::{Container, Health};
-    use skep_model::{Items, TaskItem};
+    use skep_model::{Assignments, TaskAssignment};
 
     use super::*;
 
     /// Returns whether a task's files are stale. `known` has the task's desired and observed state, and `phase` is its container's phase.
-    fn is_left(known: Option<(TaskState, TaskState)>, phase: Option<Phase>, complete: bool) -> bool {
-        let mut items = Items::default();
+    fn is_stale(known: Option<(TaskState, TaskState)>, phase: Option<Phase>, complete: bool) -> bool {
+        let mut items = Assignments::default();
         if let Some((desired_state, observed_state)) = known {
-            items.put(TaskItem {
+            items.put(TaskAssignment {
                 id: "t1".into(),
                 desired_state: desired_state as i32,
                 observed_state: observed_state as i32,
-                ..TaskItem::default()
+                ..TaskAssignment::default()
             });
         }
-        let desired = Desired {
+        let desired = DesiredState {
             items: Arc::new(items),
             complete,
-            ..Desired::default()
+            ..DesiredState::default()
         };
         let container = phase.map(|phase| Container {
             id: "c1".into(),
@@ -69,26 +73,26 @@ mod tests {
             containers: container.into_iter().map(|c| (c.id.clone(), c)).collect(),
             ..Observed::default()
         };
-        !leftover(&BTreeSet::from(["t1".to_string()]), &desired, &observed).is_empty()
+        !stale_tasks(&BTreeSet::from(["t1".to_string()]), &desired, &observed).is_empty()
     }
 
     #[test]
     fn files_stay_while_a_container_reads_them_or_will() {
         use TaskState::{Preparing, Ready, Rejected, Running, Shutdown};
         let running = || Some(Phase::Running { pid: 1 });
-        assert!(!is_left(Some((Running, Preparing)), None, true));
-        assert!(!is_left(Some((Ready, Ready)), Some(Phase::Created), true));
-        assert!(!is_left(Some((Running, Running)), running(), true));
-        assert!(!is_left(Some((Shutdown, Running)), running(), true));
-        assert!(!is_left(None, running(), true));
-        assert!(!is_left(None, None, false));
-        assert!(is_left(None, None, true));
-        assert!(is_left(Some((Running, Rejected)), None, true));
-        assert!(is_left(
+        assert!(!is_stale(Some((Running, Preparing)), None, true));
+        assert!(!is_stale(Some((Ready, Ready)), Some(Phase::Created), true));
+        assert!(!is_stale(Some((Running, Running)), running(), true));
+        assert!(!is_stale(Some((Shutdown, Running)), running(), true));
+        assert!(!is_stale(None, running(), true));
+        assert!(!is_stale(None, None, false));
+        assert!(is_stale(None, None, true));
+        assert!(is_stale(Some((Running, Rejected)), None, true));
+        assert!(is_stale(
             Some((Running, Running)),
             Some(Phase::Exited { code: 0 }),
             true
         ));
-        assert!(is_left(Some((Shutdown, Ready)), Some(Phase::Created), true));
+        assert!(is_stale(Some((Shutdown, Ready)), Some(Phase::Created), true));
     }
 }

@@ -7,7 +7,7 @@
 use skep_docker::core::container::{Container, Phase};
 
 /// Whether the list entry differs from the known state, so that the container must be inspected.
-pub fn is_news(known: Option<&Container>, row: &Container) -> bool {
+pub fn needs_inspection(known: Option<&Container>, row: &Container) -> bool {
     match (known.map(|known| (&known.phase, known.health)), &row.phase) {
         (Some((Phase::Created, _)), Phase::Created) => false,
         // The row of an exited container has no health.
@@ -59,13 +59,19 @@ mod tests {
     fn only_a_row_that_differs_needs_an_inspection() {
         let known = container(Running { pid: 7 }, Healthy);
         let row = container(Running { pid: 0 }, Healthy);
-        assert!(!is_news(Some(&known), &row));
-        assert!(is_news(None, &row));
-        assert!(is_news(Some(&row), &row));
-        assert!(is_news(Some(&known), &container(Running { pid: 0 }, Unhealthy)));
+        assert!(!needs_inspection(Some(&known), &row));
+        assert!(needs_inspection(None, &row));
+        assert!(needs_inspection(Some(&row), &row));
+        assert!(needs_inspection(
+            Some(&known),
+            &container(Running { pid: 0 }, Unhealthy)
+        ));
         let ended = container(Exited { code: 1 }, Unchecked);
-        assert!(is_news(Some(&known), &ended));
-        assert!(!is_news(Some(&container(Exited { code: 1 }, Unhealthy)), &ended));
+        assert!(needs_inspection(Some(&known), &ended));
+        assert!(!needs_inspection(
+            Some(&container(Exited { code: 1 }, Unhealthy)),
+            &ended
+        ));
     }
 
     #[test]

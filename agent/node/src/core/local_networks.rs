@@ -2,12 +2,12 @@
 //! `io/local_networks.rs` reads the networks from the kernel.
 
 use ipnet::{IpNet, Ipv4Net};
-use skep_model::Items;
+use skep_model::Assignments;
 use skep_model::api::finding::Finding;
-use skep_orchestrator::address::{is_exact, overlap, overlap_text};
+use skep_orchestrator::address::{is_narrow_route, overlap, overlap_warning};
 
 /// A router may have a million routes, so only the largest networks are reported to the managers.
-const MOST: usize = 200;
+const MAX_NETWORKS: usize = 200;
 
 /// The networks that the routes lead to, as they are reported to the managers: limited in number, and sorted.
 pub fn local_networks(routes: &[Ipv4Net]) -> Vec<String> {
@@ -18,24 +18,24 @@ pub fn local_networks(routes: &[Ipv4Net]) -> Vec<String> {
     let others: Vec<Ipv4Net> = routes.iter().copied().filter(is_other).collect();
     let mut networks = Ipv4Net::aggregate(&others);
     networks.sort_by_key(|net| (net.prefix_len(), net.network()));
-    networks.truncate(MOST);
+    networks.truncate(MAX_NETWORKS);
     networks.sort();
     networks.iter().map(ToString::to_string).collect()
 }
 
 /// Finds swarm networks with containers on this node whose subnets overlap the node's own networks.
-pub fn overlaps(items: &Items, local: &[String]) -> Vec<Finding> {
+pub fn overlaps(items: &Assignments, local: &[String]) -> Vec<Finding> {
     let local: Vec<IpNet> = local
         .iter()
         .filter_map(|text| text.parse().ok())
-        .filter(is_exact)
+        .filter(is_narrow_route)
         .collect();
     let networks = items.networks.values().filter(|network| !network.is_node_local());
     let subnets = networks.flat_map(|network| network.ipam.iter().map(move |ipam| (network, &ipam.subnet)));
     let findings = subnets.filter_map(|(network, subnet)| {
         let subnet: IpNet = subnet.parse().ok()?;
         let own = local.iter().find(|own| overlap(own, &subnet))?;
-        let text = overlap_text(own, &subnet, &network.name);
+        let text = overlap_warning(own, &subnet, &network.name);
         let (text, remedy) = text.rsplit_once(": ")?;
         Some(Finding::warning(
             "overlap",
@@ -77,7 +77,7 @@ mod tests {
             .collect();
         routes.push("192.168.0.0/16".parse().unwrap());
         let told = local_networks(&routes);
-        assert_eq!(told.len(), MOST);
+        assert_eq!(told.len(), MAX_NETWORKS);
         assert!(told.contains(&"192.168.0.0/16".to_string()));
     }
 }

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_docker::core::container::{Container, Health, Phase};
-use skep_model::desired::Desired;
-use skep_model::{ContainerStatus, PublishMode, TaskItem, TaskState, TaskStatus, Timestamp};
+use skep_model::desired::DesiredState;
+use skep_model::{ContainerStatus, PublishMode, TaskAssignment, TaskState, TaskStatus, Timestamp};
 use skep_orchestrator::gateway;
 use skep_orchestrator::network::ports::fill_dynamic;
 
@@ -40,7 +40,7 @@ pub struct Observed {
     /// Tasks with an action in flight.
     pub busy: BTreeSet<String>,
     /// Tasks whose container is being inspected: `containers` may be out of date for them.
-    pub inspected: BTreeSet<String>,
+    pub inspecting: BTreeSet<String>,
     /// Earliest retry time for tasks whose last action got no response from the Engine.
     pub retry_at: BTreeMap<String, Millis>,
 }
@@ -74,7 +74,7 @@ pub enum Action {
     Drain {
         task_id: String,
         pid: i64,
-        left: Millis,
+        remaining: Millis,
     },
     /// Stop signal, then kill after the grace period.
     Stop {
@@ -111,17 +111,17 @@ pub struct Plan {
 }
 
 impl Plan {
-    fn wake(&mut self, at: Millis) {
+    fn schedule_wakeup(&mut self, at: Millis) {
         self.wake_at = Some(self.wake_at.map_or(at, |now| now.min(at)));
     }
 }
 
 impl Observed {
     /// Records when tasks were withdrawn, and drops entries that are no longer needed. Call before [`plan`].
-    pub fn note(&mut self, desired: &Desired, now: Millis) {
+    pub fn sync_with_desired(&mut self, desired: &DesiredState, now: Millis) {
         let tasks = &desired.items.tasks;
         for (id, task) in tasks {
-            if task.is_leaving() {
+            if task.should_stop() {
                 self.withdrawn.entry(id.clone()).or_insert(now);
             }
         }
@@ -137,7 +137,7 @@ impl Observed {
 
     /// Records that a container ended. Returns false if the container must be inspected instead. That applies to a task with a host
     /// port: it holds the port until the Engine has taken the container's network down, and its replacement may need the port.
-    pub fn end(&mut self, container_id: &str, code: i64, desired: &Desired) -> bool {
+    pub fn record_exit(&mut self, container_id: &str, code: i64, desired: &DesiredState) -> bool {
         let Some(container) = self.containers.get_mut(container_id) else {
             return false;
         };
@@ -152,18 +152,18 @@ impl Observed {
 
     /// Whether an Engine call for this task is in flight.
     pub fn awaits_engine(&self, task_id: &str) -> bool {
-        self.busy.contains(task_id) || self.inspected.contains(task_id)
+        self.busy.contains(task_id) || self.inspecting.contains(task_id)
     }
 
     /// The later of the state that this node reported and the state that the managers have.
-    pub fn state_of(&self, task: &TaskItem) -> i32 {
-        let said = self.statuses.get(&task.id).map_or(0, |s| s.state);
-        said.max(task.observed_state)
+    pub fn state_of(&self, task: &TaskAssignment) -> i32 {
+        let reported = self.statuses.get(&task.id).map_or(0, |s| s.state);
+        reported.max(task.observed_state)
     }
 }
 
 /// Plans the next action for each task. `wall` is the time that reports carry.
-pub fn plan(desired: &Desired, observed: &Observed, now: Millis, wall: Timestamp) -> Plan {
+pub fn plan(desired: &DesiredState, observed: &Observed, now: Millis, wall: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let tasks = &desired.items.tasks;
     let mut by_task: BTreeMap<&str, Vec<&Container>> = BTreeMap::new();
@@ -172,35 +172,36 @@ pub fn plan(desired: &Desired, observed: &Observed, now: Millis, wall: Timestamp
     }
     // Old containers go first: they may hold what new ones need.
     for (id, containers) in by_task.iter().filter(|(id, _)| !tasks.contains_key(**id)) {
-        if desired.complete && free(observed, id, now, &mut plan) {
+        if desired.complete && can_act(observed, id, now, &mut plan) {
             let next = if desired.items.ended.contains_key(*id) {
-                stop_any(id, containers)
+                stop_running_container(id, containers)
             } else {
-                clear(id, containers)
+                next_removal_step(id, containers)
             };
             plan.actions.extend(next);
         }
     }
-    let (leaving, staying): (Vec<&TaskItem>, Vec<&TaskItem>) = tasks.values().partition(|t| t.is_leaving());
+    let (leaving, staying): (Vec<&TaskAssignment>, Vec<&TaskAssignment>) =
+        tasks.values().partition(|t| t.should_stop());
     for task in leaving.into_iter().chain(staying) {
-        if free(observed, &task.id, now, &mut plan) {
+        if can_act(observed, &task.id, now, &mut plan) {
             let containers = by_task
                 .get(task.id.as_str())
                 .map(Vec::as_slice)
                 .unwrap_or_default();
-            step(task, &desired.node_id, containers, observed, now, wall, &mut plan);
+            plan_task(task, &desired.node_id, containers, observed, now, wall, &mut plan);
         }
     }
     plan
 }
 
-fn free(observed: &Observed, id: &str, now: Millis, plan: &mut Plan) -> bool {
+fn can_act(observed: &Observed, id: &str, now: Millis, plan: &mut Plan) -> bool {
     if observed.awaits_engine(id) {
         return false;
     }
     match observed.retry_at.get(id) {
         Some(&at) if at > now => {
-            plan.wake(at);
+            plan.schedule_wakeup(at);
             false
         }
         _ => true,
@@ -208,7 +209,7 @@ fn free(observed: &Observed, id: &str, now: Millis, plan: &mut Plan) -> bool {
 }
 
 /// The next step towards removing all containers of this task.
-fn clear(task_id: &str, containers: &[&Container]) -> Option<Action> {
+fn next_removal_step(task_id: &str, containers: &[&Container]) -> Option<Action> {
     let container = containers.first()?;
     let (task_id, container_id) = (task_id.to_string(), container.id.clone());
     Some(match container.phase {
@@ -224,7 +225,7 @@ fn clear(task_id: &str, containers: &[&Container]) -> Option<Action> {
 }
 
 /// Stops a container of a task in the history. The container itself stays until the managers forget the task.
-fn stop_any(task_id: &str, containers: &[&Container]) -> Option<Action> {
+fn stop_running_container(task_id: &str, containers: &[&Container]) -> Option<Action> {
     let running = containers
         .iter()
         .find(|c| matches!(c.phase, Phase::Running { .. }))?;
@@ -234,8 +235,8 @@ fn stop_any(task_id: &str, containers: &[&Container]) -> Option<Action> {
     })
 }
 
-fn step(
-    task: &TaskItem,
+fn plan_task(
+    task: &TaskAssignment,
     node_id: &str,
     containers: &[&Container],
     observed: &Observed,
@@ -248,34 +249,34 @@ fn step(
         None => (None, containers),
     };
     if !extra.is_empty() {
-        plan.actions.extend(clear(&task.id, extra));
+        plan.actions.extend(next_removal_step(&task.id, extra));
         return;
     }
-    let mut teller = Teller {
+    let mut reporter = StatusReporter {
         task,
         node_id,
         state: observed.state_of(task),
         wall,
         plan,
     };
-    if task.is_leaving() {
-        leave(&mut teller, container, observed, now);
+    if task.should_stop() {
+        plan_shutdown(&mut reporter, container, observed, now);
     } else {
-        run(&mut teller, container, observed);
+        plan_start(&mut reporter, container, observed);
     }
 }
 
 /// Collects the reports of one task. Its state only moves forward.
-struct Teller<'a> {
-    task: &'a TaskItem,
+struct StatusReporter<'a> {
+    task: &'a TaskAssignment,
     node_id: &'a str,
     state: i32,
     wall: Timestamp,
     plan: &'a mut Plan,
 }
 
-impl Teller<'_> {
-    fn say(&mut self, state: TaskState, message: &str, err: String, container: Option<&Container>) {
+impl StatusReporter<'_> {
+    fn report(&mut self, state: TaskState, message: &str, err: String, container: Option<&Container>) {
         if state as i32 <= self.state {
             return;
         }
@@ -337,10 +338,10 @@ fn container_status(container: &Container) -> ContainerStatus {
 
 /// Moves a task towards RUNNING, or towards READY if that is its desired state. A task that ended stays ended: its replacement is
 /// another task.
-fn run(teller: &mut Teller, container: Option<&Container>, observed: &Observed) {
-    let task_id = teller.task.id.clone();
-    let wanted = teller.task.desired_state;
-    if teller.state > TaskState::Running as i32 {
+fn plan_start(reporter: &mut StatusReporter, container: Option<&Container>, observed: &Observed) {
+    let task_id = reporter.task.id.clone();
+    let desired_state = reporter.task.desired_state;
+    if reporter.state > TaskState::Running as i32 {
         if let Some(Container {
             id,
             phase: Phase::Running { .. },
@@ -348,60 +349,60 @@ fn run(teller: &mut Teller, container: Option<&Container>, observed: &Observed) 
         }) = container
         {
             let container_id = id.clone();
-            teller.plan.actions.push(Action::Stop {
+            reporter.plan.actions.push(Action::Stop {
                 task_id,
                 container_id,
             });
         }
         return;
     }
-    teller.say(TaskState::Accepted, "accepted", String::new(), None);
+    reporter.report(TaskState::Accepted, "accepted", String::new(), None);
     let Some(container) = container else {
-        if teller.reached(TaskState::Starting) {
-            let err = format!("No such container: {}", teller.task.name(teller.node_id));
-            teller.say(TaskState::Failed, "started", err, None);
+        if reporter.reached(TaskState::Starting) {
+            let err = format!("No such container: {}", reporter.task.name(reporter.node_id));
+            reporter.report(TaskState::Failed, "started", err, None);
         } else {
-            teller.say(TaskState::Preparing, "preparing", String::new(), None);
-            teller.plan.actions.push(Action::Create { task_id });
+            reporter.report(TaskState::Preparing, "preparing", String::new(), None);
+            reporter.plan.actions.push(Action::Create { task_id });
         }
         return;
     };
     match container.phase {
         Phase::Created => {
-            teller.say(TaskState::Ready, "prepared", String::new(), Some(container));
-            if wanted >= TaskState::Running as i32 {
-                teller.say(TaskState::Starting, "starting", String::new(), Some(container));
+            reporter.report(TaskState::Ready, "prepared", String::new(), Some(container));
+            if desired_state >= TaskState::Running as i32 {
+                reporter.report(TaskState::Starting, "starting", String::new(), Some(container));
                 let container_id = container.id.clone();
-                teller.plan.actions.push(Action::Start {
+                reporter.plan.actions.push(Action::Start {
                     task_id,
                     container_id,
                 });
             }
         }
-        Phase::Running { pid } => serve(teller, container, pid, observed),
+        Phase::Running { pid } => plan_running(reporter, container, pid, observed),
         Phase::Exited { code } if container.health == Health::Unhealthy => {
             let exit = match code {
                 0 => String::new(),
                 code => format!("task: non-zero exit ({code}): "),
             };
             let err = format!("{exit}dockerexec: unhealthy container");
-            teller.say(TaskState::Failed, "started", err, Some(container));
+            reporter.report(TaskState::Failed, "started", err, Some(container));
         }
         Phase::Exited { code: 0 } => {
-            teller.say(TaskState::Complete, "finished", String::new(), Some(container))
+            reporter.report(TaskState::Complete, "finished", String::new(), Some(container))
         }
         Phase::Exited { code } => {
             let err = format!("task: non-zero exit ({code})");
-            teller.say(TaskState::Failed, "started", err, Some(container));
+            reporter.report(TaskState::Failed, "started", err, Some(container));
         }
     }
 }
 
 /// A task with a running container becomes RUNNING when its health check succeeds. Without a check, it becomes RUNNING when it listens,
 /// if that is required, or else at once. An unhealthy task is taken out of the tables and stopped.
-fn serve(teller: &mut Teller, container: &Container, pid: i64, observed: &Observed) {
-    let task_id = teller.task.id.clone();
-    let running = teller.reached(TaskState::Running);
+fn plan_running(reporter: &mut StatusReporter, container: &Container, pid: i64, observed: &Observed) {
+    let task_id = reporter.task.id.clone();
+    let running = reporter.reached(TaskState::Running);
     match container.health {
         Health::Starting => {}
         Health::Unhealthy => {
@@ -412,29 +413,33 @@ fn serve(teller: &mut Teller, container: &Container, pid: i64, observed: &Observ
                     "started",
                     message,
                     Some(container),
-                    teller.wall,
+                    reporter.wall,
                 );
                 status.unhealthy = true;
                 let task_id = task_id.clone();
-                teller.plan.actions.push(Action::Report { task_id, status });
+                reporter.plan.actions.push(Action::Report { task_id, status });
             }
             let container_id = container.id.clone();
-            teller.plan.actions.push(Action::Stop {
+            reporter.plan.actions.push(Action::Stop {
                 task_id,
                 container_id,
             });
         }
         Health::Unchecked
-            if teller.task.runs_when_listening && !running && !observed.listening.contains(&task_id) =>
+            if reporter.task.runs_when_listening && !running && !observed.listening.contains(&task_id) =>
         {
-            teller.plan.actions.push(Action::AwaitListening { task_id, pid });
+            reporter
+                .plan
+                .actions
+                .push(Action::AwaitListening { task_id, pid });
         }
         Health::Unchecked | Health::Healthy => {
-            teller.say(TaskState::Running, "started", String::new(), Some(container));
-            if is_gateway(teller.task) && observed.connected.get(&task_id) != Some(&teller.task.network_ids())
+            reporter.report(TaskState::Running, "started", String::new(), Some(container));
+            if is_gateway(reporter.task)
+                && observed.connected.get(&task_id) != Some(&reporter.task.network_ids())
             {
                 let container_id = container.id.clone();
-                teller.plan.actions.push(Action::Connect {
+                reporter.plan.actions.push(Action::Connect {
                     task_id,
                     container_id,
                 });
@@ -444,45 +449,54 @@ fn serve(teller: &mut Teller, container: &Container, pid: i64, observed: &Observ
 }
 
 /// The networks of the gateway change while it runs.
-fn is_gateway(task: &TaskItem) -> bool {
+fn is_gateway(task: &TaskAssignment) -> bool {
     task.spec.container.image == gateway::IMAGE
 }
 
 /// Moves a task towards SHUTDOWN; with REMOVE, its container is removed, too. The stop signal waits until no node sends the task new
 /// flows, and then until its connections have ended or the service's drain time is over.
-fn leave(teller: &mut Teller, container: Option<&Container>, observed: &Observed, now: Millis) {
-    let task_id = teller.task.id.clone();
+fn plan_shutdown(
+    reporter: &mut StatusReporter,
+    container: Option<&Container>,
+    observed: &Observed,
+    now: Millis,
+) {
+    let task_id = reporter.task.id.clone();
     if let Some(container) = container {
         let container_id = container.id.clone();
         if let Phase::Running { pid } = container.phase {
             let since = observed.withdrawn.get(&task_id).copied().unwrap_or(now);
             let deadline = since + WITHDRAW_DEADLINE_MS;
-            let patience = u64::try_from(teller.task.drain).unwrap_or(0) / 1_000_000;
-            let left = (since + patience).saturating_sub(now);
+            let drain_timeout = u64::try_from(reporter.task.drain).unwrap_or(0) / 1_000_000;
+            let left = (since + drain_timeout).saturating_sub(now);
             // A task without networks and ports is in no table, so no other node sends it traffic.
-            let is_known = !teller.task.networks.is_empty() || !teller.task.ports.is_empty();
-            if is_known && !teller.task.released && now < deadline {
-                teller.plan.wake(deadline);
-            } else if is_known && left > 0 && !observed.drained.contains(&task_id) {
-                teller.plan.actions.push(Action::Drain { task_id, pid, left });
+            let is_in_tables = !reporter.task.networks.is_empty() || !reporter.task.ports.is_empty();
+            if is_in_tables && !reporter.task.released && now < deadline {
+                reporter.plan.schedule_wakeup(deadline);
+            } else if is_in_tables && left > 0 && !observed.drained.contains(&task_id) {
+                reporter.plan.actions.push(Action::Drain {
+                    task_id,
+                    pid,
+                    remaining: left,
+                });
             } else {
-                teller.plan.actions.push(Action::Stop {
+                reporter.plan.actions.push(Action::Stop {
                     task_id,
                     container_id,
                 });
             }
             return;
         }
-        if teller.task.desired_state >= TaskState::Remove as i32 {
-            teller.say(TaskState::Shutdown, "shutdown", String::new(), Some(container));
-            teller.plan.actions.push(Action::Remove {
+        if reporter.task.desired_state >= TaskState::Remove as i32 {
+            reporter.report(TaskState::Shutdown, "shutdown", String::new(), Some(container));
+            reporter.plan.actions.push(Action::Remove {
                 task_id,
                 container_id,
             });
             return;
         }
     }
-    teller.say(TaskState::Shutdown, "shutdown", String::new(), container);
+    reporter.report(TaskState::Shutdown, "shutdown", String::new(), container);
 }
 
 #[cfg(test)]

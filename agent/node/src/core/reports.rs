@@ -2,20 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use skep_model::{Items, TaskReport, TaskState, TaskStatus};
+use skep_model::{Assignments, TaskReport, TaskState, TaskStatus};
 
 /// The statuses sent to the managers in the current session, by task id.
 #[derive(Debug, Default)]
-pub struct Reported(BTreeMap<String, TaskStatus>);
+pub struct SentStatuses(BTreeMap<String, TaskStatus>);
 
-impl Reported {
+impl SentStatuses {
     /// Returns the reports that the managers do not have yet, and marks them as sent.
-    pub fn take_due(&mut self, items: &Items, statuses: &BTreeMap<String, TaskStatus>) -> Vec<TaskReport> {
+    pub fn take_due(
+        &mut self,
+        items: &Assignments,
+        statuses: &BTreeMap<String, TaskStatus>,
+    ) -> Vec<TaskReport> {
         self.0.retain(|id, _| items.tasks.contains_key(id));
         let mut reports = Vec::new();
         for (id, task) in &items.tasks {
             let Some(status) = statuses.get(id) else { continue };
-            if is_news(status, task.observed_state, self.0.get(id)) {
+            if needs_report(status, task.observed_state, self.0.get(id)) {
                 self.0.insert(id.clone(), status.clone());
                 reports.push(TaskReport {
                     task_id: id.clone(),
@@ -27,31 +31,31 @@ impl Reported {
     }
 
     /// Forgets the reports that the assignments do not reflect yet, so that they are sent again.
-    pub fn forget_unconfirmed(&mut self, items: &Items) {
+    pub fn forget_unconfirmed(&mut self, items: &Assignments) {
         let observed = |id: &String| items.tasks.get(id).map(|task| task.observed_state);
         self.0.retain(|id, sent| observed(id) >= Some(sent.state));
     }
 }
 
-fn is_news(status: &TaskStatus, observed_state: i32, sent: Option<&TaskStatus>) -> bool {
+fn needs_report(status: &TaskStatus, observed_state: i32, sent: Option<&TaskStatus>) -> bool {
     let known = sent.map_or(0, |sent| sent.state).max(observed_state);
     let is_stuck = status.state < TaskState::Running as i32 && !status.err.is_empty();
-    let is_told = sent.is_some_and(|sent| (sent.unhealthy, &sent.err) == (status.unhealthy, &status.err));
-    status.state > known || (status.state == known && (is_stuck || status.unhealthy) && !is_told)
+    let is_sent = sent.is_some_and(|sent| (sent.unhealthy, &sent.err) == (status.unhealthy, &status.err));
+    status.state > known || (status.state == known && (is_stuck || status.unhealthy) && !is_sent)
 }
 
 #[cfg(test)]
 mod tests {
-    use skep_model::TaskItem;
+    use skep_model::TaskAssignment;
     use skep_model::TaskState::{Preparing, Running, Starting};
 
     use super::*;
 
-    fn items(observed: TaskState) -> Items {
-        Items::of(TaskItem {
+    fn items(observed: TaskState) -> Assignments {
+        Assignments::single(TaskAssignment {
             id: "t1".into(),
             observed_state: observed as i32,
-            ..TaskItem::default()
+            ..TaskAssignment::default()
         })
     }
 
@@ -64,14 +68,14 @@ mod tests {
         }
     }
 
-    fn is_due(reported: &mut Reported, observed: TaskState, status: &TaskStatus) -> bool {
+    fn is_due(reported: &mut SentStatuses, observed: TaskState, status: &TaskStatus) -> bool {
         let statuses = BTreeMap::from([("t1".to_string(), status.clone())]);
         !reported.take_due(&items(observed), &statuses).is_empty()
     }
 
     #[test]
     fn a_running_task_that_becomes_unhealthy_is_reported_once() {
-        let mut reported = Reported::default();
+        let mut reported = SentStatuses::default();
         assert!(is_due(&mut reported, Starting, &status(Running, "", false)));
         assert!(!is_due(&mut reported, Running, &status(Running, "", false)));
         let sick = status(Running, "unhealthy", true);
@@ -79,21 +83,21 @@ mod tests {
         reported.forget_unconfirmed(&items(Running));
         assert!(!is_due(&mut reported, Running, &sick));
         assert!(
-            is_due(&mut Reported::default(), Running, &sick),
+            is_due(&mut SentStatuses::default(), Running, &sick),
             "in a new session"
         );
     }
 
     #[test]
     fn each_new_obstacle_is_reported() {
-        let mut reported = Reported::default();
+        let mut reported = SentStatuses::default();
         let mut is_due = |err| is_due(&mut reported, Preparing, &status(Preparing, err, false));
         assert_eq!(["", "a", "a", "b"].map(&mut is_due), [false, true, false, true]);
     }
 
     #[test]
     fn a_report_is_repeated_until_the_managers_show_it() {
-        let (mut reported, running) = (Reported::default(), status(Running, "", false));
+        let (mut reported, running) = (SentStatuses::default(), status(Running, "", false));
         assert!(is_due(&mut reported, Starting, &running));
         assert!(!is_due(&mut reported, Starting, &running));
         reported.forget_unconfirmed(&items(Starting));
@@ -104,9 +108,9 @@ mod tests {
 
     #[test]
     fn tasks_that_are_gone_are_forgotten() {
-        let mut reported = Reported::default();
+        let mut reported = SentStatuses::default();
         assert!(is_due(&mut reported, Starting, &status(Running, "", false)));
-        reported.take_due(&Items::default(), &BTreeMap::new());
+        reported.take_due(&Assignments::default(), &BTreeMap::new());
         assert!(reported.0.is_empty());
     }
 }

@@ -3,27 +3,27 @@
 
 use std::time::Duration;
 
-use skep_model::{CertNames, SwarmItem};
+use skep_model::{CertClaims, SwarmAssignment};
 
 /// The current state of this node's certificate and manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Own {
+pub struct RoleState {
     /// The Raft id that the certificate names; 0 for a worker.
-    pub certified: u64,
+    pub cert_raft_id: u64,
     /// SHA-256 of the PEM of the root CAs that this node trusts.
     pub trust_digest: Vec<u8>,
     /// The certificate is due for renewal.
-    pub due: bool,
+    pub is_renewal_due: bool,
     /// The Raft id of the running manager.
     pub raft_id: Option<u64>,
     /// The running manager is a Raft member, and its peers have its current address.
-    pub member: bool,
+    pub is_raft_member: bool,
     /// Raft id of the manager that ran when the agent last stopped. Cleared once that manager is started again.
-    pub stored: Option<u64>,
+    pub stored_raft_id: Option<u64>,
     /// Starting the manager has just failed, so another step may have to come first.
-    pub is_refused: bool,
+    pub has_start_failed: bool,
     /// The manager stopped because disk writes failed, and the disk now has space again.
-    pub is_stranded: bool,
+    pub needs_restart: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,10 +35,10 @@ pub enum Step {
     /// Start the manager with this Raft id.
     Start(u64),
     /// Ask the leader to add this manager to Raft, or to update its address.
-    Enter,
+    JoinRaft,
     /// Stop the manager.
     Stop,
-    Rest,
+    Idle,
 }
 
 /// Returns the next step towards the role that the managers assigned. `assigned` is `None` until they have sent one.
@@ -46,55 +46,55 @@ pub enum Step {
 /// A promoted node gets the certificate first, then starts the manager, then becomes a Raft member. A demoted node learns of its demotion after it has been removed from Raft. It then gets a worker's certificate, and stops the manager.
 ///
 /// A node that was a manager before its restart starts that manager first, because the others may be waiting for its vote.
-pub fn next(own: &Own, told: Option<&SwarmItem>) -> Step {
-    if own.is_stranded {
+pub fn next_step(own: &RoleState, assigned: Option<&SwarmAssignment>) -> Step {
+    if own.needs_restart {
         return Step::Restart;
     }
-    if let Some(id) = own.stored.filter(|_| !own.is_refused) {
+    if let Some(id) = own.stored_raft_id.filter(|_| !own.has_start_failed) {
         return Step::Start(id);
     }
-    let raft_id = told.map(|told| told.raft_id);
-    let other_role = raft_id.is_some_and(|id| id != own.certified);
-    let other_roots = told.is_some_and(|told| told.trust_digest != own.trust_digest);
-    if other_role || other_roots || own.due {
+    let raft_id = assigned.map(|assigned| assigned.raft_id);
+    let other_role = raft_id.is_some_and(|id| id != own.cert_raft_id);
+    let other_roots = assigned.is_some_and(|assigned| assigned.trust_digest != own.trust_digest);
+    if other_role || other_roots || own.is_renewal_due {
         return Step::Renew;
     }
-    match (raft_id, own.raft_id.or(own.stored)) {
+    match (raft_id, own.raft_id.or(own.stored_raft_id)) {
         (Some(0), Some(_)) => Step::Stop,
         // The running manager is left over from an earlier promotion.
         (Some(id), Some(running)) if id != running => Step::Stop,
         (Some(id), None) if id != 0 => Step::Start(id),
-        (_, Some(id)) if own.stored.is_some() => Step::Start(id),
-        (_, Some(_)) if !own.member => Step::Enter,
-        _ => Step::Rest,
+        (_, Some(id)) if own.stored_raft_id.is_some() => Step::Start(id),
+        (_, Some(_)) if !own.is_raft_member => Step::JoinRaft,
+        _ => Step::Idle,
     }
 }
 
 /// How long a certificate is used before it is renewed: 50 to 80 % of its lifetime, chosen by `jitter` (0 to 1).
-pub fn term(names: &CertNames, chance: f64) -> Duration {
+pub fn renewal_delay(names: &CertClaims, jitter: f64) -> Duration {
     let life = u64::try_from(names.not_after.saturating_sub(names.issued)).unwrap_or(0);
-    Duration::from_secs(life).mul_f64(0.5 + 0.3 * chance.clamp(0.0, 1.0))
+    Duration::from_secs(life).mul_f64(0.5 + 0.3 * jitter.clamp(0.0, 1.0))
 }
 
 /// Whether `new` may replace `old`. A valid certificate is never replaced by one that has expired by this node's clock (`now`, Unix
 /// seconds).
-pub fn may_replace(old: &CertNames, new: &CertNames, now: i64) -> bool {
+pub fn may_replace(old: &CertClaims, new: &CertClaims, now: i64) -> bool {
     new.not_after > now || old.not_after <= now
 }
 
 #[cfg(test)]
 mod tests {
-    use skep_model::{Moment, Subject};
+    use skep_model::{LogPosition, Subject};
 
     use super::*;
 
-    fn names(issued: i64, not_after: i64) -> CertNames {
-        CertNames {
+    fn names(issued: i64, not_after: i64) -> CertClaims {
+        CertClaims {
             subject: Subject {
                 node_id: "n1".into(),
                 cluster_id: "c1".into(),
                 raft_id: 0,
-                since: Moment::default(),
+                since: LogPosition::default(),
             },
             issued,
             not_after,
@@ -106,7 +106,7 @@ mod tests {
     fn a_certificate_is_renewed_after_half_of_its_life_or_more() {
         let day = 86_400;
         let names = names(1_800_000_000, 1_800_000_000 + 90 * day);
-        let days = |chance| term(&names, chance).as_secs() / day.unsigned_abs();
+        let days = |chance| renewal_delay(&names, chance).as_secs() / day.unsigned_abs();
         assert_eq!((days(0.0), days(1.0), days(7.0)), (45, 72, 72));
     }
 
@@ -120,81 +120,81 @@ mod tests {
         assert!(may_replace(&ended, &lasts, 400) && may_replace(&lasts, &ended, 400));
     }
 
-    fn own(certified: u64, raft_id: Option<u64>, member: bool) -> Own {
-        Own {
-            certified,
+    fn own(certified: u64, raft_id: Option<u64>, member: bool) -> RoleState {
+        RoleState {
+            cert_raft_id: certified,
             trust_digest: vec![1],
-            due: false,
+            is_renewal_due: false,
             raft_id,
-            member,
-            stored: None,
-            is_refused: false,
-            is_stranded: false,
+            is_raft_member: member,
+            stored_raft_id: None,
+            has_start_failed: false,
+            needs_restart: false,
         }
     }
 
-    fn told(raft_id: u64) -> SwarmItem {
-        SwarmItem {
+    fn swarm_item(raft_id: u64) -> SwarmAssignment {
+        SwarmAssignment {
             raft_id,
             trust_digest: vec![1],
-            ..SwarmItem::default()
+            ..SwarmAssignment::default()
         }
     }
 
     #[test]
     fn a_promotion_and_a_demotion_take_their_steps_in_order() {
-        let manager = Some(&told(4)).cloned();
-        let up = |own: &Own| next(own, manager.as_ref());
+        let manager = Some(&swarm_item(4)).cloned();
+        let up = |own: &RoleState| next_step(own, manager.as_ref());
         assert_eq!(up(&own(0, None, false)), Step::Renew);
         assert_eq!(up(&own(2, None, false)), Step::Renew);
         assert_eq!(up(&own(4, None, false)), Step::Start(4));
-        assert_eq!(up(&own(4, Some(4), false)), Step::Enter);
-        assert_eq!(up(&own(4, Some(4), true)), Step::Rest);
+        assert_eq!(up(&own(4, Some(4), false)), Step::JoinRaft);
+        assert_eq!(up(&own(4, Some(4), true)), Step::Idle);
         assert_eq!(up(&own(4, Some(2), true)), Step::Stop);
-        let worker = told(0);
-        let down = |own: &Own| next(own, Some(&worker));
+        let worker = swarm_item(0);
+        let down = |own: &RoleState| next_step(own, Some(&worker));
         assert_eq!(down(&own(4, Some(4), true)), Step::Renew);
         assert_eq!(down(&own(0, Some(4), true)), Step::Stop);
-        assert_eq!(down(&own(0, None, false)), Step::Rest);
+        assert_eq!(down(&own(0, None, false)), Step::Idle);
     }
 
     #[test]
     fn a_manager_starts_again_whatever_is_said_until_it_was_tried() {
         let mut own = own(4, None, false);
-        own.stored = Some(4);
-        for told in [None, Some(&told(4)), Some(&told(0))] {
-            assert_eq!(next(&own, told), Step::Start(4));
+        own.stored_raft_id = Some(4);
+        for told in [None, Some(&swarm_item(4)), Some(&swarm_item(0))] {
+            assert_eq!(next_step(&own, told), Step::Start(4));
         }
-        own.is_refused = true;
-        assert_eq!(next(&own, None), Step::Start(4));
-        assert_eq!(next(&own, Some(&told(4))), Step::Start(4));
+        own.has_start_failed = true;
+        assert_eq!(next_step(&own, None), Step::Start(4));
+        assert_eq!(next_step(&own, Some(&swarm_item(4))), Step::Start(4));
         // The manager was demoted while it was down.
-        assert_eq!(next(&own, Some(&told(0))), Step::Renew);
-        own.certified = 0;
-        assert_eq!(next(&own, Some(&told(0))), Step::Stop);
+        assert_eq!(next_step(&own, Some(&swarm_item(0))), Step::Renew);
+        own.cert_raft_id = 0;
+        assert_eq!(next_step(&own, Some(&swarm_item(0))), Step::Stop);
     }
 
     #[test]
     fn a_manager_whose_disk_was_full_starts_again() {
         let mut own = own(4, Some(4), true);
-        own.is_stranded = true;
-        assert_eq!(next(&own, Some(&told(4))), Step::Restart);
-        (own.is_stranded, own.raft_id, own.stored) = (false, None, Some(4));
-        assert_eq!(next(&own, Some(&told(4))), Step::Start(4));
+        own.needs_restart = true;
+        assert_eq!(next_step(&own, Some(&swarm_item(4))), Step::Restart);
+        (own.needs_restart, own.raft_id, own.stored_raft_id) = (false, None, Some(4));
+        assert_eq!(next_step(&own, Some(&swarm_item(4))), Step::Start(4));
     }
 
     #[test]
     fn other_roots_or_its_time_renew_a_certificate() {
-        let mut rotated = told(0);
+        let mut rotated = swarm_item(0);
         rotated.trust_digest = vec![2];
-        assert_eq!(next(&own(0, None, false), Some(&rotated)), Step::Renew);
+        assert_eq!(next_step(&own(0, None, false), Some(&rotated)), Step::Renew);
         let mut due = own(4, Some(4), true);
-        due.due = true;
-        assert_eq!(next(&due, None), Step::Renew);
+        due.is_renewal_due = true;
+        assert_eq!(next_step(&due, None), Step::Renew);
     }
 
     #[test]
     fn a_node_keeps_its_role_until_it_has_assignments() {
-        assert_eq!(next(&own(4, Some(4), true), None), Step::Rest);
+        assert_eq!(next_step(&own(4, Some(4), true), None), Step::Idle);
     }
 }

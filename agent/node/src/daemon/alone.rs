@@ -10,16 +10,20 @@ use skep_model::restore::AddressOptions;
 use skep_orchestrator::trust;
 
 use super::errors::{error, not_in_a_swarm};
-use super::reconnect::move_in_ledger;
-use super::{Daemon, Slot, restart};
+use super::reconnect::update_cached_address;
+use super::{Daemon, MemberGuard, restart};
 use crate::common::View;
-use crate::member::Start;
+use crate::member::StartParams;
 
 impl Daemon {
     /// Containers and forwarding keep running meanwhile. On error, the stored membership is resumed.
-    pub(super) async fn go_on_alone(&self, request: InitRequest, mut slot: Slot) -> Result<String, ApiError> {
+    pub(super) async fn force_new_cluster(
+        &self,
+        request: InitRequest,
+        mut slot: MemberGuard,
+    ) -> Result<String, ApiError> {
         if let Some(member) = slot.as_ref()
-            && let Some(address) = led_by(member.view()).await
+            && let Some(address) = find_manager_with_leader(member.view()).await
         {
             return Err(error(
                 409,
@@ -31,7 +35,7 @@ impl Daemon {
             ));
         }
         let member = slot.as_ref().ok_or_else(not_in_a_swarm)?;
-        let lock = restart::lock_of(member)?;
+        let lock = restart::unlock_key_of(member)?;
         let options = AddressOptions {
             listen: request.listen_addr,
             advertise: request.advertise_addr,
@@ -40,28 +44,32 @@ impl Daemon {
         let (_, own) = self.own_addresses(member.view(), lock.as_ref(), &options, None)?;
         let member = slot.take().ok_or_else(not_in_a_swarm)?;
         self.suspend(member).await;
-        match self.restart_alone(own, lock.clone()).await {
+        match self.restart_as_sole_manager(own, lock.clone()).await {
             Ok(start) => {
                 let node_id = start.identity.node_id.clone();
-                self.begin(start, slot).await;
+                self.start_member_and_wait(start, slot).await;
                 Ok(node_id)
             }
             Err(failure) => {
-                restart::take_up(self, lock, &mut slot).await;
+                restart::resume_membership(self, lock, &mut slot).await;
                 Err(failure)
             }
         }
     }
 
-    async fn restart_alone(&self, own: OwnAddresses, lock: Option<UnlockKey>) -> Result<Start, ApiError> {
+    async fn restart_as_sole_manager(
+        &self,
+        own: OwnAddresses,
+        lock: Option<UnlockKey>,
+    ) -> Result<StartParams, ApiError> {
         self.store_nat(&own)?;
         let state_dir = &self.common.state_dir;
         let failed = |failure: skep_manager::RunError| error(500, chain(&failure));
-        let after = in_place(|| state_dir::take_back(state_dir)).map_err(failed)?;
-        let stored = in_place(|| state_dir::stored(state_dir, lock.as_ref())).map_err(failed)?;
+        let after = in_place(|| state_dir::restore_retained(state_dir)).map_err(failed)?;
+        let stored = in_place(|| state_dir::load(state_dir, lock.as_ref())).map_err(failed)?;
         let (_, identity) = stored.ok_or_else(not_in_a_swarm)?;
         let (listen, advertise) = (Some(own.listen), Some(own.advertise.to_string()));
-        let desired = move_in_ledger(state_dir, &identity.node_id, own.data_path)?;
+        let desired = update_cached_address(state_dir, &identity.node_id, own.data_path)?;
         let running = skep_manager::force_new_cluster(
             state_dir,
             &identity,
@@ -73,10 +81,10 @@ impl Daemon {
         )
         .await
         .map_err(failed)?;
-        let stored = in_place(|| state_dir::stored(state_dir, lock.as_ref())).map_err(failed)?;
+        let stored = in_place(|| state_dir::load(state_dir, lock.as_ref())).map_err(failed)?;
         let (facts, identity) = stored.ok_or_else(not_in_a_swarm)?;
         let roster = trust::roster(&running.manager.state().borrow());
-        let mut start = restart::start(facts, identity, Some(running), lock, desired);
+        let mut start = restart::start_params(facts, identity, Some(running), lock, desired);
         // The cached assignments may come from a swarm that continued without this manager. The node would then distrust its own manager.
         start.managers.roster = roster;
         // If the assignment cache was lost, it does not have the address.
@@ -86,10 +94,10 @@ impl Daemon {
 }
 
 /// The address of another manager whose swarm works, as far as this node can tell.
-async fn led_by(view: &View) -> Option<String> {
+async fn find_manager_with_leader(view: &View) -> Option<String> {
     match view.manager() {
-        Some(manager) => manager.led_elsewhere().await,
+        Some(manager) => manager.find_led_peer().await,
         // This worker was a manager before the swarm continued without it.
-        None => view.link.borrow().manager.clone(),
+        None => view.session_status.borrow().manager.clone(),
     }
 }

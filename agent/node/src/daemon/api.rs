@@ -10,7 +10,7 @@ use skep_api::{
     NodeDaemon,
 };
 use skep_common::blocking::in_place;
-use skep_manager::state_dir::kept;
+use skep_manager::state_dir::list_retained;
 use skep_manager::{Manager, UnlockKey};
 use skep_model::api::finding::Finding;
 use skep_model::api::ingress::IngressStatus;
@@ -18,11 +18,11 @@ use skep_model::api::status::Status;
 use skep_model::api::volumes::InventoryResponse;
 use skep_model::restore::ReconnectRequest;
 use skep_model::restore::RestoreRequest;
-use skep_model::{Flow, Items, Measure};
+use skep_model::{Assignments, Flow, NodeUsageStats};
 use skep_monitoring::measure::measure;
 use skep_network::core::host_ports::PortRecord;
 use skep_network::core::ports::protocol_name;
-use skep_orchestrator::network::zones::Answering;
+use skep_orchestrator::network::zones::ZoneServerStatus;
 use skep_orchestrator::sockets::Sockets;
 use skep_volume::local::inventory;
 use skep_volume::local::store::Store;
@@ -45,26 +45,26 @@ impl NodeDaemon for Daemon {
             },
             State::Broken(error, _) => Membership::Broken { error: error.clone() },
             State::Member(view) => match view.manager() {
-                Some(manager) => Membership::Manager(who(view), manager),
-                None => match &*view.duty.borrow() {
+                Some(manager) => Membership::Manager(node_info(view), manager),
+                None => match &*view.role_status.borrow() {
                     duty if duty.is_starting => Membership::Pending {
                         error: duty.error.clone(),
                     },
-                    _ => Membership::Worker(who(view)),
+                    _ => Membership::Worker(node_info(view)),
                 },
             },
         }
     }
 
-    async fn started(&self) {
+    async fn wait_started(&self) {
         self.wait_for_manager().await;
     }
 
-    async fn settled(&self) {
-        drop(self.turn().await);
+    async fn wait_idle(&self) {
+        drop(self.lock_member().await);
     }
 
-    async fn manager_after(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>> {
+    async fn wait_manager_change(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>> {
         let mut state = self.state.subscribe();
         loop {
             let mut managers = match &*state.borrow_and_update() {
@@ -86,17 +86,17 @@ impl NodeDaemon for Daemon {
         }
     }
 
-    fn has_kept_store(&self) -> bool {
-        !in_place(|| kept(&self.common.state_dir)).is_empty()
+    fn has_retained_store(&self) -> bool {
+        !in_place(|| list_retained(&self.common.state_dir)).is_empty()
     }
 
     async fn init(&self, request: InitRequest) -> Result<String, ApiError> {
-        let slot = self.turn().await;
+        let slot = self.lock_member().await;
         self.refuse_if_broken()?;
         if request.force_new_cluster && slot.is_some() {
-            return self.go_on_alone(request, slot).await;
+            return self.force_new_cluster(request, slot).await;
         }
-        self.make_swarm(request, slot).await
+        self.init_swarm(request, slot).await
     }
 
     async fn join(&self, request: JoinRequest) -> Result<(), ApiError> {
@@ -122,10 +122,10 @@ impl NodeDaemon for Daemon {
 
     fn warnings(&self) -> Vec<String> {
         let findings = self.view().map(|view| reach::findings(&view)).unwrap_or_default();
-        findings.iter().map(Finding::line).collect()
+        findings.iter().map(Finding::to_line).collect()
     }
 
-    fn items(&self) -> Arc<Items> {
+    fn assignments(&self) -> Arc<Assignments> {
         self.view()
             .map(|view| view.desired.borrow().items.clone())
             .unwrap_or_default()
@@ -137,16 +137,18 @@ impl NodeDaemon for Daemon {
             host: (record.host_ip, record.host_port).into(),
             container_port: record.container_port,
         };
-        let locals = self.common.driver.locals().borrow().clone();
+        let locals = self.common.driver.connected_endpoints().borrow().clone();
         locals
             .iter()
             .map(|(id, local)| (id.clone(), local.ports.iter().map(port).collect()))
             .collect()
     }
 
-    fn twins(&self) -> Arc<BTreeMap<String, String>> {
+    fn local_network_ids(&self) -> Arc<BTreeMap<String, String>> {
         // The driver knows the local networks before the overlay is up.
-        let twins = self.view().map(|_| self.common.driver.twins().borrow().clone());
+        let twins = self
+            .view()
+            .map(|_| self.common.driver.local_networks().borrow().clone());
         twins.unwrap_or_default()
     }
 
@@ -155,12 +157,12 @@ impl NodeDaemon for Daemon {
         network: &str,
         names: Vec<String>,
         links: BTreeMap<String, String>,
-        wished: &Addresses,
+        requested: &Addresses,
     ) -> Result<GrantedAttachment, ApiError> {
-        attach::attach(&self.member_view()?, network, names, links, wished).await
+        attach::attach(&self.member_view()?, network, names, links, requested).await
     }
 
-    async fn attached(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError> {
+    async fn confirm_attachment(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError> {
         attach::attached(&self.member_view()?, attachment_id, container_id).await
     }
 
@@ -173,7 +175,7 @@ impl NodeDaemon for Daemon {
     }
 
     fn check_route_label(&self, key: &str) -> Result<(), String> {
-        skep_gateway::core::supported::check_own(key)
+        skep_gateway::core::supported::check_skep_label(key)
     }
 
     fn sockets(&self) -> Sockets {
@@ -188,13 +190,13 @@ impl NodeDaemon for Daemon {
         page::ingress(self)
     }
 
-    async fn measure(&self) -> Option<Measure> {
+    async fn measure(&self) -> Option<NodeUsageStats> {
         let node = self.view().map(|view| view.monitoring());
         Some(measure(&self.common.monitoring(), node.as_ref()).await)
     }
 
-    async fn dns_status(&self) -> Option<Answering> {
-        self.network()?.answering().await.ok()
+    async fn dns_status(&self) -> Option<ZoneServerStatus> {
+        self.network()?.zone_listeners().await.ok()
     }
 
     async fn inventory(&self, names: &str) -> Option<InventoryResponse> {
@@ -202,19 +204,19 @@ impl NodeDaemon for Daemon {
             engine: self.common.engine.clone(),
             state_dir: self.common.state_dir.clone(),
         };
-        Some(inventory::page(&store, names).await)
+        Some(inventory::handle_get(&store, names).await)
     }
 
-    async fn page(&self, path: &str) -> Option<serde_json::Value> {
-        page::page(self, path).await
+    async fn handle_get(&self, path: &str) -> Option<serde_json::Value> {
+        page::handle_get(self, path).await
     }
 
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
-        page::talk(self).await
+        page::subscribe_flows(self).await
     }
 
-    async fn order(&self, path: &str) -> Option<Result<serde_json::Value, ApiError>> {
-        page::order(self, path).await
+    async fn handle_post(&self, path: &str) -> Option<Result<serde_json::Value, ApiError>> {
+        page::handle_action(self, path).await
     }
 
     async fn backups(&self, request: serde_json::Value) -> Result<serde_json::Value, ApiError> {
@@ -222,12 +224,12 @@ impl NodeDaemon for Daemon {
         let manager = view
             .manager()
             .ok_or_else(|| errors::error(503, page::NO_MANAGER))?;
-        let answer = requests::handle_request(&manager, &view.node_id, request).await;
-        answer.map_err(|error| errors::error(409, format!("{error:#}")))
+        let response = requests::handle_request(&manager, &view.node_id, request).await;
+        response.map_err(|error| errors::error(409, format!("{error:#}")))
     }
 }
 
-fn who(view: &View) -> Who {
+fn node_info(view: &View) -> Who {
     Who {
         node_id: view.node_id.clone(),
         cluster_id: view.cluster_id.clone(),

@@ -9,24 +9,24 @@ use skep_api::{Addresses, ApiError, GrantedAttachment};
 use skep_docker::core::autostart::NOT_UP;
 use skep_host::causes::chain;
 use skep_model::id::object_id;
-use skep_model::{Address, Change, CreateAttachment, NetworkItem, UpdateAttachment, v4, v6};
+use skep_model::{Address, Change, CreateAttachment, NetworkAssignment, UpdateAttachment, v4, v6};
 use skep_network::Network;
 
-use super::errors::{client, control, error};
+use super::errors::{error, from_client_error, from_control_error};
 use crate::common::View;
-use crate::core::condition::{Condition, Part};
+use crate::core::condition::{Component, Condition};
 
 /// Max wait for a committed change to reach this node's assignments or data plane.
-const FOLLOW: Duration = Duration::from_secs(10);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node's network may take to come up on a slow or overloaded machine.
-const NETWORK_START: Duration = Duration::from_secs(60);
+const NETWORK_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn attach(
     view: &View,
     network: &str,
     names: Vec<String>,
     links: BTreeMap<String, String>,
-    wished: &Addresses,
+    requested: &Addresses,
 ) -> Result<GrantedAttachment, ApiError> {
     let request = CreateAttachment {
         id: object_id(rand::random()),
@@ -34,23 +34,23 @@ pub async fn attach(
         network: network.to_string(),
         names,
         links,
-        address: wished.v4.clone(),
-        address_v6: wished.v6.clone(),
-        sources: wished.sources.clone(),
+        address: requested.v4.clone(),
+        address_v6: requested.v6.clone(),
+        sources: requested.sources.clone(),
     };
     let id = request.id.clone();
     match view.manager() {
         Some(manager) => manager
             .propose(Change::CreateAttachment(request))
             .await
-            .map_err(|e| control(&e))?,
+            .map_err(|e| from_control_error(&e))?,
         None => view
             .client
             .create_attachment(request)
             .await
-            .map_err(|e| client(&e))?,
+            .map_err(|e| from_client_error(&e))?,
     };
-    match place(view, &id).await {
+    match prepare_network(view, &id).await {
         Ok((addresses, item, engine_network_id)) => Ok(GrantedAttachment {
             attachment_id: id,
             addresses,
@@ -67,11 +67,14 @@ pub async fn attach(
 }
 
 /// Waits until the reservation is in this node's assignments, then creates the local network if it is missing.
-async fn place(view: &View, id: &str) -> Result<(Addresses, NetworkItem, String), ApiError> {
-    let known = view.until(&view.desired, |desired| {
+async fn prepare_network(view: &View, id: &str) -> Result<(Addresses, NetworkAssignment, String), ApiError> {
+    let known = view.wait_for(&view.desired, |desired| {
         desired.items.attachments.contains_key(id)
     });
-    let known = tokio::time::timeout(FOLLOW, known).await.ok().flatten();
+    let known = tokio::time::timeout(PROPAGATION_TIMEOUT, known)
+        .await
+        .ok()
+        .flatten();
     let desired = known.ok_or_else(|| {
         error(
             503,
@@ -90,36 +93,36 @@ async fn place(view: &View, id: &str) -> Result<(Addresses, NetworkItem, String)
                 format!("network {} not found", attachment.network.network_id),
             )
         })?;
-    let network = network_of(view).await?;
+    let network = wait_for_network(view).await?;
     let mut applied = network.applied();
-    if tokio::time::timeout(FOLLOW, applied.wait_for(|&at| at >= desired.index))
+    if tokio::time::timeout(PROPAGATION_TIMEOUT, applied.wait_for(|&at| at >= desired.index))
         .await
         .is_err()
     {
         return Err(error(503, "the data plane of this node does not follow"));
     }
     let engine_id = network
-        .ensure_twin(item)
+        .ensure_local_network(item)
         .await
         .map_err(|e| error(500, chain(&e)))?;
     Ok((addresses(&attachment.network.addresses), item.clone(), engine_id))
 }
 
 /// Waits for the network, which is still starting right after an init or a join. Returns an error at once if its start has failed.
-async fn network_of(view: &View) -> Result<Arc<Network>, ApiError> {
-    let has_failed = |condition: &Condition| condition.problem(Part::NetworkStart).is_some();
+async fn wait_for_network(view: &View) -> Result<Arc<Network>, ApiError> {
+    let has_failed = |condition: &Condition| condition.problem(Component::NetworkStart).is_some();
     let up = async {
         tokio::select! {
-            up = view.until(&view.network, Option::is_some) => up.flatten(),
-            _ = view.until(&view.condition, has_failed) => None,
+            up = view.wait_for(&view.network, Option::is_some) => up.flatten(),
+            _ = view.wait_for(&view.condition, has_failed) => None,
         }
     };
-    let up = tokio::time::timeout(NETWORK_START, up).await;
+    let up = tokio::time::timeout(NETWORK_START_TIMEOUT, up).await;
     up.map_err(|_| error(503, "the network of this node is still coming up"))?
         .ok_or_else(|| {
-            let why = view.problem(Part::NetworkStart);
-            let why = why.as_deref().unwrap_or("it has stopped");
-            error(503, format!("{NOT_UP}: {why}"))
+            let reason = view.problem(Component::NetworkStart);
+            let reason = reason.as_deref().unwrap_or("it has stopped");
+            error(503, format!("{NOT_UP}: {reason}"))
         })
 }
 
@@ -152,18 +155,21 @@ async fn update(view: &View, id: &str, container_id: Option<String>) -> Result<(
         Some(manager) => manager
             .propose(Change::UpdateAttachment(request))
             .await
-            .map_err(|e| control(&e))?,
+            .map_err(|e| from_control_error(&e))?,
         None => view
             .client
             .update_attachment(request)
             .await
-            .map_err(|e| client(&e))?,
+            .map_err(|e| from_client_error(&e))?,
     };
-    let is_shown = view.until(&view.desired, |desired| {
+    let propagated = view.wait_for(&view.desired, |desired| {
         let attachment = desired.items.attachments.get(id);
         attachment.is_none_or(|attachment| Some(&attachment.container_id) == container_id.as_ref())
     });
-    if tokio::time::timeout(FOLLOW, is_shown).await.is_err() {
+    if tokio::time::timeout(PROPAGATION_TIMEOUT, propagated)
+        .await
+        .is_err()
+    {
         // The change is stored, so the request has not failed.
         tracing::warn!(
             attachment = id,

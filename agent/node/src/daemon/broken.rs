@@ -8,26 +8,26 @@ use std::path::Path;
 use skep_api::ApiError;
 use skep_common::blocking::in_place;
 use skep_host::causes::chain;
-use skep_manager::{Identity, RunError, Step, WAY_BACK, state_dir};
+use skep_manager::{Identity, RECOVERY_HINT, RunError, Step, state_dir};
 use skep_model::Role;
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 
 use super::errors::error;
 use super::{Daemon, State};
-use crate::io::ledger::Ledger;
-use crate::member::{Member, Start};
+use crate::io::ledger::AssignmentCache;
+use crate::member::{Member, StartParams};
 
 /// Starts a degraded membership from the files that are left. Without its certificate, the node contacts no manager.
-pub(super) fn take_up(daemon: &Daemon, failure: &RunError, slot: &mut Option<Member>) {
+pub(super) fn start_degraded(daemon: &Daemon, failure: &RunError, slot: &mut Option<Member>) {
     let mut text = chain(failure);
     if !matches!(failure, RunError::Missing { .. } | RunError::Unfinished { .. }) {
-        text = format!("{text}. {WAY_BACK}");
+        text = format!("{text}. {RECOVERY_HINT}");
     }
     tracing::error!(error = text, "what this node stored of its swarm");
     // The leftovers of an interrupted init, join or leave are not a membership.
     let rest = match failure {
         RunError::Unfinished { .. } => None,
-        _ => rest(daemon),
+        _ => salvage_membership(daemon),
     };
     let view = rest.map(|start| {
         let member = Member::start(&daemon.common, start);
@@ -38,18 +38,18 @@ pub(super) fn take_up(daemon: &Daemon, failure: &RunError, slot: &mut Option<Mem
     daemon.state.send_replace(State::Broken(text, view));
 }
 
-fn rest(daemon: &Daemon) -> Option<Start> {
+fn salvage_membership(daemon: &Daemon) -> Option<StartParams> {
     let state_dir = &daemon.common.state_dir;
-    let desired = Ledger::new(state_dir).found()?;
+    let desired = AssignmentCache::new(state_dir).load_any()?;
     let swarm = desired.items.swarm.as_ref()?.clone();
     let identity = Identity::load(state_dir, None).ok().flatten();
     let address = desired.underlay_of(&desired.node_id)?.to_string();
-    Some(Start {
-        identity: identity.unwrap_or_else(|| nobody(&desired, &swarm.cluster_id)),
+    Some(StartParams {
+        identity: identity.unwrap_or_else(|| placeholder_identity(&desired, &swarm.cluster_id)),
         managers: desired.managers().unwrap_or_default(),
         running: None,
-        stored: None,
-        lock: None,
+        stored_raft_id: None,
+        unlock_key: None,
         address: address.clone(),
         advertise: String::new(),
         data_path_address: address,
@@ -59,7 +59,7 @@ fn rest(daemon: &Daemon) -> Option<Start> {
 }
 
 /// An identity without credentials, which no manager accepts.
-fn nobody(desired: &Desired, cluster_id: &str) -> Identity {
+fn placeholder_identity(desired: &DesiredState, cluster_id: &str) -> Identity {
     Identity {
         node_id: desired.node_id.clone(),
         cluster_id: cluster_id.to_string(),
@@ -82,7 +82,7 @@ impl Daemon {
 
     /// Leaving discards the remaining state, so it requires `--force`. The leftovers of an interrupted init, join or leave do not.
     pub(super) fn refuse_if_not_forced(&self, force: bool) -> Result<(), ApiError> {
-        let is_left_over = matches!(state_dir::unfinished(&self.common.state_dir), Ok(Some(_)));
+        let is_left_over = matches!(state_dir::unfinished_step(&self.common.state_dir), Ok(Some(_)));
         match &*self.state.borrow() {
             State::Broken(text, _) if !force && !is_left_over => Err(error(503, text)),
             _ => Ok(()),

@@ -6,34 +6,34 @@ use std::net::{IpAddr, SocketAddr};
 use skep_common::blocking::in_place;
 use skep_host::causes::chain;
 use skep_host::core::nat::Nat;
-use skep_manager::{Facts, state_dir};
-use skep_model::desired::Desired;
+use skep_manager::{MemberInfo, state_dir};
+use skep_model::desired::DesiredState;
 use skep_network::core::links::Snapshot;
 
 use crate::common::Common;
-use crate::core::card::{Fate, fate, learn};
-use crate::io::cards::CardFile;
-use crate::io::ledger::Ledger;
+use crate::core::card::{AddressChange, detect_change, update_nics};
+use crate::io::cards::InterfaceFile;
+use crate::io::ledger::AssignmentCache;
 use crate::io::nat;
 
 /// Updates the stored addresses to those that the node has now. An address without a known successor is left unchanged.
-pub async fn follow(common: &Common, facts: &mut Facts, desired: &mut Desired) {
+pub async fn update_addresses(common: &Common, facts: &mut MemberInfo, desired: &mut DesiredState) {
     let snapshot = match common.driver.links().snapshot().await {
         Ok(snapshot) => snapshot,
         Err(error) => return tracing::warn!(error = %chain(&error), "look for this node's address"),
     };
-    let cards = CardFile::new(&common.state_dir).load();
-    let next = |address: IpAddr| match fate(address, &cards, &snapshot) {
-        Fate::Follows(next) => Some(next),
-        Fate::Stays(_) | Fate::Gone => None,
+    let interfaces = InterfaceFile::new(&common.state_dir).load();
+    let next = |address: IpAddr| match detect_change(address, &interfaces, &snapshot) {
+        AddressChange::Replaced(next) => Some(next),
+        AddressChange::Unchanged(_) | AddressChange::Gone => None,
     };
     let mut errors = Vec::new();
     let data_path: Option<IpAddr> = desired
         .underlay_of(&desired.node_id)
         .and_then(|text| text.parse().ok());
     if let Some(address) = data_path.and_then(next) {
-        desired.move_to(address.to_string());
-        let stored = Ledger::new(&common.state_dir).store(desired);
+        desired.set_own_address(address.to_string());
+        let stored = AssignmentCache::new(&common.state_dir).store(desired);
         errors.extend(stored.err().map(|error| chain(&error)));
     }
     let advertised: Option<SocketAddr> = facts.advertise.parse().ok();
@@ -45,7 +45,7 @@ pub async fn follow(common: &Common, facts: &mut Facts, desired: &mut Desired) {
             facts.listen.set_ip(address);
         }
         facts.advertise = SocketAddr::new(address, before.port()).to_string();
-        let stored = in_place(|| state_dir::store_facts(&common.state_dir, facts));
+        let stored = in_place(|| state_dir::store_member_info(&common.state_dir, facts));
         errors.extend(stored.err().map(|error| chain(&error)));
     }
     let mut nat = nat::load(&common.state_dir);
@@ -54,7 +54,7 @@ pub async fn follow(common: &Common, facts: &mut Facts, desired: &mut Desired) {
     {
         if facts.listen.ip() == nat.local {
             facts.listen.set_ip(address);
-            let stored = in_place(|| state_dir::store_facts(&common.state_dir, facts));
+            let stored = in_place(|| state_dir::store_member_info(&common.state_dir, facts));
             errors.extend(stored.err().map(|error| chain(&error)));
         }
         nat.local = address;
@@ -72,7 +72,7 @@ pub async fn follow(common: &Common, facts: &mut Facts, desired: &mut Desired) {
         .map(|now: SocketAddr| now.ip().to_string());
     let data_path = desired.underlay_of(&desired.node_id).unwrap_or_default();
     let own = addresses(&advertised.unwrap_or_default(), data_path, nat);
-    remember(common, &own, &BTreeSet::new(), &snapshot);
+    record_interfaces(common, &own, &BTreeSet::new(), &snapshot);
 }
 
 /// The addresses by which others reach this node.
@@ -85,17 +85,17 @@ pub fn addresses(address: &str, data_path: &str, nat: Option<Nat>) -> BTreeSet<I
 }
 
 /// Records which interfaces have this node's addresses. Returns `true` if an address was replaced by another.
-pub fn remember(
+pub fn record_interfaces(
     common: &Common,
     own: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,
     snapshot: &Snapshot,
 ) -> bool {
-    let file = CardFile::new(&common.state_dir);
+    let file = InterfaceFile::new(&common.state_dir);
     let known = file.load();
-    let (cards, has_moved) = learn(own, settled, &known, snapshot);
-    if cards != known
-        && let Err(error) = file.store(&cards)
+    let (interfaces, has_moved) = update_nics(own, settled, &known, snapshot);
+    if interfaces != known
+        && let Err(error) = file.store(&interfaces)
     {
         tracing::warn!(error = %chain(&error), "remember which network card has this node's address");
     }

@@ -9,18 +9,18 @@ use std::time::Duration;
 use skep_api::ApiError;
 use skep_common::blocking::blocking;
 use skep_host::causes::chain;
-use skep_network::io::namespace::inside;
+use skep_network::io::namespace::run_at_path;
 
 use crate::common::View;
 
 /// On loopback, a listener accepts at once unless its backlog is full.
-const DEADLINE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn dial(view: &View, container_id: &str, port: u16) -> Result<tokio::net::TcpStream, ApiError> {
     let refused = |message: String| ApiError { status: 502, message };
     let pid = pid(view, container_id).ok_or_else(|| refused("its container does not run".to_string()))?;
     let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
-    let connected = blocking(move || inside(&path, || connect(port))).await;
+    let connected = blocking(move || run_at_path(&path, || connect(port))).await;
     let connected = connected.map_err(|error| refused(chain(&error)))?;
     let stream = connected.and_then(|stream| {
         stream.set_nonblocking(true)?;
@@ -43,6 +43,6 @@ fn pid(view: &View, container_id: &str) -> Option<i64> {
 fn connect(port: u16) -> io::Result<TcpStream> {
     let by_v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let by_v6 = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
-    let first = TcpStream::connect_timeout(&by_v4, DEADLINE);
-    first.or_else(|error| TcpStream::connect_timeout(&by_v6, DEADLINE).map_err(|_| error))
+    let first = TcpStream::connect_timeout(&by_v4, CONNECT_TIMEOUT);
+    first.or_else(|error| TcpStream::connect_timeout(&by_v6, CONNECT_TIMEOUT).map_err(|_| error))
 }

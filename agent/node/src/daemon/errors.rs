@@ -27,14 +27,14 @@ pub fn join_timeout() -> ApiError {
     error(503, text)
 }
 
-pub fn client(failure: &ClientError) -> ApiError {
+pub fn from_client_error(failure: &ClientError) -> ApiError {
     match failure {
         ClientError::Refused(reason) => reason.into(),
         other => error(503, skep_host::causes::chain(other)),
     }
 }
 
-pub fn control(failure: &ControlError) -> ApiError {
+pub fn from_control_error(failure: &ControlError) -> ApiError {
     match failure {
         ControlError::Refused(reason) => reason.into(),
         other => error(500, format!("rpc error: code = Unknown desc = {other}")),

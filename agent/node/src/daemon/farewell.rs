@@ -13,26 +13,26 @@ use tokio::time::{Instant, sleep};
 use crate::common::View;
 
 /// Timeout for the notification if the quorum does not depend on it.
-const BRIEFLY: Duration = Duration::from_secs(5);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a manager waits for the next leader and for the Raft membership change.
-const PATIENCE: Duration = Duration::from_secs(30);
+const MANAGER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between progress reports, and between retries after a refusal.
-const TICK: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `progress` gets a sentence for users while a manager waits.
 ///
 /// # Errors
 /// The other managers still count this manager. The text says what to run there.
-pub(super) async fn tell(view: &View, progress: impl Fn(String)) -> Result<(), String> {
-    let leave = |patience| view.client.leave_within(patience);
+pub(super) async fn notify_managers(view: &View, progress: impl Fn(String)) -> Result<(), String> {
+    let leave = |timeout| view.client.leave_within(timeout);
     if is_one_of_several_managers(view) {
-        let told = insist(leave, progress).await;
-        return told.map_err(|failure| advice(&view.node_id, &failure));
+        let result = retry_leave(leave, progress).await;
+        return result.map_err(|failure| recovery_hint(&view.node_id, &failure));
     }
     // A sole manager has nobody to notify, and a stopped manager would not respond to its own request.
     let manager = view.manager();
     if manager.is_none_or(|manager| manager.leader().borrow().is_some())
-        && let Err(failure) = leave(BRIEFLY).await
+        && let Err(failure) = leave(NOTIFY_TIMEOUT).await
     {
         tracing::warn!(error = %chain(&failure), "tell the managers");
     }
@@ -44,44 +44,45 @@ fn is_one_of_several_managers(view: &View) -> bool {
         return manager.has_peers();
     }
     // No manager runs here: it fails to start, or the node was just promoted.
-    let told = view
+    let assigned_raft_id = view
         .desired
         .borrow()
         .items
         .swarm
         .as_ref()
         .map(|swarm| swarm.raft_id);
-    let is_manager = view.duty.borrow().is_starting || told.is_some_and(|raft_id| raft_id != 0);
+    let is_manager =
+        view.role_status.borrow().is_starting || assigned_raft_id.is_some_and(|raft_id| raft_id != 0);
     is_manager && view.managers.borrow().addresses.len() > 1
 }
 
 /// Retries until a leader has removed this manager. Also retries after a refusal, because a manager that the quorum needs may be restarting.
-async fn insist<F>(leave: impl Fn(Duration) -> F, progress: impl Fn(String)) -> Result<(), ClientError>
+async fn retry_leave<F>(leave: impl Fn(Duration) -> F, progress: impl Fn(String)) -> Result<(), ClientError>
 where
     F: Future<Output = Result<(), ClientError>>,
 {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + MANAGER_REMOVAL_TIMEOUT;
     let left = || end.saturating_duration_since(Instant::now());
-    let asking = async {
+    let attempts = async {
         loop {
             match leave(left()).await {
                 // This node is a copy of another node's disk. The managers must keep the original.
                 Err(ClientError::Refused(refused)) if refused.code == Code::AlreadyExists as i32 => {
                     return Ok(());
                 }
-                Err(failure) if left() > 2 * TICK => {
+                Err(failure) if left() > 2 * RETRY_INTERVAL => {
                     tracing::info!(error = %chain(&failure), "cannot leave yet")
                 }
-                answer => return answer,
+                result => return result,
             }
-            sleep(TICK).await;
+            sleep(RETRY_INTERVAL).await;
         }
     };
-    let mut asking = std::pin::pin!(asking);
+    let mut attempts = std::pin::pin!(attempts);
     loop {
         tokio::select! {
-            answer = &mut asking => return answer,
-            () = sleep(TICK) => progress(format!(
+            result = &mut attempts => return result,
+            () = sleep(RETRY_INTERVAL) => progress(format!(
                 "this node is leaving its swarm, and waits up to {} s more for a leader to take it out of the managers",
                 left().as_secs()
             )),
@@ -89,7 +90,7 @@ where
     }
 }
 
-fn advice(node_id: &str, failure: &ClientError) -> String {
+fn recovery_hint(node_id: &str, failure: &ClientError) -> String {
     format!(
         "this node has left its swarm, but the other managers still count it ({}). If they have a leader, run \
          `docker node demote {node_id}` and then `docker node rm --force {node_id}` on one of them. If they have none, and no \
@@ -102,12 +103,12 @@ fn advice(node_id: &str, failure: &ClientError) -> String {
 mod tests {
     use std::cell::{Cell, RefCell};
 
-    use skep_model::Refused;
+    use skep_model::Rejection;
 
     use super::*;
 
     fn refusal(code: Code) -> ClientError {
-        ClientError::Refused(Refused {
+        ClientError::Refused(Rejection {
             code: code as i32,
             message: "refused".to_string(),
         })
@@ -120,8 +121,8 @@ mod tests {
             let is_refused = asked.replace(asked.get() + 1) < refusals;
             std::future::ready(if is_refused { Err(refusal(code)) } else { Ok(()) })
         };
-        let answer = insist(leave, |text| said.borrow_mut().push(text)).await;
-        (answer, asked.get(), said.take())
+        let response = retry_leave(leave, |text| said.borrow_mut().push(text)).await;
+        (response, asked.get(), said.take())
     }
 
     #[tokio::test(start_paused = true)]
@@ -135,7 +136,7 @@ mod tests {
     async fn a_manager_gives_up_in_the_end_and_says_what_to_run() {
         let (answer, asked, _) = leave(Code::FailedPrecondition, 100).await;
         assert!(asked <= 30);
-        let text = advice("n1", &answer.unwrap_err());
+        let text = recovery_hint("n1", &answer.unwrap_err());
         assert!(text.contains("(refused)") && text.contains("`docker node demote n1`"));
     }
 

@@ -8,12 +8,12 @@ use skep_common::blocking::in_place;
 use skep_common::checked_file;
 use skep_dashboard::controller;
 use skep_docker::core::autostart::NOT_UP;
-use skep_doctor::{Known, Member};
+use skep_doctor::{AgentReport, MemberInfo};
 use skep_host::core::nat::local_address;
-use skep_host::core::own_addresses::is_here;
+use skep_host::core::own_addresses::is_local_address;
 use skep_host::io::system;
 use skep_manager::ControlError;
-use skep_manager::state_dir::kept;
+use skep_manager::state_dir::list_retained;
 use skep_model::api::finding::Finding;
 use skep_network::core::problems::Problem;
 use skep_network::core::reach::words::data_path_port;
@@ -21,18 +21,18 @@ use skep_network::core::{paths, tunnel};
 
 use super::{Daemon, State, reach};
 use crate::common::{Common, View};
-use crate::core::condition::Part;
+use crate::core::condition::Component;
 use crate::io::nat;
 
-const RECOVERY: &str = "docs/recovery.md says what to do";
+const RECOVERY_REMEDY: &str = "docs/recovery.md says what to do";
 /// Warns against `--force-new-cluster`: if the other managers still work, it creates a second swarm.
-const CUT_OFF: &str = "fix the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see docs/recovery.md";
-const RECOVER: &str = "start the managers that are down. Only if more than half of them are lost for good, see docs/recovery.md";
-const MOVED: &str =
+const ISOLATED_REMEDY: &str = "fix the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see docs/recovery.md";
+const NO_QUORUM_REMEDY: &str = "start the managers that are down. Only if more than half of them are lost for good, see docs/recovery.md";
+const RECONNECT_REMEDY: &str =
     "If the managers have new addresses, run `skep swarm reconnect ADDRESS` with the address of one manager";
-const NEW_HOST: &str = "give this host the address again. If the address has changed for good, run `skep swarm reconnect ADDRESS` with the \
+const ADDRESS_LOST_REMEDY: &str = "give this host the address again. If the address has changed for good, run `skep swarm reconnect ADDRESS` with the \
     address of one manager. If you copied a backup to this host, run `docker swarm init --force-new-cluster`";
-const LOG: &str = "the agent tries again by itself; see journalctl -u skep";
+const SEE_LOG_REMEDY: &str = "the agent tries again by itself; see journalctl -u skep";
 
 /// Lists the problems that the agent already knows of. Sends no requests and runs no checks.
 pub fn findings(daemon: &Daemon) -> Vec<Finding> {
@@ -42,7 +42,7 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
         State::Pending(error) => vec![Finding::error(
             "membership",
             format!("this node does not get back into its swarm: {error}"),
-            LOG,
+            SEE_LOG_REMEDY,
         )],
         State::Leaving(text) => vec![Finding::warning(
             "membership",
@@ -54,8 +54,8 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
             "the manager of this node is locked",
             "docker swarm unlock",
         )],
-        State::Broken(error, _) => vec![Finding::error("stored-state", error, RECOVERY)],
-        State::Member(view) => member(view),
+        State::Broken(error, _) => vec![Finding::error("stored-state", error, RECOVERY_REMEDY)],
+        State::Member(view) => member_findings(view),
     };
     found.extend(controller::finding(&daemon.common.ui.borrow()));
     found.extend(damaged_files(&daemon.common).iter().map(|path| {
@@ -63,39 +63,47 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
         let text = format!("a file was damaged and has been replaced; it is kept as {path}");
         Finding::warning("damaged-file", text, format!("rm {path}"))
     }));
-    found.extend(in_place(|| kept(&daemon.common.state_dir)).iter().map(|path| {
-        let path = path.display();
-        let text = format!("the swarm went on without what this manager had stored, which is kept in {path}");
-        let remedy =
-            format!("rm -r {path}, if you do not need it; docs/recovery.md says how to go back to it");
-        Finding::warning("kept-data", text, remedy)
-    }));
+    found.extend(
+        in_place(|| list_retained(&daemon.common.state_dir))
+            .iter()
+            .map(|path| {
+                let path = path.display();
+                let text = format!(
+                    "the swarm went on without what this manager had stored, which is kept in {path}"
+                );
+                let remedy = format!(
+                    "rm -r {path}, if you do not need it; docs/recovery.md says how to go back to it"
+                );
+                Finding::warning("kept-data", text, remedy)
+            }),
+    );
     found
 }
 
 /// Lists the damaged files that were replaced. They are kept for later analysis.
 pub fn damaged_files(common: &Common) -> Vec<PathBuf> {
-    let folders = [common.state_dir.clone(), common.state_dir.join("network")];
+    let dirs = [common.state_dir.clone(), common.state_dir.join("network")];
     in_place(|| {
-        folders
-            .iter()
-            .flat_map(|folder| checked_file::kept_aside(folder))
+        dirs.iter()
+            .flat_map(|dir| checked_file::list_damaged(dir))
             .collect()
     })
 }
 
-fn member(view: &View) -> Vec<Finding> {
+fn member_findings(view: &View) -> Vec<Finding> {
     let mut found: Vec<Finding> = view.condition.borrow().findings().collect();
     let mut error = |id: &str, text: String, remedy: &str| found.push(Finding::error(id, text, remedy));
-    if let Some(network_error) = view.problem(Part::NetworkStart) {
+    if let Some(network_error) = view.problem(Component::NetworkStart) {
         let remedy = match lacks_address(view) {
-            true => NEW_HOST,
+            true => ADDRESS_LOST_REMEDY,
             false => "sudo skep doctor looks for the reason; the agent tries again by itself",
         };
         error("network", format!("{NOT_UP}: {network_error}"), remedy);
     }
-    let is_stranded = view.manager().is_some_and(|manager| manager.is_stranded());
-    if let Some(storage) = view.problem(Part::Storage) {
+    let is_stranded = view
+        .manager()
+        .is_some_and(|manager| manager.is_waiting_for_disk());
+    if let Some(storage) = view.problem(Component::Storage) {
         let text = match is_stranded {
             true => format!("{storage}, so the manager of this node has stopped"),
             false => storage,
@@ -113,19 +121,19 @@ fn member(view: &View) -> Vec<Finding> {
             "make room on the disk of the agent's state directory: the manager starts again by itself",
         );
     }
-    let duty = view.duty.borrow().clone();
+    let duty = view.role_status.borrow().clone();
     if !duty.error.is_empty() {
-        error("role", duty.error, LOG);
+        error("role", duty.error, SEE_LOG_REMEDY);
     }
-    let link = view.link.borrow().clone();
+    let link = view.session_status.borrow().clone();
     if link.manager.is_none() && !link.last_error.is_empty() {
-        let first = match reaches_nobody(view) {
+        let first = match is_isolated(view) {
             true => {
                 "check the network of this node first: it reaches no other node. If its network works, start the managers"
             }
             false => "start the managers, and open TCP 2377 to them",
         };
-        let remedy = format!("{first}. {MOVED}. The tasks of this node go on meanwhile");
+        let remedy = format!("{first}. {RECONNECT_REMEDY}. The tasks of this node go on meanwhile");
         error(
             "session",
             format!("no manager answers this node: {}", link.last_error),
@@ -142,7 +150,7 @@ fn member(view: &View) -> Vec<Finding> {
         );
         found.push(Finding::warning("nat", text, "systemctl restart skep"));
     }
-    found.extend(manager(view));
+    found.extend(manager_findings(view));
     found.extend(reach::findings(view));
     found
 }
@@ -150,53 +158,57 @@ fn member(view: &View) -> Vec<Finding> {
 /// Whether no interface of this host has the node's data path address.
 fn lacks_address(view: &View) -> bool {
     match (view.data_path_address.parse(), system::interfaces()) {
-        (Ok(address), Ok(interfaces)) => !is_here(local_address(view.nat, address), &interfaces),
+        (Ok(address), Ok(interfaces)) => !is_local_address(local_address(view.nat, address), &interfaces),
         _ => false,
     }
 }
 
 /// Whether this node reaches no other node. If so, the problem may be its own network.
-fn reaches_nobody(view: &View) -> bool {
+fn is_isolated(view: &View) -> bool {
     let network = view.network();
-    network.is_none_or(|network| network.hears_nobody())
+    network.is_none_or(|network| network.is_isolated())
 }
 
-fn manager(view: &View) -> Vec<Finding> {
+fn manager_findings(view: &View) -> Vec<Finding> {
     let Some(manager) = view.manager() else {
         return Vec::new();
     };
     let mut found = Vec::new();
-    if manager.is_stranded() {
+    if manager.is_waiting_for_disk() {
         // The storage finding already covers this.
         return Vec::new();
     }
     if let Some(reason) = &*manager.halted().borrow() {
         let text = ControlError::Halted(reason.clone()).to_string();
-        return vec![Finding::error("manager", text, RECOVERY)];
+        return vec![Finding::error("manager", text, RECOVERY_REMEDY)];
     }
     let notice = manager.notice();
-    found.extend(notice.map(|notice| Finding::warning("manager-data", notice, RECOVERY)));
+    found.extend(notice.map(|notice| Finding::warning("manager-data", notice, RECOVERY_REMEDY)));
     if manager.leader().borrow().is_none() {
-        let remedy = if reaches_nobody(view) { CUT_OFF } else { RECOVER };
+        let remedy = if is_isolated(view) {
+            ISOLATED_REMEDY
+        } else {
+            NO_QUORUM_REMEDY
+        };
         found.push(Finding::error(
             "leader",
             "the swarm has no leader, so it takes no changes: more than half of its managers must answer",
-            format!("{remedy}. {MOVED}"),
+            format!("{remedy}. {RECONNECT_REMEDY}"),
         ));
     }
     found
 }
 
 /// Builds the response for `skep doctor`.
-pub fn known(daemon: &Daemon) -> Known {
-    Known {
+pub fn agent_report(daemon: &Daemon) -> AgentReport {
+    AgentReport {
         findings: findings(daemon),
-        member: daemon.view().and_then(|view| place(&view)),
+        member: daemon.view().and_then(|view| member_info(&view)),
     }
 }
 
 /// Returns `None` until the managers have sent this node's swarm assignment.
-fn place(view: &View) -> Option<Member> {
+fn member_info(view: &View) -> Option<MemberInfo> {
     let desired = view.desired.borrow().clone();
     desired.items.swarm.as_ref()?;
     let peers = desired.items.peers.values();
@@ -208,11 +220,11 @@ fn place(view: &View) -> Option<Member> {
         IpAddr::V6(_) => None,
     };
     let advertised = desired.underlay_of(&view.node_id)?.parse().ok()?;
-    Some(Member {
+    Some(MemberInfo {
         address: local_address(view.nat, advertised),
         is_manager: view.manager().is_some(),
         peers: others
-            .filter_map(|peer| ipv4(paths::address(&desired.items, peer)?))
+            .filter_map(|peer| ipv4(paths::peer_address(&desired.items, peer)?))
             .collect(),
         data_path_port: data_path_port(&desired.items),
         tunnel_ports: if is_encrypted {

@@ -12,20 +12,20 @@ use skep_host::core::own_addresses::OwnAddresses;
 use skep_host::io::system;
 use skep_manager::{InitParams, JoinError, JoinParams};
 use skep_model::NodeDescription;
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use skep_network::io::nft;
 use skep_network::io::tool::ToolError;
-use skep_network::take_twins_away;
+use skep_network::remove_local_networks;
 use tokio::sync::oneshot;
 
 use super::errors::{already_in_a_swarm, error, join_timeout};
-use super::{Daemon, Slot, State};
+use super::{Daemon, MemberGuard, State};
 use crate::common::Common;
 use crate::io::{local_networks, nat};
-use crate::member::Start;
+use crate::member::StartParams;
 
 /// After this time, Docker responds and continues in the background (moby daemon/cluster: swarmConnectTimeout).
-const JOIN_ANSWER: Duration = Duration::from_secs(20);
+const JOIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where this node listens and how others reach it.
 pub(super) struct Addresses {
@@ -36,7 +36,7 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    pub(super) fn own(&self) -> OwnAddresses {
+    pub(super) fn to_own_addresses(&self) -> OwnAddresses {
         OwnAddresses {
             listen: self.listen,
             advertise: self.advertise,
@@ -75,8 +75,12 @@ impl Daemon {
             .map_err(|failure| error(500, format!("store the node's local address: {failure}")))
     }
 
-    pub(super) async fn make_swarm(&self, request: InitRequest, slot: Slot) -> Result<String, ApiError> {
-        let slot = self.free(slot).await?;
+    pub(super) async fn init_swarm(
+        &self,
+        request: InitRequest,
+        slot: MemberGuard,
+    ) -> Result<String, ApiError> {
+        let slot = self.prepare_for_new_swarm(slot).await?;
         let interfaces = interfaces()?;
         let addresses = addresses(
             &request.listen_addr,
@@ -84,7 +88,7 @@ impl Daemon {
             &request.data_path_addr,
             &interfaces,
         )?;
-        self.store_nat(&addresses.own())?;
+        self.store_nat(&addresses.to_own_addresses())?;
         let description = describe(&self.common).await;
         let params = InitParams {
             spec: request.spec,
@@ -102,28 +106,28 @@ impl Daemon {
         let made = skep_manager::init(&self.common.state_dir, addresses.listen, &advertise, params).await;
         let (running, identity) = made.map_err(|e| error(500, chain(&e)))?;
         let node_id = identity.node_id.clone();
-        let start = Start {
+        let start = StartParams {
             identity,
             managers: vec![advertise.clone()].into(),
             advertise,
             running: Some(running),
-            stored: None,
-            lock: None,
+            stored_raft_id: None,
+            unlock_key: None,
             address: addresses.advertise.ip().to_string(),
             data_path_address: addresses.data_path,
             description: Some(description),
-            desired: Desired::default(),
+            desired: DesiredState::default(),
         };
-        self.begin(start, slot).await;
+        self.start_member_and_wait(start, slot).await;
         Ok(node_id)
     }
 
     pub(super) async fn join_swarm(self: &Daemon, request: JoinRequest) -> Result<(), ApiError> {
-        let slot = self.free(self.turn().await).await?;
+        let slot = self.prepare_for_new_swarm(self.lock_member().await).await?;
         let addresses = joining_addresses(&request).await?;
-        self.store_nat(&addresses.own())?;
+        self.store_nat(&addresses.to_own_addresses())?;
         self.state.send_replace(State::Pending(String::new()));
-        let (answer, answered) = oneshot::channel();
+        let (result_tx, result_rx) = oneshot::channel();
         let daemon = self.clone();
         tokio::spawn(async move {
             let outcome = join(&daemon, request, addresses, slot).await;
@@ -131,9 +135,9 @@ impl Daemon {
                 tracing::warn!(error = %chain(failure), "join");
             }
             // The receiver is gone after the timeout.
-            drop(answer.send(outcome));
+            drop(result_tx.send(outcome));
         });
-        match tokio::time::timeout(JOIN_ANSWER, answered).await {
+        match tokio::time::timeout(JOIN_RESPONSE_TIMEOUT, result_rx).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(error(500, "the join was given up")),
             Err(_) => Err(join_timeout()),
@@ -141,16 +145,18 @@ impl Daemon {
     }
 
     /// Checks that this node can enter a new swarm, and removes the leftovers of an earlier one.
-    pub(super) async fn free(&self, slot: Slot) -> Result<Slot, ApiError> {
+    pub(super) async fn prepare_for_new_swarm(&self, slot: MemberGuard) -> Result<MemberGuard, ApiError> {
         if slot.is_some() {
             return Err(already_in_a_swarm());
         }
         if self.common.has_data_plane {
-            refuse_without_rules().await?;
+            check_firewall_support().await?;
         }
         // Local networks of a swarm that was not left cleanly would conflict with network names in the new one.
-        let has_twins = !self.common.driver.twins().borrow().is_empty();
-        if has_twins && let Err(failure) = take_twins_away(&self.common.engine, &self.common.driver).await {
+        let has_local_networks = !self.common.driver.local_networks().borrow().is_empty();
+        if has_local_networks
+            && let Err(failure) = remove_local_networks(&self.common.engine, &self.common.driver).await
+        {
             tracing::warn!(error = %chain(&failure), "remove local networks of an earlier swarm");
         }
         Ok(slot)
@@ -158,7 +164,7 @@ impl Daemon {
 }
 
 /// Fails if the host rejects Skep's firewall rules, because the node would have no network.
-async fn refuse_without_rules() -> Result<(), ApiError> {
+async fn check_firewall_support() -> Result<(), ApiError> {
     match nft::check().await {
         Ok(()) => Ok(()),
         // A timeout only means that the host is busy.
@@ -180,7 +186,7 @@ async fn join(
     daemon: &Daemon,
     request: JoinRequest,
     addresses: Addresses,
-    slot: Slot,
+    slot: MemberGuard,
 ) -> Result<(), ApiError> {
     let common = &daemon.common;
     let description = describe(common).await;
@@ -194,7 +200,11 @@ async fn join(
         clock: common.clock.clone(),
     };
     let advertise = addresses.advertise.to_string();
-    let remotes: Vec<String> = request.remote_addrs.iter().map(|r| with_port(r)).collect();
+    let remotes: Vec<String> = request
+        .remote_addrs
+        .iter()
+        .map(|r| with_default_port(r))
+        .collect();
     let joined = skep_manager::join(
         &common.state_dir,
         addresses.listen,
@@ -211,19 +221,19 @@ async fn join(
             return Err(join_error(&failure));
         }
     };
-    let start = Start {
+    let start = StartParams {
         identity: joined.identity,
         managers: joined.managers,
         advertise,
         running: joined.running,
-        stored: None,
-        lock: None,
+        stored_raft_id: None,
+        unlock_key: None,
         address,
         data_path_address: addresses.data_path,
         description: Some(description),
-        desired: Desired::default(),
+        desired: DesiredState::default(),
     };
-    daemon.begin(start, slot).await;
+    daemon.start_member_and_wait(start, slot).await;
     Ok(())
 }
 
@@ -234,7 +244,7 @@ fn join_error(failure: &JoinError) -> ApiError {
     }
 }
 
-pub(super) fn with_port(remote: &str) -> String {
+pub(super) fn with_default_port(remote: &str) -> String {
     let bare: Result<IpAddr, _> = remote.parse();
     match bare {
         Ok(IpAddr::V6(v6)) => format!("[{v6}]:{DEFAULT_PORT}"),
@@ -245,7 +255,7 @@ pub(super) fn with_port(remote: &str) -> String {
 
 /// Looks up a manager. Prefers an address to which this host has a route, and then IPv4.
 pub(super) async fn resolve(manager: &str) -> Result<SocketAddr, ApiError> {
-    let found = tokio::net::lookup_host(with_port(manager)).await;
+    let found = tokio::net::lookup_host(with_default_port(manager)).await;
     let found = found.map_err(|failure| error(400, format!("look up {manager}: {failure}")))?;
     let best = found.min_by_key(|address| (system::address_towards(*address).is_err(), address.is_ipv6()));
     best.ok_or_else(|| error(400, format!("{manager} has no address")))
@@ -267,7 +277,7 @@ pub(super) fn addresses(
 ) -> Result<Addresses, ApiError> {
     let listen = if listen.is_empty() { "0.0.0.0" } else { listen };
     let listen: SocketAddr = parse(listen, DEFAULT_PORT, interfaces)
-        .map_err(|e| bad_address(e.of(AddressError::Listen)))?
+        .map_err(|e| bad_address(e.for_option(AddressError::Listen)))?
         .into();
     // A specific listen address is the default for the advertised address.
     let own = listen.ip().to_string();
@@ -277,7 +287,7 @@ pub(super) fn addresses(
         advertised
     };
     let advertise: SocketAddr = advertise(advertised, listen.port(), interfaces)
-        .map_err(|e| bad_address(e.of(AddressError::Unspecified)))?
+        .map_err(|e| bad_address(e.for_option(AddressError::Unspecified)))?
         .into();
     let data_path = match data_path {
         "" => String::new(),
@@ -373,9 +383,9 @@ mod tests {
 
     #[test]
     fn remotes_get_the_default_port() {
-        assert_eq!(with_port("10.0.0.1"), "10.0.0.1:2377");
-        assert_eq!(with_port("10.0.0.1:4000"), "10.0.0.1:4000");
-        assert_eq!(with_port("2001:db8::1"), "[2001:db8::1]:2377");
-        assert_eq!(with_port("manager.example"), "manager.example:2377");
+        assert_eq!(with_default_port("10.0.0.1"), "10.0.0.1:2377");
+        assert_eq!(with_default_port("10.0.0.1:4000"), "10.0.0.1:4000");
+        assert_eq!(with_default_port("2001:db8::1"), "[2001:db8::1]:2377");
+        assert_eq!(with_default_port("manager.example"), "manager.example:2377");
     }
 }

@@ -15,32 +15,32 @@ use tokio::task::JoinSet;
 
 use super::broken::mark_leave;
 use super::errors::{error, not_in_a_swarm};
-use super::farewell::tell;
+use super::farewell::notify_managers;
 use super::{Daemon, State};
 use crate::common::View;
 
 /// Upper bound for other nodes to take over this node's floating IPs.
-const HAND_OVER: Duration = Duration::from_secs(1);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Max attempts to remove the containers. The Engine refuses to remove a container whose removal is already in progress.
-const ROUNDS: usize = 10;
-const PAUSE: Duration = Duration::from_millis(300);
+const MAX_REMOVE_ATTEMPTS: usize = 10;
+const REMOVE_RETRY_DELAY: Duration = Duration::from_millis(300);
 /// The network driver's directory. It is kept, because the driver keeps running.
-const KEPT: &str = "network";
+const DRIVER_DIR: &str = "network";
 
 impl Daemon {
     /// Leaves the swarm. The teardown continues after errors, and logs what is left over.
     pub(super) async fn leave_swarm(&self, force: bool) -> Result<(), ApiError> {
-        let mut slot = self.turn().await;
+        let mut slot = self.lock_member().await;
         self.refuse_if_not_forced(force)?;
         let Some(member) = slot.take() else {
             let is_left_over = matches!(&*self.state.borrow(), State::Locked(_) | State::Broken(..));
             return if is_left_over {
-                self.leave_alone().await
+                self.leave_without_notifying().await
             } else {
                 Err(not_in_a_swarm())
             };
         };
-        if !force && let Some(text) = objection(member.view()) {
+        if !force && let Some(text) = manager_leave_warning(member.view()) {
             *slot = Some(member);
             return Err(error(503, text));
         }
@@ -49,25 +49,25 @@ impl Daemon {
             return Err(failure);
         }
         let view = member.view().clone();
-        self.hand_over(HAND_OVER).await;
+        self.hand_over(HANDOVER_TIMEOUT).await;
         self.state.send_replace(State::Inactive);
         let ending = async {
             // Stop the reconciler first, or it would recreate the containers.
-            let quiet = member.quiesce().await;
+            let quiesced = member.quiesce().await;
             (
-                quiet,
+                quiesced,
                 remove_containers(&self.common.engine, label::TASK_ID).await,
             )
         };
         let progress = |text| drop(self.state.send_replace(State::Leaving(text)));
-        let ((quiet, removed), told) = tokio::join!(ending, tell(&view, progress));
+        let ((quiesced, removed), notified) = tokio::join!(ending, notify_managers(&view, progress));
         self.state.send_replace(State::Inactive);
         drop(view);
         let mut errors = self.clear_task_files();
-        errors.extend(quiet.stop(true).await);
-        let left = self.forget(errors, removed);
+        errors.extend(quiesced.stop(true).await);
+        let left = self.finish_leave(errors, removed);
         memory::trim();
-        let Err(advice) = told else { return left };
+        let Err(advice) = notified else { return left };
         tracing::warn!("{advice}");
         // The docker command prints nothing but errors.
         Err(match left {
@@ -77,13 +77,13 @@ impl Daemon {
     }
 
     /// Leaves without notifying the managers. A locked or partly removed node cannot notify them.
-    async fn leave_alone(&self) -> Result<(), ApiError> {
+    async fn leave_without_notifying(&self) -> Result<(), ApiError> {
         mark_leave(&self.common.state_dir)?;
         self.state.send_replace(State::Inactive);
         let removed = remove_containers(&self.common.engine, label::TASK_ID).await;
         let mut errors = self.clear_task_files();
         errors.extend(self.common.leftover().remove().await.iter().map(|e| chain(e)));
-        self.forget(errors, removed)
+        self.finish_leave(errors, removed)
     }
 
     /// Returns the errors as texts.
@@ -93,7 +93,7 @@ impl Daemon {
     }
 
     /// Deletes the stored state, as the last step. If containers of the swarm may still run here, the leave is incomplete. The node then reports that, even after a restart, until the leave is repeated.
-    fn forget(&self, mut errors: Vec<String>, removed: Result<(), String>) -> Result<(), ApiError> {
+    fn finish_leave(&self, mut errors: Vec<String>, removed: Result<(), String>) -> Result<(), ApiError> {
         errors.extend(in_place(|| wipe(&self.common.state_dir, removed.is_ok())));
         for failure in errors {
             tracing::warn!(error = failure, "leave");
@@ -110,7 +110,7 @@ impl Daemon {
 }
 
 /// Returns the warning for a manager that leaves without `--force` (moby daemon/cluster/swarm.go).
-fn objection(view: &View) -> Option<String> {
+fn manager_leave_warning(view: &View) -> Option<String> {
     let manager = view.manager()?;
     let mut text =
         String::from("You are attempting to leave the swarm on a node that is participating as a manager. ");
@@ -121,7 +121,7 @@ fn objection(view: &View) -> Option<String> {
             .values()
             .filter(|n| n.raft_id != 0 && !n.manager_address.is_empty())
             .collect();
-        let reachable = members.iter().filter(|n| manager.reachable(n.raft_id)).count();
+        let reachable = members.iter().filter(|n| manager.is_reachable(n.raft_id)).count();
         if members.len() <= 1 {
             text.push_str(
                 "Removing the last manager erases all current state of the swarm. Use `--force` to ignore this message. ",
@@ -149,10 +149,10 @@ fn objection(view: &View) -> Option<String> {
 ///
 /// # Errors
 /// Some containers may be left. The text says why.
-pub(super) async fn remove_containers(engine: &Engine, ours: &str) -> Result<(), String> {
+pub(super) async fn remove_containers(engine: &Engine, label_filter: &str) -> Result<(), String> {
     let mut failures = Vec::new();
-    for _ in 0..ROUNDS {
-        let ids = engine.container_ids(Some(ours)).await;
+    for _ in 0..MAX_REMOVE_ATTEMPTS {
+        let ids = engine.container_ids(Some(label_filter)).await;
         let ids = ids.map_err(|failure| chain(&failure))?;
         if ids.is_empty() {
             return Ok(());
@@ -168,10 +168,10 @@ pub(super) async fn remove_containers(engine: &Engine, ours: &str) -> Result<(),
             .filter_map(|removed| removed.err().map(|failure| chain(&failure)))
             .collect();
         if !failures.is_empty() {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(REMOVE_RETRY_DELAY).await;
         }
     }
-    let ids = engine.container_ids(Some(ours)).await;
+    let ids = engine.container_ids(Some(label_filter)).await;
     match ids.map_err(|failure| chain(&failure))?.as_slice() {
         [] => Ok(()),
         left => Err(format!("{} ({})", left.join(", "), failures.join("; "))),
@@ -187,7 +187,7 @@ pub(super) fn wipe(state_dir: &Path, has_left: bool) -> Vec<String> {
     let mut errors = Vec::new();
     for entry in entries
         .flatten()
-        .filter(|e| e.file_name() != KEPT && e.file_name() != state_dir::MARK)
+        .filter(|e| e.file_name() != DRIVER_DIR && e.file_name() != state_dir::MARKER_FILE)
     {
         let path = entry.path();
         let removed = if path.is_dir() {
@@ -215,7 +215,7 @@ mod tests {
         std::fs::write(dir.path().join("node.json"), "{}").unwrap();
         mark_leave(dir.path()).unwrap();
         std::fs::create_dir_all(dir.path().join("raft/deep")).unwrap();
-        std::fs::create_dir_all(dir.path().join(KEPT)).unwrap();
+        std::fs::create_dir_all(dir.path().join(DRIVER_DIR)).unwrap();
         let left = || {
             let entries = std::fs::read_dir(dir.path()).unwrap();
             let mut names: Vec<_> = entries.map(|e| e.unwrap().file_name()).collect();
@@ -224,8 +224,8 @@ mod tests {
         };
         // Somebody has to look at what still runs.
         assert_eq!(wipe(dir.path(), false), Vec::<String>::new());
-        assert_eq!(left(), [KEPT, state_dir::MARK]);
+        assert_eq!(left(), [DRIVER_DIR, state_dir::MARKER_FILE]);
         assert_eq!(wipe(dir.path(), true), Vec::<String>::new());
-        assert_eq!(left(), [KEPT]);
+        assert_eq!(left(), [DRIVER_DIR]);
     }
 }

@@ -10,13 +10,13 @@ use std::time::Duration;
 use skep_host::causes::chain;
 use skep_network::io::links::Links;
 
-use super::cards::{addresses, remember};
+use super::cards::{addresses, record_interfaces};
 use super::{Daemon, State, restart};
 
 /// Debounces netlink notifications, which come in bursts. An address must also be gone this long before the switch.
-const PAUSE: Duration = Duration::from_secs(1);
+const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// Fallback in case a notification is missed.
-const LOOK: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Records which interfaces have this node's addresses, and restarts the membership when an address changes. Runs for the agent's lifetime.
 pub async fn watch(daemon: Arc<Daemon>) {
@@ -29,25 +29,25 @@ pub async fn watch(daemon: Arc<Daemon>) {
     loop {
         state.mark_unchanged();
         links.mark_unchanged();
-        let is_gone = daemon.look_at_cards(&mut seen).await;
+        let is_gone = daemon.check_interfaces(&mut seen).await;
         if is_gone && was_gone {
-            daemon.go_on_elsewhere().await;
+            daemon.restart_at_new_address().await;
         }
         was_gone = is_gone && !was_gone;
         if !is_gone {
             tokio::select! {
                 Ok(()) = links.changed() => {}
                 Ok(()) = state.changed() => {}
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(DEBOUNCE_DELAY).await;
     }
 }
 
 impl Daemon {
     /// Returns `true` if an address is gone and its interface has another. `seen` holds the addresses whose interfaces were already checked in this run.
-    async fn look_at_cards(&self, seen: &mut BTreeSet<IpAddr>) -> bool {
+    async fn check_interfaces(&self, seen: &mut BTreeSet<IpAddr>) -> bool {
         let view = match &*self.state.borrow() {
             State::Member(view) => view.clone(),
             _ => return false,
@@ -56,16 +56,16 @@ impl Daemon {
             return false;
         };
         let own = addresses(&view.address, &view.data_path_address, view.nat);
-        let has_moved = remember(&self.common, &own, seen, &snapshot);
+        let has_moved = record_interfaces(&self.common, &own, seen, &snapshot);
         seen.extend(own);
         has_moved
     }
 
     /// Restarts the membership at the new address. Containers and forwarding keep running meanwhile.
-    async fn go_on_elsewhere(&self) {
-        let mut slot = self.turn().await;
+    async fn restart_at_new_address(&self) {
+        let mut slot = self.lock_member().await;
         let Some(member) = slot.take() else { return };
-        let lock = match restart::lock_of(&member) {
+        let lock = match restart::unlock_key_of(&member) {
             Ok(lock) => lock,
             Err(failure) => {
                 *slot = Some(member);
@@ -73,6 +73,6 @@ impl Daemon {
             }
         };
         self.suspend(member).await;
-        restart::take_up(self, lock, &mut slot).await;
+        restart::resume_membership(self, lock, &mut slot).await;
     }
 }

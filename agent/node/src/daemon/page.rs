@@ -16,12 +16,12 @@ use skep_dashboard::controller;
 use skep_docker::core::autostart::NOT_UP;
 use skep_doctor::core::{engine, report};
 use skep_doctor::io::backup;
-use skep_doctor::io::engine::silence;
+use skep_doctor::io::engine::unit_status;
 use skep_ebpf_loader::{DropReason, TableUsage};
 use skep_failover::io::clock::monotonic;
 use skep_host::causes::chain;
 use skep_host::setting::ConfigResponse;
-use skep_manager::state_dir::kept;
+use skep_manager::state_dir::list_retained;
 use skep_model::api::Fallible;
 use skep_model::api::alerts::AlertTest;
 use skep_model::api::finding::{Finding, health};
@@ -35,7 +35,7 @@ use skep_model::api::ui::{UiLink, UiStatus};
 use skep_model::{Flow, TaskState};
 use skep_monitoring::measure::disks;
 use skep_monitoring::{alerts, faults, metrics};
-use skep_network::floating_ip::core::shown::shown;
+use skep_network::floating_ip::core::shown::status_rows;
 use skep_network::gateway::core::tally;
 use skep_orchestrator::clock;
 use skep_orchestrator::faults::disk_is_full;
@@ -45,24 +45,24 @@ use tokio::time::{sleep, timeout};
 
 use super::{Daemon, State, errors, findings, managers, progress, reach};
 use crate::common::View;
-use crate::core::condition::Part;
+use crate::core::condition::Component;
 
 /// How long a request waits for a manager that is starting. The CLI waits 15 s for the response.
-const SETTLING: Duration = Duration::from_secs(8);
-const LOOK: Duration = Duration::from_millis(100);
+const MANAGER_SETTLE_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const NO_MANAGER: &str = "this node is not a manager: run this command on one";
 
 /// Serves a `GET /skep/...` endpoint. Returns `None` for an unknown path.
-pub async fn page(daemon: &Daemon, path: &str) -> Option<Value> {
+pub async fn handle_get(daemon: &Daemon, path: &str) -> Option<Value> {
     Some(match path.trim_matches('/') {
         "findings" => {
-            connected(daemon).await;
-            let mut known = findings::known(daemon);
-            add_faults(daemon, &mut known.findings).await;
-            json!(known)
+            wait_for_settled_manager(daemon).await;
+            let mut agent_report = findings::agent_report(daemon);
+            add_health_issues(daemon, &mut agent_report.findings).await;
+            json!(agent_report)
         }
         "progress" => match daemon.view() {
-            Some(view) => progress::page(&view).await,
+            Some(view) => progress::report(&view).await,
             None => Value::Null,
         },
         "net/drops" => json!(drops(daemon).await),
@@ -74,7 +74,7 @@ pub async fn page(daemon: &Daemon, path: &str) -> Option<Value> {
         "metrics" => json!(
             daemon
                 .view()
-                .map(|view| metrics::shown(&view.monitoring(), view.problem(Part::Metrics)))
+                .map(|view| metrics::shown(&view.monitoring(), view.problem(Component::Metrics)))
         ),
         "ui" => json!(ui(daemon).await),
         "config" => json!(ConfigResponse {
@@ -85,26 +85,26 @@ pub async fn page(daemon: &Daemon, path: &str) -> Option<Value> {
 }
 
 /// Shortly after a start, waits until this node's manager knows the leader and which peers respond. Otherwise a restart would look like a failure.
-async fn connected(daemon: &Daemon) {
+async fn wait_for_settled_manager(daemon: &Daemon) {
     let settled = async {
         daemon.wait_for_manager().await;
-        while daemon.manager().is_some_and(|manager| manager.is_settling()) {
-            sleep(LOOK).await;
+        while daemon.manager().is_some_and(|manager| manager.is_starting()) {
+            sleep(POLL_INTERVAL).await;
         }
     };
-    if timeout(SETTLING, settled).await.is_err() {
+    if timeout(MANAGER_SETTLE_TIMEOUT, settled).await.is_err() {
         tracing::debug!("a page did not wait for this node's manager");
     }
 }
 
 /// Serves an endpoint that performs an action. Returns `None` for an unknown path.
-pub async fn order(daemon: &Daemon, path: &str) -> Option<Result<Value, ApiError>> {
+pub async fn handle_action(daemon: &Daemon, path: &str) -> Option<Result<Value, ApiError>> {
     match path.trim_matches('/') {
         "net/rekey" => Some(rekey(daemon).await),
         "alert/test" => Some(test_alert(daemon).await.map(|test| json!(test))),
         path if path.starts_with("ui/link/") => Some(ui_link(daemon, path).await.map(|link| json!(link))),
         "shutdown" => {
-            daemon.common.is_going_down.send_replace(true);
+            daemon.common.is_shutting_down.send_replace(true);
             Some(Ok(json!({})))
         }
         _ => None,
@@ -123,21 +123,21 @@ async fn ui(daemon: &Daemon) -> UiStatus {
         return unknown(chain(&error));
     }
     let state = manager.state().borrow().clone();
-    controller::shown(&state, &daemon.common.ui.borrow())
+    controller::status_json(&state, &daemon.common.ui.borrow())
 }
 
 /// `path` is `ui/link/DURATION/read` or `ui/link/DURATION/change`, with a duration such as `8h`.
 async fn ui_link(daemon: &Daemon, path: &str) -> Result<UiLink, ApiError> {
     let view = daemon.member_view()?;
     let manager = view.manager().ok_or_else(|| errors::error(503, NO_MANAGER))?;
-    let mut words = path.split('/').skip(2);
-    let (time, kind) = (words.next().unwrap_or_default(), words.next());
+    let mut segments = path.split('/').skip(2);
+    let (time, kind) = (segments.next().unwrap_or_default(), segments.next());
     let state = manager.state().borrow().clone();
-    let stand = daemon.common.ui.borrow().clone();
-    let asked = (time, kind == Some("change"));
+    let ui_status = daemon.common.ui.borrow().clone();
+    let request = (time, kind == Some("change"));
     let now = daemon.common.clock.now_s();
-    let name = controller::name(&state, now).await;
-    controller::link(&state, &stand, (&view.address, name.as_deref()), asked, now)
+    let name = controller::host_name(&state, now).await;
+    controller::create_link(&state, &ui_status, (&view.address, name.as_deref()), request, now)
 }
 
 /// Rotates the WireGuard keys, and responds with whether this request started a rotation. Fails if the node has no encrypted network.
@@ -146,13 +146,13 @@ async fn rekey(daemon: &Daemon) -> Result<Value, ApiError> {
     if !network.tunnel().borrow().up {
         return Err(errors::error(503, "this node has no encrypted network"));
     }
-    let begun = network.renew_keys().await;
+    let begun = network.rotate_keys().await;
     let begun = begun.map_err(|error| errors::error(503, chain(&error)))?;
     Ok(json!({"begun": begun}))
 }
 
 /// Subscribes to the observed flows, until the receiver is dropped.
-pub async fn talk(daemon: &Daemon) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
+pub async fn subscribe_flows(daemon: &Daemon) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
     let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
     let flows = network.flows(daemon.common.clock.clone()).await;
     flows.map_err(|error| errors::error(503, chain(&error)))
@@ -168,7 +168,7 @@ fn tunnel(daemon: &Daemon) -> Tunnel {
         .unwrap_or_default();
     let items = view.desired.borrow().items.clone();
     let peers = items.peers.values().filter_map(|peer| {
-        let way = state.ways.get(&peer.index)?.last()?;
+        let way = state.addresses.get(&peer.index)?.last()?;
         Some(TunnelPeer {
             hostname: peer.hostname.clone(),
             address: peer.underlay.clone(),
@@ -185,8 +185,8 @@ fn tunnel(daemon: &Daemon) -> Tunnel {
 }
 
 /// Adds the health issues of this node's backup and disks. A manager also adds those of the swarm, and returns the swarm's overview.
-async fn add_faults(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overview> {
-    found.extend(backup::failure().await);
+async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overview> {
+    found.extend(backup::check().await);
     let view = daemon.view()?;
     let name = hostname(&view).unwrap_or_else(|| view.node_id.clone());
     let disk = disk_is_full(&view.node_id, &name, &disks(&daemon.common.monitoring()).await);
@@ -196,22 +196,22 @@ async fn add_faults(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overvie
         .manager()
         .filter(|manager| manager.halted().borrow().is_none())?;
     let state = manager.state().borrow().clone();
-    let facts = faults::facts(
+    let facts = faults::gather_facts(
         &manager,
         &state,
         &mut faults::Cache::default(),
         daemon.common.clock.now_s(),
     );
-    found.extend(faults::listed(faults::all(&state, &facts), &view.node_id));
-    Some(overview(&state, &facts.answering))
+    found.extend(faults::to_findings(faults::all(&state, &facts), &view.node_id));
+    Some(overview(&state, &facts.reachable_managers))
 }
 
 pub async fn status(daemon: &Daemon) -> Status {
-    connected(daemon).await;
+    wait_for_settled_manager(daemon).await;
     let mut found = findings::findings(daemon);
     let engine = match daemon.common.engine.info().await {
         Ok(info) => {
-            found.extend(engine::judge(&info, false));
+            found.extend(engine::check(&info, false));
             EngineStatus {
                 version: Some(info.description.engine_version),
                 live_restore: Some(info.live_restore),
@@ -220,16 +220,18 @@ pub async fn status(daemon: &Daemon) -> Status {
         }
         Err(failure) => {
             // If systemd cannot be queried, report only the Engine's error.
-            let silence = silence(daemon.common.engine.socket()).await.unwrap_or_default();
-            found.push(engine::silent(&chain(&failure), &silence));
+            let unit_status = unit_status(daemon.common.engine.socket())
+                .await
+                .unwrap_or_default();
+            found.push(engine::unresponsive(&chain(&failure), &unit_status));
             EngineStatus {
                 error: Some(chain(&failure)),
                 ..EngineStatus::default()
             }
         }
     };
-    let overview = add_faults(daemon, &mut found).await;
-    let found = report::ordered(found, &[]);
+    let overview = add_health_issues(daemon, &mut found).await;
+    let found = report::sort_and_filter(found, &[]);
     let state = daemon.state.borrow().clone();
     let swarm = match state {
         State::Starting => SwarmStatus::Starting,
@@ -237,7 +239,7 @@ pub async fn status(daemon: &Daemon) -> Status {
         State::Locked(node_id) => SwarmStatus::Locked { node_id },
         State::Pending(error) | State::Leaving(error) => SwarmStatus::Pending { error },
         State::Broken(error, _) => SwarmStatus::Broken { error },
-        State::Member(view) => SwarmStatus::Active(Box::new(member(&view))),
+        State::Member(view) => SwarmStatus::Active(Box::new(member_status(&view))),
     };
     Status {
         version: env!("CARGO_PKG_VERSION").to_string(),
@@ -247,7 +249,7 @@ pub async fn status(daemon: &Daemon) -> Status {
         engine,
         swarm,
         damaged_files: findings::damaged_files(&daemon.common),
-        kept_stores: in_place(|| kept(&daemon.common.state_dir)),
+        kept_stores: in_place(|| list_retained(&daemon.common.state_dir)),
     }
 }
 
@@ -256,21 +258,25 @@ fn hostname(view: &View) -> Option<String> {
     Some(desired.items.peers.get(&view.node_id)?.hostname.clone())
 }
 
-fn member(view: &View) -> MemberStatus {
+fn member_status(view: &View) -> MemberStatus {
     let desired = view.desired.borrow().clone();
-    let link = view.link.borrow().clone();
+    let link = view.session_status.borrow().clone();
     let network = view.network();
     let manager = view.manager();
     let leader = manager.as_ref().and_then(|m| m.leader().borrow().clone());
-    let duty = view.duty.borrow().clone();
+    let duty = view.role_status.borrow().clone();
     let halted = manager.as_ref().and_then(|m| m.halted().borrow().clone());
-    let told = network.as_ref().map(|n| n.problems().borrow().clone());
-    let mut problems: Vec<String> = told.into_iter().flatten().map(|problem| problem.text).collect();
+    let network_problems = network.as_ref().map(|n| n.problems().borrow().clone());
+    let mut problems: Vec<String> = network_problems
+        .into_iter()
+        .flatten()
+        .map(|problem| problem.text)
+        .collect();
     // The clock has a row of its own.
     let findings = reach::findings(view)
         .into_iter()
         .filter(|finding| finding.id != "clock");
-    problems.extend(findings.map(|finding| finding.line()));
+    problems.extend(findings.map(|finding| finding.to_line()));
     let peers = desired.items.peers.values().map(|peer| PeerSummary {
         id: peer.node_id.clone(),
         hostname: peer.hostname.clone(),
@@ -283,7 +289,7 @@ fn member(view: &View) -> MemberStatus {
     MemberStatus {
         role: if is_manager { "manager" } else { "worker" }.to_string(),
         role_error: duty.error,
-        storage_error: view.problem(Part::Storage).unwrap_or_default(),
+        storage_error: view.problem(Component::Storage).unwrap_or_default(),
         node_id: view.node_id.clone(),
         hostname: hostname(view),
         cluster_id: view.cluster_id.clone(),
@@ -291,7 +297,7 @@ fn member(view: &View) -> MemberStatus {
         manager_error: halted,
         manager_notice: manager.as_ref().and_then(|m| m.notice()),
         level: swarm.map(|swarm| swarm.level),
-        clock: swarm.and_then(|swarm| clock::text(swarm.clock_ahead_s)),
+        clock: swarm.and_then(|swarm| clock::format_skew(swarm.clock_ahead_s)),
         leader: leader.as_ref().map(|leader| leader.address.clone()),
         leader_name: leader
             .and_then(|leader| Some(desired.items.peers.get(&leader.node_id)?.hostname.clone())),
@@ -307,7 +313,7 @@ fn member(view: &View) -> MemberStatus {
         },
         network: NetworkStatus {
             applied: network.as_ref().map(|n| *n.applied().borrow()),
-            error: view.problem(Part::NetworkStart).unwrap_or_default(),
+            error: view.problem(Component::NetworkStart).unwrap_or_default(),
             problems,
         },
         nodes: peers.collect(),
@@ -323,15 +329,15 @@ fn tasks(view: &View) -> Vec<TaskSummary> {
             .map(|s| format!("{s:?}").to_lowercase())
             .unwrap_or_default()
     };
-    let row = |task: &skep_model::TaskItem| {
-        let said = statuses.get(&task.id);
-        let state = said.map_or(0, |s| s.state).max(task.observed_state);
+    let row = |task: &skep_model::TaskAssignment| {
+        let reported = statuses.get(&task.id);
+        let state = reported.map_or(0, |s| s.state).max(task.observed_state);
         TaskSummary {
             id: task.id.clone(),
-            name: format!("{}.{}", task.service.name, task.place(&view.node_id)),
+            name: format!("{}.{}", task.service.name, task.slot_or_node_id(&view.node_id)),
             desired: name(task.desired_state),
             state: name(state),
-            error: said.map(|s| s.err.clone()).unwrap_or_default(),
+            error: reported.map(|s| s.err.clone()).unwrap_or_default(),
         }
     };
     desired.items.tasks.values().map(row).collect()
@@ -344,14 +350,19 @@ pub fn ingress(daemon: &Daemon) -> IngressStatus {
     let items = view.desired.borrow().items.clone();
     let network = view.network();
     let (local_ingress, held) = network
-        .map(|network| (network.local_ingress(), network.held().borrow().clone()))
+        .map(|network| {
+            (
+                network.local_ingress(),
+                network.floating_ip_owners().borrow().clone(),
+            )
+        })
         .unwrap_or_default();
     IngressStatus {
-        addresses: shown(&items, &local_ingress.homes, &held),
+        addresses: status_rows(&items, &local_ingress.placements, &held),
     }
 }
 
-async fn alerts(daemon: &Daemon) -> Fallible<alerts::core::shown::Shown> {
+async fn alerts(daemon: &Daemon) -> Fallible<alerts::core::shown::AlertStatus> {
     let Some(manager) = daemon.manager() else {
         return Fallible::error(NO_MANAGER);
     };
@@ -368,7 +379,7 @@ async fn test_alert(daemon: &Daemon) -> Result<AlertTest, ApiError> {
     alerts::send_test(&manager, &view.node_id).await
 }
 
-fn gateway_certificates(daemon: &Daemon) -> Fallible<certificates::Shown> {
+fn gateway_certificates(daemon: &Daemon) -> Fallible<certificates::CertificateList> {
     let Some(manager) = daemon.manager() else {
         return Fallible::error(NO_MANAGER);
     };
@@ -378,7 +389,7 @@ fn gateway_certificates(daemon: &Daemon) -> Fallible<certificates::Shown> {
 
 fn gateway_stats(daemon: &Daemon) -> Fallible<Vec<tally::Row>> {
     match (daemon.network(), monotonic()) {
-        (Some(network), Ok(now)) => Fallible::Ok(network.requests().borrow().rows(now)),
+        (Some(network), Ok(now)) => Fallible::Ok(network.gateway_counters().borrow().rows(now)),
         (None, _) => Fallible::error(NOT_UP),
         (_, Err(error)) => Fallible::error(format!("cannot read the clock: {error}")),
     }

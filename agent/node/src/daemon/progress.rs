@@ -9,15 +9,17 @@ use skep_model::NodeState;
 use crate::common::View;
 
 /// Every member responds with its `node_id`. The leader adds `index`, a Raft index that includes all changes committed before the request. It also adds `applied`, which maps the id of each ready node to the index that the node's network has applied.
-pub async fn page(view: &View) -> Value {
-    let leader = view.manager().filter(|manager| !manager.tables().is_empty());
+pub async fn report(view: &View) -> Value {
+    let leader = view
+        .manager()
+        .filter(|manager| !manager.applied_indexes().is_empty());
     let Some(leader) = leader else {
         return json!({"node_id": view.node_id});
     };
     if let Err(error) = leader.barrier().await {
         return json!({"node_id": view.node_id, "error": chain(&error)});
     }
-    let (state, tables) = (leader.state().borrow().clone(), leader.tables());
+    let (state, tables) = (leader.state().borrow().clone(), leader.applied_indexes());
     let ready = state
         .nodes
         .values()

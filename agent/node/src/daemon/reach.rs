@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use skep_model::Items;
+use skep_model::Assignments;
 use skep_model::api::finding::Finding;
-use skep_network::core::reach::words::Hosts;
+use skep_network::core::reach::words::FaultFormatter;
 use skep_orchestrator::clock;
 use skep_orchestrator::network::encryption;
 
@@ -15,28 +15,28 @@ use crate::core::local_networks::overlaps;
 pub fn findings(view: &View) -> Vec<Finding> {
     let network = view.network();
     let report = network
-        .map(|network| network.reach().borrow().clone())
+        .map(|network| network.connectivity().borrow().clone())
         .unwrap_or_default();
     let items = view.desired.borrow().items.clone();
     let mut findings = report.findings.clone();
     if let Some(swarm) = &items.swarm {
         let own = swarm.self_index;
-        let speaking = speaking(view);
-        let is_told = |node: Option<u32>| node.is_some_and(|node| speaking.contains(&node));
+        let self_reporting = self_reporting_nodes(view);
+        let is_self_reported = |node: Option<u32>| node.is_some_and(|node| self_reporting.contains(&node));
         let outward = report
-            .outward
+            .outbound
             .iter()
-            .filter(|fault| !is_told(fault.receiver(own)));
-        findings.extend(Hosts { items: &items, own }.findings(&outward.cloned().collect()));
+            .filter(|fault| !is_self_reported(fault.receiver(own)));
+        findings.extend(FaultFormatter { items: &items, own }.findings(&outward.cloned().collect()));
         if view.has_data_plane && has_unencrypted_network(view, &items) {
-            findings.extend(Hosts { items: &items, own }.unencrypted_warning());
+            findings.extend(FaultFormatter { items: &items, own }.unencrypted_warning());
         }
     }
     findings.extend(overlaps(&items, &view.condition.borrow().local_networks));
     let clock = items
         .swarm
         .as_ref()
-        .and_then(|swarm| clock::text(swarm.clock_ahead_s));
+        .and_then(|swarm| clock::format_skew(swarm.clock_ahead_s));
     findings.extend(clock.and_then(|text| {
         let (text, remedy) = text.split_once(": ")?;
         Some(Finding::error(
@@ -49,7 +49,7 @@ pub fn findings(view: &View) -> Vec<Finding> {
 }
 
 /// A manager checks all overlay networks. A worker knows only the routing mesh and the networks of its containers.
-fn has_unencrypted_network(view: &View, items: &Items) -> bool {
+fn has_unencrypted_network(view: &View, items: &Assignments) -> bool {
     if let Some(manager) = view.manager() {
         let state = manager.state().borrow().clone();
         let mut networks = state.networks.values();
@@ -65,7 +65,7 @@ fn has_unencrypted_network(view: &View, items: &Items) -> bool {
 }
 
 /// Indexes of the nodes that report their own problems to the managers. Empty on a worker, which does not see those reports.
-fn speaking(view: &View) -> BTreeSet<u32> {
+fn self_reporting_nodes(view: &View) -> BTreeSet<u32> {
     let Some(manager) = view.manager() else {
         return BTreeSet::new();
     };

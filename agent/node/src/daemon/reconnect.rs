@@ -10,29 +10,29 @@ use skep_common::blocking::in_place;
 use skep_host::causes::chain;
 use skep_host::core::own_addresses::OwnAddresses;
 use skep_host::io::system;
-use skep_manager::{Facts, GreetError, UnlockKey, greet, state_dir};
-use skep_model::desired::Desired;
+use skep_manager::{MemberInfo, PingError, UnlockKey, ping_manager, state_dir};
+use skep_model::desired::DesiredState;
 use skep_model::restore::AddressOptions;
 use skep_model::restore::ReconnectRequest;
 use tokio::time::{Instant, sleep};
 
 use super::errors::{error, not_in_a_swarm};
 use super::join::{interfaces, resolve};
-use super::{Daemon, Slot, State, restart};
+use super::{Daemon, MemberGuard, State, restart};
 use crate::common::View;
-use crate::io::cards::CardFile;
-use crate::io::ledger::Ledger;
+use crate::io::cards::InterfaceFile;
+use crate::io::ledger::AssignmentCache;
 use crate::io::nat;
 
 /// How long the manager may take to respond. It may be this node's own manager, which is starting at its new address.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(250);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 impl Daemon {
     /// Returns the manager's `host:port`. Containers keep running meanwhile.
     pub(super) async fn reconnect_to(&self, request: ReconnectRequest) -> Result<String, ApiError> {
         let manager = resolve(&request.manager).await?;
-        let mut slot = self.turn().await;
+        let mut slot = self.lock_member().await;
         self.refuse_if_broken()?;
         if matches!(&*self.state.borrow(), State::Locked(_)) {
             return Err(error(
@@ -41,7 +41,7 @@ impl Daemon {
             ));
         }
         let member = slot.as_ref().ok_or_else(not_in_a_swarm)?;
-        let lock = restart::lock_of(member)?;
+        let lock = restart::unlock_key_of(member)?;
         let towards = system::address_towards(manager).map_err(|failure| error(503, chain(&failure)))?;
         let (before, next) =
             self.own_addresses(member.view(), lock.as_ref(), &request.addresses, Some(towards))?;
@@ -52,7 +52,7 @@ impl Daemon {
             self.move_to(next, lock, &mut slot).await?;
         }
         drop(slot);
-        wait_for_answer(&self.member_view()?, manager.to_string()).await
+        wait_for_handshake(&self.member_view()?, manager.to_string()).await
     }
 
     /// The addresses that this node has stored, and the addresses that it should have.
@@ -73,14 +73,14 @@ impl Daemon {
             advertise,
             data_path: view.data_path_address.parse().unwrap_or(advertise.ip()),
         };
-        let cards = CardFile::new(&self.common.state_dir).load();
-        let had_card = cards.contains_key(&advertise.ip());
-        let next = before.next(options, had_card, view.nat, preferred, &interfaces()?);
+        let interface_records = InterfaceFile::new(&self.common.state_dir).load();
+        let had_interface = interface_records.contains_key(&advertise.ip());
+        let next = before.resolve(options, had_interface, view.nat, preferred, &interfaces()?);
         Ok((before, next.map_err(|failure| error(400, failure.to_string()))?))
     }
 
-    fn facts(&self, lock: Option<&UnlockKey>) -> Result<Facts, ApiError> {
-        let stored = in_place(|| state_dir::stored(&self.common.state_dir, lock));
+    fn facts(&self, lock: Option<&UnlockKey>) -> Result<MemberInfo, ApiError> {
+        let stored = in_place(|| state_dir::load(&self.common.state_dir, lock));
         let stored = stored.map_err(|failure| error(500, chain(&failure)))?;
         Ok(stored.ok_or_else(not_in_a_swarm)?.0)
     }
@@ -90,13 +90,13 @@ impl Daemon {
         &self,
         next: OwnAddresses,
         lock: Option<UnlockKey>,
-        slot: &mut Slot,
+        slot: &mut MemberGuard,
     ) -> Result<(), ApiError> {
         let member = slot.take().ok_or_else(not_in_a_swarm)?;
         let node_id = member.view().node_id.clone();
         self.suspend(member).await;
         let stored = self.store_addresses(&node_id, next, lock.as_ref());
-        restart::take_up(self, lock, slot).await;
+        restart::resume_membership(self, lock, slot).await;
         stored
     }
 
@@ -107,42 +107,47 @@ impl Daemon {
         lock: Option<&UnlockKey>,
     ) -> Result<(), ApiError> {
         let state_dir = &self.common.state_dir;
-        let facts = Facts {
+        let facts = MemberInfo {
             listen: next.listen,
             advertise: next.advertise.to_string(),
             ..self.facts(lock)?
         };
         self.store_nat(&next)?;
-        move_in_ledger(state_dir, node_id, next.data_path)?;
-        in_place(|| state_dir::store_facts(state_dir, &facts)).map_err(|failure| error(500, chain(&failure)))
+        update_cached_address(state_dir, node_id, next.data_path)?;
+        in_place(|| state_dir::store_member_info(state_dir, &facts))
+            .map_err(|failure| error(500, chain(&failure)))
     }
 }
 
 /// Writes this node's new data path address to the assignment cache, and returns the cached assignments.
-pub(super) fn move_in_ledger(state_dir: &Path, node_id: &str, address: IpAddr) -> Result<Desired, ApiError> {
-    let ledger = Ledger::new(state_dir);
-    let mut desired = ledger.load(node_id);
-    desired.move_to(address.to_string());
-    ledger
+pub(super) fn update_cached_address(
+    state_dir: &Path,
+    node_id: &str,
+    address: IpAddr,
+) -> Result<DesiredState, ApiError> {
+    let cache = AssignmentCache::new(state_dir);
+    let mut desired = cache.load(node_id);
+    desired.set_own_address(address.to_string());
+    cache
         .store(&desired)
         .map_err(|failure| error(500, chain(&failure)))?;
     Ok(desired)
 }
 
 /// Waits for a handshake with the manager. The node keeps the address even if nothing responds there yet, because the manager may be about to be restored.
-async fn wait_for_answer(view: &View, address: String) -> Result<String, ApiError> {
-    let end = Instant::now() + PATIENCE;
+async fn wait_for_handshake(view: &View, address: String) -> Result<String, ApiError> {
+    let end = Instant::now() + CONNECT_TIMEOUT;
     loop {
-        let greeted = greet(&view.credentials, &address).await;
+        let handshake = ping_manager(&view.credentials, &address).await;
         view.add_manager(&address);
-        match greeted {
+        match handshake {
             Ok(()) => return Ok(address),
-            Err(GreetError::Nobody { .. }) if Instant::now() < end => sleep(PAUSE).await,
-            Err(failure @ GreetError::Nobody { .. }) => {
+            Err(PingError::Unreachable { .. }) if Instant::now() < end => sleep(RETRY_DELAY).await,
+            Err(failure @ PingError::Unreachable { .. }) => {
                 let text = format!("{failure}. This node keeps trying that address until its agent restarts");
                 return Err(error(503, text));
             }
-            Err(failure @ GreetError::Refused { .. }) => return Err(error(403, failure.to_string())),
+            Err(failure @ PingError::Refused { .. }) => return Err(error(403, failure.to_string())),
         }
     }
 }

@@ -7,44 +7,44 @@ use std::sync::Arc;
 use skep_api::ApiError;
 use skep_common::blocking::in_place;
 use skep_host::causes::chain;
-use skep_manager::{Facts, Identity, RunError, RunningManager, UnlockKey, state_dir};
-use skep_model::desired::Desired;
+use skep_manager::{Identity, MemberInfo, RunError, RunningManager, UnlockKey, state_dir};
+use skep_model::desired::DesiredState;
 
 use super::errors::error;
-use super::{Daemon, MANAGER_START, State, broken, cards};
-use crate::io::ledger::Ledger;
-use crate::member::{Member, Start};
+use super::{Daemon, MANAGER_START_TIMEOUT, State, broken, cards};
+use crate::io::ledger::AssignmentCache;
+use crate::member::{Member, StartParams};
 
 /// Resumes the stored membership. The node acts on its cached assignments at once. Its manager, if it has one, starts concurrently and is retried forever. A locked manager waits for its key. If the stored state is damaged, the agent still runs and reports the problem, because the node's tasks need it.
 pub async fn resume(daemon: &Arc<Daemon>) {
-    let mut slot = daemon.turn().await;
-    take_up(daemon, None, &mut slot).await;
+    let mut slot = daemon.lock_member().await;
+    resume_membership(daemon, None, &mut slot).await;
 }
 
 /// See [`resume`]. `unlock` is the key for a locked manager.
-pub(super) async fn take_up(daemon: &Daemon, unlock: Option<UnlockKey>, slot: &mut Option<Member>) {
-    let Err(error) = take_up_stored(daemon, unlock, slot).await else {
+pub(super) async fn resume_membership(daemon: &Daemon, unlock: Option<UnlockKey>, slot: &mut Option<Member>) {
+    let Err(error) = try_resume_membership(daemon, unlock, slot).await else {
         return;
     };
     match (error, Identity::stored_node_id(&daemon.common.state_dir)) {
         (RunError::Locked, Ok(Some(node_id))) => {
             tracing::info!(node = %node_id, "this manager is locked");
-            let why = "this manager is locked; run `docker swarm unlock`";
-            daemon.common.driver.set_obstacle(Some(why.to_string()));
+            let reason = "this manager is locked; run `docker swarm unlock`";
+            daemon.common.driver.set_startup_error(Some(reason.to_string()));
             daemon.state.send_replace(State::Locked(node_id));
         }
-        (error, _) => broken::take_up(daemon, &error, slot),
+        (error, _) => broken::start_degraded(daemon, &error, slot),
     }
 }
 
 /// Unlocks this manager's stored state, and resumes its membership.
 pub async fn unlock(daemon: &Daemon, key: UnlockKey) -> Result<(), ApiError> {
-    let mut slot = daemon.turn().await;
+    let mut slot = daemon.lock_member().await;
     if slot.is_some() {
         return Err(error(409, "swarm is not locked"));
     }
     let failed = |text: String| error(500, format!("swarm component could not be started: {text}"));
-    match take_up_stored(daemon, Some(key), &mut slot).await {
+    match try_resume_membership(daemon, Some(key), &mut slot).await {
         Ok(()) => {}
         Err(RunError::Locked) => {
             return Err(error(401, "swarm could not be unlocked: invalid key provided"));
@@ -55,39 +55,41 @@ pub async fn unlock(daemon: &Daemon, key: UnlockKey) -> Result<(), ApiError> {
     let Some(view) = daemon.view() else {
         return Ok(());
     };
-    let tried = view.until(&view.duty, |duty| !duty.is_starting || !duty.error.is_empty());
-    match tokio::time::timeout(MANAGER_START, tried).await {
+    let tried = view.wait_for(&view.role_status, |duty| {
+        !duty.is_starting || !duty.error.is_empty()
+    });
+    match tokio::time::timeout(MANAGER_START_TIMEOUT, tried).await {
         Ok(Some(duty)) if duty.is_starting => Err(failed(duty.error)),
         // The manager continues to start in the background.
         _ => Ok(()),
     }
 }
 
-async fn take_up_stored(
+async fn try_resume_membership(
     daemon: &Daemon,
     unlock: Option<UnlockKey>,
     slot: &mut Option<Member>,
 ) -> Result<(), RunError> {
     let state_dir = &daemon.common.state_dir;
-    let Some((mut facts, identity)) = in_place(|| state_dir::stored(state_dir, unlock.as_ref()))? else {
+    let Some((mut facts, identity)) = in_place(|| state_dir::load(state_dir, unlock.as_ref()))? else {
         daemon.state.send_replace(State::Inactive);
         return Ok(());
     };
-    let mut desired = Ledger::new(state_dir).load(&identity.node_id);
-    cards::follow(&daemon.common, &mut facts, &mut desired).await;
+    let mut desired = AssignmentCache::new(state_dir).load(&identity.node_id);
+    cards::update_addresses(&daemon.common, &mut facts, &mut desired).await;
     tracing::info!(node = %identity.node_id, index = desired.index, items = desired.items.len(), "resume");
-    let start = start(facts, identity, None, unlock, desired);
-    daemon.take_up(start, slot);
+    let start = start_params(facts, identity, None, unlock, desired);
+    daemon.start_member(start, slot);
     Ok(())
 }
 
-pub(super) fn start(
-    facts: Facts,
+pub(super) fn start_params(
+    facts: MemberInfo,
     identity: Identity,
     running: Option<RunningManager>,
     lock: Option<UnlockKey>,
-    desired: Desired,
-) -> Start {
+    desired: DesiredState,
+) -> StartParams {
     let address: Result<SocketAddr, _> = facts.advertise.parse();
     let address = address.map_or(facts.advertise.clone(), |a| a.ip().to_string());
     let underlay = desired
@@ -107,12 +109,12 @@ pub(super) fn start(
     if facts.raft_id != 0 && !addresses.contains(&facts.advertise) {
         addresses.insert(0, facts.advertise.clone());
     }
-    Start {
+    StartParams {
         identity,
         managers,
-        stored: (running.is_none() && facts.raft_id != 0).then_some(facts.raft_id),
+        stored_raft_id: (running.is_none() && facts.raft_id != 0).then_some(facts.raft_id),
         running,
-        lock,
+        unlock_key: lock,
         address,
         advertise: facts.advertise,
         data_path_address: underlay,
@@ -123,12 +125,12 @@ pub(super) fn start(
 }
 
 /// Returns the unlock key that protects a manager's stored keys.
-pub(super) fn lock_of(member: &Member) -> Result<Option<UnlockKey>, ApiError> {
+pub(super) fn unlock_key_of(member: &Member) -> Result<Option<UnlockKey>, ApiError> {
     let Some(manager) = member.view().manager() else {
-        let is_starting = member.view().duty.borrow().is_starting;
-        return Ok(member.first_lock().filter(|_| is_starting));
+        let is_starting = member.view().role_status.borrow().is_starting;
+        return Ok(member.initial_unlock_key().filter(|_| is_starting));
     };
     let state = manager.state().borrow().clone();
     let key = state.cluster.as_ref().map_or("", |cluster| &cluster.unlock_key);
-    UnlockKey::stored(key).map_err(|failure| error(500, format!("the swarm's unlock key: {failure}")))
+    UnlockKey::from_state(key).map_err(|failure| error(500, format!("the swarm's unlock key: {failure}")))
 }

@@ -6,7 +6,7 @@ use skep_api::ApiError;
 use skep_common::blocking::blocking;
 use skep_host::causes::chain;
 use skep_manager::RunError;
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use skep_model::restore::{AddressOptions, RestoreRequest};
 use skep_orchestrator::backup::{Backup, BackupKey};
 use skep_orchestrator::restore::Host;
@@ -14,9 +14,9 @@ use skep_orchestrator::restore::Host;
 use super::errors::error;
 use super::join::{addresses, describe, interfaces};
 use super::{Daemon, State};
-use crate::member::Start;
+use crate::member::StartParams;
 
-fn in_a_swarm() -> ApiError {
+fn already_member_error() -> ApiError {
     let text = "this host is in a swarm already. To give that swarm up on this host, with its containers, run \
                 `docker swarm leave --force` first";
     error(409, text)
@@ -29,39 +29,42 @@ impl Daemon {
         request: RestoreRequest,
         file: Bytes,
     ) -> Result<String, ApiError> {
-        let slot = self.turn().await;
+        let slot = self.lock_member().await;
         self.refuse_if_broken()?;
         if slot.is_some() || matches!(&*self.state.borrow(), State::Locked(_)) {
-            return Err(in_a_swarm());
+            return Err(already_member_error());
         }
-        let backup = open(file, &request.key, self.common.newest_level).await?;
-        let (listen, host) = self.host(&request.addresses).await?;
-        let slot = self.free(slot).await?;
+        let backup = open_backup(file, &request.key, self.common.newest_level).await?;
+        let (listen, host) = self.describe_host(&request.addresses).await?;
+        let slot = self.prepare_for_new_swarm(slot).await?;
         let (state_dir, clock) = (&self.common.state_dir, self.common.clock.clone());
         let restored = skep_manager::restore(state_dir, backup, listen, &host, clock).await;
         let (running, lock) = restored.map_err(|failure| match failure {
-            RunError::AlreadyMember => in_a_swarm(),
-            RunError::StillRuns { .. } => error(409, chain(&failure)),
+            RunError::AlreadyMember => already_member_error(),
+            RunError::ManagerStillRunning { .. } => error(409, chain(&failure)),
             _ => error(500, chain(&failure)),
         })?;
-        let start = Start {
+        let start = StartParams {
             identity: running.identity.clone(),
             managers: vec![host.manager_address.clone()].into(),
             advertise: host.manager_address.clone(),
             running: Some(running),
-            stored: None,
-            lock,
+            stored_raft_id: None,
+            unlock_key: lock,
             address: host.address,
             data_path_address: host.data_path_address,
             description: Some(host.description),
-            desired: Desired::default(),
+            desired: DesiredState::default(),
         };
-        self.begin(start, slot).await;
+        self.start_member_and_wait(start, slot).await;
         Ok(host.manager_address)
     }
 
     /// Chooses addresses as `docker swarm init` does. Also returns where the manager listens.
-    async fn host(&self, options: &AddressOptions) -> Result<(std::net::SocketAddr, Host), ApiError> {
+    async fn describe_host(
+        &self,
+        options: &AddressOptions,
+    ) -> Result<(std::net::SocketAddr, Host), ApiError> {
         let interfaces = interfaces()?;
         let found = addresses(
             &options.listen,
@@ -76,7 +79,7 @@ impl Daemon {
             ),
             _ => failure,
         })?;
-        let own = found.own();
+        let own = found.to_own_addresses();
         self.store_nat(&own)?;
         let host = Host {
             address: found.advertise.ip().to_string(),
@@ -89,7 +92,7 @@ impl Daemon {
     }
 }
 
-async fn open(file: Bytes, key: &str, newest_level: u32) -> Result<Backup, ApiError> {
+async fn open_backup(file: Bytes, key: &str, newest_level: u32) -> Result<Backup, ApiError> {
     let key = BackupKey::parse(key).map_err(|failure| error(400, chain(&failure)))?;
     let opened = blocking(move || Backup::open(&file, &key, newest_level)).await;
     opened.map_err(|failure| error(400, chain(&failure)))

@@ -16,35 +16,35 @@ use skep_host::io::system;
 use skep_host::options::Options;
 use skep_host::{config, docker_socket};
 use skep_host::{say, say_error};
-use skep_manager::{Clock, Facts, Identity, state_dir};
+use skep_manager::{Clock, Identity, MemberInfo, state_dir};
 use skep_migrate::forwarding;
-use skep_network::io::forwarding_file::PassingFile;
-use skep_network::{Leftover, serve_driver, withdraw_driver};
+use skep_network::io::forwarding_file::PortForwardingFile;
+use skep_network::{NetworkCleanup, remove_driver_socket, serve_driver};
 
 use super::leave::{remove_containers, wipe};
-use super::restart::start;
+use super::restart::start_params;
 use crate::common::View;
-use crate::io::ledger::Ledger;
+use crate::io::ledger::AssignmentCache;
 
 /// Directory of the saved program, which `packaging/scripts/postrm` runs. systemd creates `/var/lib/skep` on each host.
-const KEPT: &str = "/var/lib/skep/uninstall";
+const UNINSTALL_DIR: &str = "/var/lib/skep/uninstall";
 /// The managers are notified, but a purge does not block on them for longer than this.
-const TELL: Duration = Duration::from_secs(5);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Saves the program and its settings for a later purge, if this node is in a swarm or forwards ports. Runs before the package is removed.
 ///
 /// # Errors
 /// The files cannot be saved.
-pub fn keep(options: &Options) -> anyhow::Result<()> {
+pub fn save_for_purge(options: &Options) -> anyhow::Result<()> {
     // An unreadable identity also counts as a membership.
     let is_in_swarm = !matches!(Identity::stored_node_id(&options.state_dir), Ok(None));
-    if !is_in_swarm && !PassingFile::new(&options.state_dir).exists() {
+    if !is_in_swarm && !PortForwardingFile::new(&options.state_dir).exists() {
         return Ok(());
     }
-    let kept = Path::new(KEPT);
-    fs::create_dir_all(kept).with_context(|| format!("make {KEPT}"))?;
-    copy(&config::path(), &kept.join("skep.toml"))?;
-    copy(&std::env::current_exe()?, &kept.join("skep"))?;
+    let dir = Path::new(UNINSTALL_DIR);
+    fs::create_dir_all(dir).with_context(|| format!("make {UNINSTALL_DIR}"))?;
+    link_or_copy(&config::path(), &dir.join("skep.toml"))?;
+    link_or_copy(&std::env::current_exe()?, &dir.join("skep"))?;
     if !is_in_swarm {
         say!(
             "This host still passes published ports on for `skep migrate`. A reboot or `apt purge skep` ends that."
@@ -60,7 +60,7 @@ pub fn keep(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Uses a hard link if possible, which needs no disk space. A missing source results in an empty file.
-fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
+fn link_or_copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     let copied = match fs::remove_file(to) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => fs::hard_link(from, to).or_else(|_| match fs::copy(from, to) {
@@ -76,7 +76,7 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
 /// # Errors
 /// Containers of the swarm would be left. Everything that a retry needs is then still in place.
 pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
-    let socket = docker_socket::of_engine(options.docker_socket.as_deref());
+    let socket = docker_socket::engine_socket(options.docker_socket.as_deref());
     let engine = Engine::new(socket.clone());
     let has_docker = system::docker_installed(&socket);
     if has_docker && let Err(failure) = engine.info().await {
@@ -88,17 +88,17 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     }
     // Docker calls the network driver when a network is removed.
     let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
-    tell(&options.state_dir).await;
+    notify_managers(&options.state_dir).await;
     if has_docker && let Ok(Some(node_id)) = Identity::stored_node_id(&options.state_dir) {
         // Docker's own Swarm may have tasks here by now.
-        let ours = format!("{}={node_id}", label::NODE_ID);
-        if let Err(left) = remove_containers(&engine, &ours).await {
+        let label_filter = format!("{}={node_id}", label::NODE_ID);
+        if let Err(left) = remove_containers(&engine, &label_filter).await {
             bail!("containers of the swarm are left: {left}. Remove them, then run apt purge skep again");
         }
     }
     let files = TaskFiles::new(&options.state_dir, &options.run_dir).clear();
     let mut errors: Vec<String> = files.iter().map(|failure| chain(failure)).collect();
-    let leftover = Leftover {
+    let leftover = NetworkCleanup {
         driver,
         engine,
         state_dir: options.state_dir.clone(),
@@ -107,7 +107,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     };
     errors.extend(leftover.remove().await.iter().map(|failure| chain(failure)));
     errors.extend(
-        withdraw_driver(&options.plugin_dir)
+        remove_driver_socket(&options.plugin_dir)
             .err()
             .map(|failure| chain(&failure)),
     );
@@ -121,10 +121,10 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Notifies the managers, which then remove this node at once. Prints a hint if none responds.
-async fn tell(state_dir: &Path) {
-    let reason = match state_dir::stored(state_dir, None) {
+async fn notify_managers(state_dir: &Path) {
+    let reason = match state_dir::load(state_dir, None) {
         Ok(None) => return,
-        Ok(Some((facts, identity))) => told(state_dir, facts, identity).await,
+        Ok(Some((facts, identity))) => send_leave(state_dir, facts, identity).await,
         Err(failure) => Err(chain(&failure)),
     };
     if let Err(reason) = reason {
@@ -135,17 +135,17 @@ async fn tell(state_dir: &Path) {
     }
 }
 
-async fn told(state_dir: &Path, facts: Facts, identity: Identity) -> Result<(), String> {
+async fn send_leave(state_dir: &Path, facts: MemberInfo, identity: Identity) -> Result<(), String> {
     let own = facts.advertise.clone();
-    let desired = Ledger::new(state_dir).load(&identity.node_id);
-    let stored = start(facts, identity, None, None, desired);
+    let desired = AssignmentCache::new(state_dir).load(&identity.node_id);
+    let stored = start_params(facts, identity, None, None, desired);
     let (mut managers, identity) = (stored.managers, stored.identity);
     managers.addresses.retain(|address| *address != own);
     if managers.addresses.is_empty() {
         return Ok(());
     }
     let view = View::new(identity, managers, Clock::default());
-    let answer = tokio::time::timeout(TELL, view.client.leave()).await;
-    let answer = answer.map_err(|_| "they do not answer".to_string())?;
-    answer.map_err(|failure| chain(&failure))
+    let response = tokio::time::timeout(NOTIFY_TIMEOUT, view.client.leave()).await;
+    let response = response.map_err(|_| "they do not answer".to_string())?;
+    response.map_err(|failure| chain(&failure))
 }

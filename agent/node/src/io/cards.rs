@@ -5,49 +5,49 @@ use std::path::{Path, PathBuf};
 
 use skep_common::checked_file::{self, Content};
 
-use crate::core::card::Cards;
+use crate::core::card::NicsByAddress;
 
-pub struct CardFile(PathBuf);
+pub struct InterfaceFile(PathBuf);
 
-impl CardFile {
-    pub fn new(state_dir: &Path) -> CardFile {
-        CardFile(state_dir.join("cards.json"))
+impl InterfaceFile {
+    pub fn new(state_dir: &Path) -> InterfaceFile {
+        InterfaceFile(state_dir.join("cards.json"))
     }
 
     /// Returns an empty record if the file cannot be read. An address change is then only followed once the address has been recorded again.
-    pub fn load(&self) -> Cards {
+    pub fn load(&self) -> NicsByAddress {
         match checked_file::read(&self.0) {
-            Content::Whole(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
-            Content::Missing | Content::Damaged(_) => Cards::new(),
+            Content::Intact(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
+            Content::Missing | Content::Damaged(_) => NicsByAddress::new(),
         }
     }
 
     /// # Errors
     /// The old file stays.
-    pub fn store(&self, cards: &Cards) -> io::Result<()> {
-        checked_file::write(&self.0, &serde_json::to_vec(cards)?, true)
+    pub fn store(&self, interfaces: &NicsByAddress) -> io::Result<()> {
+        checked_file::write(&self.0, &serde_json::to_vec(interfaces)?, true)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::card::Card;
+    use crate::core::card::Nic;
 
     #[test]
     fn it_comes_back_or_is_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let file = CardFile::new(dir.path());
-        assert_eq!(file.load(), Cards::new());
-        let card = Card {
+        let file = InterfaceFile::new(dir.path());
+        assert_eq!(file.load(), NicsByAddress::new());
+        let card = Nic {
             name: "eth0".to_string(),
             mac: vec![2, 0, 0, 0, 0, 1],
             beside: vec!["2001:db8::1".parse().unwrap()],
         };
-        let cards = Cards::from([("192.0.2.1".parse().unwrap(), card)]);
+        let cards = NicsByAddress::from([("192.0.2.1".parse().unwrap(), card)]);
         file.store(&cards).unwrap();
         assert_eq!(file.load(), cards);
         std::fs::write(dir.path().join("cards.json"), "{}").unwrap();
-        assert_eq!(file.load(), Cards::new());
+        assert_eq!(file.load(), NicsByAddress::new());
     }
 }

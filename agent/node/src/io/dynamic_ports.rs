@@ -12,7 +12,7 @@ use skep_orchestrator::network::ports::is_dynamic;
 ///
 /// # Errors
 /// When the kernel has no free port.
-pub fn choose(ports: &mut [PortConfig]) -> io::Result<Option<String>> {
+pub fn allocate(ports: &mut [PortConfig]) -> io::Result<Option<String>> {
     // The sockets stay open until the end, so that no number is chosen twice.
     let mut sockets: Vec<OwnedFd> = Vec::new();
     for port in ports.iter_mut().filter(|port| is_dynamic(port)) {

@@ -10,10 +10,10 @@ use prost::Message;
 use skep_common::checked_file::{self, Content};
 use skep_common::{FileContext, FileError};
 use skep_host::causes::chain;
-use skep_model::Items;
-use skep_model::desired::Desired;
+use skep_model::Assignments;
+use skep_model::desired::DesiredState;
 
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 /// The file's content.
 #[derive(Clone, PartialEq, Message)]
@@ -25,24 +25,24 @@ struct Record {
     #[prost(uint64, tag = "3")]
     index: u64,
     #[prost(message, required, tag = "4")]
-    items: Items,
+    items: Assignments,
 }
 
 #[derive(Clone, Debug)]
-pub struct Ledger {
+pub struct AssignmentCache {
     path: PathBuf,
 }
 
-impl Ledger {
-    pub fn new(state_dir: &Path) -> Ledger {
-        Ledger {
+impl AssignmentCache {
+    pub fn new(state_dir: &Path) -> AssignmentCache {
+        AssignmentCache {
             path: state_dir.join("ledger.pb"),
         }
     }
 
     /// Loads this node's cached assignments, which no manager has confirmed yet. Returns an empty set if there are none.
-    pub fn load(&self, node_id: &str) -> Desired {
-        match self.found() {
+    pub fn load(&self, node_id: &str) -> DesiredState {
+        match self.load_any() {
             Some(desired) if desired.node_id == node_id => return desired,
             Some(desired) => tracing::info!(
                 node = desired.node_id,
@@ -50,25 +50,25 @@ impl Ledger {
             ),
             None => {}
         }
-        Desired {
+        DesiredState {
             node_id: node_id.to_string(),
-            ..Desired::default()
+            ..DesiredState::default()
         }
     }
 
     /// Loads the cached assignments, whichever node they belong to. A damaged file counts as missing, and is retained for analysis. That is safe, because nothing is removed before the managers have sent a complete set.
-    pub fn found(&self) -> Option<Desired> {
+    pub fn load_any(&self) -> Option<DesiredState> {
         let record = match checked_file::read(&self.path) {
             Content::Missing => return None,
-            Content::Whole(bytes) => Record::decode(bytes.as_slice()).map_err(|error| error.to_string()),
+            Content::Intact(bytes) => Record::decode(bytes.as_slice()).map_err(|error| error.to_string()),
             Content::Damaged(reason) => Err(reason),
         };
         match record {
-            Ok(record) if record.format == FORMAT => Some(Desired {
+            Ok(record) if record.format == FORMAT_VERSION => Some(DesiredState {
                 node_id: record.node_id,
                 items: Arc::new(record.items),
                 index: record.index,
-                ..Desired::default()
+                ..DesiredState::default()
             }),
             Ok(record) => {
                 tracing::info!(
@@ -78,18 +78,18 @@ impl Ledger {
                 None
             }
             Err(reason) => {
-                self.give_up(&reason);
+                self.retain_damaged(&reason);
                 None
             }
         }
     }
 
-    fn give_up(&self, reason: &str) {
+    fn retain_damaged(&self, reason: &str) {
         let path = self.path.display();
-        match checked_file::put_aside(&self.path) {
-            Ok(aside) => {
-                let aside = aside.display();
-                tracing::error!(%path, reason, kept_as = %aside, "the assignment cache is damaged: this node waits for its managers");
+        match checked_file::retain_damaged(&self.path) {
+            Ok(retained) => {
+                let retained = retained.display();
+                tracing::error!(%path, reason, kept_as = %retained, "the assignment cache is damaged: this node waits for its managers");
             }
             Err(error) => {
                 tracing::error!(%path, reason, error = %chain(&error), "the assignment cache is damaged, and cannot be renamed");
@@ -101,12 +101,12 @@ impl Ledger {
     ///
     /// # Errors
     /// [`FileError`]; the old set stays.
-    pub fn store(&self, desired: &Desired) -> Result<(), FileError> {
+    pub fn store(&self, desired: &DesiredState) -> Result<(), FileError> {
         let record = Record {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             node_id: desired.node_id.clone(),
             index: desired.index,
-            items: Items {
+            items: Assignments {
                 payloads: BTreeMap::new(),
                 certificates: BTreeMap::new(),
                 repositories: BTreeMap::new(),
@@ -122,20 +122,20 @@ impl Ledger {
 mod tests {
     use std::fs;
 
-    use skep_model::{CertificateItem, PayloadItem, PeerItem, RepositoryItem};
-    use skep_sim::{Chance, Crash, Failure, Fault, Image, SimDisk};
+    use skep_model::{CertificateAssignment, PayloadAssignment, PeerAssignment, RepositoryAssignment};
+    use skep_sim::{Crash, Failure, Fault, Image, SeededRng, SimDisk};
 
     use super::*;
 
-    fn desired() -> Desired {
-        let peer = PeerItem {
+    fn desired() -> DesiredState {
+        let peer = PeerAssignment {
             node_id: "n2".into(),
             index: 2,
-            ..PeerItem::default()
+            ..PeerAssignment::default()
         };
-        Desired {
+        DesiredState {
             node_id: "n1".into(),
-            items: Arc::new(Items::of(peer)),
+            items: Arc::new(Assignments::single(peer)),
             index: 7,
             complete: true,
         }
@@ -144,10 +144,10 @@ mod tests {
     #[test]
     fn what_is_stored_comes_back_unconfirmed() {
         let dir = tempfile::tempdir().unwrap();
-        let ledger = Ledger::new(dir.path());
+        let ledger = AssignmentCache::new(dir.path());
         assert!(ledger.load("n1").items.is_empty());
         ledger.store(&desired()).unwrap();
-        let expected = Desired {
+        let expected = DesiredState {
             complete: false,
             ..desired()
         };
@@ -158,7 +158,7 @@ mod tests {
 
     /// Stores several sets on a disk that sometimes fails, and crashes at every step. Returns the number of crash points.
     fn crashes(seed: u64) -> Result<u64, String> {
-        let (sim, mut chance) = (SimDisk::new(Image::default()), Chance::new(seed));
+        let (sim, mut chance) = (SimDisk::new(Image::default()), SeededRng::new(seed));
         let (mut acknowledged, mut points) = (0, 0);
         for index in 1..=8 {
             if chance.one_in(3) {
@@ -170,8 +170,8 @@ mod tests {
                 });
             }
             let begin = sim.steps();
-            let is_stored = Ledger::new(sim.root())
-                .store(&Desired { index, ..desired() })
+            let is_stored = AssignmentCache::new(sim.root())
+                .store(&DesiredState { index, ..desired() })
                 .is_ok();
             sim.heal();
             for steps in begin..=sim.steps() {
@@ -180,8 +180,8 @@ mod tests {
                 }
                 let crash = Crash::random(&mut chance);
                 let left = SimDisk::new(sim.image_after(steps).after(crash, &mut chance));
-                let found = Ledger::new(left.root()).load("n1").index;
-                if !checked_file::kept_aside(left.root()).is_empty() {
+                let found = AssignmentCache::new(left.root()).load("n1").index;
+                if !checked_file::list_damaged(left.root()).is_empty() {
                     return Err(format!("{crash:?} after step {steps}: the ledger is damaged"));
                 }
                 if !(acknowledged..=index).contains(&found) {
@@ -203,25 +203,25 @@ mod tests {
     #[test]
     fn secrets_never_touch_the_disk() {
         let dir = tempfile::tempdir().unwrap();
-        let secret = PayloadItem {
+        let secret = PayloadAssignment {
             id: "s1".into(),
             data: "hunter2".into(),
-            ..PayloadItem::default()
+            ..PayloadAssignment::default()
         };
-        let certificate = CertificateItem {
+        let certificate = CertificateAssignment {
             id: "c1".into(),
             pem: "hunter2".into(),
-            ..CertificateItem::default()
+            ..CertificateAssignment::default()
         };
         let mut desired = desired();
         let items = Arc::make_mut(&mut desired.items);
         items.put(secret);
         items.put(certificate);
-        items.put(RepositoryItem {
+        items.put(RepositoryAssignment {
             master_key: "hunter2".into(),
-            ..RepositoryItem::default()
+            ..RepositoryAssignment::default()
         });
-        let ledger = Ledger::new(dir.path());
+        let ledger = AssignmentCache::new(dir.path());
         ledger.store(&desired).unwrap();
         let bytes = fs::read(dir.path().join("ledger.pb")).unwrap();
         assert!(!bytes.windows(7).any(|w| w == b"hunter2"));
@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn a_torn_write_beside_the_ledger_does_no_harm_and_a_damaged_one_is_none() {
         let dir = tempfile::tempdir().unwrap();
-        let ledger = Ledger::new(dir.path());
+        let ledger = AssignmentCache::new(dir.path());
         ledger.store(&desired()).unwrap();
         fs::write(dir.path().join("ledger.pb.new"), b"torn").unwrap();
         assert_eq!(ledger.load("n1").index, 7);

@@ -9,15 +9,15 @@ use ipnet::Ipv4Net;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::{RouteMessageBuilder, new_connection};
 use skep_host::causes::chain;
-use skep_network::core::fixed::PROTOCOL;
-use skep_network::io::links::{LinkError, Links, change};
+use skep_network::core::fixed::ROUTE_PROTOCOL;
+use skep_network::io::links::{LinkError, Links, netlink_error};
 use tokio::time::sleep;
 
 use crate::common::View;
 use crate::core::local_networks::local_networks;
 
 /// Changes come in bursts, most of them for containers.
-const PAUSE: Duration = Duration::from_secs(1);
+const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the networks in CIDR notation, without the default route and Skep's own routes.
 ///
@@ -28,14 +28,14 @@ pub async fn read() -> Result<Vec<String>, LinkError> {
     tokio::spawn(connection);
     let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
     let routes = handle.route().get(all).execute().try_collect::<Vec<_>>();
-    let routes = routes.await.map_err(change("list", "routes"))?;
+    let routes = routes.await.map_err(netlink_error("list", "routes"))?;
     let networks: Vec<Ipv4Net> = routes.iter().filter_map(destination).collect();
     Ok(local_networks(&networks))
 }
 
 fn destination(route: &RouteMessage) -> Option<Ipv4Net> {
-    let is_other =
-        route.header.kind == RouteType::Unicast && route.header.protocol != RouteProtocol::Other(PROTOCOL);
+    let is_other = route.header.kind == RouteType::Unicast
+        && route.header.protocol != RouteProtocol::Other(ROUTE_PROTOCOL);
     let address = route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(*address),
         _ => None,
@@ -59,11 +59,11 @@ pub async fn run(view: View) {
     loop {
         match read().await {
             Ok(now) => {
-                view.note(|condition| condition.local_networks = now);
+                view.update_condition(|condition| condition.local_networks = now);
             }
             Err(error) => tracing::warn!(error = %chain(&error), "read the networks of this node"),
         }
-        sleep(PAUSE).await;
+        sleep(DEBOUNCE_DELAY).await;
         if changes.changed().await.is_err() {
             return;
         }

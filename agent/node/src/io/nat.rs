@@ -10,7 +10,7 @@ use skep_common::disk;
 use skep_host::causes::chain;
 use skep_host::core::address::DEFAULT_PORT;
 use skep_host::core::nat::Nat;
-use skep_host::core::own_addresses::{OwnAddresses, is_here};
+use skep_host::core::own_addresses::{OwnAddresses, is_local_address};
 use skep_host::io::system::{self, SystemError};
 
 const FILE: &str = "nat.json";
@@ -21,7 +21,7 @@ const FILE: &str = "nat.json";
 /// When the host has no route to the data path address.
 pub fn detect(own: &OwnAddresses) -> Result<Option<Nat>, SystemError> {
     let public = own.data_path;
-    if is_here(public, &system::interfaces()?) {
+    if is_local_address(public, &system::interfaces()?) {
         return Ok(None);
     }
     let listen = own.listen.ip();
@@ -54,7 +54,7 @@ pub fn load_current(state_dir: &Path) -> Option<Nat> {
 
 /// Whether an interface now has the address that was assumed to be behind NAT.
 pub fn is_obsolete(nat: Nat) -> bool {
-    system::interfaces().is_ok_and(|interfaces| is_here(nat.public, &interfaces))
+    system::interfaces().is_ok_and(|interfaces| is_local_address(nat.public, &interfaces))
 }
 
 /// A damaged file counts as missing. The network then stays down, and reports that no interface has the address.
@@ -62,7 +62,7 @@ pub fn load(state_dir: &Path) -> Option<Nat> {
     let path = state_dir.join(FILE);
     let nat = match checked_file::read(&path) {
         Content::Missing => return None,
-        Content::Whole(bytes) => serde_json::from_slice(&bytes).ok(),
+        Content::Intact(bytes) => serde_json::from_slice(&bytes).ok(),
         Content::Damaged(_) => None,
     };
     if nat.is_none() {

@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use prost::Message;
 use skep_common::disk;
-use skep_model::Seen;
+use skep_model::CommitProof;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 /// Min interval between two writes. A newer index stays in memory, and is sent with every node status.
-const PERIOD: Duration = Duration::from_secs(60);
+const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
-pub struct SeenFile {
+pub struct SeenIndexFile {
     path: PathBuf,
     written: Option<Instant>,
     /// Tracks writes in flight. A node that leaves waits for them before it deletes the file.
     writes: TaskTracker,
 }
 
-impl SeenFile {
-    pub fn new(state_dir: &Path, writes: TaskTracker) -> SeenFile {
-        SeenFile {
+impl SeenIndexFile {
+    pub fn new(state_dir: &Path, writes: TaskTracker) -> SeenIndexFile {
+        SeenIndexFile {
             path: state_dir.join("seen.pb"),
             written: None,
             writes,
@@ -29,17 +29,17 @@ impl SeenFile {
     }
 
     /// Returns `None` if the file is missing or unreadable. That is harmless, because managers query several nodes.
-    pub fn load(&self) -> Option<Seen> {
+    pub fn load(&self) -> Option<CommitProof> {
         let bytes = disk::read(&self.path).ok()?;
-        Seen::decode(bytes.as_slice()).ok()
+        CommitProof::decode(bytes.as_slice()).ok()
     }
 
     /// Stores the index, unless the file was written recently.
     ///
     /// # Errors
     /// The write failed. The old file stays, or is damaged and then ignored.
-    pub async fn keep(&mut self, seen: &Seen) -> std::io::Result<()> {
-        if self.written.is_some_and(|at| at.elapsed() < PERIOD) {
+    pub async fn store_throttled(&mut self, seen: &CommitProof) -> std::io::Result<()> {
+        if self.written.is_some_and(|at| at.elapsed() < WRITE_INTERVAL) {
             return Ok(());
         }
         self.written = Some(Instant::now());
@@ -58,19 +58,19 @@ mod tests {
     #[skep_sim_kernel::test]
     async fn it_is_written_now_and_then() {
         let dir = tempfile::tempdir().unwrap();
-        let seen = |index| Seen {
+        let seen = |index| CommitProof {
             index,
-            seal: vec![1, 2],
+            signature: vec![1, 2],
         };
-        let mut file = SeenFile::new(dir.path(), TaskTracker::new());
+        let mut file = SeenIndexFile::new(dir.path(), TaskTracker::new());
         assert_eq!(file.load(), None);
-        file.keep(&seen(5)).await.unwrap();
-        file.keep(&seen(6)).await.unwrap();
+        file.store_throttled(&seen(5)).await.unwrap();
+        file.store_throttled(&seen(6)).await.unwrap();
         assert_eq!(file.load(), Some(seen(5)));
         file.written = None;
-        file.keep(&seen(7)).await.unwrap();
+        file.store_throttled(&seen(7)).await.unwrap();
         assert_eq!(
-            SeenFile::new(dir.path(), TaskTracker::new()).load(),
+            SeenIndexFile::new(dir.path(), TaskTracker::new()).load(),
             Some(seen(7))
         );
     }

@@ -3,8 +3,8 @@
 
 use std::io;
 
-use skep_common::or_empty;
-use skep_network::core::proc_net_tcp::{Sockets, read};
+use skep_common::default_if_not_found;
+use skep_network::core::proc_net_tcp::{Sockets, parse};
 
 /// The sockets in the network namespace of the process.
 ///
@@ -13,6 +13,6 @@ use skep_network::core::proc_net_tcp::{Sockets, read};
 pub async fn of_process(pid: i64) -> io::Result<Sockets> {
     let tcp = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp")).await?;
     // A kernel without IPv6 has no such table.
-    let tcp6 = or_empty(tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp6")).await)?;
-    Ok(read(&tcp, &tcp6))
+    let tcp6 = default_if_not_found(tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp6")).await)?;
+    Ok(parse(&tcp, &tcp6))
 }

@@ -13,9 +13,9 @@ use tokio::time::sleep;
 
 use crate::common::View;
 use crate::core::anycast::reason_to_withdraw;
-use crate::core::condition::Part;
+use crate::core::condition::Component;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Most hosts have no anycast address.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -23,9 +23,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 pub async fn run(view: View, mut is_going_down: watch::Receiver<bool>) {
     loop {
         if let Err(error) = reconcile(&view, &mut is_going_down).await {
-            view.set_problem(Part::Anycast, Some(chain(&error)));
+            view.set_problem(Component::Anycast, Some(chain(&error)));
         }
-        sleep(INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -38,25 +38,25 @@ async fn reconcile(view: &View, is_going_down: &mut watch::Receiver<bool>) -> Re
         let interval = if addresses.is_empty() {
             IDLE_INTERVAL
         } else {
-            INTERVAL
+            POLL_INTERVAL
         };
         let reason = reason(view, *is_going_down.borrow_and_update());
         // The routes of the previous agent stay until the network is up or has failed.
         if reason.is_some() || *view.applied.borrow() != 0 {
-            let wanted = if reason.is_some() {
+            let desired = if reason.is_some() {
                 BTreeSet::new()
             } else {
                 addresses.clone()
             };
-            let has_changed = advertised.as_ref() != Some(&wanted);
+            let has_changed = advertised.as_ref() != Some(&desired);
             if has_changed && !addresses.is_empty() {
-                tracing::info!(advertised = ?wanted, reason, "anycast routes changed");
+                tracing::info!(advertised = ?desired, reason, "anycast routes changed");
             }
-            if has_changed || !wanted.is_empty() {
-                routes.sync(&wanted).await?;
+            if has_changed || !desired.is_empty() {
+                routes.sync(&desired).await?;
             }
-            if advertised.replace(wanted).is_none() {
-                view.set_problem(Part::Anycast, None);
+            if advertised.replace(desired).is_none() {
+                view.set_problem(Component::Anycast, None);
             }
         }
         tokio::select! {
@@ -72,7 +72,7 @@ fn reason(view: &View, is_going_down: bool) -> Option<&'static str> {
     }
     let is_isolated = view.network().is_some_and(|network| {
         let has_probed = !network.alive().borrow().is_empty();
-        has_probed && network.hears_nobody()
+        has_probed && network.is_isolated()
     });
     let items = view.desired.borrow().items.clone();
     reason_to_withdraw(&items, &view.condition.borrow(), is_isolated)

@@ -7,15 +7,15 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use skep_docker::engine::{Engine, EngineError};
 use skep_host::causes::chain;
-use skep_model::{AttachmentItem, UpdateAttachment};
+use skep_model::{AttachmentAssignment, UpdateAttachment};
 use tokio::time::Instant;
 
 use crate::common::View;
 
 /// Interval for comparing all attachments with all containers. A container's removal also triggers a sweep.
-const SWEEP: Duration = Duration::from_secs(30);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// A reservation that has no container after this time is released.
-const RESERVATION: Duration = Duration::from_secs(120);
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub async fn run(engine: Engine, view: View) {
     let mut empty_since = BTreeMap::new();
@@ -42,7 +42,7 @@ async fn wait(engine: &Engine) {
         std::future::pending().await
     };
     // A timeout is the normal case.
-    let _elapsed = tokio::time::timeout(SWEEP, destroyed).await.is_err();
+    let _elapsed = tokio::time::timeout(SWEEP_INTERVAL, destroyed).await.is_err();
 }
 
 async fn sweep(
@@ -62,19 +62,19 @@ async fn sweep(
             let since = empty_since
                 .entry(attachment.id.clone())
                 .or_insert_with(Instant::now);
-            since.elapsed() > RESERVATION
+            since.elapsed() > RESERVATION_TIMEOUT
         } else {
             !present.contains(&attachment.container_id)
         };
         if gone {
-            give_back(view, attachment).await;
+            release(view, attachment).await;
         }
     }
     Ok(())
 }
 
 /// Releases the attachment. The next sweep retries after a failure.
-async fn give_back(view: &View, attachment: &AttachmentItem) {
+async fn release(view: &View, attachment: &AttachmentAssignment) {
     let request = UpdateAttachment {
         id: attachment.id.clone(),
         node_id: view.node_id.clone(),

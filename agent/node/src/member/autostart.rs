@@ -8,34 +8,34 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skep_common::backoff::Backoff;
-use skep_docker::core::autostart::is_due;
+use skep_docker::core::autostart::should_start;
 use skep_docker::engine::{Engine, EngineError};
 use skep_host::causes::chain;
 
 use crate::common::View;
 
 /// The first check after the network is up finds nearly all containers. Later checks catch starts that failed on an overloaded node.
-const LOOK: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 pub async fn run(engine: Engine, view: View) {
-    if view.until(&view.network, Option::is_some).await.is_none() {
+    if view.wait_for(&view.network, Option::is_some).await.is_none() {
         return;
     }
-    let mut backoff = Backoff::new(Duration::from_secs(1), LOOK);
+    let mut backoff = Backoff::new(Duration::from_secs(1), POLL_INTERVAL);
     loop {
         let items = view.desired.borrow().items.clone();
         let attached = items.attachments.values().map(|item| item.container_id.as_str());
-        let pause = match start_due(&engine, &attached.collect()).await {
+        let delay = match start_due(&engine, &attached.collect()).await {
             Ok(()) => {
                 backoff.reset();
-                LOOK
+                POLL_INTERVAL
             }
             Err(error) => {
                 tracing::info!(error = %chain(&error), "containers on overlay networks may still wait for their restart");
                 backoff.next(rand::random())
             }
         };
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
     }
 }
 
@@ -53,7 +53,7 @@ async fn start_due(engine: &Engine, attached: &BTreeSet<&str>) -> Result<(), Eng
 }
 
 async fn start_if_due(engine: &Engine, id: &str) -> Result<(), EngineError> {
-    if engine.exited(id).await?.as_ref().is_some_and(is_due) {
+    if engine.exited(id).await?.as_ref().is_some_and(should_start) {
         engine.start(id).await?;
         tracing::info!(
             container = id,

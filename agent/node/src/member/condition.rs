@@ -10,7 +10,7 @@ use skep_model::api::finding::Finding;
 use tokio::sync::watch;
 
 use crate::common::View;
-use crate::core::condition::Part;
+use crate::core::condition::Component;
 
 /// Runs until it is dropped.
 pub async fn run(view: View) {
@@ -23,20 +23,29 @@ pub async fn run(view: View) {
         let notice = manager.as_ref().and_then(|manager| manager.notice());
         let halted = manager.and_then(|manager| changes.read(manager.halted()));
         let network = changes.read(view.network.subscribe());
-        view.note(|condition| {
-            condition.set_problems(Part::ManagerData, notice);
+        view.update_condition(|condition| {
+            condition.set_problems(Component::ManagerData, notice);
             condition.set_problems(
-                Part::Manager,
+                Component::Manager,
                 halted.map(|reason| ControlError::Halted(reason).to_string()),
             );
             let Some(network) = network else { return };
-            let (foreign, reach) = (changes.read(network.finding()), changes.read(network.reach()));
+            let (dsr, reach) = (
+                changes.read(network.spoof_test()),
+                changes.read(network.connectivity()),
+            );
             let problems = changes.read(network.problems());
-            condition.set_problems(Part::Outage, [changes.read(network.outage())]);
-            condition.set_problems(Part::Network, problems.into_iter().map(|problem| problem.text));
-            condition.set_problems(Part::Reach, reach.findings.iter().map(Finding::line));
-            condition.cut.clone_from(&reach.cut);
-            condition.dsr = (foreign.dsr, foreign.text);
+            condition.set_problems(Component::Outage, [changes.read(network.outage())]);
+            condition.set_problems(
+                Component::Network,
+                problems.into_iter().map(|problem| problem.text),
+            );
+            condition.set_problems(
+                Component::Connectivity,
+                reach.findings.iter().map(Finding::to_line),
+            );
+            condition.unreachable_nodes.clone_from(&reach.unreachable);
+            condition.dsr = (dsr.dsr, dsr.text);
             condition.mtu = changes.read(network.mtu());
             condition.tunnel_keys = changes.read(network.tunnel()).keys;
             condition.provider = network.provider().map(|statuses| ProviderReport {

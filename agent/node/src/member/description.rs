@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The Engine's info is refreshed this often, regardless of events. Each request makes the Engine start two processes.
-const PERIOD: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// Plugins that register through a file cause no event, so their directories are polled.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until it is dropped. The task that connects to the Engine publishes the first description.
 pub async fn run(engine: Engine, description: watch::Sender<Option<NodeDescription>>) {
@@ -30,37 +30,37 @@ pub async fn run(engine: Engine, description: watch::Sender<Option<NodeDescripti
         if !is_up {
             return;
         }
-        if let Err(error) = follow(&engine, &description, &mut found, &mut known).await {
+        if let Err(error) = watch_engine(&engine, &description, &mut found, &mut known).await {
             tracing::debug!(error = %chain(&error), "describe this node");
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Refreshes the description until the connection to the Engine is lost or reestablished.
-async fn follow(
+async fn watch_engine(
     engine: &Engine,
     description: &watch::Sender<Option<NodeDescription>>,
     found: &mut watch::Receiver<Option<NodeDescription>>,
     known: &mut BTreeSet<String>,
 ) -> Result<(), EngineError> {
     // The Engine is busy right after its start.
-    tokio::time::sleep(LOOK).await;
+    tokio::time::sleep(POLL_INTERVAL).await;
     // An Engine that has just started knows no driver.
     known.clear();
-    let mut changes = std::pin::pin!(engine.changes()?);
-    let mut due = Instant::now() + PERIOD;
+    let mut changes = std::pin::pin!(engine.daemon_events()?);
+    let mut due = Instant::now() + REFRESH_INTERVAL;
     loop {
         let drivers = blocking(system::plugin_files).await;
         let is_new = drivers != *known;
         if is_new {
-            engine.find_volume_drivers().await?;
+            engine.discover_volume_drivers().await?;
             *known = drivers;
         }
         if is_new || due <= Instant::now() {
             publish(description, Some(engine.info().await?.description));
             found.mark_unchanged();
-            due = Instant::now() + PERIOD;
+            due = Instant::now() + REFRESH_INTERVAL;
         }
         tokio::select! {
             change = changes.next() => match change {
@@ -71,7 +71,7 @@ async fn follow(
                 None => return Ok(()),
             },
             Ok(()) = found.changed() => return Ok(()),
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }

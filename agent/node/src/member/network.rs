@@ -8,39 +8,44 @@ use skep_common::backoff::Backoff;
 use skep_common::publish::publish;
 use skep_host::causes::chain;
 use skep_host::core::nat::local_address;
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use skep_network::core::reach::words::data_path_port;
-use skep_network::floating_ip::core::ended::ended;
-use skep_network::{Feed, NetworkConfig};
+use skep_network::floating_ip::core::ended::ended_task_hashes;
+use skep_network::{DesiredNetworkState, NetworkConfig};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::common::{Common, View};
-use crate::core::condition::Part;
+use crate::core::condition::Component;
 
 /// Runs until it is dropped. `is_new`: the node has just joined.
 pub async fn run(common: Common, view: View, is_new: bool) {
-    let feed = watch::Sender::new(Feed::default());
+    let feed = watch::Sender::new(DesiredNetworkState::default());
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
-    common.driver.set_obstacle(None);
+    common.driver.set_startup_error(None);
     let (mut desired, mut statuses) = (view.desired.subscribe(), view.statuses.subscribe());
-    let mut going_down = common.is_going_down.subscribe();
+    let mut going_down = common.is_shutting_down.subscribe();
     loop {
         let is_going_down = *going_down.borrow_and_update();
         let now = desired.borrow_and_update().clone();
-        let next = Feed {
+        let next = DesiredNetworkState {
             items: now.items.clone(),
             index: now.index,
-            ended: Arc::new(ended(&now.items, &statuses.borrow_and_update(), is_going_down)),
+            ended_tasks: Arc::new(ended_task_hashes(
+                &now.items,
+                &statuses.borrow_and_update(),
+                is_going_down,
+            )),
         };
         feed.send_if_modified(|fed| {
             // Most task status changes do not affect the network.
-            let differs =
-                fed.index != next.index || fed.ended != next.ended || !Arc::ptr_eq(&fed.items, &next.items);
+            let differs = fed.index != next.index
+                || fed.ended_tasks != next.ended_tasks
+                || !Arc::ptr_eq(&fed.items, &next.items);
             *fed = next;
             differs
         });
-        let mut pause = None;
+        let mut retry_delay = None;
         if view.network().is_none()
             && let Some(config) = config(&common, &view, &now, is_new)
         {
@@ -48,10 +53,10 @@ pub async fn run(common: Common, view: View, is_new: bool) {
             let problem = started.as_ref().err().map(|failure| chain(failure));
             if let Some(error) = &problem {
                 tracing::error!(error, "the network of this node does not come up");
-                pause = Some(backoff.next(rand::random()));
+                retry_delay = Some(backoff.next(rand::random()));
             }
-            common.driver.set_obstacle(problem.clone());
-            view.set_problem(Part::NetworkStart, problem);
+            common.driver.set_startup_error(problem.clone());
+            view.set_problem(Component::NetworkStart, problem);
             if let Ok(up) = started {
                 view.network.send_replace(Some(Arc::new(up)));
             }
@@ -60,14 +65,14 @@ pub async fn run(common: Common, view: View, is_new: bool) {
             Ok(()) = desired.changed() => {}
             Ok(()) = statuses.changed() => {}
             Ok(()) = going_down.changed() => {}
-            () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+            () = sleep(retry_delay.unwrap_or_default()), if retry_delay.is_some() => {}
         }
     }
 }
 
 /// Publishes the index that the network has applied, so that the session can report it to the managers.
-pub async fn follow_applied(view: View) {
-    let network = view.until(&view.network, Option::is_some).await.flatten();
+pub async fn forward_applied_index(view: View) {
+    let network = view.wait_for(&view.network, Option::is_some).await.flatten();
     let Some(mut applied) = network.map(|network| network.applied()) else {
         return;
     };
@@ -87,7 +92,7 @@ pub async fn apply_nothing(view: View) {
 }
 
 /// The network's configuration. Returns `None` until the assignments identify this node.
-fn config(common: &Common, view: &View, desired: &Desired, is_new: bool) -> Option<NetworkConfig> {
+fn config(common: &Common, view: &View, desired: &DesiredState, is_new: bool) -> Option<NetworkConfig> {
     let swarm = desired.items.swarm.as_ref()?;
     let advertised = desired.underlay_of(&swarm.self_node_id)?.parse().ok()?;
     Some(NetworkConfig {

@@ -13,34 +13,34 @@ use skep_host::causes::chain;
 use skep_manager::{
     ClientError, Identity, InvalidKey, JoinError, RunError, RunningManager, UnlockKey, state_dir,
 };
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use skep_orchestrator::root;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use crate::common::{Duty, View};
-use crate::core::condition::Part;
-use crate::core::role::{Own, Step, may_replace, next, term};
+use crate::common::{RoleStatus, View};
+use crate::core::condition::Component;
+use crate::core::role::{RoleState, Step, may_replace, next_step, renewal_delay};
 
 /// The system clock may be changed, so the renewal time is recomputed at least this often.
-const LOOK: Duration = Duration::from_secs(3600);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Interval for checking whether the manager stopped because of failed disk writes, and whether the disk has recovered.
-const DISK: Duration = Duration::from_secs(5);
-/// The leader's response to [`Step::Enter`] can arrive before the log entries that make this manager a member. The request is repeated only after this delay, so that the entries can arrive.
-const ENTRIES: Duration = Duration::from_millis(300);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The leader's response to [`Step::JoinRaft`] can arrive before the log entries that make this manager a member. The request is repeated only after this delay, so that the entries can arrive.
+const JOIN_RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// This node's manager, shared with the code that stops the membership.
-pub type Running = Arc<Mutex<Option<RunningManager>>>;
+pub type SharedManager = Arc<Mutex<Option<RunningManager>>>;
 
 pub struct Setup {
     pub view: View,
     pub state_dir: PathBuf,
-    pub running: Running,
+    pub running: SharedManager,
     /// Raft id of the manager that ran when the agent last stopped. Cleared once that manager is started again.
-    pub stored: Option<u64>,
+    pub stored_raft_id: Option<u64>,
     /// The unlock key that currently encrypts the stored keys.
-    pub lock: Option<UnlockKey>,
+    pub unlock_key: Option<UnlockKey>,
     /// The certificate in use has not been stored yet. A full disk must not end this node's membership.
     pub is_unsaved: bool,
     /// The newest feature level that this node supports.
@@ -54,17 +54,17 @@ enum RoleError {
     #[error(
         "the new certificate has ended by this node's clock: this clock or that of the managers is wrong"
     )]
-    Ended,
+    Expired,
     #[error("the new certificate does not work: the old one stays")]
-    Prove(#[source] ClientError),
+    Verify(#[source] ClientError),
     #[error("the manager that was asked does not know yet whether this node is a manager or a worker")]
-    Early,
+    StaleIssuer,
     #[error("store the node's certificate")]
     Store(#[source] RunError),
     #[error("start the manager of this node")]
     Start(#[source] RunError),
     #[error("become a member of Raft")]
-    Enter(#[source] JoinError),
+    JoinRaft(#[source] JoinError),
     #[error("end the manager of this node")]
     Stop(#[source] RunError),
     #[error("read the swarm's unlock key")]
@@ -76,57 +76,63 @@ enum RoleError {
 /// Runs until the membership ends, which cancels only waits. A step that starts or stops the manager, or that writes files, runs to completion, because the node may next remove those files or start another manager.
 pub async fn run(mut setup: Setup) {
     let mut backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(15));
-    let mut chance: f64 = rand::random();
+    let mut jitter: f64 = rand::random();
     let started = Instant::now();
     let mut renewed = None;
-    let mut is_refused = false;
+    let mut has_start_failed = false;
     let shutdown = setup.view.shutdown.clone();
     let mut desired = setup.view.desired.subscribe();
     while !shutdown.is_cancelled() {
         // Subscribe before deciding, so that any later change triggers another round.
         let state = setup.state();
-        let due_in = setup.due_in(chance, started, renewed);
-        let own = Own {
-            is_refused,
-            ..setup.own(due_in.is_zero()).await
+        let due_in = setup.renewal_due_in(jitter, started, renewed);
+        let role_state = RoleState {
+            has_start_failed,
+            ..setup.role_state(due_in.is_zero()).await
         };
-        let step = next(&own, desired.borrow_and_update().items.swarm.as_ref());
-        if step != Step::Rest {
+        let step = next_step(&role_state, desired.borrow_and_update().items.swarm.as_ref());
+        if step != Step::Idle {
             tracing::info!(?step, "role of this node");
         }
         let done = match step {
             Step::Renew => setup.renew().await,
             Step::Restart => {
-                setup.end().await;
+                setup.stop_for_restart().await;
                 Ok(())
             }
             Step::Start(raft_id) => setup.start(raft_id).await,
-            Step::Enter => shutdown
-                .run_until_cancelled(setup.enter())
+            Step::JoinRaft => shutdown
+                .run_until_cancelled(setup.join_raft())
                 .await
                 .unwrap_or(Ok(())),
             Step::Stop => setup.stop().await,
-            Step::Rest => setup.keep().await,
+            Step::Idle => setup.maintain().await,
         };
-        is_refused = done.is_err() && matches!(step, Step::Start(_));
-        setup.tell(done.as_ref().err());
+        has_start_failed = done.is_err() && matches!(step, Step::Start(_));
+        setup.publish_status(done.as_ref().err());
         match (done, step) {
-            (Ok(()), Step::Rest) => {
+            (Ok(()), Step::Idle) => {
                 backoff.reset();
-                let look = if own.raft_id.is_some() { DISK } else { LOOK };
+                let poll_interval = if role_state.raft_id.is_some() {
+                    DISK_CHECK_INTERVAL
+                } else {
+                    CLOCK_CHECK_INTERVAL
+                };
                 shutdown
-                    .run_until_cancelled(changed(&mut desired, state, due_in.min(look)))
+                    .run_until_cancelled(wait_for_change(&mut desired, state, due_in.min(poll_interval)))
                     .await;
             }
-            (Ok(()), Step::Renew) => (chance, renewed) = (rand::random(), Some(Instant::now())),
-            (Ok(()), Step::Enter) if !setup.own(false).await.member => {
-                shutdown.run_until_cancelled(tokio::time::sleep(ENTRIES)).await;
+            (Ok(()), Step::Renew) => (jitter, renewed) = (rand::random(), Some(Instant::now())),
+            (Ok(()), Step::JoinRaft) if !setup.role_state(false).await.is_raft_member => {
+                shutdown
+                    .run_until_cancelled(tokio::time::sleep(JOIN_RETRY_DELAY))
+                    .await;
             }
             (Ok(()), _) => {}
             (Err(error), _) => {
                 tracing::warn!(error = %chain(&error), "role of this node");
-                let pause = tokio::time::sleep(backoff.next(rand::random()));
-                shutdown.run_until_cancelled(pause).await;
+                let delay = tokio::time::sleep(backoff.next(rand::random()));
+                shutdown.run_until_cancelled(delay).await;
             }
         }
     }
@@ -134,7 +140,7 @@ pub async fn run(mut setup: Setup) {
 
 impl Setup {
     /// Time until the certificate is due for renewal; zero if it is due. `renewed` is the last renewal by this process. It takes precedence over the system clock, because a clock that is months ahead would always trigger a renewal, and one that is months behind never.
-    fn due_in(&self, chance: f64, started: Instant, renewed: Option<Instant>) -> Duration {
+    fn renewal_due_in(&self, jitter: f64, started: Instant, renewed: Option<Instant>) -> Duration {
         let Some(names) = self.view.identity.borrow().names() else {
             return Duration::ZERO;
         };
@@ -144,45 +150,45 @@ impl Setup {
             Some(at) => at.elapsed(),
             None => Duration::from_secs(by_clock()).max(started.elapsed()),
         };
-        term(&names, chance).saturating_sub(used)
+        renewal_delay(&names, jitter).saturating_sub(used)
     }
 
-    async fn own(&self, due: bool) -> Own {
+    async fn role_state(&self, due: bool) -> RoleState {
         let running = self.running.lock().await;
         let identity = self.view.identity.borrow().clone();
-        Own {
-            certified: identity.raft_id,
+        RoleState {
+            cert_raft_id: identity.raft_id,
             trust_digest: root::digest(&identity.root_pem),
-            due,
+            is_renewal_due: due,
             raft_id: running.as_ref().map(|r| r.raft_id),
-            member: running.as_ref().is_some_and(RunningManager::is_member),
-            stored: self.stored,
-            is_refused: false,
-            is_stranded: running
+            is_raft_member: running.as_ref().is_some_and(RunningManager::is_member),
+            stored_raft_id: self.stored_raft_id,
+            has_start_failed: false,
+            needs_restart: running
                 .as_ref()
-                .is_some_and(|running| running.manager.is_stranded())
-                && self.view.problem(Part::Storage).is_none(),
+                .is_some_and(|running| running.manager.is_waiting_for_disk())
+                && self.view.problem(Component::Storage).is_none(),
         }
     }
 
     /// Stops the manager so that it can be restarted. Until then, users still see why it had halted.
-    async fn end(&mut self) {
+    async fn stop_for_restart(&mut self) {
         let running = self.running.lock().await.take();
         if let Some(running) = running {
-            self.stored = Some(running.raft_id);
+            self.stored_raft_id = Some(running.raft_id);
             running.stop().await;
         }
     }
 
-    fn tell(&self, error: Option<&RoleError>) {
-        let duty = Duty {
-            is_starting: self.stored.is_some(),
+    fn publish_status(&self, error: Option<&RoleError>) {
+        let duty = RoleStatus {
+            is_starting: self.stored_raft_id.is_some(),
             error: error.map(|error| chain(error)).unwrap_or_default(),
         };
         // Only a failed restart of the manager is reported to the other managers.
         self.view
-            .set_problem(Part::Role, duty.is_starting.then(|| duty.error.clone()));
-        publish(&self.view.duty, duty);
+            .set_problem(Component::Role, duty.is_starting.then(|| duty.error.clone()));
+        publish(&self.view.role_status, duty);
     }
 
     /// Subscribes to the swarm's state on this node's manager, with the current value marked as seen.
@@ -193,7 +199,7 @@ impl Setup {
     }
 
     /// Fetches a new certificate, and verifies that it works.
-    async fn fetch(&self) -> Result<Identity, RoleError> {
+    async fn fetch_certificate(&self) -> Result<Identity, RoleError> {
         let renewed = self.view.client.renew().await.map_err(RoleError::Renew)?;
         let now = self.view.credentials.clock.now_s();
         let old = self.view.identity.borrow().names();
@@ -201,10 +207,14 @@ impl Setup {
             .zip(renewed.names())
             .is_none_or(|(old, new)| may_replace(&old, &new, now));
         if !is_better {
-            return Err(RoleError::Ended);
+            return Err(RoleError::Expired);
         }
         // The certificate is stored only after this check, so a crash leaves the old one.
-        self.view.client.prove(&renewed).await.map_err(RoleError::Prove)?;
+        self.view
+            .client
+            .verify_identity(&renewed)
+            .await
+            .map_err(RoleError::Verify)?;
         Ok(renewed)
     }
 
@@ -212,28 +222,32 @@ impl Setup {
         let Some(renewed) = self
             .view
             .shutdown
-            .run_until_cancelled(self.fetch())
+            .run_until_cancelled(self.fetch_certificate())
             .await
             .transpose()?
         else {
             return Ok(());
         };
         if let Some(running) = &*self.running.lock().await {
-            running.renewed(renewed.clone());
+            running.set_identity(renewed.clone());
         }
-        let told = self.view.desired.borrow().items.swarm.clone();
-        let early = told.is_some_and(|told| {
-            let role = told.raft_id != renewed.raft_id;
-            role || told.trust_digest != root::digest(&renewed.root_pem)
+        let assigned = self.view.desired.borrow().items.swarm.clone();
+        let is_stale = assigned.is_some_and(|assigned| {
+            let role = assigned.raft_id != renewed.raft_id;
+            role || assigned.trust_digest != root::digest(&renewed.root_pem)
         });
         self.view.identity.send_replace(renewed);
         self.save().await?;
-        if early { Err(RoleError::Early) } else { Ok(()) }
+        if is_stale {
+            Err(RoleError::StaleIssuer)
+        } else {
+            Ok(())
+        }
     }
 
     async fn save(&mut self) -> Result<(), RoleError> {
         self.is_unsaved = true;
-        let (state_dir, lock) = (self.state_dir.clone(), self.lock.clone());
+        let (state_dir, lock) = (self.state_dir.clone(), self.unlock_key.clone());
         let identity = self.view.identity.borrow().clone();
         blocking(move || identity.store(&state_dir, lock.as_ref()))
             .await
@@ -243,7 +257,7 @@ impl Setup {
     }
 
     /// The idle step: retries storing the certificate, and applies the autolock setting.
-    async fn keep(&mut self) -> Result<(), RoleError> {
+    async fn maintain(&mut self) -> Result<(), RoleError> {
         if self.is_unsaved {
             self.save().await?;
         }
@@ -252,7 +266,7 @@ impl Setup {
 
     async fn start(&mut self, raft_id: u64) -> Result<(), RoleError> {
         let identity = self.view.identity.borrow().clone();
-        let (told, clock) = (
+        let (roster, clock) = (
             self.view.managers.borrow().roster.clone(),
             self.view.credentials.clock.clone(),
         );
@@ -262,14 +276,14 @@ impl Setup {
             &self.state_dir,
             &identity,
             raft_id,
-            self.lock.clone(),
-            told,
+            self.unlock_key.clone(),
+            roster,
             clock,
             self.newest_level,
         )
         .await;
         let running = slot.insert(started.map_err(RoleError::Start)?);
-        if self.stored.take() == Some(raft_id) {
+        if self.stored_raft_id.take() == Some(raft_id) {
             self.view
                 .manager
                 .send_replace(Some(Arc::new(running.manager.clone())));
@@ -278,7 +292,7 @@ impl Setup {
     }
 
     /// Joins Raft. The manager is published to the API only once it has the swarm's state.
-    async fn enter(&mut self) -> Result<(), RoleError> {
+    async fn join_raft(&mut self) -> Result<(), RoleError> {
         let running = self.running.lock().await;
         let Some(running) = &*running else { return Ok(()) };
         let mut managers = self.view.managers.borrow().clone();
@@ -288,19 +302,19 @@ impl Setup {
         let own = running.is_voter().then(|| running.advertise.clone());
         managers.addresses.extend(own);
         // The leader may have moved too. This step is then taken again with the leader's new address.
-        let mut told = self.view.managers.subscribe();
-        let has_news = async { told.wait_for(|now| now.addresses != listed).await.is_ok() };
+        let mut managers_rx = self.view.managers.subscribe();
+        let addresses_changed = async { managers_rx.wait_for(|now| now.addresses != listed).await.is_ok() };
         // The managers refuse a node that was demoted meanwhile, so it would retry forever.
         let mut desired = self.view.desired.subscribe();
-        let has_other_role = |desired: &Desired| {
-            let told = desired.items.swarm.as_ref().map(|swarm| swarm.raft_id);
-            told.is_some_and(|raft_id| raft_id != running.raft_id)
+        let has_other_role = |desired: &DesiredState| {
+            let managers_rx = desired.items.swarm.as_ref().map(|swarm| swarm.raft_id);
+            managers_rx.is_some_and(|raft_id| raft_id != running.raft_id)
         };
         let is_demoted = async { desired.wait_for(has_other_role).await.is_ok() };
         tokio::select! {
             true = is_demoted => return Ok(()),
-            entered = skep_manager::enter(running, managers) => entered.map_err(RoleError::Enter)?,
-            true = has_news, if running.is_voter() => return Ok(()),
+            entered = skep_manager::join_raft(running, managers) => entered.map_err(RoleError::JoinRaft)?,
+            true = addresses_changed, if running.is_voter() => return Ok(()),
         }
         self.view
             .manager
@@ -319,12 +333,12 @@ impl Setup {
             .swarm
             .as_ref()
             .map_or(0, |swarm| swarm.generation);
-        skep_manager::demote(&self.state_dir, running, generation, self.lock.as_ref())
+        skep_manager::demote(&self.state_dir, running, generation, self.unlock_key.as_ref())
             .await
             .map_err(RoleError::Stop)?;
-        self.stored = None;
+        self.stored_raft_id = None;
         // A worker's key is never locked.
-        self.lock = None;
+        self.unlock_key = None;
         self.save().await
     }
 
@@ -336,24 +350,24 @@ impl Setup {
         let Some(cluster) = &state.cluster else {
             return Ok(());
         };
-        let wanted = UnlockKey::stored(&cluster.unlock_key).map_err(RoleError::Key)?;
-        if wanted == self.lock {
+        let desired_key = UnlockKey::from_state(&cluster.unlock_key).map_err(RoleError::Key)?;
+        if desired_key == self.unlock_key {
             return Ok(());
         }
         let (state_dir, identity) = (self.state_dir.clone(), self.view.identity.borrow().clone());
-        let (old, new) = (self.lock.clone(), wanted.clone());
+        let (old, new) = (self.unlock_key.clone(), desired_key.clone());
         blocking(move || state_dir::relock(&state_dir, &identity, old.as_ref(), new.as_ref()))
             .await
             .map_err(RoleError::Lock)?;
-        tracing::info!(locked = wanted.is_some(), "the lock of this manager changed");
-        self.lock = wanted;
+        tracing::info!(locked = desired_key.is_some(), "the lock of this manager changed");
+        self.unlock_key = desired_key;
         Ok(())
     }
 }
 
 /// Waits for new assignments, a change of the swarm's state, or the timeout.
-async fn changed(
-    desired: &mut watch::Receiver<Desired>,
+async fn wait_for_change(
+    desired: &mut watch::Receiver<DesiredState>,
     state: Option<watch::Receiver<Arc<ClusterState>>>,
     limit: Duration,
 ) {

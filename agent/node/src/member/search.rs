@@ -11,28 +11,28 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use skep_host::causes::chain;
 use skep_host::core::address::DEFAULT_PORT;
-use skep_manager::{GreetError, greet};
+use skep_manager::{PingError, ping_manager};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::common::View;
 
-const PROBES_PAUSE: Duration = Duration::from_secs(1);
+const PROBE_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than a normal leader change, so that one causes no DNS queries.
-const NAMES_PAUSE: Duration = Duration::from_secs(5);
+const DNS_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs for ever.
 pub async fn run(view: View) {
     let by_probes = async {
         loop {
-            wait_while_lost(&view, PROBES_PAUSE).await;
-            share_known(&view);
+            wait_until_disconnected(&view, PROBE_SEARCH_INTERVAL).await;
+            share_known_addresses(&view);
             try_hosts(&view, probe_sources(&view)).await;
         }
     };
     let by_names = async {
         loop {
-            wait_while_lost(&view, NAMES_PAUSE).await;
+            wait_until_disconnected(&view, DNS_SEARCH_INTERVAL).await;
             try_hosts(&view, resolve(manager_names(&view)).await).await;
         }
     };
@@ -40,12 +40,12 @@ pub async fn run(view: View) {
 }
 
 /// Returns once the node has had no session both before and after a delay.
-async fn wait_while_lost(view: &View, pause: Duration) {
-    let mut link = view.link.subscribe();
+async fn wait_until_disconnected(view: &View, delay: Duration) {
+    let mut link = view.session_status.subscribe();
     loop {
         // The view keeps the channel open.
         drop(link.wait_for(|link| link.manager.is_none()).await);
-        sleep(pause).await;
+        sleep(delay).await;
         if link.borrow().manager.is_none() {
             return;
         }
@@ -53,17 +53,19 @@ async fn wait_while_lost(view: &View, pause: Duration) {
 }
 
 /// Passes the session's manager addresses to this node's manager. They include earlier addresses, to which another manager may have returned.
-fn share_known(view: &View) {
+fn share_known_addresses(view: &View) {
     let Some(manager) = view.manager() else { return };
     for address in &view.managers.borrow().addresses {
-        manager.look_at(address);
+        manager.add_peer_hint(address);
     }
 }
 
 /// Source addresses of probes that differ from their senders' known addresses.
 fn probe_sources(view: &View) -> Vec<IpAddr> {
     let network = view.network();
-    network.map(|network| network.new_sources()).unwrap_or_default()
+    network
+        .map(|network| network.unexpected_sources())
+        .unwrap_or_default()
 }
 
 fn manager_names(view: &View) -> Vec<String> {
@@ -93,25 +95,25 @@ async fn try_hosts(view: &View, hosts: Vec<IpAddr>) {
     let known = view.managers.borrow().addresses.clone();
     let known: BTreeSet<SocketAddr> = known.iter().filter_map(|text| text.parse().ok()).collect();
     let ports: BTreeSet<u16> = known.iter().map(SocketAddr::port).chain([DEFAULT_PORT]).collect();
-    let mut places = BTreeSet::new();
+    let mut candidates = BTreeSet::new();
     for host in hosts.into_iter().filter(|host| !host.is_loopback()) {
-        places.extend(ports.iter().map(|port| SocketAddr::new(host, *port)));
+        candidates.extend(ports.iter().map(|port| SocketAddr::new(host, *port)));
     }
     let mut tries = Vec::new();
-    for place in places.difference(&known) {
-        tries.push(try_address(view, place.to_string()));
+    for candidate in candidates.difference(&known) {
+        tries.push(try_address(view, candidate.to_string()));
     }
     join_all(tries).await;
 }
 
 async fn try_address(view: &View, address: String) {
-    match greet(&view.credentials, &address).await {
+    match ping_manager(&view.credentials, &address).await {
         // The session shows a refusal in `skep status`.
-        Ok(()) | Err(GreetError::Refused { .. }) => {
+        Ok(()) | Err(PingError::Refused { .. }) => {
             tracing::info!(address, "found a manager at a new address");
             view.add_manager(&address);
         }
-        Err(error @ GreetError::Nobody { .. }) => {
+        Err(error @ PingError::Unreachable { .. }) => {
             tracing::debug!(error = %chain(&error), "look for the managers")
         }
     }

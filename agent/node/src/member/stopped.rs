@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skep_host::causes::chain;
-use skep_model::{AttachmentItem, UpdateAttachment, v4};
+use skep_model::{AttachmentAssignment, UpdateAttachment, v4};
 use skep_network::Driver;
-use skep_network::core::records::Local;
+use skep_network::core::records::ConnectedEndpoint;
 use tokio::time::sleep;
 
 use crate::common::View;
@@ -16,11 +16,11 @@ use crate::common::View;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn run(driver: Driver, view: View) {
-    if view.until(&view.network, Option::is_some).await.is_none() {
+    if view.wait_for(&view.network, Option::is_some).await.is_none() {
         return;
     }
     let mut desired = view.desired.subscribe();
-    let mut locals = driver.locals();
+    let mut locals = driver.connected_endpoints();
     // A new container does not count as stopped before its first start. That saves two Raft entries for each `docker run`.
     let mut started: BTreeSet<String> = desired.borrow().items.attachments.keys().cloned().collect();
     loop {
@@ -49,12 +49,12 @@ pub async fn run(driver: Driver, view: View) {
     }
 }
 
-fn belongs_to(local: &Local, attachment: &AttachmentItem) -> bool {
+fn belongs_to(local: &ConnectedEndpoint, attachment: &AttachmentAssignment) -> bool {
     let network = &attachment.network;
     local.network_id == network.network_id && Some(local.address) == v4(&network.addresses)
 }
 
-async fn report(view: &View, attachment: &AttachmentItem, stopped: bool) {
+async fn report(view: &View, attachment: &AttachmentAssignment, stopped: bool) {
     let request = UpdateAttachment {
         id: attachment.id.clone(),
         node_id: view.node_id.clone(),

@@ -8,16 +8,16 @@ use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
 use skep_ebpf_loader::Hook;
 use skep_manager::Clock;
-use skep_model::{Items, PeerItem, SwarmItem};
+use skep_model::{Assignments, PeerAssignment, SwarmAssignment};
 use skep_network::Driver;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::*;
-use crate::core::condition::{Condition, Part};
+use crate::core::condition::{Component, Condition};
 
 /// Only keeps a failing test from hanging.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn start(directory: &Path, stored: Option<u64>) -> Member {
     let run_dir = directory.join("run");
@@ -30,49 +30,49 @@ async fn start(directory: &Path, stored: Option<u64>) -> Member {
         socket: run_dir.join("skep.sock"),
         engine: Engine::new(run_dir.join("engine.sock")),
         data_root: Arc::default(),
-        visits: mpsc::channel(1).0,
+        reverse_tunnels: mpsc::channel(1).0,
         gateway: GatewayFiles::new(directory, &run_dir),
         driver: Driver::open(directory, &run_dir).await.unwrap(),
         has_data_plane: true,
         ingress_hook: None,
         newest_level: 1,
-        is_going_down: watch::Sender::default(),
+        is_shutting_down: watch::Sender::default(),
         settings: Arc::default(),
         clock: Clock::default(),
         ui: watch::Sender::default(),
     };
-    let mut items = Items::of(SwarmItem {
+    let mut items = Assignments::single(SwarmAssignment {
         self_node_id: "n1".into(),
-        ..SwarmItem::default()
+        ..SwarmAssignment::default()
     });
-    items.put(PeerItem {
+    items.put(PeerAssignment {
         node_id: "n1".into(),
         // A multicast address, which no interface has.
         underlay: "233.252.0.1".into(),
-        ..PeerItem::default()
+        ..PeerAssignment::default()
     });
     let identity = View::for_tests().identity.borrow().clone();
-    let start = Start {
+    let start = StartParams {
         identity,
         managers: Managers::default(),
         running: None,
-        stored,
-        lock: None,
+        stored_raft_id: stored,
+        unlock_key: None,
         address: "127.0.0.1".into(),
         advertise: String::new(),
         data_path_address: String::new(),
         description: None,
-        desired: Desired {
+        desired: DesiredState {
             items: Arc::new(items),
-            ..Desired::default()
+            ..DesiredState::default()
         },
     };
     Member::start(&common, start)
 }
 
-async fn problem(view: &View, part: Part) -> String {
+async fn problem(view: &View, part: Component) -> String {
     let has_problem = |condition: &Condition| condition.problem(part).is_some();
-    let condition = timeout(PATIENCE, view.until(&view.condition, has_problem)).await;
+    let condition = timeout(TIMEOUT, view.wait_for(&view.condition, has_problem)).await;
     condition.unwrap().unwrap().problem(part).unwrap().clone()
 }
 
@@ -80,7 +80,7 @@ async fn problem(view: &View, part: Part) -> String {
 async fn a_network_that_does_not_come_up_is_a_problem_of_the_node() {
     let directory = tempfile::tempdir().unwrap();
     let member = start(directory.path(), None).await;
-    let text = problem(member.view(), Part::NetworkStart).await;
+    let text = problem(member.view(), Component::NetworkStart).await;
     assert!(text.contains("data path address 233.252.0.1"), "{text}");
     assert!(member.view().network().is_none());
 }
@@ -89,9 +89,9 @@ async fn a_network_that_does_not_come_up_is_a_problem_of_the_node() {
 async fn a_manager_that_does_not_start_again_is_a_problem_of_the_node() {
     let directory = tempfile::tempdir().unwrap();
     let member = start(directory.path(), Some(7)).await;
-    assert!(member.view().duty.borrow().is_starting);
-    let text = problem(member.view(), Part::Role).await;
-    assert_eq!(member.view().duty.borrow().error, text);
+    assert!(member.view().role_status.borrow().is_starting);
+    let text = problem(member.view(), Component::Role).await;
+    assert_eq!(member.view().role_status.borrow().error, text);
 }
 
 #[tokio::test]
@@ -99,9 +99,9 @@ async fn the_end_of_a_membership_ends_its_tasks_and_all_waits() {
     let directory = tempfile::tempdir().unwrap();
     let member = start(directory.path(), None).await;
     let view = member.view().clone();
-    problem(&view, Part::NetworkStart).await;
-    let both = async { tokio::join!(view.until(&view.network, Option::is_some), member.stop(false)) };
-    let (network, errors) = timeout(PATIENCE, both).await.unwrap();
+    problem(&view, Component::NetworkStart).await;
+    let both = async { tokio::join!(view.wait_for(&view.network, Option::is_some), member.stop(false)) };
+    let (network, errors) = timeout(TIMEOUT, both).await.unwrap();
     assert!(network.is_none() && errors.is_empty());
     assert_eq!(view.desired.sender_count(), 1, "a task still has the channels");
 }

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use skep_common::blocking::{blocking, in_place};
 use skep_common::{FileContext, FileError, if_found};
-use skep_docker::core::remap::Remap;
+use skep_docker::core::remap::UsernsRemap;
 use skep_docker::engine::{Engine, EngineError};
 use skep_host::causes::chain;
-use skep_model::{Items, TaskItem, v4};
+use skep_model::{Assignments, TaskAssignment, v4};
 use skep_network::Network;
 use skep_network::core::dns_records::DOCKER_RESOLVER;
 use skep_network::core::fixed::RESOLVER;
@@ -45,12 +45,12 @@ pub enum HostsError {
 
 /// Creates the files in the task's directory. Returns each path with its target in the container.
 pub fn create(
-    directory: &Path,
-    task: &TaskItem,
-    items: &Items,
-    remap: Remap,
+    dir: &Path,
+    task: &TaskAssignment,
+    items: &Assignments,
+    remap: UsernsRemap,
 ) -> Result<Vec<(PathBuf, String)>, FileError> {
-    fs::create_dir_all(directory).on_file("create", directory)?;
+    fs::create_dir_all(dir).on_file("create", dir)?;
     let dns = task.spec.container.dns.as_ref();
     let mut files = vec![(
         RESOLV_CONF,
@@ -60,9 +60,9 @@ pub fn create(
         files.push((HOSTS, String::new()));
     }
     // Root in a container may edit the files.
-    let (uid, gid) = remap.on_host(0, 0).unzip();
+    let (uid, gid) = remap.to_host_ids(0, 0).unzip();
     let write = |(name, text): (&str, String)| {
-        let path = directory.join(name);
+        let path = dir.join(name);
         fs::write(&path, text).on_file("write", &path)?;
         std::os::unix::fs::chown(&path, uid, gid).on_file("change the owner of", &path)?;
         Ok((path, format!("/etc/{name}")))
@@ -73,9 +73,9 @@ pub fn create(
 /// Fills the task's hosts file, if it has one. The container must exist, because the default host name is its id.
 pub async fn fill_hosts(
     engine: &Engine,
-    directory: &Path,
-    task: &TaskItem,
-    items: &Items,
+    dir: &Path,
+    task: &TaskAssignment,
+    items: &Assignments,
     container_id: &str,
 ) -> Result<(), HostsError> {
     let Some(addresses) = hosts::own_addresses(task, items) else {
@@ -87,8 +87,8 @@ pub async fn fill_hosts(
             *entry = host_gateway(engine).await? + names;
         }
     }
-    let text = hosts::hosts(&extra_hosts, &engine.hostname(container_id).await?, &addresses);
-    let path = directory.join(HOSTS);
+    let text = hosts::hosts_file(&extra_hosts, &engine.hostname(container_id).await?, &addresses);
+    let path = dir.join(HOSTS);
     Ok(tokio::fs::write(&path, text).await.on_file("write", &path)?)
 }
 
@@ -100,12 +100,12 @@ async fn host_gateway(engine: &Engine) -> Result<String, HostsError> {
 }
 
 /// Changes the task's name server to 127.0.0.11 in the background, as soon as Skep listens there.
-pub fn use_loopback_when_ready(network: &Network, directory: &Path, task: &TaskItem) {
+pub fn use_loopback_when_ready(network: &Network, dir: &Path, task: &TaskAssignment) {
     let Some(address) = task.networks.iter().find_map(|network| v4(&network.addresses)) else {
         return;
     };
     let driver = network.driver();
-    let path = directory.join(RESOLV_CONF);
+    let path = dir.join(RESOLV_CONF);
     tokio::spawn(async move {
         // Otherwise the link-local resolver stays. Either the container has ended, or `skep status` shows the error.
         if let Ok(Ok(())) = tokio::time::timeout(RESOLVER_TIMEOUT, driver.wait_for_resolver(address)).await

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 pub type Event = Result<ContainerEvent, EngineError>;
 
 /// Subscribes to the events. The queue holds 256 events; when it is full, the Engine's stream is not read.
-pub fn follow(engine: &Engine) -> Result<mpsc::Receiver<Event>, EngineError> {
+pub fn subscribe(engine: &Engine) -> Result<mpsc::Receiver<Event>, EngineError> {
     let stream = engine.events()?;
     let (sender, receiver) = mpsc::channel(256);
     tokio::spawn(async move {
@@ -32,7 +32,7 @@ pub fn follow(engine: &Engine) -> Result<mpsc::Receiver<Event>, EngineError> {
 }
 
 /// The error for a stream that ended cleanly, which means that the Engine shut down.
-pub fn ended() -> EngineError {
+pub fn stream_ended() -> EngineError {
     EngineError::Unreachable {
         operation: "follow events of",
         object: "the Docker Engine".to_string(),

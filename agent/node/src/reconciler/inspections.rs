@@ -9,25 +9,25 @@ use skep_docker::core::container::Container;
 use skep_docker::engine::{Engine, EngineError};
 use tokio::task::JoinSet;
 
-use super::turns::Turns;
+use super::turns::CallLimiter;
 
-const AT_A_TIME: usize = 8;
+const MAX_CONCURRENT: usize = 8;
 /// An inspection that takes longer releases its permit.
-const LONGEST_TURN: Duration = Duration::from_secs(1);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Answer = Result<Option<Container>, EngineError>;
+type InspectResult = Result<Option<Container>, EngineError>;
 
 /// The result of one inspection.
-pub struct Inspected {
+pub struct Inspection {
     pub container_id: String,
     pub task_id: String,
     /// The container's newest entry in the Engine's list, if a listing triggered the inspection.
     pub row: Option<Container>,
     /// `Ok(None)`: the container is gone.
-    pub answer: Answer,
+    pub result: InspectResult,
 }
 
-struct UnderWay {
+struct InFlight {
     task_id: String,
     row: Option<Container>,
     /// The container changed after the inspection began.
@@ -37,83 +37,83 @@ struct UnderWay {
 /// At most one inspection runs for each container. Dropping this cancels all of them.
 pub struct Inspections {
     engine: Engine,
-    turns: Arc<Turns>,
-    under_way: BTreeMap<String, UnderWay>,
-    calls: JoinSet<(String, Answer)>,
+    limiter: Arc<CallLimiter>,
+    in_flight: BTreeMap<String, InFlight>,
+    calls: JoinSet<(String, InspectResult)>,
 }
 
 impl Inspections {
     pub fn new(engine: Engine) -> Inspections {
         Inspections {
             engine,
-            turns: Arc::new(Turns::new(AT_A_TIME, LONGEST_TURN)),
-            under_way: BTreeMap::new(),
+            limiter: Arc::new(CallLimiter::new(MAX_CONCURRENT, PERMIT_TIMEOUT)),
+            in_flight: BTreeMap::new(),
             calls: JoinSet::new(),
         }
     }
 
     /// Inspects a container that has changed. If an inspection is in flight, another follows it.
-    pub fn changed(&mut self, container_id: String, task_id: String) {
-        match self.under_way.get_mut(&container_id) {
-            Some(under_way) => under_way.is_outdated = true,
+    pub fn inspect_changed(&mut self, container_id: String, task_id: String) {
+        match self.in_flight.get_mut(&container_id) {
+            Some(in_flight) => in_flight.is_outdated = true,
             None => self.begin(container_id, task_id, None),
         }
     }
 
     /// Inspects a container from the Engine's list, unless an inspection is in flight.
-    pub fn listed(&mut self, row: Container) {
-        match self.under_way.get_mut(&row.id) {
-            Some(under_way) => under_way.row = Some(row),
+    pub fn inspect_listed(&mut self, row: Container) {
+        match self.in_flight.get_mut(&row.id) {
+            Some(in_flight) => in_flight.row = Some(row),
             None => self.begin(row.id.clone(), row.task_id.clone(), Some(row)),
         }
     }
 
-    pub fn is_under_way(&self, container_id: &str) -> bool {
-        self.under_way.contains_key(container_id)
+    pub fn is_in_flight(&self, container_id: &str) -> bool {
+        self.in_flight.contains_key(container_id)
     }
 
     /// Ids of the tasks whose containers are being inspected.
     pub fn task_ids(&self) -> BTreeSet<String> {
-        let under_way = self.under_way.values();
-        under_way.map(|under_way| under_way.task_id.clone()).collect()
+        let in_flight = self.in_flight.values();
+        in_flight.map(|in_flight| in_flight.task_id.clone()).collect()
     }
 
     /// Waits for a result, and returns all that are ready. Returns `None` if no inspection is in flight. Cancel safe.
-    pub async fn next(&mut self) -> Option<Vec<Inspected>> {
+    pub async fn next(&mut self) -> Option<Vec<Inspection>> {
         let mut ended = vec![self.calls.join_next().await?];
         ended.extend(std::iter::from_fn(|| self.calls.try_join_next()));
         let results = ended.into_iter().filter_map(|ended| {
-            let (id, answer) = ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-            self.finish(id, answer)
+            let (id, result) = ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+            self.finish(id, result)
         });
         Some(results.collect())
     }
 
     fn begin(&mut self, container_id: String, task_id: String, row: Option<Container>) {
-        let under_way = UnderWay {
+        let in_flight = InFlight {
             task_id,
             row,
             is_outdated: false,
         };
-        self.under_way.insert(container_id.clone(), under_way);
-        let (engine, turns) = (self.engine.clone(), self.turns.clone());
+        self.in_flight.insert(container_id.clone(), in_flight);
+        let (engine, limiter) = (self.engine.clone(), self.limiter.clone());
         self.calls.spawn(async move {
-            let _turn = turns.next().await;
-            let answer = engine.container(&container_id).await;
-            (container_id, answer)
+            let _permit = limiter.acquire().await;
+            let result = engine.container(&container_id).await;
+            (container_id, result)
         });
     }
 
-    fn finish(&mut self, container_id: String, answer: Answer) -> Option<Inspected> {
-        let under_way = self.under_way.remove(&container_id)?;
-        if under_way.is_outdated {
-            self.begin(container_id.clone(), under_way.task_id.clone(), None);
+    fn finish(&mut self, container_id: String, result: InspectResult) -> Option<Inspection> {
+        let in_flight = self.in_flight.remove(&container_id)?;
+        if in_flight.is_outdated {
+            self.begin(container_id.clone(), in_flight.task_id.clone(), None);
         }
-        Some(Inspected {
+        Some(Inspection {
             container_id,
-            task_id: under_way.task_id,
-            row: under_way.row,
-            answer,
+            task_id: in_flight.task_id,
+            row: in_flight.row,
+            result,
         })
     }
 }

@@ -7,7 +7,7 @@ mod pulling;
 mod stopping;
 
 use skep_model::TaskState::{Assigned, Failed, Running, Starting};
-use skep_model::{Items, TaskItem, TaskStatus};
+use skep_model::{Assignments, TaskAssignment, TaskStatus};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -16,10 +16,10 @@ use super::*;
 use engine::{Fault, ScriptedEngine};
 
 /// Measured on the paused clock. Shorter than one hanging call, for tests that expect something "at once".
-const AT_ONCE: Duration = Duration::from_secs(5);
-const SOME_LISTS: Duration = Duration::from_secs(45);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
+const SEVERAL_LIST_INTERVALS: Duration = Duration::from_secs(45);
 /// Long enough for a few successful Engine calls, and shorter than every call timeout.
-const MOMENT: Duration = Duration::from_secs(1);
+const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 const CREATE: &str = "POST /containers/create";
 
@@ -71,27 +71,27 @@ impl Node {
     fn assign(&self, id: &str, observed: TaskState, fault: Option<Fault>) {
         let fault = fault.map(|fault| (id.to_string(), fault));
         self.engine.script().faults.extend(fault);
-        let mut task = TaskItem {
+        let mut task = TaskAssignment {
             id: id.to_string(),
             desired_state: Running as i32,
             observed_state: observed as i32,
-            ..TaskItem::default()
+            ..TaskAssignment::default()
         };
         task.spec.container.image = format!("image@sha256:{}", "0".repeat(64));
         self.change(|items| items.put(task));
     }
 
-    fn change(&self, change: impl FnOnce(&mut Items)) {
+    fn change(&self, change: impl FnOnce(&mut Assignments)) {
         self.view
             .desired
             .send_modify(|desired| change(Arc::make_mut(&mut desired.items)));
     }
 
-    fn edit(&self, id: &str, edit: impl FnOnce(&mut TaskItem)) {
+    fn edit(&self, id: &str, edit: impl FnOnce(&mut TaskAssignment)) {
         self.change(|items| edit(items.tasks.get_mut(id).unwrap()));
     }
 
-    fn want(&self, id: &str, state: TaskState) {
+    fn set_desired_state(&self, id: &str, state: TaskState) {
         self.edit(id, |task| task.desired_state = state as i32);
     }
 
@@ -116,11 +116,11 @@ async fn containers_whose_inspection_hangs_delay_no_other_task() {
     running.push(("victim", None));
     let node = Node::start(&running);
     node.assign("new", Assigned, None);
-    node.reaches("new", Running, AT_ONCE).await;
-    sleep(SOME_LISTS).await;
+    node.reaches("new", Running, SHORT_TIMEOUT).await;
+    sleep(SEVERAL_LIST_INTERVALS).await;
     node.engine.script().set("victim", "exited", "die");
-    node.reaches("victim", Failed, AT_ONCE).await;
-    assert_eq!(node.view.problem(Part::Engine), None);
+    node.reaches("victim", Failed, SHORT_TIMEOUT).await;
+    assert_eq!(node.view.problem(Component::Engine), None);
     assert_eq!(
         node.engine.count("GET /events"),
         1,
@@ -140,12 +140,12 @@ async fn starts_that_hang_make_room_for_others_and_say_why_they_wait() {
     for n in 0..parallel_starts() {
         node.assign(&format!("stuck{n}"), Assigned, Some(Fault::StartHangs));
     }
-    node.reaches("stuck0", Starting, AT_ONCE).await;
-    sleep(AT_ONCE).await;
+    node.reaches("stuck0", Starting, SHORT_TIMEOUT).await;
+    sleep(SHORT_TIMEOUT).await;
     node.assign("new", Assigned, None);
-    node.reaches("new", Running, LONGEST_TURN + AT_ONCE).await;
+    node.reaches("new", Running, PERMIT_TIMEOUT + SHORT_TIMEOUT).await;
     sleep(Duration::from_secs(150)).await;
-    let status = node.reaches("stuck0", Starting, AT_ONCE).await;
+    let status = node.reaches("stuck0", Starting, SHORT_TIMEOUT).await;
     assert!(
         status.err.contains("no answer from the Docker Engine"),
         "{status:?}"
@@ -155,21 +155,21 @@ async fn starts_that_hang_make_room_for_others_and_say_why_they_wait() {
 #[tokio::test(start_paused = true)]
 async fn a_container_that_cannot_be_inspected_still_ends_and_is_removed() {
     let node = Node::start(&[("damaged", Some(Fault::InspectFails))]);
-    sleep(AT_ONCE).await;
+    sleep(SHORT_TIMEOUT).await;
     assert!(node.view.statuses.borrow().is_empty());
     // No event reports this exit.
     node.engine.script().states.insert("damaged".into(), "exited");
-    let status = node.reaches("damaged", Failed, SOME_LISTS).await;
+    let status = node.reaches("damaged", Failed, SEVERAL_LIST_INTERVALS).await;
     assert_eq!(status.err, "task: non-zero exit (137)");
     node.change(|items| items.tasks.clear());
-    sleep(AT_ONCE).await;
+    sleep(SHORT_TIMEOUT).await;
     assert!(node.engine.script().states.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_list_inspects_no_container_that_has_not_changed() {
     let node = Node::start(&[("calm", None)]);
-    sleep(SOME_LISTS).await;
+    sleep(SEVERAL_LIST_INTERVALS).await;
     assert!(node.engine.count("GET /containers/json") > 2);
     assert_eq!(node.engine.count("GET /containers/calm/json"), 1);
 }
@@ -184,8 +184,8 @@ async fn what_happened_while_no_events_came_is_found() {
         script.set("ends", "exited", "die");
         script.states.remove("vanishes");
     }
-    node.reaches("ends", Failed, AT_ONCE).await;
-    let status = node.reaches("vanishes", Failed, AT_ONCE).await;
+    node.reaches("ends", Failed, SHORT_TIMEOUT).await;
+    let status = node.reaches("vanishes", Failed, SHORT_TIMEOUT).await;
     assert!(status.err.starts_with("No such container"), "{status:?}");
     assert!(!node.view.statuses.borrow().contains_key("stays"));
 }
@@ -194,8 +194,8 @@ async fn what_happened_while_no_events_came_is_found() {
 async fn a_container_that_cannot_be_inspected_is_created_and_started_once() {
     let node = Node::start(&[]);
     node.assign("job", Assigned, Some(Fault::InspectFails));
-    node.reaches("job", Running, AT_ONCE).await;
-    sleep(SOME_LISTS).await;
+    node.reaches("job", Running, SHORT_TIMEOUT).await;
+    sleep(SEVERAL_LIST_INTERVALS).await;
     assert_eq!(node.engine.count(CREATE), 1);
     assert_eq!(node.engine.count("POST /containers/job/start"), 1);
 }
@@ -204,7 +204,7 @@ async fn a_container_that_cannot_be_inspected_is_created_and_started_once() {
 async fn a_task_whose_network_is_gone_fails_and_says_so() {
     let node = Node::start(&[]);
     node.assign("lost", Assigned, Some(Fault::NetworkIsGone));
-    let status = node.reaches("lost", Failed, AT_ONCE).await;
+    let status = node.reaches("lost", Failed, SHORT_TIMEOUT).await;
     assert_eq!(status.err, "starting container failed: network n1 not found");
 }
 
@@ -212,34 +212,37 @@ async fn a_task_whose_network_is_gone_fails_and_says_so() {
 async fn a_start_that_keeps_failing_says_why_and_is_tried_until_it_works() {
     let node = Node::start(&[]);
     node.assign("late", Assigned, Some(Fault::AddressIsTaken));
-    sleep(SOME_LISTS).await;
-    let status = node.reaches("late", Starting, AT_ONCE).await;
-    assert_eq!(status.err, work::ADDRESS_TAKEN);
+    sleep(SEVERAL_LIST_INTERVALS).await;
+    let status = node.reaches("late", Starting, SHORT_TIMEOUT).await;
+    assert_eq!(status.err, work::ADDRESS_IN_USE);
     let starts = node.engine.count("POST /containers/late/start");
     assert!((2..30).contains(&starts), "the pauses grow: {starts} starts");
     node.engine.script().faults.clear();
-    assert_eq!(node.reaches("late", Running, SOME_LISTS).await.err, "");
+    assert_eq!(
+        node.reaches("late", Running, SEVERAL_LIST_INTERVALS).await.err,
+        ""
+    );
     assert_eq!(node.engine.count(CREATE), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_engine_that_stays_away_is_a_problem_of_the_node_and_fails_no_task() {
     let node = Node::start(&[("stays", None)]);
-    sleep(SOME_LISTS).await;
+    sleep(SEVERAL_LIST_INTERVALS).await;
     node.engine.script().is_down = true;
     node.engine.script().followers.clear();
-    sleep(AT_ONCE).await;
+    sleep(SHORT_TIMEOUT).await;
     assert_eq!(
-        node.view.problem(Part::Engine),
+        node.view.problem(Component::Engine),
         None,
         "the Engine may only restart"
     );
     node.assign("new", Assigned, None);
-    sleep(SOME_LISTS).await;
-    assert!(node.view.problem(Part::Engine).is_some());
+    sleep(SEVERAL_LIST_INTERVALS).await;
+    assert!(node.view.problem(Component::Engine).is_some());
     node.engine.script().is_down = false;
-    node.reaches("new", Running, SOME_LISTS).await;
-    assert_eq!(node.view.problem(Part::Engine), None);
+    node.reaches("new", Running, SEVERAL_LIST_INTERVALS).await;
+    assert_eq!(node.view.problem(Component::Engine), None);
     assert!(!node.view.statuses.borrow().contains_key("stays"));
 }
 
@@ -249,7 +252,7 @@ async fn the_backoff_of_a_task_goes_with_the_task() {
     node.assign("stays", Assigned, None);
     let mut reconciler = Reconciler::new(node.setup());
     for id in ["stays", "gone"] {
-        reconciler.try_later(id.to_string(), "a reason");
+        reconciler.schedule_retry(id.to_string(), "a reason");
     }
     reconciler.step();
     assert_eq!(Vec::from_iter(reconciler.backoffs.into_keys()), ["stays"]);

@@ -8,48 +8,48 @@ use std::time::Duration;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-pub struct Turns {
+pub struct CallLimiter {
     permits: Arc<Semaphore>,
     /// A call that takes longer continues without its permit, so that hanging calls do not block all others.
-    longest: Duration,
+    permit_timeout: Duration,
     /// How many calls wait to start a container.
     starting: watch::Sender<usize>,
     /// Held by the only creating call that may ask for a permit. The other creating calls wait behind it.
-    front: Mutex<()>,
+    create_queue: Mutex<()>,
 }
 
 /// A permit for one call. It is released when dropped, or when its timeout expires.
-pub struct Turn {
+pub struct CallPermit {
     _holder: AbortOnDropHandle<()>,
 }
 
-impl Turns {
-    pub fn new(permits: usize, longest: Duration) -> Self {
+impl CallLimiter {
+    pub fn new(permits: usize, permit_timeout: Duration) -> Self {
         Self {
             permits: Arc::new(Semaphore::new(permits)),
-            longest,
+            permit_timeout,
             starting: watch::Sender::new(0),
-            front: Mutex::new(()),
+            create_queue: Mutex::new(()),
         }
     }
 
     /// Acquires a permit in FIFO order.
-    pub async fn next(&self) -> Turn {
-        self.turn(self.permit().await)
+    pub async fn acquire(&self) -> CallPermit {
+        self.with_timeout(self.permit().await)
     }
 
-    pub async fn to_start(&self) -> Turn {
-        let _waiting = Waiting::new(&self.starting);
-        self.next().await
+    pub async fn acquire_for_start(&self) -> CallPermit {
+        let _waiting = WaiterGuard::new(&self.starting);
+        self.acquire().await
     }
 
-    pub async fn to_create(&self) -> Turn {
-        let _front = self.front.lock().await;
+    pub async fn acquire_for_create(&self) -> CallPermit {
+        let _front = self.create_queue.lock().await;
         let mut starting = self.starting.subscribe();
         loop {
             let permit = self.permit().await;
             if *starting.borrow_and_update() == 0 {
-                return self.turn(permit);
+                return self.with_timeout(permit);
             }
             drop(permit);
             // The sender lives as long as `self`.
@@ -64,29 +64,29 @@ impl Turns {
         }
     }
 
-    fn turn(&self, permit: OwnedSemaphorePermit) -> Turn {
-        let over = tokio::time::sleep(self.longest);
+    fn with_timeout(&self, permit: OwnedSemaphorePermit) -> CallPermit {
+        let expiry = tokio::time::sleep(self.permit_timeout);
         let holder = tokio::spawn(async move {
-            over.await;
+            expiry.await;
             drop(permit);
         });
-        Turn {
+        CallPermit {
             _holder: AbortOnDropHandle::new(holder),
         }
     }
 }
 
 /// Increments a counter until it is dropped.
-struct Waiting<'a>(&'a watch::Sender<usize>);
+struct WaiterGuard<'a>(&'a watch::Sender<usize>);
 
-impl<'a> Waiting<'a> {
+impl<'a> WaiterGuard<'a> {
     fn new(count: &'a watch::Sender<usize>) -> Self {
         count.send_modify(|waiting| *waiting += 1);
         Self(count)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.send_modify(|waiting| *waiting -= 1);
     }
@@ -101,20 +101,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_start_goes_before_all_that_are_made() {
-        let turns = Arc::new(Turns::new(1, Duration::from_secs(3600)));
-        let held = turns.to_create().await;
+        let turns = Arc::new(CallLimiter::new(1, Duration::from_secs(3600)));
+        let held = turns.acquire_for_create().await;
         let (sender, mut order) = mpsc::unbounded_channel();
         for number in 0..3 {
             let (turns, sender) = (Arc::clone(&turns), sender.clone());
             tokio::spawn(async move {
-                let _permit = turns.to_create().await;
+                let _permit = turns.acquire_for_create().await;
                 sender.send(format!("create {number}")).expect("a listener");
             });
             yield_now().await;
         }
         let other = Arc::clone(&turns);
         tokio::spawn(async move {
-            let _permit = other.to_start().await;
+            let _permit = other.acquire_for_start().await;
             sender.send("start".to_string()).expect("a listener");
         });
         yield_now().await;

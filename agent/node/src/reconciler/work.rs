@@ -7,49 +7,49 @@ use std::time::Duration;
 
 use skep_common::blocking::{blocking, in_place};
 use skep_docker::core::autostart::NOT_UP;
-use skep_docker::core::payloads::{self, PayloadError};
-use skep_docker::engine::create::{self, NodeContext, creation, values};
+use skep_docker::core::payloads::{self, SecretFileError};
+use skep_docker::engine::create::{self, NodeContext, create_params, template_values};
 use skep_docker::engine::pulls::Pulls;
 use skep_docker::engine::{Engine, EngineError, image, own_image};
 use skep_docker::gateway_files::GatewayFiles;
-use skep_docker::task_files::{Placed, TaskFiles};
+use skep_docker::task_files::{FileMount, TaskFiles};
 use skep_host::causes::chain;
-use skep_model::desired::Desired;
-use skep_model::{NetworkAttachment, Protocol, TaskItem, TaskState, predefined_name};
+use skep_model::desired::DesiredState;
+use skep_model::{NetworkAttachment, Protocol, TaskAssignment, TaskState, predefined_name};
 use skep_network::Network;
 use skep_network::io::nft;
 use skep_orchestrator::network::ports::is_dynamic;
 use skep_orchestrator::sockets::Sockets;
 use skep_orchestrator::template::spec::expand_spec;
-use skep_volume::identity::prepare::{Preparer, swap_in_the_way};
+use skep_volume::identity::prepare::{Preparer, blocking_restore};
 use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::etc_files::{self, HostsError};
-use super::turns::Turns;
+use super::turns::CallLimiter;
 use crate::common::View;
-use crate::core::condition::Part;
+use crate::core::condition::Component;
 use crate::core::plan::{Action, LISTEN_DEADLINE_MS, Millis};
 use crate::io::{dynamic_ports, sockets};
 
 /// Swarm's default of `--stop-grace-period`.
-const DEFAULT_GRACE: Duration = Duration::from_secs(10);
+const DEFAULT_STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// How long a container waits for the data plane to catch up. Then it starts anyway, and the tables follow later.
-const TABLES_DEADLINE: Duration = Duration::from_secs(3);
+const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Docker's error for an IP address that another container on the node has (moby daemon/libnetwork/ipamapi). The managers reuse a task's address as soon as the task has ended, while the Engine may still be tearing down its network. (The error for a port in use is lower case: `address already in use`.)
-pub(super) const ADDRESS_TAKEN: &str = "Address already in use";
+pub(super) const ADDRESS_IN_USE: &str = "Address already in use";
 
 /// How often a container's sockets are polled.
-const LISTEN_TICK: Duration = Duration::from_millis(20);
-const DRAIN_TICK: Duration = Duration::from_millis(40);
+const LISTEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(40);
 
 /// The result of an action.
 #[derive(Debug)]
 pub enum Outcome {
     /// The action is done or no longer needed. The container with this id or name must be inspected.
-    Look(String),
+    Inspect(String),
     /// The task has ended with this status.
     Ended {
         state: TaskState,
@@ -57,13 +57,13 @@ pub enum Outcome {
         err: String,
     },
     /// The task is listening, or the wait for that is over.
-    Listens,
+    Listening,
     /// The task has no connections left, or its drain time is over.
     Drained,
     /// The gateway's container is on these networks.
     Connected(BTreeSet<String>),
     /// The Engine or the network did not respond. The action is retried after a backoff.
-    Again { reason: String },
+    Retry { reason: String },
 }
 
 pub struct Worker {
@@ -71,20 +71,20 @@ pub struct Worker {
     pub files: TaskFiles,
     pub sockets: Sockets,
     pub view: View,
-    pub turns: Turns,
+    pub limiter: CallLimiter,
     pub pulls: Pulls,
     pub volumes: Preparer,
     /// Whether the Engine may have images of `skep test` or of the gateway.
-    pub own_images: Mutex<bool>,
+    pub may_have_own_images: Mutex<bool>,
     pub gateway: GatewayFiles,
     /// The create and start calls in flight. A node that leaves its swarm waits for them, so that its cleanup misses no container.
     pub calls: TaskTracker,
 }
 
 impl Worker {
-    pub async fn perform(&self, action: Action, desired: &Desired) -> Outcome {
+    pub async fn perform(&self, action: Action, desired: &DesiredState) -> Outcome {
         match action {
-            Action::Report { task_id, .. } => Outcome::Look(task_id),
+            Action::Report { task_id, .. } => Outcome::Inspect(task_id),
             Action::Create { task_id } => self.create(&task_id, desired).await,
             Action::Start {
                 task_id,
@@ -95,7 +95,11 @@ impl Worker {
                 container_id,
             } => self.connect(&task_id, &container_id, desired).await,
             Action::AwaitListening { task_id, pid } => self.await_listening(&task_id, pid).await,
-            Action::Drain { task_id, pid, left } => self.drain(&task_id, pid, left).await,
+            Action::Drain {
+                task_id,
+                pid,
+                remaining: left,
+            } => self.drain(&task_id, pid, left).await,
             Action::Stop {
                 task_id,
                 container_id,
@@ -104,13 +108,13 @@ impl Worker {
         }
     }
 
-    async fn create(&self, task_id: &str, desired: &Desired) -> Outcome {
+    async fn create(&self, task_id: &str, desired: &DesiredState) -> Outcome {
         let Some(mut task) = desired.task(task_id).cloned() else {
-            return Outcome::Again {
+            return Outcome::Retry {
                 reason: "the task is gone".into(),
             };
         };
-        if let Err(error) = create::check(&task, &self.own_context(desired)) {
+        if let Err(error) = create::check(&task, &self.base_context(desired)) {
             return rejected(error.to_string());
         }
         if let Err(outcome) = self.fetch_image(&task).await {
@@ -121,8 +125,8 @@ impl Worker {
             return outcome;
         }
         // The permit is taken after the pull, so that a slow registry does not delay tasks whose image is present.
-        let _turn = self.turns.to_create().await;
-        let _call = match self.call() {
+        let _permit = self.limiter.acquire_for_create().await;
+        let _call = match self.track_call() {
             Ok(call) => call,
             Err(outcome) => return outcome,
         };
@@ -130,32 +134,34 @@ impl Worker {
             Ok(context) => context,
             Err(outcome) => return outcome,
         };
-        match self.write_payloads(&task, desired, &context).await {
+        match self.write_secrets_and_configs(&task, desired, &context).await {
             Ok(files) => context.files = files,
             Err(outcome) => return outcome,
         }
-        let chosen = match dynamic_ports::choose(&mut task.ports) {
+        let chosen = match dynamic_ports::allocate(&mut task.ports) {
             Ok(chosen) => chosen.map(|ports| (create::label::DYNAMIC_PORTS.to_string(), ports)),
             Err(error) => return rejected(format!("choose a free host port: {error}")),
         };
-        let mut creation = match creation(&task, &context) {
+        let mut creation = match create_params(&task, &context) {
             Ok(creation) => creation,
             Err(error) => return rejected(error.to_string()),
         };
         creation.body.labels.get_or_insert_default().extend(chosen);
-        if own_image::is_own(&task.spec.container.image)
-            && let Err(error) = own_image::mount(&mut creation, &self.gateway)
+        if own_image::is_builtin(&task.spec.container.image)
+            && let Err(error) = own_image::add_mounts(&mut creation, &self.gateway)
         {
             return rejected(format!("find the program of this agent: {error}"));
         }
         let mounts = &task.spec.container.mounts;
         if let Err(error) = self.engine.mark_data_elsewhere(mounts, &mut creation).await {
-            return refused(error, rejected);
+            return engine_error_outcome(error, rejected);
         }
         match self.engine.create(creation).await {
-            Ok(id) => Outcome::Look(id),
-            Err(error) if error.status() == Some(409) => self.taken_name(&task, desired, error).await,
-            Err(error) => refused(error, rejected),
+            Ok(id) => Outcome::Inspect(id),
+            Err(error) if error.status() == Some(409) => {
+                self.handle_name_conflict(&task, desired, error).await
+            }
+            Err(error) => engine_error_outcome(error, rejected),
         }
     }
 
@@ -168,50 +174,50 @@ impl Worker {
         else {
             return Ok(());
         };
-        let (context, name) = (self.own_context(&desired), task.name(&desired.node_id));
-        let spec = expand_spec(&task.spec.container, &values(task, &context, &name));
+        let (context, name) = (self.base_context(&desired), task.name(&desired.node_id));
+        let spec = expand_spec(&task.spec.container, &template_values(task, &context, &name));
         let mounts = spec.map_err(|error| rejected(error.to_string()))?.mounts;
         tokio::select! {
             biased;
             prepared = self.volumes.prepare(&desired.items, task_id, &mounts) => {
-                prepared.map_err(|reason| Outcome::Again { reason })
+                prepared.map_err(|reason| Outcome::Retry { reason })
             }
-            () = self.unwanted(task_id) => Err(Outcome::Look(name)),
+            () = self.wait_until_cancelled(task_id) => Err(Outcome::Inspect(name)),
         }
     }
 
     /// Returns a token to hold while the Engine creates or starts a container. Fails once the shutdown has begun.
-    fn call(&self) -> Result<TaskTrackerToken, Outcome> {
+    fn track_call(&self) -> Result<TaskTrackerToken, Outcome> {
         let call = self.calls.token();
         if self.view.shutdown.is_cancelled() {
             let reason = "the agent stops, or its node leaves the swarm".into();
-            return Err(Outcome::Again { reason });
+            return Err(Outcome::Retry { reason });
         }
         Ok(call)
     }
 
     /// Pulls the task's image. A failed pull is an error only if the image is missing. The pull is cancelled if the task is no longer desired.
-    async fn fetch_image(&self, task: &TaskItem) -> Result<(), Outcome> {
+    async fn fetch_image(&self, task: &TaskAssignment) -> Result<(), Outcome> {
         let spec = &task.spec.container;
         let present = self
             .engine
             .has_image(&spec.image)
             .await
-            .map_err(|e| refused(e, rejected))?;
+            .map_err(|e| engine_error_outcome(e, rejected))?;
         if present && image::is_pinned(&spec.image) {
             return Ok(());
         }
-        if own_image::is_own(&spec.image) {
+        if own_image::is_builtin(&spec.image) {
             return self.make_own_image(&spec.image).await;
         }
         let auth = spec.registry_auth.as_deref();
         let pulled = tokio::select! {
             pulled = self.pulls.pull(&self.engine, &spec.image, auth, present) => pulled,
-            () = self.unwanted(&task.id) => return Err(Outcome::Look(task.name(&self.node_id()))),
+            () = self.wait_until_cancelled(&task.id) => return Err(Outcome::Inspect(task.name(&self.node_id()))),
         };
         let reason = match pulled.as_ref().map_err(AsRef::as_ref) {
             Err(EngineError::Refused { message, .. }) if !present => message.clone(),
-            Err(EngineError::Deadline { seconds, .. }) if !present => {
+            Err(EngineError::Timeout { seconds, .. }) if !present => {
                 format!("the pull made no progress for {seconds} s")
             }
             _ => return Ok(()),
@@ -225,8 +231,8 @@ impl Worker {
     }
 
     /// Waits until the task should stop or is gone.
-    async fn unwanted(&self, task_id: &str) {
-        let leaving = |task: Option<&TaskItem>| task.is_none_or(|t| t.is_leaving());
+    async fn wait_until_cancelled(&self, task_id: &str) {
+        let leaving = |task: Option<&TaskAssignment>| task.is_none_or(|t| t.should_stop());
         let mut desired = self.view.desired.subscribe();
         if desired.wait_for(|d| leaving(d.task(task_id))).await.is_err() {
             std::future::pending::<()>().await;
@@ -234,18 +240,23 @@ impl Worker {
     }
 
     /// Handles a name conflict. A container from an earlier, interrupted create of this task is adopted.
-    async fn taken_name(&self, task: &TaskItem, desired: &Desired, error: EngineError) -> Outcome {
+    async fn handle_name_conflict(
+        &self,
+        task: &TaskAssignment,
+        desired: &DesiredState,
+        error: EngineError,
+    ) -> Outcome {
         match self.engine.container(&task.name(&desired.node_id)).await {
-            Ok(Some(container)) if container.task_id == task.id => Outcome::Look(container.id),
+            Ok(Some(container)) if container.task_id == task.id => Outcome::Inspect(container.id),
             Ok(_) => rejected(error.to_string()),
-            Err(second) => Outcome::Again {
+            Err(second) => Outcome::Retry {
                 reason: chain(&second),
             },
         }
     }
 
     /// The node's settings that apply to every task.
-    fn own_context(&self, desired: &Desired) -> NodeContext {
+    fn base_context(&self, desired: &DesiredState) -> NodeContext {
         let description = self.view.description.borrow().clone().unwrap_or_default();
         let platform = description.platform.unwrap_or_default();
         NodeContext {
@@ -258,13 +269,13 @@ impl Worker {
         }
     }
 
-    async fn context(&self, task: &TaskItem, desired: &Desired) -> Result<NodeContext, Outcome> {
-        let mut context = self.own_context(desired);
+    async fn context(&self, task: &TaskAssignment, desired: &DesiredState) -> Result<NodeContext, Outcome> {
+        let mut context = self.base_context(desired);
         if task.networks.is_empty() || !self.view.has_data_plane {
             // The task uses the Engine's default bridge, as in Swarm.
             return Ok(context);
         }
-        if let Some(text) = clash(task, desired) {
+        if let Some(text) = network_conflict(task, desired) {
             return Err(rejected(text));
         }
         let own = task.networks.iter().map(|n| predefined_name(&n.network_id));
@@ -273,10 +284,10 @@ impl Worker {
             return Ok(context);
         }
         let Some(network) = self.view.network() else {
-            return Err(self.no_network());
+            return Err(self.network_unavailable());
         };
         tokio::select! {
-            () = follow_tables(&network, desired.index) => {}
+            () = wait_for_data_plane(&network, desired.index) => {}
             () = self.view.shutdown.cancelled() => {}
         }
         for attachment in &task.networks {
@@ -284,42 +295,42 @@ impl Worker {
                 context.networks.push((name.to_string(), None));
                 continue;
             }
-            let engine_id = self.twin(&network, attachment, desired).await?;
+            let engine_id = self.ensure_local_network(&network, attachment, desired).await?;
             context.networks.push((engine_id, Some(attachment.clone())));
         }
         if task.networks.iter().all(|network| network.addresses.is_empty()) {
             // The node's DNS is reachable only through overlays.
             return Ok(context);
         }
-        let directory = self.files.directory(&task.id);
-        let files = in_place(|| etc_files::create(&directory, task, &desired.items, self.engine.remap()));
+        let dir = self.files.directory(&task.id);
+        let files = in_place(|| etc_files::create(&dir, task, &desired.items, self.engine.remap()));
         context.etc_files = files.map_err(|error| rejected(chain(&error)))?;
         Ok(context)
     }
 
     /// Returns the Engine's id of one of the task's networks, and creates the local network if needed.
-    async fn twin(
+    async fn ensure_local_network(
         &self,
         network: &Network,
         attachment: &NetworkAttachment,
-        desired: &Desired,
+        desired: &DesiredState,
     ) -> Result<String, Outcome> {
         let Some(item) = desired.items.networks.get(&attachment.network_id) else {
             return Err(rejected(format!("network {} not found", attachment.network_id)));
         };
-        match network.ensure_twin(item).await {
+        match network.ensure_local_network(item).await {
             Ok(id) => Ok(id),
-            Err(error) if error.will_pass() => Err(Outcome::Again {
+            Err(error) if error.is_transient() => Err(Outcome::Retry {
                 reason: chain(&error),
             }),
-            Err(error) => Err(self.no_twin(chain(&error)).await),
+            Err(error) => Err(self.local_network_failed(chain(&error)).await),
         }
     }
 
     /// The task waits while the node's network is starting. If the start has failed, the task is rejected so that it can run on another node.
-    fn no_network(&self) -> Outcome {
-        match self.view.problem(Part::NetworkStart) {
-            None => Outcome::Again {
+    fn network_unavailable(&self) -> Outcome {
+        match self.view.problem(Component::NetworkStart) {
+            None => Outcome::Retry {
                 reason: format!("{NOT_UP} yet"),
             },
             Some(error) => rejected(format!("{NOT_UP}: {error}")),
@@ -327,17 +338,17 @@ impl Worker {
     }
 
     /// Writes the task's secrets and configs where the container can read them.
-    async fn write_payloads(
+    async fn write_secrets_and_configs(
         &self,
-        task: &TaskItem,
-        desired: &Desired,
+        task: &TaskAssignment,
+        desired: &DesiredState,
         context: &NodeContext,
-    ) -> Result<Vec<Placed>, Outcome> {
+    ) -> Result<Vec<FileMount>, Outcome> {
         let name = task.name(&context.node_id);
-        let written = match payloads::files(task, desired, &values(task, context, &name)) {
+        let written = match payloads::files(task, desired, &template_values(task, context, &name)) {
             Ok(written) => written,
-            Err(PayloadError::Missing { .. }) if !desired.complete => {
-                return Err(Outcome::Again {
+            Err(SecretFileError::Missing { .. }) if !desired.complete => {
+                return Err(Outcome::Retry {
                     reason: "only managers know the task's secrets and configs, and none is heard yet".into(),
                 });
             }
@@ -349,31 +360,31 @@ impl Worker {
     }
 
     /// Handles a failure to create a local network. Retries if the Engine is down, and otherwise rejects the task.
-    async fn no_twin(&self, text: String) -> Outcome {
+    async fn local_network_failed(&self, text: String) -> Outcome {
         match self.engine.negotiate().await {
             Ok(()) => rejected(text),
-            Err(error) => again(&error),
+            Err(error) => retry(&error),
         }
     }
 
     async fn start(&self, task_id: &str, container_id: String) -> Outcome {
-        if tokio::time::timeout(TABLES_DEADLINE, self.await_allow_list(task_id))
+        if tokio::time::timeout(DATA_PLANE_TIMEOUT, self.await_allow_list(task_id))
             .await
             .is_err()
         {
             let reason = "the allow list of the task's host ports is not in force yet".into();
-            return Outcome::Again { reason };
+            return Outcome::Retry { reason };
         }
         // A new volume exists only from this point on, and an old one may have changed since the container was created.
         if let Err(outcome) = self.prepare_volumes(task_id).await {
             return outcome;
         }
-        let turn = self.turns.to_start().await;
-        let swap = swap_in_the_way(&self.view.desired.borrow().items, task_id);
+        let permit = self.limiter.acquire_for_start().await;
+        let swap = blocking_restore(&self.view.desired.borrow().items, task_id);
         if let Some(reason) = swap {
-            return Outcome::Again { reason };
+            return Outcome::Retry { reason };
         }
-        let call = match self.call() {
+        let call = match self.track_call() {
             Ok(call) => call,
             Err(outcome) => return outcome,
         };
@@ -381,20 +392,20 @@ impl Worker {
             return outcome;
         }
         let started = self.engine.start(&container_id).await;
-        drop((turn, call));
+        drop((permit, call));
         match started {
             Ok(()) => {
-                self.untrack(task_id, &container_id).await;
-                Outcome::Look(container_id)
+                self.disable_conntrack(task_id, &container_id).await;
+                Outcome::Inspect(container_id)
             }
             // The Engine also responds with 404 if one of the container's networks is gone.
             Err(error) if error.status() == Some(404) && self.is_gone(&container_id).await => {
-                Outcome::Look(container_id)
+                Outcome::Inspect(container_id)
             }
-            Err(EngineError::Refused { message, .. }) if message.ends_with(ADDRESS_TAKEN) => {
-                Outcome::Again { reason: message }
+            Err(EngineError::Refused { message, .. }) if message.ends_with(ADDRESS_IN_USE) => {
+                Outcome::Retry { reason: message }
             }
-            Err(error) => refused(error, |text| Outcome::Ended {
+            Err(error) => engine_error_outcome(error, |text| Outcome::Ended {
                 state: TaskState::Failed,
                 message: "starting",
                 err: format!("starting container failed: {text}"),
@@ -413,8 +424,8 @@ impl Worker {
         if !has_list {
             return;
         }
-        let has_numbers = |task: &TaskItem| !task.ports.iter().any(is_dynamic);
-        let known = self.view.until(&self.view.desired, |desired| {
+        let has_numbers = |task: &TaskAssignment| !task.ports.iter().any(is_dynamic);
+        let known = self.view.wait_for(&self.view.desired, |desired| {
             desired.task(task_id).is_none_or(has_numbers)
         });
         if let (Some(desired), Some(network)) = (known.await, self.view.network()) {
@@ -430,17 +441,16 @@ impl Worker {
         let Some(task) = desired.task(task_id).filter(|_| self.view.has_data_plane) else {
             return Ok(());
         };
-        let directory = self.files.directory(task_id);
+        let dir = self.files.directory(task_id);
         if let Some(network) = self.view.network() {
-            etc_files::use_loopback_when_ready(&network, &directory, task);
+            etc_files::use_loopback_when_ready(&network, &dir, task);
         }
-        let filled =
-            etc_files::fill_hosts(&self.engine, &directory, task, &desired.items, container_id).await;
+        let filled = etc_files::fill_hosts(&self.engine, &dir, task, &desired.items, container_id).await;
         filled.map_err(|error| match error {
             HostsError::Engine(error) if error.status() == Some(404) => {
-                Outcome::Look(container_id.to_string())
+                Outcome::Inspect(container_id.to_string())
             }
-            HostsError::Engine(error) => again(&error),
+            HostsError::Engine(error) => retry(&error),
             error => rejected(chain(&error)),
         })
     }
@@ -450,36 +460,45 @@ impl Worker {
     }
 
     /// Connects the gateway's container to its task's current networks. A failure on one network does not affect the others.
-    async fn connect(&self, task_id: &str, container_id: &str, desired: &Desired) -> Outcome {
+    async fn connect(&self, task_id: &str, container_id: &str, desired: &DesiredState) -> Outcome {
         let (Some(task), Some(network)) = (desired.task(task_id), self.view.network()) else {
-            return Outcome::Look(container_id.to_string());
+            return Outcome::Inspect(container_id.to_string());
         };
-        follow_tables(&network, desired.index).await;
-        let (mut wanted, mut failed) = (Vec::new(), Vec::new());
+        wait_for_data_plane(&network, desired.index).await;
+        let (mut networks, mut failed) = (Vec::new(), Vec::new());
         for attachment in &task.networks {
-            match self.twin(&network, attachment, desired).await {
-                Ok(id) => wanted.push((id, attachment)),
-                Err(Outcome::Again { reason } | Outcome::Ended { err: reason, .. }) => failed.push(reason),
+            match self.ensure_local_network(&network, attachment, desired).await {
+                Ok(id) => networks.push((id, attachment)),
+                Err(Outcome::Retry { reason } | Outcome::Ended { err: reason, .. }) => failed.push(reason),
                 Err(other) => return other,
             }
         }
-        match self.engine.connect(container_id, &wanted).await {
+        match self.engine.connect(container_id, &networks).await {
             Ok(()) if failed.is_empty() => Outcome::Connected(task.network_ids()),
-            Ok(()) => Outcome::Again {
+            Ok(()) => Outcome::Retry {
                 reason: failed.join("; "),
             },
-            Err(error) if error.status() == Some(404) => Outcome::Look(container_id.to_string()),
-            Err(error) => again(&error),
+            Err(error) if error.status() == Some(404) => Outcome::Inspect(container_id.to_string()),
+            Err(error) => retry(&error),
         }
     }
 
     /// Disables connection tracking in the task's container. If that fails, the task is only slower.
-    async fn untrack(&self, task_id: &str, container_id: &str) {
-        if !self.view.desired.borrow().task(task_id).is_some_and(is_untracked) {
+    async fn disable_conntrack(&self, task_id: &str, container_id: &str) {
+        if !self
+            .view
+            .desired
+            .borrow()
+            .task(task_id)
+            .is_some_and(can_skip_conntrack)
+        {
             return;
         }
         let failed = match self.engine.sandbox(container_id).await {
-            Ok(Some(sandbox)) => nft::untrack(&sandbox).await.err().map(|error| chain(&error)),
+            Ok(Some(sandbox)) => nft::disable_conntrack(&sandbox)
+                .await
+                .err()
+                .map(|error| chain(&error)),
             // The container has already exited.
             Ok(None) => None,
             Err(error) => Some(chain(&error)),
@@ -496,12 +515,12 @@ impl Worker {
             .filter(|p| p.protocol() == Protocol::Tcp)
             .filter_map(|p| u16::try_from(p.target_port).ok())
             .collect();
-        let shared = task.as_ref().is_some_and(shares_sockets);
+        let shared = task.as_ref().is_some_and(uses_host_network);
         let listens = async {
             if shared {
                 return std::future::pending().await;
             }
-            let mut tick = tokio::time::interval(LISTEN_TICK);
+            let mut tick = tokio::time::interval(LISTEN_POLL_INTERVAL);
             loop {
                 tick.tick().await;
                 // If the process is gone, there is nothing to wait for.
@@ -518,9 +537,9 @@ impl Worker {
         tokio::select! {
             () = listens => {}
             () = tokio::time::sleep(deadline) => tracing::info!(task = %task_id, "does not listen yet"),
-            () = self.unwanted(task_id) => {}
+            () = self.wait_until_cancelled(task_id) => {}
         }
-        Outcome::Listens
+        Outcome::Listening
     }
 
     /// Waits until the task has no connections, for at most `left`. The container's own sockets show every connection, whether it came through a published port, a VIP or the task's own address. The flow tables do not, because only the client's node knows a VIP's flow. The first check is delayed by one interval, for connections that were in flight when the last node removed the task from its tables.
@@ -528,13 +547,13 @@ impl Worker {
         let is_dropped = || {
             let desired = self.view.desired.borrow();
             let task = desired.task(task_id);
-            task.is_none_or(|t| t.drain == 0 || shares_sockets(t))
+            task.is_none_or(|t| t.drain == 0 || uses_host_network(t))
         };
         let drained = async {
             loop {
-                tokio::time::sleep(DRAIN_TICK).await;
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
                 match sockets::of_process(pid).await {
-                    Ok(sockets) if sockets.served > 0 && !is_dropped() => {}
+                    Ok(sockets) if sockets.open_connections > 0 && !is_dropped() => {}
                     // If the process is gone, there is nothing to wait for.
                     Ok(_) | Err(_) => return,
                 }
@@ -549,16 +568,16 @@ impl Worker {
         Outcome::Drained
     }
 
-    async fn stop(&self, task_id: &str, container_id: String, desired: &Desired) -> Outcome {
+    async fn stop(&self, task_id: &str, container_id: String, desired: &DesiredState) -> Outcome {
         let grace = desired
             .task(task_id)
             .and_then(|t| t.spec.container.stop_grace_period);
         let grace = grace
             .and_then(|n| u64::try_from(n).ok())
-            .map_or(DEFAULT_GRACE, Duration::from_nanos);
+            .map_or(DEFAULT_STOP_GRACE_PERIOD, Duration::from_nanos);
         match self.engine.stop(&container_id, grace).await {
-            Ok(()) => Outcome::Look(container_id),
-            Err(error) => Outcome::Again {
+            Ok(()) => Outcome::Inspect(container_id),
+            Err(error) => Outcome::Retry {
                 reason: chain(&error),
             },
         }
@@ -566,32 +585,32 @@ impl Worker {
 
     /// Builds a built-in image if it is missing. Builds are serialized, because a second build would untag the first image, which would then never be removed.
     async fn make_own_image(&self, name: &str) -> Result<(), Outcome> {
-        let mut may_be_there = self.own_images.lock().await;
-        *may_be_there = true;
-        let is_there = self.engine.has_image(name).await;
-        match is_there.map_err(|e| refused(e, rejected))? {
+        let mut may_exist = self.may_have_own_images.lock().await;
+        *may_exist = true;
+        let exists = self.engine.has_image(name).await;
+        match exists.map_err(|e| engine_error_outcome(e, rejected))? {
             true => Ok(()),
             false => self
                 .engine
-                .make_own_image(name)
+                .create_builtin_image(name)
                 .await
-                .map_err(|e| refused(e, rejected)),
+                .map_err(|e| engine_error_outcome(e, rejected)),
         }
     }
 
     /// Removes the built-in images once their last container is gone.
     async fn remove_own_images(&self) {
-        let mut may_be_there = self.own_images.lock().await;
-        if !*may_be_there {
+        let mut may_exist = self.may_have_own_images.lock().await;
+        if !*may_exist {
             return;
         }
         let desired = self.view.desired.borrow().clone();
-        let is_wanted = |name: &str| {
+        let is_needed = |name: &str| {
             let mut tasks = desired.items.tasks.values();
-            tasks.any(|task| task.spec.container.image == name && !task.is_leaving())
+            tasks.any(|task| task.spec.container.image == name && !task.should_stop())
         };
-        match self.engine.remove_own_images(is_wanted).await {
-            Ok(are_gone) => *may_be_there = !are_gone,
+        match self.engine.remove_builtin_images(is_needed).await {
+            Ok(are_gone) => *may_exist = !are_gone,
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "remove the images of skep test and the gateway")
             }
@@ -602,9 +621,9 @@ impl Worker {
         match self.engine.remove(&container_id).await {
             Ok(()) => {
                 self.remove_own_images().await;
-                Outcome::Look(container_id)
+                Outcome::Inspect(container_id)
             }
-            Err(error) => Outcome::Again {
+            Err(error) => Outcome::Retry {
                 reason: chain(&error),
             },
         }
@@ -612,8 +631,8 @@ impl Worker {
 }
 
 /// Returns the reason if the task's networks cannot be combined in one container.
-fn clash(task: &TaskItem, desired: &Desired) -> Option<String> {
-    if shares_sockets(task) && task.networks.len() > 1 {
+fn network_conflict(task: &TaskAssignment, desired: &DesiredState) -> Option<String> {
+    if uses_host_network(task) && task.networks.len() > 1 {
         return Some(String::from(
             "a container on network host can have no other network: publish its ports with mode=host",
         ));
@@ -634,13 +653,13 @@ fn clash(task: &TaskItem, desired: &Desired) -> Option<String> {
 }
 
 /// Whether the task is on the host network, where open sockets say nothing about the task.
-fn shares_sockets(task: &TaskItem) -> bool {
+fn uses_host_network(task: &TaskAssignment) -> bool {
     let mut networks = task.networks.iter();
     networks.any(|n| predefined_name(&n.network_id) == Some("host"))
 }
 
 /// Whether the container can do without connection tracking: it is only on overlays, and is not allowed to have its own firewall.
-fn is_untracked(task: &TaskItem) -> bool {
+fn can_skip_conntrack(task: &TaskAssignment) -> bool {
     !task.networks.is_empty() && !task.has_node_local_network() && !task.has_net_admin()
 }
 
@@ -652,23 +671,23 @@ fn rejected(err: String) -> Outcome {
     }
 }
 
-fn again(error: &EngineError) -> Outcome {
-    Outcome::Again { reason: chain(error) }
+fn retry(error: &EngineError) -> Outcome {
+    Outcome::Retry { reason: chain(error) }
 }
 
 /// Ends the task if the Engine refused the request. Other errors are retried.
-fn refused(error: EngineError, end: impl Fn(String) -> Outcome) -> Outcome {
+fn engine_error_outcome(error: EngineError, end: impl Fn(String) -> Outcome) -> Outcome {
     match error {
         EngineError::Refused { message, .. } => end(message),
-        error => again(&error),
+        error => retry(&error),
     }
 }
 
 /// Waits until the driver and the tables know the task.
-async fn follow_tables(network: &Network, index: u64) {
+async fn wait_for_data_plane(network: &Network, index: u64) {
     let mut applied = network.applied();
-    let followed = applied.wait_for(|&at| at >= index);
-    if tokio::time::timeout(TABLES_DEADLINE, followed).await.is_err() {
+    let caught_up = applied.wait_for(|&at| at >= index);
+    if tokio::time::timeout(DATA_PLANE_TIMEOUT, caught_up).await.is_err() {
         tracing::warn!(index, "the data plane has not followed yet");
     }
 }

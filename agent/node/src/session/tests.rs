@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use skep_model::TaskState::{self, Running, Starting};
 use skep_model::{
-    Assignments, AssignmentsKind, Items, NodeDescription, Seen, SwarmItem, TaskItem, TaskStatus,
+    Assignments, AssignmentsKind, AssignmentsMessage, CommitProof, NodeDescription, SwarmAssignment,
+    TaskAssignment, TaskStatus,
 };
 use tempfile::TempDir;
 use tokio::task::{spawn_blocking, yield_now};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
-use crate::core::condition::Part;
-use crate::io::ledger::Ledger;
+use crate::core::condition::Component;
+use crate::io::ledger::AssignmentCache;
 
 /// The paused clock moves on only when every task waits and no write is under way.
 async fn settle() {
@@ -35,7 +36,7 @@ struct Client {
 }
 
 /// How many messages a scripted client holds before it blocks the session.
-const QUEUE: usize = 4;
+const QUEUE_CAPACITY: usize = 4;
 
 impl Node {
     /// Starts the session once the test awaits something.
@@ -43,7 +44,8 @@ impl Node {
         let (view, directory) = (View::for_tests(), tempfile::tempdir().unwrap());
         let (started, clients) = mpsc::unbounded_channel();
         let connect = move |config: SessionConfig| {
-            let ((events, heard), (sender, messages)) = (mpsc::channel(QUEUE), mpsc::channel(QUEUE));
+            let ((events, heard), (sender, messages)) =
+                (mpsc::channel(QUEUE_CAPACITY), mpsc::channel(QUEUE_CAPACITY));
             let first = config.hello;
             started
                 .send(Client {
@@ -61,8 +63,8 @@ impl Node {
             view: view.clone(),
             state_dir: directory.path().to_path_buf(),
             newest_level: 3,
-            logs: Logs::new(PathBuf::new(), view.clone()),
-            visits: mpsc::channel(1).0,
+            logs: LogStreamer::new(PathBuf::new(), view.clone()),
+            reverse_tunnels: mpsc::channel(1).0,
         };
         Node {
             view,
@@ -82,7 +84,7 @@ impl Node {
         let mut node = Node::new();
         let client = node.next_client().await;
         client.connect().await;
-        client.say(complete(1, &task(Starting))).await;
+        client.send_event(complete(1, &task(Starting))).await;
         (node, client)
     }
 
@@ -97,7 +99,7 @@ impl Node {
             .send_replace(Arc::new([("t1".to_string(), status)].into()));
     }
 
-    fn set_problem(&self, part: Part, text: &str) {
+    fn set_problem(&self, part: Component, text: &str) {
         self.view.set_problem(part, Some(text.to_string()));
     }
 
@@ -107,23 +109,23 @@ impl Node {
 }
 
 impl Client {
-    async fn say(&self, event: SessionEvent) {
+    async fn send_event(&self, event: SessionEvent) {
         self.events.send(event).await.unwrap();
         settle().await;
     }
 
     async fn connect(&self) {
         let manager = "m1:2377".to_string();
-        self.say(SessionEvent::Connected { manager }).await;
+        self.send_event(SessionEvent::Connected { manager }).await;
     }
 
     async fn disconnect(&self) {
         let reason = "gone".to_string();
-        self.say(SessionEvent::Disconnected { reason }).await;
+        self.send_event(SessionEvent::Disconnected { reason }).await;
     }
 
     /// What the node has sent since the last call, one line for each message.
-    async fn heard(&mut self) -> Vec<String> {
+    async fn sent_messages(&mut self) -> Vec<String> {
         settle().await;
         let line = |message| match message {
             NodeMessage::Hello(hello) if hello.is_unschedulable => format!("unable: {}", hello.message),
@@ -143,21 +145,21 @@ impl Client {
 
 const NOTHING: [&str; 0] = [];
 
-fn task(observed: TaskState) -> Items {
-    Items::of(TaskItem {
+fn task(observed: TaskState) -> Assignments {
+    Assignments::single(TaskAssignment {
         id: "t1".into(),
         observed_state: observed as i32,
-        ..TaskItem::default()
+        ..TaskAssignment::default()
     })
 }
 
-fn complete(index: u64, items: &Items) -> SessionEvent {
-    SessionEvent::Assignments(Assignments {
+fn complete(index: u64, items: &Assignments) -> SessionEvent {
+    SessionEvent::Assignments(AssignmentsMessage {
         kind: AssignmentsKind::Complete as i32,
         applies_to: 0,
         results_in: index,
-        changes: Items::default().changes_to(items),
-        ..Assignments::default()
+        changes: Assignments::default().changes_to(items),
+        ..AssignmentsMessage::default()
     })
 }
 
@@ -169,23 +171,23 @@ async fn the_first_greeting_says_whether_the_node_can_take_tasks() {
     assert!(client.first.is_unschedulable && client.first.message.contains("cannot be used"));
     assert_eq!(client.first.newest_level, 3);
     client.connect().await;
-    assert_eq!(client.heard().await, NOTHING);
+    assert_eq!(client.sent_messages().await, NOTHING);
     std::fs::create_dir(node.directory.path()).unwrap();
-    sleep(RESEND).await;
-    assert_eq!(client.heard().await, ["able: "]);
+    sleep(RESEND_INTERVAL).await;
+    assert_eq!(client.sent_messages().await, ["able: "]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_node_greets_when_a_problem_comes_and_when_it_goes() {
     let (node, mut client) = Node::with_task().await;
-    node.set_problem(Part::Metrics, "port taken");
-    assert_eq!(client.heard().await, ["able: port taken"]);
-    node.set_problem(Part::Engine, "no Engine");
-    assert_eq!(client.heard().await, ["unable: no Engine; port taken"]);
-    node.set_problem(Part::Engine, "no Engine");
-    assert_eq!(client.heard().await, NOTHING);
-    node.view.set_problem(Part::Engine, None);
-    assert_eq!(client.heard().await, ["able: port taken"]);
+    node.set_problem(Component::Metrics, "port taken");
+    assert_eq!(client.sent_messages().await, ["able: port taken"]);
+    node.set_problem(Component::Engine, "no Engine");
+    assert_eq!(client.sent_messages().await, ["unable: no Engine; port taken"]);
+    node.set_problem(Component::Engine, "no Engine");
+    assert_eq!(client.sent_messages().await, NOTHING);
+    node.view.set_problem(Component::Engine, None);
+    assert_eq!(client.sent_messages().await, ["able: port taken"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -194,8 +196,8 @@ async fn the_node_greets_when_a_fact_changes() {
     node.view
         .description
         .send_replace(Some(NodeDescription::default()));
-    assert_eq!(client.heard().await, ["able: "]);
-    node.view.note(|condition| condition.mtu = 1450);
+    assert_eq!(client.sent_messages().await, ["able: "]);
+    node.view.update_condition(|condition| condition.mtu = 1450);
     settle().await;
     let Ok(NodeMessage::Hello(hello)) = client.messages.try_recv() else {
         panic!("no greeting");
@@ -207,66 +209,69 @@ async fn the_node_greets_when_a_fact_changes() {
 async fn news_from_the_time_without_a_manager_is_told_to_the_next_manager() {
     let (node, mut client) = Node::with_task().await;
     client.disconnect().await;
-    assert_eq!(node.view.link.borrow().last_error, "gone");
+    assert_eq!(node.view.session_status.borrow().last_error, "gone");
     assert!(!node.view.desired.borrow().complete);
-    node.set_problem(Part::Engine, "no Engine");
+    node.set_problem(Component::Engine, "no Engine");
     node.observe(Running, false);
     node.view.applied.send_replace(1);
-    assert_eq!(client.heard().await, NOTHING);
+    assert_eq!(client.sent_messages().await, NOTHING);
     client.connect().await;
     assert_eq!(
-        client.heard().await,
+        client.sent_messages().await,
         ["unable: no Engine", "Running", "applied 1"]
     );
-    assert_eq!(node.view.link.borrow().manager.as_deref(), Some("m1:2377"));
+    assert_eq!(
+        node.view.session_status.borrow().manager.as_deref(),
+        Some("m1:2377")
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_session_repeats_what_the_old_session_may_have_lost() {
     let (node, mut client) = Node::with_task().await;
     node.view.applied.send_replace(1);
-    assert_eq!(client.heard().await, ["applied 1"]);
+    assert_eq!(client.sent_messages().await, ["applied 1"]);
     node.observe(Running, false);
-    assert_eq!(client.heard().await, ["Running"]);
+    assert_eq!(client.sent_messages().await, ["Running"]);
     client.disconnect().await;
     client.connect().await;
-    assert_eq!(client.heard().await, ["Running", "applied 1"]);
+    assert_eq!(client.sent_messages().await, ["Running", "applied 1"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_report_is_sent_again_until_the_managers_show_it() {
     let (node, mut client) = Node::with_task().await;
     node.observe(Running, false);
-    assert_eq!(client.heard().await, ["Running"]);
-    sleep(RESEND).await;
-    assert_eq!(client.heard().await, ["Running"]);
-    client.say(complete(2, &task(Running))).await;
-    sleep(3 * RESEND).await;
-    assert_eq!(client.heard().await, NOTHING);
+    assert_eq!(client.sent_messages().await, ["Running"]);
+    sleep(RESEND_INTERVAL).await;
+    assert_eq!(client.sent_messages().await, ["Running"]);
+    client.send_event(complete(2, &task(Running))).await;
+    sleep(3 * RESEND_INTERVAL).await;
+    assert_eq!(client.sent_messages().await, NOTHING);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_running_task_that_becomes_unhealthy_is_reported() {
     let (node, mut client) = Node::with_task().await;
-    client.say(complete(2, &task(Running))).await;
+    client.send_event(complete(2, &task(Running))).await;
     node.observe(Running, false);
-    assert_eq!(client.heard().await, NOTHING);
+    assert_eq!(client.sent_messages().await, NOTHING);
     node.observe(Running, true);
-    assert_eq!(client.heard().await, ["Running, unhealthy"]);
+    assert_eq!(client.sent_messages().await, ["Running, unhealthy"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_takes_nothing_is_replaced() {
     let (mut node, _stuck) = Node::with_task().await;
-    for number in 0..=QUEUE {
-        node.set_problem(Part::Metrics, &number.to_string());
+    for number in 0..=QUEUE_CAPACITY {
+        node.set_problem(Component::Metrics, &number.to_string());
         settle().await;
     }
     assert!(node.clients.is_empty());
-    assert_eq!(node.next_client().await.first.message, QUEUE.to_string());
+    assert_eq!(node.next_client().await.first.message, QUEUE_CAPACITY.to_string());
     assert!(
         node.view
-            .link
+            .session_status
             .borrow()
             .last_error
             .contains("does not take messages")
@@ -278,20 +283,20 @@ async fn a_client_that_ends_is_replaced() {
     let (mut node, client) = Node::with_task().await;
     drop(client);
     node.next_client().await;
-    assert_eq!(node.view.link.borrow().manager, None);
+    assert_eq!(node.view.session_status.borrow().manager, None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn changes_that_do_not_fit_start_a_new_client_and_remove_nothing() {
     let (mut node, client) = Node::with_task().await;
-    let gap = Assignments {
+    let gap = AssignmentsMessage {
         kind: AssignmentsKind::Incremental as i32,
         applies_to: 7,
         results_in: 8,
-        changes: task(Starting).changes_to(&Items::default()),
-        ..Assignments::default()
+        changes: task(Starting).changes_to(&Assignments::default()),
+        ..AssignmentsMessage::default()
     };
-    client.say(SessionEvent::Assignments(gap)).await;
+    client.send_event(SessionEvent::Assignments(gap)).await;
     node.next_client().await;
     let desired = node.view.desired.borrow();
     assert!(desired.task("t1").is_some() && desired.index == 1 && !desired.complete);
@@ -300,18 +305,18 @@ async fn changes_that_do_not_fit_start_a_new_client_and_remove_nothing() {
 #[tokio::test(start_paused = true)]
 async fn the_node_keeps_what_it_hears_of_managers_and_of_the_log() {
     let (node, client) = Node::with_task().await;
-    let swarm = SwarmItem {
+    let swarm = SwarmAssignment {
         managers: vec!["m2:2377".into()],
-        ..SwarmItem::default()
+        ..SwarmAssignment::default()
     };
-    client.say(complete(2, &Items::of(swarm))).await;
+    client.send_event(complete(2, &Assignments::single(swarm))).await;
     assert_eq!(node.view.credentials.managers.borrow().addresses, ["m2:2377"]);
-    let seen = Seen {
+    let seen = CommitProof {
         index: 9,
-        seal: vec![1],
+        signature: vec![1],
     };
-    client.say(SessionEvent::Seen(seen.clone())).await;
-    let file = SeenFile::new(node.directory.path(), node.view.writes.clone());
+    client.send_event(SessionEvent::Seen(seen.clone())).await;
+    let file = SeenIndexFile::new(node.directory.path(), node.view.writes.clone());
     assert_eq!(file.load(), Some(seen));
 }
 
@@ -344,7 +349,7 @@ fn assignments_are_in_the_ledger_before_the_node_acts_on_them() {
         drop(free);
         settle().await;
         assert_eq!(node.index(), 2);
-        assert_eq!(Ledger::new(node.directory.path()).load("n1").index, 2);
+        assert_eq!(AssignmentCache::new(node.directory.path()).load("n1").index, 2);
     });
 }
 

@@ -16,7 +16,7 @@ fn serve(path: &Path, name: &'static str) -> JoinHandle<()> {
         loop {
             let (mut client, _) = listener.accept().await.unwrap();
             // The relay also connects without a request, to see whether the agent is back.
-            let Some(request) = head(&mut client).await.unwrap() else {
+            let Some(request) = read_head(&mut client).await.unwrap() else {
                 continue;
             };
             client.write_all(name.as_bytes()).await.unwrap();
@@ -25,13 +25,13 @@ fn serve(path: &Path, name: &'static str) -> JoinHandle<()> {
     })
 }
 
-fn relay(dir: &TempDir, patience: Duration) {
+fn relay(dir: &TempDir, timeout: Duration) {
     let path = |name: &str| dir.path().join(name);
     let listener = UnixListener::bind(path("docker")).unwrap();
-    tokio::spawn(Relay::new(path("agent"), path("engine"), None, patience).serve(listener));
+    tokio::spawn(Relay::new(path("agent"), path("engine"), None, timeout).serve(listener));
 }
 
-async fn ask(dir: &TempDir, request: &str) -> String {
+async fn send_request(dir: &TempDir, request: &str) -> String {
     let mut client = UnixStream::connect(dir.path().join("docker")).await.unwrap();
     client.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
@@ -44,25 +44,25 @@ async fn without_the_agent_the_engine_answers_but_not_about_the_swarm() {
     let dir = tempfile::tempdir().unwrap();
     relay(&dir, Duration::ZERO);
     let _engine = serve(&dir.path().join("engine"), "engine ");
-    let answer = ask(&dir, "GET /v1.41/containers/json HTTP/1.1\r\nHost: x\r\n\r\n").await;
+    let response = send_request(&dir, "GET /v1.41/containers/json HTTP/1.1\r\nHost: x\r\n\r\n").await;
     assert_eq!(
-        answer,
+        response,
         "engine GET /v1.41/containers/json HTTP/1.1\r\nConnection: close\r\nHost: x\r\n\r\n"
     );
     let upgrade = "POST /exec/1/start HTTP/1.1\r\nUpgrade: tcp\r\n\r\n";
-    assert_eq!(ask(&dir, upgrade).await, format!("engine {upgrade}"));
+    assert_eq!(send_request(&dir, upgrade).await, format!("engine {upgrade}"));
     let swarm = "POST /v1.41/swarm/init HTTP/1.1\r\nContent-Length: 2\r\n\r\n{}";
     let overlay = "POST /networks/create HTTP/1.1\r\nContent-Length: 20\r\n\r\n{\"Driver\":\"overlay\"}";
     for request in [swarm, overlay] {
-        let refused = ask(&dir, request).await;
+        let refused = send_request(&dir, request).await;
         assert!(
-            refused.starts_with("HTTP/1.1 503") && refused.contains(ENDED),
+            refused.starts_with("HTTP/1.1 503") && refused.contains(AGENT_DOWN_MESSAGE),
             "{refused}"
         );
     }
     let bridge = overlay.replace("\"overlay\"", "\"bridge\" ");
     assert!(
-        ask(&dir, &bridge)
+        send_request(&dir, &bridge)
             .await
             .starts_with("engine POST /networks/create")
     );
@@ -71,13 +71,13 @@ async fn without_the_agent_the_engine_answers_but_not_about_the_swarm() {
 #[skep_sim_kernel::test]
 async fn requests_wait_for_an_agent_that_restarts() {
     let dir = tempfile::tempdir().unwrap();
-    relay(&dir, PATIENCE);
+    relay(&dir, AGENT_WAIT_TIMEOUT);
     let request = "GET /services HTTP/1.1\r\n\r\n";
-    let waiting = ask(&dir, request);
+    let waiting = send_request(&dir, request);
     tokio::pin!(waiting);
     tokio::select! {
         answer = &mut waiting => panic!("{answer}"),
-        () = sleep(PAUSE * 2) => {}
+        () = sleep(RETRY_DELAY * 2) => {}
     }
     let _agent = serve(&relay_socket(&dir.path().join("agent")), "agent ");
     let answer = waiting.await;

@@ -62,7 +62,7 @@ impl Identity {
 
 impl Backup {
     /// Whether the backup has the volume with this id.
-    pub fn has(&self, volume_id: &str) -> bool {
+    pub fn contains_volume(&self, volume_id: &str) -> bool {
         self.identities.iter().any(|identity| identity.id == volume_id)
     }
 
@@ -77,21 +77,21 @@ impl Backup {
 pub struct VolumeDir {
     pub volume: String,
     /// The path must not contain a symbolic link.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
 }
 
 /// Returns a volume's path inside a backup: `/volumes/NAME` for a Docker volume, and `/folders/PATH` for a directory.
-pub fn path_of(volume: &str) -> PathBuf {
+pub fn backup_path(volume: &str) -> PathBuf {
     match volume.starts_with('/') {
         true => format!("/folders{volume}").into(),
         false => format!("/volumes/{volume}").into(),
     }
 }
 
-/// The reverse of [`path_of`].
+/// The reverse of [`backup_path`].
 pub fn volume_at(path: &str) -> Option<&str> {
-    let folder = path.strip_prefix("/folders").filter(|rest| rest.starts_with('/'));
-    folder.or(path.strip_prefix("/volumes/"))
+    let dir = path.strip_prefix("/folders").filter(|rest| rest.starts_with('/'));
+    dir.or(path.strip_prefix("/volumes/"))
 }
 
 /// Progress counters of an operation on a repository.

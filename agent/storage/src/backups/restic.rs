@@ -23,10 +23,10 @@ use rustic_core::{
 };
 use serde_json::json;
 
-use super::record::{Activity, Backup, Identity, VolumeDir, path_of, volume_at};
+use super::record::{Activity, Backup, Identity, VolumeDir, backup_path, volume_at};
 use super::retention::expired;
 use super::sink::Sink;
-use super::source::{self, Item};
+use super::source::{self, SourceFile};
 use super::storage::Storage;
 use crate::core::entry::{Kind, Time};
 use crate::core::wire::{Attributes, Xattr};
@@ -88,7 +88,7 @@ impl Repository {
     fn open(
         storage: Box<dyn Storage>,
         secret: &Credentials,
-        word: &str,
+        secret_name: &str,
         activity: Arc<Activity>,
     ) -> Result<Self, Error> {
         let location = storage.location();
@@ -99,7 +99,11 @@ impl Repository {
         }
         let (closed, shared) = connect(storage, activity)?;
         let inner = closed.open(secret).map_err(|_| {
-            let wrong = || Error::Backup(format!("the {word} does not open the repository in {location}"));
+            let wrong = || {
+                Error::Backup(format!(
+                    "the {secret_name} does not open the repository in {location}"
+                ))
+            };
             shared.failure.get().cloned().unwrap_or_else(wrong)
         })?;
         Ok(Self { inner, shared })
@@ -124,13 +128,13 @@ impl Repository {
     /// The backups that a swarm has made, oldest first.
     pub fn backups(&self) -> Result<Vec<Backup>, Error> {
         let snapshots = self.shared.check(self.inner.get_all_snapshots())?;
-        let mut backups: Vec<Backup> = snapshots.iter().filter_map(backup_of).collect();
+        let mut backups: Vec<Backup> = snapshots.iter().filter_map(parse_snapshot).collect();
         backups.sort_by_key(|backup| backup.at);
         Ok(backups)
     }
 
     /// Backs up all files of the volumes, or stores no backup at all. `metadata` supplies the timestamp, the node and the swarm.
-    pub fn save(self, wanted: &Backup, dirs: &[VolumeDir]) -> Result<Backup, Error> {
+    pub fn save(self, metadata: &Backup, dirs: &[VolumeDir]) -> Result<Backup, Error> {
         let items = source::list(dirs)?;
         let damaged_packs = self.hide_damaged_packs()?;
         let shared = self.shared;
@@ -142,31 +146,31 @@ impl Repository {
             Ordering::SeqCst,
         );
         let mut snapshot = SnapshotFile {
-            time: Timestamp::from_nanosecond(wanted.at.into())
+            time: Timestamp::from_nanosecond(metadata.at.into())
                 .unwrap_or_default()
                 .to_zoned(TimeZone::UTC),
-            hostname: wanted.node.clone(),
+            hostname: metadata.node.clone(),
             ..SnapshotFile::default()
         };
-        snapshot.tags.add(format!("{SWARM_TAG}{}", wanted.swarm));
-        for identity in &wanted.identities {
+        snapshot.tags.add(format!("{SWARM_TAG}{}", metadata.swarm));
+        for identity in &metadata.identities {
             snapshot.tags.add(format!("{VOLUME_TAG}{}", identity.encode()));
         }
         let mut options = BackupOptions::default();
         // Size and timestamp do not reveal every change of a database file, so all files are read.
         (options.parent_opts.force, options.no_scan) = (true, true);
-        let paths: Vec<PathBuf> = dirs.iter().map(|dir| path_of(&dir.volume)).collect();
+        let paths: Vec<PathBuf> = dirs.iter().map(|dir| backup_path(&dir.volume)).collect();
         let files = Files(Arc::new(items), shared.clone());
         let indexed = shared.check(match damaged_packs.is_empty() {
             true => self.inner.to_indexed_ids(),
             false => self.inner.to_indexed_ids_checked(),
         })?;
         let stored = shared.check(indexed.archive(&options, &files, snapshot, &paths))?;
-        backup_of(&stored).ok_or_else(|| Error::Backup("the backup has no volume".to_string()))
+        parse_snapshot(&stored).ok_or_else(|| Error::Backup("the backup has no volume".to_string()))
     }
 
     /// Restores volumes of a backup into empty directories, and syncs them. Fails if fewer than `keep_free` bytes would stay free.
-    pub fn fetch(self, id: &str, dirs: &[VolumeDir], keep_free: u64) -> Result<(), Error> {
+    pub fn restore(self, id: &str, dirs: &[VolumeDir], keep_free: u64) -> Result<(), Error> {
         let damaged_packs = self.hide_damaged_packs()?;
         let shared = self.shared;
         let snapshot = shared.check(self.inner.get_snapshot_from_str(id, |_| true))?;
@@ -176,8 +180,8 @@ impl Repository {
             false => self.inner.to_indexed_checked(),
         })?;
         for dir in dirs {
-            let root = shared.check(repository.node_from_path(snapshot.tree, &path_of(&dir.volume)))?;
-            let sink = Sink::open(&dir.folder, keep_free, &shared.activity)?;
+            let root = shared.check(repository.node_from_path(snapshot.tree, &backup_path(&dir.volume)))?;
+            let sink = Sink::open(&dir.dir, keep_free, &shared.activity)?;
             extract(&repository, &shared, &sink, root)?;
             sink.sync()?;
         }
@@ -190,12 +194,12 @@ impl Repository {
         if let Some(pack) = self.hide_damaged_packs()?.first() {
             return Err(Error::Backup(format!(
                 "{} is missing or has a wrong size in {}, so some backups may be damaged and none is removed: put the file back, or run `restic rebuild-index` and forget the backups that `restic check` names",
-                name_of(FileType::Pack, pack),
+                storage_path(FileType::Pack, pack),
                 self.shared.storage.location()
             )));
         }
         let snapshots = self.shared.check(self.inner.get_all_snapshots())?;
-        let backups: Vec<Backup> = snapshots.iter().filter_map(backup_of).collect();
+        let backups: Vec<Backup> = snapshots.iter().filter_map(parse_snapshot).collect();
         let mut old = expired(&backups, swarm, now);
         old.retain(|backup| !keep.contains(&backup.id));
         let is_old = |snapshot: &&SnapshotFile| {
@@ -257,7 +261,7 @@ fn connect(
     ))
 }
 
-fn backup_of(snapshot: &SnapshotFile) -> Option<Backup> {
+fn parse_snapshot(snapshot: &SnapshotFile) -> Option<Backup> {
     let swarm = snapshot.tags.iter().find_map(|tag| tag.strip_prefix(SWARM_TAG))?;
     let volumes = snapshot
         .paths
@@ -321,13 +325,13 @@ impl Shared {
     }
 
     fn read(&self, kind: FileType, id: &Id, range: Option<std::ops::Range<u64>>) -> RusticResult<Bytes> {
-        let name = name_of(kind, id);
+        let name = storage_path(kind, id);
         let missing = || format!("{name} is missing in {}", self.storage.location());
         self.call(|storage| storage.read(&name, range)?.map(Bytes::from).ok_or_else(missing))
     }
 }
 
-fn name_of(kind: FileType, id: &Id) -> String {
+fn storage_path(kind: FileType, id: &Id) -> String {
     let hex = id.to_hex();
     match kind {
         FileType::Config => "config".to_string(),
@@ -380,7 +384,7 @@ impl ReadBackend for Shared {
     }
 
     fn warmup_path(&self, kind: FileType, id: &Id) -> String {
-        name_of(kind, id)
+        storage_path(kind, id)
     }
 }
 
@@ -389,22 +393,22 @@ impl WriteBackend for Shared {
         if kind == FileType::Snapshot && self.unread.load(Ordering::SeqCst) != 0 {
             return Err(self.fail(Error::Backup("some files were not read".to_string())));
         }
-        let whole = content.slice().concat();
+        let bytes = content.slice().concat();
         drop(content);
-        self.call(|storage| storage.write(&name_of(kind, id), whole))
+        self.call(|storage| storage.write(&storage_path(kind, id), bytes))
     }
 
     fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
-        self.call(|storage| storage.remove(&name_of(kind, id)))
+        self.call(|storage| storage.remove(&storage_path(kind, id)))
     }
 }
 
 /// The files of the backup in progress.
-struct Files(Arc<Vec<Item>>, Arc<Shared>);
+struct Files(Arc<Vec<SourceFile>>, Arc<Shared>);
 
 impl ReadSource for Files {
-    type Open = Unopened;
-    type Iter = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<Unopened>>> + Send>;
+    type Open = UnopenedFile;
+    type Iter = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<UnopenedFile>>> + Send>;
 
     fn size(&self) -> RusticResult<Option<u64>> {
         Ok(None)
@@ -415,31 +419,34 @@ impl ReadSource for Files {
         Box::new((0..items.len()).map_while(move |number| {
             let item = &items[number];
             shared.failure.get().is_none().then(|| {
-                let node = node_of(item).map_err(|error| shared.fail(error))?;
+                let node = to_restic_node(item).map_err(|error| shared.fail(error))?;
                 shared.unread.fetch_sub(1, Ordering::SeqCst);
-                let (path, open) = (item.path.clone(), Some(Unopened(item.clone(), shared.clone())));
+                let (path, open) = (
+                    item.path.clone(),
+                    Some(UnopenedFile(item.clone(), shared.clone())),
+                );
                 Ok(ReadSourceEntry { path, node, open })
             })
         }))
     }
 }
 
-struct Unopened(Item, Arc<Shared>);
+struct UnopenedFile(SourceFile, Arc<Shared>);
 
-impl ReadSourceOpen for Unopened {
+impl ReadSourceOpen for UnopenedFile {
     type Reader = Reader;
 
     fn open(self) -> RusticResult<Reader> {
-        let Unopened(item, shared) = self;
+        let UnopenedFile(item, shared) = self;
         let file = item.open().map_err(|error| shared.fail(error))?;
-        let left = item.entry.stamp.size;
-        if left == 0 {
+        let remaining = item.entry.stamp.size;
+        if remaining == 0 {
             shared.unread.fetch_sub(1, Ordering::SeqCst);
         }
         let path = item.path;
         Ok(Reader {
             file,
-            left,
+            remaining,
             path,
             shared,
         })
@@ -449,14 +456,14 @@ impl ReadSourceOpen for Unopened {
 struct Reader {
     file: File,
     /// The bytes that have yet to be read.
-    left: u64,
+    remaining: u64,
     path: PathBuf,
     shared: Arc<Shared>,
 }
 
 impl Read for Reader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = buffer.len().min(self.left.try_into().unwrap_or(usize::MAX));
+        let count = buffer.len().min(self.remaining.try_into().unwrap_or(usize::MAX));
         if let Err(error) = self.file.read_exact(&mut buffer[..count]) {
             self.shared.fail(Error::Backup(format!(
                 "cannot read {}: {error}",
@@ -464,8 +471,8 @@ impl Read for Reader {
             )));
             return Err(error);
         }
-        self.left -= count as u64;
-        if count != 0 && self.left == 0 {
+        self.remaining -= count as u64;
+        if count != 0 && self.remaining == 0 {
             self.shared.unread.fetch_sub(1, Ordering::SeqCst);
         }
         self.shared.activity.add(count);
@@ -474,7 +481,7 @@ impl Read for Reader {
 }
 
 /// Converts a file to a restic node. Omits metadata that differs between two copies of the same file, so that unchanged directories take no new space.
-fn node_of(item: &Item) -> Result<Node, Error> {
+fn to_restic_node(item: &SourceFile) -> Result<Node, Error> {
     let (entry, attributes, device) = (&item.entry, item.attributes()?, item.entry.kind.device);
     let unsupported = |reason| Error::Unsupported {
         path: item.path.display().to_string(),
@@ -509,7 +516,7 @@ fn node_of(item: &Item) -> Result<Node, Error> {
         size: entry.stamp.size,
         ..Metadata::default()
     };
-    if entry.has_other_names() {
+    if entry.is_hard_linked() {
         (meta.inode, meta.device_id, meta.links) = (
             entry.stamp.inode.number,
             entry.stamp.inode.device,
@@ -534,7 +541,7 @@ fn node_of(item: &Item) -> Result<Node, Error> {
     ))
 }
 
-fn kind_of(node: &Node) -> Kind {
+fn node_kind(node: &Node) -> Kind {
     let (format, device) = match node.node_type {
         NodeType::File => (Kind::FILE, 0),
         NodeType::Dir => (Kind::DIRECTORY, 0),
@@ -555,7 +562,7 @@ fn kind_of(node: &Node) -> Kind {
     }
 }
 
-fn attributes_of(meta: Metadata) -> Attributes {
+fn to_attributes(meta: Metadata) -> Attributes {
     let (mode, nanos) = (
         meta.mode.unwrap_or(0o600),
         meta.mtime.unwrap_or_default().as_nanosecond(),
@@ -603,15 +610,15 @@ fn extract(
                     continue;
                 }
             }
-            sink.make(&path, &kind_of(&node))?;
+            sink.create(&path, &node_kind(&node))?;
             if node.is_file() {
-                sink.fill(&path, node.meta.size, |content| {
+                sink.write_file(&path, node.meta.size, |content| {
                     shared.check(repository.dump(&node, content))
                 })?;
             }
             match node.is_dir() {
                 true => pending.push((path, node)),
-                false => sink.describe(&path, &attributes_of(node.meta))?,
+                false => sink.set_attributes(&path, &to_attributes(node.meta))?,
             }
         }
         directories.push((parent, directory.meta));
@@ -619,5 +626,5 @@ fn extract(
     directories
         .into_iter()
         .rev()
-        .try_for_each(|(path, meta)| sink.describe(&path, &attributes_of(meta)))
+        .try_for_each(|(path, meta)| sink.set_attributes(&path, &to_attributes(meta)))
 }

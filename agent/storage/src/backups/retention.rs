@@ -9,13 +9,13 @@ use super::record::Backup;
 
 const DAY: i64 = 24 * 3600 * 1_000_000_000;
 /// All backups younger than this are kept, so that a backup from before a risky change survives the next nightly backup.
-const RECENT: i64 = 2 * DAY;
+const KEEP_WITHIN: i64 = 2 * DAY;
 
 /// Maps a time to the number of its day, week or month.
 type Period = fn(i64) -> i64;
 
 /// For each kind of period, the number of periods whose last backup is kept. Weeks begin on Monday, and 1 January 1970 was a Thursday.
-const KEPT: [(usize, Period); 3] = [
+const RETENTION_POLICY: [(usize, Period); 3] = [
     (7, |at| at.div_euclid(DAY)),
     (4, |at| (at.div_euclid(DAY) + 3).div_euclid(7)),
     (12, month),
@@ -42,13 +42,13 @@ pub fn expired<'a>(backups: &'a [Backup], swarm: &str, now: i64) -> Vec<&'a Back
     }
     let mut kept = BTreeSet::new();
     for history in histories.values() {
-        for (count, period) in KEPT {
-            let mut last_ones = history.clone();
-            last_ones.dedup_by_key(|backup| period(backup.at));
-            kept.extend(last_ones.into_iter().take(count).map(|backup| &backup.id));
+        for (count, period) in RETENTION_POLICY {
+            let mut latest = history.clone();
+            latest.dedup_by_key(|backup| period(backup.at));
+            kept.extend(latest.into_iter().take(count).map(|backup| &backup.id));
         }
     }
-    old.retain(|backup| !kept.contains(&backup.id) && backup.at < now - RECENT);
+    old.retain(|backup| !kept.contains(&backup.id) && backup.at < now - KEEP_WITHIN);
     old
 }
 

@@ -14,15 +14,15 @@ use crate::core::path;
 use crate::core::wire::Attributes;
 use crate::error::Error;
 use crate::io::attributes;
-use crate::io::folder::{Folder, make};
+use crate::io::folder::{RootDir, create_file};
 use crate::io::size::disk_space_of;
 
 /// A block of zeros of this size, in bytes, is written as a hole.
-const BLOCK: usize = 16 << 10;
-static ZEROS: [u8; BLOCK] = [0; BLOCK];
+const BLOCK_SIZE: usize = 16 << 10;
+static ZEROS: [u8; BLOCK_SIZE] = [0; BLOCK_SIZE];
 
 pub struct Sink<'a> {
-    folder: Folder,
+    dir: RootDir,
     keep_free: u64,
     activity: &'a Activity,
 }
@@ -30,9 +30,9 @@ pub struct Sink<'a> {
 impl<'a> Sink<'a> {
     /// Writing fails when fewer than `keep_free` bytes would stay free on the disk.
     pub fn open(location: &Path, keep_free: u64, activity: &'a Activity) -> Result<Self, Error> {
-        let folder = Folder::open(location, "node")?;
+        let dir = RootDir::open(location, "node")?;
         Ok(Self {
-            folder,
+            dir,
             keep_free,
             activity,
         })
@@ -45,27 +45,27 @@ impl<'a> Sink<'a> {
             true => Ok(joined),
             false => Err(Error::Backup(format!(
                 "the backup has the invalid name {}",
-                path::show(&joined)
+                path::display(&joined)
             ))),
         }
     }
 
     /// Creates a file of this kind. Fails if the name exists.
-    pub fn make(&self, path: &[u8], kind: &Kind) -> Result<(), Error> {
-        self.reserve(0)?;
+    pub fn create(&self, path: &[u8], kind: &Kind) -> Result<(), Error> {
+        self.check_free_space(0)?;
         let (parent, name) = path::split(path);
         let made = self
-            .folder
-            .find(parent)
-            .and_then(|parent| make(&parent, name, kind));
+            .dir
+            .resolve(parent)
+            .and_then(|parent| create_file(&parent, name, kind));
         made.map_err(|errno| self.error("make", path, errno))
     }
 
     pub fn link(&self, path: &[u8], existing: &[u8]) -> Result<(), Error> {
         let ((parent, name), (old_parent, old_name)) = (path::split(path), path::split(existing));
-        let linked = self.folder.find(parent).and_then(|parent| {
+        let linked = self.dir.resolve(parent).and_then(|parent| {
             fs::linkat(
-                self.folder.find(old_parent)?,
+                self.dir.resolve(old_parent)?,
                 old_name,
                 parent,
                 name,
@@ -76,17 +76,17 @@ impl<'a> Sink<'a> {
     }
 
     /// Calls `produce` to write the content of a new file. The content must be exactly `size` bytes.
-    pub fn fill(
+    pub fn write_file(
         &self,
         path: &[u8],
         size: u64,
-        produce: impl FnOnce(&mut Content) -> Result<(), Error>,
+        produce: impl FnOnce(&mut FileWriter) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let opened = self
-            .folder
-            .find(path)
+            .dir
+            .resolve(path)
             .and_then(|handle| handle.open(OFlags::WRONLY));
-        let mut content = Content {
+        let mut content = FileWriter {
             sink: self,
             path,
             file: opened.map_err(|errno| self.error("open", path, errno))?,
@@ -98,26 +98,26 @@ impl<'a> Sink<'a> {
         if content.length != size {
             return Err(Error::Backup(format!(
                 "the backup of {} is damaged",
-                path::show(path)
+                path::display(path)
             )));
         }
         fs::ftruncate(&content.file, size).map_err(|errno| self.error("resize", path, errno))
     }
 
     /// Sets a file's attributes. Call this for a directory after writing its contents, which would otherwise change its timestamp and inherit its ACL.
-    pub fn describe(&self, path: &[u8], wanted: &Attributes) -> Result<(), Error> {
+    pub fn set_attributes(&self, path: &[u8], desired: &Attributes) -> Result<(), Error> {
         self.activity.add(0);
-        let handle = self.folder.find(path).map_err(self.folder.error("open", path))?;
-        attributes::write(&handle, wanted).map_err(|(action, errno)| self.folder.error(action, path)(errno))
+        let handle = self.dir.resolve(path).map_err(self.dir.error("open", path))?;
+        attributes::write(&handle, desired).map_err(|(action, errno)| self.dir.error(action, path)(errno))
     }
 
     /// Returns when everything is on disk.
     pub fn sync(&self) -> Result<(), Error> {
-        fs::syncfs(self.folder.root()).map_err(|errno| self.error("sync", b"", errno))
+        fs::syncfs(self.dir.root()).map_err(|errno| self.error("sync", b"", errno))
     }
 
-    fn reserve(&self, bytes: u64) -> Result<(), Error> {
-        let disk_space = disk_space_of(&self.folder)?;
+    fn check_free_space(&self, bytes: u64) -> Result<(), Error> {
+        let disk_space = disk_space_of(&self.dir)?;
         // Some file systems, such as ramfs, report no size at all.
         match disk_space.total != 0 && disk_space.free < self.keep_free + bytes {
             true => Err(self.error("write", b"", Errno::NOSPC)),
@@ -130,13 +130,13 @@ impl<'a> Sink<'a> {
             Errno::NOSPC | Errno::DQUOT => {
                 Error::Backup("the node's disk has no room for the data".to_string())
             }
-            _ => self.folder.error(action, path)(errno),
+            _ => self.dir.error(action, path)(errno),
         }
     }
 }
 
 /// A file that is being written.
-pub struct Content<'a> {
+pub struct FileWriter<'a> {
     sink: &'a Sink<'a>,
     path: &'a [u8],
     file: File,
@@ -145,10 +145,10 @@ pub struct Content<'a> {
     failure: Option<Error>,
 }
 
-impl Content<'_> {
+impl FileWriter<'_> {
     fn append(&mut self, data: &[u8]) -> Result<(), Error> {
-        self.sink.reserve(data.len() as u64)?;
-        for block in data.chunks(BLOCK) {
+        self.sink.check_free_space(data.len() as u64)?;
+        for block in data.chunks(BLOCK_SIZE) {
             if *block != ZEROS[..block.len()] {
                 self.file.write_all_at(block, self.length).map_err(|error| {
                     self.sink.error(
@@ -165,7 +165,7 @@ impl Content<'_> {
     }
 }
 
-impl Write for Content<'_> {
+impl Write for FileWriter<'_> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         match self.append(data) {
             Ok(()) => Ok(data.len()),

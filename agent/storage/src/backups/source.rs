@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use rustix::fs::OFlags;
 
-use super::record::{VolumeDir, path_of};
+use super::record::{VolumeDir, backup_path};
 use crate::core::entry::Entry;
 use crate::core::path;
 use crate::core::wire::Attributes;
 use crate::error::Error;
 use crate::io::attributes;
-use crate::io::content::data_in;
-use crate::io::folder::Folder;
+use crate::io::content::data_ranges;
+use crate::io::folder::RootDir;
 use crate::io::scan::scan;
 use crate::options::Options;
 
@@ -24,30 +24,30 @@ const MAX_HOLE_BYTES: u64 = 256 << 30;
 
 /// A file of any kind that is backed up.
 #[derive(Clone)]
-pub struct Item {
+pub struct SourceFile {
     /// The absolute path inside the backup.
     pub path: PathBuf,
     pub entry: Entry,
-    folder: Arc<Folder>,
+    dir: Arc<RootDir>,
     /// The path relative to the volume's directory.
-    inside: Vec<u8>,
+    relative_path: Vec<u8>,
 }
 
-impl Item {
+impl SourceFile {
     pub fn attributes(&self) -> Result<Attributes, Error> {
         let read = self
-            .folder
-            .find(&self.inside)
+            .dir
+            .resolve(&self.relative_path)
             .and_then(|handle| attributes::read(&handle, &self.entry));
-        read.map_err(self.folder.error("read the attributes of", &self.inside))
+        read.map_err(self.dir.error("read the attributes of", &self.relative_path))
     }
 
     pub fn open(&self) -> Result<File, Error> {
         let opened = self
-            .folder
-            .find(&self.inside)
-            .and_then(|handle| handle.expect(&self.entry)?.open(OFlags::RDONLY));
-        opened.map_err(self.folder.error("open", &self.inside))
+            .dir
+            .resolve(&self.relative_path)
+            .and_then(|handle| handle.ensure_same(&self.entry)?.open(OFlags::RDONLY));
+        opened.map_err(self.dir.error("open", &self.relative_path))
     }
 
     fn hole_bytes(&self) -> Result<u64, Error> {
@@ -56,16 +56,17 @@ impl Item {
             return Ok(0);
         }
         // A compressed file also takes fewer bytes than its size, so only the file system can tell what is a hole.
-        let runs = data_in(&self.open()?, 0..size).map_err(self.folder.error("read", &self.inside))?;
+        let runs =
+            data_ranges(&self.open()?, 0..size).map_err(self.dir.error("read", &self.relative_path))?;
         Ok(size - runs.iter().map(|run| run.end - run.start).sum::<u64>())
     }
 }
 
 /// Fails if the holes of all files exceed [`MAX_HOLE_BYTES`]. The error names the file with the most hole bytes.
-fn check_holes(items: &[Item]) -> Result<(), Error> {
+fn check_holes(items: &[SourceFile]) -> Result<(), Error> {
     let holes = items
         .iter()
-        .map(Item::hole_bytes)
+        .map(SourceFile::hole_bytes)
         .collect::<Result<Vec<_>, _>>()?;
     let total = holes.iter().copied().fold(0, u64::saturating_add);
     match items.iter().zip(holes).max_by_key(|(_, bytes)| *bytes) {
@@ -73,7 +74,7 @@ fn check_holes(items: &[Item]) -> Result<(), Error> {
             "sparse files have {} GiB of holes, and a backup reads at most {} GiB: shrink or remove {} ({} GiB of holes), or give its service the label skep.volume.backup=off",
             total >> 30,
             MAX_HOLE_BYTES >> 30,
-            path::show(item.path.as_os_str().as_bytes()),
+            path::display(item.path.as_os_str().as_bytes()),
             bytes >> 30
         ))),
         _ => Ok(()),
@@ -81,19 +82,22 @@ fn check_holes(items: &[Item]) -> Result<(), Error> {
 }
 
 /// Lists all files of the volumes. Each directory is followed by its contents, sorted by name.
-pub fn list(dirs: &[VolumeDir]) -> Result<Vec<Item>, Error> {
+pub fn list(dirs: &[VolumeDir]) -> Result<Vec<SourceFile>, Error> {
     let mut items = Vec::new();
     for dir in dirs {
-        let (folder, base) = (Arc::new(Folder::open(&dir.folder, "node")?), path_of(&dir.volume));
-        let (tree, _) = scan(&folder, Options::default().memory, || Ok(()))?;
-        items.extend(tree.into_iter().map(|(inside, entry)| Item {
-            path: match inside.is_empty() {
+        let (root, base) = (
+            Arc::new(RootDir::open(&dir.dir, "node")?),
+            backup_path(&dir.volume),
+        );
+        let (tree, _) = scan(&root, Options::default().memory, || Ok(()))?;
+        items.extend(tree.into_iter().map(|(relative_path, entry)| SourceFile {
+            path: match relative_path.is_empty() {
                 true => base.clone(),
-                false => base.join(OsStr::from_bytes(&inside)),
+                false => base.join(OsStr::from_bytes(&relative_path)),
             },
             entry,
-            folder: folder.clone(),
-            inside,
+            dir: root.clone(),
+            relative_path,
         }));
     }
     check_holes(&items)?;

@@ -13,7 +13,7 @@ pub trait Storage: Send + Sync + 'static {
     /// The storage's location, for messages.
     fn location(&self) -> String;
     /// Lists the base name and size of each file at any depth below `dir`.
-    fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, String>;
+    fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, String>;
     /// Reads a file or a part of it. Returns `None` if the file does not exist.
     fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String>;
     /// Writes a file atomically. The file is durable when this returns.
@@ -25,21 +25,21 @@ pub trait Storage: Send + Sync + 'static {
 }
 
 /// A directory on this host, such as the mount point of an NFS export.
-pub struct FolderStorage(pub PathBuf);
+pub struct DirStorage(pub PathBuf);
 
-fn text(error: FileError) -> String {
+fn format_error(error: FileError) -> String {
     chain(&error)
 }
 
-fn list_below(folder: &Path, files: &mut Vec<(String, u64)>) -> Result<(), FileError> {
-    for entry in if_found(fs::read_dir(folder))
-        .on_file("list", folder)?
+fn list_recursive(dir: &Path, files: &mut Vec<(String, u64)>) -> Result<(), FileError> {
+    for entry in if_found(fs::read_dir(dir))
+        .on_file("list", dir)?
         .into_iter()
         .flatten()
     {
-        let entry = entry.on_file("list", folder)?;
+        let entry = entry.on_file("list", dir)?;
         match if_found(entry.metadata()).on_file("look at", entry.path())? {
-            Some(found) if found.is_dir() => list_below(&entry.path(), files)?,
+            Some(found) if found.is_dir() => list_recursive(&entry.path(), files)?,
             Some(found) => files.push((entry.file_name().to_string_lossy().into_owned(), found.len())),
             None => {}
         }
@@ -47,16 +47,18 @@ fn list_below(folder: &Path, files: &mut Vec<(String, u64)>) -> Result<(), FileE
     Ok(())
 }
 
-impl Storage for FolderStorage {
+impl Storage for DirStorage {
     fn location(&self) -> String {
         self.0.display().to_string()
     }
 
-    fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, String> {
+    fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, String> {
         let mut files = Vec::new();
-        list_below(&self.0.join(folder), &mut files).map_err(text)?;
+        list_recursive(&self.0.join(dir), &mut files).map_err(format_error)?;
         // An empty list from a file system that has just been unmounted would look like a repository without backups.
-        fs::metadata(&self.0).on_file("look at", &self.0).map_err(text)?;
+        fs::metadata(&self.0)
+            .on_file("look at", &self.0)
+            .map_err(format_error)?;
         Ok(files)
     }
 
@@ -69,29 +71,31 @@ impl Storage for FolderStorage {
                 file.read_exact_at(&mut content, range.start).map(|()| content)
             }),
         };
-        if_found(content).on_file("read", &path).map_err(text)
+        if_found(content).on_file("read", &path).map_err(format_error)
     }
 
     fn write(&self, name: &str, content: Vec<u8>) -> Result<(), String> {
         // If the file system was unmounted meanwhile, the backup must not continue in the empty mount point.
         if name != "config" && !name.starts_with("keys/") {
             let config = self.0.join("config");
-            fs::metadata(&config).on_file("look at", &config).map_err(text)?;
+            fs::metadata(&config)
+                .on_file("look at", &config)
+                .map_err(format_error)?;
         }
         let path = self.0.join(name);
-        let written =
-            disk::make_folder(path.parent().unwrap_or(&self.0)).and_then(|()| disk::replace(&path, &content));
+        let written = disk::create_dir_all(path.parent().unwrap_or(&self.0))
+            .and_then(|()| disk::replace(&path, &content));
         match written {
             Err(error) if [ErrorKind::StorageFull, ErrorKind::QuotaExceeded].contains(&error.kind()) => {
                 Err(format!("the disk of {} is full", self.location()))
             }
-            other => other.on_file("write", &path).map_err(text),
+            other => other.on_file("write", &path).map_err(format_error),
         }
     }
 
     fn remove(&self, name: &str) -> Result<(), String> {
         let path = self.0.join(name);
-        disk::remove(&path).on_file("remove", &path).map_err(text)
+        disk::remove(&path).on_file("remove", &path).map_err(format_error)
     }
 
     fn may_remove(&self) -> Result<bool, String> {

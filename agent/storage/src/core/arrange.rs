@@ -11,9 +11,9 @@ use super::replica::{File, Replica};
 use super::wire::Body;
 
 /// The name prefix of the temporary directory for renamed files.
-pub const PARKING_PREFIX: &str = ".skep-renamed";
+pub const STAGING_DIR_PREFIX: &str = ".skep-renamed";
 
-pub struct Arrangement<'a> {
+pub struct TreeDiff<'a> {
     /// The changes for the target, in order.
     pub changes: Vec<(Vec<u8>, Body)>,
     /// For each file of the replica, the first name and the entry of its source file.
@@ -21,7 +21,7 @@ pub struct Arrangement<'a> {
 }
 
 /// Changes the replica so that it has the names, kinds and hard links of `tree`. New files are empty.
-pub fn arrange<'a>(replica: &mut Replica, tree: &'a Tree) -> Arrangement<'a> {
+pub fn sync_tree<'a>(replica: &mut Replica, tree: &'a Tree) -> TreeDiff<'a> {
     let mut sources = Vec::new();
     let mut names = BTreeMap::new();
     for ((path, entry), number) in tree.iter().zip(number_files(tree)) {
@@ -51,7 +51,7 @@ pub fn arrange<'a>(replica: &mut Replica, tree: &'a Tree) -> Arrangement<'a> {
         }
     }
     (replica.names, replica.files) = (names, files);
-    Arrangement { changes, sources }
+    TreeDiff { changes, sources }
 }
 
 type Names = BTreeMap<Vec<u8>, usize>;
@@ -91,44 +91,44 @@ fn plan(old: &Names, new: &Names, successors: &[Option<usize>], kinds: &[&Kind])
             .is_some_and(|file| successors[*file].is_some_and(|next| new.get(path) == Some(&next)))
     };
     // For each new file, a path at which it already exists on the target.
-    let mut known: Vec<Option<Vec<u8>>> = vec![None; kinds.len()];
+    let mut target_paths: Vec<Option<Vec<u8>>> = vec![None; kinds.len()];
     for (path, file) in new.iter().filter(|(path, _)| stays(path)) {
-        known[*file] = Some(path.clone());
+        target_paths[*file] = Some(path.clone());
     }
 
     let mut changes = Vec::new();
-    let mut parking = PARKING_PREFIX.as_bytes().to_vec();
+    let mut staging_dir = STAGING_DIR_PREFIX.as_bytes().to_vec();
     for attempt in 0.. {
-        if !old.contains_key(&parking) && !new.contains_key(&parking) {
+        if !old.contains_key(&staging_dir) && !new.contains_key(&staging_dir) {
             break;
         }
-        parking = format!("{PARKING_PREFIX}-{attempt}").into_bytes();
+        staging_dir = format!("{STAGING_DIR_PREFIX}-{attempt}").into_bytes();
     }
-    let mut parked = Vec::new();
+    let mut staged = Vec::new();
     for (path, file) in old {
-        let Some(next) = successors[*file].filter(|next| known[*next].is_none()) else {
+        let Some(next) = successors[*file].filter(|next| target_paths[*next].is_none()) else {
             continue;
         };
-        if parked.is_empty() {
-            changes.push((parking.clone(), Body::Make(Kind::of(Kind::DIRECTORY))));
-            parked.push(parking.clone());
+        if staged.is_empty() {
+            changes.push((staging_dir.clone(), Body::Create(Kind::new(Kind::DIRECTORY))));
+            staged.push(staging_dir.clone());
         }
-        let place = path::join(&parking, next.to_string().as_bytes());
-        changes.push((place.clone(), Body::Link(path.clone())));
-        known[next] = Some(place.clone());
-        parked.push(place);
+        let staged_path = path::join(&staging_dir, next.to_string().as_bytes());
+        changes.push((staged_path.clone(), Body::Link(path.clone())));
+        target_paths[next] = Some(staged_path.clone());
+        staged.push(staged_path);
     }
 
     let gone = old.keys().rev().filter(|path| !stays(path));
     changes.extend(gone.map(|path| (path.clone(), Body::Remove(()))));
     for (path, file) in new.iter().filter(|(path, _)| !stays(path)) {
-        let change = match &known[*file] {
+        let change = match &target_paths[*file] {
             Some(existing) => Body::Link(existing.clone()),
-            None => Body::Make(kinds[*file].clone()),
+            None => Body::Create(kinds[*file].clone()),
         };
         changes.push((path.clone(), change));
-        known[*file].get_or_insert_with(|| path.clone());
+        target_paths[*file].get_or_insert_with(|| path.clone());
     }
-    changes.extend(parked.into_iter().rev().map(|path| (path, Body::Remove(()))));
+    changes.extend(staged.into_iter().rev().map(|path| (path, Body::Remove(()))));
     changes
 }

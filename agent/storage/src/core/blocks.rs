@@ -7,10 +7,10 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 /// The size of a block in bytes.
-pub const BLOCK: usize = 16 << 10;
-pub const BLOCKS_IN_SPAN: usize = 64;
+pub const BLOCK_SIZE: usize = 16 << 10;
+pub const BLOCKS_PER_SPAN: usize = 64;
 /// The size of a span in bytes.
-pub const SPAN: u64 = (BLOCK * BLOCKS_IN_SPAN) as u64;
+pub const SPAN_SIZE: u64 = (BLOCK_SIZE * BLOCKS_PER_SPAN) as u64;
 
 /// The first 128 bits of BLAKE3.
 pub type Hash = u128;
@@ -18,10 +18,10 @@ pub type Hash = u128;
 pub const HOLE: Hash = 0;
 /// The placeholder hash of a block with unknown contents. It differs from every real hash.
 const UNKNOWN: Hash = 1;
-/// The placeholder hash of a block that was not read because it is unchanged. [`Blocks::complete`] replaces this value.
+/// The placeholder hash of a block that was not read because it is unchanged. [`BlockHashes::complete`] replaces this value.
 pub const UNREAD: Hash = 2;
 /// The hash of a full block of zeros.
-pub static ZEROS: LazyLock<Hash> = LazyLock::new(|| hash(&[0; BLOCK]));
+pub static ZEROS: LazyLock<Hash> = LazyLock::new(|| hash(&[0; BLOCK_SIZE]));
 
 pub fn hash(data: &[u8]) -> Hash {
     let mut first = [0; 16];
@@ -30,12 +30,15 @@ pub fn hash(data: &[u8]) -> Hash {
 }
 
 /// A set of blocks of a file. Maps each span number to a bitmap with one bit per block.
-pub type Marks = BTreeMap<u64, u64>;
+pub type BlockBitmap = BTreeMap<u64, u64>;
 
-/// Returns the blocks that cover this byte range, as entries of [`Marks`].
-pub fn marks_of(bytes: &Range<u64>) -> impl Iterator<Item = (u64, u64)> + use<> {
-    const WIDTH: u64 = BLOCKS_IN_SPAN as u64;
-    let (first, end) = (bytes.start / BLOCK as u64, bytes.end.div_ceil(BLOCK as u64));
+/// Returns the blocks that cover this byte range, as entries of [`BlockBitmap`].
+pub fn bitmap_entries(bytes: &Range<u64>) -> impl Iterator<Item = (u64, u64)> + use<> {
+    const WIDTH: u64 = BLOCKS_PER_SPAN as u64;
+    let (first, end) = (
+        bytes.start / BLOCK_SIZE as u64,
+        bytes.end.div_ceil(BLOCK_SIZE as u64),
+    );
     (first / WIDTH..end.div_ceil(WIDTH)).map(move |span| {
         let (below, above) = (
             first.saturating_sub(span * WIDTH),
@@ -46,24 +49,24 @@ pub fn marks_of(bytes: &Range<u64>) -> impl Iterator<Item = (u64, u64)> + use<> 
 }
 
 /// Marks the blocks that cover this byte range.
-pub fn mark(marks: &mut Marks, bytes: &Range<u64>) {
-    marks_of(bytes).for_each(|(span, bits)| *marks.entry(span).or_default() |= bits);
+pub fn mark(marks: &mut BlockBitmap, bytes: &Range<u64>) {
+    bitmap_entries(bytes).for_each(|(span, bits)| *marks.entry(span).or_default() |= bits);
 }
 
 /// Returns the total size of the marked blocks, in bytes.
 pub fn marked_bytes<'a>(bits: impl IntoIterator<Item = &'a u64>) -> u64 {
     bits.into_iter()
-        .map(|bits| u64::from(bits.count_ones()) * BLOCK as u64)
+        .map(|bits| u64::from(bits.count_ones()) * BLOCK_SIZE as u64)
         .sum()
 }
 
 /// The block hashes of one file, by span number. Holes at the end of a span, and spans that are entirely a hole, take no memory.
 #[derive(Debug, Default)]
-pub struct Blocks(BTreeMap<u64, Vec<Hash>>);
+pub struct BlockHashes(BTreeMap<u64, Vec<Hash>>);
 
-impl Blocks {
+impl BlockHashes {
     /// Returns the hashes of a span, with each [`UNREAD`] replaced by the stored hash.
-    pub fn complete(&self, span: u64, hashes: &[Hash]) -> Vec<Hash> {
+    pub fn fill_unread(&self, span: u64, hashes: &[Hash]) -> Vec<Hash> {
         let stored = self.0.get(&span).map_or(&[][..], Vec::as_slice);
         let complete = |(block, hash): (usize, &Hash)| match *hash {
             UNREAD => stored.get(block).copied().unwrap_or(HOLE),
@@ -89,15 +92,15 @@ impl Blocks {
     /// Updates the hashes after an `ftruncate`. Both sizes are in bytes.
     pub fn resize(&mut self, from: u64, to: u64) {
         let kept = from.min(to);
-        self.clear(kept.div_ceil(SPAN)..u64::MAX);
-        let Some(hashes) = self.0.get_mut(&(kept / SPAN)) else {
+        self.clear(kept.div_ceil(SPAN_SIZE)..u64::MAX);
+        let Some(hashes) = self.0.get_mut(&(kept / SPAN_SIZE)) else {
             return;
         };
-        let rest = (kept % SPAN) as usize;
-        hashes.truncate(rest.div_ceil(BLOCK));
+        let rest = (kept % SPAN_SIZE) as usize;
+        hashes.truncate(rest.div_ceil(BLOCK_SIZE));
         // The block at the boundary was truncated, or extended with zeros.
-        if let Some(border) = hashes.get_mut(rest / BLOCK).filter(|hash| **hash != HOLE) {
-            *border = UNKNOWN;
+        if let Some(boundary) = hashes.get_mut(rest / BLOCK_SIZE).filter(|hash| **hash != HOLE) {
+            *boundary = UNKNOWN;
         }
     }
 
@@ -108,11 +111,11 @@ impl Blocks {
 
     /// The bytes of memory that the hashes take.
     pub fn memory(&self) -> u64 {
-        self.0.values().map(|hashes| memory_of_span(hashes)).sum()
+        self.0.values().map(|hashes| span_memory(hashes)).sum()
     }
 }
 
-pub fn memory_of_span(hashes: &[Hash]) -> u64 {
+pub fn span_memory(hashes: &[Hash]) -> u64 {
     match hashes.len() {
         0 => 0,
         count => 80 + 16 * count as u64,
@@ -121,7 +124,7 @@ pub fn memory_of_span(hashes: &[Hash]) -> u64 {
 
 /// The content to write to a run of blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fill {
+pub enum BlockContent {
     Data,
     /// Zeros that take space on the disk. PostgreSQL reserves space for its log in this way.
     Zeros,
@@ -129,14 +132,14 @@ pub enum Fill {
 }
 
 /// The runs of blocks in a span whose hashes differ. A missing old hash counts as a hole.
-pub fn differences(old: &[Hash], new: &[Hash]) -> Vec<(Range<usize>, Fill)> {
-    let mut runs: Vec<(Range<usize>, Fill)> = Vec::new();
+pub fn differences(old: &[Hash], new: &[Hash]) -> Vec<(Range<usize>, BlockContent)> {
+    let mut runs: Vec<(Range<usize>, BlockContent)> = Vec::new();
     for (block, &hash) in new.iter().enumerate() {
         let fill = match hash {
             _ if hash == old.get(block).copied().unwrap_or(HOLE) => continue,
-            HOLE => Fill::Hole,
-            _ if hash == *ZEROS => Fill::Zeros,
-            _ => Fill::Data,
+            HOLE => BlockContent::Hole,
+            _ if hash == *ZEROS => BlockContent::Zeros,
+            _ => BlockContent::Data,
         };
         match runs.last_mut() {
             Some((run, last)) if run.end == block && *last == fill => run.end += 1,
@@ -152,41 +155,41 @@ mod tests {
 
     #[test]
     fn marks_cover_each_block_that_has_one_of_the_bytes() {
-        let block = BLOCK as u64;
-        let marks = |bytes| marks_of(&bytes).collect::<Vec<_>>();
+        let block = BLOCK_SIZE as u64;
+        let marks = |bytes| bitmap_entries(&bytes).collect::<Vec<_>>();
         assert_eq!(marks(block - 1..2 * block), [(0, 0b11)]);
         assert_eq!(
-            marks(SPAN - 1..2 * SPAN + 1),
+            marks(SPAN_SIZE - 1..2 * SPAN_SIZE + 1),
             [(0, 1 << 63), (1, u64::MAX), (2, 1)]
         );
     }
 
     #[test]
     fn an_unread_block_keeps_its_hash() {
-        let mut blocks = Blocks::default();
+        let mut blocks = BlockHashes::default();
         blocks.replace(0, &[7, 8]);
-        assert_eq!(blocks.complete(0, &[UNREAD, 9, UNREAD]), [7, 9, HOLE]);
+        assert_eq!(blocks.fill_unread(0, &[UNREAD, 9, UNREAD]), [7, 9, HOLE]);
     }
 
     #[test]
     fn neighbours_of_one_kind_form_a_run() {
         let runs = differences(&[5, 6, 7, 8, 9], &[5, 2, 3, HOLE, *ZEROS, HOLE, 4]);
         let expected = [
-            (1..3, Fill::Data),
-            (3..4, Fill::Hole),
-            (4..5, Fill::Zeros),
-            (6..7, Fill::Data),
+            (1..3, BlockContent::Data),
+            (3..4, BlockContent::Hole),
+            (4..5, BlockContent::Zeros),
+            (6..7, BlockContent::Data),
         ];
         assert_eq!(runs, expected);
     }
 
     #[test]
     fn a_block_that_was_cut_and_has_grown_again_is_unknown() {
-        let mut blocks = Blocks::default();
+        let mut blocks = BlockHashes::default();
         blocks.replace(0, &[5, 6, 7]);
         blocks.replace(1, &[8]);
-        blocks.resize(2 * SPAN, BLOCK as u64 + 1);
-        blocks.resize(BLOCK as u64 + 1, 2 * SPAN);
+        blocks.resize(2 * SPAN_SIZE, BLOCK_SIZE as u64 + 1);
+        blocks.resize(BLOCK_SIZE as u64 + 1, 2 * SPAN_SIZE);
         assert_eq!(blocks.replace(0, &[]), [5, UNKNOWN]);
         assert_eq!(blocks.memory(), 0);
     }

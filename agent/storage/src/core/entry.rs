@@ -22,7 +22,7 @@ impl Kind {
     pub const FILE: u32 = 0o100_000;
     pub const SYMLINK: u32 = 0o120_000;
 
-    pub fn of(format: u32) -> Self {
+    pub fn new(format: u32) -> Self {
         Self {
             format,
             ..Self::default()
@@ -52,7 +52,7 @@ pub struct Time {
 pub struct Inode {
     pub device: u64,
     pub number: u64,
-    pub born: Time,
+    pub created: Time,
 }
 
 /// The values that reveal whether a file has changed. Programs can set `modified`, but not `changed` (the ctime).
@@ -80,7 +80,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub fn has_other_names(&self) -> bool {
+    pub fn is_hard_linked(&self) -> bool {
         self.links > 1 && !self.kind.is_directory()
     }
 }
@@ -89,7 +89,7 @@ impl Entry {
 pub type Tree = BTreeMap<Vec<u8>, Entry>;
 
 /// Estimates the memory, in bytes, that one name takes across all data structures of a pass.
-pub fn memory_of_name(path: &[u8]) -> u64 {
+pub fn name_memory(path: &[u8]) -> u64 {
     1024 + 4 * path.len() as u64
 }
 
@@ -98,7 +98,7 @@ pub fn number_files(tree: &Tree) -> Vec<usize> {
     let mut linked: HashMap<Inode, (usize, &Kind)> = HashMap::new();
     let mut count = 0;
     let numbers = tree.values().map(|entry| {
-        if entry.has_other_names() {
+        if entry.is_hard_linked() {
             let (number, kind) = *linked.entry(entry.stamp.inode).or_insert((count, &entry.kind));
             // The kinds differ if the inode was reused during the scan.
             if number < count && *kind == entry.kind {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 
-use super::entry::{Kind, memory_of_name};
+use super::entry::{Kind, name_memory};
 use super::path;
 use super::wire::{Attributes, Xattr};
 use crate::error::Error;
@@ -32,7 +32,7 @@ const XATTR_OVERHEAD: usize = size_of::<Xattr>() + 2 * 32;
 
 impl File {
     /// An estimate of the bytes of memory that the file's link target and extended attributes take. The standby has each file in two
-    /// indexes. [`memory_of_name`] covers the fields of fixed size.
+    /// indexes. [`name_memory`] covers the fields of fixed size.
     pub fn memory(&self) -> u64 {
         let xattrs = self.attributes.iter().flat_map(|attributes| &attributes.xattrs);
         let bytes = xattrs.map(|xattr| XATTR_OVERHEAD + xattr.name.len() + xattr.value.len());
@@ -50,7 +50,7 @@ pub struct Index {
 
 /// The changes that turn one index into another. This is a stored format.
 #[derive(Clone, PartialEq, Message)]
-pub struct Difference {
+pub struct IndexDiff {
     #[prost(message, repeated, tag = "1")]
     names: Vec<Name>,
     #[prost(btree_map = "uint64, message", tag = "2")]
@@ -69,17 +69,17 @@ struct Name {
 }
 
 /// Returns the name of a path inside the root directory with this number.
-pub fn name(folder: usize, path: &[u8]) -> Vec<u8> {
+pub fn name(dir: usize, path: &[u8]) -> Vec<u8> {
     match path {
-        b"" => folder.to_string().into_bytes(),
-        _ => path::join(folder.to_string().as_bytes(), path),
+        b"" => dir.to_string().into_bytes(),
+        _ => path::join(dir.to_string().as_bytes(), path),
     }
 }
 
 impl Index {
     /// Iterates over the paths and files of one root directory, starting with the directory itself.
-    pub fn of_folder(&self, folder: usize) -> impl Iterator<Item = (&[u8], Id, &File)> {
-        let root = name(folder, b"");
+    pub fn dir_entries(&self, dir: usize) -> impl Iterator<Item = (&[u8], Id, &File)> {
+        let root = name(dir, b"");
         let (skipped, end) = (root.len() + 1, [&root[..], b"0"].concat());
         self.names.range(root..end).filter_map(move |(name, id)| {
             Some((name.get(skipped..).unwrap_or_default(), *id, self.files.get(id)?))
@@ -114,7 +114,7 @@ impl Index {
     }
 
     /// Removes the files that have lost all their names, and returns them.
-    pub fn remove_nameless(&mut self) -> Vec<(Id, File)> {
+    pub fn remove_unlinked(&mut self) -> Vec<(Id, File)> {
         let named: BTreeSet<Id> = self.names.values().copied().collect();
         self.files.extract_if(.., |id, _| !named.contains(id)).collect()
     }
@@ -128,11 +128,11 @@ impl Index {
 
     /// An estimate of the bytes of memory that the index takes.
     pub fn memory(&self) -> u64 {
-        let names = self.names.keys().map(|name| memory_of_name(name));
+        let names = self.names.keys().map(|name| name_memory(name));
         names.chain(self.files.values().map(File::memory)).sum()
     }
 
-    pub fn difference_to(&self, new: &Index) -> Difference {
+    pub fn diff_to(&self, new: &Index) -> IndexDiff {
         let put = new
             .names
             .iter()
@@ -144,7 +144,7 @@ impl Index {
             .iter()
             .filter(|(id, file)| self.files.get(id) != Some(file));
         let removed = self.files.keys().filter(|id| !new.files.contains_key(id));
-        Difference {
+        IndexDiff {
             names: names
                 .map(|(name, id)| Name {
                     name: name.clone(),
@@ -156,7 +156,7 @@ impl Index {
         }
     }
 
-    pub fn apply(&mut self, difference: Difference) {
+    pub fn apply(&mut self, difference: IndexDiff) {
         for Name { name, id } in difference.names {
             match id {
                 0 => self.names.remove(&name),
@@ -177,7 +177,7 @@ mod tests {
     fn index(names: &[(&str, u32)]) -> Result<Index, Error> {
         let mut index = Index::default();
         for (id, (name, format)) in (1..).zip(names) {
-            let kind = Kind::of(*format);
+            let kind = Kind::new(*format);
             index.files.insert(
                 id,
                 File {
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn a_folder_has_only_its_own_names() {
         let index = index(&["1", "10", "1/a", "10/b", "2"].map(|name| (name, Kind::DIRECTORY))).unwrap();
-        let paths: Vec<&[u8]> = index.of_folder(1).map(|(path, ..)| path).collect();
+        let paths: Vec<&[u8]> = index.dir_entries(1).map(|(path, ..)| path).collect();
         assert_eq!(paths, [&b""[..], b"a"]);
     }
 }

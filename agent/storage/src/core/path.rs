@@ -26,7 +26,7 @@ pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// Formats a path for a message: quoted, with control characters escaped, and shortened to its end if it is long.
-pub fn show(path: &[u8]) -> String {
+pub fn display(path: &[u8]) -> String {
     if path.is_empty() {
         return "the folder".to_string();
     }

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use super::blocks::{self, BLOCKS_IN_SPAN, Blocks, Hash, SPAN};
+use super::blocks::{self, BLOCKS_PER_SPAN, BlockHashes, Hash, SPAN_SIZE};
 use super::checksum::{self, Checksum};
-use super::entry::{Entry, Inode, Kind, Stamp, Time, memory_of_name};
-use super::wire::{Hashes, Have};
+use super::entry::{Entry, Inode, Kind, Stamp, Time, name_memory};
+use super::wire::{Hashes, ListEntry};
 use crate::error::Error;
 
 /// A file of any kind on the target.
@@ -16,11 +16,11 @@ use crate::error::Error;
 pub struct File {
     pub kind: Kind,
     pub size: u64,
-    pub blocks: Blocks,
+    pub blocks: BlockHashes,
     /// The file on the source that this file is a copy of.
     pub source: Option<Inode>,
     /// If set, the contents equal the source's for as long as the source file has this stamp.
-    pub settled: Option<Stamp>,
+    pub synced_stamp: Option<Stamp>,
     /// If set, the contents equal those of this source file, except for the spans that the kernel's trace reports as written.
     pub tracked: Option<Inode>,
     /// The time (by `io::pages::now`) since which the contents have relied on that trace.
@@ -33,7 +33,7 @@ pub struct File {
 
 impl File {
     pub fn is_current(&self, source: &Entry) -> bool {
-        self.settled == Some(source.stamp)
+        self.synced_stamp == Some(source.stamp)
     }
 
     /// Whether a pass has nothing to read or send for this file.
@@ -54,7 +54,7 @@ impl File {
     pub fn checksum(&self) -> Checksum {
         let spans = self.blocks.spans();
         spans.fold(0, |sum, (span, hashes)| {
-            sum ^ checksum::of_span(self.size, span, hashes)
+            sum ^ checksum::span_checksum(self.size, span, hashes)
         })
     }
 }
@@ -78,8 +78,8 @@ impl Replica {
     }
 
     /// Adds a name from the target's list.
-    pub fn add_name(&mut self, path: Vec<u8>, have: Have) -> Result<(), Error> {
-        self.use_memory(memory_of_name(&path) + have.kind.target.len() as u64, 0)?;
+    pub fn add_name(&mut self, path: Vec<u8>, have: ListEntry) -> Result<(), Error> {
+        self.account_memory(name_memory(&path) + have.kind.target.len() as u64, 0)?;
         if have.file > self.files.len() as u64 || i64::try_from(have.size).is_err() {
             return Err(Error::Protocol("the number or size of a file is out of range"));
         }
@@ -98,8 +98,8 @@ impl Replica {
     pub fn add_hashes(&mut self, listed: &Hashes) -> Result<(), Error> {
         let (hashes, rest) = listed.hashes.as_chunks::<16>();
         let file = self.files.get(listed.file as usize);
-        let is_inside = file.is_some_and(|file| listed.span < file.size.div_ceil(SPAN));
-        if !is_inside || !rest.is_empty() || hashes.len() > BLOCKS_IN_SPAN {
+        let is_inside = file.is_some_and(|file| listed.span < file.size.div_ceil(SPAN_SIZE));
+        if !is_inside || !rest.is_empty() || hashes.len() > BLOCKS_PER_SPAN {
             return Err(Error::Protocol("its hashes do not fit a file"));
         }
         let hashes: Vec<Hash> = hashes.iter().copied().map(Hash::from_le_bytes).collect();
@@ -110,13 +110,13 @@ impl Replica {
     /// Stores the hashes of a span, and returns the earlier ones.
     pub fn replace_span(&mut self, file: usize, span: u64, hashes: &[Hash]) -> Result<Vec<Hash>, Error> {
         let old = self.files[file].blocks.replace(span, hashes);
-        self.use_memory(blocks::memory_of_span(hashes), blocks::memory_of_span(&old))?;
+        self.account_memory(blocks::span_memory(hashes), blocks::span_memory(&old))?;
         Ok(old)
     }
 
     /// Recomputes the memory usage after names and files have changed.
-    pub fn count_memory(&mut self) -> Result<(), Error> {
-        self.use_memory(self.estimate_memory(), self.memory)
+    pub fn recompute_memory(&mut self) -> Result<(), Error> {
+        self.account_memory(self.estimate_memory(), self.memory)
     }
 
     /// Iterates over all names with their files.
@@ -158,13 +158,13 @@ impl Replica {
     }
 
     fn estimate_memory(&self) -> u64 {
-        let names: u64 = self.names.keys().map(|path| memory_of_name(path)).sum();
+        let names: u64 = self.names.keys().map(|path| name_memory(path)).sum();
         let hashes: u64 = self.files.iter().map(|file| file.blocks.memory()).sum();
         names + hashes
     }
 
-    fn use_memory(&mut self, more: u64, less: u64) -> Result<(), Error> {
-        self.memory = (self.memory + more).saturating_sub(less);
+    fn account_memory(&mut self, added: u64, freed: u64) -> Result<(), Error> {
+        self.memory = (self.memory + added).saturating_sub(freed);
         if self.memory > self.limit {
             return Err(Error::TooLarge { limit: self.limit });
         }

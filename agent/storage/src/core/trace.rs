@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::blocks::{Marks, mark, marks_of};
+use super::blocks::{BlockBitmap, bitmap_entries, mark};
 
 /// The name of the dirty-folio event: first for Linux 5.17 and later, then for earlier versions (mm/page-writeback.c, `folio_account_dirtied`).
-pub const DIRTY: [&str; 2] = [
+pub const DIRTY_EVENTS: [&str; 2] = [
     "writeback/writeback_dirty_folio",
     "writeback/writeback_dirty_page",
 ];
 /// The event for the start of a direct or DAX write, and its filter: `IOMAP_WRITE` or `IOMAP_ZERO`, combined with `IOMAP_DIRECT` or `IOMAP_DAX` (include/linux/iomap.h).
-pub const DIRECT: (&str, &str) = ("iomap/iomap_iter", "(flags & 3) && (flags & 272) && ");
+pub const DIRECT_START_EVENT: (&str, &str) = ("iomap/iomap_iter", "(flags & 3) && (flags & 272) && ");
 /// Groups of optional events. A group is used only if the kernel has all its events. A file system whose group is missing fails the self-test.
-pub const GROUPS: [&[&str]; 4] = [
+pub const EVENT_GROUPS: [&[&str]; 4] = [
     &[
         "ext4/ext4_truncate_enter",
         "ext4/ext4_punch_hole",
@@ -38,19 +38,19 @@ pub const GROUPS: [&[&str]; 4] = [
     ],
     // From Linux 6.10 on, two files can exchange their contents.
     &["xfs/xfs_exchrange_before"],
-    &[DIRECT_END],
+    &[DIRECT_END_EVENT],
 ];
 /// The event for the end of a direct read or write. The kernel reports it after it has dropped the stale pages from its cache.
-pub const DIRECT_END: &str = "iomap/iomap_dio_complete";
+pub const DIRECT_END_EVENT: &str = "iomap/iomap_dio_complete";
 /// A bypass or a direct write is assumed to have ended this long after it began.
-const DISTRUST: Duration = Duration::from_secs(60);
+const MAX_WRITE_DURATION: Duration = Duration::from_secs(60);
 /// The max number of tracked direct writes without a reported end. Further writes count as a bypass, which bounds memory use.
 const MAX_UNFINISHED: usize = 1 << 16;
 /// A direct write larger than this counts as a bypass. One call writes at most 2 GiB (`MAX_RW_COUNT` in include/linux/fs.h).
 const MAX_DIRECT_BYTES: u64 = 1 << 31;
 
 /// A folio that was reported within this time may stay dirty after a sync, because the kernel reports a folio just before a sync can find it.
-const FRESH: Duration = Duration::from_millis(100);
+const SYNC_RACE_WINDOW: Duration = Duration::from_millis(100);
 
 /// A trace event. Inodes are identified without their device, so a file with the same number on another device only causes unnecessary reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,8 +75,8 @@ pub enum Change {
 }
 
 pub fn parse(line: &str) -> Event {
-    let after = |word: &str| {
-        let text = line.split_once(word)?.1.split(' ').next()?;
+    let after = |prefix: &str| {
+        let text = line.split_once(prefix)?.1.split(' ').next()?;
         text.strip_prefix("0x")
             .map_or_else(|| text.parse(), |hex| u64::from_str_radix(hex, 16))
             .ok()
@@ -106,61 +106,65 @@ pub fn parse(line: &str) -> Event {
 }
 
 /// The traced writes to one file. Times are relative to an arbitrary fixed instant.
-pub struct Writes {
-    /// The reported blocks of each span (see [`Marks`]), and when the last of them was reported.
+pub struct WriteLog {
+    /// The reported blocks of each span (see [`BlockBitmap`]), and when the last of them was reported.
     spans: BTreeMap<u64, (u64, Duration)>,
     /// The direct writes without a reported end. Maps each write's end offset to its start offset and start time.
     unfinished: BTreeMap<u64, (u64, Duration)>,
     /// Until this time, the start of a direct write counts as a bypass.
-    is_new_until: Duration,
+    warmup_until: Duration,
     unknown_until: Option<Duration>,
 }
 
-impl Writes {
-    /// `has_end_events` says whether the kernel has [`DIRECT_END`]. Without that event, a direct write that began just before `now` is never reported. So a file that gets direct writes is read completely until such a write must have ended.
-    pub fn new(now: Duration, has_end_events: bool) -> Writes {
-        Writes {
+impl WriteLog {
+    /// `has_end_events` says whether the kernel has [`DIRECT_END_EVENT`]. Without that event, a direct write that began just before `now` is never reported. So a file that gets direct writes is read completely until such a write must have ended.
+    pub fn new(now: Duration, has_end_events: bool) -> WriteLog {
+        WriteLog {
             spans: BTreeMap::new(),
             unfinished: BTreeMap::new(),
-            is_new_until: if has_end_events { now } else { now + DISTRUST },
+            warmup_until: if has_end_events {
+                now
+            } else {
+                now + MAX_WRITE_DURATION
+            },
             unknown_until: None,
         }
     }
 
-    pub fn note(&mut self, change: &Change, page_bytes: u64, now: Duration) {
+    pub fn record(&mut self, change: &Change, page_bytes: u64, now: Duration) {
         let has_capacity = self.unfinished.len() < MAX_UNFINISHED;
         match change {
-            Change::Dirty(page) => self.report(&folio(*page, page_bytes), now),
+            Change::Dirty(page) => self.mark_dirty(&folio_range(*page, page_bytes), now),
             Change::Began(bytes) | Change::Ended(bytes) if bytes.is_empty() => {}
             Change::Began(bytes)
                 if bytes.end - bytes.start <= MAX_DIRECT_BYTES
                     && has_capacity
-                    && self.is_new_until <= now =>
+                    && self.warmup_until <= now =>
             {
                 let known = self.unfinished.entry(bytes.end).or_insert((bytes.start, now));
                 *known = (known.0.min(bytes.start), now);
             }
             Change::Ended(bytes) => {
-                self.report(bytes, now);
+                self.mark_dirty(bytes, now);
                 let is_inside = |_: &u64, (start, _): &mut (u64, Duration)| *start >= bytes.start;
                 self.unfinished
                     .extract_if(bytes.start + 1..=bytes.end, is_inside)
                     .for_each(drop);
             }
-            Change::Began(_) | Change::Bypass => self.unknown_until = Some(now + DISTRUST),
+            Change::Began(_) | Change::Bypass => self.unknown_until = Some(now + MAX_WRITE_DURATION),
         }
     }
 
-    fn report(&mut self, bytes: &Range<u64>, now: Duration) {
-        for (span, bits) in marks_of(bytes) {
+    fn mark_dirty(&mut self, bytes: &Range<u64>, now: Duration) {
+        for (span, bits) in bitmap_entries(bytes) {
             let known = self.spans.entry(span).or_default();
             *known = (known.0 | bits, now);
         }
     }
 
     /// Returns the blocks that may have changed, or `None` if any block may have.
-    pub fn marks(&self) -> Option<Marks> {
-        let mut marks: Marks = self
+    pub fn dirty_blocks(&self) -> Option<BlockBitmap> {
+        let mut marks: BlockBitmap = self
             .spans
             .iter()
             .map(|(span, (bits, _))| (*span, *bits))
@@ -171,16 +175,18 @@ impl Writes {
         self.unknown_until.is_none().then_some(marks)
     }
 
-    /// Forgets the recorded writes. The caller must then sync all dirty pages, and read the blocks that [`Writes::marks`] returned.
+    /// Forgets the recorded writes. The caller must then sync all dirty pages, and read the blocks that [`WriteLog::marks`] returned.
     pub fn reset(&mut self, now: Duration) {
-        self.spans.retain(|_, (_, reported)| now < *reported + FRESH);
-        self.unfinished.retain(|_, (_, began)| now < *began + DISTRUST);
+        self.spans
+            .retain(|_, (_, reported)| now < *reported + SYNC_RACE_WINDOW);
+        self.unfinished
+            .retain(|_, (_, began)| now < *began + MAX_WRITE_DURATION);
         self.unknown_until.take_if(|until| *until <= now);
     }
 }
 
 /// Returns the largest byte range that a folio may cover, because the event does not include its size. A folio is aligned to its size. It is at most as large as a huge page, which has one page for each entry of a page table (`MAX_PAGECACHE_ORDER` in include/linux/pagemap.h).
-fn folio(page: u64, page_bytes: u64) -> Range<u64> {
+fn folio_range(page: u64, page_bytes: u64) -> Range<u64> {
     let pages = 1 << page.trailing_zeros().min((page_bytes / 8).ilog2());
     page.saturating_mul(page_bytes)..page.saturating_add(pages).saturating_mul(page_bytes)
 }
@@ -188,17 +194,19 @@ fn folio(page: u64, page_bytes: u64) -> Range<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::blocks::SPAN;
+    use crate::core::blocks::SPAN_SIZE;
 
     const START: Duration = Duration::ZERO;
 
-    fn spans(writes: &Writes) -> Option<Vec<u64>> {
-        Some(writes.marks()?.into_keys().collect())
+    fn spans(writes: &WriteLog) -> Option<Vec<u64>> {
+        Some(writes.dirty_blocks()?.into_keys().collect())
     }
 
-    fn after(changes: &[Change]) -> Writes {
-        let mut writes = Writes::new(START, true);
-        changes.iter().for_each(|change| writes.note(change, 4096, START));
+    fn after(changes: &[Change]) -> WriteLog {
+        let mut writes = WriteLog::new(START, true);
+        changes
+            .iter()
+            .for_each(|change| writes.record(change, 4096, START));
         writes
     }
 
@@ -243,19 +251,19 @@ mod tests {
     #[test]
     fn a_folio_may_be_as_large_as_its_place_allows_and_a_bypass_counts_until_it_has_surely_ended() {
         let mut writes = after(&[255, 1024, 2304].map(Change::Dirty));
-        writes.reset(START + FRESH / 2);
+        writes.reset(START + SYNC_RACE_WINDOW / 2);
         assert_eq!(spans(&writes), Some([0, 4, 5, 9].into()));
-        writes.note(&Change::Bypass, 4096, START);
-        writes.reset(START + DISTRUST / 2);
+        writes.record(&Change::Bypass, 4096, START);
+        writes.reset(START + MAX_WRITE_DURATION / 2);
         assert_eq!(spans(&writes), None);
-        writes.reset(START + DISTRUST);
+        writes.reset(START + MAX_WRITE_DURATION);
         assert_eq!(spans(&writes), Some([].into()));
     }
 
     #[test]
     fn a_direct_write_counts_until_its_end_is_reported_or_has_surely_come() {
-        let (slow, fast) = (3 * SPAN..5 * SPAN, 7 * SPAN..7 * SPAN + 512);
-        let piece = Change::Began(4 * SPAN..slow.end);
+        let (slow, fast) = (3 * SPAN_SIZE..5 * SPAN_SIZE, 7 * SPAN_SIZE..7 * SPAN_SIZE + 512);
+        let piece = Change::Began(4 * SPAN_SIZE..slow.end);
         let mut writes = after(&[
             Change::Began(slow),
             piece,
@@ -263,31 +271,31 @@ mod tests {
             Change::Ended(fast),
         ]);
         assert_eq!(spans(&writes), Some([3, 4, 7].into()));
-        writes.reset(START + DISTRUST / 2);
+        writes.reset(START + MAX_WRITE_DURATION / 2);
         assert_eq!(spans(&writes), Some([3, 4].into()));
-        writes.reset(START + DISTRUST);
+        writes.reset(START + MAX_WRITE_DURATION);
         assert_eq!(spans(&writes), Some([].into()));
     }
 
     #[test]
     fn the_end_tells_the_length_of_a_write_at_the_start_of_a_file() {
-        let mut writes = after(&[Change::Began(0..1), Change::Ended(0..2 * SPAN)]);
+        let mut writes = after(&[Change::Began(0..1), Change::Ended(0..2 * SPAN_SIZE)]);
         assert_eq!(spans(&writes), Some([0, 1].into()));
-        writes.reset(START + FRESH);
+        writes.reset(START + SYNC_RACE_WINDOW);
         assert_eq!(spans(&writes), Some([].into()));
     }
 
     #[test]
     fn a_direct_write_from_before_the_watch_is_not_missed() {
         assert_eq!(
-            spans(&after(&[Change::Ended(SPAN..SPAN + 512)])),
+            spans(&after(&[Change::Ended(SPAN_SIZE..SPAN_SIZE + 512)])),
             Some([1].into())
         );
-        let mut deaf = Writes::new(START, false);
-        deaf.note(&Change::Began(0..512), 4096, START);
+        let mut deaf = WriteLog::new(START, false);
+        deaf.record(&Change::Began(0..512), 4096, START);
         assert_eq!(spans(&deaf), None);
-        deaf.reset(START + DISTRUST);
-        deaf.note(&Change::Began(0..512), 4096, START + DISTRUST);
+        deaf.reset(START + MAX_WRITE_DURATION);
+        deaf.record(&Change::Began(0..512), 4096, START + MAX_WRITE_DURATION);
         assert_eq!(spans(&deaf), Some([0].into()));
     }
 }

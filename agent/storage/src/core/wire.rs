@@ -21,8 +21,8 @@ use super::path;
 use crate::error::Error;
 
 const MAGIC: &[u8; 8] = b"skep-vol";
-const OLDEST: u16 = 1;
-const NEWEST: u16 = 1;
+const MIN_VERSION: u16 = 1;
+const MAX_VERSION: u16 = 1;
 /// The max size of a frame, in bytes.
 pub const MAX_FRAME_BYTES: usize = 2 << 20;
 /// The max number of extended attributes of one file. The next constant limits their total size.
@@ -34,8 +34,8 @@ pub type Handshake = [u8; 12];
 pub fn handshake() -> Handshake {
     let mut handshake = [0; 12];
     handshake[..8].copy_from_slice(MAGIC);
-    handshake[8..10].copy_from_slice(&OLDEST.to_be_bytes());
-    handshake[10..].copy_from_slice(&NEWEST.to_be_bytes());
+    handshake[8..10].copy_from_slice(&MIN_VERSION.to_be_bytes());
+    handshake[10..].copy_from_slice(&MAX_VERSION.to_be_bytes());
     handshake
 }
 
@@ -45,9 +45,9 @@ pub fn check_handshake(theirs: &Handshake) -> Result<(), Error> {
     }
     let oldest = u16::from_be_bytes([theirs[8], theirs[9]]);
     let newest = u16::from_be_bytes([theirs[10], theirs[11]]);
-    if oldest > NEWEST || newest < OLDEST {
+    if oldest > MAX_VERSION || newest < MIN_VERSION {
         return Err(Error::Version {
-            ours: NEWEST,
+            ours: MAX_VERSION,
             theirs: newest,
         });
     }
@@ -97,14 +97,14 @@ struct Message {
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Body {
     #[prost(message, tag = "2")]
-    Have(Have),
+    ListEntry(ListEntry),
     #[prost(message, tag = "3")]
     Hashes(Hashes),
     #[prost(message, tag = "4")]
     Listed(()),
     /// Creates an empty file, a directory, a symbolic link or a special file. The path must not exist.
     #[prost(message, tag = "5")]
-    Make(Kind),
+    Create(Kind),
     /// Creates a hard link to the file with this path.
     #[prost(bytes = "vec", tag = "6")]
     Link(Vec<u8>),
@@ -156,7 +156,7 @@ pub struct Commit {
 
 /// One entry in the target's file listing.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Have {
+pub struct ListEntry {
     /// The file's number. Files are numbered from 0 in the order of their first names, and hard links share a number.
     #[prost(uint64, tag = "1")]
     pub file: u64,

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use rustix::fs::{self, OFlags, SeekFrom};
 use rustix::io::Errno;
 
-use super::folder::{Folder, unless_changed};
-use crate::core::blocks::{self, BLOCK, HOLE, Hash, Marks, SPAN, UNREAD};
+use super::folder::{RootDir, none_if_changed};
+use crate::core::blocks::{self, BLOCK_SIZE, BlockBitmap, HOLE, Hash, SPAN_SIZE, UNREAD};
 use crate::core::entry::Entry;
 use crate::error::Error;
 
@@ -26,12 +26,12 @@ pub struct Job<'a> {
 
 enum Region {
     Spans(Range<u64>),
-    Blocks(Marks),
+    Blocks(BlockBitmap),
 }
 
 /// Splits a file into jobs of at least 64 MiB. The number of jobs is capped at 64, because a sparse file can have almost any size.
-pub fn jobs<'a>(file: usize, path: &'a [u8], entry: &'a Entry) -> impl Iterator<Item = Job<'a>> {
-    let count = entry.stamp.size.div_ceil(SPAN);
+pub fn jobs_for_file<'a>(file: usize, path: &'a [u8], entry: &'a Entry) -> impl Iterator<Item = Job<'a>> {
+    let count = entry.stamp.size.div_ceil(SPAN_SIZE);
     let step = count.div_ceil(64).max(64);
     let starts = (0..count).step_by(step as usize);
     starts.map(move |start| Job {
@@ -44,8 +44,13 @@ pub fn jobs<'a>(file: usize, path: &'a [u8], entry: &'a Entry) -> impl Iterator<
 }
 
 /// Splits the marked blocks of a file into jobs of 64 spans.
-pub fn jobs_for<'a>(file: usize, path: &'a [u8], entry: &'a Entry, marks: &Marks) -> Vec<Job<'a>> {
-    let inside = marks.range(..entry.stamp.size.div_ceil(SPAN));
+pub fn jobs_for_blocks<'a>(
+    file: usize,
+    path: &'a [u8],
+    entry: &'a Entry,
+    marks: &BlockBitmap,
+) -> Vec<Job<'a>> {
+    let inside = marks.range(..entry.stamp.size.div_ceil(SPAN_SIZE));
     let spans = Vec::from_iter(inside.map(|(span, bits)| (*span, *bits)));
     let job = |spans: &[(u64, u64)]| Job {
         file,
@@ -61,16 +66,18 @@ impl Job<'_> {
     /// The number of bytes that the job covers, including holes.
     pub fn bytes(&self) -> u64 {
         match &self.region {
-            Region::Spans(spans) => self.entry.stamp.size.min(spans.end * SPAN) - spans.start * SPAN,
+            Region::Spans(spans) => {
+                self.entry.stamp.size.min(spans.end * SPAN_SIZE) - spans.start * SPAN_SIZE
+            }
             Region::Blocks(marks) => blocks::marked_bytes(marks.values()),
         }
     }
 }
 
-pub enum Piece<'a> {
+pub enum Chunk<'a> {
     /// Spans without any data.
     Holes(Range<u64>),
-    /// A span with data. In a job from [`jobs_for`], unmarked blocks have the hash [`UNREAD`], and their data is meaningless.
+    /// A span with data. In a job from [`jobs_for_blocks`], unmarked blocks have the hash [`UNREAD`], and their data is meaningless.
     Span {
         number: u64,
         data: &'a [u8],
@@ -84,19 +91,19 @@ pub enum Piece<'a> {
 ///
 /// The file size from the scan is used. A file that has shrunk since then is padded with zeros.
 pub fn read(
-    folder: &Folder,
+    dir: &RootDir,
     jobs: &[Job],
     threads: usize,
-    visit: impl Fn(&Job, Piece) -> Result<(), Error> + Sync,
+    visit: impl Fn(&Job, Chunk) -> Result<(), Error> + Sync,
 ) -> Result<(), Error> {
     let (next, failure) = (AtomicUsize::new(0), OnceLock::new());
     let work = || {
-        let mut buffer = vec![0; SPAN as usize];
+        let mut buffer = vec![0; SPAN_SIZE as usize];
         while let Some(job) = jobs
             .get(next.fetch_add(1, Ordering::Relaxed))
             .filter(|_| failure.get().is_none())
         {
-            if let Err(error) = read_job(folder, job, &mut buffer, |piece| visit(job, piece)) {
+            if let Err(error) = read_job(dir, job, &mut buffer, |chunk| visit(job, chunk)) {
                 failure.get_or_init(|| error);
             }
         }
@@ -105,15 +112,15 @@ pub fn read(
     failure.into_inner().map_or(Ok(()), Err)
 }
 
-fn open(folder: &Folder, path: &[u8], entry: &Entry) -> Result<File, Errno> {
-    folder.find(path)?.expect(entry)?.open(OFlags::RDONLY)
+fn open(dir: &RootDir, path: &[u8], entry: &Entry) -> Result<File, Errno> {
+    dir.resolve(path)?.ensure_same(entry)?.open(OFlags::RDONLY)
 }
 
 /// Snapshots a file as an unnamed reflink, which shares all blocks and preserves the current contents. This takes milliseconds. Fails on file systems without reflinks, such as ext4.
-pub fn snapshot(folder: &Folder, path: &[u8], entry: &Entry) -> Result<File, Errno> {
+pub fn snapshot(dir: &RootDir, path: &[u8], entry: &Entry) -> Result<File, Errno> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-    let original = open(folder, path, entry)?;
-    let snapshot = fs::openat(folder.root(), ".", flags, fs::Mode::RUSR)?;
+    let original = open(dir, path, entry)?;
+    let snapshot = fs::openat(dir.root(), ".", flags, fs::Mode::RUSR)?;
     fs::ioctl_ficlone(&snapshot, original)?;
     // Before Linux 6.13, XFS hides an error in the middle of a clone (commit 7ce31f20a077).
     match fs::fstat(&snapshot)?.st_size.unsigned_abs() == entry.stamp.size {
@@ -123,7 +130,7 @@ pub fn snapshot(folder: &Folder, path: &[u8], entry: &Entry) -> Result<File, Err
 }
 
 /// Returns the data extents within a range of a sparse file.
-pub fn data_in(file: &File, range: Range<u64>) -> Result<Vec<Range<u64>>, Errno> {
+pub fn data_ranges(file: &File, range: Range<u64>) -> Result<Vec<Range<u64>>, Errno> {
     let (mut extents, mut runs, mut offset) = (Extents { file, current: 0..0 }, Vec::new(), range.start);
     while offset < range.end {
         let start = extents.next_data(offset)?;
@@ -134,33 +141,33 @@ pub fn data_in(file: &File, range: Range<u64>) -> Result<Vec<Range<u64>>, Errno>
 }
 
 fn read_job(
-    folder: &Folder,
+    dir: &RootDir,
     job: &Job,
     buffer: &mut [u8],
-    visit: impl Fn(Piece) -> Result<(), Error>,
+    visit: impl Fn(Chunk) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let failed = folder.error("read", job.path);
+    let failed = dir.error("read", job.path);
     let opened = match job.snapshot {
         Some(_) => None,
-        None => unless_changed(open(folder, job.path, job.entry)).map_err(&failed)?,
+        None => none_if_changed(open(dir, job.path, job.entry)).map_err(&failed)?,
     };
     let Some(file) = job.snapshot.or(opened.as_ref()) else {
-        return visit(Piece::Gone);
+        return visit(Chunk::Gone);
     };
     let mut extents = Extents { file, current: 0..0 };
     let mut read = |spans: Range<u64>, bits: u64| {
         let mut number = spans.start;
         while number < spans.end {
-            let start = number * SPAN;
-            let first_with_data = (extents.next_data(start).map_err(&failed)? / SPAN).min(spans.end);
+            let start = number * SPAN_SIZE;
+            let first_with_data = (extents.next_data(start).map_err(&failed)? / SPAN_SIZE).min(spans.end);
             if first_with_data > number {
-                visit(Piece::Holes(number..first_with_data))?;
+                visit(Chunk::Holes(number..first_with_data))?;
                 number = first_with_data;
                 continue;
             }
-            let data = &mut buffer[..(job.entry.stamp.size - start).min(SPAN) as usize];
+            let data = &mut buffer[..(job.entry.stamp.size - start).min(SPAN_SIZE) as usize];
             let hashes = read_span(&mut extents, start, data, bits).map_err(&failed)?;
-            visit(Piece::Span {
+            visit(Chunk::Span {
                 number,
                 data,
                 hashes: &hashes,
@@ -179,7 +186,7 @@ fn read_job(
 
 /// Reads and hashes the blocks whose bit is set in `bits`.
 fn read_span(extents: &mut Extents, start: u64, data: &mut [u8], bits: u64) -> Result<Vec<Hash>, Errno> {
-    let (count, mut hashes) = (data.len().div_ceil(BLOCK), Vec::new());
+    let (count, mut hashes) = (data.len().div_ceil(BLOCK_SIZE), Vec::new());
     while hashes.len() < count {
         let first = hashes.len();
         let wanted = (bits >> first).trailing_ones() as usize;
@@ -187,11 +194,11 @@ fn read_span(extents: &mut Extents, start: u64, data: &mut [u8], bits: u64) -> R
             hashes.push(UNREAD);
             continue;
         }
-        let end = data.len().min((first + wanted) * BLOCK);
-        let run = &mut data[first * BLOCK..end];
-        read_at(extents.file, run, start + (first * BLOCK) as u64)?;
-        for block in run.chunks(BLOCK) {
-            let offset = start + (hashes.len() * BLOCK) as u64;
+        let end = data.len().min((first + wanted) * BLOCK_SIZE);
+        let run = &mut data[first * BLOCK_SIZE..end];
+        read_at(extents.file, run, start + (first * BLOCK_SIZE) as u64)?;
+        for block in run.chunks(BLOCK_SIZE) {
+            let offset = start + (hashes.len() * BLOCK_SIZE) as u64;
             let has_data = extents.next_data(offset)? < offset + block.len() as u64;
             hashes.push(if has_data { blocks::hash(block) } else { HOLE });
         }

@@ -22,20 +22,20 @@ const EXT4: u32 = 0xEF53;
 const XFS: u32 = 0x5846_5342;
 const BTRFS: u32 = 0x9123_683E;
 
-pub struct Folder {
+pub struct RootDir {
     root: OwnedFd,
     /// The side that error messages name, such as "source" or "target".
     side: &'static str,
 }
 
-impl Folder {
+impl RootDir {
     /// Fails if `location` contains a symbolic link. Otherwise, anyone who can write to a parent could redirect it to any directory of the host.
     pub fn open(location: &Path, side: &'static str) -> Result<Self, Error> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let opened = fs::openat2(fs::CWD, location, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS);
         let root = opened.map_err(|errno| Error::File {
             action: "open",
-            path: path::show(location.as_os_str().as_bytes()),
+            path: path::display(location.as_os_str().as_bytes()),
             side,
             errno,
         })?;
@@ -47,15 +47,15 @@ impl Folder {
     }
 
     /// Resolves a valid path to a handle. Fails with `EXDEV` at a mount point.
-    pub fn find(&self, path: &[u8]) -> Result<Handle> {
-        find_below(self.root(), path)
+    pub fn resolve(&self, path: &[u8]) -> Result<Handle> {
+        resolve_beneath(self.root(), path)
     }
 
     /// Returns a function that describes a failed action on a path.
     pub fn error<'a>(&'a self, action: &'static str, path: &'a [u8]) -> impl Fn(Errno) -> Error + 'a {
         move |errno| Error::File {
             action,
-            path: path::show(path),
+            path: path::display(path),
             side: self.side,
             errno,
         }
@@ -73,13 +73,16 @@ impl Folder {
 }
 
 /// Resolves a valid path beneath a directory.
-pub fn find_below(directory: BorrowedFd<'_>, path: &[u8]) -> Result<Handle> {
+pub fn resolve_beneath(directory: BorrowedFd<'_>, path: &[u8]) -> Result<Handle> {
     if path.len() > PATH_MAX {
         let (first, _) = path::split(&path[..=PATH_MAX]);
         if first.is_empty() {
             return Err(Errno::NAMETOOLONG);
         }
-        return find_below(find_below(directory, first)?.as_fd(), &path[first.len() + 1..]);
+        return resolve_beneath(
+            resolve_beneath(directory, first)?.as_fd(),
+            &path[first.len() + 1..],
+        );
     }
     let path = if path.is_empty() { b"." } else { path };
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -88,7 +91,7 @@ pub fn find_below(directory: BorrowedFd<'_>, path: &[u8]) -> Result<Handle> {
 }
 
 /// Maps errors caused by concurrent changes to the directory to `None`. `EAGAIN` means that another program holds a lease on the file.
-pub fn unless_changed<T>(result: Result<T>) -> Result<Option<T>> {
+pub fn none_if_changed<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV | Errno::STALE | Errno::AGAIN) => {
@@ -99,7 +102,7 @@ pub fn unless_changed<T>(result: Result<T>) -> Result<Option<T>> {
 }
 
 /// Creates a file of any kind. Only root can access it until its attributes are set.
-pub fn make(parent: &Handle, name: &[u8], kind: &Kind) -> Result<()> {
+pub fn create_file(parent: &Handle, name: &[u8], kind: &Kind) -> Result<()> {
     match FileType::from_raw_mode(kind.format) {
         FileType::Directory => fs::mkdirat(parent, name, Mode::RWXU),
         FileType::Symlink => fs::symlinkat(&kind.target, parent, name),
@@ -119,7 +122,7 @@ impl AsFd for Handle {
 
 impl Handle {
     /// Returns a path for system calls that do not accept an `O_PATH` handle. The path refers to exactly this file, even if it is a symbolic link.
-    pub fn alias(&self) -> String {
+    pub fn proc_path(&self) -> String {
         format!("/proc/self/fd/{}", self.0.as_raw_fd())
     }
 
@@ -142,12 +145,12 @@ impl Handle {
         };
         let kind = Kind {
             device: fs::makedev(stat.stx_rdev_major, stat.stx_rdev_minor),
-            ..Kind::of(u32::from(stat.stx_mode) & Kind::FORMAT)
+            ..Kind::new(u32::from(stat.stx_mode) & Kind::FORMAT)
         };
         let inode = Inode {
             device: fs::makedev(stat.stx_dev_major, stat.stx_dev_minor),
             number: stat.stx_ino,
-            born: time(stat.stx_btime),
+            created: time(stat.stx_btime),
         };
         Ok(Entry {
             stamp: Stamp {
@@ -167,9 +170,9 @@ impl Handle {
     }
 
     /// Fails with `ESTALE` unless this is the same file as the scanned entry.
-    pub fn expect(self, seen: &Entry) -> Result<Self> {
+    pub fn ensure_same(self, scanned: &Entry) -> Result<Self> {
         let now = self.stat()?;
-        let is_same = now.stamp.inode == seen.stamp.inode && now.kind.format == seen.kind.format;
+        let is_same = now.stamp.inode == scanned.stamp.inode && now.kind.format == scanned.kind.format;
         if is_same { Ok(self) } else { Err(Errno::STALE) }
     }
 
@@ -180,6 +183,6 @@ impl Handle {
             return Err(Errno::INVAL);
         }
         let flags = access | OFlags::NOATIME | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        fs::open(self.alias(), flags, Mode::empty()).map(File::from)
+        fs::open(self.proc_path(), flags, Mode::empty()).map(File::from)
     }
 }

@@ -14,20 +14,20 @@ use tokio::time::timeout;
 use crate::core::wire::{self, Body, Failure};
 use crate::error::Error;
 
-const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
-const SILENCE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a closing side waits for its last message to be delivered, or for the peer's last message.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The capacity of each queue, in frames.
-const QUEUE: usize = 16;
-const BUFFER: usize = 64 << 10;
-/// The max number of bytes that [`Link::hold`] buffers in memory.
-const MAX_HELD_BYTES: usize = 256 << 20;
+const QUEUE_CAPACITY: usize = 16;
+const BUFFER_SIZE: usize = 64 << 10;
+/// The max number of bytes that [`Connection::hold`] buffers in memory.
+const MAX_CORKED_BYTES: usize = 256 << 20;
 
-type Received = (Vec<u8>, Body);
+type IncomingMessage = (Vec<u8>, Body);
 
 /// Runs blocking work on a separate thread.
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
     tokio::task::spawn_blocking(work)
         .await
         .map_err(|error| match error.try_into_panic() {
@@ -37,14 +37,14 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 }
 
 /// A cancellation check for long-running work. It returns an error if the work must stop.
-pub type GoOn<'a> = &'a (dyn Fn() -> Result<(), Error> + Sync);
+pub type CancelCheck<'a> = &'a (dyn Fn() -> Result<(), Error> + Sync);
 
-/// Like [`blocking`], but `work` gets a cancellation check that fails once the future is dropped.
-pub async fn cancellable<T: Send + 'static>(
-    work: impl FnOnce(GoOn) -> Result<T, Error> + Send + 'static,
+/// Like [`run_blocking`], but `work` gets a cancellation check that fails once the future is dropped.
+pub async fn run_cancellable<T: Send + 'static>(
+    work: impl FnOnce(CancelCheck) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     let (caller, _is_waiting) = oneshot::channel::<()>();
-    blocking(move || {
+    run_blocking(move || {
         work(&|| {
             if caller.is_closed() {
                 Err(Error::Cancelled)
@@ -57,52 +57,52 @@ pub async fn cancellable<T: Send + 'static>(
 }
 
 /// Starts the I/O task for a stream.
-pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Link, Pump) {
-    let (outgoing, mut to_write) = mpsc::channel(QUEUE);
-    let (was_read, incoming) = mpsc::channel(QUEUE);
+pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Connection, IoTask) {
+    let (outgoing, mut to_write) = mpsc::channel(QUEUE_CAPACITY);
+    let (was_read, incoming) = mpsc::channel(QUEUE_CAPACITY);
     let (report, failure) = watch::channel(None);
     let task = tokio::spawn(async move {
         let (reader, writer) = tokio::io::split(stream);
         let mut reading = pin!(async {
-            let Err(error) = read_frames(BufReader::with_capacity(BUFFER, reader), &was_read).await;
+            let Err(error) = read_frames(BufReader::with_capacity(BUFFER_SIZE, reader), &was_read).await;
             error
         });
         let error = tokio::select! {
             error = &mut reading => error,
-            written = write_frames(BufWriter::with_capacity(BUFFER, writer), &mut to_write) => match written {
+            written = write_frames(BufWriter::with_capacity(BUFFER_SIZE, writer), &mut to_write) => match written {
                 Ok(()) => reading.await,
                 // The peer may have sent the reason why it closed the connection.
-                Err(error) => timeout(LINGER_TIMEOUT, reading).await.unwrap_or_else(|_| broken(&error)),
+                Err(error) => timeout(LINGER_TIMEOUT, reading).await.unwrap_or_else(|_| connection_error(&error)),
             },
         };
         // The queues close after this line, so a thread that finds them closed can also read the error.
         report.send_replace(Some(error));
     });
-    let link = Link {
+    let conn = Connection {
         outgoing,
         incoming: Mutex::new(incoming),
         failure: failure.clone(),
         sent: AtomicU64::new(0),
-        held: Mutex::new(None),
+        corked: Mutex::new(None),
     };
     (
-        link,
-        Pump {
+        conn,
+        IoTask {
             task: task.abort_handle(),
             failure,
         },
     )
 }
 
-/// Owns the I/O task. Dropping it closes the stream, and makes all calls on the [`Link`] fail.
-pub struct Pump {
+/// Owns the I/O task. Dropping it closes the stream, and makes all calls on the [`Connection`] fail.
+pub struct IoTask {
     task: AbortHandle,
     failure: watch::Receiver<Option<Error>>,
 }
 
-impl Pump {
+impl IoTask {
     /// Waits until the connection has ended, and returns the cause.
-    pub async fn ended(&mut self) -> Error {
+    pub async fn closed(&mut self) -> Error {
         let failure = self.failure.wait_for(Option::is_some).await;
         failure
             .ok()
@@ -110,65 +110,65 @@ impl Pump {
             .unwrap_or(Error::Cancelled)
     }
 
-    /// Gives the last messages time to arrive, after the [`Link`] was dropped. Closing a socket with unread data could discard them.
+    /// Gives the last messages time to arrive, after the [`Connection`] was dropped. Closing a socket with unread data could discard them.
     pub async fn close(&mut self) {
-        if timeout(LINGER_TIMEOUT, self.ended()).await.is_err() {
+        if timeout(LINGER_TIMEOUT, self.closed()).await.is_err() {
             self.task.abort();
         }
     }
 }
 
-impl Drop for Pump {
+impl Drop for IoTask {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
 /// The blocking side of the connection.
-pub struct Link {
+pub struct Connection {
     outgoing: mpsc::Sender<Vec<u8>>,
-    incoming: Mutex<mpsc::Receiver<Received>>,
+    incoming: Mutex<mpsc::Receiver<IncomingMessage>>,
     failure: watch::Receiver<Option<Error>>,
     sent: AtomicU64,
-    /// The frames that are buffered until [`Link::release`], and their total size.
-    held: Mutex<Option<(Vec<Vec<u8>>, usize)>>,
+    /// The frames that are buffered until [`Connection::release`], and their total size.
+    corked: Mutex<Option<(Vec<Vec<u8>>, usize)>>,
 }
 
-impl Link {
+impl Connection {
     pub fn send(&self, path: &[u8], body: Body) -> Result<(), Error> {
         let frame = wire::encode(path, body);
         self.sent.fetch_add(4 + frame.len() as u64, Ordering::Relaxed);
-        let mut held = self.held.lock();
-        let Some((frames, bytes)) = held.as_mut() else {
-            drop(held);
-            return self.pass_on([frame]);
+        let mut corked = self.corked.lock();
+        let Some((frames, bytes)) = corked.as_mut() else {
+            drop(corked);
+            return self.enqueue([frame]);
         };
         *bytes += frame.len();
         frames.push(frame);
-        match held.take_if(|(_, bytes)| *bytes > MAX_HELD_BYTES) {
-            Some((frames, _)) => self.pass_on(frames),
+        match corked.take_if(|(_, bytes)| *bytes > MAX_CORKED_BYTES) {
+            Some((frames, _)) => self.enqueue(frames),
             None => Ok(()),
         }
     }
 
-    /// Buffers the following messages in memory, so that [`Link::send`] does not wait for the network. Buffering stops automatically when the messages take too much memory.
-    pub fn hold(&self) {
-        self.held.lock().get_or_insert_default();
+    /// Buffers the following messages in memory, so that [`Connection::send`] does not wait for the network. Buffering stops automatically when the messages take too much memory.
+    pub fn cork(&self) {
+        self.corked.lock().get_or_insert_default();
     }
 
     /// Sends the buffered messages.
-    pub fn release(&self) -> Result<(), Error> {
-        let (frames, _) = self.held.lock().take().unwrap_or_default();
-        self.pass_on(frames)
+    pub fn uncork(&self) -> Result<(), Error> {
+        let (frames, _) = self.corked.lock().take().unwrap_or_default();
+        self.enqueue(frames)
     }
 
-    fn pass_on(&self, frames: impl IntoIterator<Item = Vec<u8>>) -> Result<(), Error> {
+    fn enqueue(&self, frames: impl IntoIterator<Item = Vec<u8>>) -> Result<(), Error> {
         let send = |frame| self.outgoing.blocking_send(frame).map_err(|_| self.failure());
         frames.into_iter().try_for_each(send)
     }
 
     /// Waits for the next message. Its path is guaranteed to be valid.
-    pub fn receive(&self) -> Result<Received, Error> {
+    pub fn receive(&self) -> Result<IncomingMessage, Error> {
         self.incoming.lock().blocking_recv().ok_or_else(|| self.failure())
     }
 
@@ -187,12 +187,12 @@ impl Link {
     }
 
     /// Sends the error to the peer, if the connection still works.
-    pub fn report(&self, error: &Error) {
+    pub fn send_error(&self, error: &Error) {
         let failure = Failure {
             text: error.to_string(),
             transient: error.is_transient(),
         };
-        self.held.lock().take();
+        self.corked.lock().take();
         // A failure is ignored: if the connection is broken, the peer gets its own error.
         self.send(b"", Body::Failed(failure)).unwrap_or_default();
     }
@@ -211,7 +211,7 @@ async fn write_frames(
         if frames.is_empty() {
             writer.flush().await?;
         }
-        let frame = match timeout(SIGN_OF_LIFE, frames.recv()).await {
+        let frame = match timeout(KEEPALIVE_INTERVAL, frames.recv()).await {
             Ok(Some(frame)) => frame,
             Ok(None) => return writer.shutdown().await,
             Err(_) => Vec::new(),
@@ -223,21 +223,21 @@ async fn write_frames(
 
 async fn read_frames(
     mut reader: impl AsyncRead + Unpin,
-    messages: &mpsc::Sender<Received>,
+    messages: &mpsc::Sender<IncomingMessage>,
 ) -> Result<std::convert::Infallible, Error> {
     let mut handshake = wire::Handshake::default();
-    fill(&mut reader, &mut handshake).await?;
+    read_exact_with_timeout(&mut reader, &mut handshake).await?;
     wire::check_handshake(&handshake)?;
     loop {
         let mut length = [0; 4];
-        fill(&mut reader, &mut length).await?;
+        read_exact_with_timeout(&mut reader, &mut length).await?;
         let length = u32::from_be_bytes(length) as usize;
         if length > wire::MAX_FRAME_BYTES {
             return Err(Error::Protocol("it is too long"));
         }
         if length > 0 {
             let mut frame = vec![0; length];
-            fill(&mut reader, &mut frame).await?;
+            read_exact_with_timeout(&mut reader, &mut frame).await?;
             // After the receiving side is dropped, messages are discarded until the peer closes the connection.
             messages.send(wire::decode(&frame)?).await.unwrap_or_default();
         }
@@ -245,15 +245,18 @@ async fn read_frames(
 }
 
 /// Like `read_exact`, but with a timeout that restarts after each read, so a slow connection is not an error.
-async fn fill(reader: &mut (impl AsyncRead + Unpin), mut buffer: &mut [u8]) -> Result<(), Error> {
+async fn read_exact_with_timeout(
+    reader: &mut (impl AsyncRead + Unpin),
+    mut buffer: &mut [u8],
+) -> Result<(), Error> {
     while !buffer.is_empty() {
-        match timeout(SILENCE, reader.read(buffer)).await {
-            Ok(Ok(0)) => return Err(broken(&io::ErrorKind::UnexpectedEof.into())),
+        match timeout(READ_TIMEOUT, reader.read(buffer)).await {
+            Ok(Ok(0)) => return Err(connection_error(&io::ErrorKind::UnexpectedEof.into())),
             Ok(Ok(count)) => buffer = &mut buffer[count..],
-            Ok(Err(error)) => return Err(broken(&error)),
+            Ok(Err(error)) => return Err(connection_error(&error)),
             Err(_) => {
                 return Err(Error::Connection(format!(
-                    "the other node was silent for {SILENCE:?}"
+                    "the other node was silent for {READ_TIMEOUT:?}"
                 )));
             }
         }
@@ -261,7 +264,7 @@ async fn fill(reader: &mut (impl AsyncRead + Unpin), mut buffer: &mut [u8]) -> R
     Ok(())
 }
 
-fn broken(error: &io::Error) -> Error {
+fn connection_error(error: &io::Error) -> Error {
     Error::Connection(match error.kind() {
         // This is how TLS reports a dead peer.
         io::ErrorKind::UnexpectedEof => "the other node closed it".to_string(),
@@ -280,7 +283,7 @@ mod tests {
     async fn an_idle_connection_stays_open() {
         let (left, right) = duplex(1024);
         let ((_link, mut pump), _other) = (connect(left), connect(right));
-        assert!(timeout(100 * SILENCE, pump.ended()).await.is_err());
+        assert!(timeout(100 * READ_TIMEOUT, pump.closed()).await.is_err());
     }
 
     #[tokio::test(start_paused = true)]
@@ -289,8 +292,8 @@ mod tests {
         let (link, mut pump) = connect(left);
         right.write_all(&wire::handshake()).await.unwrap();
         let start = Instant::now();
-        let error = pump.ended().await;
-        assert_eq!(start.elapsed(), SILENCE);
+        let error = pump.closed().await;
+        assert_eq!(start.elapsed(), READ_TIMEOUT);
         assert!(
             error.is_transient() && error.to_string().contains("silent for 30s"),
             "{error}"
@@ -304,6 +307,6 @@ mod tests {
         let (_link, mut pump) = connect(left);
         right.write_all(&wire::handshake()).await.unwrap();
         right.write_u32(u32::MAX).await.unwrap();
-        assert_eq!(pump.ended().await, Error::Protocol("it is too long"));
+        assert_eq!(pump.closed().await, Error::Protocol("it is too long"));
     }
 }

@@ -20,25 +20,27 @@ use rustix::fs::{FallocateFlags, Mode, OFlags};
 use skep_common::chain;
 use tokio::time::Instant;
 
-use super::folder::Folder;
-use crate::core::blocks::Marks;
-use crate::core::trace::{Change, DIRECT, DIRECT_END, DIRTY, Event, GROUPS, Writes, parse};
+use super::folder::RootDir;
+use crate::core::blocks::BlockBitmap;
+use crate::core::trace::{
+    Change, DIRECT_END_EVENT, DIRECT_START_EVENT, DIRTY_EVENTS, EVENT_GROUPS, Event, WriteLog, parse,
+};
 
 const TRACEFS: &str = "/sys/kernel/tracing";
-const PREFIX: &str = "skep-";
+const INSTANCE_PREFIX: &str = "skep-";
 /// The trace buffer's total size, and its min size per CPU, in KiB. One MiB holds about 16,000 events.
 const BUFFER_KIB: (usize, usize) = (8192, 512);
 /// How often the trace buffers are drained.
-const READ: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The max number of watched inodes. A kernel filter must be shorter than 4,096 bytes, and each inode takes up to 20 bytes on a 4 PiB disk.
 const MAX_INODES: usize = 200;
 /// If the pipe is still not empty after this many reads, events are arriving faster than they can be read.
 const MAX_READS: usize = 20_000;
 
-static SHARED: Mutex<Weak<Mutex<Tracer>>> = Mutex::new(Weak::new());
+static SHARED_TRACER: Mutex<Weak<Mutex<Tracer>>> = Mutex::new(Weak::new());
 
 /// For each watched inode, the blocks that may have changed, or `None` if any block may have.
-pub type Changes = BTreeMap<u64, Option<Marks>>;
+pub type Changes = BTreeMap<u64, Option<BlockBitmap>>;
 
 /// The time since the first call.
 pub fn now() -> Duration {
@@ -49,46 +51,46 @@ pub fn now() -> Duration {
 /// One session's subscription to the writes to a set of files.
 pub struct Watch {
     tracer: Arc<Mutex<Tracer>>,
-    number: u64,
+    id: u64,
 }
 
 impl Watch {
     /// Starts a watch. The directory must be on ext4 or XFS.
-    pub fn start(folder: &Folder) -> io::Result<Watch> {
+    pub fn start(dir: &RootDir) -> io::Result<Watch> {
         let tracer = shared_tracer()?;
-        let number = {
+        let id = {
             let mut tracer = tracer.lock();
-            tracer.last_number += 1;
-            tracer.last_number
+            tracer.last_id += 1;
+            tracer.last_id
         };
-        let watch = Watch { tracer, number };
-        watch.test(folder).map(|()| watch)
+        let watch = Watch { tracer, id };
+        watch.self_test(dir).map(|()| watch)
     }
 
     /// Replaces the set of watched inodes. If the filter cannot hold all of them, the first ones are preferred.
-    pub fn follow(&self, inodes: &[u64]) -> io::Result<()> {
+    pub fn set_inodes(&self, inodes: &[u64]) -> io::Result<()> {
         let mut tracer = self.tracer.lock();
-        let mut old = tracer.watches.remove(&self.number).unwrap_or_default();
-        let room = MAX_INODES.saturating_sub(tracer.watches.values().map(BTreeMap::len).sum());
-        let inodes: BTreeSet<u64> = inodes.iter().take(room).copied().collect();
-        let unseen = || Writes::new(now(), tracer.has_end_events);
+        let mut old = tracer.watches.remove(&self.id).unwrap_or_default();
+        let capacity = MAX_INODES.saturating_sub(tracer.watches.values().map(BTreeMap::len).sum());
+        let inodes: BTreeSet<u64> = inodes.iter().take(capacity).copied().collect();
+        let new_log = || WriteLog::new(now(), tracer.has_end_events);
         let new = inodes
             .into_iter()
-            .map(|inode| (inode, old.remove(&inode).unwrap_or_else(unseen)))
+            .map(|inode| (inode, old.remove(&inode).unwrap_or_else(new_log)))
             .collect();
-        tracer.watches.insert(self.number, new);
+        tracer.watches.insert(self.id, new);
         tracer.set_filter()
     }
 
     /// Returns the changes since the last call with `reset`. After such a call, the caller must sync the file system, and then read these blocks.
-    pub fn changes(&self, resets: bool) -> Changes {
+    pub fn changes(&self, reset: bool) -> Changes {
         let mut tracer = self.tracer.lock();
         tracer.read_events();
         tracer.check_events();
-        let files = tracer.watches.get_mut(&self.number).into_iter().flatten();
-        let take = |(inode, writes): (&u64, &mut Writes)| {
-            let marks = writes.marks();
-            if resets {
+        let files = tracer.watches.get_mut(&self.id).into_iter().flatten();
+        let take = |(inode, writes): (&u64, &mut WriteLog)| {
+            let marks = writes.dirty_blocks();
+            if reset {
                 writes.reset(now());
             }
             (*inode, marks)
@@ -97,10 +99,10 @@ impl Watch {
     }
 
     /// Checks that this kernel reports a buffered write, a direct write, a punched hole and a truncation as expected.
-    fn test(&self, folder: &Folder) -> io::Result<()> {
+    fn self_test(&self, dir: &RootDir) -> io::Result<()> {
         let (buffer, flags) = (vec![1; 8192], OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC);
         let page = &buffer[buffer.as_ptr().align_offset(4096)..][..4096];
-        let open = |more| rustix::fs::openat(folder.root(), ".", flags | more, Mode::RUSR).map(File::from);
+        let open = |more| rustix::fs::openat(dir.root(), ".", flags | more, Mode::RUSR).map(File::from);
         let files = [
             open(OFlags::empty())?,
             open(OFlags::DIRECT)?,
@@ -113,7 +115,7 @@ impl Watch {
             .collect::<io::Result<Vec<u64>>>()?;
         // Write the page first to test an overwrite. Databases overwrite their pages, and the kernel may use a fast path for that.
         files[1].write_all_at(page, 0)?;
-        self.follow(&inodes)?;
+        self.set_inodes(&inodes)?;
         files.iter().try_for_each(|file| file.write_all_at(page, 0))?;
         rustix::fs::fallocate(
             &files[2],
@@ -123,15 +125,17 @@ impl Watch {
         )?;
         files[3].set_len(0)?;
         let changes = self.changes(false);
-        self.follow(&[])?;
-        let seen: Vec<_> = inodes
+        self.set_inodes(&[])?;
+        let observed: Vec<_> = inodes
             .iter()
             .map(|inode| Some(changes.get(inode)?.as_ref().map(|marks| marks.contains_key(&0))))
             .collect();
         let direct = self.tracer.lock().has_end_events.then_some(true);
-        match seen == [Some(Some(true)), Some(direct), Some(None), Some(None)] {
+        match observed == [Some(Some(true)), Some(direct), Some(None), Some(None)] {
             true => Ok(()),
-            false => Err(io::Error::other(format!("its self-test has failed ({seen:?})"))),
+            false => Err(io::Error::other(format!(
+                "its self-test has failed ({observed:?})"
+            ))),
         }
     }
 }
@@ -139,14 +143,14 @@ impl Watch {
 impl Drop for Watch {
     fn drop(&mut self) {
         let mut tracer = self.tracer.lock();
-        tracer.watches.remove(&self.number);
+        tracer.watches.remove(&self.id);
         // The error is ignored: the old filter only lets unneeded events through, and the next change of a watch reports the error.
         drop(tracer.set_filter());
     }
 }
 
 fn shared_tracer() -> io::Result<Arc<Mutex<Tracer>>> {
-    let mut shared = SHARED.lock();
+    let mut shared = SHARED_TRACER.lock();
     if let Some(tracer) = shared.upgrade() {
         return Ok(tracer);
     }
@@ -157,7 +161,7 @@ fn shared_tracer() -> io::Result<Arc<Mutex<Tracer>>> {
         .name("volume-trace".into())
         .spawn(move || {
             while weak.upgrade().map(|tracer| tracer.lock().read_events()).is_some() {
-                std::thread::sleep(READ);
+                std::thread::sleep(POLL_INTERVAL);
             }
         })?;
     Ok(tracer)
@@ -172,16 +176,16 @@ struct Tracer {
     /// The inodes in the kernel's filter, or `None` if the filter's state is unknown.
     filtered: Option<BTreeSet<u64>>,
     /// The start of an incomplete line.
-    rest: Vec<u8>,
+    partial_line: Vec<u8>,
     page_bytes: u64,
     has_end_events: bool,
-    last_number: u64,
-    watches: BTreeMap<u64, BTreeMap<u64, Writes>>,
+    last_id: u64,
+    watches: BTreeMap<u64, BTreeMap<u64, WriteLog>>,
 }
 
 impl Tracer {
     fn start() -> io::Result<Tracer> {
-        let instance = Instance::make()?;
+        let instance = Instance::create()?;
         let file = |name: &str| instance.path.join(name);
         let pipe = File::options()
             .read(true)
@@ -214,31 +218,31 @@ impl Tracer {
         ] {
             fs::write(file(name), value)?;
         }
-        let dirty = DIRTY
+        let dirty = DIRTY_EVENTS
             .into_iter()
             .find(|name| file("events").join(name).exists())
-            .unwrap_or(DIRTY[0]);
-        let groups = GROUPS
+            .unwrap_or(DIRTY_EVENTS[0]);
+        let groups = EVENT_GROUPS
             .into_iter()
             .filter(|group| group.iter().all(|name| file("events").join(name).exists()));
         let events = groups
             .flatten()
             .map(|name| (*name, ""))
-            .chain([(dirty, ""), DIRECT]);
+            .chain([(dirty, ""), DIRECT_START_EVENT]);
         let page_bytes = sysconf(SysconfVar::PAGE_SIZE)?
             .ok_or(io::ErrorKind::Unsupported)?
             .unsigned_abs();
         Ok(Tracer {
             pipe,
-            has_end_events: file("events").join(DIRECT_END).exists(),
+            has_end_events: file("events").join(DIRECT_END_EVENT).exists(),
             events: events
                 .map(|(name, condition)| (file("events").join(name), condition))
                 .collect(),
             instance,
             filtered: None,
-            rest: Vec::new(),
+            partial_line: Vec::new(),
             page_bytes,
-            last_number: 0,
+            last_id: 0,
             watches: BTreeMap::new(),
         })
     }
@@ -264,22 +268,22 @@ impl Tracer {
         let mut buffer = [0; 8192];
         for _ in 0..MAX_READS {
             match self.pipe.read(&mut buffer) {
-                Ok(count @ 1..) => self.rest.extend(&buffer[..count]),
+                Ok(count @ 1..) => self.partial_line.extend(&buffer[..count]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock && self.is_tracing() => return,
                 _ => break,
             }
             let complete = self
-                .rest
+                .partial_line
                 .iter()
                 .rposition(|byte| *byte == b'\n')
                 .map_or(0, |end| end + 1);
-            let lines: Vec<u8> = self.rest.drain(..complete).collect();
+            let lines: Vec<u8> = self.partial_line.drain(..complete).collect();
             String::from_utf8_lossy(&lines)
                 .lines()
-                .for_each(|line| self.note(parse(line)));
+                .for_each(|line| self.record(parse(line)));
         }
-        self.note(Event::Lost);
+        self.record(Event::Lost);
     }
 
     /// Whether tracing is still on. The kernel turns all tracers off after an oops, and an administrator can do the same.
@@ -294,21 +298,21 @@ impl Tracer {
             |(event, _): &(PathBuf, _)| fs::read(event.join("enable")).is_ok_and(|text| text == b"1\n");
         if !self.events.iter().all(is_on) {
             self.filtered = None;
-            self.note(Event::Lost);
+            self.record(Event::Lost);
         }
     }
 
-    fn note(&mut self, event: Event) {
+    fn record(&mut self, event: Event) {
         let (page_bytes, now) = (self.page_bytes, now());
         for files in self.watches.values_mut() {
             match &event {
                 Event::File { inode, change } => files
                     .get_mut(inode)
                     .into_iter()
-                    .for_each(|writes| writes.note(change, page_bytes, now)),
+                    .for_each(|writes| writes.record(change, page_bytes, now)),
                 Event::Lost => files
                     .values_mut()
-                    .for_each(|writes| writes.note(&Change::Bypass, page_bytes, now)),
+                    .for_each(|writes| writes.record(&Change::Bypass, page_bytes, now)),
             }
         }
     }
@@ -322,13 +326,13 @@ struct Instance {
 }
 
 impl Instance {
-    fn make() -> io::Result<Instance> {
+    fn create() -> io::Result<Instance> {
         let instances = open_instances()?;
         instances.lock()?;
-        let folder = PathBuf::from(format!("/proc/self/fd/{}", instances.as_raw_fd()));
-        for entry in fs::read_dir(&folder)? {
+        let dir = PathBuf::from(format!("/proc/self/fd/{}", instances.as_raw_fd()));
+        for entry in fs::read_dir(&dir)? {
             let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(PREFIX) {
+            if entry.file_name().to_string_lossy().starts_with(INSTANCE_PREFIX) {
                 // This fails for an instance that a process still uses.
                 drop(fs::remove_dir(entry.path()));
             }
@@ -337,7 +341,7 @@ impl Instance {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
             .as_nanos();
-        let path = folder.join(format!("{PREFIX}{nanos}"));
+        let path = dir.join(format!("{INSTANCE_PREFIX}{nanos}"));
         fs::create_dir(&path).map(|()| Instance { path, instances })
     }
 }

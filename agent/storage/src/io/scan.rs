@@ -6,8 +6,8 @@ use std::os::fd::AsFd;
 use rustix::fs::{self, Dir, OFlags};
 use rustix::io::Errno;
 
-use super::folder::{Folder, Handle, find_below, unless_changed};
-use crate::core::entry::{Entry, Kind, Tree, memory_of_name};
+use super::folder::{Handle, RootDir, none_if_changed, resolve_beneath};
+use crate::core::entry::{Entry, Kind, Tree, name_memory};
 use crate::core::path;
 use crate::error::Error;
 
@@ -22,40 +22,40 @@ pub struct Omitted {
 
 /// Returns all entries. Calls the cancellation check for each entry, and stops if it fails.
 pub fn scan(
-    folder: &Folder,
+    dir: &RootDir,
     memory: u64,
-    go_on: impl Fn() -> Result<(), Error>,
+    check_cancelled: impl Fn() -> Result<(), Error>,
 ) -> Result<(Tree, Omitted), Error> {
     let mut tree = Tree::new();
-    let omitted = walk(folder, memory, |path, entry| {
+    let omitted = walk(dir, memory, |path, entry| {
         tree.insert(path, entry);
-        go_on()
+        check_cancelled()
     })?;
     Ok((tree, omitted))
 }
 
 /// Calls `visit` once for each path, with each directory before its contents. Mount points are neither visited nor entered. Fails if a list of all entries would take more than `memory` bytes.
 pub fn walk(
-    folder: &Folder,
+    dir: &RootDir,
     memory: u64,
     visit: impl FnMut(Vec<u8>, Entry) -> Result<(), Error>,
 ) -> Result<Omitted, Error> {
-    let mut scanner = Scanner::new(folder, memory);
+    let mut scanner = Scanner::new(dir, memory);
     scanner.walk(b"", |_| false, visit)?;
     Ok(scanner.omitted)
 }
 
 /// Scans parts of one directory tree under a shared memory limit.
 pub struct Scanner<'a> {
-    folder: &'a Folder,
+    dir: &'a RootDir,
     budget: Budget,
     pub omitted: Omitted,
 }
 
 impl<'a> Scanner<'a> {
-    pub fn new(folder: &'a Folder, memory: u64) -> Self {
+    pub fn new(dir: &'a RootDir, memory: u64) -> Self {
         Self {
-            folder,
+            dir,
             budget: Budget {
                 used: 0,
                 limit: memory,
@@ -66,7 +66,7 @@ impl<'a> Scanner<'a> {
 
     /// Returns `None` if the path is gone or is a mount point.
     pub fn entry(&mut self, path: &[u8]) -> Result<Option<Entry>, Error> {
-        self.describe(path, self.folder.find(path))
+        self.load_entry(path, self.dir.resolve(path))
     }
 
     /// Visits `start` and everything below it, except the subtrees for which `skip` is true.
@@ -90,8 +90,8 @@ impl<'a> Scanner<'a> {
                 continue;
             };
             for path in paths {
-                let found = find_below(directory.as_fd(), path::split(&path).1);
-                let Some(entry) = self.describe(&path, found)? else {
+                let found = resolve_beneath(directory.as_fd(), path::split(&path).1);
+                let Some(entry) = self.load_entry(&path, found)? else {
                     continue;
                 };
                 if entry.kind.is_directory() {
@@ -103,15 +103,15 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    fn describe(&mut self, path: &[u8], found: Result<Handle, Errno>) -> Result<Option<Entry>, Error> {
+    fn load_entry(&mut self, path: &[u8], found: Result<Handle, Errno>) -> Result<Option<Entry>, Error> {
         if path.len() > path::MAX_LENGTH {
             return Err(Error::Unsupported {
-                path: path::show(path),
+                path: path::display(path),
                 reason: "its path is longer than 16384 bytes",
             });
         }
         if matches!(found, Err(Errno::XDEV)) {
-            self.omitted.mounts.push(path::show(path));
+            self.omitted.mounts.push(path::display(path));
             self.omitted.incomplete.push(path::split(path).0.to_vec());
         }
         let entry = found.and_then(read_entry);
@@ -119,9 +119,9 @@ impl<'a> Scanner<'a> {
         let entry = if path.is_empty() {
             entry.map(Some)
         } else {
-            unless_changed(entry)
+            none_if_changed(entry)
         };
-        let entry = entry.map_err(self.folder.error("read", path))?;
+        let entry = entry.map_err(self.dir.error("read", path))?;
         if let Some(entry) = &entry {
             self.budget.spend(4 * entry.kind.target.len() as u64)?;
         }
@@ -135,23 +135,23 @@ impl<'a> Scanner<'a> {
         entry: &Entry,
         skip: impl Fn(&[u8]) -> bool,
     ) -> Result<Option<(Handle, Paths)>, Error> {
-        let failed = self.folder.error("list", path);
-        let opened = self.folder.find(path).and_then(|handle| {
-            let handle = handle.expect(entry)?;
+        let failed = self.dir.error("list", path);
+        let opened = self.dir.resolve(path).and_then(|handle| {
+            let handle = handle.ensure_same(entry)?;
             Ok((Dir::new(handle.open(OFlags::RDONLY)?)?, handle))
         });
-        let Some((directory, handle)) = unless_changed(opened).map_err(&failed)? else {
+        let Some((directory, handle)) = none_if_changed(opened).map_err(&failed)? else {
             return Ok(None);
         };
         let mut paths = Paths::new();
         for found in directory {
-            let Some(found) = unless_changed(found).map_err(&failed)? else {
+            let Some(found) = none_if_changed(found).map_err(&failed)? else {
                 break;
             };
             let name = found.file_name().to_bytes();
             let child = path::join(path, name);
             if name != b"." && name != b".." && !skip(&child) {
-                self.budget.spend(memory_of_name(&child))?;
+                self.budget.spend(name_memory(&child))?;
                 paths.insert(child);
             }
         }

@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 
-use super::folder::Folder;
+use super::folder::RootDir;
 use super::threads;
 use crate::core::entry::Entry;
 use crate::core::path;
@@ -13,7 +13,7 @@ const BATCH_SIZE: usize = 1024;
 /// Returns the paths that cannot be read, or for which `is_unchanged` is false, in any order. `known` should
 /// be sorted, because adjacent paths share the lookup of their directory.
 pub fn changed<'a, T: Sync>(
-    folder: &Folder,
+    dir: &RootDir,
     known: &[(&'a [u8], T)],
     is_unchanged: impl Fn(&T, &Entry) -> bool + Sync,
 ) -> Vec<&'a [u8]> {
@@ -22,12 +22,12 @@ pub fn changed<'a, T: Sync>(
     let changed = Mutex::new(Vec::new());
     threads::run(threads::max().min(known.len() / BATCH_SIZE), || {
         let mut directory_path: &[u8] = b"";
-        let mut directory = folder.find(directory_path);
+        let mut directory = dir.resolve(directory_path);
         for (path, expected) in std::iter::from_fn(next_batch).flatten() {
             let (parent, name) = path::split(path);
             if parent != directory_path {
                 directory_path = parent;
-                directory = folder.find(parent);
+                directory = dir.resolve(parent);
             }
             let entry = directory.as_ref().map(|directory| directory.stat_child(name));
             if !matches!(&entry, Ok(Ok(entry)) if is_unchanged(expected, entry)) {

@@ -6,24 +6,24 @@ use std::fs::File;
 use rustix::fs::{self, AtFlags, FallocateFlags, OFlags};
 use rustix::io::Errno;
 
-use crate::core::blocks::SPAN;
+use crate::core::blocks::SPAN_SIZE;
 use crate::core::path;
 use crate::core::wire::{Body, Extent};
 use crate::error::Error;
 use crate::io::attributes;
-use crate::io::folder::{Folder, Handle, make};
-use crate::io::link::GoOn;
+use crate::io::folder::{Handle, RootDir, create_file};
+use crate::io::link::CancelCheck;
 use crate::io::size::disk_space_of;
 
 /// Up to this many changed files are synced individually. `syncfs` also waits for the data of all other programs, which can be slow.
 const MAX_SINGLE_SYNCS: usize = 128;
 /// The free space is checked again after this many bytes. A new name counts as one disk block.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
-const BYTES_OF_NAME: u64 = 4096;
+const BYTES_PER_NAME: u64 = 4096;
 
 pub struct Target<'a> {
-    folder: &'a Folder,
-    go_on: GoOn<'a>,
+    dir: &'a RootDir,
+    check_cancelled: CancelCheck<'a>,
     keep_free: u64,
     /// The bytes that may be written before the next check of the free space.
     allowance: u64,
@@ -34,10 +34,10 @@ pub struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    pub fn new(folder: &'a Folder, go_on: GoOn<'a>, keep_free: u64) -> Self {
+    pub fn new(dir: &'a RootDir, check_cancelled: CancelCheck<'a>, keep_free: u64) -> Self {
         Self {
-            folder,
-            go_on,
+            dir,
+            check_cancelled,
             keep_free,
             allowance: 0,
             open: None,
@@ -46,25 +46,25 @@ impl<'a> Target<'a> {
     }
 
     /// Declares that everything in the directory is already on disk.
-    pub fn synced(self) -> Self {
+    pub fn assume_synced(self) -> Self {
         let unsynced = Some(BTreeSet::new());
         Self { unsynced, ..self }
     }
 
     /// Applies one change to a valid path.
     pub fn apply(&mut self, path: &[u8], change: Body) -> Result<(), Error> {
-        self.touch(path);
+        self.mark_unsynced(path);
         match change {
-            Body::Make(kind) => {
-                self.reserve(path, BYTES_OF_NAME)?;
-                self.change_name("make", path, |parent, name| make(parent, name, &kind))
+            Body::Create(kind) => {
+                self.reserve(path, BYTES_PER_NAME)?;
+                self.change_name("make", path, |parent, name| create_file(parent, name, &kind))
             }
             Body::Link(existing) => {
-                self.reserve(path, BYTES_OF_NAME)?;
+                self.reserve(path, BYTES_PER_NAME)?;
                 let (old_parent, old_name) = path::split(&existing);
-                let folder = self.folder;
+                let dir = self.dir;
                 self.change_name("link", path, |parent, name| {
-                    fs::linkat(folder.find(old_parent)?, old_name, parent, name, AtFlags::empty())
+                    fs::linkat(dir.resolve(old_parent)?, old_name, parent, name, AtFlags::empty())
                 })
             }
             Body::Remove(()) => self.change_name("remove", path, |parent, name| {
@@ -89,11 +89,11 @@ impl<'a> Target<'a> {
                     result => result.map_err(|errno| self.error("make a hole in", path, errno)),
                 }
             }
-            Body::Attributes(wanted) => {
-                let handle = self.folder.find(path).map_err(self.folder.error("open", path))?;
+            Body::Attributes(desired) => {
+                let handle = self.dir.resolve(path).map_err(self.dir.error("open", path))?;
                 // `ENOSPC` here does not mean a full disk: ext4 has only one block for a file's extended attributes.
-                attributes::write(&handle, &wanted)
-                    .map_err(|(action, errno)| self.folder.error(action, path)(errno))
+                attributes::write(&handle, &desired)
+                    .map_err(|(action, errno)| self.dir.error(action, path)(errno))
             }
             _ => Err(Error::Protocol("it is no change of a file")),
         }
@@ -105,8 +105,8 @@ impl<'a> Target<'a> {
         let mut needs_all = self.unsynced.is_none();
         for path in self.unsynced.replace(BTreeSet::new()).unwrap_or_default() {
             match self
-                .folder
-                .find(&path)
+                .dir
+                .resolve(&path)
                 .and_then(|handle| fs::fsync(handle.open(OFlags::RDONLY)?))
             {
                 // The name was removed. Its directory is in the set, too.
@@ -117,7 +117,7 @@ impl<'a> Target<'a> {
             }
         }
         if needs_all {
-            fs::syncfs(self.folder.root()).map_err(|errno| self.error("sync", b"", errno))?;
+            fs::syncfs(self.dir.root()).map_err(|errno| self.error("sync", b"", errno))?;
         }
         Ok(())
     }
@@ -130,8 +130,8 @@ impl<'a> Target<'a> {
     ) -> Result<(), Error> {
         let (parent, name) = path::split(path);
         self.open = None;
-        self.touch(parent);
-        let changed = self.folder.find(parent).and_then(|parent| change(&parent, name));
+        self.mark_unsynced(parent);
+        let changed = self.dir.resolve(parent).and_then(|parent| change(&parent, name));
         changed.map_err(|errno| self.error(action, path, errno))
     }
 
@@ -152,10 +152,10 @@ impl<'a> Target<'a> {
     }
 
     fn write_zeros(&mut self, path: &[u8], extent: Extent) -> Result<(), Error> {
-        let zeros = vec![0; extent.length.min(SPAN) as usize];
-        for done in (0..extent.length).step_by(SPAN as usize) {
-            (self.go_on)()?;
-            let length = (extent.length - done).min(SPAN) as usize;
+        let zeros = vec![0; extent.length.min(SPAN_SIZE) as usize];
+        for done in (0..extent.length).step_by(SPAN_SIZE as usize) {
+            (self.check_cancelled)()?;
+            let length = (extent.length - done).min(SPAN_SIZE) as usize;
             self.write(path, extent.offset.saturating_add(done), &zeros[..length])?;
         }
         Ok(())
@@ -164,12 +164,12 @@ impl<'a> Target<'a> {
     fn file(&mut self, path: &[u8]) -> Result<&File, Errno> {
         let open = match self.open.take() {
             Some(open) if open.0 == path => open,
-            _ => (path.to_vec(), self.folder.find(path)?.open(OFlags::WRONLY)?),
+            _ => (path.to_vec(), self.dir.resolve(path)?.open(OFlags::WRONLY)?),
         };
         Ok(&self.open.insert(open).1)
     }
 
-    fn touch(&mut self, path: &[u8]) {
+    fn mark_unsynced(&mut self, path: &[u8]) {
         if let Some(paths) = &mut self.unsynced {
             paths.insert(path.to_vec());
         }
@@ -179,8 +179,8 @@ impl<'a> Target<'a> {
     /// Fails if writing `bytes` could reduce the free space below `keep_free`.
     fn reserve(&mut self, path: &[u8], bytes: u64) -> Result<(), Error> {
         if self.allowance < bytes {
-            self.allowance = disk_space_of(self.folder)?
-                .spare(self.keep_free)
+            self.allowance = disk_space_of(self.dir)?
+                .available(self.keep_free)
                 .min(SPACE_CHECK_BYTES);
         }
         self.allowance = self
@@ -192,10 +192,10 @@ impl<'a> Target<'a> {
 
     fn error(&self, action: &'static str, path: &[u8], errno: Errno) -> Error {
         match errno {
-            Errno::NOSPC | Errno::DQUOT => Error::Full {
-                path: path::show(path),
+            Errno::NOSPC | Errno::DQUOT => Error::DiskFull {
+                path: path::display(path),
             },
-            _ => self.folder.error(action, path)(errno),
+            _ => self.dir.error(action, path)(errno),
         }
     }
 }

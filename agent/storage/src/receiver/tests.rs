@@ -30,9 +30,9 @@ async fn attack(changes: Vec<(&str, Body)>) -> String {
     let before = state();
 
     let symlink = |target: &str| {
-        Body::Make(Kind {
+        Body::Create(Kind {
             target: target.into(),
-            ..Kind::of(Kind::SYMLINK)
+            ..Kind::new(Kind::SYMLINK)
         })
     };
     let links = [("up", symlink("..")), ("link", symlink("../victim"))];
@@ -62,7 +62,7 @@ fn write() -> Body {
 
 #[tokio::test(start_paused = true)]
 async fn no_path_or_link_leads_outside() {
-    let file = || Body::Make(Kind::of(Kind::FILE));
+    let file = || Body::Create(Kind::new(Kind::FILE));
     let link = |existing: &str| Body::Link(existing.into());
     let attacks = [
         (vec![("../victim", write())], "not inside the folder"),
@@ -80,7 +80,7 @@ async fn no_path_or_link_leads_outside() {
         (vec![("link", file())], "File exists"),
         (vec![("", Body::Remove(()))], "No such file"),
         (
-            vec![("fifo", Body::Make(Kind::of(0o010_000))), ("fifo", write())],
+            vec![("fifo", Body::Create(Kind::new(0o010_000))), ("fifo", write())],
             "Invalid argument",
         ),
     ];

@@ -10,12 +10,12 @@ use skep_fuzz::{Format, Target, reach};
 use super::layout::Layout;
 use super::standby::handle_message;
 use super::store::{Store, repair};
-use crate::core::blocks::SPAN;
+use crate::core::blocks::SPAN_SIZE;
 use crate::core::entry::Kind;
 use crate::core::index::Index;
 use crate::core::wire::{self, Attributes, Body, Commit, Extent, Write, Xattr};
 use crate::error::Error;
-use crate::io::folder::Folder;
+use crate::io::folder::RootDir;
 use crate::options::Options;
 
 const FOLDERS: usize = 2;
@@ -53,7 +53,7 @@ fn search_fuzz_standby() {
 }
 
 fn samples() -> Vec<Vec<u8>> {
-    let make = |format| Body::Make(Kind::of(format));
+    let make = |format| Body::Create(Kind::new(format));
     let commit = |at| ("", Body::Commit(Commit { at, pause_ms: 1 }));
     let extent = Extent { offset: 2, length: 4 };
     let write = Body::Write(Write {
@@ -108,11 +108,15 @@ fn run(input: &[u8]) {
     let location = tempfile::tempdir_in("/dev/shm").unwrap();
     let layout = Layout(location.path().to_path_buf());
     let committed = run_session(&layout, &input.frames);
-    let held = layout.head().unwrap().held;
-    repair::for_changes(&layout, &|| Ok(())).unwrap();
+    let held = layout.head().unwrap().status;
+    repair::prepare_for_writing(&layout, &|| Ok(())).unwrap();
     if let Some(committed) = committed {
         reach("committed");
-        assert_eq!(layout.head().unwrap().held, held, "the next session finds damage");
+        assert_eq!(
+            layout.head().unwrap().status,
+            held,
+            "the next session finds damage"
+        );
         assert_eq!(
             read_state(&layout),
             committed,
@@ -130,15 +134,15 @@ fn run_session(layout: &Layout, frames: &[Vec<u8>]) -> Option<State> {
         memory: 1 << 20,
         ..Options::default()
     };
-    repair::for_changes(layout, &go_on).unwrap();
-    let files = Folder::open(&layout.files(), "target").unwrap();
+    repair::prepare_for_writing(layout, &go_on).unwrap();
+    let files = RootDir::open(&layout.files(), "target").unwrap();
     let mut store = Store::open(layout, &files, FOLDERS, options, &go_on).unwrap();
     let mut selected = 0;
     let mut committed = None;
     for frame in frames {
         let result = match wire::decode(frame) {
             // The standby would write these zeros for as long as there is space.
-            Ok((_, Body::Zeros(extent))) if extent.length > SPAN => continue,
+            Ok((_, Body::Zeros(extent))) if extent.length > SPAN_SIZE => continue,
             Ok((path, body)) => {
                 let is_commit = matches!(body, Body::Commit(_));
                 handle_message(&mut store, FOLDERS, &mut selected, &path, body).map(|()| is_commit)
@@ -159,7 +163,7 @@ fn run_session(layout: &Layout, frames: &[Vec<u8>]) -> Option<State> {
 }
 
 fn read_state(layout: &Layout) -> State {
-    let (_, index) = repair::for_reading(layout, &|| Ok(())).unwrap();
+    let (_, index) = repair::prepare_for_reading(layout, &|| Ok(())).unwrap();
     let mut contents = Vec::new();
     for (id, file) in index.files.iter().filter(|(_, file)| file.kind.is_file()) {
         let stored = File::open(layout.file(*id)).unwrap();
@@ -177,11 +181,11 @@ fn read_state(layout: &Layout) -> State {
 
 fn check_history(layout: &Layout) {
     let head = layout.head().unwrap();
-    let mut times = vec![head.held.oldest_at];
+    let mut times = vec![head.status.oldest_at];
     for number in head.oldest..head.number {
         reach("history");
-        times.push(layout.past(number).unwrap().at);
+        times.push(layout.history_entry(number).unwrap().at);
     }
-    times.extend([head.held.changed_at, head.held.at]);
+    times.extend([head.status.changed_at, head.status.at]);
     assert!(times.is_sorted(), "the history is out of order: {times:?}");
 }

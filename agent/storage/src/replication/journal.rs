@@ -8,12 +8,12 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::layout::{failed, path_of};
-use crate::core::blocks::SPAN;
+use super::layout::{content_path, file_error};
+use crate::core::blocks::SPAN_SIZE;
 use crate::core::index::Id;
 use crate::core::wire::{self, Body, Extent, Write};
 use crate::error::Error;
-use crate::io::content::data_in;
+use crate::io::content::data_ranges;
 use crate::receiver::apply::Target;
 
 pub struct Journal {
@@ -24,40 +24,41 @@ pub struct Journal {
 
 impl Journal {
     pub fn create(path: PathBuf) -> Result<Self, Error> {
-        let file = BufWriter::new(File::create(&path).map_err(failed("create", &path))?);
+        let file = BufWriter::new(File::create(&path).map_err(file_error("create", &path))?);
         Ok(Self { path, file, bytes: 0 })
     }
 
-    pub fn add(&mut self, id: Id, change: Body) -> Result<(), Error> {
-        let frame = wire::encode(&path_of(id), change);
+    pub fn append(&mut self, id: Id, change: Body) -> Result<(), Error> {
+        let frame = wire::encode(&content_path(id), change);
         self.bytes += 4 + frame.len() as u64;
         let length = (frame.len() as u32).to_be_bytes();
         let written = self
             .file
             .write_all(&length)
             .and_then(|()| self.file.write_all(&frame));
-        written.map_err(|error| failed("write", &self.path)(error))
+        written.map_err(|error| file_error("write", &self.path)(error))
     }
 
     /// Appends the changes that restore the current contents of a range of the file.
-    pub fn add_present(
+    pub fn append_current(
         &mut self,
         id: Id,
         (file, path): (&File, &Path),
         range: Range<u64>,
     ) -> Result<(), Error> {
-        let runs = data_in(file, range.clone()).map_err(|errno| failed("read", path)(errno.into()))?;
+        let runs =
+            data_ranges(file, range.clone()).map_err(|errno| file_error("read", path)(errno.into()))?;
         let mut done = range.start;
         for run in runs.into_iter().chain(std::iter::once(range.end..range.end)) {
             if done < run.start {
                 let (offset, length) = (done, run.start - done);
-                self.add(id, Body::Hole(Extent { offset, length }))?;
+                self.append(id, Body::Hole(Extent { offset, length }))?;
             }
-            for offset in run.clone().step_by(SPAN as usize) {
-                let mut data = vec![0; (run.end - offset).min(SPAN) as usize];
+            for offset in run.clone().step_by(SPAN_SIZE as usize) {
+                let mut data = vec![0; (run.end - offset).min(SPAN_SIZE) as usize];
                 file.read_exact_at(&mut data, offset)
-                    .map_err(|error| failed("read", path)(error))?;
-                self.add(id, Body::Write(Write { offset, data }))?;
+                    .map_err(|error| file_error("read", path)(error))?;
+                self.append(id, Body::Write(Write { offset, data }))?;
             }
             done = run.end;
         }
@@ -67,7 +68,7 @@ impl Journal {
     /// Syncs the journal's contents to disk. The caller must sync the directory entry.
     pub fn finish(mut self) -> Result<(), Error> {
         let synced = self.file.flush().and_then(|()| self.file.get_ref().sync_data());
-        synced.map_err(failed("write", &self.path))
+        synced.map_err(file_error("write", &self.path))
     }
 }
 
@@ -75,10 +76,10 @@ impl Journal {
 pub fn replay(
     path: &Path,
     target: &mut Target,
-    is_chosen: impl Fn(Id) -> Result<bool, Error>,
+    filter: impl Fn(Id) -> Result<bool, Error>,
 ) -> Result<(), Error> {
     let damaged = || Error::Damaged(format!("{} is cut short or invalid", path.display()));
-    let unreadable = failed("read", path);
+    let unreadable = file_error("read", path);
     let mut reader = BufReader::new(File::open(path).map_err(&unreadable)?);
     while !reader.fill_buf().map_err(&unreadable)?.is_empty() {
         let mut length = [0; 4];
@@ -87,7 +88,7 @@ pub fn replay(
         reader.read_exact(&mut frame).map_err(|_| damaged())?;
         let (name, change) = wire::decode(&frame).map_err(|_| damaged())?;
         let id = String::from_utf8_lossy(&name).parse().map_err(|_| damaged())?;
-        if is_chosen(id)? {
+        if filter(id)? {
             target.apply(&name, change)?;
         }
     }

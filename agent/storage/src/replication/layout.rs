@@ -15,12 +15,12 @@ use prost::Message;
 use rustix::io::Errno;
 use skep_common::{disk, if_found, remove_tree};
 
-use crate::core::index::{Difference, Id, Index};
+use crate::core::index::{Id, Index, IndexDiff};
 use crate::error::Error;
 
 /// The status of a standby copy. Times are in nanoseconds since 1970, by the source's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Message, serde::Serialize, serde::Deserialize)]
-pub struct Held {
+pub struct StandbyStatus {
     /// The newest recovery point. It is 0 until the first copy is complete.
     #[prost(int64, tag = "1")]
     pub at: i64,
@@ -52,27 +52,27 @@ pub struct Head {
     #[prost(uint64, tag = "3")]
     pub last_id: Id,
     #[prost(message, required, tag = "4")]
-    pub held: Held,
+    pub status: StandbyStatus,
 }
 
 impl Head {
     pub fn is_complete(&self) -> bool {
-        self.held.at != 0
+        self.status.at != 0
     }
 }
 
 /// The record of an earlier state in the history.
 #[derive(Clone, PartialEq, Message)]
-pub struct Past {
+pub struct HistoryEntry {
     /// The state's first recovery point.
     #[prost(int64, tag = "1")]
     pub at: i64,
     /// When the next state replaced this one, in Unix seconds by the target's clock.
     #[prost(uint64, tag = "2")]
-    pub ended_s: u64,
+    pub ended_secs: u64,
     /// The diff from the next state's index to this state's index.
     #[prost(message, required, tag = "3")]
-    pub back: Difference,
+    pub reverse_diff: IndexDiff,
     /// The files that the undo journal changes.
     #[prost(uint64, repeated, tag = "4")]
     pub overwritten: Vec<Id>,
@@ -112,37 +112,34 @@ impl Layout {
     pub fn index(&self, head: &Head) -> Result<Index, Error> {
         let mut index = Index::default();
         if head.number > 0 {
-            index.apply(require(&self.numbered("index", head.number))?);
+            index.apply(read_required(&self.numbered("index", head.number))?);
         }
         Ok(index)
     }
 
     pub fn write_index(&self, number: u64, index: &Index) -> Result<(), Error> {
-        write(
-            &self.numbered("index", number),
-            &Index::default().difference_to(index),
-        )
+        write(&self.numbered("index", number), &Index::default().diff_to(index))
     }
 
-    pub fn past(&self, number: u64) -> Result<Past, Error> {
-        require(&self.numbered("past", number))
+    pub fn history_entry(&self, number: u64) -> Result<HistoryEntry, Error> {
+        read_required(&self.numbered("past", number))
     }
 
-    pub fn write_past(&self, number: u64, past: &Past) -> Result<(), Error> {
-        write(&self.numbered("past", number), past)
+    pub fn write_history_entry(&self, number: u64, entry: &HistoryEntry) -> Result<(), Error> {
+        write(&self.numbered("past", number), entry)
     }
 }
 
 /// The path of a file's contents inside `files/`.
-pub fn path_of(id: Id) -> Vec<u8> {
+pub fn content_path(id: Id) -> Vec<u8> {
     id.to_string().into_bytes()
 }
 
 /// Returns a function that describes a failed action on a file of the copy.
-pub fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error + use<> {
+pub fn file_error(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error + use<> {
     let path = path.display().to_string();
     move |error| match Errno::from_io_error(&error).unwrap_or(Errno::IO) {
-        Errno::NOSPC | Errno::DQUOT => Error::Full { path: path.clone() },
+        Errno::NOSPC | Errno::DQUOT => Error::DiskFull { path: path.clone() },
         errno => Error::File {
             action,
             path: path.clone(),
@@ -158,18 +155,18 @@ pub fn remove(path: &Path) -> Result<(), Error> {
         Err(error) if error.kind() == io::ErrorKind::IsADirectory => remove_tree(path),
         other => other,
     };
-    if_found(removed).map(drop).map_err(failed("remove", path))
+    if_found(removed).map(drop).map_err(file_error("remove", path))
 }
 
 /// Writes a message, followed by its BLAKE3 hash.
 fn write(path: &Path, message: &impl Message) -> Result<(), Error> {
     let mut bytes = message.encode_to_vec();
     bytes.extend(*blake3::hash(&bytes).as_bytes());
-    disk::replace(path, &bytes).map_err(failed("write", path))
+    disk::replace(path, &bytes).map_err(file_error("write", path))
 }
 
 fn read<T: Message + Default>(path: &Path) -> Result<Option<T>, Error> {
-    let Some(bytes) = if_found(disk::read(path)).map_err(failed("read", path))? else {
+    let Some(bytes) = if_found(disk::read(path)).map_err(file_error("read", path))? else {
         return Ok(None);
     };
     let intact = bytes
@@ -181,6 +178,6 @@ fn read<T: Message + Default>(path: &Path) -> Result<Option<T>, Error> {
         .ok_or_else(|| Error::Damaged(format!("{} has a wrong checksum", path.display())))
 }
 
-fn require<T: Message + Default>(path: &Path) -> Result<T, Error> {
+fn read_required<T: Message + Default>(path: &Path) -> Result<T, Error> {
     read(path)?.ok_or_else(|| Error::Damaged(format!("{} is missing", path.display())))
 }

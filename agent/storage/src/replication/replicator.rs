@@ -12,18 +12,18 @@ use tokio::time::Instant;
 
 use crate::core::wire::{Body, Commit};
 use crate::error::Error;
-use crate::io::link::Link;
+use crate::io::link::Connection;
 use crate::options::Options;
-use crate::sender::Pass;
+use crate::sender::PassStats;
 use crate::sender::driver::Driver;
-use crate::sender::pass::{Mode, Session, expect};
+use crate::sender::pass::{Mode, Session, expect_response};
 
-/// Replicates directories to [`hold`](super::hold) on another node. It may be idle for any length of time between rounds.
+/// Replicates directories to [`cork`](super::hold) on another node. It may be idle for any length of time between rounds.
 ///
 /// A replicator cannot be used again after an error, or after one of its futures was dropped. It never modifies the directories.
-pub struct Replicator(Driver<Folders>);
+pub struct Replicator(Driver<SessionGroup>);
 
-struct Folders {
+struct SessionGroup {
     sessions: Vec<Session>,
     /// Whether the target has a recovery point from this session, and no change has been sent since.
     is_current: bool,
@@ -33,36 +33,38 @@ impl Replicator {
     /// Connects to the target, and waits until the target has listed and hashed its data. No path may contain a symbolic link.
     pub async fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
-        folders: Vec<PathBuf>,
+        dirs: Vec<PathBuf>,
         options: Options,
     ) -> Result<Self, Error> {
-        let session = |folder| Session::new(folder, options, watch::Sender::default());
-        let folders = Folders {
-            sessions: folders.into_iter().map(session).collect(),
+        let session = |dir| Session::new(dir, options, watch::Sender::default());
+        let dirs = SessionGroup {
+            sessions: dirs.into_iter().map(session).collect(),
             is_current: false,
         };
-        let mut driver = Driver::new(stream, folders);
-        let learn = |all: &mut Folders, link: &Link| {
-            all.sessions.iter_mut().try_for_each(|one| one.learn_target(link))
+        let mut driver = Driver::new(stream, dirs);
+        let learn = |all: &mut SessionGroup, conn: &Connection| {
+            all.sessions
+                .iter_mut()
+                .try_for_each(|one| one.receive_listing(conn))
         };
         driver.run(learn).await?;
         Ok(Self(driver))
     }
 
     /// Repeats passes as long as they get significantly shorter. Returns the last pass, and whether the target's newest recovery point is still current. If so, the round needs no [`Replicator::capture`].
-    pub async fn catch_up(&mut self) -> Result<(Pass, bool), Error> {
-        let pass = self.0.catch_up(Folders::live_pass).await?;
+    pub async fn catch_up(&mut self) -> Result<(PassStats, bool), Error> {
+        let pass = self.0.catch_up(SessionGroup::live_pass).await?;
         Ok((pass, self.0.run(|all, _| Ok(all.is_current)).await?))
     }
 
     /// Captures the last changes. They form a recovery point if no program wrote meanwhile. Otherwise, the inner result is an error.
     ///
     /// This reads the recently written data. If there is a lot of it and the file system supports reflinks, it takes a reflink instead.
-    pub async fn capture(&mut self) -> Result<Result<Pass, Error>, Error> {
-        let capture = |all: &mut Folders, link: &Link| {
-            link.hold();
+    pub async fn capture(&mut self) -> Result<Result<PassStats, Error>, Error> {
+        let capture = |all: &mut SessionGroup, conn: &Connection| {
+            conn.cork();
             all.is_current = false;
-            match all.send_changes(link, Mode::Frozen) {
+            match all.send_changes(conn, Mode::Frozen) {
                 Err(error @ Error::StillWritten { .. }) => Ok(Err(error)),
                 other => other.map(Ok),
             }
@@ -72,14 +74,14 @@ impl Replicator {
 
     /// Sends the captured changes. With a `commit`, returns when the target has that recovery point on disk. Without one, the target keeps its last recovery point.
     pub async fn end_round(&mut self, commit: Option<Commit>) -> Result<(), Error> {
-        let end = move |all: &mut Folders, link: &Link| {
-            link.release()?;
-            all.each(link, |session| session.send_snapshots(link))?;
+        let end = move |all: &mut SessionGroup, conn: &Connection| {
+            conn.uncork()?;
+            all.for_each_session(conn, |session| session.send_snapshots(conn))?;
             if commit.is_some() {
-                all.each(link, |session| session.send_checksums(link))?;
+                all.for_each_session(conn, |session| session.send_checksums(conn))?;
             }
-            link.send(b"", commit.map_or(Body::Sync(()), Body::Commit))?;
-            expect(link, &Body::Synced(()))?;
+            conn.send(b"", commit.map_or(Body::Sync(()), Body::Commit))?;
+            expect_response(conn, &Body::Synced(()))?;
             all.is_current = commit.is_some();
             Ok(())
         };
@@ -87,27 +89,27 @@ impl Replicator {
     }
 
     /// Waits until the connection breaks or the target fails. This future may be dropped at any time.
-    pub async fn broken(&mut self) -> Error {
-        self.0.broken().await
+    pub async fn wait_for_failure(&mut self) -> Error {
+        self.0.wait_for_failure().await
     }
 }
 
-impl Folders {
-    fn each(
+impl SessionGroup {
+    fn for_each_session(
         &mut self,
-        link: &Link,
+        conn: &Connection,
         mut work: impl FnMut(&mut Session) -> Result<(), Error>,
     ) -> Result<(), Error> {
         (0..).zip(&mut self.sessions).try_for_each(|(number, session)| {
-            link.send(b"", Body::Select(number))?;
+            conn.send(b"", Body::Select(number))?;
             work(session)
         })
     }
 
-    fn send_changes(&mut self, link: &Link, mode: Mode) -> Result<Pass, Error> {
-        let (start, mut all) = (Instant::now(), Pass::default());
-        self.each(link, |session| {
-            let pass = session.send_changes(link, mode)?;
+    fn send_changes(&mut self, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
+        let (start, mut all) = (Instant::now(), PassStats::default());
+        self.for_each_session(conn, |session| {
+            let pass = session.send_changes(conn, mode)?;
             (all.read, all.sent) = (all.read + pass.read, all.sent + pass.sent);
             all.compared += pass.compared;
             all.mounts.extend(pass.mounts);
@@ -117,12 +119,12 @@ impl Folders {
         Ok(all)
     }
 
-    fn live_pass(&mut self, link: &Link) -> Result<Pass, Error> {
-        let (start, pass) = (Instant::now(), self.send_changes(link, Mode::Live)?);
+    fn live_pass(&mut self, conn: &Connection) -> Result<PassStats, Error> {
+        let (start, pass) = (Instant::now(), self.send_changes(conn, Mode::Live)?);
         self.is_current &= pass.sent == 0;
-        link.send(b"", Body::Sync(()))?;
-        expect(link, &Body::Synced(()))?;
-        Ok(Pass {
+        conn.send(b"", Body::Sync(()))?;
+        expect_response(conn, &Body::Synced(()))?;
+        Ok(PassStats {
             took: start.elapsed(),
             ..pass
         })

@@ -13,25 +13,25 @@ use rustix::io::Errno;
 
 use self::history::History;
 use super::journal::Journal;
-use super::layout::{Head, Held, Layout, path_of, remove};
+use super::layout::{Head, Layout, StandbyStatus, content_path, remove};
 use crate::core::clock::commit_time;
-use crate::core::entry::{Kind, memory_of_name};
+use crate::core::entry::{Kind, name_memory};
 use crate::core::index::{self, File, Id, Index};
 use crate::core::wire::{Body, Commit};
 use crate::error::Error;
-use crate::io::folder::Folder;
-use crate::io::link::GoOn;
+use crate::io::folder::RootDir;
+use crate::io::link::CancelCheck;
 use crate::io::size::disk_space_of;
 use crate::options::Options;
 use crate::receiver::apply::Target;
 
 /// The free space is checked again after this many bytes. A change counts as at least one disk block.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
-const MIN_BYTES: u64 = 4096;
+const MIN_CHANGE_BYTES: u64 = 4096;
 
 pub struct Store<'a> {
     layout: &'a Layout,
-    files: &'a Folder,
+    files: &'a RootDir,
     target: Target<'a>,
     options: Options,
     head: Head,
@@ -54,20 +54,20 @@ pub struct Store<'a> {
 }
 
 impl<'a> Store<'a> {
-    /// Opens the store. `files` is the `files/` directory of a copy that `repair::for_changes` has prepared.
+    /// Opens the store. `files` is the `files/` directory of a copy that `repair::prepare_for_writing` has prepared.
     pub fn open(
         layout: &'a Layout,
-        files: &'a Folder,
-        folders: usize,
+        files: &'a RootDir,
+        dirs: usize,
         options: Options,
-        go_on: GoOn<'a>,
+        check_cancelled: CancelCheck<'a>,
     ) -> Result<Self, Error> {
         let head = layout.head()?;
         let index = layout.index(&head)?;
         let mut store = Self {
             layout,
             files,
-            target: Target::new(files, go_on, 0),
+            target: Target::new(files, check_cancelled, 0),
             options,
             history: History::new(layout),
             committed: if head.is_complete() {
@@ -85,26 +85,26 @@ impl<'a> Store<'a> {
             overwritten: BTreeMap::new(),
             allowance: 0,
         };
-        for root in (0..folders).map(|folder| index::name(folder, b"")) {
+        for root in (0..dirs).map(|dir| index::name(dir, b"")) {
             if !store.index.names.contains_key(&root) {
-                store.make(root, Kind::of(Kind::DIRECTORY))?;
+                store.create_file(root, Kind::new(Kind::DIRECTORY))?;
             }
         }
         Ok(store)
     }
 
-    pub fn held(&self) -> Held {
-        self.head.held
+    pub fn status(&self) -> StandbyStatus {
+        self.head.status
     }
 
     /// Applies one change to a valid path in the directory with this number.
-    pub fn change(&mut self, folder: usize, path: &[u8], change: Body) -> Result<(), Error> {
-        let name = index::name(folder, path);
+    pub fn change(&mut self, dir: usize, path: &[u8], change: Body) -> Result<(), Error> {
+        let name = index::name(dir, path);
         match change {
-            Body::Make(kind) => self.make(name, kind),
+            Body::Create(kind) => self.create_file(name, kind),
             Body::Link(existing) => {
-                self.use_memory(memory_of_name(&name))?;
-                match self.index.find(&index::name(folder, &existing))? {
+                self.account_memory(name_memory(&name))?;
+                match self.index.find(&index::name(dir, &existing))? {
                     (_, file) if file.kind.is_directory() => Err(Error::Protocol("it links to a directory")),
                     (id, _) => self.index.add_name(name, id),
                 }
@@ -116,7 +116,7 @@ impl<'a> Store<'a> {
                 // Clone to drop spare capacity. A decoded message can have a lot of it, which the estimate would miss.
                 file.attributes = Some(attributes.clone());
                 let added = file.memory().saturating_sub(before);
-                self.use_memory(added)
+                self.account_memory(added)
             }
             Body::Checksum(checksum) => {
                 self.index.find(&name)?.1.checksum = checksum;
@@ -126,17 +126,17 @@ impl<'a> Store<'a> {
         }
     }
 
-    fn make(&mut self, name: Vec<u8>, kind: Kind) -> Result<(), Error> {
+    fn create_file(&mut self, name: Vec<u8>, kind: Kind) -> Result<(), Error> {
         let file = File {
             kind,
             ..File::default()
         };
-        self.use_memory(memory_of_name(&name) + file.memory())?;
+        self.account_memory(name_memory(&name) + file.memory())?;
         self.last_id += 1;
         if file.kind.is_file() {
-            self.reserve(MIN_BYTES)?;
+            self.reserve(MIN_CHANGE_BYTES)?;
             self.target
-                .apply(&path_of(self.last_id), Body::Make(Kind::of(Kind::FILE)))?;
+                .apply(&content_path(self.last_id), Body::Create(Kind::new(Kind::FILE)))?;
         }
         self.index.files.insert(self.last_id, file);
         self.index.add_name(name, self.last_id)
@@ -152,22 +152,22 @@ impl<'a> Store<'a> {
                 (old.min(*size)..old, 0)
             }
             Body::Write(write) => (
-                inside(file, write.offset, write.data.len() as u64)?,
+                checked_range(file, write.offset, write.data.len() as u64)?,
                 write.data.len() as u64,
             ),
-            Body::Zeros(extent) => (inside(file, extent.offset, extent.length)?, extent.length),
-            Body::Hole(extent) => (inside(file, extent.offset, extent.length)?, 0),
+            Body::Zeros(extent) => (checked_range(file, extent.offset, extent.length)?, extent.length),
+            Body::Hole(extent) => (checked_range(file, extent.offset, extent.length)?, 0),
             _ => return Err(Error::Protocol("it is no change of a file")),
         };
-        self.reserve(bytes.max(MIN_BYTES))?;
+        self.reserve(bytes.max(MIN_CHANGE_BYTES))?;
         if !self.committed.files.contains_key(&id) {
-            self.head.held.bytes += if self.head.is_complete() { 0 } else { bytes };
-            return self.target.apply(&path_of(id), change);
+            self.head.status.bytes += if self.head.is_complete() { 0 } else { bytes };
+            return self.target.apply(&content_path(id), change);
         }
         if let Body::Resize(size) = change {
             self.check_size(id, size)?;
         }
-        self.use_memory(size_of::<Range<u64>>() as u64)?;
+        self.account_memory(size_of::<Range<u64>>() as u64)?;
         self.overwritten.entry(id).or_default().push(range);
         let redo = match &mut self.redo {
             Some(redo) => redo,
@@ -175,10 +175,10 @@ impl<'a> Store<'a> {
                 self.layout.numbered("redo", self.head.number + 1),
             )?),
         };
-        redo.add(id, change)?;
-        self.replay_bytes = self.replay_bytes.saturating_add(bytes.max(MIN_BYTES));
+        redo.append(id, change)?;
+        self.replay_bytes = self.replay_bytes.saturating_add(bytes.max(MIN_CHANGE_BYTES));
         // The journal contains all the data that was appended to files, so the limit must follow the new size.
-        let size = self.bytes.max(self.head.held.bytes);
+        let size = self.bytes.max(self.head.status.bytes);
         match redo.bytes > size.saturating_mul(2).saturating_add(self.options.max_backlog) {
             true => Err(Error::Backlog),
             false => Ok(()),
@@ -187,10 +187,10 @@ impl<'a> Store<'a> {
 
     /// Fails if the file system cannot store a file of this size. If this were detected only when replaying the journal, the failure would be permanent.
     fn check_size(&self, id: Id, size: u64) -> Result<(), Error> {
-        let path = path_of(id);
+        let path = content_path(id);
         let file = self
             .files
-            .find(&path)
+            .resolve(&path)
             .and_then(|handle| handle.open(OFlags::RDONLY));
         // lseek(2) has the same limit as ftruncate(2), and changes nothing.
         let result = match file.and_then(|file| seek(file, SeekFrom::Start(size))) {
@@ -202,10 +202,10 @@ impl<'a> Store<'a> {
 
     /// Frees the space of new files that no longer have a name.
     pub fn end_pass(&mut self) -> Result<(), Error> {
-        for (id, file) in self.index.remove_nameless() {
+        for (id, file) in self.index.remove_unlinked() {
             self.overwritten.remove(&id);
             if file.kind.is_file() && !self.committed.files.contains_key(&id) {
-                self.target.apply(&path_of(id), Body::Remove(()))?;
+                self.target.apply(&content_path(id), Body::Remove(()))?;
             }
         }
         self.bytes = self.index.bytes();
@@ -219,8 +219,8 @@ impl<'a> Store<'a> {
         if commit.at <= 0 {
             return Err(Error::Protocol("its time is out of range"));
         }
-        commit.at = commit_time(commit.at, self.head.held.at, history::now_ns());
-        if commit.at < self.head.held.at {
+        commit.at = commit_time(commit.at, self.head.status.at, history::now_ns());
+        if commit.at < self.head.status.at {
             tracing::warn!("a copy of volumes has times in the future; correcting them");
             self.history.clamp_times(&mut self.head, commit.at)?;
         }
@@ -230,7 +230,7 @@ impl<'a> Store<'a> {
             true => self.prepare(commit)?,
             false => self.head,
         };
-        head.held.at = commit.at;
+        head.status.at = commit.at;
         self.layout.write_head(&head)?;
         self.head = head;
         if has_changed {
@@ -257,14 +257,14 @@ impl<'a> Store<'a> {
             ..self.head
         };
         if self.head.is_complete() && undo_fits {
-            head.held.history_bytes +=
+            head.status.history_bytes +=
                 self.history
                     .add(&self.head, &self.committed, &self.index, overwritten)?;
         } else {
-            (head.oldest, head.held.oldest_at) = (head.number, commit.at);
+            (head.oldest, head.status.oldest_at) = (head.number, commit.at);
         }
-        (head.held.changed_at, head.held.pause_ms) = (commit.at, commit.pause_ms);
-        head.held.bytes = self.index.bytes();
+        (head.status.changed_at, head.status.pause_ms) = (commit.at, commit.pause_ms);
+        head.status.bytes = self.index.bytes();
         self.layout.write_index(head.number, &self.index)?;
         Ok(head)
     }
@@ -274,7 +274,7 @@ impl<'a> Store<'a> {
     fn reserve_commit(&mut self, undo_bytes: u64) -> Result<bool, Error> {
         let replay_bytes = std::mem::take(&mut self.replay_bytes);
         match self.reserve(replay_bytes.saturating_add(undo_bytes)) {
-            Err(Error::Full { .. }) => {
+            Err(Error::DiskFull { .. }) => {
                 self.reserve(replay_bytes)?;
                 self.history.clear(&mut self.head)?;
                 Ok(false)
@@ -315,23 +315,23 @@ impl<'a> Store<'a> {
             };
             // Do not drop history for a write that cannot fit anyway.
             let max_bytes = disk_space_of(self.files)?
-                .spare(self.options.keep_free)
-                .saturating_add(self.head.held.history_bytes);
+                .available(self.options.keep_free)
+                .saturating_add(self.head.status.history_bytes);
             if bytes <= max_bytes {
                 self.history.expire(&mut self.head, self.files, options)?;
             }
-            let spare = disk_space_of(self.files)?.spare(self.options.keep_free);
+            let spare = disk_space_of(self.files)?.available(self.options.keep_free);
             self.allowance = spare.min(SPACE_CHECK_BYTES.max(bytes));
         }
         let path = || "the copy".to_string();
         self.allowance = self
             .allowance
             .checked_sub(bytes)
-            .ok_or_else(|| Error::Full { path: path() })?;
+            .ok_or_else(|| Error::DiskFull { path: path() })?;
         Ok(())
     }
 
-    fn use_memory(&mut self, bytes: u64) -> Result<(), Error> {
+    fn account_memory(&mut self, bytes: u64) -> Result<(), Error> {
         self.memory += bytes;
         match self.memory > self.options.memory {
             true => Err(Error::TooLarge {
@@ -342,7 +342,7 @@ impl<'a> Store<'a> {
     }
 }
 
-fn inside(file: &File, offset: u64, length: u64) -> Result<Range<u64>, Error> {
+fn checked_range(file: &File, offset: u64, length: u64) -> Result<Range<u64>, Error> {
     // The kernel rejects an empty hole, and replaying a journal must not fail.
     if length == 0 {
         return Err(Error::Protocol("it changes an empty part of its file"));

@@ -3,7 +3,7 @@
 use tokio::io::{AsyncWriteExt, duplex};
 use tokio::sync::watch;
 
-use super::hold;
+use super::run_standby;
 use crate::core::entry::Kind;
 use crate::core::wire::{self, Attributes, Body, Extent, MAX_XATTRS, Xattr};
 use crate::error::Error;
@@ -20,7 +20,7 @@ async fn send(changes: Vec<(String, Body)>, options: Options) -> Error {
         source.write_u32(frame.len() as u32).await.unwrap();
         source.write_all(&frame).await.unwrap();
     }
-    hold(stream, location.path(), 1, options, watch::Sender::default()).await
+    run_standby(stream, location.path(), 1, options, watch::Sender::default()).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -36,7 +36,7 @@ async fn empty_xattrs_count_towards_the_memory_limit() {
     };
     let mut changes = Vec::new();
     for number in 0..=options.memory as usize / size_of_val(attributes.xattrs.as_slice()) {
-        changes.push((number.to_string(), Body::Make(Kind::of(Kind::DIRECTORY))));
+        changes.push((number.to_string(), Body::Create(Kind::new(Kind::DIRECTORY))));
         changes.push((number.to_string(), Body::Attributes(attributes.clone())));
         // The end of a pass counts the memory again.
         changes.push((String::new(), Body::Sync(())));
@@ -51,7 +51,7 @@ async fn an_empty_hole_is_refused() {
         keep_free: 0,
         ..Options::default()
     };
-    let changes = [Body::Make(Kind::of(Kind::FILE)), Body::Hole(Extent::default())];
+    let changes = [Body::Create(Kind::new(Kind::FILE)), Body::Hole(Extent::default())];
     let error = send(
         changes.map(|change| ("file".to_string(), change)).to_vec(),
         options,

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
 use super::journal::replay;
-use super::layout::{Head, Layout, failed, remove};
+use super::layout::{Head, Layout, file_error, remove};
 use super::store::repair::{self, copy_contents, duplicate};
 use super::verify::verify;
 use crate::core::entry::Kind;
@@ -18,8 +18,8 @@ use crate::core::index::{Id, Index};
 use crate::core::path;
 use crate::core::wire::Body;
 use crate::error::Error;
-use crate::io::folder::Folder;
-use crate::io::link::{GoOn, Link, cancellable};
+use crate::io::folder::RootDir;
+use crate::io::link::{CancelCheck, Connection, run_cancellable};
 use crate::io::size::disk_space_of;
 use crate::options::Options;
 use crate::receiver::apply::Target;
@@ -31,17 +31,17 @@ use crate::sender::pass::Session;
 ///
 /// # Errors
 /// Returns [`Error::NoRecoveryPoint`] if there is no recovery point at or before `at`. Returns [`Error::Damaged`] if a file has a wrong checksum. The directories are still complete in that case, so that a user can rescue the other files.
-pub async fn unpack(location: &Path, at: i64, folders: Vec<PathBuf>, options: Options) -> Result<(), Error> {
+pub async fn unpack(location: &Path, at: i64, dirs: Vec<PathBuf>, options: Options) -> Result<(), Error> {
     let layout = Layout(location.to_path_buf());
-    cancellable(move |go_on| {
-        let root = Folder::open(&layout.0, "target")?;
-        lock(&root, go_on)?;
-        fill_all(
+    run_cancellable(move |check_cancelled| {
+        let root = RootDir::open(&layout.0, "target")?;
+        lock(&root, check_cancelled)?;
+        restore_all(
             &layout,
             at,
-            &Vec::from_iter(folders.into_iter().enumerate()),
+            &Vec::from_iter(dirs.into_iter().enumerate()),
             options,
-            go_on,
+            check_cancelled,
         )
     })
     .await
@@ -55,23 +55,29 @@ pub async fn send_back(
     at: i64,
     options: Options,
 ) -> Result<(), Error> {
-    let send = move |layout: &mut Layout, link: &Link| {
-        let (root, outgoing, go_on) = (
-            Folder::open(&layout.0, "target")?,
+    let send = move |layout: &mut Layout, conn: &Connection| {
+        let (root, outgoing, check_cancelled) = (
+            RootDir::open(&layout.0, "target")?,
             layout.0.join("outgoing"),
-            || link.check(),
+            || conn.check(),
         );
-        lock(&root, &go_on)?;
+        lock(&root, &check_cancelled)?;
         remove(&outgoing)?;
-        disk::make_folder(&outgoing).map_err(failed("create", &outgoing))?;
+        disk::create_dir_all(&outgoing).map_err(file_error("create", &outgoing))?;
         let options = Options {
             may_link: true,
             ..options
         };
         let mut session = Session::new(outgoing.clone(), options, watch::Sender::default());
-        let sent = session.learn_target(link).and_then(|()| {
-            fill_all(layout, at, &[(number, outgoing.clone())], options, &go_on)?;
-            session.last_pass(link).map(drop)
+        let sent = session.receive_listing(conn).and_then(|()| {
+            restore_all(
+                layout,
+                at,
+                &[(number, outgoing.clone())],
+                options,
+                &check_cancelled,
+            )?;
+            session.last_pass(conn).map(drop)
         });
         sent.and(remove(&outgoing))
     };
@@ -81,107 +87,106 @@ pub async fn send_back(
 }
 
 /// Restores each directory, given by its number and its destination path. The caller must have locked the copy.
-fn fill_all(
+fn restore_all(
     layout: &Layout,
     at: i64,
-    folders: &[(usize, PathBuf)],
+    dirs: &[(usize, PathBuf)],
     options: Options,
-    go_on: GoOn,
+    check_cancelled: CancelCheck,
 ) -> Result<(), Error> {
-    let (head, index) = repair::for_reading(layout, go_on)?;
-    let work = layout.0.join("work");
-    remove(&work)?;
-    disk::make_folder(&work).map_err(failed("create", &work))?;
+    let (head, index) = repair::prepare_for_reading(layout, check_cancelled)?;
+    let scratch_dir = layout.0.join("work");
+    remove(&scratch_dir)?;
+    disk::create_dir_all(&scratch_dir).map_err(file_error("create", &scratch_dir))?;
     let unpacker = Unpacker {
         layout,
-        work: &work,
+        scratch_dir: &scratch_dir,
         options,
-        go_on,
+        check_cancelled,
     };
-    let result = unpacker.go_back(&head, index, at, folders).and_then(|state| {
-        folders
-            .iter()
-            .try_for_each(|(number, folder)| unpacker.fill(&state, *number, folder))?;
-        folders
-            .iter()
-            .try_for_each(|(number, folder)| verify(&state.index, *number, folder, go_on))
+    let result = unpacker.roll_back(&head, index, at, dirs).and_then(|state| {
+        dirs.iter()
+            .try_for_each(|(number, dir)| unpacker.restore_dir(&state, *number, dir))?;
+        dirs.iter()
+            .try_for_each(|(number, dir)| verify(&state.index, *number, dir, check_cancelled))
     });
-    result.and(remove(&work))
+    result.and(remove(&scratch_dir))
 }
 
 struct Unpacker<'a> {
     layout: &'a Layout,
     /// A scratch directory for the earlier contents of the files that have changed since the recovery point.
-    work: &'a Path,
+    scratch_dir: &'a Path,
     options: Options,
-    go_on: GoOn<'a>,
+    check_cancelled: CancelCheck<'a>,
 }
 
 struct State {
     index: Index,
     /// The files whose contents are in the scratch directory.
-    earlier: BTreeSet<Id>,
+    rolled_back: BTreeSet<Id>,
 }
 
 impl Unpacker<'_> {
-    fn go_back(
+    fn roll_back(
         &self,
         head: &Head,
         mut index: Index,
         at: i64,
-        folders: &[(usize, PathBuf)],
+        dirs: &[(usize, PathBuf)],
     ) -> Result<State, Error> {
-        let (mut number, mut since, mut earlier) = (head.number, head.held.changed_at, BTreeSet::new());
+        let (mut number, mut since, mut rolled_back) = (head.number, head.status.changed_at, BTreeSet::new());
         while since > at && number > head.oldest {
             number -= 1;
-            let past = self.layout.past(number)?;
-            earlier.extend(past.overwritten);
-            index.apply(past.back);
-            since = past.at;
+            let entry = self.layout.history_entry(number)?;
+            rolled_back.extend(entry.overwritten);
+            index.apply(entry.reverse_diff);
+            since = entry.at;
         }
         if since > at || !head.is_complete() {
             return Err(Error::NoRecoveryPoint);
         }
-        let names = folders.iter().flat_map(|(number, _)| index.of_folder(*number));
-        let earlier: BTreeSet<Id> = names
+        let names = dirs.iter().flat_map(|(number, _)| index.dir_entries(*number));
+        let rolled_back: BTreeSet<Id> = names
             .map(|(_, id, _)| id)
-            .filter(|id| earlier.contains(id))
+            .filter(|id| rolled_back.contains(id))
             .collect();
-        let work = Folder::open(self.work, "target")?;
-        for id in &earlier {
+        let work = RootDir::open(self.scratch_dir, "target")?;
+        for id in &rolled_back {
             let stored = self.layout.file(*id);
             self.ensure_space(&work, &stored)?;
-            duplicate(&stored, &self.work.join(id.to_string())).map_err(failed("copy", &stored))?;
+            duplicate(&stored, &self.scratch_dir.join(id.to_string()))
+                .map_err(file_error("copy", &stored))?;
         }
-        let mut target = Target::new(&work, self.go_on, self.options.keep_free);
+        let mut target = Target::new(&work, self.check_cancelled, self.options.keep_free);
         for undone in (number..head.number).rev() {
-            let is_chosen = |id| (self.go_on)().map(|()| earlier.contains(&id));
-            replay(&self.layout.numbered("undo", undone), &mut target, is_chosen)?;
+            let filter = |id| (self.check_cancelled)().map(|()| rolled_back.contains(&id));
+            replay(&self.layout.numbered("undo", undone), &mut target, filter)?;
         }
-        Ok(State { index, earlier })
+        Ok(State { index, rolled_back })
     }
 
-    fn fill(&self, state: &State, number: usize, location: &Path) -> Result<(), Error> {
-        let folder = Folder::open(location, "target")?;
-        let mut target = Target::new(&folder, self.go_on, self.options.keep_free);
+    fn restore_dir(&self, state: &State, number: usize, location: &Path) -> Result<(), Error> {
+        let dir = RootDir::open(location, "target")?;
+        let mut target = Target::new(&dir, self.check_cancelled, self.options.keep_free);
         let mut first_names: BTreeMap<Id, &[u8]> = BTreeMap::new();
-        for (path, id, file) in state.index.of_folder(number).skip(1) {
-            (self.go_on)()?;
+        for (path, id, file) in state.index.dir_entries(number).skip(1) {
+            (self.check_cancelled)()?;
             match *first_names.entry(id).or_insert(path) {
                 first if first != path => target.apply(path, Body::Link(first.to_vec()))?,
-                _ if !file.kind.is_file() => target.apply(path, Body::Make(file.kind.clone()))?,
+                _ if !file.kind.is_file() => target.apply(path, Body::Create(file.kind.clone()))?,
                 _ => {
-                    let stored = match state.earlier.contains(&id) {
-                        true => self.work.join(id.to_string()),
+                    let stored = match state.rolled_back.contains(&id) {
+                        true => self.scratch_dir.join(id.to_string()),
                         false => self.layout.file(id),
                     };
-                    self.place(&stored, file.size, &folder, &mut target, path)?;
+                    self.restore_file(&stored, file.size, &dir, &mut target, path)?;
                 }
             }
         }
         // Creating an entry changes the timestamps of its directory, so the attributes are set last.
-        for (path, _, file) in state.index.of_folder(number) {
-            (self.go_on)()?;
+        for (path, _, file) in state.index.dir_entries(number) {
+            (self.check_cancelled)()?;
             if let Some(attributes) = file.attributes.clone() {
                 target.apply(path, Body::Attributes(attributes))?;
             }
@@ -189,40 +194,41 @@ impl Unpacker<'_> {
         target.sync()
     }
 
-    fn place(
+    fn restore_file(
         &self,
         stored: &Path,
         size: u64,
-        folder: &Folder,
+        dir: &RootDir,
         target: &mut Target,
         path: &[u8],
     ) -> Result<(), Error> {
-        let found = std::fs::metadata(stored).map_err(failed("look at", stored))?;
+        let found = std::fs::metadata(stored).map_err(file_error("look at", stored))?;
         if found.len() != size {
             return Err(Error::Damaged(format!("{} has a wrong size", stored.display())));
         }
         let (parent, name) = path::split(path);
         let link = |parent| fs::linkat(fs::CWD, stored, parent, name, AtFlags::empty());
-        match self.options.may_link.then(|| folder.find(parent).and_then(link)) {
+        match self.options.may_link.then(|| dir.resolve(parent).and_then(link)) {
             // Linking is off, or the directory is on a different mount than the standby copy.
             None | Some(Err(Errno::XDEV)) => {}
-            Some(linked) => return linked.map_err(folder.error("link", path)),
+            Some(linked) => return linked.map_err(dir.error("link", path)),
         }
-        self.ensure_space(folder, stored)?;
-        target.apply(path, Body::Make(Kind::of(Kind::FILE)))?;
-        let file = folder.find(path).and_then(|handle| handle.open(OFlags::WRONLY));
-        copy_contents(stored, &file.map_err(folder.error("open", path))?).map_err(failed("copy", stored))
+        self.ensure_space(dir, stored)?;
+        target.apply(path, Body::Create(Kind::new(Kind::FILE)))?;
+        let file = dir.resolve(path).and_then(|handle| handle.open(OFlags::WRONLY));
+        copy_contents(stored, &file.map_err(dir.error("open", path))?).map_err(file_error("copy", stored))
     }
 
     /// Fails unless the directory's disk has space for a duplicate of the file.
-    fn ensure_space(&self, folder: &Folder, stored: &Path) -> Result<(), Error> {
-        (self.go_on)()?;
+    fn ensure_space(&self, dir: &RootDir, stored: &Path) -> Result<(), Error> {
+        (self.check_cancelled)()?;
         let blocks = fs::stat(stored)
-            .map_err(|errno| failed("look at", stored)(errno.into()))?
+            .map_err(|errno| file_error("look at", stored)(errno.into()))?
             .st_blocks;
-        match disk_space_of(folder)?.spare(self.options.keep_free) < blocks.unsigned_abs().saturating_mul(512)
+        match disk_space_of(dir)?.available(self.options.keep_free)
+            < blocks.unsigned_abs().saturating_mul(512)
         {
-            true => Err(Error::Full {
+            true => Err(Error::DiskFull {
                 path: "the data of the copy".to_string(),
             }),
             false => Ok(()),

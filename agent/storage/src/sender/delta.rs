@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 
-use crate::core::arrange::PARKING_PREFIX;
+use crate::core::arrange::STAGING_DIR_PREFIX;
 use crate::core::entry::{Time, Tree};
 use crate::core::path;
 use crate::core::replica::Replica;
 use crate::error::Error;
-use crate::io::folder::Folder;
-use crate::io::link::GoOn;
+use crate::io::folder::RootDir;
+use crate::io::link::CancelCheck;
 use crate::io::scan::{Omitted, Scanner};
 use crate::io::stamps;
 
@@ -26,25 +26,25 @@ pub struct Delta {
 
 /// Finds the changed subset. `incomplete` lists the directories that the last scan did not list completely.
 pub fn scan(
-    folder: &Folder,
+    dir: &RootDir,
     replica: &Replica,
     incomplete: &[Vec<u8>],
     memory: u64,
-    go_on: GoOn,
+    check_cancelled: CancelCheck,
 ) -> Result<Delta, Error> {
     // The kernel's trace can report writes that the time stamps of a tracked file do not show.
-    let changed = stamps::changed(folder, &Vec::from_iter(replica.iter()), |file, entry| {
+    let changed = stamps::changed(dir, &Vec::from_iter(replica.iter()), |file, entry| {
         file.is_unchanged(entry) && file.tracked.is_none()
     });
     let mut old: BTreeSet<_> = changed.into_iter().map(<[u8]>::to_vec).collect();
     old.extend(incomplete.iter().cloned());
-    let mut scanner = Scanner::new(folder, memory);
+    let mut scanner = Scanner::new(dir, memory);
     let mut tree = Tree::new();
     for path in &old {
         let is_known = |path: &[u8]| replica.names.contains_key(path);
         scanner.walk(path, is_known, |path, entry| {
             tree.insert(path, entry);
-            go_on()
+            check_cancelled()
         })?;
     }
     for path in dependencies(replica, &old, &tree) {
@@ -71,13 +71,13 @@ fn dependencies(replica: &Replica, old: &BTreeSet<Vec<u8>>, tree: &Tree) -> BTre
         is_changed[*number] = true;
     }
     // Renaming a directory gives a hard link a new name, but leaves its time stamps alone.
-    let linked = tree.values().filter(|entry| entry.has_other_names());
+    let linked = tree.values().filter(|entry| entry.is_hard_linked());
     let linked: HashSet<_> = linked.map(|entry| Some(entry.stamp.inode)).collect();
     let mut paths = BTreeSet::from([Vec::new()]);
     for (path, number) in &replica.names {
         if is_changed[*number]
             || linked.contains(&replica.files[*number].source)
-            || path.starts_with(PARKING_PREFIX.as_bytes())
+            || path.starts_with(STAGING_DIR_PREFIX.as_bytes())
         {
             paths.extend([path.clone(), path::split(path).0.to_vec()]);
         }
@@ -108,22 +108,22 @@ pub fn is_older(tree: &Tree, barrier: Time) -> bool {
 }
 
 /// Fails if the directory has changed since [`scan`]. `rest` is the replica without the delta. A new or removed name shows up in the stamp of its directory.
-pub fn check_unchanged(folder: &Folder, rest: Option<&Replica>, tree: &Tree) -> Result<(), Error> {
+pub fn check_unchanged(dir: &RootDir, rest: Option<&Replica>, tree: &Tree) -> Result<(), Error> {
     let unchanged = rest
         .into_iter()
         .flat_map(Replica::iter)
-        .map(|(path, file)| (path, file.settled.as_ref()));
+        .map(|(path, file)| (path, file.synced_stamp.as_ref()));
     let sent = tree
         .iter()
         .map(|(path, entry)| (path.as_slice(), Some(&entry.stamp)));
     let known = Vec::from_iter(unchanged.chain(sent));
-    let changed = stamps::changed(folder, &known, |stamp, entry| *stamp == Some(&entry.stamp));
+    let changed = stamps::changed(dir, &known, |stamp, entry| *stamp == Some(&entry.stamp));
     changed.into_iter().min().map(still_written).map_or(Ok(()), Err)
 }
 
 fn still_written(path: &[u8]) -> Error {
     Error::StillWritten {
-        path: path::show(path),
+        path: path::display(path),
     }
 }
 
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn a_write_right_after_the_barrier_is_newer() {
         let directory = tempfile::tempdir().unwrap();
-        let folder = Folder::open(&directory.path().canonicalize().unwrap(), "source").unwrap();
+        let folder = RootDir::open(&directory.path().canonicalize().unwrap(), "source").unwrap();
         let tree = || crate::io::scan::scan(&folder, u64::MAX, || Ok(())).unwrap().0;
         std::fs::write(directory.path().join("before"), "").unwrap();
         let time = std::iter::repeat_with(barrier).flatten().next().unwrap();

@@ -4,36 +4,36 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::pass::Pass;
+use super::pass::PassStats;
 use crate::error::Error;
-use crate::io::link::{self, Link, Pump, blocking};
+use crate::io::link::{self, Connection, IoTask, run_blocking};
 
 /// After a pass this short, another pass cannot save much time.
-const SHORT: Duration = Duration::from_millis(500);
+const SHORT_PASS_THRESHOLD: Duration = Duration::from_millis(500);
 const MAX_PASSES: usize = 6;
 
 /// A driver cannot be used again after an error, or after one of its futures was dropped. Dropping the driver stops its work.
 pub struct Driver<S> {
     /// The connection and the session. `None` while a thread uses them, and after a failure.
-    state: Option<(Link, S)>,
-    pump: Pump,
+    state: Option<(Connection, S)>,
+    io_task: IoTask,
 }
 
 impl<S: Send + 'static> Driver<S> {
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static, session: S) -> Self {
-        let (link, pump) = link::connect(stream);
-        let state = Some((link, session));
-        Self { state, pump }
+        let (conn, io_task) = link::connect(stream);
+        let state = Some((conn, session));
+        Self { state, io_task }
     }
 
     pub async fn run<T: Send + 'static>(
         &mut self,
-        work: impl FnOnce(&mut S, &Link) -> Result<T, Error> + Send + 'static,
+        work: impl FnOnce(&mut S, &Connection) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let (link, mut session) = self.state.take().ok_or(Error::Cancelled)?;
-        let result = blocking(move || {
-            let value = work(&mut session, &link).inspect_err(|error| link.report(error))?;
-            Ok((value, (link, session)))
+        let (conn, mut session) = self.state.take().ok_or(Error::Cancelled)?;
+        let result = run_blocking(move || {
+            let value = work(&mut session, &conn).inspect_err(|error| conn.send_error(error))?;
+            Ok((value, (conn, session)))
         });
         match result.await? {
             Ok((value, state)) => {
@@ -41,18 +41,21 @@ impl<S: Send + 'static> Driver<S> {
                 Ok(value)
             }
             Err(error) => {
-                self.pump.close().await;
+                self.io_task.close().await;
                 Err(error)
             }
         }
     }
 
     /// Repeats passes as long as they get significantly shorter, and returns the last pass.
-    pub async fn catch_up(&mut self, live: fn(&mut S, &Link) -> Result<Pass, Error>) -> Result<Pass, Error> {
+    pub async fn catch_up(
+        &mut self,
+        live: fn(&mut S, &Connection) -> Result<PassStats, Error>,
+    ) -> Result<PassStats, Error> {
         let mut pass = self.run(live).await?;
         for _ in 1..MAX_PASSES {
             let before = pass.took;
-            if before <= SHORT {
+            if before <= SHORT_PASS_THRESHOLD {
                 break;
             }
             pass = self.run(live).await?;
@@ -63,7 +66,7 @@ impl<S: Send + 'static> Driver<S> {
         Ok(pass)
     }
 
-    pub async fn broken(&mut self) -> Error {
-        self.pump.ended().await
+    pub async fn wait_for_failure(&mut self) -> Error {
+        self.io_task.closed().await
     }
 }

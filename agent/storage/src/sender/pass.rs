@@ -17,14 +17,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::delta::{self, Delta};
-use super::tracking::Tracking;
+use super::tracking::WriteTracker;
 use super::transfer::{Progress, Snapshot, Transfer};
 use crate::core::entry::Time;
 use crate::core::replica::Replica;
 use crate::core::wire::Body;
 use crate::error::Error;
-use crate::io::folder::Folder;
-use crate::io::link::Link;
+use crate::io::folder::RootDir;
+use crate::io::link::Connection;
 use crate::io::pages::Changes;
 use crate::io::scan;
 use crate::options::Options;
@@ -34,7 +34,7 @@ const MIN_NAMES_FOR_BARRIER: usize = 2000;
 
 /// The statistics of a pass. Sizes are in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Pass {
+pub struct PassStats {
     /// The size of the files that may have changed, and were read.
     pub read: u64,
     pub sent: u64,
@@ -50,8 +50,8 @@ pub enum Mode {
     /// The programs are running, and may write.
     Live,
     /// The programs are stopped, so any change is an error.
-    Still,
-    /// Like `Still`, but the programs are only frozen. [`Session::send_snapshots`] sends the contents of large files afterwards.
+    Stopped,
+    /// Like `Stopped`, but the programs are only frozen. [`Session::send_snapshots`] sends the contents of large files afterwards.
     Frozen,
 }
 
@@ -66,7 +66,7 @@ pub struct Session {
     incomplete: Vec<Vec<u8>>,
     progress: watch::Sender<Progress>,
     snapshots: Vec<Snapshot>,
-    tracking: Tracking,
+    tracking: WriteTracker,
 }
 
 impl Session {
@@ -80,16 +80,16 @@ impl Session {
             incomplete: vec![Vec::new()],
             progress,
             snapshots: Vec::new(),
-            tracking: Tracking::default(),
+            tracking: WriteTracker::default(),
         }
     }
 
-    pub fn learn_target(&mut self, link: &Link) -> Result<(), Error> {
+    pub fn receive_listing(&mut self, conn: &Connection) -> Result<(), Error> {
         // Fail on a missing directory before the target does any work.
-        Folder::open(&self.location, "source")?;
+        RootDir::open(&self.location, "source")?;
         loop {
-            match link.receive()? {
-                (path, Body::Have(have)) => self.replica.add_name(path, have)?,
+            match conn.receive()? {
+                (path, Body::ListEntry(have)) => self.replica.add_name(path, have)?,
                 (_, Body::Hashes(hashes)) => self.replica.add_hashes(&hashes)?,
                 (_, Body::Listed(())) => return Ok(()),
                 _ => return Err(Error::Protocol("it is no part of a list of files")),
@@ -97,33 +97,33 @@ impl Session {
         }
     }
 
-    pub fn live_pass(&mut self, link: &Link) -> Result<Pass, Error> {
-        self.pass(link, Mode::Live)
+    pub fn live_pass(&mut self, conn: &Connection) -> Result<PassStats, Error> {
+        self.pass(conn, Mode::Live)
     }
 
-    pub fn last_pass(&mut self, link: &Link) -> Result<Pass, Error> {
-        let pass = self.pass(link, Mode::Still)?;
-        link.send(b"", Body::Finish(()))?;
-        expect(link, &Body::Finished(()))?;
+    pub fn last_pass(&mut self, conn: &Connection) -> Result<PassStats, Error> {
+        let pass = self.pass(conn, Mode::Stopped)?;
+        conn.send(b"", Body::Finish(()))?;
+        expect_response(conn, &Body::Finished(()))?;
         Ok(pass)
     }
 
-    fn pass(&mut self, link: &Link, mode: Mode) -> Result<Pass, Error> {
-        let (start, sent_before) = (Instant::now(), link.sent());
-        let pass = self.send_changes(link, mode)?;
-        link.send(b"", Body::Sync(()))?;
-        expect(link, &Body::Synced(()))?;
-        self.progress.send_modify(|progress| progress.sent = link.sent());
-        Ok(Pass {
-            sent: link.sent() - sent_before,
+    fn pass(&mut self, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
+        let (start, sent_before) = (Instant::now(), conn.sent());
+        let pass = self.send_changes(conn, mode)?;
+        conn.send(b"", Body::Sync(()))?;
+        expect_response(conn, &Body::Synced(()))?;
+        self.progress.send_modify(|progress| progress.sent = conn.sent());
+        Ok(PassStats {
+            sent: conn.sent() - sent_before,
             took: start.elapsed(),
             ..pass
         })
     }
 
     /// Runs a pass without waiting for the target. The session can continue after [`Error::StillWritten`].
-    pub fn send_changes(&mut self, link: &Link, mode: Mode) -> Result<Pass, Error> {
-        let (start, sent_before) = (Instant::now(), link.sent());
+    pub fn send_changes(&mut self, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
+        let (start, sent_before) = (Instant::now(), conn.sent());
         self.progress.send_modify(|progress| {
             *progress = Progress {
                 pass: progress.pass + 1,
@@ -132,83 +132,83 @@ impl Session {
                 ..*progress
             };
         });
-        let folder = Folder::open(&self.location, "source")?;
+        let dir = RootDir::open(&self.location, "source")?;
         let pass = match mode {
-            Mode::Live => self.send_all(&folder, link)?,
-            Mode::Still | Mode::Frozen => self.send_delta(&folder, link, mode)?,
+            Mode::Live => self.send_all(&dir, conn)?,
+            Mode::Stopped | Mode::Frozen => self.send_delta(&dir, conn, mode)?,
         };
-        Ok(Pass {
-            sent: link.sent() - sent_before,
+        Ok(PassStats {
+            sent: conn.sent() - sent_before,
             took: start.elapsed(),
             ..pass
         })
     }
 
-    fn send_all(&mut self, folder: &Folder, link: &Link) -> Result<Pass, Error> {
-        let scan = || scan::scan(folder, self.options.memory, || link.check());
+    fn send_all(&mut self, dir: &RootDir, conn: &Connection) -> Result<PassStats, Error> {
+        let scan = || scan::scan(dir, self.options.memory, || conn.check());
         let mut settled_before = None;
         let mut changes = Changes::new();
-        if folder.has_reliable_stamps() {
-            if self.tracking.needs_scan(folder) {
-                self.tracking.note(&scan()?.0);
+        if dir.has_reliable_stamps() {
+            if self.tracking.needs_scan(dir) {
+                self.tracking.select_files(&scan()?.0);
             }
-            settled_before = ago(self.options.settle);
-            changes = self.tracking.take_changes(folder);
-            rustix::fs::syncfs(folder.root()).map_err(folder.error("sync", b""))?;
+            settled_before = time_ago(self.options.settle);
+            changes = self.tracking.take_changes(dir);
+            rustix::fs::syncfs(dir.root()).map_err(dir.error("sync", b""))?;
         }
         let (tree, omitted) = scan()?;
         self.incomplete = omitted.incomplete;
-        self.tracking.note(&tree);
+        self.tracking.select_files(&tree);
         let transfer = Transfer {
-            folder,
-            link,
+            dir,
+            conn,
             progress: &self.progress,
             is_last: false,
             changes: &changes,
         };
-        Ok(Pass {
+        Ok(PassStats {
             read: transfer.send(&mut self.replica, &tree, settled_before, None)?,
             compared: tree.len(),
             mounts: omitted.mounts,
-            ..Pass::default()
+            ..PassStats::default()
         })
     }
 
-    fn send_delta(&mut self, folder: &Folder, link: &Link, mode: Mode) -> Result<Pass, Error> {
+    fn send_delta(&mut self, dir: &RootDir, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
         let memory = self.options.memory;
         // A move must also notice later writes, because they would be lost.
         let may_scan_once = mode == Mode::Frozen && self.replica.names.len() >= MIN_NAMES_FOR_BARRIER;
         let barrier = may_scan_once.then(delta::barrier).flatten();
         let Delta { old, tree, omitted } =
-            delta::scan(folder, &self.replica, &self.incomplete, memory, &|| link.check())?;
+            delta::scan(dir, &self.replica, &self.incomplete, memory, &|| conn.check())?;
         self.incomplete = omitted.incomplete;
         self.delta = self.replica.split_off(&old);
         let transfer = Transfer {
-            folder,
-            link,
+            dir,
+            conn,
             progress: &self.progress,
             is_last: true,
             // A write after the scan shows in the file's timestamp. A write before the scan shows in these changes.
-            changes: &self.tracking.changes(folder),
+            changes: &self.tracking.changes(dir),
         };
-        let may_wait = mode == Mode::Frozen && folder.has_reliable_stamps();
+        let may_wait = mode == Mode::Frozen && dir.has_reliable_stamps();
         let snapshots = may_wait.then_some(&mut self.snapshots);
         let read = transfer.send(&mut self.delta, &tree, None, snapshots)?;
         let needs_rescan = !barrier.is_some_and(|time| delta::is_older(&tree, time));
-        delta::check_unchanged(folder, needs_rescan.then_some(&self.replica), &tree)?;
-        Ok(Pass {
+        delta::check_unchanged(dir, needs_rescan.then_some(&self.replica), &tree)?;
+        Ok(PassStats {
             read,
             compared: tree.len(),
             mounts: omitted.mounts,
-            ..Pass::default()
+            ..PassStats::default()
         })
     }
 
     /// Sends the contents of the snapshots. Must be called after each pass in [`Mode::Frozen`].
-    pub fn send_snapshots(&mut self, link: &Link) -> Result<(), Error> {
+    pub fn send_snapshots(&mut self, conn: &Connection) -> Result<(), Error> {
         let transfer = Transfer {
-            folder: &Folder::open(&self.location, "source")?,
-            link,
+            dir: &RootDir::open(&self.location, "source")?,
+            conn,
             progress: &self.progress,
             is_last: false,
             changes: &Changes::new(),
@@ -219,11 +219,11 @@ impl Session {
     }
 
     /// Sends the checksums of the files that have changed since the last call. The first call sends all.
-    pub fn send_checksums(&mut self, link: &Link) -> Result<(), Error> {
+    pub fn send_checksums(&mut self, conn: &Connection) -> Result<(), Error> {
         for (path, number) in &self.replica.names {
             let file = &mut self.replica.files[*number];
             if file.size > 0 && !file.has_checksum {
-                link.send(path, Body::Checksum(file.checksum()))?;
+                conn.send(path, Body::Checksum(file.checksum()))?;
                 file.has_checksum = true;
             }
         }
@@ -231,14 +231,14 @@ impl Session {
     }
 }
 
-pub fn expect(link: &Link, response: &Body) -> Result<(), Error> {
-    if link.receive()?.1 != *response {
+pub fn expect_response(conn: &Connection, response: &Body) -> Result<(), Error> {
+    if conn.receive()?.1 != *response {
         return Err(Error::Protocol("it is not the expected answer"));
     }
     Ok(())
 }
 
-fn ago(duration: Duration) -> Option<Time> {
+fn time_ago(duration: Duration) -> Option<Time> {
     let time = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .ok()?

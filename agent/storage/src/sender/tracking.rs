@@ -6,47 +6,47 @@ use std::io;
 use skep_common::chain;
 
 use crate::core::entry::Tree;
-use crate::io::folder::Folder;
+use crate::io::folder::RootDir;
 use crate::io::pages::{Changes, Watch};
 
 /// Smaller files are not traced, because reading them completely takes only milliseconds.
-const MIN_BYTES: u64 = 20 << 20;
+const MIN_TRACED_BYTES: u64 = 20 << 20;
 /// The max number of traced files per session. All sessions of a process share the kernel's filter.
-const MAX_FILES: usize = 120;
+const MAX_TRACED_FILES: usize = 120;
 
 #[derive(Default)]
-pub struct Tracking {
+pub struct WriteTracker {
     watch: Option<Watch>,
     has_failed: bool,
     /// The inodes of the large files in the last scan, largest first. `None` before the first scan.
     inodes: Option<Vec<u64>>,
 }
 
-impl Tracking {
+impl WriteTracker {
     /// Whether an extra scan is needed first, so that the large files are already watched when the next pass reads them.
-    pub fn needs_scan(&self, folder: &Folder) -> bool {
-        self.inodes.is_none() && folder.can_be_traced()
+    pub fn needs_scan(&self, dir: &RootDir) -> bool {
+        self.inodes.is_none() && dir.can_be_traced()
     }
 
-    pub fn note(&mut self, tree: &Tree) {
+    pub fn select_files(&mut self, tree: &Tree) {
         let mut large: Vec<_> = tree
             .values()
             .map(|entry| entry.stamp)
-            .filter(|stamp| stamp.size >= MIN_BYTES)
+            .filter(|stamp| stamp.size >= MIN_TRACED_BYTES)
             .collect();
         large.sort_by_key(|stamp| Reverse(stamp.size));
         self.inodes = Some(
             large
                 .iter()
-                .take(MAX_FILES)
+                .take(MAX_TRACED_FILES)
                 .map(|stamp| stamp.inode.number)
                 .collect(),
         );
     }
 
     /// Returns and resets the changes. The caller must then sync the file system.
-    pub fn take_changes(&mut self, folder: &Folder) -> Changes {
-        if let Err(error) = self.follow(folder) {
+    pub fn take_changes(&mut self, dir: &RootDir) -> Changes {
+        if let Err(error) = self.update_watch(dir) {
             tracing::info!(error = %chain(&error), "the kernel's tracer cannot be used, so a copy reads each changed file completely");
             (self.watch, self.has_failed) = (None, true);
         }
@@ -57,23 +57,23 @@ impl Tracking {
     }
 
     /// Returns the changes without resetting them, for a pass that does not sync. The pages stay dirty, so the next pass has to read them again.
-    pub fn changes(&self, folder: &Folder) -> Changes {
+    pub fn changes(&self, dir: &RootDir) -> Changes {
         self.watch
             .as_ref()
-            .filter(|_| folder.can_be_traced())
+            .filter(|_| dir.can_be_traced())
             .map(|watch| watch.changes(false))
             .unwrap_or_default()
     }
 
-    fn follow(&mut self, folder: &Folder) -> io::Result<()> {
+    fn update_watch(&mut self, dir: &RootDir) -> io::Result<()> {
         let inodes = self.inodes.as_deref().unwrap_or_default();
-        if inodes.is_empty() || self.has_failed || !folder.can_be_traced() {
+        if inodes.is_empty() || self.has_failed || !dir.can_be_traced() {
             self.watch = None;
             return Ok(());
         }
         match &self.watch {
-            Some(watch) => watch.follow(inodes),
-            None => self.watch.insert(Watch::start(folder)?).follow(inodes),
+            Some(watch) => watch.set_inodes(inodes),
+            None => self.watch.insert(Watch::start(dir)?).set_inodes(inodes),
         }
     }
 }

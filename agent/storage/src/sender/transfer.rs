@@ -9,17 +9,17 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
 
-use crate::core::arrange::{Arrangement, arrange};
-use crate::core::blocks::{self, BLOCK, Fill, Hash, Marks, SPAN, UNREAD};
+use crate::core::arrange::{TreeDiff, sync_tree};
+use crate::core::blocks::{self, BLOCK_SIZE, BlockBitmap, BlockContent, Hash, SPAN_SIZE, UNREAD};
 use crate::core::entry::{Entry, Time, Tree};
 use crate::core::path;
 use crate::core::replica::{File, Replica};
 use crate::core::wire::{Body, Extent, Write};
 use crate::error::Error;
 use crate::io::attributes;
-use crate::io::content::{self, Job, Piece};
-use crate::io::folder::{Folder, unless_changed};
-use crate::io::link::Link;
+use crate::io::content::{self, Chunk, Job};
+use crate::io::folder::{RootDir, none_if_changed};
+use crate::io::link::Connection;
 use crate::io::pages::{Changes, now};
 use crate::io::threads;
 
@@ -42,7 +42,7 @@ pub struct Snapshot {
     entry: Entry,
     file: fs::File,
     /// The blocks to read, or `None` for the whole file.
-    marks: Option<Marks>,
+    marks: Option<BlockBitmap>,
 }
 
 /// The progress of a transfer. Sizes are in bytes.
@@ -58,8 +58,8 @@ pub struct Progress {
 }
 
 pub struct Transfer<'a> {
-    pub folder: &'a Folder,
-    pub link: &'a Link,
+    pub dir: &'a RootDir,
+    pub conn: &'a Connection,
     pub progress: &'a watch::Sender<Progress>,
     pub is_last: bool,
     pub changes: &'a Changes,
@@ -76,27 +76,27 @@ impl Transfer<'_> {
         settled_before: Option<Time>,
         mut snapshots: Option<&mut Vec<Snapshot>>,
     ) -> Result<u64, Error> {
-        let Arrangement { changes, sources } = arrange(replica, tree);
-        replica.count_memory()?;
+        let TreeDiff { changes, sources } = sync_tree(replica, tree);
+        replica.recompute_memory()?;
         for (path, change) in changes {
-            self.link.send(&path, change)?;
+            self.conn.send(&path, change)?;
         }
         let mut jobs = Vec::new();
         for (number, (file, (path, entry))) in replica.files.iter_mut().zip(&sources).enumerate() {
             let marks = self.changed_blocks(file, entry);
             if !file.is_current(entry) {
-                file.settled = None;
+                file.synced_stamp = None;
                 self.send_size(file, path, entry.stamp.size)?;
-                let is_much = match &marks {
+                let is_large = match &marks {
                     Some(marks) => blocks::marked_bytes(marks.values()) >= MIN_CHANGED_FOR_SNAPSHOT,
                     None => entry.stamp.size >= MIN_BYTES_FOR_SNAPSHOT,
                 };
                 if let Some(list) = &mut snapshots
-                    && is_much
+                    && is_large
                     && list.len() < MAX_SNAPSHOTS
                 {
                     // Without a snapshot, the file is read now. That also reports an error of the file itself.
-                    if let Ok(file) = content::snapshot(self.folder, path, entry) {
+                    if let Ok(file) = content::snapshot(self.dir, path, entry) {
                         let (path, entry) = (path.to_vec(), Entry::clone(entry));
                         list.push(Snapshot {
                             number,
@@ -108,7 +108,7 @@ impl Transfer<'_> {
                         continue;
                     }
                 }
-                jobs.extend(jobs_of(number, path, entry, marks.as_ref()));
+                jobs.extend(read_jobs(number, path, entry, marks.as_ref()));
             }
         }
         let to_read = jobs.iter().map(Job::bytes).fold(0, u64::saturating_add);
@@ -124,18 +124,18 @@ impl Transfer<'_> {
             let is_complete = self.send_attributes(file, path, entry)? && !missed.contains(&number);
             if !is_complete && self.is_last {
                 return Err(Error::StillWritten {
-                    path: path::show(path),
+                    path: path::display(path),
                 });
             }
             if is_complete && settled_before.is_some_and(|limit| entry.stamp.changed < limit) {
-                file.settled = Some(entry.stamp);
+                file.synced_stamp = Some(entry.stamp);
             }
         }
         Ok(to_read)
     }
 
     /// Returns the blocks that the pass has to read, or `None` for the whole file. Also records whether the next pass may rely on the trace.
-    fn changed_blocks(&self, file: &mut File, entry: &Entry) -> Option<Marks> {
+    fn changed_blocks(&self, file: &mut File, entry: &Entry) -> Option<BlockBitmap> {
         let (inode, size) = (entry.stamp.inode, entry.stamp.size);
         let (watched, was_tracked) = (self.changes.get(&inode.number), file.tracked == Some(inode));
         // A pass without a sync leaves pages that were dirtied before the watch began. The kernel would not report writes to these pages.
@@ -145,12 +145,12 @@ impl Transfer<'_> {
         let marks = watched.filter(|_| was_tracked && !is_due).cloned().flatten();
         // A long write can continue after it has set the file's timestamp.
         if was_tracked && marks.as_ref().is_none_or(|marks| !marks.is_empty()) {
-            file.settled = None;
+            file.synced_stamp = None;
         }
         let mut marks = marks?;
         file.partly_read_since = since.or_else(|| (!file.is_current(entry)).then(now));
         if file.size != size {
-            let new = file.size.min(size) / SPAN..size.div_ceil(SPAN);
+            let new = file.size.min(size) / SPAN_SIZE..size.div_ceil(SPAN_SIZE);
             let new = Some(new).filter(|new| new.end - new.start <= MAX_NEW_SPANS)?;
             marks.extend(new.map(|span| (span, u64::MAX)));
         }
@@ -161,7 +161,7 @@ impl Transfer<'_> {
     pub fn send_snapshots(&self, replica: &mut Replica, snapshots: &[Snapshot]) -> Result<(), Error> {
         let mut jobs = Vec::new();
         for snapshot in snapshots {
-            for mut job in jobs_of(
+            for mut job in read_jobs(
                 snapshot.number,
                 &snapshot.path,
                 &snapshot.entry,
@@ -181,7 +181,7 @@ impl Transfer<'_> {
         file.blocks.resize(file.size, size);
         file.size = size;
         file.mark_changed();
-        self.link.send(path, Body::Resize(size))
+        self.conn.send(path, Body::Resize(size))
     }
 
     /// Returns the numbers of the files that could not be opened any more.
@@ -189,25 +189,26 @@ impl Transfer<'_> {
         let (replica, missed) = (Mutex::new(replica), Mutex::new(HashSet::new()));
         // While the program runs, leave half of the CPUs to it.
         let threads = threads::max().div_ceil(if self.is_last { 1 } else { 2 });
-        content::read(self.folder, jobs, threads, |job, piece| {
-            self.link.check()?;
-            let (read, changes) = match piece {
-                Piece::Gone => {
+        content::read(self.dir, jobs, threads, |job, chunk| {
+            self.conn.check()?;
+            let (read, changes) = match chunk {
+                Chunk::Gone => {
                     missed.lock().insert(job.file);
                     return Ok(());
                 }
-                Piece::Holes(spans) => {
-                    let hole = extent(spans.start * SPAN..job.entry.stamp.size.min(spans.end * SPAN));
+                Chunk::Holes(spans) => {
+                    let hole =
+                        extent(spans.start * SPAN_SIZE..job.entry.stamp.size.min(spans.end * SPAN_SIZE));
                     let had_data = replica.lock().files[job.file].blocks.clear(spans);
                     (hole.length, Vec::from_iter(had_data.then_some(Body::Hole(hole))))
                 }
-                Piece::Span { number, data, hashes } => {
-                    let new = replica.lock().files[job.file].blocks.complete(number, hashes);
+                Chunk::Span { number, data, hashes } => {
+                    let new = replica.lock().files[job.file].blocks.fill_unread(number, hashes);
                     let old = replica.lock().replace_span(job.file, number, &new)?;
                     let unread = hashes.iter().filter(|hash| **hash == UNREAD).count();
                     (
-                        data.len().saturating_sub(unread * BLOCK) as u64,
-                        changes_of_span(number * SPAN, data, &old, &new),
+                        data.len().saturating_sub(unread * BLOCK_SIZE) as u64,
+                        span_changes(number * SPAN_SIZE, data, &old, &new),
                     )
                 }
             };
@@ -215,11 +216,11 @@ impl Transfer<'_> {
                 replica.lock().files[job.file].mark_changed();
             }
             for change in changes {
-                self.link.send(job.path, change)?;
+                self.conn.send(job.path, change)?;
             }
             self.progress.send_modify(|progress| {
                 progress.read = progress.read.saturating_add(read);
-                progress.sent = self.link.sent();
+                progress.sent = self.conn.sent();
             });
             Ok(())
         })?;
@@ -228,43 +229,48 @@ impl Transfer<'_> {
 
     /// Returns whether the file still existed.
     fn send_attributes(&self, file: &mut File, path: &[u8], entry: &Entry) -> Result<bool, Error> {
-        self.link.check()?;
+        self.conn.check()?;
         let found = self
-            .folder
-            .find(path)
-            .and_then(|handle| attributes::read(&handle.expect(entry)?, entry));
+            .dir
+            .resolve(path)
+            .and_then(|handle| attributes::read(&handle.ensure_same(entry)?, entry));
         let found =
-            unless_changed(found).map_err(self.folder.error("read the extended attributes of", path))?;
+            none_if_changed(found).map_err(self.dir.error("read the extended attributes of", path))?;
         let Some(attributes) = found else { return Ok(false) };
         let summary = Some((blocks::hash(&attributes.encode_to_vec()), entry.accessed));
         if file.attributes != summary {
             file.attributes = summary;
-            self.link.send(path, Body::Attributes(attributes))?;
+            self.conn.send(path, Body::Attributes(attributes))?;
         }
         Ok(true)
     }
 }
 
 /// The jobs for the marked blocks of a file, or for the whole file.
-fn jobs_of<'a>(number: usize, path: &'a [u8], entry: &'a Entry, marks: Option<&Marks>) -> Vec<Job<'a>> {
+fn read_jobs<'a>(
+    number: usize,
+    path: &'a [u8],
+    entry: &'a Entry,
+    marks: Option<&BlockBitmap>,
+) -> Vec<Job<'a>> {
     match marks {
-        Some(marks) => content::jobs_for(number, path, entry, marks),
-        None => content::jobs(number, path, entry).collect(),
+        Some(marks) => content::jobs_for_blocks(number, path, entry, marks),
+        None => content::jobs_for_file(number, path, entry).collect(),
     }
 }
 
 /// The changes for the span that begins at the offset `start`.
-fn changes_of_span(start: u64, data: &[u8], old: &[Hash], new: &[Hash]) -> Vec<Body> {
+fn span_changes(start: u64, data: &[u8], old: &[Hash], new: &[Hash]) -> Vec<Body> {
     let changes = blocks::differences(old, new).into_iter().map(|(run, fill)| {
-        let bytes = run.start * BLOCK..data.len().min(run.end * BLOCK);
+        let bytes = run.start * BLOCK_SIZE..data.len().min(run.end * BLOCK_SIZE);
         let range = extent(start + bytes.start as u64..start + bytes.end as u64);
         match fill {
-            Fill::Data => Body::Write(Write {
+            BlockContent::Data => Body::Write(Write {
                 offset: range.offset,
                 data: data[bytes].to_vec(),
             }),
-            Fill::Zeros => Body::Zeros(range),
-            Fill::Hole => Body::Hole(range),
+            BlockContent::Zeros => Body::Zeros(range),
+            BlockContent::Hole => Body::Hole(range),
         }
     });
     changes.collect()

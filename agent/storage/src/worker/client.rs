@@ -9,11 +9,11 @@ use tokio::sync::watch;
 
 use super::process::Process;
 use super::protocol::{ReplicatorRequest, Request, SenderRequest};
-use crate::replication::{Commit, Held};
-use crate::{Error, Options, Pass, Progress, Size};
+use crate::replication::{Commit, StandbyStatus};
+use crate::{DirSize, Error, Options, PassStats, Progress};
 
 /// A directory whose file list fits into this many bytes (about 2,000 files) is measured without a worker.
-const SMALL_FOLDER_MEMORY: u64 = 2 << 20;
+const SMALL_DIR_MEMORY: u64 = 2 << 20;
 
 pub trait Stream: AsyncRead + AsyncWrite + Send + 'static {}
 
@@ -38,35 +38,35 @@ impl Launcher {
     }
 
     /// See [`crate::measure`].
-    pub async fn measure(self, folder: PathBuf) -> Result<Size, Error> {
+    pub async fn measure(self, dir: PathBuf) -> Result<DirSize, Error> {
         let options = Options::default();
         let small = Options {
-            memory: SMALL_FOLDER_MEMORY,
+            memory: SMALL_DIR_MEMORY,
             ..options
         };
-        match crate::measure(&folder, small).await {
-            Err(Error::TooLarge { .. }) => self.run(empty(), Request::Measure { folder }, options).await,
+        match crate::measure(&dir, small).await {
+            Err(Error::TooLarge { .. }) => self.run(empty(), Request::Measure { dir }, options).await,
             result => result,
         }
     }
 
     /// See [`crate::receive`].
-    pub async fn receive(self, stream: impl Stream, folder: PathBuf, options: Options) -> Result<(), Error> {
-        self.run(stream, Request::Receive { folder }, options).await
+    pub async fn receive(self, stream: impl Stream, dir: PathBuf, options: Options) -> Result<(), Error> {
+        self.run(stream, Request::Receive { dir }, options).await
     }
 
-    /// See [`crate::replication::hold`].
-    pub async fn hold(
+    /// See [`crate::replication::run_standby`].
+    pub async fn run_standby(
         self,
         stream: impl Stream,
         location: PathBuf,
-        folders: usize,
+        dirs: usize,
         options: Options,
-        held: &watch::Sender<Held>,
+        status: &watch::Sender<StandbyStatus>,
     ) -> Result<(), Error> {
-        let request = (Request::Hold { location, folders }, options);
+        let request = (Request::Standby { location, dirs }, options);
         self.spawn(stream)?
-            .call(request, |new| held.send_modify(|old| *old = new))
+            .call(request, |new| status.send_modify(|old| *old = new))
             .await
     }
 
@@ -88,31 +88,23 @@ impl Launcher {
         self,
         location: PathBuf,
         at: i64,
-        folders: Vec<PathBuf>,
+        dirs: Vec<PathBuf>,
         options: Options,
     ) -> Result<(), Error> {
-        self.run(
-            empty(),
-            Request::Unpack {
-                location,
-                at,
-                folders,
-            },
-            options,
-        )
-        .await
+        self.run(empty(), Request::Unpack { location, at, dirs }, options)
+            .await
     }
 
     /// See [`crate::Sender::start`].
     pub async fn start_sender(
         self,
         stream: impl Stream,
-        folder: PathBuf,
+        dir: PathBuf,
         options: Options,
         progress: watch::Sender<Progress>,
     ) -> Result<Sender, Error> {
         let mut process = self.spawn(stream)?;
-        let () = process.call((Request::Send { folder }, options), |()| {}).await?;
+        let () = process.call((Request::Send { dir }, options), |()| {}).await?;
         Ok(Sender { process, progress })
     }
 
@@ -120,12 +112,12 @@ impl Launcher {
     pub async fn start_replicator(
         self,
         stream: impl Stream,
-        folders: Vec<PathBuf>,
+        dirs: Vec<PathBuf>,
         options: Options,
     ) -> Result<Replicator, Error> {
         let mut process = self.spawn(stream)?;
         let () = process
-            .call((Request::Copy { folders }, options), |()| {})
+            .call((Request::Replicate { dirs }, options), |()| {})
             .await?;
         Ok(Replicator(process))
     }
@@ -138,26 +130,26 @@ pub struct Sender {
 }
 
 impl Sender {
-    async fn call(&mut self, request: SenderRequest) -> Result<Pass, Error> {
+    async fn call(&mut self, request: SenderRequest) -> Result<PassStats, Error> {
         self.process
             .call(request, |new| self.progress.send_modify(|old| *old = new))
             .await
     }
 
-    pub async fn pass(&mut self) -> Result<Pass, Error> {
+    pub async fn pass(&mut self) -> Result<PassStats, Error> {
         self.call(SenderRequest::Pass).await
     }
 
-    pub async fn catch_up(&mut self) -> Result<Pass, Error> {
+    pub async fn catch_up(&mut self) -> Result<PassStats, Error> {
         self.call(SenderRequest::CatchUp).await
     }
 
-    pub async fn finish(mut self) -> Result<Pass, Error> {
+    pub async fn finish(mut self) -> Result<PassStats, Error> {
         self.call(SenderRequest::Finish).await
     }
 
-    pub async fn broken(&mut self) -> Error {
-        self.process.broken().await
+    pub async fn wait_for_failure(&mut self) -> Error {
+        self.process.wait_for_failure().await
     }
 }
 
@@ -165,11 +157,11 @@ impl Sender {
 pub struct Replicator(Process);
 
 impl Replicator {
-    pub async fn catch_up(&mut self) -> Result<(Pass, bool), Error> {
+    pub async fn catch_up(&mut self) -> Result<(PassStats, bool), Error> {
         self.0.call(ReplicatorRequest::CatchUp, |()| {}).await
     }
 
-    pub async fn capture(&mut self) -> Result<Result<Pass, Error>, Error> {
+    pub async fn capture(&mut self) -> Result<Result<PassStats, Error>, Error> {
         self.0.call(ReplicatorRequest::Capture, |()| {}).await
     }
 
@@ -177,7 +169,7 @@ impl Replicator {
         self.0.call(ReplicatorRequest::EndRound(commit), |()| {}).await
     }
 
-    pub async fn broken(&mut self) -> Error {
-        self.0.broken().await
+    pub async fn wait_for_failure(&mut self) -> Error {
+        self.0.wait_for_failure().await
     }
 }

@@ -92,7 +92,7 @@ impl Process {
     }
 
     /// Waits until an idle worker fails. This method is cancel safe.
-    pub(super) async fn broken(&mut self) -> Error {
+    pub(super) async fn wait_for_failure(&mut self) -> Error {
         let response = self.receive::<(), ()>().await;
         response
             .err()

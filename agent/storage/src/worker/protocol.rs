@@ -10,22 +10,22 @@ use crate::replication::Commit;
 #[derive(Serialize, Deserialize)]
 pub enum Request {
     Measure {
-        folder: PathBuf,
+        dir: PathBuf,
     },
     Receive {
-        folder: PathBuf,
+        dir: PathBuf,
     },
     /// Starts a sender. [`SenderRequest`]s follow.
     Send {
-        folder: PathBuf,
+        dir: PathBuf,
     },
     /// Starts a replicator. [`ReplicatorRequest`]s follow.
-    Copy {
-        folders: Vec<PathBuf>,
+    Replicate {
+        dirs: Vec<PathBuf>,
     },
-    Hold {
+    Standby {
         location: PathBuf,
-        folders: usize,
+        dirs: usize,
     },
     SendBack {
         location: PathBuf,
@@ -35,7 +35,7 @@ pub enum Request {
     Unpack {
         location: PathBuf,
         at: i64,
-        folders: Vec<PathBuf>,
+        dirs: Vec<PathBuf>,
     },
 }
 

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use super::channel::{Channel, inherited_socket, serve};
 use super::protocol::{ReplicatorRequest, Request, SenderRequest};
-use crate::replication::{Held, Replicator, hold, send_back, unpack};
+use crate::replication::{Replicator, StandbyStatus, run_standby, send_back, unpack};
 use crate::{Error, Progress, Sender, measure, receive};
 
 /// The main function of the program that a [`Launcher`](super::Launcher) starts.
@@ -21,27 +21,30 @@ async fn handle(channel: &mut Channel) -> Result<(), Error> {
     let stream = inherited_socket(io::stdout()).map_err(Error::worker)?;
     let (request, options) = channel.request().await?;
     match request {
-        Request::Measure { folder } => return channel.respond(measure(&folder, options).await?).await,
-        Request::Receive { folder } => receive(stream, &folder, options).await?,
+        Request::Measure { dir: folder } => return channel.respond(measure(&folder, options).await?).await,
+        Request::Receive { dir: folder } => receive(stream, &folder, options).await?,
         Request::SendBack { location, number, at } => {
             send_back(stream, &location, number, at, options).await?
         }
         Request::Unpack {
             location,
             at,
-            folders,
+            dirs: folders,
         } => unpack(&location, at, folders, options).await?,
-        Request::Hold { location, folders } => {
-            let (held, mut progress) = watch::channel(Held::default());
-            let work = async { Err(hold(stream, &location, folders, options, held).await) };
+        Request::Standby {
+            location,
+            dirs: folders,
+        } => {
+            let (status, mut progress) = watch::channel(StandbyStatus::default());
+            let work = async { Err(run_standby(stream, &location, folders, options, status).await) };
             return channel.with_progress(&mut progress, work).await;
         }
-        Request::Send { folder } => {
+        Request::Send { dir: folder } => {
             let (report, progress) = watch::channel(Progress::default());
             let sender = Sender::start(stream, &folder, options, report).await?;
             return serve_sender(channel, sender, progress).await;
         }
-        Request::Copy { folders } => {
+        Request::Replicate { dirs: folders } => {
             return serve_replicator(channel, Replicator::start(stream, folders, options).await?).await;
         }
     }
@@ -57,7 +60,7 @@ async fn serve_sender(
     loop {
         let request = tokio::select! {
             request = channel.request() => request?,
-            error = sender.broken() => return Err(error),
+            error = sender.wait_for_failure() => return Err(error),
         };
         let pass = match request {
             SenderRequest::Pass => channel.with_progress(&mut progress, sender.pass()).await?,
@@ -75,7 +78,7 @@ async fn serve_replicator(channel: &mut Channel, mut replicator: Replicator) -> 
     loop {
         let request = tokio::select! {
             request = channel.request() => request?,
-            error = replicator.broken() => return Err(error),
+            error = replicator.wait_for_failure() => return Err(error),
         };
         match request {
             ReplicatorRequest::CatchUp => channel.respond(replicator.catch_up().await?).await?,

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use skep_storage::Error;
-use skep_storage::backups::{Backup, FolderStorage, Identity, Repository, Storage, VolumeDir};
+use skep_storage::backups::{Backup, DirStorage, Identity, Repository, Storage, VolumeDir};
 
 use crate::disk::{Disk, EXT4, assert_same, list, sh};
 use crate::kinds::EVERYTHING;
@@ -13,28 +13,27 @@ use crate::kinds::EVERYTHING;
 const DAY: i64 = 24 * 3600 * 1_000_000_000;
 const RESTIC: &str = "RESTIC_PASSWORD=password restic --no-cache --quiet --repo ../repository";
 
-struct Site {
+struct Fixture {
     disk: Disk,
     place: PathBuf,
     key: String,
 }
 
-impl Site {
-    fn new(disk: Disk) -> Site {
+impl Fixture {
+    fn new(disk: Disk) -> Fixture {
         let place = disk.source.with_file_name("repository");
         sh(
             &disk.source,
             "mkdir ../repository; mount -t tmpfs -o size=64M tmpfs ../repository",
         );
-        let repository =
-            Repository::create(Box::new(FolderStorage(place.clone())), "password", Arc::default());
+        let repository = Repository::create(Box::new(DirStorage(place.clone())), "password", Arc::default());
         let key = repository.unwrap().master_key();
-        Site { disk, place, key }
+        Fixture { disk, place, key }
     }
 
     fn open(&self) -> Repository {
         Repository::with_key(
-            Box::new(FolderStorage(self.place.clone())),
+            Box::new(DirStorage(self.place.clone())),
             &self.key,
             Arc::default(),
         )
@@ -63,40 +62,40 @@ fn at_time(at: i64) -> Backup {
 
 fn dirs(folder: &Path) -> [VolumeDir; 1] {
     let (volume, folder) = ("db".to_string(), folder.to_path_buf());
-    [VolumeDir { volume, folder }]
+    [VolumeDir { volume, dir: folder }]
 }
 
 /// This is a single test, because the library's pool of threads stays in the mount namespace of the first test that uses it.
 #[test]
 fn backups_are_complete_or_missing() {
-    let site = Site::new(Disk::new(EXT4));
+    let fixture = Fixture::new(Disk::new(EXT4));
     for dir in [
         skep_and_restic_restore_everything,
         pruning_keeps_what_the_other_backups_need,
         only_an_empty_snapshot_is_ignored,
-        |site: &Site| a_backup_does_not_depend_on_damaged_packs(site, "rm"),
-        |site: &Site| a_backup_does_not_depend_on_damaged_packs(site, "truncate -s 100"),
+        |fixture: &Fixture| a_backup_does_not_depend_on_damaged_packs(fixture, "rm"),
+        |fixture: &Fixture| a_backup_does_not_depend_on_damaged_packs(fixture, "truncate -s 100"),
         huge_holes_fail_the_backup,
         a_failure_is_named_and_leaves_no_backup,
     ] {
         let clear = "find . ../target -mindepth 1 -delete; rm -rf ../repository/{data,index,snapshots}";
-        sh(&site.disk.source, clear);
-        dir(&site);
+        sh(&fixture.disk.source, clear);
+        dir(&fixture);
     }
 }
 
-fn skep_and_restic_restore_everything(site: &Site) {
-    let (source, target) = (&site.disk.source, &site.disk.target);
+fn skep_and_restic_restore_everything(fixture: &Fixture) {
+    let (source, target) = (&fixture.disk.source, &fixture.disk.target);
     sh(source, EVERYTHING);
     sh(
         source,
         "truncate -s 3M sparse; echo end >> sparse; echo order > dir.txt",
     );
-    let backup = site.save(DAY).unwrap();
+    let backup = fixture.save(DAY).unwrap();
     assert_eq!(backup.identities, at_time(DAY).identities);
-    assert_eq!(site.open().backups().unwrap(), std::slice::from_ref(&backup));
-    site.open().fetch(&backup.id, &dirs(target), 0).unwrap();
-    assert_same(source, &site.disk.target_after_power_cut());
+    assert_eq!(fixture.open().backups().unwrap(), std::slice::from_ref(&backup));
+    fixture.open().restore(&backup.id, &dirs(target), 0).unwrap();
+    assert_same(source, &fixture.disk.target_after_power_cut());
     assert_eq!(sh(target, "du -k sparse | awk '{ print ($1 < 100) }'"), "1\n");
 
     sh(source, &format!("{RESTIC} restore latest --target ../by-restic"));
@@ -117,17 +116,17 @@ fn skep_and_restic_restore_everything(site: &Site) {
 }
 
 /// Shrinks a file in the folder when the backup has listed its files and has read none.
-struct Meddler(FolderStorage, PathBuf);
+struct TruncatingStorage(DirStorage, PathBuf);
 
-impl Storage for Meddler {
+impl Storage for TruncatingStorage {
     fn location(&self) -> String {
         self.0.location()
     }
-    fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, String> {
-        if folder == "index" {
+    fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, String> {
+        if dir == "index" {
             sh(&self.1, "truncate -s 1 shrinks");
         }
-        self.0.list(folder)
+        self.0.list(dir)
     }
     fn read(&self, name: &str, dir: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {
         self.0.read(name, dir)
@@ -143,15 +142,15 @@ impl Storage for Meddler {
     }
 }
 
-fn a_failure_is_named_and_leaves_no_backup(site: &Site) {
+fn a_failure_is_named_and_leaves_no_backup(site: &Fixture) {
     let (source, target) = (&site.disk.source, &site.disk.target);
-    let storage = || Box::new(FolderStorage(site.place.clone()));
+    let storage = || Box::new(DirStorage(site.place.clone()));
     let fails = |result: Result<(), Error>, words: &str| {
         let error = result.unwrap_err().to_string();
         assert!(error.contains(words), "{error}");
     };
     sh(source, "echo content > shrinks");
-    let meddler = Box::new(Meddler(*storage(), source.clone()));
+    let meddler = Box::new(TruncatingStorage(*storage(), source.clone()));
     let repository = Repository::with_key(meddler, &site.key, Arc::default()).unwrap();
     fails(
         repository.save(&at_time(DAY), &dirs(source)).map(drop),
@@ -168,7 +167,7 @@ fn a_failure_is_named_and_leaves_no_backup(site: &Site) {
     let id = site.save(DAY).unwrap().id;
     let fetch = |keep_free| {
         sh(target, "rm -f *");
-        site.open().fetch(&id, &dirs(target), keep_free)
+        site.open().restore(&id, &dirs(target), keep_free)
     };
     fails(fetch(1 << 60), "no room");
     fetch(0).unwrap();
@@ -196,77 +195,88 @@ fn a_failure_is_named_and_leaves_no_backup(site: &Site) {
     assert_eq!(sh(&site.place, "ls"), "");
 }
 
-fn pruning_keeps_what_the_other_backups_need(site: &Site) {
-    let source = &site.disk.source;
+fn pruning_keeps_what_the_other_backups_need(fixture: &Fixture) {
+    let source = &fixture.disk.source;
     sh(source, "head -c 20K /dev/urandom > stays");
     let save = |at| {
         sh(source, "head -c 200K /dev/urandom > changes");
-        site.save(at).unwrap()
+        fixture.save(at).unwrap()
     };
     let [_, _, last] = [DAY, DAY + 1, DAY + 2].map(save);
-    assert_eq!(site.open().prune("theirs", 9 * DAY, &[]), Ok(0));
-    let oldest = site.open().backups().unwrap().remove(0).id;
-    assert_eq!(site.open().prune("ours", 9 * DAY, &[oldest]), Ok(1));
-    assert_eq!(site.open().prune("ours", 9 * DAY, &[]), Ok(1));
-    assert_eq!(site.open().backups().unwrap(), std::slice::from_ref(&last));
-    site.open().fetch(&last.id, &dirs(&site.disk.target), 0).unwrap();
-    site.disk.assert_copied();
+    assert_eq!(fixture.open().prune("theirs", 9 * DAY, &[]), Ok(0));
+    let oldest = fixture.open().backups().unwrap().remove(0).id;
+    assert_eq!(fixture.open().prune("ours", 9 * DAY, &[oldest]), Ok(1));
+    assert_eq!(fixture.open().prune("ours", 9 * DAY, &[]), Ok(1));
+    assert_eq!(fixture.open().backups().unwrap(), std::slice::from_ref(&last));
+    fixture
+        .open()
+        .restore(&last.id, &dirs(&fixture.disk.target), 0)
+        .unwrap();
+    fixture.disk.assert_copied();
     sh(source, &format!("{RESTIC} check --read-data"));
 }
 
-fn only_an_empty_snapshot_is_ignored(site: &Site) {
-    sh(&site.disk.source, "echo content > file");
-    let backup = site.save(DAY).unwrap();
+fn only_an_empty_snapshot_is_ignored(fixture: &Fixture) {
+    sh(&fixture.disk.source, "echo content > file");
+    let backup = fixture.save(DAY).unwrap();
     let name = "ab".repeat(32);
-    sh(&site.place, &format!("touch snapshots/{name}"));
-    assert_eq!(site.open().backups().unwrap(), std::slice::from_ref(&backup));
-    assert_eq!(site.open().prune("ours", 9 * DAY, &[]), Ok(0));
-    site.open()
-        .fetch(&backup.id, &dirs(&site.disk.target), 0)
+    sh(&fixture.place, &format!("touch snapshots/{name}"));
+    assert_eq!(fixture.open().backups().unwrap(), std::slice::from_ref(&backup));
+    assert_eq!(fixture.open().prune("ours", 9 * DAY, &[]), Ok(0));
+    fixture
+        .open()
+        .restore(&backup.id, &dirs(&fixture.disk.target), 0)
         .unwrap();
-    site.disk.assert_copied();
+    fixture.disk.assert_copied();
 
     // This file may be the newest backup, so the older one must not take its place.
     sh(
-        &site.place,
+        &fixture.place,
         &format!("head -c 200 /dev/urandom > snapshots/{name}"),
     );
-    let error = site.open().backups().unwrap_err().to_string();
+    let error = fixture.open().backups().unwrap_err().to_string();
     assert!(error.contains(&name[..8]), "{error}");
-    site.open().prune("ours", 9 * DAY, &[]).unwrap_err();
+    fixture.open().prune("ours", 9 * DAY, &[]).unwrap_err();
 }
 
-fn a_backup_does_not_depend_on_damaged_packs(site: &Site, damage: &str) {
-    let source = &site.disk.source;
+fn a_backup_does_not_depend_on_damaged_packs(fixture: &Fixture, damage: &str) {
+    let source = &fixture.disk.source;
     let fetch = |backup: &Backup| {
-        sh(&site.disk.target, "rm -f *");
-        site.open().fetch(&backup.id, &dirs(&site.disk.target), 0)
+        sh(&fixture.disk.target, "rm -f *");
+        fixture.open().restore(&backup.id, &dirs(&fixture.disk.target), 0)
     };
     // An interrupted backup leaves packs without an index.
     sh(source, "head -c 20K /dev/urandom > unindexed");
-    site.save(DAY).unwrap();
-    sh(&site.place, "rm index/* snapshots/*");
+    fixture.save(DAY).unwrap();
+    sh(&fixture.place, "rm index/* snapshots/*");
     sh(source, "mv unindexed ..; head -c 200K /dev/urandom > lost");
-    let first = site.save(DAY).unwrap();
-    sh(&site.place, &format!("{damage} $(find data -type f -size +100k)"));
+    let first = fixture.save(DAY).unwrap();
+    sh(
+        &fixture.place,
+        &format!("{damage} $(find data -type f -size +100k)"),
+    );
     fetch(&first).unwrap_err();
 
     sh(source, "mv ../unindexed .");
-    let second = site.save(DAY + 1).unwrap();
+    let second = fixture.save(DAY + 1).unwrap();
     assert!(second.added_bytes > 220 << 10, "{second:?}");
     fetch(&second).unwrap();
-    site.disk.assert_copied();
+    fixture.disk.assert_copied();
 
-    let error = site.open().prune("ours", 9 * DAY, &[]).unwrap_err().to_string();
+    let error = fixture
+        .open()
+        .prune("ours", 9 * DAY, &[])
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("restic rebuild-index"), "{error}");
-    assert_eq!(site.open().backups().unwrap().len(), 2);
+    assert_eq!(fixture.open().backups().unwrap().len(), 2);
     sh(source, &format!("{RESTIC} rebuild-index"));
-    assert_eq!(site.open().prune("ours", 9 * DAY, &[]), Ok(1));
+    assert_eq!(fixture.open().prune("ours", 9 * DAY, &[]), Ok(1));
     fetch(&second).unwrap();
-    site.disk.assert_copied();
+    fixture.disk.assert_copied();
 }
 
-fn huge_holes_fail_the_backup(site: &Site) {
+fn huge_holes_fail_the_backup(site: &Fixture) {
     for script in [
         "truncate -s 8T huge",
         "truncate -s 200G huge; truncate -s 100G other",

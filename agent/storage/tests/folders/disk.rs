@@ -29,7 +29,7 @@ impl Disk {
     }
 
     /// Like [`Disk::new`], but no other test has a disk at the same time.
-    pub fn alone(mkfs: &str) -> Self {
+    pub fn exclusive(mkfs: &str) -> Self {
         Self::mount(&on_image(mkfs), File::lock)
     }
 
@@ -87,11 +87,11 @@ impl Drop for Disk {
 }
 
 /// Runs a script in a folder, and returns its output.
-pub fn sh(folder: &Path, script: &str) -> String {
+pub fn sh(dir: &Path, script: &str) -> String {
     let output = Command::new("bash")
         .args(["-ec", script])
-        .current_dir(folder)
-        .env("PWD", folder)
+        .current_dir(dir)
+        .env("PWD", dir)
         .output()
         .unwrap();
     assert!(
@@ -103,8 +103,8 @@ pub fn sh(folder: &Path, script: &str) -> String {
 }
 
 /// The output of find, sorted.
-pub fn list(folder: &Path, format: &str) -> String {
-    sh(folder, &format!("find . -printf '%p {format}\\n' | sort"))
+pub fn list(dir: &Path, format: &str) -> String {
+    sh(dir, &format!("find . -printf '%p {format}\\n' | sort"))
 }
 
 pub fn assert_same(source: &Path, target: &Path) {

@@ -36,7 +36,7 @@ async fn an_idle_sender_notices_that_the_receiver_is_gone() {
     let mut session = Session::start(&disk).await;
     session.pass().await;
     session.receiver.abort();
-    assert!(session.sender.broken().await.is_transient());
+    assert!(session.sender.wait_for_failure().await.is_transient());
     assert!(session.sender.finish().await.unwrap_err().is_transient());
     // The cancelled receiver has released the folder.
     Session::start(&disk).await.finish().await;

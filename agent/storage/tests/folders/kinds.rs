@@ -1,6 +1,6 @@
 //! Every kind of file and attribute arrives as it was.
 
-use skep_storage::{measure, mount_of};
+use skep_storage::{measure, mount_id};
 
 use crate::disk::{Disk, EXT4, assert_same, list, sh};
 use crate::session::Session;
@@ -112,10 +112,10 @@ async fn mounts_are_left_out_and_named() {
         "mkdir ../outside bound; echo secret > ../outside/file; mount --bind ../outside bound; echo 1 > own",
     );
     assert_ne!(
-        mount_of(&disk.source.join("bound")).unwrap(),
-        mount_of(&disk.source).unwrap()
+        mount_id(&disk.source.join("bound")).unwrap(),
+        mount_id(&disk.source).unwrap()
     );
-    assert_eq!(mount_of(&disk.target), mount_of(&disk.source));
+    assert_eq!(mount_id(&disk.target), mount_id(&disk.source));
     let size = measure(&disk.source, skep_storage::Options::default())
         .await
         .unwrap();

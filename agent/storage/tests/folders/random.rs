@@ -47,7 +47,7 @@ enum Pass {
 }
 
 /// Near the borders of blocks and spans.
-fn place() -> impl Strategy<Value = u64> {
+fn file_offset() -> impl Strategy<Value = u64> {
     let border = prop::sample::select(&[0u64, 4096, 16 << 10, 32 << 10, 1 << 20, 2 << 20][..]);
     (border, -1..2i64).prop_map(|(border, shift)| border.saturating_add_signed(shift))
 }
@@ -55,9 +55,9 @@ fn place() -> impl Strategy<Value = u64> {
 pub fn changes() -> impl Strategy<Value = Changes> {
     let name = || prop::sample::select(NAMES);
     let change = prop_oneof![
-        8 => (place(), place(), 0..3u8).prop_map(|(offset, length, byte)| Change::Write { offset, length, byte }),
-        4 => place().prop_map(Change::Resize),
-        2 => (place(), place()).prop_map(|(offset, length)| Change::Punch { offset, length }),
+        8 => (file_offset(), file_offset(), 0..3u8).prop_map(|(offset, length, byte)| Change::Write { offset, length, byte }),
+        4 => file_offset().prop_map(Change::Resize),
+        2 => (file_offset(), file_offset()).prop_map(|(offset, length)| Change::Punch { offset, length }),
         4 => Just(Change::Directory),
         1 => name().prop_map(Change::Symlink),
         1 => Just(Change::Fifo),
@@ -84,15 +84,15 @@ fn rounds() -> impl Strategy<Value = Vec<(Changes, Pass)>> {
 }
 
 /// Returns how many changes were possible. Many are not, such as a write to a directory.
-pub fn apply(folder: &Path, changes: &Changes) -> usize {
+pub fn apply(dir: &Path, changes: &Changes) -> usize {
     changes
         .iter()
-        .filter(|(name, change)| apply_one(folder, name, change).is_ok())
+        .filter(|(name, change)| apply_one(dir, name, change).is_ok())
         .count()
 }
 
-fn apply_one(folder: &Path, name: &str, change: &Change) -> io::Result<()> {
-    let path = folder.join(name);
+fn apply_one(dir: &Path, name: &str, change: &Change) -> io::Result<()> {
+    let path = dir.join(name);
     // Opening a FIFO for both reading and writing does not block.
     let open = || {
         File::options()
@@ -112,10 +112,10 @@ fn apply_one(folder: &Path, name: &str, change: &Change) -> io::Result<()> {
         Change::Directory => fs::create_dir_all(path)?,
         Change::Symlink(to) => symlink(to, path)?,
         Change::Fifo => rustix::fs::mkfifoat(CWD, path, Mode::RUSR)?,
-        Change::Link(to) => fs::hard_link(path, folder.join(to))?,
-        Change::Rename(to) => fs::rename(path, folder.join(to))?,
+        Change::Link(to) => fs::hard_link(path, dir.join(to))?,
+        Change::Rename(to) => fs::rename(path, dir.join(to))?,
         Change::Swap(with) => {
-            rustix::fs::renameat_with(CWD, path, CWD, folder.join(with), RenameFlags::EXCHANGE)?
+            rustix::fs::renameat_with(CWD, path, CWD, dir.join(with), RenameFlags::EXCHANGE)?
         }
         Change::Remove => fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path))?,
         Change::Mode(mode) => fs::set_permissions(path, Permissions::from_mode(mode))?,

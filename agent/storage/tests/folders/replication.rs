@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use skep_storage::replication::{Commit, Held, Replicator, held, hold, send_back, unpack};
+use skep_storage::replication::{
+    Commit, Replicator, StandbyStatus, read_status, run_standby, send_back, unpack,
+};
 use skep_storage::{Error, Options, receive};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::disk::{BTRFS, Disk, EXT4, XFS, assert_same, sh};
 use crate::random::{Changes, apply, changes, check};
-use crate::session::{SETTLE, breaking_pipe, options};
+use crate::session::{SETTLE_TIME, breaking_pipe, options};
 
 const FOLDERS: [&str; 2] = ["one", "two"];
 const NEWEST: i64 = i64::MAX;
@@ -24,11 +26,9 @@ struct Pair {
 }
 
 fn folders_in(parent: &Path) -> Vec<PathBuf> {
-    let folders = FOLDERS.map(|name| parent.join(name)).to_vec();
-    folders
-        .iter()
-        .for_each(|folder| fs::create_dir_all(folder).unwrap());
-    folders
+    let dirs = FOLDERS.map(|name| parent.join(name)).to_vec();
+    dirs.iter().for_each(|folder| fs::create_dir_all(folder).unwrap());
+    dirs
 }
 
 impl Pair {
@@ -39,8 +39,9 @@ impl Pair {
     /// The connection breaks after the source has sent `bytes`.
     async fn with(disk: &Disk, options: Options, bytes: u64) -> Result<Pair, Error> {
         let ((near, far), location) = (breaking_pipe(bytes), disk.target.clone());
-        let holding =
-            async move { hold(far, &location, FOLDERS.len(), options, watch::Sender::default()).await };
+        let holding = async move {
+            run_standby(far, &location, FOLDERS.len(), options, watch::Sender::default()).await
+        };
         let standby = tokio::spawn(holding);
         match Replicator::start(near, folders_in(&disk.source), options).await {
             Ok(replicator) => Ok(Pair { replicator, standby }),
@@ -66,14 +67,14 @@ fn commit(at: i64) -> Option<Commit> {
 }
 
 /// Saves the current state of the source in the directory `expected-AT`.
-fn remember(disk: &Disk, at: i64) {
+fn save_expected(disk: &Disk, at: i64) {
     sh(
         &disk.source,
         &format!("rm -rf ../expected-{at}; cp -a . ../expected-{at}"),
     );
 }
 
-/// Unpacks the recovery point beside the copy, and compares it with what [`remember`] has kept.
+/// Unpacks the recovery point beside the copy, and compares it with what [`save_expected`] has kept.
 async fn assert_recovery_point(disk: &Disk, copy: &Path, requested: i64, expected: i64) {
     let unpacked = copy.with_file_name("unpacked");
     sh(copy, "rm -rf ../unpacked");
@@ -95,7 +96,7 @@ async fn assert_recovery_point(disk: &Disk, copy: &Path, requested: i64, expecte
 }
 
 #[derive(Clone, Debug)]
-enum End {
+enum RoundEnd {
     Commit,
     /// The freeze took too long.
     Skip,
@@ -104,7 +105,7 @@ enum End {
 }
 
 /// The changes before the round, before the freeze, and after the freeze.
-type Round = ([Changes; 3], End);
+type Round = ([Changes; 3], RoundEnd);
 
 async fn run(disk: &Disk, rounds: Vec<Round>) {
     sh(&disk.source, "rm -rf ./* ../target/* ../expected-*");
@@ -117,28 +118,28 @@ async fn run(disk: &Disk, rounds: Vec<Round>) {
             )
         };
         change(&before, 0);
-        if let End::Break(bytes) = end {
+        if let RoundEnd::Break(bytes) = end {
             pair.end().await;
-            remember(disk, at);
+            save_expected(disk, at);
             if let Ok(mut broken) = Pair::with(disk, options(), bytes).await {
                 let result = broken.round(at).await;
                 assert!(result.err().is_none_or(|error| error.is_transient()));
                 broken.end().await;
             }
-            recovery_points.extend(Some(at).filter(|at| held(&disk.target).unwrap().at == *at));
+            recovery_points.extend(Some(at).filter(|at| read_status(&disk.target).unwrap().at == *at));
             pair = Pair::start(disk).await;
             continue;
         }
         if at % 3 != 0 {
             // The freeze skips only files that have settled.
-            tokio::time::sleep(2 * SETTLE).await;
+            tokio::time::sleep(2 * SETTLE_TIME).await;
         }
         pair.replicator.catch_up().await.unwrap();
         change(&late, 1);
-        remember(disk, at);
+        save_expected(disk, at);
         pair.replicator.capture().await.unwrap().unwrap();
         change(&after, 0);
-        let commit = commit(at).filter(|_| matches!(end, End::Commit));
+        let commit = commit(at).filter(|_| matches!(end, RoundEnd::Commit));
         pair.replicator.end_round(commit).await.unwrap();
         recovery_points.extend(commit.map(|commit| commit.at));
     }
@@ -158,7 +159,7 @@ async fn run(disk: &Disk, rounds: Vec<Round>) {
 fn check_random_rounds(mkfs: &str) {
     let disk = Disk::new(mkfs);
     let bytes = prop_oneof![0..2000u64, 0..2_000_000u64];
-    let end = prop_oneof![4 => Just(End::Commit), 1 => Just(End::Skip), 1 => bytes.prop_map(End::Break)];
+    let end = prop_oneof![4 => Just(RoundEnd::Commit), 1 => Just(RoundEnd::Skip), 1 => bytes.prop_map(RoundEnd::Break)];
     let rounds = vec(([changes(), changes(), changes()], end), 2..7);
     check(6, &rounds, async |rounds| run(&disk, rounds).await);
 }
@@ -197,7 +198,7 @@ async fn freeze_with_reflinks(mkfs: &str) {
     let mut pair = Pair::start(&disk).await;
     pair.replicator.catch_up().await.unwrap();
     write(&disk, 1);
-    remember(&disk, 1);
+    save_expected(&disk, 1);
     assert_eq!(pair.replicator.capture().await.unwrap().unwrap().read, 0);
     write(&disk, 2);
     pair.replicator.end_round(commit(1)).await.unwrap();
@@ -212,12 +213,12 @@ async fn on_xfs_only_the_reported_blocks_of_a_reflink_are_sent() {
     let mut pair = Pair::start(&disk).await;
     pair.replicator.catch_up().await.unwrap();
     write(&disk, 17);
-    remember(&disk, 1);
+    save_expected(&disk, 1);
     assert_eq!(pair.replicator.capture().await.unwrap().unwrap().read, 0);
     write(&disk, 18);
     pair.replicator.end_round(commit(1)).await.unwrap();
     pair.round(2).await.unwrap();
-    remember(&disk, 2);
+    save_expected(&disk, 2);
     pair.end().await;
     assert_recovery_point(&disk, &disk.target, 1, 1).await;
     assert_recovery_point(&disk, &disk.target, 2, 2).await;
@@ -228,7 +229,7 @@ async fn idle_data_needs_no_freeze_and_no_history() {
     let disk = Disk::new(EXT4);
     write(&disk, 2);
     let mut pair = Pair::start(&disk).await;
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     assert!(
         !pair.replicator.catch_up().await.unwrap().1,
         "the target has no recovery point yet"
@@ -237,12 +238,12 @@ async fn idle_data_needs_no_freeze_and_no_history() {
     let (pass, is_current) = pair.replicator.catch_up().await.unwrap();
     assert_eq!((pass.read, is_current), (0, true));
     pair.replicator.end_round(commit(2)).await.unwrap();
-    let Held {
+    let StandbyStatus {
         at,
         changed_at,
         history_bytes,
         ..
-    } = held(&disk.target).unwrap();
+    } = read_status(&disk.target).unwrap();
     assert_eq!((at, changed_at, history_bytes), (2, 1, 0));
     sh(&disk.source, "chmod 600 two/table");
     assert!(!pair.replicator.catch_up().await.unwrap().1);
@@ -253,14 +254,14 @@ async fn idle_data_needs_no_freeze_and_no_history() {
 async fn a_crash_leaves_the_old_recovery_point_or_the_new_one() {
     let disk = Disk::new(EXT4);
     write(&disk, 2);
-    remember(&disk, 1);
+    save_expected(&disk, 1);
     let mut pair = Pair::start(&disk).await;
     pair.round(1).await.unwrap();
     assert_recovery_point(&disk, &disk.target_after_power_cut(), NEWEST, 1).await;
 
     write(&disk, 3);
     sh(&disk.source, "echo new >one/new; truncate -s 100 two/table");
-    remember(&disk, 2);
+    save_expected(&disk, 2);
     pair.replicator.catch_up().await.unwrap();
     // The link keeps the journal, which the commit completes and then removes.
     sh(&disk.target, "cp -a . ../before; ln redo-2 ../journal; sync");
@@ -282,7 +283,7 @@ async fn a_crash_leaves_the_old_recovery_point_or_the_new_one() {
 async fn a_first_copy_goes_on_where_it_broke() {
     let disk = Disk::new(EXT4);
     write(&disk, 8);
-    remember(&disk, 1);
+    save_expected(&disk, 1);
     let mut broken = Pair::with(&disk, options(), 14 << 20).await.unwrap();
     broken.round(1).await.unwrap_err();
     broken.end().await;
@@ -310,9 +311,9 @@ async fn the_history_gives_way_to_time_and_to_a_full_disk_and_the_last_recovery_
         write(&disk, 4);
     }
     pair.end().await;
-    assert_eq!(held(&disk.target).unwrap().oldest_at, 1);
+    assert_eq!(read_status(&disk.target).unwrap().oldest_at, 1);
 
-    remember(&disk, 4);
+    save_expected(&disk, 4);
     let brief = Options {
         history: Duration::ZERO,
         ..options()
@@ -320,11 +321,11 @@ async fn the_history_gives_way_to_time_and_to_a_full_disk_and_the_last_recovery_
     let mut pair = Pair::with(&disk, brief, u64::MAX).await.unwrap();
     pair.round(4).await.unwrap();
     pair.end().await;
-    let Held {
+    let StandbyStatus {
         oldest_at,
         history_bytes,
         ..
-    } = held(&disk.target).unwrap();
+    } = read_status(&disk.target).unwrap();
     assert_eq!((oldest_at, history_bytes), (4, 0));
     assert_eq!(
         sh(&disk.target, "ls -x; ls files | wc -l"),
@@ -332,7 +333,7 @@ async fn the_history_gives_way_to_time_and_to_a_full_disk_and_the_last_recovery_
     );
 
     write(&disk, 4);
-    remember(&disk, 5);
+    save_expected(&disk, 5);
     let mut pair = Pair::start(&disk).await;
     pair.round(5).await.unwrap();
     pair.end().await;
@@ -348,7 +349,7 @@ async fn the_history_gives_way_to_time_and_to_a_full_disk_and_the_last_recovery_
         "{error}"
     );
     pair.end().await;
-    assert_eq!(held(&disk.target).unwrap().oldest_at, 5);
+    assert_eq!(read_status(&disk.target).unwrap().oldest_at, 5);
     assert_recovery_point(&disk, &disk.target, NEWEST, 5).await;
 }
 
@@ -366,7 +367,7 @@ async fn later_rounds_leave_unpacked_data_alone_and_mend_a_damaged_copy() {
     for (at, damage) in (1..).zip(damages) {
         sh(&disk.target, damage);
         sh(&disk.source, "date +%N | dd of=one/table conv=notrunc");
-        remember(&disk, at);
+        save_expected(&disk, at);
         let mut pair = Pair::start(&disk).await;
         pair.round(at).await.unwrap();
         pair.end().await;
@@ -383,13 +384,13 @@ async fn a_damaged_history_costs_only_the_earlier_recovery_points() {
     let mut pair = Pair::start(&disk).await;
     for at in 1..5 {
         write(&disk, 1);
-        remember(&disk, at);
+        save_expected(&disk, at);
         pair.round(at).await.unwrap();
     }
     pair.end().await;
     sh(&disk.target, "echo x >>past-2");
     Pair::start(&disk).await.end().await;
-    assert_eq!(held(&disk.target).unwrap().oldest_at, 3);
+    assert_eq!(read_status(&disk.target).unwrap().oldest_at, 3);
     assert_recovery_point(&disk, &disk.target, 3, 3).await;
 }
 
@@ -422,7 +423,7 @@ async fn the_backlog_limit_follows_a_growing_file() {
     sh(&disk.source, "echo small >one/table");
     pair.round(1).await.unwrap();
     write(&disk, 4);
-    remember(&disk, 2);
+    save_expected(&disk, 2);
     pair.round(2).await.unwrap();
 
     // Passes without a commit still reach the limit.
@@ -447,7 +448,7 @@ fn fill_disk(disk: &Disk) {
 async fn zeros_that_do_not_fit_are_refused_before_the_commit() {
     let disk = Disk::new(EXT4);
     write(&disk, 1);
-    remember(&disk, 1);
+    save_expected(&disk, 1);
     let mut pair = Pair::start(&disk).await;
     pair.round(1).await.unwrap();
     sh(&disk.source, "head -c 50M /dev/zero >>one/table");
@@ -455,7 +456,7 @@ async fn zeros_that_do_not_fit_are_refused_before_the_commit() {
     let error = pair.round(2).await.unwrap_err();
     assert!(error.to_string().contains("disk is full"), "{error}");
     pair.end().await;
-    assert_eq!(held(&disk.target).unwrap().at, 1);
+    assert_eq!(read_status(&disk.target).unwrap().at, 1);
     assert_recovery_point(&disk, &disk.target, NEWEST, 1).await;
 }
 
@@ -468,11 +469,11 @@ async fn an_undo_journal_that_does_not_fit_ends_the_history() {
     sh(&disk.source, "echo x >two/deleted");
     pair.round(2).await.unwrap();
     sh(&disk.source, "truncate -s 1 one/table; rm two/deleted");
-    remember(&disk, 3);
+    save_expected(&disk, 3);
     fill_disk(&disk);
     pair.round(3).await.unwrap();
     pair.end().await;
-    let held = held(&disk.target).unwrap();
+    let held = read_status(&disk.target).unwrap();
     assert_eq!((held.oldest_at, held.history_bytes), (3, 0));
     assert_eq!(
         sh(&disk.target, "ls -x; ls files | wc -l"),
@@ -487,7 +488,7 @@ async fn a_clock_that_falls_behind_does_not_hide_the_history() {
     let mut pair = Pair::start(&disk).await;
     for at in [10, 20, 5] {
         sh(&disk.source, &format!("echo {at} >one/table"));
-        remember(&disk, at);
+        save_expected(&disk, at);
         pair.round(at).await.unwrap();
     }
     pair.end().await;
@@ -502,12 +503,12 @@ async fn a_clock_that_was_ahead_does_not_block_the_copy() {
     let mut pair = Pair::start(&disk).await;
     for at in [10, NEWEST - 2, NEWEST - 1] {
         sh(&disk.source, &format!("echo {at} >one/table"));
-        remember(&disk, at);
+        save_expected(&disk, at);
         pair.round(at).await.unwrap();
     }
     pair.replicator.end_round(commit(20)).await.unwrap();
     pair.end().await;
-    let held = held(&disk.target).unwrap();
+    let held = read_status(&disk.target).unwrap();
     assert_eq!((held.oldest_at, held.changed_at, held.at), (10, 20, 20));
     assert_recovery_point(&disk, &disk.target, 19, 10).await;
     assert_recovery_point(&disk, &disk.target, 20, NEWEST - 1).await;
@@ -517,8 +518,8 @@ async fn a_clock_that_was_ahead_does_not_block_the_copy() {
 async fn assert_damaged(disk: &Disk, at: i64) {
     let expected = Err(Error::Damaged("\"table\" has a wrong checksum".to_string()));
     sh(&disk.target, "rm -rf ../unpacked ../returned; mkdir ../returned");
-    let folders = folders_in(&disk.target.with_file_name("unpacked"));
-    assert_eq!(unpack(&disk.target, at, folders, options()).await, expected);
+    let dirs = folders_in(&disk.target.with_file_name("unpacked"));
+    assert_eq!(unpack(&disk.target, at, dirs, options()).await, expected);
     sh(&disk.target, "cmp ../unpacked/two/table ../source/two/table");
 
     let (near, far) = tokio::io::duplex(1 << 20);
@@ -542,7 +543,7 @@ async fn a_changed_byte_on_the_standby_is_detected() {
     );
     pair.round(1).await.unwrap();
     sh(&disk.source, "printf new | dd of=one/table conv=notrunc");
-    remember(&disk, 2);
+    save_expected(&disk, 2);
     pair.round(2).await.unwrap();
     pair.end().await;
 
@@ -571,7 +572,7 @@ async fn a_size_that_the_standby_cannot_store_is_refused_before_the_commit() {
     disk.source = disk.source.parent().unwrap().with_file_name("source");
     let mut pair = Pair::start(&disk).await;
     write(&disk, 1);
-    remember(&disk, 1);
+    save_expected(&disk, 1);
     pair.round(1).await.unwrap();
     sh(&disk.source, "truncate -s 100T one/table");
     let error = pair.round(2).await.unwrap_err();
@@ -591,7 +592,7 @@ async fn the_freeze_compares_only_the_changed_files_of_a_large_folder() {
         fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join(number.to_string()), "").unwrap();
     }
-    tokio::time::sleep(2 * SETTLE).await;
+    tokio::time::sleep(2 * SETTLE_TIME).await;
     let mut pair = Pair::start(&disk).await;
     pair.replicator.catch_up().await.unwrap();
     sh(root, "echo more >>0/5; echo new >1/new; rm 1/1999");
@@ -601,7 +602,7 @@ async fn the_freeze_compares_only_the_changed_files_of_a_large_folder() {
     assert_eq!(pass.compared, 6);
     pair.replicator.end_round(commit(1)).await.unwrap();
     pair.end().await;
-    remember(&disk, 1);
+    save_expected(&disk, 1);
     assert_recovery_point(&disk, &disk.target, 1, 1).await;
 }
 
@@ -621,12 +622,12 @@ async fn the_freeze_finds_changes_that_leave_the_time_stamps_of_a_file_alone() {
         "mv ../../away a/back",
     ];
     for (at, script) in (1..).zip(scripts) {
-        tokio::time::sleep(2 * SETTLE).await;
+        tokio::time::sleep(2 * SETTLE_TIME).await;
         pair.replicator.catch_up().await.unwrap();
         sh(root, script);
         pair.replicator.capture().await.unwrap().unwrap();
         pair.replicator.end_round(commit(at)).await.unwrap();
-        remember(&disk, at);
+        save_expected(&disk, at);
     }
     pair.end().await;
     for at in 1..=4 {

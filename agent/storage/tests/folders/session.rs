@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use skep_storage::{Error, Options, Pass, Progress, Sender, receive};
+use skep_storage::{Error, Options, PassStats, Progress, Sender, receive};
 use tokio::io::{AsyncReadExt, DuplexStream, copy, duplex, split};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -11,12 +11,12 @@ use tokio::task::JoinHandle;
 use crate::disk::Disk;
 
 /// Longer than a tick of the kernel's clock.
-pub const SETTLE: Duration = Duration::from_millis(30);
+pub const SETTLE_TIME: Duration = Duration::from_millis(30);
 
 pub fn options() -> Options {
     Options {
         keep_free: 0,
-        settle: SETTLE,
+        settle: SETTLE_TIME,
         may_link: true,
         ..Options::default()
     }
@@ -76,17 +76,17 @@ impl Session {
         }
     }
 
-    pub async fn pass(&mut self) -> Pass {
+    pub async fn pass(&mut self) -> PassStats {
         self.sender.pass().await.unwrap()
     }
 
     /// A pass after which all files are settled.
-    pub async fn settle(&mut self) -> Pass {
-        tokio::time::sleep(SETTLE).await;
+    pub async fn settle(&mut self) -> PassStats {
+        tokio::time::sleep(SETTLE_TIME).await;
         self.pass().await
     }
 
-    pub async fn finish(self) -> Pass {
+    pub async fn finish(self) -> PassStats {
         let pass = self.sender.finish().await.unwrap();
         self.receiver.await.unwrap().unwrap();
         pass
@@ -104,7 +104,7 @@ impl Session {
     }
 }
 
-fn spawn_receiver(stream: DuplexStream, folder: &Path, options: Options) -> JoinHandle<Result<(), Error>> {
-    let folder = folder.to_path_buf();
-    tokio::spawn(async move { receive(stream, &folder, options).await })
+fn spawn_receiver(stream: DuplexStream, dir: &Path, options: Options) -> JoinHandle<Result<(), Error>> {
+    let dir = dir.to_path_buf();
+    tokio::spawn(async move { receive(stream, &dir, options).await })
 }

@@ -55,7 +55,7 @@ async fn on_xfs_a_pass_reads_only_the_neighbourhood_of_a_write() {
 
 async fn read_the_neighbourhood(mkfs: &str) {
     // The writes of other tests could overflow the tracer's buffer. The pass would then read the whole file.
-    let disk = Disk::alone(mkfs);
+    let disk = Disk::exclusive(mkfs);
     let (mut session, table) = start(&disk, 900).await;
     // This page is in a hole, so it is no part of a large folio.
     table.write_all_at(b"new", 9 * MIB + 4096).unwrap();
@@ -103,7 +103,7 @@ for span in range(24):
 
 #[tokio::test]
 async fn direct_writes_are_found_without_reading_the_whole_file() {
-    let disk = Disk::alone(EXT4);
+    let disk = Disk::exclusive(EXT4);
     let (mut session, _) = start(&disk, 1100).await;
     sh(
         &disk.source,

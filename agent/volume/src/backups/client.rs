@@ -7,16 +7,16 @@ use std::time::Duration;
 use prost::Message;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use skep_model::RepositoryItem;
+use skep_model::RepositoryAssignment;
 use skep_storage::backups::{Backup, VolumeDir};
 use skep_storage::worker::{Process, Response};
 use tokio::time::timeout;
 
 use crate::error::VolumeError;
-use crate::process::own_command;
+use crate::process::volume_command;
 
 /// Max time without progress.
-const SILENCE: Duration = Duration::from_secs(30 * 60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// The work of the backup process. The comment of each variant describes its response.
 #[derive(Serialize, Deserialize)]
@@ -44,18 +44,18 @@ pub enum Work {
 /// The only line of the worker's input. The worker exits when its input ends.
 #[derive(Serialize, Deserialize)]
 pub struct WorkRequest {
-    /// An encoded [`RepositoryItem`].
+    /// An encoded [`RepositoryAssignment`].
     pub repository: Vec<u8>,
     pub work: Work,
 }
 
 /// Dropping the future kills the worker.
 pub async fn run_worker<T: DeserializeOwned>(
-    repository: &RepositoryItem,
+    repository: &RepositoryAssignment,
     work: Work,
     progress: impl Fn(u64),
 ) -> Result<T, VolumeError> {
-    let mut command = own_command("work");
+    let mut command = volume_command("work");
     command.kill_on_drop(true);
     let mut process = Process::spawn(command, tokio::io::empty())?;
     process
@@ -65,14 +65,17 @@ pub async fn run_worker<T: DeserializeOwned>(
         })
         .await?;
     let stalled = |_| {
-        let minutes = SILENCE.as_secs() / 60;
+        let minutes = STALL_TIMEOUT.as_secs() / 60;
         VolumeError::permanent(format!(
             "{} made no progress for {minutes} min",
             repository.location
         ))
     };
     loop {
-        match timeout(SILENCE, process.receive()).await.map_err(stalled)?? {
+        match timeout(STALL_TIMEOUT, process.receive())
+            .await
+            .map_err(stalled)??
+        {
             Response::Progress(bytes) => progress(bytes),
             Response::Done(value) => return Ok(value),
         }

@@ -2,7 +2,7 @@
 
 use serde::de::DeserializeOwned;
 use skep_manager::Clock;
-use skep_model::{ReportVolumeJob, VolumeJobItem};
+use skep_model::{ReportVolumeJob, VolumeJobAssignment};
 use tokio::sync::watch;
 
 use super::client::{Work, run_worker};
@@ -18,20 +18,20 @@ pub struct Job {
     pub clock: Clock,
     pub freezer: Freezer,
     pub scratch: Scratch,
-    pub item: watch::Receiver<VolumeJobItem>,
+    pub item: watch::Receiver<VolumeJobAssignment>,
     /// The managers get the newest value.
     pub report: watch::Sender<ReportVolumeJob>,
 }
 
 impl Job {
-    pub fn new(context: &NodeContext, item: watch::Receiver<VolumeJobItem>) -> Job {
+    pub fn new(context: &NodeContext, item: watch::Receiver<VolumeJobAssignment>) -> Job {
         let job = item.borrow().job.clone();
         Job {
             store: Store::new(context),
             context: context.clone(),
             clock: context.clock.clone(),
             freezer: Freezer::new(context),
-            scratch: Scratch::of_job(&context.state_dir, &job.id),
+            scratch: Scratch::for_job(&context.state_dir, &job.id),
             item,
             report: watch::Sender::new(ReportVolumeJob {
                 id: job.id,
@@ -41,17 +41,17 @@ impl Job {
         }
     }
 
-    pub fn item(&self) -> VolumeJobItem {
+    pub fn item(&self) -> VolumeJobAssignment {
         self.item.borrow().clone()
     }
 
     /// Reports that a new step has begun, and resets the progress.
-    pub fn say(&self, step: &str) {
+    pub fn report_step(&self, step: &str) {
         self.report
             .send_modify(|report| (report.status.text, report.status.done_bytes) = (step.to_string(), 0));
     }
 
-    pub fn count(&self, bytes: u64) {
+    pub fn report_progress(&self, bytes: u64) {
         self.report
             .send_if_modified(|report| std::mem::replace(&mut report.status.done_bytes, bytes) != bytes);
     }
@@ -69,6 +69,6 @@ impl Job {
             .cloned();
         let repository =
             repository.ok_or_else(|| VolumeError::permanent("the swarm has no backup repository"))?;
-        run_worker(&repository, work, |bytes| self.count(bytes)).await
+        run_worker(&repository, work, |bytes| self.report_progress(bytes)).await
     }
 }

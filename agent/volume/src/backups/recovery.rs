@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
 use skep_model::{BackupRef, SECOND, Timestamp, VolumeRecord};
-use skep_orchestrator::duration::age;
+use skep_orchestrator::duration::format_age;
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::volume::records::lookup;
 use skep_storage::backups::Backup;
@@ -83,7 +83,7 @@ fn describe(id: &str, volumes: &[VolumeRecord], backups: &[Backup], now: Timesta
             .filter(|backup| backup.swarm == id && backup.at <= now)
     };
     let [first, last] = [own().next(), own().next_back()]
-        .map(|backup| age((now - backup.map_or(now, |backup| backup.at)) / SECOND));
+        .map(|backup| format_age((now - backup.map_or(now, |backup| backup.at)) / SECOND));
     let hosts = BTreeSet::from_iter(volumes.iter().map(|volume| volume.hostname.as_str()));
     format!(
         "\n  {id}: {} volumes on {}; backups from {first} ago to {last} ago",
@@ -96,7 +96,7 @@ fn describe(id: &str, volumes: &[VolumeRecord], backups: &[Backup], now: Timesta
 pub fn summary(state: &ClusterState, volumes: &[VolumeRecord], now: Timestamp) -> Vec<String> {
     let line = |volume: &VolumeRecord| {
         let (name, backup) = (&volume.name, volume.backup.as_ref()?);
-        let (id, old) = (backup.short_id(), age((now - backup.at) / SECOND));
+        let (id, old) = (backup.short_id(), format_age((now - backup.at) / SECOND));
         if state.volumes.contains_key(&volume.id) {
             return Some(format!("{name} of {}: backup {id}, {old} old", volume.hostname));
         }

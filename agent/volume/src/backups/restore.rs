@@ -9,15 +9,15 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skep_common::blocking::in_place;
 use skep_common::{FileContext, disk};
-use skep_model::{ReportVolumeJob, VolumeJobItem, VolumeJobPhase};
+use skep_model::{ReportVolumeJob, VolumeJobAssignment, VolumeJobPhase};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::client::Work;
 use super::job::Job;
-use super::scratch::ensure_plain_mounts;
+use super::scratch::ensure_no_symlink_mounts;
 use crate::error::{VolumeError, until};
-use crate::local::paths::{Retained, VolumePaths, exists, rename};
+use crate::local::paths::{RetainReason, VolumePaths, exists, rename};
 use crate::replication::rounds;
 
 const SWAP_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
 
 async fn restore(
     steps: &impl Steps,
-    item: &watch::Receiver<VolumeJobItem>,
+    item: &watch::Receiver<VolumeJobAssignment>,
     report: &watch::Sender<ReportVolumeJob>,
 ) -> Result<String, VolumeError> {
     let mut is_fetched = false;
@@ -79,7 +79,7 @@ async fn restore(
 }
 
 /// This marker is created in the first volume's work directory just before the first rename.
-fn swap_mark(paths: &VolumePaths) -> PathBuf {
+fn swap_marker(paths: &VolumePaths) -> PathBuf {
     paths.work.join("swapping")
 }
 
@@ -88,7 +88,7 @@ impl Steps for Job {
     async fn fetch(&self) -> Result<(), VolumeError> {
         let mut marks = Vec::new();
         for paths in self.scratch.all_paths()? {
-            marks.push(in_place(|| exists(&paths.complete()))?);
+            marks.push(in_place(|| exists(&paths.complete_marker()))?);
         }
         if (marks.is_empty() || marks.contains(&false)) && !self.has_begun_swap()? {
             fetch(self).await?;
@@ -104,19 +104,19 @@ impl Steps for Job {
         let all_paths = self.scratch.all_paths()?;
         Ok(all_paths
             .first()
-            .map_or(Ok(false), |first| in_place(|| exists(&swap_mark(first))))?)
+            .map_or(Ok(false), |first| in_place(|| exists(&swap_marker(first))))?)
     }
 }
 
 async fn fetch(job: &Job) -> Result<(), VolumeError> {
     let (requested, mut volumes) = (job.item().job, Vec::new());
-    job.say(if requested.recovery_point.is_some() {
+    job.report_step(if requested.recovery_point.is_some() {
         "fetching the copy"
     } else {
         "fetching the backup"
     });
     for volume in requested.volumes {
-        let live = job.store.found_or_new(&volume, HashMap::new()).await?;
+        let live = job.store.find_or_create(&volume, HashMap::new()).await?;
         volumes.push((volume, live));
     }
     let dirs = job.scratch.begin(&volumes).await?;
@@ -131,9 +131,10 @@ async fn fetch(job: &Job) -> Result<(), VolumeError> {
         }
     }
     let items = job.context.desired.borrow().items.clone();
-    ensure_plain_mounts(&items, &dirs)?;
+    ensure_no_symlink_mounts(&items, &dirs)?;
     for paths in job.scratch.all_paths()? {
-        in_place(|| disk::replace(&paths.complete(), b"")).on_file("write", paths.complete())?;
+        in_place(|| disk::replace(&paths.complete_marker(), b""))
+            .on_file("write", paths.complete_marker())?;
     }
     Ok(())
 }
@@ -143,17 +144,17 @@ async fn swap(job: &Job) -> Result<Vec<String>, VolumeError> {
     for (volume, paths) in requested.volumes.iter().zip(&all_paths) {
         store.ensure_unused(volume, &paths.live).await?;
     }
-    if let Some(mark) = all_paths.first().map(swap_mark) {
+    if let Some(mark) = all_paths.first().map(swap_marker) {
         in_place(|| disk::replace(&mark, b"")).on_file("write", &mark)?;
     }
     let mut kept = Vec::new();
     for (volume, paths) in requested.volumes.iter().zip(&all_paths) {
-        let name = Retained::Replaced.name_at(volume, requested.created_at);
-        if in_place(|| exists(&paths.incoming()))? {
-            store.keep(volume, &paths.live, &name).await?;
-            in_place(|| rename(&paths.incoming(), &paths.live))?;
+        let name = RetainReason::Replaced.name_at(volume, requested.created_at);
+        if in_place(|| exists(&paths.incoming_dir()))? {
+            store.retain_as(volume, &paths.live, &name).await?;
+            in_place(|| rename(&paths.incoming_dir(), &paths.live))?;
         }
-        kept.extend(store.with_data(&name).await?.map(|_| name));
+        kept.extend(store.non_empty_dir(&name).await?.map(|_| name));
     }
     Ok(kept)
 }
@@ -193,7 +194,7 @@ mod tests {
             fetched,
             has_begun,
         };
-        let item = watch::Sender::new(VolumeJobItem::default());
+        let item = watch::Sender::new(VolumeJobAssignment::default());
         let report = watch::Sender::default();
         let subject = async {
             let result = restore(&steps, &item.subscribe(), &report).await;

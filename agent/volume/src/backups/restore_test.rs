@@ -10,7 +10,7 @@ use bollard::models::{
 use skep_common::blocking::in_place;
 use skep_docker::engine::EngineError;
 use skep_docker::engine::backups::service_of;
-use skep_docker::engine::create::Creation;
+use skep_docker::engine::create::CreateParams;
 use skep_orchestrator::volume::bind_mounts::is_within;
 use skep_storage::backups::VolumeDir;
 use tokio::time::{Instant, sleep};
@@ -18,10 +18,10 @@ use tokio::time::{Instant, sleep};
 use super::client::Work;
 use super::job::Job;
 use crate::error::VolumeError;
-use crate::local::hazard::leads_through_link;
+use crate::local::hazard::has_symlink_component;
 
 /// A container without a health check passes if it runs for this long.
-const WITHOUT_CHECK: Duration = Duration::from_secs(10);
+const MIN_UPTIME: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -34,7 +34,11 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
     let name = container_name(&requested.id);
     engine.remove(&name).await?;
     for volume in requested.volumes {
-        let found = job.store.readable(&volume).await?.filter(|found| found.is_local);
+        let found = job
+            .store
+            .find_readable(&volume)
+            .await?
+            .filter(|found| found.is_local);
         let found =
             found.ok_or_else(|| VolumeError::permanent(format!("there is no local volume {volume}")))?;
         volumes.push((volume, found.live));
@@ -55,7 +59,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
             "no task runs on the volume, so there is no container to take as a model",
         ));
     }
-    job.say("fetching the backup");
+    job.report_step("fetching the backup");
     let dirs = job.scratch.begin(&volumes).await?;
     job.work::<()>(Work::Fetch {
         id: requested.backup,
@@ -70,19 +74,19 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
             .and_then(|config| config.image.as_ref()?.split('@').next())
             .unwrap_or_default()
             .to_string();
-        job.say(&format!("starting {image} on the backup"));
-        let body = in_place(|| body(task, &dirs))?;
+        job.report_step(&format!("starting {image} on the backup"));
+        let body = in_place(|| test_container_body(task, &dirs))?;
         engine
-            .create(Creation {
+            .create(CreateParams {
                 name: name.clone(),
                 body,
                 connect: Vec::new(),
             })
             .await?;
         engine.start(&name).await?;
-        let verdict = watch(|| engine.inspect(&name)).await?;
+        let verdict = wait_for_outcome(|| engine.inspect(&name)).await?;
         let log = engine
-            .last_lines(&name)
+            .log_tail(&name)
             .await
             .unwrap_or_else(|error| error.to_string());
         engine.remove(&name).await?;
@@ -99,7 +103,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
 }
 
 /// Waits for the test's outcome, and describes what the container did. The inner error means that the test failed.
-async fn watch<F>(inspect: impl Fn() -> F) -> Result<Result<String, String>, VolumeError>
+async fn wait_for_outcome<F>(inspect: impl Fn() -> F) -> Result<Result<String, String>, VolumeError>
 where
     F: Future<Output = Result<ContainerInspectResponse, EngineError>>,
 {
@@ -118,10 +122,10 @@ where
             Some(HealthStatusEnum::STARTING | HealthStatusEnum::UNHEALTHY) => {
                 return Ok(Err("did not become healthy on the backup".to_string()));
             }
-            _ if began.elapsed() >= WITHOUT_CHECK => {
+            _ if began.elapsed() >= MIN_UPTIME => {
                 return Ok(Ok(format!(
                     "ran for {} s on the backup (it has no health check)",
-                    WITHOUT_CHECK.as_secs()
+                    MIN_UPTIME.as_secs()
                 )));
             }
             _ => {}
@@ -131,7 +135,10 @@ where
 }
 
 /// The task's container without its labels, networks, ports, devices and added capabilities.
-fn body(task: ContainerInspectResponse, dirs: &[VolumeDir]) -> Result<ContainerCreateBody, VolumeError> {
+fn test_container_body(
+    task: ContainerInspectResponse,
+    dirs: &[VolumeDir],
+) -> Result<ContainerCreateBody, VolumeError> {
     let (config, host) = (
         task.config.unwrap_or_default(),
         task.host_config.unwrap_or_default(),
@@ -140,7 +147,7 @@ fn body(task: ContainerInspectResponse, dirs: &[VolumeDir]) -> Result<ContainerC
         .mounts
         .into_iter()
         .flatten()
-        .filter_map(|mount| replaced(mount, dirs).transpose());
+        .filter_map(|mount| test_mount(mount, dirs).transpose());
     let host_config = HostConfig {
         mounts: Some(mounts.collect::<Result<_, _>>()?),
         network_mode: Some("none".to_string()),
@@ -181,7 +188,7 @@ fn body(task: ContainerInspectResponse, dirs: &[VolumeDir]) -> Result<ContainerC
 }
 
 /// Maps a mount of the task to a mount of the test container. Host files, such as secrets, and directories that the task only reads are mounted read-only. Sockets and devices are omitted. Everything else is a copy from the backup, or empty.
-fn replaced(mount: Mount, dirs: &[VolumeDir]) -> Result<Option<Mount>, VolumeError> {
+fn test_mount(mount: Mount, dirs: &[VolumeDir]) -> Result<Option<Mount>, VolumeError> {
     let source = mount.source.clone().unwrap_or_default();
     let empty = Mount {
         target: mount.target.clone(),
@@ -194,12 +201,12 @@ fn replaced(mount: Mount, dirs: &[VolumeDir]) -> Result<Option<Mount>, VolumeErr
             .and_then(|options| options.subpath)
             .unwrap_or_default();
         let inside = format!("{}/{subpath}", &source[dir.volume.len()..]);
-        if inside.split('/').any(|name| name == "..") || leads_through_link(&dir.folder, &inside)? {
+        if inside.split('/').any(|name| name == "..") || has_symlink_component(&dir.dir, &inside)? {
             return Err(VolumeError::permanent(format!(
                 "the task mounts {source}, which leads through a symbolic link in the backup"
             )));
         }
-        let source = Some(dir.folder.join(inside.trim_matches('/')).display().to_string());
+        let source = Some(dir.dir.join(inside.trim_matches('/')).display().to_string());
         return Ok(Some(Mount {
             source,
             typ: Some(MountType::BIND),
@@ -237,7 +244,10 @@ mod tests {
             let json = serde_json::json!({"State": {"Running": is_running, "Health": {"Status": health}}});
             Ok(serde_json::from_value(json).unwrap())
         };
-        (watch(inspect).await.unwrap().is_ok(), start.elapsed().as_secs())
+        (
+            wait_for_outcome(inspect).await.unwrap().is_ok(),
+            start.elapsed().as_secs(),
+        )
     }
 
     #[tokio::test(start_paused = true)]
@@ -255,7 +265,7 @@ mod tests {
         std::os::unix::fs::symlink("/", copy.path().join("link")).unwrap();
         let dirs = ["db", "/srv/db"].map(|volume| VolumeDir {
             volume: volume.to_string(),
-            folder: copy.path().to_path_buf(),
+            dir: copy.path().to_path_buf(),
         });
         let replace = |typ, source: &str, is_read_only| {
             let mount = Mount {
@@ -264,7 +274,7 @@ mod tests {
                 read_only: Some(is_read_only),
                 ..Mount::default()
             };
-            replaced(mount, &dirs).map(|found| {
+            test_mount(mount, &dirs).map(|found| {
                 found.map(|mount| (mount.source.map(PathBuf::from), mount.read_only == Some(true)))
             })
         };

@@ -19,8 +19,8 @@ use rusty_s3::signing::sign;
 use rusty_s3::{Bucket, Method, UrlStyle};
 use serde::Deserialize;
 use skep_host::causes::chain;
-use skep_host::io::http_client::{self, WebError};
-use skep_model::RepositoryItem;
+use skep_host::io::http_client::{self, HttpError};
+use skep_model::RepositoryAssignment;
 use skep_storage::backups::Storage;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -38,7 +38,7 @@ const MAX_RESPONSE_BYTES: usize = 1 << 30;
 const TYPICAL_RESPONSE_BYTES: u64 = 8 << 20;
 
 pub struct S3 {
-    item: RepositoryItem,
+    item: RepositoryAssignment,
     bucket: Bucket,
     /// Empty, or with a slash at the end.
     prefix: String,
@@ -88,7 +88,7 @@ impl ErrorResponse {
 }
 
 /// The bucket and the prefix of `s3://BUCKET/PREFIX`.
-fn split(location: &str) -> Option<(String, String)> {
+fn parse_location(location: &str) -> Option<(String, String)> {
     let path = location.strip_prefix("s3://")?;
     let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     let is_plain = |segment: &str| !["", ".", ".."].contains(&segment) && segment.bytes().all(is_unreserved);
@@ -106,7 +106,7 @@ fn split(location: &str) -> Option<(String, String)> {
 type Page = (Vec<(String, u64)>, Option<String>);
 
 /// Returns `None` if the response is not a complete list.
-fn page(xml: &str) -> Option<Page> {
+fn parse_page(xml: &str) -> Option<Page> {
     let list: ListResponse = quick_xml::de::from_str(xml).ok()?;
     let next = match list.is_truncated {
         true => Some(list.next_continuation_token.filter(|token| !token.is_empty())?),
@@ -118,9 +118,9 @@ fn page(xml: &str) -> Option<Page> {
 
 impl S3 {
     /// The [`Storage`] methods must be called from threads outside `runtime`.
-    pub fn new(item: &RepositoryItem, runtime: Handle) -> Result<S3, String> {
+    pub fn new(item: &RepositoryAssignment, runtime: Handle) -> Result<S3, String> {
         let location = &item.location;
-        let (name, prefix) = split(location).ok_or_else(|| {
+        let (name, prefix) = parse_location(location).ok_or_else(|| {
             format!("{location:?} is neither an absolute path nor s3://BUCKET/PREFIX with letters, digits, dots, dashes and underscores")
         })?;
         let bucket = Url::parse(&item.endpoint)
@@ -151,7 +151,7 @@ impl S3 {
     }
 
     /// Retries while the server is unreachable or overloaded. All requests are idempotent.
-    fn call(&self, request: &Request) -> Result<(StatusCode, Bytes), String> {
+    fn send_with_retry(&self, request: &Request) -> Result<(StatusCode, Bytes), String> {
         let is_transient =
             |status: &StatusCode| status.is_server_error() || [408, 429].contains(&status.as_u16());
         // `Err` asks for a retry, and holds the result in case this attempt was the last.
@@ -203,7 +203,7 @@ impl S3 {
         match timeout(limit(expected_bytes), body).await {
             Ok(Ok(body)) => Ok((status, body.to_bytes())),
             Ok(Err(error)) => Err(self.unreachable(&*error)),
-            Err(_) => Err(self.unreachable(&WebError::Timeout(limit(expected_bytes)))),
+            Err(_) => Err(self.unreachable(&HttpError::Timeout(limit(expected_bytes)))),
         }
     }
 
@@ -217,7 +217,7 @@ impl S3 {
     }
 
     /// Only the error's code and message are shown, because some servers also quote the request.
-    fn refusal(&self, action: &str, status: StatusCode, body: &[u8]) -> String {
+    fn error_message(&self, action: &str, status: StatusCode, body: &[u8]) -> String {
         let error = ErrorResponse::parse(body);
         let code = error.code.as_deref().unwrap_or(status.as_str());
         let message = error.message.as_deref().or(status.canonical_reason());
@@ -241,10 +241,10 @@ impl S3 {
 
     /// `None`: the key may not delete.
     fn delete(&self, name: &str) -> Result<Option<()>, String> {
-        match self.call(&self.request(Method::Delete, name))? {
+        match self.send_with_retry(&self.request(Method::Delete, name))? {
             (status, _) if status.is_success() || status == StatusCode::NOT_FOUND => Ok(Some(())),
             (StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED, _) => Ok(None),
-            (status, body) => Err(self.refusal(&format!("remove {name}"), status, &body)),
+            (status, body) => Err(self.error_message(&format!("remove {name}"), status, &body)),
         }
     }
 }
@@ -254,22 +254,22 @@ impl Storage for S3 {
         self.item.location.clone()
     }
 
-    fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, String> {
-        let prefix = format!("{}{folder}/", self.prefix);
+    fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, String> {
+        let prefix = format!("{}{dir}/", self.prefix);
         let mut files = Vec::new();
         let mut token: Option<String> = None;
         loop {
             let mut query = Vec::from_iter(token.as_deref().map(|token| ("continuation-token", token)));
             query.extend([("list-type", "2"), ("prefix", prefix.as_str())]);
-            let (status, body) = self.call(&Request {
+            let (status, body) = self.send_with_retry(&Request {
                 url: self.bucket.base_url().clone(),
                 query,
                 ..self.request(Method::Get, "")
             })?;
             if status != StatusCode::OK {
-                return Err(self.refusal(&format!("list {folder}"), status, &body));
+                return Err(self.error_message(&format!("list {dir}"), status, &body));
             }
-            let listed = page(&String::from_utf8_lossy(&body));
+            let listed = parse_page(&String::from_utf8_lossy(&body));
             let (more, next) = listed
                 .ok_or_else(|| format!("{} does not answer with a list of files", self.item.endpoint))?;
             files.extend(more);
@@ -282,7 +282,7 @@ impl Storage for S3 {
 
     fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Vec<u8>>, String> {
         let length = range.as_ref().map(|range| range.end - range.start);
-        let (status, body) = self.call(&Request {
+        let (status, body) = self.send_with_retry(&Request {
             range,
             ..self.request(Method::Get, name)
         })?;
@@ -293,17 +293,17 @@ impl Storage for S3 {
         } else if ErrorResponse::parse(&body).code.as_deref() == Some("NoSuchKey") {
             Ok(None)
         } else {
-            Err(self.refusal(&format!("read {name}"), status, &body))
+            Err(self.error_message(&format!("read {name}"), status, &body))
         }
     }
 
     fn write(&self, name: &str, content: Vec<u8>) -> Result<(), String> {
-        match self.call(&Request {
+        match self.send_with_retry(&Request {
             body: content.into(),
             ..self.request(Method::Put, name)
         })? {
             (status, _) if status.is_success() => Ok(()),
-            (status, body) => Err(self.refusal("write", status, &body)),
+            (status, body) => Err(self.error_message("write", status, &body)),
         }
     }
 

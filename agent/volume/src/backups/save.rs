@@ -19,17 +19,17 @@ use super::job::Job;
 use crate::error::{VolumeError, ensure_complete};
 use crate::freezer::freezer_files_of;
 use crate::local::paths::transfer_path;
-use crate::local::verify::{note_backup, verify};
+use crate::local::verify::{record_backup, verify};
 use crate::process::TRANSFER;
 
 /// The default of the label `skep.volume.pause`.
-const MAX_PAUSE: Duration = Duration::from_secs(10);
+const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(10);
 /// A health check never lowers the limit below this.
 const MIN_PAUSE_LIMIT: Duration = Duration::from_secs(1);
 const DUMP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The copy is retried if a process that is not frozen writes during the last pass, such as a task that has just started.
-const ATTEMPTS: usize = 3;
-const PROGRESS: Duration = Duration::from_secs(2);
+const MAX_COPY_ATTEMPTS: usize = 3;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn run(job: &Job) -> Result<String, VolumeError> {
     let (item, volumes) = (job.item(), local_volumes(job).await?);
@@ -38,18 +38,18 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
         records.push(verify(&job.store, &job.context, name).await?);
     }
     // Check the repository first, so that no task is frozen for a backup that cannot be stored.
-    job.say("opening the repository");
+    job.report_step("opening the repository");
     job.work::<Vec<Backup>>(Work::List).await?;
     let dumped = dump(job, &volumes).await;
-    let folders: Vec<PathBuf> = volumes.iter().map(|(_, live)| live.clone()).collect();
+    let data_dirs: Vec<PathBuf> = volumes.iter().map(|(_, live)| live.clone()).collect();
     let containers = writers(job, &volumes).await?;
     let hidden = containers
         .iter()
-        .find_map(|container| hidden_volume(container, &folders));
-    job.say("copying the data on its node");
+        .find_map(|container| hidden_volume(container, &data_dirs));
+    job.report_step("copying the data on its node");
     let dirs = job.scratch.begin(&volumes).await?;
     let mut copied = copy(job, &volumes, &dirs).await;
-    for _ in 1..ATTEMPTS {
+    for _ in 1..MAX_COPY_ATTEMPTS {
         if copied.as_ref().is_err_and(|error| error.is_transient) {
             copied = copy(job, &volumes, &dirs).await;
         }
@@ -57,7 +57,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
     let (at, pause) = copied?;
     let mut identities = Vec::new();
     for record in records {
-        let marker = note_backup(&job.store, &record, item.job.number).await?;
+        let marker = record_backup(&job.store, &record, item.job.number).await?;
         identities.push(Identity {
             name: marker.name,
             id: marker.id,
@@ -66,7 +66,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
             users: record.users,
         });
     }
-    job.say("storing the backup");
+    job.report_step("storing the backup");
     let backup = Backup {
         at,
         node: item.node_name,
@@ -104,7 +104,7 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
 async fn local_volumes(job: &Job) -> Result<Vec<(String, PathBuf)>, VolumeError> {
     let (store, mut volumes) = (&job.store, Vec::new());
     for volume in job.item().job.volumes {
-        let found = store.readable(&volume).await?;
+        let found = store.find_readable(&volume).await?;
         let found = found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {volume}")))?;
         if found.is_local {
             volumes.push((volume, found.live));
@@ -139,16 +139,16 @@ async fn dump(job: &Job, volumes: &[(String, PathBuf)]) -> Result<(), VolumeErro
         ) else {
             continue;
         };
-        job.say(&format!("running {BEFORE}"));
-        let late = |_| {
+        job.report_step(&format!("running {BEFORE}"));
+        let timed_out = |_| {
             VolumeError::permanent(format!(
                 "{BEFORE} took more than {} h",
                 DUMP_TIMEOUT.as_secs() / 3600
             ))
         };
-        let (code, errors) = timeout(DUMP_TIMEOUT, job.store.engine.run_inside(id, command))
+        let (code, errors) = timeout(DUMP_TIMEOUT, job.store.engine.exec(id, command))
             .await
-            .map_err(late)??;
+            .map_err(timed_out)??;
         if code != 0 {
             return Err(VolumeError::permanent(format!(
                 "{BEFORE} ended with the exit code {code}: {errors}"
@@ -174,7 +174,7 @@ async fn copy(
             (tokio::io::duplex(1 << 20), watch::channel(Progress::default()));
         let folder = in_place(|| transfer_path(volume, live))?;
         starts.push(TRANSFER.start_sender(near, folder, options, progress));
-        receivers.push(TRANSFER.receive(far, dir.folder.clone(), options));
+        receivers.push(TRANSFER.receive(far, dir.dir.clone(), options));
         counters.push(counter);
     }
     let sending = async {
@@ -190,8 +190,8 @@ async fn copy(
     };
     let counting = async {
         loop {
-            sleep(PROGRESS).await;
-            job.count(counters.iter().map(|counter| counter.borrow().sent).sum());
+            sleep(PROGRESS_INTERVAL).await;
+            job.report_progress(counters.iter().map(|counter| counter.borrow().sent).sum());
         }
     };
     let (sent, received) = tokio::select! {
@@ -200,7 +200,7 @@ async fn copy(
     };
     if received
         .iter()
-        .any(|result| matches!(result, Err(Error::Full { .. })))
+        .any(|result| matches!(result, Err(Error::DiskFull { .. })))
     {
         return Err(VolumeError::permanent(
             "the node's disk has no room for the copy of the data that a backup needs while it runs",
@@ -220,7 +220,9 @@ async fn last_pass(
     let checks = containers
         .iter()
         .filter_map(|container| container.config.as_ref()?.healthcheck.as_ref());
-    let mut limit = checks.filter_map(tolerance).fold(MAX_PAUSE, Duration::min);
+    let mut limit = checks
+        .filter_map(max_safe_freeze)
+        .fold(DEFAULT_MAX_PAUSE, Duration::min);
     let freezer_files = freezer_files_of(&containers)?;
     if let Ok(nanos @ 1..) = u64::try_from(job.item().max_pause) {
         limit = Duration::from_nanos(nanos);
@@ -246,7 +248,7 @@ async fn last_pass(
 
 /// The longest freeze that cannot make a container unhealthy. Each check fails while the container is frozen. Docker's defaults are
 /// 30 s and 3 retries.
-fn tolerance(check: &HealthConfig) -> Option<Duration> {
+fn max_safe_freeze(check: &HealthConfig) -> Option<Duration> {
     let is_on = check.test.as_ref()?.first().is_some_and(|word| word != "NONE");
     let positive = |value: Option<i64>| {
         value
@@ -273,7 +275,7 @@ mod tests {
                 retries: Some(retries),
                 ..HealthConfig::default()
             };
-            tolerance(&check).map(|time| time.as_secs())
+            max_safe_freeze(&check).map(|time| time.as_secs())
         };
         let all = [
             seconds("CMD", 0, 0),

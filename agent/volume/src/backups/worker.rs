@@ -7,8 +7,8 @@ use std::time::Duration;
 use prost::Message;
 use serde_json::{Value, json};
 use skep_common::blocking::blocking;
-use skep_model::RepositoryItem;
-use skep_storage::backups::{Activity, FolderStorage, Repository, Storage};
+use skep_model::RepositoryAssignment;
+use skep_storage::backups::{Activity, DirStorage, Repository, Storage};
 use skep_storage::worker::{Channel, serve};
 use skep_storage::{Error, Options};
 use tokio::runtime::Handle;
@@ -18,7 +18,7 @@ use super::client::{Work, WorkRequest};
 use super::s3::S3;
 
 /// Each progress report becomes an entry in the Raft log.
-const PROGRESS: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// # Errors
 /// This process was not started by the agent.
@@ -30,14 +30,14 @@ pub async fn run() -> anyhow::Result<()> {
 
 async fn handle(channel: &mut Channel) -> Result<(), Error> {
     let WorkRequest { repository, work } = channel.request().await?;
-    let repository =
-        RepositoryItem::decode(repository.as_slice()).map_err(|error| Error::Backup(error.to_string()))?;
+    let repository = RepositoryAssignment::decode(repository.as_slice())
+        .map_err(|error| Error::Backup(error.to_string()))?;
     let (activity, runtime) = (Arc::new(Activity::default()), Handle::current());
     let counters = activity.clone();
     let mut working = std::pin::pin!(blocking(move || perform(&repository, work, activity, runtime)));
     let mut steps = 0;
     loop {
-        match timeout(PROGRESS, &mut working).await {
+        match timeout(PROGRESS_INTERVAL, &mut working).await {
             Ok(result) => return channel.respond(result?).await,
             Err(_) if counters.steps.load(Ordering::Relaxed) == steps => {}
             Err(_) => {
@@ -49,13 +49,13 @@ async fn handle(channel: &mut Channel) -> Result<(), Error> {
 }
 
 fn perform(
-    item: &RepositoryItem,
+    item: &RepositoryAssignment,
     work: Work,
     activity: Arc<Activity>,
     runtime: Handle,
 ) -> Result<Value, Error> {
     let storage: Box<dyn Storage> = match item.location.starts_with('/') {
-        true => Box::new(FolderStorage(item.location.clone().into())),
+        true => Box::new(DirStorage(item.location.clone().into())),
         false => Box::new(S3::new(item, runtime).map_err(Error::Backup)?),
     };
     let repository = match &work {
@@ -75,7 +75,7 @@ fn perform(
         Work::List => json!(repository.backups()?),
         Work::Save { backup, dirs } => json!(repository.save(&backup, &dirs)?),
         Work::Fetch { id, dirs } => repository
-            .fetch(&id, &dirs, Options::default().keep_free)
+            .restore(&id, &dirs, Options::default().keep_free)
             .map(|()| Value::Null)?,
         Work::Prune { swarm, now, keep } if repository.may_remove()? => {
             json!(repository.prune(&swarm, now, &keep)?)

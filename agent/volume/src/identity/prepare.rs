@@ -14,7 +14,8 @@ use serde::de::IgnoredAny;
 use skep_common::blocking::in_place;
 use skep_common::{FileContext, if_found};
 use skep_model::{
-    Items, Mount, RepositoryItem, TaskItem, TaskState, VolumeItem, VolumeJobPhase, VolumeMarker, VolumeSource,
+    Assignments, Mount, RepositoryAssignment, TaskAssignment, TaskState, VolumeAssignment, VolumeJobPhase,
+    VolumeMarker, VolumeSource,
 };
 use skep_orchestrator::volume::bind_mounts::is_within;
 use skep_orchestrator::volume::records::node::{Step, step};
@@ -22,9 +23,9 @@ use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep};
 
 use crate::backups::client::{Work, run_worker};
-use crate::backups::scratch::{Scratch, ensure_plain_mounts};
+use crate::backups::scratch::{Scratch, ensure_no_symlink_mounts};
 use crate::error::VolumeError;
-use crate::local::paths::{Retained, rename};
+use crate::local::paths::{RetainReason, rename};
 use crate::local::store::Store;
 use crate::local::verify::{inspect, mark};
 
@@ -43,17 +44,17 @@ pub struct Preparer {
 }
 
 /// Notifies when it is dropped, so also when its future is cancelled.
-struct NotifyAtEnd<'a>(&'a Notify);
+struct NotifyOnDrop<'a>(&'a Notify);
 
-impl Drop for NotifyAtEnd<'_> {
+impl Drop for NotifyOnDrop<'_> {
     fn drop(&mut self) {
         self.0.notify_one();
     }
 }
 
 /// Returns why the task must not start now. The managers may assign a task just as a restore begins to swap its data. A job's task is not stopped for a swap. The swap waits for that task, so the task must not wait for the swap.
-pub fn swap_in_the_way(items: &Items, task_id: &str) -> Option<String> {
-    let is_stopped = |task: &&TaskItem| task.desired_state != TaskState::Complete as i32;
+pub fn blocking_restore(items: &Assignments, task_id: &str) -> Option<String> {
+    let is_stopped = |task: &&TaskAssignment| task.desired_state != TaskState::Complete as i32;
     let mounts = &items.tasks.get(task_id).filter(is_stopped)?.spec.container.mounts;
     let jobs = items
         .volume_jobs
@@ -68,7 +69,7 @@ pub fn swap_in_the_way(items: &Items, task_id: &str) -> Option<String> {
     Some(format!("waiting for the restore of {volume}"))
 }
 
-fn repository(items: &Items) -> Result<&RepositoryItem, VolumeError> {
+fn repository(items: &Assignments) -> Result<&RepositoryAssignment, VolumeError> {
     let repository = items.repositories.values().next();
     repository
         .ok_or_else(|| VolumeError::transient("only managers know the repository, and none is reachable"))
@@ -103,8 +104,8 @@ impl Preparer {
     /// Returns `false` if a download is in progress.
     async fn sweep_once(&self) -> Result<bool, VolumeError> {
         let mut swept = Ok(true);
-        for scratch in Scratch::of_volumes(&self.store.state_dir)? {
-            let lock = self.lock_of(&scratch);
+        for scratch in Scratch::list_for_volumes(&self.store.state_dir)? {
+            let lock = self.lock_for(&scratch);
             let this = match lock.try_lock() {
                 Ok(_held) => scratch.clear().await.map(|()| true),
                 Err(_) => Ok(false),
@@ -118,15 +119,15 @@ impl Preparer {
     ///
     /// # Errors
     /// When the task must wait. The message is meant for users.
-    pub async fn prepare(&self, items: &Items, task_id: &str, mounts: &[Mount]) -> Result<(), String> {
-        if let Some(reason) = swap_in_the_way(items, task_id) {
+    pub async fn prepare(&self, items: &Assignments, task_id: &str, mounts: &[Mount]) -> Result<(), String> {
+        if let Some(reason) = blocking_restore(items, task_id) {
             return Err(reason);
         }
         for (name, item) in &items.volumes {
             let Some(mount) = mounts.iter().find(|mount| is_within(&mount.source, name)) else {
                 continue;
             };
-            let lock = self.lock_of(&Scratch::of_volume(&self.store.state_dir, name));
+            let lock = self.lock_for(&Scratch::for_volume(&self.store.state_dir, name));
             let prepared = self
                 .prepare_one(items, item, mount, &mut *lock.lock().await)
                 .await;
@@ -135,7 +136,7 @@ impl Preparer {
         Ok(())
     }
 
-    fn lock_of(&self, scratch: &Scratch) -> Arc<Mutex<Failure>> {
+    fn lock_for(&self, scratch: &Scratch) -> Arc<Mutex<Failure>> {
         let mut locks = self.locks.lock();
         let is_backing_off = |lock: &Mutex<Failure>| {
             lock.try_lock()
@@ -147,8 +148,8 @@ impl Preparer {
 
     async fn prepare_one(
         &self,
-        items: &Items,
-        item: &VolumeItem,
+        items: &Assignments,
+        item: &VolumeAssignment,
         mount: &Mount,
         failure: &mut Failure,
     ) -> Result<(), VolumeError> {
@@ -198,10 +199,10 @@ impl Preparer {
     }
 
     /// Returns the directory that containers mount. Creates a missing Docker volume, and fails if a running container uses the directory.
-    async fn unused_folder(&self, name: &str, mount: &Mount) -> Result<PathBuf, VolumeError> {
+    async fn unused_dir(&self, name: &str, mount: &Mount) -> Result<PathBuf, VolumeError> {
         let live = self
             .store
-            .found_or_new(name, mount.volume.labels.clone().into_iter().collect())
+            .find_or_create(name, mount.volume.labels.clone().into_iter().collect())
             .await?;
         self.store.ensure_unused(name, &live).await?;
         Ok(live)
@@ -213,14 +214,14 @@ impl Preparer {
             .try_into()
             .unwrap_or_default();
         self.store
-            .keep(name, live, &Retained::Replaced.name_at(name, now))
+            .retain_as(name, live, &RetainReason::Replaced.name_at(name, now))
             .await
     }
 
-    async fn reset(&self, item: &VolumeItem, mount: &Mount) -> Result<(), VolumeError> {
+    async fn reset(&self, item: &VolumeAssignment, mount: &Mount) -> Result<(), VolumeError> {
         let name = &item.expected.name;
         tracing::info!(volume = name, "starting a volume without data");
-        let live = self.unused_folder(name, mount).await?;
+        let live = self.unused_dir(name, mount).await?;
         let old = in_place(|| if_found(fs::metadata(&live))).on_file("inspect", &live)?;
         self.retain_data(name, &live).await?;
         let create = || {
@@ -234,7 +235,12 @@ impl Preparer {
         mark(&self.store, item.expected.clone()).await
     }
 
-    async fn restore(&self, items: &Items, item: &VolumeItem, mount: &Mount) -> Result<(), VolumeError> {
+    async fn restore(
+        &self,
+        items: &Assignments,
+        item: &VolumeAssignment,
+        mount: &Mount,
+    ) -> Result<(), VolumeError> {
         let name = &item.expected.name;
         let repository = repository(items)?;
         tracing::info!(
@@ -242,20 +248,20 @@ impl Preparer {
             backup = item.backup,
             "restoring a volume from its backup"
         );
-        let scratch = Scratch::of_volume(&self.store.state_dir, name);
-        let _ends = NotifyAtEnd(&self.download_ended);
-        let live = self.unused_folder(name, mount).await?;
+        let scratch = Scratch::for_volume(&self.store.state_dir, name);
+        let _ends = NotifyOnDrop(&self.download_ended);
+        let live = self.unused_dir(name, mount).await?;
         let dirs = scratch.begin(&[(name.clone(), live)]).await?;
         let work = Work::Fetch {
             id: item.backup.clone(),
             dirs: dirs.clone(),
         };
         run_worker::<()>(repository, work, |_| ()).await?;
-        ensure_plain_mounts(items, &dirs)?;
+        ensure_no_symlink_mounts(items, &dirs)?;
         for paths in scratch.all_paths()? {
             self.store.ensure_unused(name, &paths.live).await?;
             self.retain_data(name, &paths.live).await?;
-            in_place(|| rename(&paths.incoming(), &paths.live))?;
+            in_place(|| rename(&paths.incoming_dir(), &paths.live))?;
         }
         let marker = VolumeMarker {
             is_restored: true,
@@ -282,25 +288,28 @@ mod tests {
         };
         let preparer = Preparer::new(store);
         let begin = async |volume: &str| {
-            let scratch = Scratch::of_volume(&preparer.store.state_dir, volume);
+            let scratch = Scratch::for_volume(&preparer.store.state_dir, volume);
             let live = dir.path().join(volume).join("_data");
             let dirs = scratch.begin(&[(volume.to_string(), live)]).await.unwrap();
-            std::fs::write(dirs[0].folder.join("half"), "").unwrap();
+            std::fs::write(dirs[0].dir.join("half"), "").unwrap();
             scratch
         };
         let has_folder = |volume: &str| has_data(&dir.path().join(volume)).unwrap();
         let before_restart = begin("old").await;
         let test = async {
             sleep(SWEEP_RETRY_DELAY / 2).await;
-            assert_eq!((has_folder("old"), before_restart.is_noted()), (false, Ok(false)));
+            assert_eq!(
+                (has_folder("old"), before_restart.has_manifest()),
+                (false, Ok(false))
+            );
 
             let (given_up, busy) = (begin("given-up").await, begin("busy").await);
-            let lock = preparer.lock_of(&busy);
+            let lock = preparer.lock_for(&busy);
             let held = lock.lock().await;
-            drop(NotifyAtEnd(&preparer.download_ended));
+            drop(NotifyOnDrop(&preparer.download_ended));
             sleep(2 * SWEEP_RETRY_DELAY).await;
             assert_eq!(["given-up", "busy"].map(has_folder), [false, true]);
-            assert_eq!(given_up.is_noted(), Ok(false));
+            assert_eq!(given_up.has_manifest(), Ok(false));
             drop(held);
             sleep(2 * SWEEP_RETRY_DELAY).await;
             assert!(!has_folder("busy"));

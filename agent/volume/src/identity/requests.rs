@@ -8,11 +8,11 @@ use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::volume::records::candidates;
 use skep_orchestrator::volume::records::choice::{self, Choice};
 use skep_orchestrator::volume::records::decision::{Decision, decide};
-use skep_orchestrator::volume::records::group::Group;
+use skep_orchestrator::volume::records::group::VolumeGroup;
 
 /// A volume, and the data that the user can choose for it.
 #[derive(Serialize, Deserialize)]
-pub struct Description {
+pub struct VolumeDescription {
     pub id: String,
     pub generation: u64,
     pub name: String,
@@ -29,24 +29,24 @@ pub struct Description {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Choose {
+pub struct ChooseRequest {
     pub id: String,
-    /// See [`Description::generation`].
+    /// See [`VolumeDescription::generation`].
     pub generation: u64,
     pub choice: Choice,
 }
 
 /// # Errors
 /// When the volume is not found. The message is meant for users.
-pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow::Result<Description> {
+pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow::Result<VolumeDescription> {
     let record = choice::find(state, reference).map_err(|text| anyhow!(text))?;
-    let group = Group::of_volume(state, record);
+    let group = VolumeGroup::for_volume(state, record);
     let problem = match decide(&group) {
         Decision::Wait(cause, reason) => Some(candidates::problem(state, cause, reason)),
         Decision::Start | Decision::Recover(_) => None,
     };
-    let candidates = candidates::of(state, record).into_iter();
-    Ok(Description {
+    let candidates = candidates::list(state, record).into_iter();
+    Ok(VolumeDescription {
         id: record.id.clone(),
         generation: record.generation,
         name: record.name.clone(),
@@ -58,14 +58,16 @@ pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow
         node: record.hostname.clone(),
         together: group.volumes.iter().map(|record| record.name.clone()).collect(),
         problem,
-        candidates: candidates.map(|candidate| candidate.text(Some(now))).collect(),
+        candidates: candidates
+            .map(|candidate| candidate.describe(Some(now)))
+            .collect(),
         backup: record.backup.clone().filter(|_| !record.has_unrecorded_backups),
     })
 }
 
 /// # Errors
 /// When the volume is not found or has changed, or the choice is invalid. The message is meant for users.
-pub fn choose(state: &ClusterState, request: Choose) -> anyhow::Result<Change> {
+pub fn choose(state: &ClusterState, request: ChooseRequest) -> anyhow::Result<Change> {
     let record = choice::find(state, &request.id).map_err(|text| anyhow!(text))?;
     ensure!(
         record.generation == request.generation,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use skep_model::{TaskItem, TaskState, TaskStatus, VolumeMarker, VolumeScanItem};
+use skep_model::{TaskAssignment, TaskState, TaskStatus, VolumeMarker, VolumeScanAssignment};
 use tokio::time::sleep;
 
 use super::*;
@@ -14,12 +14,12 @@ struct Scripted {
     /// The number of reports that do not reach the managers.
     failures: Mutex<u32>,
     reports: Mutex<Vec<(u64, VolumeState)>>,
-    desired: watch::Sender<Desired>,
+    desired: watch::Sender<DesiredState>,
     statuses: watch::Sender<Statuses>,
 }
 
 impl Scripted {
-    fn change(&self, change: impl FnOnce(&mut Items)) {
+    fn change(&self, change: impl FnOnce(&mut Assignments)) {
         self.desired
             .send_modify(|desired| change(Arc::make_mut(&mut desired.items)));
     }
@@ -27,7 +27,7 @@ impl Scripted {
 
 #[async_trait]
 impl Host for Scripted {
-    async fn scan(&self, items: &Items) -> Result<ReportVolumes, VolumeError> {
+    async fn scan(&self, items: &Assignments) -> Result<ReportVolumes, VolumeError> {
         let status = |_| VolumeStatus {
             state: *self.state.lock() as i32,
             ..VolumeStatus::default()
@@ -58,14 +58,14 @@ impl Host for Scripted {
     }
 }
 
-fn add_volume(items: &mut Items) {
+fn add_volume(items: &mut Assignments) {
     let expected = VolumeMarker {
         name: "db".to_string(),
         ..VolumeMarker::default()
     };
-    items.put(VolumeItem {
+    items.put(VolumeAssignment {
         expected,
-        ..VolumeItem::default()
+        ..VolumeAssignment::default()
     });
 }
 
@@ -76,9 +76,9 @@ async fn play(script: impl AsyncFnOnce(&Scripted)) -> Vec<(u64, VolumeState)> {
         state: Mutex::new(VolumeState::InPlace),
         failures: Mutex::default(),
         reports: Mutex::default(),
-        desired: watch::Sender::new(Desired {
+        desired: watch::Sender::new(DesiredState {
             complete: true,
-            ..Desired::default()
+            ..DesiredState::default()
         }),
         statuses: watch::Sender::default(),
     };
@@ -102,7 +102,7 @@ async fn seconds(count: u64) {
 async fn a_node_without_volumes_reports_only_on_request() {
     let reports = play(async |host| {
         seconds(100).await;
-        host.change(|items| items.put(VolumeScanItem { index: 5 }));
+        host.change(|items| items.put(VolumeScanAssignment { index: 5 }));
     });
     // The second report only withdraws the index of the first.
     assert_eq!(reports.await, [(100, VolumeState::Unknown); 2]);
@@ -128,7 +128,7 @@ async fn data_that_vanishes_and_returns_is_reported() {
 #[tokio::test(start_paused = true)]
 async fn a_task_that_makes_progress_triggers_a_scan() {
     let reports = play(async |host| {
-        let mut task = TaskItem::default();
+        let mut task = TaskAssignment::default();
         task.spec.container.mounts.push(Default::default());
         host.change(add_volume);
         host.change(|items| items.put(task));

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use skep_common::{FileContext, FileError, disk, if_found};
-use skep_model::LeaseItem;
+use skep_model::LeaseAssignment;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct WatchdogConfig {
@@ -21,7 +21,7 @@ pub struct WatchdogConfig {
 }
 
 impl WatchdogConfig {
-    pub fn of_this_version(engine_socket: &Path) -> WatchdogConfig {
+    pub fn for_current_version(engine_socket: &Path) -> WatchdogConfig {
         WatchdogConfig {
             version: env!("CARGO_PKG_VERSION").to_string(),
             engine_socket: engine_socket.to_path_buf(),
@@ -32,7 +32,7 @@ impl WatchdogConfig {
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct LeaseConfig {
-    pub item: LeaseItem,
+    pub item: LeaseAssignment,
     /// The tasks that may write to these directories need the lease.
     pub folders: Vec<PathBuf>,
 }
@@ -43,7 +43,7 @@ pub type Epochs = BTreeMap<String, u64>;
 /// The watchdog's state, which the agent and the next watchdog read. A reboot removes the file.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Notes {
+pub struct WatchdogState {
     /// The freezer files of each lease's containers.
     pub freezer_files: BTreeMap<String, Vec<PathBuf>>,
     /// The freezer files that the watchdog has switched on.
@@ -58,7 +58,7 @@ pub struct Files {
     config: PathBuf,
     armed: PathBuf,
     lock: PathBuf,
-    notes: PathBuf,
+    state: PathBuf,
 }
 
 impl Files {
@@ -67,7 +67,7 @@ impl Files {
             config: state_dir.join("leases.json"),
             armed: state_dir.join("leases-armed.json"),
             lock: run_dir.join("watchdog.lock"),
-            notes: run_dir.join("watchdog.json"),
+            state: run_dir.join("watchdog.json"),
         }
     }
 
@@ -87,16 +87,16 @@ impl Files {
         write(&self.armed, armed)
     }
 
-    pub fn notes(&self) -> Result<Notes, FileError> {
-        read(&self.notes)
+    pub fn state(&self) -> Result<WatchdogState, FileError> {
+        read(&self.state)
     }
 
     /// Does not fsync.
-    pub fn write_notes(&self, notes: &Notes) -> Result<(), FileError> {
-        let bytes = serde_json::to_vec(notes).map_err(io::Error::other);
+    pub fn write_state(&self, state: &WatchdogState) -> Result<(), FileError> {
+        let bytes = serde_json::to_vec(state).map_err(io::Error::other);
         bytes
-            .and_then(|bytes| disk::replace_unsynced(&self.notes, &bytes))
-            .on_file("write", &self.notes)
+            .and_then(|bytes| disk::replace_unsynced(&self.state, &bytes))
+            .on_file("write", &self.state)
     }
 
     /// Tries to take the lock that the watchdog holds while it runs. Returns `None` if a watchdog has it.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_model::desired::Desired;
+use skep_model::desired::DesiredState;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -18,12 +18,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub trait Host: Sync {
     fn load(&self) -> Result<WatchdogConfig, VolumeError>;
     /// Adapts the config to the assignments, and stores it.
-    async fn update(&self, now: &Desired, config: &mut WatchdogConfig) -> Result<(), VolumeError>;
+    async fn update(&self, desired: &DesiredState, config: &mut WatchdogConfig) -> Result<(), VolumeError>;
     fn ensure_running(&self) -> Result<(), VolumeError>;
-    async fn report(&self, now: &Desired) -> Result<(), VolumeError>;
+    async fn report(&self, desired: &DesiredState) -> Result<(), VolumeError>;
 }
 
-pub async fn run(host: &impl Host, desired: watch::Receiver<Desired>) {
+pub async fn run(host: &impl Host, desired: watch::Receiver<DesiredState>) {
     let (sender, has_leases) = watch::channel(false);
     let report = || async {
         let now = desired.borrow().clone();
@@ -37,7 +37,11 @@ pub async fn run(host: &impl Host, desired: watch::Receiver<Desired>) {
     }
 }
 
-async fn configure(host: &impl Host, mut desired: watch::Receiver<Desired>, has_leases: watch::Sender<bool>) {
+async fn configure(
+    host: &impl Host,
+    mut desired: watch::Receiver<DesiredState>,
+    has_leases: watch::Sender<bool>,
+) {
     let mut last_error = None;
     let mut config = loop {
         match host.load() {
@@ -97,7 +101,7 @@ mod tests {
             })
         }
 
-        async fn update(&self, _: &Desired, config: &mut WatchdogConfig) -> Result<(), VolumeError> {
+        async fn update(&self, _: &DesiredState, config: &mut WatchdogConfig) -> Result<(), VolumeError> {
             self.at(4).await;
             config.leases.clear();
             Ok(())
@@ -108,7 +112,7 @@ mod tests {
             Ok(())
         }
 
-        async fn report(&self, _: &Desired) -> Result<(), VolumeError> {
+        async fn report(&self, _: &DesiredState) -> Result<(), VolumeError> {
             self.task("report").await
         }
     }

@@ -17,22 +17,22 @@ use skep_common::blocking::blocking;
 use skep_orchestrator::volume::replication::lease::key_for;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::config::{Epochs, Files, Notes, WatchdogConfig};
+use super::config::{Epochs, Files, WatchdogConfig, WatchdogState};
 use super::core::client::{LeaseClient, Verdict};
 use super::core::message::{MAX_PACKET_BYTES, Message};
 use crate::freezer;
 use host::{Host, System};
 
 /// How often the leases are renewed and enforced. A machine that wakes from a pause freezes its tasks after about this time.
-const TICK: Duration = Duration::from_millis(400);
+const TICK_INTERVAL: Duration = Duration::from_millis(400);
 /// How often the Engine is polled for the containers while renewals succeed. When they fail, it is polled at each tick.
-const SEARCH: Duration = Duration::from_secs(5);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 
 struct Watchdog<'a, H> {
     host: &'a H,
     files: Files,
-    /// See [`Message::run`].
-    run: u64,
+    /// See [`Message::run_id`].
+    run_id: u64,
     config: RefCell<WatchdogConfig>,
     clients: RefCell<BTreeMap<String, LeaseClient>>,
     /// The last known freezer files of each lease's containers.
@@ -51,38 +51,38 @@ pub async fn run(state_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
 async fn run_on(host: &impl Host, files: Files) -> anyhow::Result<()> {
     let config = files.config()?;
     let armed = files.armed()?;
-    let notes = files.notes()?;
+    let state = files.state()?;
     let watchdog = Watchdog {
         host,
         files,
-        run: rand::random(),
+        run_id: rand::random(),
         config: RefCell::default(),
         clients: RefCell::default(),
-        freezer_files: RefCell::new(notes.freezer_files.clone()),
+        freezer_files: RefCell::new(state.freezer_files.clone()),
     };
-    watchdog.follow(config, &armed);
+    watchdog.apply_config(config, &armed);
     tokio::select! {
-        ended = watchdog.enforce(notes) => ended,
-        () = watchdog.keep_files(armed) => Ok(()),
-        ended = watchdog.search() => ended,
+        ended = watchdog.enforce(state) => ended,
+        () = watchdog.sync_files(armed) => Ok(()),
+        ended = watchdog.discover_containers() => ended,
     }
 }
 
 impl<H: Host> Watchdog<'_, H> {
-    fn follow(&self, config: WatchdogConfig, armed: &Epochs) {
+    fn apply_config(&self, config: WatchdogConfig, armed: &Epochs) {
         let mut clients = self.clients.borrow_mut();
         clients.retain(|id, _| config.leases.contains_key(id));
         for (id, lease) in &config.leases {
-            let new = || LeaseClient::new(lease.item.clone(), self.run, armed.get(id).copied());
+            let new = || LeaseClient::new(lease.item.clone(), self.run_id, armed.get(id).copied());
             clients.entry(id.clone()).or_insert_with(new).adopt(&lease.item);
         }
         self.config.replace(config);
     }
 
     /// Stores the armed epochs and reloads the config at each tick. Returns when the config is from another version of Skep.
-    async fn keep_files(&self, mut stored: Epochs) {
+    async fn sync_files(&self, mut stored: Epochs) {
         loop {
-            sleep(TICK).await;
+            sleep(TICK_INTERVAL).await;
             let armed = |(id, client): (&String, &LeaseClient)| Some((id.clone(), client.armed()?));
             let armed: Epochs = self.clients.borrow().iter().filter_map(armed).collect();
             let (files, new) = (
@@ -93,38 +93,38 @@ impl<H: Host> Watchdog<'_, H> {
                 blocking(move || (new.map(|new| files.write_armed(&new)), files.config())).await;
             match written {
                 Some(Ok(())) => stored = armed,
-                Some(Err(error)) => complain(&error.into()),
+                Some(Err(error)) => log_error(&error.into()),
                 None => {}
             }
             match config {
                 Ok(config) if !config.leases.is_empty() && config.version != env!("CARGO_PKG_VERSION") => {
                     return;
                 }
-                Ok(config) => self.follow(config, &stored),
-                Err(error) => complain(&error.into()),
+                Ok(config) => self.apply_config(config, &stored),
+                Err(error) => log_error(&error.into()),
             }
         }
     }
 
-    async fn search(&self) -> anyhow::Result<()> {
+    async fn discover_containers(&self) -> anyhow::Result<()> {
         let mut searched: Option<(Instant, WatchdogConfig)> = None;
         loop {
             let (config, now) = (self.config.borrow().clone(), self.host.now()?);
-            let is_well = |client: &LeaseClient| {
-                let is_renewed = client.renewed_at().is_some_and(|at| now < at + 5 * TICK);
+            let is_healthy = |client: &LeaseClient| {
+                let is_renewed = client.renewed_at().is_some_and(|at| now < at + 5 * TICK_INTERVAL);
                 client.verdict(now) == Verdict::Run && (is_renewed || client.armed().is_none())
             };
             let is_fresh = searched
                 .as_ref()
-                .is_some_and(|(at, known)| at.elapsed() < SEARCH && *known == config);
-            if !is_fresh || !self.clients.borrow().values().all(is_well) {
+                .is_some_and(|(at, known)| at.elapsed() < DISCOVERY_INTERVAL && *known == config);
+            if !is_fresh || !self.clients.borrow().values().all(is_healthy) {
                 self.freezer_files
                     .borrow_mut()
                     .retain(|id, _| config.leases.contains_key(id));
                 for (id, lease) in &config.leases {
                     match self.host.find_freezer_files(lease).await {
                         Ok(found) => drop(self.freezer_files.borrow_mut().insert(id.clone(), found)),
-                        Err(error) if !is_fresh => complain(&error),
+                        Err(error) if !is_fresh => log_error(&error),
                         Err(_) => {}
                     }
                 }
@@ -135,20 +135,20 @@ impl<H: Host> Watchdog<'_, H> {
                     config,
                 ));
             }
-            sleep(TICK / 2).await;
+            sleep(TICK_INTERVAL / 2).await;
         }
     }
 
     /// Ends when no lease is left.
-    async fn enforce(&self, mut notes: Notes) -> anyhow::Result<()> {
-        let (mut ticks, mut packet) = (interval(TICK), [0; MAX_PACKET_BYTES]);
+    async fn enforce(&self, mut state: WatchdogState) -> anyhow::Result<()> {
+        let (mut ticks, mut packet) = (interval(TICK_INTERVAL), [0; MAX_PACKET_BYTES]);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 _ = ticks.tick() => self.renew()?,
                 Ok(length) = self.host.receive(&mut packet) => self.handle_response(&packet[..length], self.host.now()?),
             }
-            self.carry_out(&mut notes, self.host.now()?);
+            self.apply_verdicts(&mut state, self.host.now()?);
             if self.clients.borrow().is_empty() {
                 return Ok(());
             }
@@ -186,7 +186,7 @@ impl<H: Host> Watchdog<'_, H> {
     }
 
     /// Applies the verdicts. Repeats each freeze, because a user or the end of a backup may thaw a container.
-    fn carry_out(&self, notes: &mut Notes, now: Duration) {
+    fn apply_verdicts(&self, state: &mut WatchdogState, now: Duration) {
         let (clients, freezer_files) = (self.clients.borrow(), self.freezer_files.borrow().clone());
         let with = |verdict| -> BTreeSet<PathBuf> {
             let chosen = clients
@@ -198,57 +198,57 @@ impl<H: Host> Watchdog<'_, H> {
                 .cloned()
                 .collect()
         };
-        let (frozen, doomed) = (with(Verdict::Freeze), with(Verdict::Kill));
+        let (frozen, to_kill) = (with(Verdict::Freeze), with(Verdict::Kill));
         let expiring = clients.iter().filter(|(_, client)| client.is_expiring(now));
         let expiring = expiring
             .map(|(id, client)| (id.clone(), client.item().terms.epoch))
             .collect();
-        let note = |notes: &Notes| {
+        let save_state = |state: &WatchdogState| {
             self.files
-                .write_notes(notes)
-                .unwrap_or_else(|error| complain(&error.into()))
+                .write_state(state)
+                .unwrap_or_else(|error| log_error(&error.into()))
         };
         // The next watchdog must know of each container that may be frozen.
-        if !frozen.is_subset(&notes.frozen) {
-            note(&Notes {
-                frozen: &frozen | &notes.frozen,
-                ..notes.clone()
+        if !frozen.is_subset(&state.frozen) {
+            save_state(&WatchdogState {
+                frozen: &frozen | &state.frozen,
+                ..state.clone()
             });
         }
         let mut results: Vec<_> = frozen
             .iter()
-            .map(|freezer_file| freezer::set(freezer_file, true))
+            .map(|freezer_file| freezer::set_frozen(freezer_file, true))
             .collect();
-        results.extend(doomed.iter().map(|freezer_file| freezer::kill(freezer_file)));
+        results.extend(to_kill.iter().map(|freezer_file| freezer::kill(freezer_file)));
         results.extend(
-            notes
+            state
                 .frozen
                 .difference(&frozen)
-                .map(|freezer_file| freezer::set(freezer_file, false)),
+                .map(|freezer_file| freezer::set_frozen(freezer_file, false)),
         );
         results
             .into_iter()
             .filter_map(Result::err)
-            .for_each(|error| complain(&error.into()));
-        if frozen != notes.frozen {
+            .for_each(|error| log_error(&error.into()));
+        if frozen != state.frozen {
             log(format!(
                 "containers that are frozen because their lease has run out: {}",
                 frozen.len()
             ));
         }
-        let new = Notes {
+        let new = WatchdogState {
             freezer_files,
             frozen,
             expiring,
         };
-        if new != *notes {
-            note(&new);
-            *notes = new;
+        if new != *state {
+            save_state(&new);
+            *state = new;
         }
     }
 }
 
-fn complain(error: &anyhow::Error) {
+fn log_error(error: &anyhow::Error) {
     log(format!("{error:#}"));
 }
 

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use skep_common::blocking::blocking;
 use skep_host::causes::chain;
 use skep_host::core::address::wildcard;
-use skep_model::desired::Desired;
-use skep_model::{Items, LeaseItem, ReportLease};
+use skep_model::desired::DesiredState;
+use skep_model::{Assignments, LeaseAssignment, ReportLease};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -25,19 +25,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The file with the votes.
-pub struct Votes(PathBuf);
+pub struct VoteFile(PathBuf);
 
-impl Votes {
-    pub fn new(state_dir: &Path) -> Votes {
-        Votes(state_dir.join("leases-voted.json"))
+impl VoteFile {
+    pub fn new(state_dir: &Path) -> VoteFile {
+        VoteFile(state_dir.join("leases-voted.json"))
     }
 }
 
-fn witnessed(items: &Items) -> impl Iterator<Item = &LeaseItem> {
+fn witnessed(items: &Assignments) -> impl Iterator<Item = &LeaseAssignment> {
     items.leases.values().filter(|item| item.is_witness())
 }
 
-pub async fn run(context: &NodeContext, votes: Votes) {
+pub async fn run(context: &NodeContext, votes: VoteFile) {
     let mut desired = context.desired.clone();
     while desired
         .wait_for(|now| witnessed(&now.items).next().is_some())
@@ -59,7 +59,7 @@ pub async fn run(context: &NodeContext, votes: Votes) {
 }
 
 /// Loads the stored votes first, because a witness must not respond without them.
-async fn serve(context: &NodeContext, votes: &Votes) -> anyhow::Result<()> {
+async fn serve(context: &NodeContext, votes: &VoteFile) -> anyhow::Result<()> {
     let path = votes.0.clone();
     let stored: Epochs = blocking(move || read(&path)).await?;
     let (socket, start) = (bind(context.address.parse()?).await?, Instant::now());
@@ -119,7 +119,7 @@ async fn serve_requests(
 
 /// Reports a vote only after it is stored. Otherwise the witness could grant the lease again after a restart.
 async fn vote<S, R>(
-    desired: watch::Receiver<Desired>,
+    desired: watch::Receiver<DesiredState>,
     mut stored: Epochs,
     witness: &Mutex<Witness>,
     start: Instant,
@@ -136,7 +136,7 @@ async fn vote<S, R>(
             if now.complete {
                 witness.retain(|id| now.items.leases.contains_key(id));
             }
-            witnessed(&now.items).for_each(|item| witness.consider(item, start.elapsed()));
+            witnessed(&now.items).for_each(|item| witness.vote_if_due(item, start.elapsed()));
             witness.votes.clone()
         };
         if cast != stored {
@@ -150,7 +150,7 @@ async fn vote<S, R>(
                 }
             }
         }
-        let is_new = |item: &&LeaseItem| {
+        let is_new = |item: &&LeaseAssignment| {
             !item.is_reported && !item.is_lost && stored.get(&item.terms.id) == Some(&item.terms.epoch)
         };
         for item in witnessed(&now.items).filter(is_new) {
@@ -158,7 +158,7 @@ async fn vote<S, R>(
             tracing::info!(id, volumes = ?item.terms.volumes, "voting that the lease of a silent node has run out");
             let silence = witness
                 .lock()
-                .silence(&id, start.elapsed())
+                .time_since_grant(&id, start.elapsed())
                 .as_nanos()
                 .try_into()
                 .unwrap_or(0);
@@ -195,9 +195,9 @@ mod tests {
     async fn a_vote_is_reported_after_it_is_stored_and_until_the_managers_have_it() {
         let log = Timeline::new();
         let desired = watch::Sender::default();
-        let mut lease = LeaseItem {
+        let mut lease = LeaseAssignment {
             is_vote_wanted: true,
-            ..LeaseItem::default()
+            ..LeaseAssignment::default()
         };
         lease.terms.after = 20 * SECOND;
         assign(&desired, |items| items.put(lease));
@@ -207,7 +207,7 @@ mod tests {
         };
         let send = |_| {
             log.record("report");
-            let confirm = |items: &mut Items| {
+            let confirm = |items: &mut Assignments| {
                 items
                     .leases
                     .values_mut()

@@ -9,8 +9,8 @@ use std::path::Path;
 use skep_common::{FileContext, FileError, if_found};
 
 /// The nearest parent of the directory that a user other than root may change.
-pub fn open_parent(folder: &Path) -> Result<Option<&Path>, FileError> {
-    for parent in folder.ancestors().skip(1) {
+pub fn find_writable_parent(dir: &Path) -> Result<Option<&Path>, FileError> {
+    for parent in dir.ancestors().skip(1) {
         let found = if_found(fs::symlink_metadata(parent)).on_file("look at", parent)?;
         // An ACL that lets somebody write also sets the group's bit.
         if found.is_some_and(|found| found.uid() != 0 || found.mode() & 0o022 != 0) {
@@ -21,7 +21,7 @@ pub fn open_parent(folder: &Path) -> Result<Option<&Path>, FileError> {
 }
 
 /// Whether a component of the relative `path` below `base` is a symbolic link. A component with a template matches every name.
-pub fn leads_through_link(base: &Path, path: &str) -> Result<bool, FileError> {
+pub fn has_symlink_component(base: &Path, path: &str) -> Result<bool, FileError> {
     if path.is_empty() {
         return Ok(false);
     }
@@ -37,7 +37,7 @@ pub fn leads_through_link(base: &Path, path: &str) -> Result<bool, FileError> {
     for candidate in &candidates {
         let found = if_found(fs::symlink_metadata(candidate)).on_file("look at", candidate)?;
         let Some(found) = found else { continue };
-        if found.is_symlink() || found.is_dir() && leads_through_link(candidate, rest)? {
+        if found.is_symlink() || found.is_dir() && has_symlink_component(candidate, rest)? {
             return Ok(true);
         }
     }
@@ -55,10 +55,10 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::set_permissions(root.path(), fs::Permissions::from_mode(0o775)).unwrap();
         assert_eq!(
-            open_parent(&root.path().join("new/db")).unwrap(),
+            find_writable_parent(&root.path().join("new/db")).unwrap(),
             Some(root.path())
         );
-        assert_eq!(open_parent(Path::new("/usr/missing/db")).unwrap(), None);
+        assert_eq!(find_writable_parent(Path::new("/usr/missing/db")).unwrap(), None);
     }
 
     #[test]
@@ -67,7 +67,7 @@ mod tests {
         fs::create_dir_all(root.path().join("slots/1")).unwrap();
         fs::write(root.path().join("file"), "").unwrap();
         symlink("/", root.path().join("slots/1/db")).unwrap();
-        let leads = |path| leads_through_link(root.path(), path).unwrap();
+        let leads = |path| has_symlink_component(root.path(), path).unwrap();
         for path in ["slots/1/db", "slots//1/db/etc", "slots/{{.Task.Slot}}/db"] {
             assert!(leads(path), "{path}");
         }

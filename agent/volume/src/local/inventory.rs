@@ -6,59 +6,62 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use skep_common::blocking::in_place;
 use skep_model::api::volumes::InventoryResponse;
-use skep_model::inventory::{ALL_VOLUMES, Held, Inventory};
-use skep_orchestrator::volume::bind_mounts::is_folder;
+use skep_model::inventory::{ALL_VOLUMES, Inventory, InventoryVolume};
+use skep_orchestrator::volume::bind_mounts::is_dir;
 use skep_storage::Options;
 use tokio::time::{Instant, timeout_at};
 
-use super::paths::{disk_of, exists, has_data, nearest};
-use super::store::{Found, KEPT_LABEL, Store};
+use super::paths::{device_id, exists, has_data, nearest_existing};
+use super::store::{RETAINED_LABEL, Store, VolumeLocation};
 use crate::error::VolumeError;
 use crate::process::TRANSFER;
 
 /// Volumes that are not measured within this time have no size. The manager waits 8 s for the response.
-const MEASURING: Duration = Duration::from_secs(4);
-const AT_ONCE: usize = 4;
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(4);
+const MAX_CONCURRENT_MEASUREMENTS: usize = 4;
 
 /// The response to `GET /skep/inventory/NAMES`. `names` are volumes and directories, separated by commas.
-pub async fn page(store: &Store, names: &str) -> InventoryResponse {
-    match take(store, names).await {
+pub async fn handle_get(store: &Store, names: &str) -> InventoryResponse {
+    match collect_inventory(store, names).await {
         Ok(inventory) => InventoryResponse::Inventory(inventory),
         Err(error) => InventoryResponse::Error(error.text),
     }
 }
 
-async fn take(store: &Store, names: &str) -> Result<Inventory, VolumeError> {
-    let deadline = Instant::now() + MEASURING;
+async fn collect_inventory(store: &Store, names: &str) -> Result<Inventory, VolumeError> {
+    let deadline = Instant::now() + MEASURE_TIMEOUT;
     let (mut inventory, mut present) = (Inventory::default(), Vec::new());
     let new_volumes = store.engine.info().await?.data_root.join("volumes");
     for name in names.split(',') {
         if name == ALL_VOLUMES {
             let volumes = store.engine.volumes().await?.into_iter();
-            present.extend(volumes.map(|volume| (volume.name.clone(), Found::from(volume))));
+            present.extend(volumes.map(|volume| (volume.name.clone(), VolumeLocation::from(volume))));
             continue;
         }
         let found = store.find(name).await?;
         let local = found.as_ref().filter(|found| found.is_local);
-        let folder = local.map_or(&new_volumes, |found| &found.live);
-        in_place(|| add_disk(&mut inventory, name, folder))?;
+        let dir = local.map_or(&new_volumes, |found| &found.live);
+        in_place(|| add_disk(&mut inventory, name, dir))?;
         present.extend(found.map(|found| (name.to_string(), found)));
     }
     let measured: Vec<_> = present
         .into_iter()
-        .map(|(name, found)| held(store, name, found, deadline))
+        .map(|(name, found)| inspect_volume(store, name, found, deadline))
         .collect();
-    let measured: Vec<_> = stream::iter(measured).buffer_unordered(AT_ONCE).collect().await;
+    let measured: Vec<_> = stream::iter(measured)
+        .buffer_unordered(MAX_CONCURRENT_MEASUREMENTS)
+        .collect()
+        .await;
     for one in measured {
         inventory.volumes.extend(one?);
     }
     Ok(inventory)
 }
 
-fn add_disk(inventory: &mut Inventory, name: &str, folder: &Path) -> Result<(), VolumeError> {
-    // This fails if the path is not a directory, or is behind a symlink. `held` reports that as a failed precondition.
-    if let Ok(disk_space) = skep_storage::disk_space(nearest(folder)) {
-        let disk = disk_of(folder)?;
+fn add_disk(inventory: &mut Inventory, name: &str, dir: &Path) -> Result<(), VolumeError> {
+    // This fails if the path is not a directory, or is behind a symlink. `info` reports that as a failed precondition.
+    if let Ok(disk_space) = skep_storage::disk_space(nearest_existing(dir)) {
+        let disk = device_id(dir)?;
         inventory.disks.insert(name.to_string(), disk);
         inventory
             .free
@@ -68,40 +71,40 @@ fn add_disk(inventory: &mut Inventory, name: &str, folder: &Path) -> Result<(), 
 }
 
 /// Returns `None` for a directory that does not exist and that a move could create.
-async fn held(
+async fn inspect_volume(
     store: &Store,
     name: String,
-    found: Found,
+    found: VolumeLocation,
     deadline: Instant,
-) -> Result<Option<(String, Held)>, VolumeError> {
-    let mut held = Held {
+) -> Result<Option<(String, InventoryVolume)>, VolumeError> {
+    let mut info = InventoryVolume {
         failed_precondition: store.failed_precondition(&name, &found).await?,
         is_empty: !found.is_local,
-        is_retained: found.labels.contains_key(KEPT_LABEL),
-        ..Held::default()
+        is_retained: found.labels.contains_key(RETAINED_LABEL),
+        ..InventoryVolume::default()
     };
-    if !found.is_local || is_folder(&name) && held.failed_precondition.is_some() {
-        return Ok(Some((name, held)));
+    if !found.is_local || is_dir(&name) && info.failed_precondition.is_some() {
+        return Ok(Some((name, info)));
     }
     if !in_place(|| exists(&found.live))? {
         return Ok(None);
     }
-    held.is_empty = !in_place(|| has_data(&found.live))?;
+    info.is_empty = !in_place(|| has_data(&found.live))?;
     match timeout_at(deadline, TRANSFER.measure(found.live)).await {
         Ok(Ok(size)) => {
-            held.bytes = Some(size.bytes);
+            info.bytes = Some(size.bytes);
             let mount = size
                 .mounts
                 .first()
                 .map(|mount| format!("has another file system mounted at {mount}"));
-            held.failed_precondition = held.failed_precondition.or(mount);
+            info.failed_precondition = info.failed_precondition.or(mount);
         }
         Ok(Err(error)) => {
-            held.failed_precondition = held
+            info.failed_precondition = info
                 .failed_precondition
                 .or(Some(format!("cannot be read: {error}")))
         }
         Err(_) => tracing::debug!(volume = name, "measuring a volume took too long"),
     }
-    Ok(Some((name, held)))
+    Ok(Some((name, info)))
 }

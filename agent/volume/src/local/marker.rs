@@ -14,18 +14,18 @@ use serde_json::json;
 use skep_common::{FileContext, FileError, chain, disk, if_found};
 use skep_model::VolumeMarker;
 use skep_orchestrator::root::digest;
-use skep_orchestrator::volume::bind_mounts::is_folder;
+use skep_orchestrator::volume::bind_mounts::is_dir;
 
 /// The directory in Docker's data root that lists the labelled directories with a marker. It outlives the node's membership.
-const FOLDER_INDEX: &str = "skep-folders";
-const MAX_BYTES: u64 = 16 << 10;
+const DIR_INDEX: &str = "skep-folders";
+const MAX_MARKER_SIZE: u64 = 16 << 10;
 
 /// Serializes writes, because writers of one marker share a temporary file.
-static WRITING: Mutex<()> = Mutex::new(());
+static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// The marker's path. `live` is the directory that containers mount.
 fn path(volume: &str, live: &Path) -> PathBuf {
-    match live.file_name().filter(|_| is_folder(volume)) {
+    match live.file_name().filter(|_| is_dir(volume)) {
         Some(name) => live.with_file_name(format!(".{}.skep-volume", name.display())),
         None => live.with_file_name("skep-volume.json"),
     }
@@ -43,7 +43,7 @@ pub fn read(volume: &str, live: &Path) -> Result<Option<VolumeMarker>, FileError
         return Ok(None);
     };
     let mut bytes = Vec::new();
-    file.take(MAX_BYTES)
+    file.take(MAX_MARKER_SIZE)
         .read_to_end(&mut bytes)
         .on_file("read", &path)?;
     let marker = serde_json::from_slice::<VolumeMarker>(&bytes).ok();
@@ -52,7 +52,7 @@ pub fn read(volume: &str, live: &Path) -> Result<Option<VolumeMarker>, FileError
 
 /// The marker is on disk when this returns.
 pub fn write(marker: &VolumeMarker, live: &Path) -> Result<(), FileError> {
-    let _writing = WRITING.lock();
+    let _writing = WRITE_LOCK.lock();
     let path = path(&marker.name, live);
     disk::replace(&path, json!(marker).to_string().as_bytes()).on_file("write", &path)
 }
@@ -62,32 +62,32 @@ pub fn remove(volume: &str, live: &Path) -> Result<(), FileError> {
     disk::remove(&path).on_file("remove", &path)
 }
 
-/// Lets [`all`] find the marker of a labelled folder.
-pub fn index_folder(data_root: &Path, folder: &str) -> Result<(), FileError> {
-    let _writing = WRITING.lock();
-    let hash = hex::encode(&digest(folder)[..16]);
-    let entry = data_root.join(FOLDER_INDEX).join(hash);
-    let written = disk::make_folder(&data_root.join(FOLDER_INDEX));
+/// Lets [`list_all`] find the marker of a labelled folder.
+pub fn index_dir(data_root: &Path, dir: &str) -> Result<(), FileError> {
+    let _writing = WRITE_LOCK.lock();
+    let hash = hex::encode(&digest(dir)[..16]);
+    let entry = data_root.join(DIR_INDEX).join(hash);
+    let written = disk::create_dir_all(&data_root.join(DIR_INDEX));
     written
-        .and_then(|()| disk::replace(&entry, folder.as_bytes()))
+        .and_then(|()| disk::replace(&entry, dir.as_bytes()))
         .on_file("write", &entry)
 }
 
 /// The markers of all volumes and labelled folders on this host whose data exists. Markers that cannot be read are left out.
-pub fn all(data_root: &Path) -> Result<Vec<VolumeMarker>, FileError> {
-    let list = |folder: PathBuf| {
-        Ok(if_found(disk::list(&folder))
-            .on_file("list", &folder)?
+pub fn list_all(data_root: &Path) -> Result<Vec<VolumeMarker>, FileError> {
+    let list = |dir: PathBuf| {
+        Ok(if_found(disk::list(&dir))
+            .on_file("list", &dir)?
             .unwrap_or_default())
     };
     let mut volumes = Vec::new();
-    for folder in list(data_root.join("volumes"))? {
-        let name = String::from_utf8_lossy(folder.file_name().unwrap_or_default().as_bytes());
-        volumes.push((name.into_owned(), folder.join("_data")));
+    for dir in list(data_root.join("volumes"))? {
+        let name = String::from_utf8_lossy(dir.file_name().unwrap_or_default().as_bytes());
+        volumes.push((name.into_owned(), dir.join("_data")));
     }
-    for entry in list(data_root.join(FOLDER_INDEX))? {
-        let folder = if_found(fs::read_to_string(&entry)).on_file("read", &entry)?;
-        volumes.extend(folder.map(|folder| (folder.clone(), PathBuf::from(folder))));
+    for entry in list(data_root.join(DIR_INDEX))? {
+        let dir = if_found(fs::read_to_string(&entry)).on_file("read", &entry)?;
+        volumes.extend(dir.map(|dir| (dir.clone(), PathBuf::from(dir))));
     }
     volumes.sort();
     let readable = volumes.iter().filter_map(|(name, live)| {
@@ -123,14 +123,14 @@ mod tests {
             marked(name, &folder),
             marked("db", &root.join("volumes/db/_data")),
         ];
-        index_folder(&root, name).unwrap();
+        index_dir(&root, name).unwrap();
         fs::write(root.join("volumes/metadata.db"), "").unwrap();
-        assert_eq!(all(&root).unwrap(), markers);
+        assert_eq!(list_all(&root).unwrap(), markers);
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
 
         fs::remove_dir(&folder).unwrap();
         remove("db", &root.join("volumes/db/_data")).unwrap();
-        assert_eq!(all(&root).unwrap(), []);
+        assert_eq!(list_all(&root).unwrap(), []);
     }
 
     #[test]

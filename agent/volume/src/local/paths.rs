@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use skep_common::{FileContext, FileError, disk, if_found};
-use skep_model::MoveItem;
-use skep_orchestrator::volume::bind_mounts::is_folder;
+use skep_model::MoveAssignment;
+use skep_orchestrator::volume::bind_mounts::is_dir;
 
 /// Why data is retained.
 #[derive(Clone, Copy, Debug)]
-pub enum Retained {
+pub enum RetainReason {
     /// The source's data after a move.
     Moved,
     /// The source's data after a failover. It may contain writes that the standby lacked.
@@ -24,22 +24,22 @@ pub enum Retained {
     Unused,
 }
 
-impl Retained {
+impl RetainReason {
     /// The name of the volume or folder that keeps the data, such as `db.moved-20261226-093000`. The time is in UTC.
-    pub fn name(self, volume: &str, item: &MoveItem) -> String {
+    pub fn name(self, volume: &str, item: &MoveAssignment) -> String {
         self.name_at(volume, item.created_at)
     }
 
-    /// Like [`Retained::name`], for a time in nanoseconds since 1970.
+    /// Like [`RetainReason::name`], for a time in nanoseconds since 1970.
     pub fn name_at(self, volume: &str, at: i64) -> String {
-        let word = match self {
-            Retained::Moved => "moved",
-            Retained::Newer => "newer",
-            Retained::Replaced => "replaced",
-            Retained::Unused => "unused",
+        let suffix = match self {
+            RetainReason::Moved => "moved",
+            RetainReason::Newer => "newer",
+            RetainReason::Replaced => "replaced",
+            RetainReason::Unused => "unused",
         };
         let time = Timestamp::from_nanosecond(at.into()).unwrap_or_default();
-        format!("{volume}.{word}-{}", time.strftime("%Y%m%d-%H%M%S"))
+        format!("{volume}.{suffix}-{}", time.strftime("%Y%m%d-%H%M%S"))
     }
 }
 
@@ -58,23 +58,23 @@ impl VolumePaths {
         VolumePaths { live, work }
     }
 
-    pub fn incoming(&self) -> PathBuf {
+    pub fn incoming_dir(&self) -> PathBuf {
         self.work.join("data")
     }
 
     /// This file exists once all volumes of the move have been received.
-    pub fn complete(&self) -> PathBuf {
+    pub fn complete_marker(&self) -> PathBuf {
         self.work.join("complete")
     }
 
     /// This file exists if the move has created the Docker volume.
-    pub fn created(&self) -> PathBuf {
+    pub fn created_marker(&self) -> PathBuf {
         self.work.join("created")
     }
 
     /// Whether the received copy has been renamed to the live path.
     pub fn is_installed(&self) -> Result<bool, FileError> {
-        Ok(exists(&self.complete())? && !exists(&self.incoming())?)
+        Ok(exists(&self.complete_marker())? && !exists(&self.incoming_dir())?)
     }
 }
 
@@ -86,8 +86,8 @@ pub fn exists(path: &Path) -> Result<bool, FileError> {
 }
 
 /// Whether the folder exists and is not empty.
-pub fn has_data(folder: &Path) -> Result<bool, FileError> {
-    let entries = if_found(fs::read_dir(folder)).on_file("list", folder)?;
+pub fn has_data(dir: &Path) -> Result<bool, FileError> {
+    let entries = if_found(fs::read_dir(dir)).on_file("list", dir)?;
     Ok(entries.is_some_and(|mut entries| entries.next().is_some()))
 }
 
@@ -97,46 +97,46 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), FileError> {
 }
 
 /// The directory itself if it exists, otherwise its nearest existing ancestor.
-pub fn nearest(folder: &Path) -> &Path {
-    let mut parents = folder.ancestors();
+pub fn nearest_existing(dir: &Path) -> &Path {
+    let mut parents = dir.ancestors();
     parents
         .find(|path| fs::symlink_metadata(path).is_ok())
-        .unwrap_or(folder)
+        .unwrap_or(dir)
 }
 
 /// The device id of the file system that holds or would hold the directory.
-pub fn disk_of(folder: &Path) -> Result<u64, FileError> {
-    let path = nearest(folder);
+pub fn device_id(dir: &Path) -> Result<u64, FileError> {
+    let path = nearest_existing(dir);
     Ok(fs::metadata(path).on_file("look at", path)?.dev())
 }
 
 /// Whether a rename from the directory into `parent` would cross a mount boundary, which is not possible.
-pub fn is_on_other_mount(folder: &Path, parent: &Path) -> Result<bool, skep_storage::Error> {
-    Ok(skep_storage::mount_of(nearest(folder))? != skep_storage::mount_of(nearest(parent))?)
+pub fn is_on_other_mount(dir: &Path, parent: &Path) -> Result<bool, skep_storage::Error> {
+    Ok(skep_storage::mount_id(nearest_existing(dir))? != skep_storage::mount_id(nearest_existing(parent))?)
 }
 
 /// The path to give to `skep-volume`, which refuses symbolic links. Only root can have put a link into the path of a Docker volume.
-pub fn transfer_path(volume: &str, folder: &Path) -> Result<PathBuf, FileError> {
-    match is_folder(volume) {
-        true => Ok(folder.to_path_buf()),
-        false => fs::canonicalize(folder).on_file("resolve", folder),
+pub fn transfer_path(volume: &str, dir: &Path) -> Result<PathBuf, FileError> {
+    match is_dir(volume) {
+        true => Ok(dir.to_path_buf()),
+        false => fs::canonicalize(dir).on_file("resolve", dir),
     }
 }
 
 /// The reason why a labelled directory must not be moved or replaced, worded to follow its path. `own` lists the directories of Docker and Skep.
-pub fn failed_path_precondition(folder: &Path, own: &[&Path]) -> Result<Option<String>, FileError> {
-    let known = nearest(folder);
-    let real = if_found(fs::canonicalize(known)).on_file("resolve", known)?;
-    if real.as_deref() != Some(known) {
+pub fn failed_path_precondition(dir: &Path, own: &[&Path]) -> Result<Option<String>, FileError> {
+    let existing = nearest_existing(dir);
+    let real = if_found(fs::canonicalize(existing)).on_file("resolve", existing)?;
+    if real.as_deref() != Some(existing) {
         return Ok(Some("has a symbolic link in its path".to_string()));
     }
-    if !known.is_dir() {
+    if !existing.is_dir() {
         return Ok(Some("is not a folder".to_string()));
     }
     let mut own = own
         .iter()
         .map(|own| fs::canonicalize(own).unwrap_or_else(|_| own.to_path_buf()));
-    let overlap = own.find(|own| own.starts_with(folder) || folder.starts_with(own));
+    let overlap = own.find(|own| own.starts_with(dir) || dir.starts_with(own));
     Ok(overlap.map(|own| format!("overlaps with {}, which belongs to Docker or Skep", own.display())))
 }
 

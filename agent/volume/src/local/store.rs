@@ -11,19 +11,19 @@ use skep_common::blocking::{blocking, in_place};
 use skep_common::{FileContext, disk};
 use skep_docker::engine::Engine;
 use skep_docker::engine::volumes::is_local;
-use skep_model::MoveItem;
-use skep_orchestrator::volume::bind_mounts::{check_path, is_folder, is_within};
+use skep_model::MoveAssignment;
+use skep_orchestrator::volume::bind_mounts::{check_path, is_dir, is_within};
 
-use super::hazard::{leads_through_link, open_parent};
+use super::hazard::{find_writable_parent, has_symlink_component};
 use super::paths::{
-    Retained, VolumePaths, exists, failed_path_precondition, has_data, is_on_other_mount, rename,
+    RetainReason, VolumePaths, exists, failed_path_precondition, has_data, is_on_other_mount, rename,
 };
 use crate::context::NodeContext;
 use crate::error::VolumeError;
 use crate::local::marker;
 
 /// A Docker volume with retained data has this label. The value is the name of the original volume.
-pub const KEPT_LABEL: &str = "skep.volume.kept";
+pub const RETAINED_LABEL: &str = "skep.volume.kept";
 
 #[derive(Clone)]
 pub struct Store {
@@ -32,15 +32,15 @@ pub struct Store {
 }
 
 /// An existing Docker volume, or any directory.
-pub struct Found {
+pub struct VolumeLocation {
     pub live: PathBuf,
     pub labels: HashMap<String, String>,
     pub is_local: bool,
 }
 
-impl From<Volume> for Found {
-    fn from(volume: Volume) -> Found {
-        Found {
+impl From<Volume> for VolumeLocation {
+    fn from(volume: Volume) -> VolumeLocation {
+        VolumeLocation {
             is_local: is_local(&volume),
             live: PathBuf::from(volume.mountpoint),
             labels: volume.labels,
@@ -58,7 +58,7 @@ impl Store {
 
     /// The host's user id for root in a container.
     pub fn root_uid(&self) -> u32 {
-        self.engine.remap().on_host(0, 0).map_or(0, |(uid, _)| uid)
+        self.engine.remap().to_host_ids(0, 0).map_or(0, |(uid, _)| uid)
     }
 
     /// Fails unless the other node has the same [`Store::root_uid`].
@@ -72,14 +72,14 @@ impl Store {
         }
     }
 
-    pub async fn find(&self, volume: &str) -> Result<Option<Found>, VolumeError> {
-        match is_folder(volume) {
-            true => Ok(Some(Found {
+    pub async fn find(&self, volume: &str) -> Result<Option<VolumeLocation>, VolumeError> {
+        match is_dir(volume) {
+            true => Ok(Some(VolumeLocation {
                 live: PathBuf::from(volume),
                 labels: HashMap::new(),
                 is_local: true,
             })),
-            false => Ok(self.engine.volume(volume).await?.map(Found::from)),
+            false => Ok(self.engine.volume(volume).await?.map(VolumeLocation::from)),
         }
     }
 
@@ -87,7 +87,7 @@ impl Store {
     pub async fn failed_precondition(
         &self,
         volume: &str,
-        found: &Found,
+        found: &VolumeLocation,
     ) -> Result<Option<String>, VolumeError> {
         if !found.is_local {
             return Ok(Some(
@@ -95,8 +95,8 @@ impl Store {
             ));
         }
         let docker = self.engine.info().await?.data_root;
-        if is_folder(volume) {
-            if let Some(reason) = self.failed_folder_precondition(volume, &docker).await? {
+        if is_dir(volume) {
+            if let Some(reason) = self.failed_dir_precondition(volume, &docker).await? {
                 return Ok(Some(reason));
             }
         } else if in_place(|| is_on_other_mount(&found.live, &docker.join("volumes")))? {
@@ -104,45 +104,45 @@ impl Store {
                 "is on another mount than Docker's other volumes".to_string(),
             ));
         }
-        let mounters = self.engine.mounters(&found.live).await?;
-        let plain = mounters.into_iter().find(|mounter| !mounter.is_task);
-        Ok(plain.map(|plain| {
+        let mounters = self.engine.mount_users(&found.live).await?;
+        let standalone = mounters.into_iter().find(|mounter| !mounter.is_task);
+        Ok(standalone.map(|standalone| {
             format!(
                 "is used by the container {}, which is not a task: stop it",
-                plain.name
+                standalone.name
             )
         }))
     }
 
-    async fn failed_folder_precondition(
+    async fn failed_dir_precondition(
         &self,
         volume: &str,
         docker: &Path,
     ) -> Result<Option<String>, VolumeError> {
-        let folder = Path::new(volume);
+        let dir = Path::new(volume);
         if check_path(volume).is_err() {
             return Ok(Some("is not a folder that may be moved".to_string()));
         }
-        if let Some(reason) = in_place(|| failed_path_precondition(folder, &[docker, &self.state_dir]))? {
+        if let Some(reason) = in_place(|| failed_path_precondition(dir, &[docker, &self.state_dir]))? {
             return Ok(Some(reason));
         }
-        if in_place(|| is_on_other_mount(folder, folder.parent().unwrap_or(folder)))? {
+        if in_place(|| is_on_other_mount(dir, dir.parent().unwrap_or(dir)))? {
             return Ok(Some(
                 "is a mount point: keep the data in a folder inside it".to_string(),
             ));
         }
-        if let Some(parent) = in_place(|| open_parent(folder))? {
+        if let Some(parent) = in_place(|| find_writable_parent(dir))? {
             return Ok(Some(format!(
                 "is inside {}, which others than root may change: give that folder to root, with mode 755",
                 parent.display()
             )));
         }
-        let writer = self.engine.writer_above(folder).await?;
+        let writer = self.engine.find_parent_writer(dir).await?;
         Ok(writer.map(|name| format!("is inside a folder that the container {name} may change: stop it, or mount that folder read-only")))
     }
 
     /// Finds a volume that the move may read or replace.
-    pub async fn checked(&self, volume: &str) -> Result<Option<Found>, VolumeError> {
+    pub async fn find_movable(&self, volume: &str) -> Result<Option<VolumeLocation>, VolumeError> {
         let Some(found) = self.find(volume).await? else {
             return Ok(None);
         };
@@ -153,10 +153,10 @@ impl Store {
     }
 
     /// Finds a volume that a backup may read and create files next to. Unlike a move, a backup need not stop containers or rename the data.
-    pub async fn readable(&self, volume: &str) -> Result<Option<Found>, VolumeError> {
-        if is_folder(volume) {
+    pub async fn find_readable(&self, volume: &str) -> Result<Option<VolumeLocation>, VolumeError> {
+        if is_dir(volume) {
             let docker = self.engine.info().await?.data_root;
-            if let Some(reason) = self.failed_folder_precondition(volume, &docker).await? {
+            if let Some(reason) = self.failed_dir_precondition(volume, &docker).await? {
                 return Err(VolumeError::permanent(format!("{volume} {reason}")));
             }
         }
@@ -164,12 +164,12 @@ impl Store {
     }
 
     /// Returns the directory of a volume that may be replaced. Creates a missing Docker volume with these labels.
-    pub async fn found_or_new(
+    pub async fn find_or_create(
         &self,
         volume: &str,
         labels: HashMap<String, String>,
     ) -> Result<PathBuf, VolumeError> {
-        match self.checked(volume).await? {
+        match self.find_movable(volume).await? {
             Some(found) => Ok(found.live),
             None => Ok(self.engine.create_volume(volume, labels).await?.mountpoint.into()),
         }
@@ -177,7 +177,7 @@ impl Store {
 
     /// Fails if any running container has mounted the folder.
     pub async fn ensure_unused(&self, volume: &str, live: &Path) -> Result<(), VolumeError> {
-        match self.engine.mounters(live).await?.first() {
+        match self.engine.mount_users(live).await?.first() {
             Some(mounter) => Err(VolumeError::permanent(format!(
                 "the container {} uses {volume}",
                 mounter.name
@@ -189,7 +189,7 @@ impl Store {
     /// The paths of those volumes of the move that exist on this node.
     pub async fn all_paths<'a>(
         &self,
-        item: &'a MoveItem,
+        item: &'a MoveAssignment,
     ) -> Result<Vec<(&'a str, VolumePaths)>, VolumeError> {
         let mut all_paths = Vec::new();
         for (number, volume) in item.volumes.iter().enumerate() {
@@ -203,11 +203,11 @@ impl Store {
     /// Creates and returns the directory that receives a volume on the target. `labels` apply if the Docker volume has to be created.
     pub async fn create_incoming(
         &self,
-        item: &MoveItem,
+        item: &MoveAssignment,
         volume: &str,
         labels: HashMap<String, String>,
     ) -> Result<PathBuf, VolumeError> {
-        let (live, is_new) = match self.checked(volume).await? {
+        let (live, is_new) = match self.find_movable(volume).await? {
             Some(found) => (found.live, false),
             None => (
                 self.engine.create_volume(volume, labels).await?.mountpoint.into(),
@@ -222,28 +222,28 @@ impl Store {
             .unwrap_or_default();
         let paths = VolumePaths::new(live, &item.id, number);
         in_place(|| {
-            // Parents get the usual mode. Only root may enter the folders that `make_folder` creates.
+            // Parents get the usual mode. Only root may enter the folders that `create_dir_all` creates.
             let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
-            disk::make_folder(&paths.incoming()).on_file("create", paths.incoming())?;
+            disk::create_dir_all(&paths.incoming_dir()).on_file("create", paths.incoming_dir())?;
             if is_new {
-                disk::replace(&paths.created(), b"").on_file("write", paths.created())?;
+                disk::replace(&paths.created_marker(), b"").on_file("write", paths.created_marker())?;
             }
-            Ok(paths.incoming())
+            Ok(paths.incoming_dir())
         })
     }
 
     /// Whether the target has received all volumes.
-    pub async fn has_all(&self, item: &MoveItem) -> Result<bool, VolumeError> {
+    pub async fn has_all(&self, item: &MoveAssignment) -> Result<bool, VolumeError> {
         let mut marked = 0;
         for (_, paths) in self.all_paths(item).await? {
-            marked += usize::from(in_place(|| exists(&paths.complete()))?);
+            marked += usize::from(in_place(|| exists(&paths.complete_marker()))?);
         }
         Ok(marked == item.volumes.len())
     }
 
     /// Installs the received copies. All completion markers are written before the first rename, so [`Store::has_all`] is true from then on.
-    pub async fn install(&self, item: &MoveItem) -> Result<(), VolumeError> {
+    pub async fn install(&self, item: &MoveAssignment) -> Result<(), VolumeError> {
         let all_paths = self.all_paths(item).await?;
         if all_paths.len() < item.volumes.len() {
             return Err(VolumeError::permanent(
@@ -251,91 +251,98 @@ impl Store {
             ));
         }
         for (volume, paths) in &all_paths {
-            in_place(|| ensure_plain_mounts(item, volume, paths))?;
+            in_place(|| ensure_no_symlink_mounts(item, volume, paths))?;
         }
         for (_, paths) in &all_paths {
-            in_place(|| disk::replace(&paths.complete(), b"")).on_file("write", paths.complete())?;
+            in_place(|| disk::replace(&paths.complete_marker(), b""))
+                .on_file("write", paths.complete_marker())?;
         }
         for (volume, paths) in &all_paths {
             if !in_place(|| paths.is_installed())? {
                 self.ensure_unused(volume, &paths.live).await?;
-                self.keep(volume, &paths.live, &Retained::Replaced.name(volume, item))
+                self.retain_as(volume, &paths.live, &RetainReason::Replaced.name(volume, item))
                     .await?;
-                in_place(|| rename(&paths.incoming(), &paths.live))?;
+                in_place(|| rename(&paths.incoming_dir(), &paths.live))?;
             }
         }
         Ok(())
     }
 
     /// Removes the target's work directories. After a failed move, first restores the target's previous data.
-    pub async fn clean_up(&self, item: &MoveItem, is_moved: bool) -> Result<Vec<String>, VolumeError> {
+    pub async fn clean_up(&self, item: &MoveAssignment, is_moved: bool) -> Result<Vec<String>, VolumeError> {
         for (volume, paths) in self.all_paths(item).await? {
             if !in_place(|| exists(&paths.work))? {
                 continue;
             }
             if !is_moved {
-                self.undo(item, volume, &paths).await?;
+                self.roll_back(item, volume, &paths).await?;
             }
-            let is_needless = !is_moved && in_place(|| exists(&paths.created()))?;
+            let should_remove = !is_moved && in_place(|| exists(&paths.created_marker()))?;
             let work = paths.work.clone();
-            blocking(move || disk::remove_folder(&work).on_file("remove", &work)).await?;
-            if is_needless {
+            blocking(move || disk::remove_dir_all(&work).on_file("remove", &work)).await?;
+            if should_remove {
                 self.remove_if_empty(volume).await?;
             }
         }
-        self.kept(item, &[Retained::Replaced, Retained::Unused]).await
+        self.retained_names(item, &[RetainReason::Replaced, RetainReason::Unused])
+            .await
     }
 
-    async fn undo(&self, item: &MoveItem, volume: &str, paths: &VolumePaths) -> Result<(), VolumeError> {
+    async fn roll_back(
+        &self,
+        item: &MoveAssignment,
+        volume: &str,
+        paths: &VolumePaths,
+    ) -> Result<(), VolumeError> {
         // The copy is kept, because a task may have written to it if the managers were restored from an old backup.
         if in_place(|| paths.is_installed())? {
             self.ensure_unused(volume, &paths.live).await?;
-            self.keep(volume, &paths.live, &Retained::Unused.name(volume, item))
+            self.retain_as(volume, &paths.live, &RetainReason::Unused.name(volume, item))
                 .await?;
         }
-        in_place(|| disk::remove(&paths.complete())).on_file("remove", paths.complete())?;
-        let replaced = Retained::Replaced.name(volume, item);
-        if let Some(folder) = self.with_data(&replaced).await? {
-            in_place(|| rename(&folder, &paths.live))?;
+        in_place(|| disk::remove(&paths.complete_marker())).on_file("remove", paths.complete_marker())?;
+        let replaced = RetainReason::Replaced.name(volume, item);
+        if let Some(dir) = self.non_empty_dir(&replaced).await? {
+            in_place(|| rename(&dir, &paths.live))?;
         }
         self.remove_if_empty(&replaced).await?;
-        restore_folder(volume, &paths.live)
+        recreate_volume_dir(volume, &paths.live)
     }
 
     /// Renames the source's data, so that tasks can no longer use it.
-    pub async fn retain_data(&self, item: &MoveItem) -> Result<Vec<String>, VolumeError> {
+    pub async fn retain_data(&self, item: &MoveAssignment) -> Result<Vec<String>, VolumeError> {
         let reason = if item.replication_id.is_some() {
-            Retained::Newer
+            RetainReason::Newer
         } else {
-            Retained::Moved
+            RetainReason::Moved
         };
         for (volume, paths) in self.all_paths(item).await? {
             let name = reason.name(volume, item);
-            if self.with_data(&name).await?.is_none() {
+            if self.non_empty_dir(&name).await?.is_none() {
                 self.ensure_unused(volume, &paths.live).await?;
-                self.keep(volume, &paths.live, &name).await?;
+                self.retain_as(volume, &paths.live, &name).await?;
             }
             self.remove_if_empty(volume).await?;
         }
-        self.kept(item, &[reason]).await
+        self.retained_names(item, &[reason]).await
     }
 
     /// Renames the data in `live`, if there is any, into the volume or directory `name`. Removes the marker first, so that later contents of `live` are not mistaken for this data.
-    pub async fn keep(&self, volume: &str, live: &Path, name: &str) -> Result<(), VolumeError> {
+    pub async fn retain_as(&self, volume: &str, live: &Path, name: &str) -> Result<(), VolumeError> {
         in_place(|| marker::remove(volume, live))?;
         if !in_place(|| has_data(live))? {
             return Ok(());
         }
-        let labels = HashMap::from([(KEPT_LABEL.to_string(), volume.to_string())]);
-        let folder = match is_folder(volume) {
+        let labels = HashMap::from([(RETAINED_LABEL.to_string(), volume.to_string())]);
+        let dir = match is_dir(volume) {
             true => name.to_string(),
             false => self.engine.create_volume(name, labels).await?.mountpoint,
         };
-        Ok(in_place(|| rename(live, Path::new(&folder)))?)
+        Ok(in_place(|| rename(live, Path::new(&dir)))?)
     }
 
     /// Returns the volume's directory, unless it is missing or empty.
-    pub async fn with_data(&self, volume: &str) -> Result<Option<PathBuf>, VolumeError> {
+    pub async fn non_empty_dir(&self, volume: &str) -> Result<Option<PathBuf>, VolumeError> {
         match self.find(volume).await? {
             Some(found) if in_place(|| has_data(&found.live))? => Ok(Some(found.live)),
             _ => Ok(None),
@@ -344,35 +351,43 @@ impl Store {
 
     /// Removes an empty Docker volume. The volume stays while the containers of old tasks refer to it, because they hold the logs.
     async fn remove_if_empty(&self, volume: &str) -> Result<(), VolumeError> {
-        let Some(found) = self.find(volume).await?.filter(|_| !is_folder(volume)) else {
+        let Some(found) = self.find(volume).await?.filter(|_| !is_dir(volume)) else {
             return Ok(());
         };
-        restore_folder(volume, &found.live)?;
+        recreate_volume_dir(volume, &found.live)?;
         if !in_place(|| has_data(&found.live))? {
             self.engine.remove_unused_volume(volume).await?;
         }
         Ok(())
     }
 
-    async fn kept(&self, item: &MoveItem, reasons: &[Retained]) -> Result<Vec<String>, VolumeError> {
-        let mut kept = Vec::new();
+    async fn retained_names(
+        &self,
+        item: &MoveAssignment,
+        reasons: &[RetainReason],
+    ) -> Result<Vec<String>, VolumeError> {
+        let mut names = Vec::new();
         for volume in &item.volumes {
             for reason in reasons {
                 let name = reason.name(volume, item);
-                kept.extend(self.with_data(&name).await?.map(|_| name));
+                names.extend(self.non_empty_dir(&name).await?.map(|_| name));
             }
         }
-        Ok(kept)
+        Ok(names)
     }
 }
 
 /// Docker follows symbolic links in the source of a bind mount. So a link in the received data could give a task any folder of this host.
-fn ensure_plain_mounts(item: &MoveItem, volume: &str, paths: &VolumePaths) -> Result<(), VolumeError> {
-    if !exists(&paths.incoming())? {
+fn ensure_no_symlink_mounts(
+    item: &MoveAssignment,
+    volume: &str,
+    paths: &VolumePaths,
+) -> Result<(), VolumeError> {
+    if !exists(&paths.incoming_dir())? {
         return Ok(());
     }
     for path in item.needed_paths.iter().filter(|path| is_within(path, volume)) {
-        if leads_through_link(&paths.incoming(), &path[volume.len()..])? {
+        if has_symlink_component(&paths.incoming_dir(), &path[volume.len()..])? {
             return Err(VolumeError::permanent(format!(
                 "a task mounts {path}, which leads through a symbolic link"
             )));
@@ -382,8 +397,8 @@ fn ensure_plain_mounts(item: &MoveItem, volume: &str, paths: &VolumePaths) -> Re
 }
 
 /// Docker expects the directory of each of its volumes to exist. A labelled directory is not recreated, so that a task cannot start on it.
-fn restore_folder(volume: &str, live: &Path) -> Result<(), VolumeError> {
-    if !is_folder(volume) {
+fn recreate_volume_dir(volume: &str, live: &Path) -> Result<(), VolumeError> {
+    if !is_dir(volume) {
         in_place(|| fs::create_dir_all(live)).on_file("create", live)?;
     }
     Ok(())

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use skep_common::FileError;
 use skep_common::blocking::blocking;
-use skep_model::{VolumeItem, VolumeMarker};
-use skep_orchestrator::volume::bind_mounts::is_folder;
-use skep_orchestrator::volume::records::node::{OnDisk, Step, step};
+use skep_model::{VolumeAssignment, VolumeMarker};
+use skep_orchestrator::volume::bind_mounts::is_dir;
+use skep_orchestrator::volume::records::node::{DiskState, Step, step};
 
 use super::marker;
 use crate::context::NodeContext;
@@ -16,20 +16,20 @@ use crate::local::paths::{exists, has_data};
 use crate::local::store::Store;
 
 /// The outer error comes from Docker, and the inner one from the disk.
-pub async fn inspect(store: &Store, name: &str) -> Result<Result<OnDisk, FileError>, VolumeError> {
+pub async fn inspect(store: &Store, name: &str) -> Result<Result<DiskState, FileError>, VolumeError> {
     let Some(found) = store.find(name).await? else {
-        return Ok(Ok(OnDisk::default()));
+        return Ok(Ok(DiskState::default()));
     };
     let name = name.to_string();
     let read = move || {
         // A bind mount may name a file.
         if !found.is_local || found.live.is_file() {
-            return Ok(OnDisk {
+            return Ok(DiskState {
                 is_external: true,
-                ..OnDisk::default()
+                ..DiskState::default()
             });
         }
-        Ok(OnDisk {
+        Ok(DiskState {
             is_external: false,
             exists: exists(&found.live)?,
             has_data: has_data(&found.live)?,
@@ -44,12 +44,12 @@ pub async fn mark(store: &Store, marker: VolumeMarker) -> Result<(), VolumeError
     let name = marker.name.clone();
     let found = store.find(&name).await?;
     let found = found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {name}")))?;
-    let data_root: Option<PathBuf> = match is_folder(&name) {
+    let data_root: Option<PathBuf> = match is_dir(&name) {
         true => Some(store.engine.info().await?.data_root),
         false => None,
     };
     let write = move || {
-        data_root.map_or(Ok(()), |root| marker::index_folder(&root, &name))?;
+        data_root.map_or(Ok(()), |root| marker::index_dir(&root, &name))?;
         marker::write(&marker, &found.live)
     };
     Ok(blocking(write).await?)
@@ -59,7 +59,11 @@ pub async fn mark(store: &Store, marker: VolumeMarker) -> Result<(), VolumeError
 ///
 /// # Errors
 /// The volume is missing, holds other data, or waits for an operator's decision. The message is shown to users.
-pub async fn verify(store: &Store, context: &NodeContext, name: &str) -> Result<VolumeItem, VolumeError> {
+pub async fn verify(
+    store: &Store,
+    context: &NodeContext,
+    name: &str,
+) -> Result<VolumeAssignment, VolumeError> {
     let item = context.desired.borrow().items.volumes.get(name).cloned();
     let item = item.ok_or_else(|| {
         VolumeError::transient(format!("the managers have no record of {name} on this node"))
@@ -80,7 +84,11 @@ pub async fn verify(store: &Store, context: &NodeContext, name: &str) -> Result<
 ///
 /// # Errors
 /// The data on disk no longer matches `item`.
-pub async fn note_backup(store: &Store, item: &VolumeItem, number: u64) -> Result<VolumeMarker, VolumeError> {
+pub async fn record_backup(
+    store: &Store,
+    item: &VolumeAssignment,
+    number: u64,
+) -> Result<VolumeMarker, VolumeError> {
     let name = &item.expected.name;
     let disk = inspect(store, name).await??;
     let marker = disk

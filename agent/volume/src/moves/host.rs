@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use skep_common::blocking::in_place;
 use skep_docker::engine::own_image;
 use skep_host::causes::chain;
-use skep_model::{MoveItem, MoveStatus};
+use skep_model::{MoveAssignment, MoveStatus};
 use skep_orchestrator::volume::bind_mounts::is_within;
 use skep_storage::worker::Sender;
 use skep_storage::{Options, Progress};
@@ -28,19 +28,19 @@ use crate::transport::link::{self, Connection, Handshake};
 use crate::transport::listener::Listener;
 
 /// The longest time that a pull may make no progress.
-const PULL_SILENCE: Duration = Duration::from_secs(60);
+const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Host {
     store: Store,
     context: NodeContext,
     listener: Listener,
-    item: watch::Receiver<MoveItem>,
-    figures: Mutex<Figures>,
+    item: watch::Receiver<MoveAssignment>,
+    session_progress: Mutex<SessionProgress>,
 }
 
 /// The progress of the source's current session.
 #[derive(Default)]
-struct Figures {
+struct SessionProgress {
     volumes: Vec<watch::Receiver<Progress>>,
     is_relayed: bool,
 }
@@ -50,19 +50,19 @@ impl Host {
         store: Store,
         context: NodeContext,
         listener: Listener,
-        item: watch::Receiver<MoveItem>,
+        item: watch::Receiver<MoveAssignment>,
     ) -> Host {
-        let figures = Mutex::default();
+        let session_progress = Mutex::default();
         Host {
             store,
             context,
             listener,
             item,
-            figures,
+            session_progress,
         }
     }
 
-    fn item(&self) -> MoveItem {
+    fn item(&self) -> MoveAssignment {
         self.item.borrow().clone()
     }
 }
@@ -73,9 +73,9 @@ impl Source for Host {
 
     async fn connect(&self) -> Result<Vec<Sender>, VolumeError> {
         let item = self.item();
-        let (mut senders, mut figures) = (Vec::new(), Figures::default());
+        let (mut senders, mut session_progress) = (Vec::new(), SessionProgress::default());
         for (number, volume) in item.volumes.iter().enumerate() {
-            let found = self.store.checked(volume).await?;
+            let found = self.store.find_movable(volume).await?;
             let found =
                 found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {volume}")))?;
             verify(&self.store, &self.context, volume).await?;
@@ -86,12 +86,12 @@ impl Source for Host {
                 root_uid: self.store.root_uid(),
                 ..Handshake::default()
             };
-            let line = link::dial(
+            let stream = link::dial(
                 &self.context,
                 &item.peer,
                 item.target.port,
                 &handshake,
-                &mut figures.is_relayed,
+                &mut session_progress.is_relayed,
             )
             .await?;
             // The target has created its work directory by now. If this node sees that directory, a rename here would take the target's data.
@@ -102,16 +102,16 @@ impl Source for Host {
                     item.peer.name
                 )));
             }
-            let (progress, seen) = watch::channel(Progress::default());
-            figures.volumes.push(seen);
-            let folder = in_place(|| transfer_path(volume, &paths.live))?;
+            let (progress, progress_rx) = watch::channel(Progress::default());
+            session_progress.volumes.push(progress_rx);
+            let dir = in_place(|| transfer_path(volume, &paths.live))?;
             senders.push(
                 TRANSFER
-                    .start_sender(line, folder, Options::default(), progress)
+                    .start_sender(stream, dir, Options::default(), progress)
                     .await?,
             );
         }
-        *self.figures.lock() = figures;
+        *self.session_progress.lock() = session_progress;
         Ok(senders)
     }
 
@@ -126,10 +126,10 @@ impl Source for Host {
         Ok(())
     }
 
-    async fn broken(&self, senders: &mut Vec<Sender>) -> VolumeError {
+    async fn wait_disconnected(&self, senders: &mut Vec<Sender>) -> VolumeError {
         let mut ends = Vec::new();
         for sender in senders {
-            ends.push(Box::pin(sender.broken()));
+            ends.push(Box::pin(sender.wait_for_failure()));
         }
         select_all(ends).await.0.into()
     }
@@ -147,14 +147,18 @@ impl Source for Host {
         self.store.retain_data(&self.item()).await
     }
 
-    fn progress(&self, status: &mut MoveStatus) {
-        let figures = self.figures.lock();
-        let all: Vec<Progress> = figures.volumes.iter().map(|volume| *volume.borrow()).collect();
+    fn update_progress(&self, status: &mut MoveStatus) {
+        let session_progress = self.session_progress.lock();
+        let all: Vec<Progress> = session_progress
+            .volumes
+            .iter()
+            .map(|volume| *volume.borrow())
+            .collect();
         status.pass = all.iter().map(|one| one.pass).min().unwrap_or(0);
         status.total_bytes = all.iter().map(|one| one.to_read).sum();
         status.done_bytes = all.iter().map(|one| one.read).sum();
         status.sent_bytes = all.iter().map(|one| one.sent).sum();
-        status.is_relayed = figures.is_relayed;
+        status.is_relayed = session_progress.is_relayed;
     }
 }
 
@@ -164,7 +168,7 @@ impl Target for Host {
 
     async fn prepare(&self) -> Result<(), VolumeError> {
         let (item, engine) = (self.item(), &self.store.engine);
-        let arrives = |path: &str| item.volumes.iter().any(|folder| is_within(path, folder));
+        let arrives = |path: &str| item.volumes.iter().any(|dir| is_within(path, dir));
         for path in item.needed_paths.iter().filter(|path| !arrives(path)) {
             if !in_place(|| exists(Path::new(path)))? {
                 return Err(VolumeError::permanent(format!(
@@ -173,11 +177,11 @@ impl Target for Host {
             }
         }
         for image in &item.images {
-            if own_image::is_own(&image.name) || engine.has_image(&image.name).await? {
+            if own_image::is_builtin(&image.name) || engine.has_image(&image.name).await? {
                 continue;
             }
             let pulled = engine
-                .pull(&image.name, image.auth.as_deref(), PULL_SILENCE)
+                .pull(&image.name, image.auth.as_deref(), PULL_IDLE_TIMEOUT)
                 .await;
             pulled.map_err(|error| {
                 VolumeError::permanent(format!("cannot pull {}: {}", image.name, chain(&error)))
@@ -207,10 +211,10 @@ impl Target for Host {
             ..
         } = connection.handshake.clone();
         self.store.ensure_same_users(root_uid)?;
-        let folder = self.store.create_incoming(&self.item(), &volume, labels).await?;
-        let folder = in_place(|| transfer_path(&volume, &folder))?;
-        let line = connection.welcome().await?;
-        Ok(TRANSFER.receive(line, folder, Options::default()).await?)
+        let dir = self.store.create_incoming(&self.item(), &volume, labels).await?;
+        let dir = in_place(|| transfer_path(&volume, &dir))?;
+        let stream = connection.accept().await?;
+        Ok(TRANSFER.receive(stream, dir, Options::default()).await?)
     }
 
     async fn install(&self) -> Result<(), VolumeError> {

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use skep_common::publish::publish;
-use skep_model::{MoveItem, MovePhase, MoveStatus};
+use skep_model::{MoveAssignment, MovePhase, MoveStatus};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::error::{RETRY_DELAY, RETRY_TIMEOUT, VolumeError, clean_up, until, until_decided};
 
 /// The maximum number of broken connections in one move. Without a limit, a bad network could keep the tasks stopped forever.
-pub const MAX_BREAKS: usize = 10;
+pub const MAX_DISCONNECTS: usize = 10;
 /// The interval between passes until the leader stops the tasks. It may wait, for example, for a running job.
-pub const NEXT_PASS: Duration = Duration::from_secs(10);
+pub const PASS_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the target may take to confirm the last pass to the managers. A target that restarted just then needs another last pass.
-pub const CONFIRMATION: Duration = Duration::from_secs(10);
+pub const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each progress report is an entry in the Raft log.
-const PROGRESS: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The I/O operations of the source node.
 #[async_trait]
@@ -30,76 +30,80 @@ pub trait Source: Sync {
     /// Makes passes until another one would not shorten the last pass.
     async fn catch_up(&self, session: &mut Self::Session) -> Result<(), VolumeError>;
     /// Waits until a connection breaks.
-    async fn broken(&self, session: &mut Self::Session) -> VolumeError;
+    async fn wait_disconnected(&self, session: &mut Self::Session) -> VolumeError;
     /// Makes the last pass. Fails if a container still uses a volume.
     async fn finish(&self, session: Self::Session) -> Result<(), VolumeError>;
     /// Returns the names under which the data is retained. Idempotent.
     async fn retain_data(&self) -> Result<Vec<String>, VolumeError>;
     /// Writes the counters of the current session into `status`.
-    fn progress(&self, status: &mut MoveStatus);
+    fn update_progress(&self, status: &mut MoveStatus);
 }
 
-pub async fn run(host: &impl Source, item: watch::Receiver<MoveItem>, status: &watch::Sender<MoveStatus>) {
+pub async fn run(
+    host: &impl Source,
+    item: watch::Receiver<MoveAssignment>,
+    status: &watch::Sender<MoveStatus>,
+) {
     let sending = async {
         tokio::select! {
             sent = send(host, &item, status) => sent,
-            () = show_progress(host, status) => Ok(()),
+            () = report_progress(host, status) => Ok(()),
         }
     };
     until_decided(&item, status, sending).await;
     let is_moved = item.borrow().phase() == MovePhase::Moved;
     if is_moved {
-        status.send_modify(|status| host.progress(status));
+        status.send_modify(|status| host.update_progress(status));
         clean_up(status, || host.retain_data()).await;
     }
 }
 
-async fn show_progress(host: &impl Source, status: &watch::Sender<MoveStatus>) {
-    let mut ticks = interval(PROGRESS);
+async fn report_progress(host: &impl Source, status: &watch::Sender<MoveStatus>) {
+    let mut ticks = interval(PROGRESS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let mut now = status.borrow().clone();
-        host.progress(&mut now);
-        publish(status, now);
+        let mut current = status.borrow().clone();
+        host.update_progress(&mut current);
+        publish(status, current);
     }
 }
 
 async fn send(
     host: &impl Source,
-    item: &watch::Receiver<MoveItem>,
+    item: &watch::Receiver<MoveAssignment>,
     status: &watch::Sender<MoveStatus>,
 ) -> Result<(), VolumeError> {
-    let mut last = String::new();
-    for _ in 0..MAX_BREAKS {
+    let mut last_error = String::new();
+    for _ in 0..MAX_DISCONNECTS {
         let Some(session) = connect(host, item).await? else {
             return Ok(());
         };
         match copy(host, session, item, status).await {
             Ok(())
-                if timeout(CONFIRMATION, until(item, |item| item.target.is_complete))
+                if timeout(CONFIRMATION_TIMEOUT, until(item, |item| item.target.is_complete))
                     .await
                     .is_ok() =>
             {
                 return Ok(());
             }
-            Ok(()) => last = "the target did not confirm the last pass".to_string(),
-            Err(error) if error.is_transient => last = error.text,
+            Ok(()) => last_error = "the target did not confirm the last pass".to_string(),
+            Err(error) if error.is_transient => last_error = error.text,
             Err(error) => return Err(error),
         }
-        tracing::info!(error = last, "a move of volumes connects again");
+        tracing::info!(error = last_error, "a move of volumes connects again");
         status.send_modify(|status| status.is_ready = false);
         sleep(RETRY_DELAY).await;
     }
     Err(VolumeError::permanent(format!(
-        "the copy broke off {MAX_BREAKS} times: {last}"
+        "the copy broke off {MAX_DISCONNECTS} times: {last_error}"
     )))
 }
 
 /// Returns `None` if the target already has all data.
 async fn connect<S: Source>(
     host: &S,
-    item: &watch::Receiver<MoveItem>,
+    item: &watch::Receiver<MoveAssignment>,
 ) -> Result<Option<S::Session>, VolumeError> {
     let mut failing_since = None;
     loop {
@@ -125,21 +129,21 @@ async fn connect<S: Source>(
 async fn copy<S: Source>(
     host: &S,
     mut session: S::Session,
-    item: &watch::Receiver<MoveItem>,
+    item: &watch::Receiver<MoveAssignment>,
     status: &watch::Sender<MoveStatus>,
 ) -> Result<(), VolumeError> {
-    let has_stopped = |item: &MoveItem| item.phase() == MovePhase::Sending;
+    let has_stopped = |item: &MoveAssignment| item.phase() == MovePhase::Sending;
     let is_last = || has_stopped(&item.borrow());
     while !is_last() {
         host.catch_up(&mut session).await?;
         status.send_modify(|status| {
             status.is_ready = true;
-            host.progress(status);
+            host.update_progress(status);
         });
         tokio::select! {
             () = until(item, has_stopped) => {}
-            error = host.broken(&mut session) => return Err(error),
-            () = sleep(NEXT_PASS) => {}
+            error = host.wait_disconnected(&mut session) => return Err(error),
+            () = sleep(PASS_INTERVAL) => {}
         }
     }
     host.finish(session).await

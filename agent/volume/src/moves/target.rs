@@ -5,7 +5,7 @@ use std::task::Poll;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use skep_model::{MoveItem, MovePhase, MoveStatus};
+use skep_model::{MoveAssignment, MovePhase, MoveStatus};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
@@ -33,20 +33,24 @@ pub trait Target: Sync {
     async fn clean_up(&self, is_moved: bool) -> Result<Vec<String>, VolumeError>;
 }
 
-pub async fn run(host: &impl Target, item: watch::Receiver<MoveItem>, status: &watch::Sender<MoveStatus>) {
-    until_decided(&item, status, take(host, &item, status)).await;
+pub async fn run(
+    host: &impl Target,
+    item: watch::Receiver<MoveAssignment>,
+    status: &watch::Sender<MoveStatus>,
+) {
+    until_decided(&item, status, receive_and_install(host, &item, status)).await;
     let is_moved = item.borrow().phase() == MovePhase::Moved;
     clean_up(status, || host.clean_up(is_moved)).await;
 }
 
-async fn take(
+async fn receive_and_install(
     host: &impl Target,
-    item: &watch::Receiver<MoveItem>,
+    item: &watch::Receiver<MoveAssignment>,
     status: &watch::Sender<MoveStatus>,
 ) -> Result<(), VolumeError> {
     if !with_retries(|| host.has_all()).await? {
         with_retries(|| host.prepare()).await?;
-        let MoveItem {
+        let MoveAssignment {
             volumes,
             replication_id,
             ..
@@ -96,7 +100,7 @@ async fn receive_all<T: Target>(
                 is_complete[number] = false;
                 sessions[number] = Some(host.receive(connection));
             }
-            (number, result) = next_end(&mut sessions) => match result {
+            (number, result) = next_finished(&mut sessions) => match result {
                 Ok(()) => is_complete[number] = true,
                 Err(error) if error.is_transient => tracing::info!(error = error.text, "a move of volumes waits for its source"),
                 Err(error) => return Err(error),
@@ -107,7 +111,7 @@ async fn receive_all<T: Target>(
 }
 
 /// Runs all sessions until one ends, and removes that session.
-async fn next_end(sessions: &mut Sessions<'_>) -> (usize, Result<(), VolumeError>) {
+async fn next_finished(sessions: &mut Sessions<'_>) -> (usize, Result<(), VolumeError>) {
     poll_fn(|context| {
         for (number, session) in sessions.iter_mut().enumerate() {
             if let Some(Poll::Ready(result)) = session.as_mut().map(|session| session.as_mut().poll(context))

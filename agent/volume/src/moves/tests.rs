@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use skep_model::{MoveItem, MovePhase, MoveStatus};
+use skep_model::{MoveAssignment, MovePhase, MoveStatus};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
-use super::source::{self, CONFIRMATION, MAX_BREAKS, NEXT_PASS, Source};
+use super::source::{self, CONFIRMATION_TIMEOUT, MAX_DISCONNECTS, PASS_INTERVAL, Source};
 use super::target::{self, Target};
 use crate::error::{RETRY_TIMEOUT, VolumeError};
 
-const MOMENT: Duration = Duration::from_millis(10);
+const SHORT_DELAY: Duration = Duration::from_millis(10);
 
 /// The test sends the result of the session through this channel.
 type Connection = oneshot::Receiver<Result<(), VolumeError>>;
@@ -50,12 +50,12 @@ impl Source for Script {
         self.step("catch up")
     }
 
-    async fn broken(&self, (): &mut ()) -> VolumeError {
+    async fn wait_disconnected(&self, (): &mut ()) -> VolumeError {
         loop {
             let error = self.errors.lock().pop_front_if(|(step, _)| *step == "broken");
             match error {
                 Some((_, error)) => return error,
-                None => sleep(MOMENT / 2).await,
+                None => sleep(SHORT_DELAY / 2).await,
             }
         }
     }
@@ -68,7 +68,7 @@ impl Source for Script {
         self.step("retain data").map(|()| vec!["old".to_string()])
     }
 
-    fn progress(&self, _: &mut MoveStatus) {}
+    fn update_progress(&self, _: &mut MoveStatus) {}
 }
 
 #[async_trait]
@@ -110,16 +110,16 @@ impl Target for Script {
 /// The running part of a move on one node.
 struct Participant {
     script: Arc<Script>,
-    item: watch::Sender<MoveItem>,
+    item: watch::Sender<MoveAssignment>,
     status: watch::Sender<MoveStatus>,
 }
 
 impl Participant {
     fn start(is_source: bool, phase: MovePhase, script: Script) -> Participant {
-        let (item, seen) = watch::channel(MoveItem {
+        let (item, seen) = watch::channel(MoveAssignment {
             phase: phase as i32,
             volumes: vec!["a".into(), "b".into()],
-            ..MoveItem::default()
+            ..MoveAssignment::default()
         });
         let (script, status) = (Arc::new(script), watch::Sender::default());
         let (host, reported) = (script.clone(), status.clone());
@@ -152,7 +152,7 @@ impl Participant {
 
     /// Lets time pass, and returns the steps since the last call.
     async fn after(&self, time: Duration) -> Vec<&'static str> {
-        sleep(time + MOMENT).await;
+        sleep(time + SHORT_DELAY).await;
         std::mem::take(&mut self.script.steps.lock())
     }
 
@@ -184,7 +184,7 @@ async fn the_source_finishes_only_after_the_stop_and_retains_data_only_after_the
     assert_eq!(participant.steps().await, ["connect", "catch up"]);
     assert!(participant.status().is_ready);
     participant.enter(MovePhase::Stopping);
-    assert_eq!(participant.after(NEXT_PASS).await, ["catch up"]);
+    assert_eq!(participant.after(PASS_INTERVAL).await, ["catch up"]);
     participant.enter(MovePhase::Sending);
     assert_eq!(participant.steps().await, ["finish"]);
     participant
@@ -201,7 +201,7 @@ async fn the_source_finishes_only_after_the_stop_and_retains_data_only_after_the
     assert_eq!(participant.after(RETRY_TIMEOUT).await, ["retain data"; 2]);
     let status = participant.status();
     assert!(
-        status.is_done && status.error.is_empty() && status.kept == ["old"],
+        status.is_done && status.error.is_empty() && status.retained == ["old"],
         "{status:?}"
     );
 }
@@ -219,7 +219,9 @@ async fn the_source_repeats_a_last_pass_that_the_target_never_confirmed() {
     let participant = Participant::source(MovePhase::Sending);
     assert_eq!(participant.steps().await, ["connect", "finish"]);
     assert_eq!(
-        participant.after(CONFIRMATION + Duration::from_secs(2)).await,
+        participant
+            .after(CONFIRMATION_TIMEOUT + Duration::from_secs(2))
+            .await,
         ["connect", "finish"]
     );
 }
@@ -247,7 +249,7 @@ async fn the_source_outlasts_a_restart_of_the_target_but_not_its_absence() {
 async fn the_source_gives_up_on_a_permanent_error_and_on_connections_that_keep_breaking() {
     for (error, tries) in [
         (VolumeError::permanent("why"), 1),
-        (VolumeError::transient("why"), MAX_BREAKS),
+        (VolumeError::transient("why"), MAX_DISCONNECTS),
     ] {
         let participant = Participant::source(MovePhase::Sending);
         participant.fail("finish", 1000, &error);
@@ -339,7 +341,7 @@ async fn the_newest_status_is_sent_until_a_manager_has_it() {
             Ok(())
         })
     }));
-    sleep(MOMENT).await;
+    sleep(SHORT_DELAY).await;
     status.send_modify(|status| status.port = 1);
     sleep(RETRY_TIMEOUT).await;
     status.send_modify(|status| status.port = 2);

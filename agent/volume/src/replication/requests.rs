@@ -7,7 +7,7 @@ use skep_model::id::object_id;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, is_wanted, node_name};
 use skep_orchestrator::volume::local;
-use skep_orchestrator::volume::replication::policy::{self, trouble};
+use skep_orchestrator::volume::replication::policy::{self, stall_reason};
 use skep_orchestrator::volume::replication::{failover, labels};
 
 /// A replication request. The variants' comments name their responses.
@@ -19,13 +19,13 @@ pub enum Request {
     SetInterval(Nanos),
     /// Sets the swarm's label `skep.volume.replication-nodes`.
     SetNodes(String),
-    /// A [`Proposed`] for each group of volumes.
+    /// A [`FailoverProposal`] for each group of volumes.
     ProposeFailover {
         volume: Option<String>,
         from: Option<String>,
     },
     /// The ids of the moves.
-    StartFailover(Vec<Proposed>),
+    StartFailover(Vec<FailoverProposal>),
     /// [`Nearest`], if the standby has a recovery point at or before `at`, and no backup can be closer.
     Nearest {
         node_id: String,
@@ -61,7 +61,7 @@ pub struct ReplicationRow {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Proposed {
+pub struct FailoverProposal {
     pub from_id: String,
     pub from: String,
     pub volumes: Vec<String>,
@@ -71,7 +71,7 @@ pub struct Proposed {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Nearest {
+pub struct NearestRecoveryPoint {
     /// The standby node uses its last recovery point at or before this one. It may have recovery points that the managers do not know yet.
     pub recovery_point: RecoveryPoint,
     /// The last of these recovery points that the managers know.
@@ -89,19 +89,23 @@ pub fn handle_request(state: &ClusterState, request: Request) -> anyhow::Result<
         Request::List => (json!(list(state)), None),
         Request::SetInterval(every) => (
             Value::Null,
-            Some(Change::SetReplicationInterval(SetReplicationInterval { every })),
+            Some(Change::SetReplicationInterval(SetReplicationInterval {
+                interval: every,
+            })),
         ),
         Request::SetNodes(text) => (Value::Null, Some(set_nodes(state, text)?)),
         Request::ProposeFailover { volume, from } => (json!(propose(state, volume, from.as_deref())?), None),
         Request::StartFailover(confirmed) => {
             let moves = confirmed
                 .iter()
-                .map(|one| start(state, one))
+                .map(|one| confirm_failover(state, one))
                 .collect::<anyhow::Result<Vec<_>>>()?;
-            let ids: Vec<&String> = moves.iter().map(|of| &of.id).collect();
+            let ids: Vec<&String> = moves.iter().map(|volume_move| &volume_move.id).collect();
             (json!(ids), Some(Change::StartMoves(StartMoves { moves })))
         }
-        Request::Nearest { node_id, volume, at } => (json!(nearest(state, &node_id, volume, at)), None),
+        Request::Nearest { node_id, volume, at } => {
+            (json!(nearest_recovery_point(state, &node_id, volume, at)), None)
+        }
     })
 }
 
@@ -118,7 +122,7 @@ fn set_nodes(state: &ClusterState, text: String) -> anyhow::Result<Change> {
 }
 
 fn list(state: &ClusterState) -> Overview {
-    let groups = policy::all(state);
+    let groups = policy::all_groups(state);
     let row = |replication: &VolumeReplication| {
         let group = groups
             .iter()
@@ -144,12 +148,12 @@ fn list(state: &ClusterState) -> Overview {
             volumes: replication.volumes.clone(),
             from: state.name_of_node(&replication.from).to_string(),
             to: Some(state.name_of_node(&replication.to).to_string()),
-            every_s: replication.every / SECOND,
-            real_interval_s: replication.real_interval / SECOND,
+            every_s: replication.interval / SECOND,
+            real_interval_s: replication.actual_interval / SECOND,
             held: replication.standby.clone(),
             is_relayed: replication.source.is_relayed,
             failover_s: lease.map(|lease| lease.terms.after / SECOND),
-            trouble: is_down.or(reason).or_else(|| trouble(state, replication)),
+            trouble: is_down.or(reason).or_else(|| stall_reason(state, replication)),
         }
     };
     let mut copies: Vec<ReplicationRow> = state
@@ -164,7 +168,7 @@ fn list(state: &ClusterState) -> Overview {
             .map(|group| ReplicationRow {
                 volumes: group.volumes.clone(),
                 from: state.name_of_node(group.node_id).to_string(),
-                trouble: Some(group.why_no_standby()),
+                trouble: Some(group.no_standby_reason()),
                 ..ReplicationRow::default()
             }),
     );
@@ -186,7 +190,7 @@ fn propose(
     state: &ClusterState,
     volume: Option<String>,
     from: Option<&str>,
-) -> anyhow::Result<Vec<Proposed>> {
+) -> anyhow::Result<Vec<FailoverProposal>> {
     let is_requested = |node: &&Node| from.is_none_or(|from| node.id == from || node_name(node) == from);
     let nodes: Vec<&Node> = state
         .nodes
@@ -201,11 +205,13 @@ fn propose(
             .volume_replications
             .values()
             .filter(|replication| replication.from == node.id);
-        let used = policy::on(state, &node.id).into_iter().map(|group| group.volumes);
+        let used = policy::groups_on_node(state, &node.id)
+            .into_iter()
+            .map(|group| group.volumes);
         for volumes in used.chain(copies.map(|replication| replication.volumes.clone())) {
             let is_new = !groups
                 .iter()
-                .any(|(of, known)| of.id == node.id && known.iter().any(|one| volumes.contains(one)));
+                .any(|(owner, known)| owner.id == node.id && known.iter().any(|one| volumes.contains(one)));
             if is_new && volume.as_ref().is_none_or(|volume| volumes.contains(volume)) {
                 groups.push((node, volumes));
             }
@@ -231,21 +237,21 @@ fn propose(
             .any(|task| task.service.name == name && is_wanted(task))
     };
     let proposed = |(node, volumes): (&Node, Vec<String>)| {
-        let of = failover::propose(state, &node.id, &volumes);
-        Proposed {
+        let owner = failover::propose(state, &node.id, &volumes);
+        FailoverProposal {
             from_id: node.id.clone(),
             from: node_name(node).to_string(),
-            volumes: of.as_ref().map_or(volumes, |of| of.volumes.clone()),
-            services: of
+            volumes: owner.as_ref().map_or(volumes, |owner| owner.volumes.clone()),
+            services: owner
                 .iter()
-                .flat_map(|of| &of.services)
+                .flat_map(|owner| &owner.services)
                 .filter(|name| will_start(name))
                 .cloned()
                 .collect(),
-            standby: of.map(|of| {
+            standby: owner.map(|owner| {
                 (
-                    state.name_of_node(&of.to).to_string(),
-                    of.recovery_point.unwrap_or_default().at,
+                    state.name_of_node(&owner.to).to_string(),
+                    owner.recovery_point.unwrap_or_default().at,
                 )
             }),
         }
@@ -254,24 +260,29 @@ fn propose(
 }
 
 /// Checks the proposal again, because the user may have taken a while to confirm it.
-fn start(state: &ClusterState, confirmed: &Proposed) -> anyhow::Result<VolumeMove> {
-    let of =
+fn confirm_failover(state: &ClusterState, confirmed: &FailoverProposal) -> anyhow::Result<VolumeMove> {
+    let planned =
         failover::propose(state, &confirmed.from_id, &confirmed.volumes).map_err(|reason| anyhow!(reason))?;
     let (_, at) = confirmed.standby.as_ref().ok().context("there is no copy")?;
-    let is_same = of.volumes == confirmed.volumes
-        && of
+    let is_same = planned.volumes == confirmed.volumes
+        && planned
             .recovery_point
             .as_ref()
             .is_some_and(|replication| replication.at >= *at);
     ensure!(is_same, "the copies have changed: run the command again");
     Ok(VolumeMove {
         id: object_id(rand::random()),
-        ..of
+        ..planned
     })
 }
 
-fn nearest(state: &ClusterState, node_id: &str, volume: String, at: Timestamp) -> Option<Nearest> {
-    let saved_at = local::record(state, node_id, &volume).map_or(0, VolumeRecord::saved_at);
+fn nearest_recovery_point(
+    state: &ClusterState,
+    node_id: &str,
+    volume: String,
+    at: Timestamp,
+) -> Option<NearestRecoveryPoint> {
+    let saved_at = local::record(state, node_id, &volume).map_or(0, VolumeRecord::last_backup_at);
     let mut copies = failover::complete_standbys(state, node_id, &[volume]).into_iter();
     copies.find_map(|replication| {
         let found = *replication
@@ -279,7 +290,7 @@ fn nearest(state: &ClusterState, node_id: &str, volume: String, at: Timestamp) -
             .iter()
             .rfind(|recovery_point| **recovery_point <= at)?;
         let is_nearest = at <= replication.standby.at || saved_at <= replication.standby.at;
-        (is_nearest && state.may_run(&replication.to)).then(|| Nearest {
+        (is_nearest && state.may_run(&replication.to)).then(|| NearestRecoveryPoint {
             recovery_point: RecoveryPoint {
                 replication_id: replication.id.clone(),
                 // The managers cap `standby.at` at their own clock, which may lag behind the source's.

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use skep_common::blocking::in_place;
 use skep_docker::engine::backups::hidden_volume;
 use skep_manager::Clock;
-use skep_model::{RecoveryPoint, ReplicationItem, VolumeMarker};
+use skep_model::{RecoveryPoint, ReplicationAssignment, VolumeMarker};
 use skep_orchestrator::volume::replication::labels::PAUSE;
 use skep_storage::Options;
 use skep_storage::backups::VolumeDir;
@@ -15,7 +15,7 @@ use skep_storage::replication::Commit;
 use skep_storage::worker::Replicator;
 use tokio::sync::watch;
 
-use super::source::{Round, Source};
+use super::source::{RoundOutcome, Source};
 use crate::context::NodeContext;
 use crate::error::{VolumeError, ensure_complete};
 use crate::freezer::{Freezer, freezer_files_of};
@@ -23,14 +23,14 @@ use crate::local::paths::transfer_path;
 use crate::local::store::Store;
 use crate::local::verify::verify;
 use crate::process::TRANSFER;
-use crate::transport::link::{Described, Handshake, dial};
+use crate::transport::link::{Handshake, VolumeDescriptor, dial};
 
-pub struct Rounds {
+pub struct RoundRunner {
     store: Store,
     context: NodeContext,
     clock: Clock,
     freezer: Freezer,
-    item: watch::Receiver<ReplicationItem>,
+    item: watch::Receiver<ReplicationAssignment>,
 }
 
 pub struct Session {
@@ -43,9 +43,9 @@ pub struct Session {
     pause_ms: u32,
 }
 
-impl Rounds {
-    pub fn new(context: &NodeContext, item: watch::Receiver<ReplicationItem>) -> Rounds {
-        Rounds {
+impl RoundRunner {
+    pub fn new(context: &NodeContext, item: watch::Receiver<ReplicationAssignment>) -> RoundRunner {
+        RoundRunner {
             store: Store::new(context),
             context: context.clone(),
             clock: context.clock.clone(),
@@ -57,8 +57,8 @@ impl Rounds {
     /// Fails if a volume has vanished or was replaced, so that other data never overwrites the standby.
     async fn ensure_same_data(&self, session: &Session) -> Result<(), VolumeError> {
         for marker in &session.markers {
-            let now = verify(&self.store, &self.context, &marker.name).await?.expected;
-            if (&now.id, now.generation) != (&marker.id, marker.generation) {
+            let current = verify(&self.store, &self.context, &marker.name).await?.expected;
+            if (&current.id, current.generation) != (&marker.id, marker.generation) {
                 return Err(VolumeError::transient(format!("{} has new data", marker.name)));
             }
         }
@@ -104,11 +104,11 @@ impl Rounds {
 }
 
 #[async_trait]
-impl Source for Rounds {
+impl Source for RoundRunner {
     type Session = Session;
 
     async fn connect(&self) -> Result<(Session, bool), VolumeError> {
-        let (item, mut live, mut folders) = (self.item.borrow().clone(), Vec::new(), Vec::new());
+        let (item, mut live, mut dirs) = (self.item.borrow().clone(), Vec::new(), Vec::new());
         let mut handshake = handshake(
             &self.store,
             &item,
@@ -117,7 +117,7 @@ impl Source for Rounds {
         let mut markers = Vec::new();
         for volume in &item.volumes {
             let marker = verify(&self.store, &self.context, volume).await?.expected;
-            let found = self.store.readable(volume).await?;
+            let found = self.store.find_readable(volume).await?;
             let found =
                 found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {volume}")))?;
             if !found.is_local {
@@ -125,9 +125,9 @@ impl Source for Rounds {
                     "{volume} has a driver or options that keep its data elsewhere"
                 )));
             }
-            folders.push(in_place(|| transfer_path(volume, &found.live))?);
+            dirs.push(in_place(|| transfer_path(volume, &found.live))?);
             handshake.bytes += TRANSFER.measure(found.live.clone()).await?.bytes;
-            handshake.volumes.push(Described {
+            handshake.volumes.push(VolumeDescriptor {
                 name: volume.clone(),
                 labels: found.labels,
                 marker: marker.clone(),
@@ -136,13 +136,13 @@ impl Source for Rounds {
             live.push(found.live);
         }
         let (port, mut is_relayed) = (item.port.unwrap_or(0), false);
-        let mut line = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
+        let mut stream = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
         // A replication keeps its connection for months, so a relayed one is dialed again. The direct attempt may have failed only because the standby node was still starting.
         if std::mem::take(&mut is_relayed) {
-            line = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
+            stream = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
         }
         let replicator = TRANSFER
-            .start_replicator(line, folders, Options::default())
+            .start_replicator(stream, dirs, Options::default())
             .await?;
         Ok((
             Session {
@@ -155,7 +155,7 @@ impl Source for Rounds {
         ))
     }
 
-    async fn round(&self, session: &mut Session) -> Result<Round, VolumeError> {
+    async fn run_round(&self, session: &mut Session) -> Result<RoundOutcome, VolumeError> {
         let (at, pause_ms) = (self.clock.now(), session.pause_ms);
         let (pass, is_current) = session.replicator.catch_up().await?;
         ensure_complete(&[pass])?;
@@ -166,15 +166,15 @@ impl Source for Rounds {
         self.ensure_same_data(session).await?;
         session.replicator.end_round(commit.clone().ok()).await?;
         session.pause_ms = commit.as_ref().map_or(pause_ms, |commit| commit.pause_ms);
-        Ok(commit.map_or_else(Round::Skipped, |_| Round::Done))
+        Ok(commit.map_or_else(RoundOutcome::Skipped, |_| RoundOutcome::Done))
     }
 
-    async fn broken(&self, session: &mut Session) -> VolumeError {
-        session.replicator.broken().await.into()
+    async fn wait_disconnected(&self, session: &mut Session) -> VolumeError {
+        session.replicator.wait_for_failure().await.into()
     }
 }
 
-fn handshake(store: &Store, item: &ReplicationItem, volume: &str) -> Handshake {
+fn handshake(store: &Store, item: &ReplicationAssignment, volume: &str) -> Handshake {
     Handshake {
         id: item.id.clone(),
         volume: volume.to_string(),
@@ -198,9 +198,9 @@ pub async fn fetch(
         .get(&recovery_point.replication_id)
         .cloned();
     let item = item.ok_or_else(|| VolumeError::permanent("the copy was removed"))?;
-    for VolumeDir { volume, folder } in dirs {
+    for VolumeDir { volume, dir: folder } in dirs {
         let handshake = Handshake {
-            wanted_at: Some(recovery_point.at),
+            recovery_point: Some(recovery_point.at),
             ..handshake(store, &item, volume)
         };
         let line = dial(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use skep_common::publish::publish;
-use skep_model::{ReplicationItem, ReplicationStatus};
+use skep_model::{ReplicationAssignment, ReplicationStatus};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -16,9 +16,9 @@ use crate::error::{VolumeError, until};
 const TRANSIENT_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 const PERMANENT_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
 /// The maximum backoff after repeatedly skipped rounds, in replication intervals.
-const MAX_INTERVALS: u32 = 10;
+const MAX_BACKOFF_INTERVALS: u32 = 10;
 
-pub enum Round {
+pub enum RoundOutcome {
     Done,
     /// The standby node keeps its last recovery point. The text says why, for users.
     Skipped(String),
@@ -31,14 +31,14 @@ pub trait Source: Sync {
 
     /// Also returns whether the connection goes through a manager.
     async fn connect(&self) -> Result<(Self::Session, bool), VolumeError>;
-    async fn round(&self, session: &mut Self::Session) -> Result<Round, VolumeError>;
+    async fn run_round(&self, session: &mut Self::Session) -> Result<RoundOutcome, VolumeError>;
     /// Waits until the connection breaks.
-    async fn broken(&self, session: &mut Self::Session) -> VolumeError;
+    async fn wait_disconnected(&self, session: &mut Self::Session) -> VolumeError;
 }
 
 pub async fn run(
     host: &impl Source,
-    item: watch::Receiver<ReplicationItem>,
+    item: watch::Receiver<ReplicationAssignment>,
     status: &watch::Sender<ReplicationStatus>,
 ) {
     loop {
@@ -52,12 +52,12 @@ pub async fn run(
 
 async fn replicate(
     host: &impl Source,
-    item: &watch::Receiver<ReplicationItem>,
+    item: &watch::Receiver<ReplicationAssignment>,
     status: &watch::Sender<ReplicationStatus>,
 ) {
     let mut failures = 0;
     loop {
-        let Err(error) = session(host, item, status, &mut failures).await;
+        let Err(error) = run_session(host, item, status, &mut failures).await;
         let (first, max) = if error.is_transient {
             TRANSIENT_BACKOFF
         } else {
@@ -78,18 +78,18 @@ async fn replicate(
     }
 }
 
-async fn session(
+async fn run_session(
     host: &impl Source,
-    item: &watch::Receiver<ReplicationItem>,
+    item: &watch::Receiver<ReplicationAssignment>,
     status: &watch::Sender<ReplicationStatus>,
     failures: &mut u32,
 ) -> Result<std::convert::Infallible, VolumeError> {
     let ((mut session, is_relayed), mut skipped) = (host.connect().await?, 0);
     loop {
         let began = Instant::now();
-        let error = match host.round(&mut session).await? {
-            Round::Done => String::new(),
-            Round::Skipped(reason) => reason,
+        let error = match host.run_round(&mut session).await? {
+            RoundOutcome::Done => String::new(),
+            RoundOutcome::Skipped(reason) => reason,
         };
         (*failures, skipped) = (0, if error.is_empty() { 0 } else { skipped + 1 });
         publish(
@@ -103,22 +103,22 @@ async fn session(
         // At least a fifth of the time is left for other work, however long a round takes.
         let earliest = Instant::now() + began.elapsed() / 4;
         loop {
-            let every = item.borrow().every;
+            let interval = item.borrow().interval;
             tokio::select! {
-                () = sleep_until(earliest.max(began + pause(Duration::from_nanos(every.unsigned_abs()), skipped))) => break,
-                () = until(item, |item| item.every != every) => {}
-                error = host.broken(&mut session) => return Err(error),
+                () = sleep_until(earliest.max(began + round_interval(Duration::from_nanos(interval.unsigned_abs()), skipped))) => break,
+                () = until(item, |item| item.interval != interval) => {}
+                error = host.wait_disconnected(&mut session) => return Err(error),
             }
         }
     }
 }
 
 /// The time from the start of a round to the start of the next. A single skipped round is retried soon, because the cause may be transient.
-fn pause(every: Duration, skipped: u32) -> Duration {
+fn round_interval(interval: Duration, skipped: u32) -> Duration {
     match skipped {
-        0 => every,
-        1 => every / 6,
-        _ => every * MAX_INTERVALS.min(skipped - 1),
+        0 => interval,
+        1 => interval / 6,
+        _ => interval * MAX_BACKOFF_INTERVALS.min(skipped - 1),
     }
 }
 
@@ -132,12 +132,12 @@ mod tests {
     use super::*;
 
     /// A time in seconds, and the change that is applied to the item at that time.
-    type Change = (u64, fn(&mut ReplicationItem));
+    type Change = (u64, fn(&mut ReplicationAssignment));
 
     /// Each round takes its duration and its result from the script.
     struct Scripted {
         start: Instant,
-        script: Mutex<VecDeque<(u64, Result<Round, VolumeError>)>>,
+        script: Mutex<VecDeque<(u64, Result<RoundOutcome, VolumeError>)>>,
         log: Mutex<Vec<String>>,
     }
 
@@ -158,30 +158,33 @@ mod tests {
             Ok(((), false))
         }
 
-        async fn round(&self, (): &mut ()) -> Result<Round, VolumeError> {
+        async fn run_round(&self, (): &mut ()) -> Result<RoundOutcome, VolumeError> {
             self.note("round");
             let (seconds, result) = self
                 .script
                 .lock()
                 .pop_front()
-                .unwrap_or((u64::from(u32::MAX), Ok(Round::Done)));
+                .unwrap_or((u64::from(u32::MAX), Ok(RoundOutcome::Done)));
             sleep(Duration::from_secs(seconds)).await;
             result
         }
 
-        async fn broken(&self, (): &mut ()) -> VolumeError {
+        async fn wait_disconnected(&self, (): &mut ()) -> VolumeError {
             std::future::pending().await
         }
     }
 
     /// Runs the script for an hour, with changes of the item at certain seconds. Returns the log and the last error.
-    async fn play(script: Vec<(u64, Result<Round, VolumeError>)>, changes: &[Change]) -> (String, String) {
+    async fn play(
+        script: Vec<(u64, Result<RoundOutcome, VolumeError>)>,
+        changes: &[Change],
+    ) -> (String, String) {
         let (start, script, log) = (Instant::now(), Mutex::new(script.into()), Mutex::default());
         let host = Scripted { start, script, log };
-        let item = watch::Sender::new(ReplicationItem {
-            every: 60 * SECOND,
+        let item = watch::Sender::new(ReplicationAssignment {
+            interval: 60 * SECOND,
             port: Some(1),
-            ..ReplicationItem::default()
+            ..ReplicationAssignment::default()
         });
         let status = watch::Sender::default();
         let changing = async {
@@ -198,13 +201,17 @@ mod tests {
         (host.log.lock().join(", "), status.borrow().error.clone())
     }
 
-    fn skipped() -> (u64, Result<Round, VolumeError>) {
-        (1, Ok(Round::Skipped("too slow".into())))
+    fn skipped() -> (u64, Result<RoundOutcome, VolumeError>) {
+        (1, Ok(RoundOutcome::Skipped("too slow".into())))
     }
 
     #[tokio::test(start_paused = true)]
     async fn rounds_keep_their_interval_and_slow_rounds_back_off() {
-        let (log, _) = play(vec![(5, Ok(Round::Done)), (100, Ok(Round::Done))], &[]).await;
+        let (log, _) = play(
+            vec![(5, Ok(RoundOutcome::Done)), (100, Ok(RoundOutcome::Done))],
+            &[],
+        )
+        .await;
         assert_eq!(log, "connect 0, round 0, round 60, round 185");
     }
 
@@ -215,7 +222,10 @@ mod tests {
             (log.as_str(), error.as_str()),
             ("connect 0, round 0, round 10, round 70, round 190", "too slow")
         );
-        assert_eq!(play(vec![skipped(), (1, Ok(Round::Done))], &[]).await.1, "");
+        assert_eq!(
+            play(vec![skipped(), (1, Ok(RoundOutcome::Done))], &[]).await.1,
+            ""
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -224,7 +234,7 @@ mod tests {
             || (0, Err(VolumeError::permanent("full"))),
             || (0, Err(VolumeError::transient("broken"))),
         );
-        let (log, error) = play(vec![full(), full(), (0, Ok(Round::Done)), broken()], &[]).await;
+        let (log, error) = play(vec![full(), full(), (0, Ok(RoundOutcome::Done)), broken()], &[]).await;
         let expected =
             "connect 0, round 0, connect 10, round 10, connect 30, round 30, round 90, connect 91, round 91";
         assert_eq!((log.as_str(), error.as_str()), (expected, "broken"));
@@ -233,11 +243,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_new_interval_counts_at_once_and_a_pause_ends_the_round() {
         let changes: [Change; 3] = [
-            (5, |item| item.every = 10 * SECOND),
+            (5, |item| item.interval = 10 * SECOND),
             (20, |item| item.is_paused = true),
             (500, |item| item.is_paused = false),
         ];
-        let (log, _) = play(vec![(1, Ok(Round::Done))], &changes).await;
+        let (log, _) = play(vec![(1, Ok(RoundOutcome::Done))], &changes).await;
         assert_eq!(log, "connect 0, round 0, round 10, connect 500, round 500");
     }
 }

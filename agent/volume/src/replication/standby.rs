@@ -5,28 +5,28 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use skep_common::publish::publish;
-use skep_model::{ReplicationItem, ReplicationStatus};
-use skep_storage::replication::Held;
+use skep_model::{ReplicationAssignment, ReplicationStatus};
+use skep_storage::replication::StandbyStatus;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::store::StandbyStore;
 use crate::error::{RETRY_TIMEOUT, VolumeError, until};
 use crate::process::TRANSFER;
-use crate::transport::listener::{Arrival, Listener};
+use crate::transport::listener::{AcceptedConnection, Listener};
 
 /// Each progress report of an initial sync is an entry in the Raft log.
-const PROGRESS: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn run(
     standby_store: &StandbyStore,
     listener: &Listener,
-    item: watch::Receiver<ReplicationItem>,
+    item: watch::Receiver<ReplicationAssignment>,
     generation: u64,
     status: &watch::Sender<ReplicationStatus>,
 ) {
     let id = item.borrow().id.clone();
-    let note = |error: VolumeError| {
+    let report_error = |error: VolumeError| {
         let reported = ReplicationStatus {
             error: error.text.clone(),
             ..status.borrow().clone()
@@ -35,25 +35,25 @@ pub async fn run(
             tracing::warn!(id, error = error.text, "cannot hold a copy of volumes");
         }
     };
-    let held = loop {
-        match standby_store.held(&id).await {
-            Ok(held) => break watch::Sender::new(held),
-            Err(error) => note(error),
+    let state = loop {
+        match standby_store.load_state(&id).await {
+            Ok(state) => break watch::Sender::new(state),
+            Err(error) => report_error(error),
         }
         sleep(RETRY_TIMEOUT / 10).await;
     };
     let (port, connections) = listener.open(id.clone()).await;
-    let session = |arrival| serve(standby_store, item.borrow().clone(), generation, arrival, &held);
+    let session = |arrival| serve(standby_store, item.borrow().clone(), generation, arrival, &state);
     tokio::join!(
-        accept(connections, &item, session, note),
-        publish_status(held.subscribe(), port, status)
+        accept(connections, &item, session, report_error),
+        publish_status(state.subscribe(), port, status)
     );
 }
 
 /// Serves the newest connection, unless the replication is paused.
 async fn accept<C, F: Future<Output = Result<(), VolumeError>>>(
     mut connections: mpsc::Receiver<C>,
-    item: &watch::Receiver<ReplicationItem>,
+    item: &watch::Receiver<ReplicationAssignment>,
     serve: impl Fn(C) -> F,
     report: impl Fn(VolumeError),
 ) {
@@ -78,29 +78,31 @@ async fn accept<C, F: Future<Output = Result<(), VolumeError>>>(
 
 async fn serve(
     standby_store: &StandbyStore,
-    item: ReplicationItem,
+    item: ReplicationAssignment,
     generation: u64,
-    (number, connection): Arrival,
-    held: &watch::Sender<Held>,
+    (number, connection): AcceptedConnection,
+    state: &watch::Sender<StandbyStatus>,
 ) -> Result<(), VolumeError> {
     let handshake = connection.handshake.clone();
-    let before = *held.borrow();
+    let before = *state.borrow();
     let (location, options) = standby_store.prepare(&handshake, before, generation).await?;
-    let line = connection.welcome().await?;
-    match handshake.wanted_at {
+    let stream = connection.accept().await?;
+    match handshake.recovery_point {
         // The error is transient here: the source receives it, and the standby itself is fine.
         Some(at) => TRANSFER
-            .send_back(line, location, number, at, options)
+            .send_back(stream, location, number, at, options)
             .await
             .map_err(|error| VolumeError::transient(error.to_string())),
         None => match TRANSFER
-            .hold(line, location, item.volumes.len(), options, held)
+            .run_standby(stream, location, item.volumes.len(), options, state)
             .await
         {
             Err(skep_storage::Error::Peer { text, .. }) => Err(VolumeError::transient(text)),
-            Err(error @ skep_storage::Error::Full { .. }) if standby_store.held(&item.id).await?.at == 0 => {
+            Err(error @ skep_storage::Error::DiskFull { .. })
+                if standby_store.load_state(&item.id).await?.at == 0 =>
+            {
                 standby_store.discard(&item.id).await?;
-                held.send_replace(Held::default());
+                state.send_replace(StandbyStatus::default());
                 Err(error.into())
             }
             result => Ok(result?),
@@ -110,29 +112,34 @@ async fn serve(
 
 /// Publishes the standby's status. An error stays in it until the standby advances again.
 async fn publish_status(
-    mut held: watch::Receiver<Held>,
+    mut state: watch::Receiver<StandbyStatus>,
     port: u16,
     status: &watch::Sender<ReplicationStatus>,
 ) {
     loop {
-        let (now, known) = (*held.borrow_and_update(), status.borrow().clone());
-        let has_advanced = known.port.is_none() || now.at > known.at || now.bytes > known.bytes;
+        let (current, previous) = (*state.borrow_and_update(), status.borrow().clone());
+        let has_advanced =
+            previous.port.is_none() || current.at > previous.at || current.bytes > previous.bytes;
         let reported = ReplicationStatus {
-            error: if has_advanced { String::new() } else { known.error },
+            error: if has_advanced {
+                String::new()
+            } else {
+                previous.error
+            },
             is_relayed: false,
             port: Some(port.into()),
-            at: now.at,
-            changed_at: now.changed_at,
-            oldest_at: now.oldest_at,
-            pause_ms: now.pause_ms,
-            bytes: now.bytes,
-            history_bytes: now.history_bytes,
+            at: current.at,
+            changed_at: current.changed_at,
+            oldest_at: current.oldest_at,
+            pause_ms: current.pause_ms,
+            bytes: current.bytes,
+            history_bytes: current.history_bytes,
         };
         publish(status, reported);
-        if now.at == 0 {
-            sleep(PROGRESS).await;
+        if current.at == 0 {
+            sleep(PROGRESS_INTERVAL).await;
         }
-        if held.changed().await.is_err() {
+        if state.changed().await.is_err() {
             return;
         }
     }
@@ -146,7 +153,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_newer_connection_or_a_pause_ends_the_session() {
         let log = &Timeline::new();
-        let item = watch::Sender::new(ReplicationItem::default());
+        let item = watch::Sender::new(ReplicationAssignment::default());
         let (source, connections) = mpsc::channel(1);
         let serve = |name| async move {
             match name {
@@ -179,12 +186,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn progress_is_throttled_and_only_progress_clears_an_error() {
         let log = Timeline::new();
-        let held = watch::Sender::new(Held::default());
+        let held = watch::Sender::new(StandbyStatus::default());
         let status = watch::Sender::new(ReplicationStatus::default());
         let script = async {
             log.at(1).await;
             held.send_modify(|held| held.bytes = 5);
-            sleep(PROGRESS / 4).await;
+            sleep(PROGRESS_INTERVAL / 4).await;
             assert_eq!(status.borrow().bytes, 0);
             log.at(5).await;
             assert_eq!(status.borrow().bytes, 5);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use prost::Message;
 use skep_host::causes::chain;
-use skep_manager::{Line, connect_peer};
+use skep_manager::{ByteStream, connect_peer};
 use skep_model::MovePeer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -17,7 +17,7 @@ use crate::context::NodeContext;
 use crate::error::VolumeError;
 
 /// How long the source waits for a direct TCP connection before it asks a manager.
-const DIRECT: Duration = Duration::from_secs(2);
+const DIRECT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The target creates the volume before it responds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,17 +40,17 @@ pub struct Handshake {
     pub root_uid: u32,
     /// For replication: all of its volumes.
     #[prost(message, repeated, tag = "5")]
-    pub volumes: Vec<Described>,
+    pub volumes: Vec<VolumeDescriptor>,
     /// For replication: the source requests the volume back as it was at this recovery point.
     #[prost(int64, optional, tag = "6")]
-    pub wanted_at: Option<i64>,
+    pub recovery_point: Option<i64>,
     /// For replication: the disk space of all its volumes.
     #[prost(uint64, tag = "7")]
     pub bytes: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Described {
+pub struct VolumeDescriptor {
     #[prost(string, tag = "2")]
     pub name: String,
     #[prost(map = "string, string", tag = "1")]
@@ -66,7 +66,7 @@ pub async fn dial(
     port: u32,
     handshake: &Handshake,
     is_relayed: &mut bool,
-) -> Result<Line, VolumeError> {
+) -> Result<ByteStream, VolumeError> {
     let mut direct = None;
     if !*is_relayed {
         let connected = dial_directly(context, peer, port).await;
@@ -75,11 +75,11 @@ pub async fn dial(
     }
     *is_relayed = direct.is_none();
     let connected = async {
-        let mut line = match direct {
-            Some(line) => line,
+        let mut stream = match direct {
+            Some(stream) => stream,
             None => {
                 let relayed = context.client.open_relay(&handshake.id, &peer.address).await;
-                secure(
+                tls_handshake(
                     context,
                     peer,
                     relayed.map_err(|error| io::Error::other(chain(&error)))?,
@@ -88,54 +88,55 @@ pub async fn dial(
             }
         };
         let bytes = handshake.encode_to_vec();
-        line.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?)
+        stream
+            .write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?)
             .await?;
-        line.write_all(&bytes).await?;
-        line.flush().await?;
-        timeout(RESPONSE_TIMEOUT, line.read_u8()).await??;
-        Ok::<_, io::Error>(line)
+        stream.write_all(&bytes).await?;
+        stream.flush().await?;
+        timeout(RESPONSE_TIMEOUT, stream.read_u8()).await??;
+        Ok::<_, io::Error>(stream)
     };
     let failed = |error| VolumeError::transient(format!("no connection to {}: {error}", peer.name));
     connected.await.map_err(failed)
 }
 
-async fn dial_directly(context: &NodeContext, peer: &MovePeer, port: u32) -> io::Result<Line> {
+async fn dial_directly(context: &NodeContext, peer: &MovePeer, port: u32) -> io::Result<ByteStream> {
     let address: IpAddr = peer.address.parse().map_err(io::Error::other)?;
     let port = u16::try_from(port).map_err(io::Error::other)?;
-    let stream = timeout(DIRECT, TcpStream::connect((address, port))).await??;
+    let stream = timeout(DIRECT_CONNECT_TIMEOUT, TcpStream::connect((address, port))).await??;
     stream.set_nodelay(true)?;
-    secure(context, peer, Box::new(stream)).await
+    tls_handshake(context, peer, Box::new(stream)).await
 }
 
-async fn secure(context: &NodeContext, peer: &MovePeer, line: Line) -> io::Result<Line> {
+async fn tls_handshake(context: &NodeContext, peer: &MovePeer, stream: ByteStream) -> io::Result<ByteStream> {
     let identity = context.identity.borrow().clone();
-    timeout(HANDSHAKE_TIMEOUT, connect_peer(line, &identity, peer)).await?
+    timeout(HANDSHAKE_TIMEOUT, connect_peer(stream, &identity, peer)).await?
 }
 
 /// A connection from the source, whose handshake has not been answered yet.
 pub struct Connection {
     pub handshake: Handshake,
-    line: Line,
+    stream: ByteStream,
 }
 
 impl Connection {
     /// Reads the handshake. The caller limits the time.
-    pub async fn read_handshake(mut line: Line) -> io::Result<Connection> {
-        let length = line.read_u32().await?;
+    pub async fn read_handshake(mut stream: ByteStream) -> io::Result<Connection> {
+        let length = stream.read_u32().await?;
         if length > MAX_HANDSHAKE_BYTES {
             return Err(io::Error::other("the handshake is too long"));
         }
         let mut bytes = vec![0; length as usize];
-        line.read_exact(&mut bytes).await?;
+        stream.read_exact(&mut bytes).await?;
         let handshake = Handshake::decode(bytes.as_slice()).map_err(io::Error::other)?;
-        Ok(Connection { handshake, line })
+        Ok(Connection { handshake, stream })
     }
 
     /// Tells the source that the target is ready for the volume.
-    pub async fn welcome(mut self) -> Result<Line, VolumeError> {
+    pub async fn accept(mut self) -> Result<ByteStream, VolumeError> {
         let broken = |error: io::Error| VolumeError::transient(format!("the connection broke: {error}"));
-        self.line.write_u8(0).await.map_err(broken)?;
-        self.line.flush().await.map_err(broken)?;
-        Ok(self.line)
+        self.stream.write_u8(0).await.map_err(broken)?;
+        self.stream.flush().await.map_err(broken)?;
+        Ok(self.stream)
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use skep_common::next_connection;
 use skep_host::causes::chain;
 use skep_host::core::address::wildcard;
-use skep_manager::{Line, TunnelRequest, accept_peer};
+use skep_manager::{ByteStream, TunnelRequest, accept_peer};
 use skep_model::MovePeer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{broadcast, mpsc};
@@ -26,18 +26,18 @@ const PORT: u16 = 7947;
 const MAX_HANDSHAKES: usize = 64;
 
 /// The index of the handshake's volume in its move or replication, and the connection.
-pub type Arrival = (usize, Connection);
+pub type AcceptedConnection = (usize, Connection);
 /// The channels that wait for connections, by move or replication id.
-type Waiting = Arc<Mutex<BTreeMap<String, mpsc::Sender<Arrival>>>>;
+type Waiters = Arc<Mutex<BTreeMap<String, mpsc::Sender<AcceptedConnection>>>>;
 
 #[derive(Clone)]
 pub struct Listener {
     context: NodeContext,
-    waiting: Waiting,
-    listening: Arc<tokio::sync::Mutex<Weak<Listening>>>,
+    waiters: Waiters,
+    accept_task: Arc<tokio::sync::Mutex<Weak<AcceptTask>>>,
 }
 
-struct Listening {
+struct AcceptTask {
     port: u16,
     _task: AbortOnDropHandle<()>,
 }
@@ -47,16 +47,16 @@ impl Listener {
         let (waiting, listening) = Default::default();
         Listener {
             context,
-            waiting,
-            listening,
+            waiters: waiting,
+            accept_task: listening,
         }
     }
 
     /// Accepts the source's connections for a move or a replication, until the receiver is dropped. The port is 0 if the node cannot listen.
-    pub async fn open(&self, id: String) -> (u16, mpsc::Receiver<Arrival>) {
+    pub async fn open(&self, id: String) -> (u16, mpsc::Receiver<AcceptedConnection>) {
         let (arrivals, connections) = mpsc::channel(1);
-        self.waiting.lock().insert(id, arrivals.clone());
-        let (listening, waiting) = (self.listen().await, self.waiting.clone());
+        self.waiters.lock().insert(id, arrivals.clone());
+        let (listening, waiting) = (self.listen().await, self.waiters.clone());
         let port = listening.port;
         tokio::spawn(async move {
             arrivals.closed().await;
@@ -66,25 +66,25 @@ impl Listener {
         (port, connections)
     }
 
-    async fn listen(&self) -> Arc<Listening> {
-        let mut known = self.listening.lock().await;
-        if let Some(listening) = known.upgrade() {
+    async fn listen(&self) -> Arc<AcceptTask> {
+        let mut current = self.accept_task.lock().await;
+        if let Some(listening) = current.upgrade() {
             return listening;
         }
-        let note = |error: &io::Error| tracing::warn!(error = %chain(error), "cannot listen for volumes, so their data has to go through a manager");
-        let listener = bind(&self.context.address).await.inspect_err(note).ok();
+        let log_error = |error: &io::Error| tracing::warn!(error = %chain(error), "cannot listen for volumes, so their data has to go through a manager");
+        let listener = bind(&self.context.address).await.inspect_err(log_error).ok();
         let address = listener.as_ref().and_then(|listener| listener.local_addr().ok());
         let accepting = accept(
             listener,
             self.context.relays.subscribe(),
             self.context.clone(),
-            self.waiting.clone(),
+            self.waiters.clone(),
         );
-        let listening = Arc::new(Listening {
+        let listening = Arc::new(AcceptTask {
             port: address.map_or(0, |address| address.port()),
             _task: AbortOnDropHandle::new(tokio::spawn(accepting)),
         });
-        *known = Arc::downgrade(&listening);
+        *current = Arc::downgrade(&listening);
         listening
     }
 }
@@ -101,7 +101,7 @@ async fn bind(address: &str) -> io::Result<TcpListener> {
     TcpListener::bind((any, 0)).await
 }
 
-enum Way {
+enum Incoming {
     Direct(TcpStream),
     Relayed(TunnelRequest),
 }
@@ -110,7 +110,7 @@ async fn accept(
     listener: Option<TcpListener>,
     mut requests: broadcast::Receiver<TunnelRequest>,
     context: NodeContext,
-    waiting: Waiting,
+    waiting: Waiters,
 ) {
     let mut handshakes = JoinSet::new();
     loop {
@@ -120,27 +120,27 @@ async fn accept(
                 None => std::future::pending().await,
             }
         };
-        let way = tokio::select! {
+        let incoming = tokio::select! {
             Some(_) = handshakes.join_next() => continue,
-            stream = direct => Way::Direct(stream),
+            stream = direct => Incoming::Direct(stream),
             request = requests.recv() => match request {
-                Ok(request) => Way::Relayed(request),
+                Ok(request) => Incoming::Relayed(request),
                 // The source connects again if its request was lost.
                 Err(_) => continue,
             },
         };
-        let is_served = match &way {
-            Way::Direct(_) => handshakes.len() < MAX_HANDSHAKES,
-            Way::Relayed(request) => waiting.lock().contains_key(&request.move_id),
+        let is_served = match &incoming {
+            Incoming::Direct(_) => handshakes.len() < MAX_HANDSHAKES,
+            Incoming::Relayed(request) => waiting.lock().contains_key(&request.move_id),
         };
         if is_served {
-            handshakes.spawn(admit(way, context.clone(), waiting.clone()));
+            handshakes.spawn(admit(incoming, context.clone(), waiting.clone()));
         }
     }
 }
 
-async fn admit(way: Way, context: NodeContext, waiting: Waiting) {
-    let accepted = timeout(HANDSHAKE_TIMEOUT, accept_handshake(way, &context)).await;
+async fn admit(incoming: Incoming, context: NodeContext, waiting: Waiters) {
+    let accepted = timeout(HANDSHAKE_TIMEOUT, accept_handshake(incoming, &context)).await;
     match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(arrival) => {
             let arrivals = waiting.lock().get(&arrival.1.handshake.id).cloned();
@@ -152,15 +152,15 @@ async fn admit(way: Way, context: NodeContext, waiting: Waiting) {
     }
 }
 
-async fn accept_handshake(way: Way, context: &NodeContext) -> io::Result<Arrival> {
-    let line: Line = match way {
-        Way::Direct(stream) => {
+async fn accept_handshake(incoming: Incoming, context: &NodeContext) -> io::Result<AcceptedConnection> {
+    let line: ByteStream = match incoming {
+        Incoming::Direct(stream) => {
             stream.set_nodelay(true)?;
             Box::new(stream)
         }
-        Way::Relayed(request) => context
+        Incoming::Relayed(request) => context
             .client
-            .open_visit(&request)
+            .open_tunnel(&request)
             .await
             .map_err(io::Error::other)?,
     };
@@ -171,13 +171,13 @@ async fn accept_handshake(way: Way, context: &NodeContext) -> io::Result<Arrival
     let moves = items
         .moves
         .values()
-        .filter(|of| !of.is_source)
-        .map(|of| (&of.id, &of.peer, &of.volumes));
+        .filter(|item| !item.is_source)
+        .map(|item| (&item.id, &item.peer, &item.volumes));
     let replications = items
         .replications
         .values()
-        .filter(|of| !of.is_source)
-        .map(|of| (&of.id, &of.peer, &of.volumes));
+        .filter(|item| !item.is_source)
+        .map(|item| (&item.id, &item.peer, &item.volumes));
     let expected: Vec<_> = moves.chain(replications).collect();
     let sources: Vec<MovePeer> = expected
         .iter()
@@ -186,12 +186,13 @@ async fn accept_handshake(way: Way, context: &NodeContext) -> io::Result<Arrival
     let (line, node_id) = accept_peer(line, &identity, &sources).await?;
     let connection = Connection::read_handshake(line).await?;
     let handshake = &connection.handshake;
-    let own = expected
+    let matching = expected
         .iter()
         .find(|(id, peer, _)| **id == handshake.id && peer.node_id == node_id);
-    let number = own.and_then(|(.., volumes)| volumes.iter().position(|volume| *volume == handshake.volume));
+    let index =
+        matching.and_then(|(.., volumes)| volumes.iter().position(|volume| *volume == handshake.volume));
     Ok((
-        number.ok_or_else(|| io::Error::other("that node has no such move or copy"))?,
+        index.ok_or_else(|| io::Error::other("that node has no such move or copy"))?,
         connection,
     ))
 }

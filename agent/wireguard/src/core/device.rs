@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use crate::key::{Bytes, PrivateKey};
 
 /// The keepalive interval for idle peers, in seconds. Keepalives hold firewall state open. They also trigger the handshake that shows that a peer has learned a new key.
-pub const KEEPALIVE_S: u16 = 25;
+pub const KEEPALIVE_SECS: u16 = 25;
 
 /// The configuration of a WireGuard device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct Peer {
 
 impl Peer {
     /// A placeholder for a peer whose settings are missing or unexpected. It differs from every desired peer.
-    pub(crate) fn nobody() -> Self {
+    pub(crate) fn unspecified() -> Self {
         Self {
             endpoint: SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
             address: Ipv4Addr::UNSPECIFIED,
@@ -37,7 +37,7 @@ impl Peer {
 
 /// The actual state of a device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct DeviceStatus {
     pub device: Device,
     /// The time of each peer's last handshake in Unix seconds, by public key.
     pub handshakes: BTreeMap<Bytes, u64>,
@@ -54,11 +54,11 @@ pub struct Change {
 
 impl Device {
     /// Returns the changes that turn `from` into `self`, or `None` if the two are equal.
-    pub fn change(&self, from: &Device) -> Option<Change> {
-        let is_other = self.private_key != from.private_key;
+    pub fn diff_from(&self, from: &Device) -> Option<Change> {
+        let key_changed = self.private_key != from.private_key;
         let is_new = |(key, peer): &(&Bytes, &Peer)| from.peers.get(*key) != Some(*peer);
         let change = Change {
-            private_key: self.private_key.clone().filter(|_| is_other),
+            private_key: self.private_key.clone().filter(|_| key_changed),
             port: (self.port != from.port).then_some(self.port),
             remove: from
                 .peers
@@ -99,13 +99,13 @@ mod tests {
     #[test]
     fn only_what_differs_is_told() {
         let before = device(&[(1, 1), (2, 2), (3, 3)]);
-        assert_eq!(before.change(&before), None);
+        assert_eq!(before.diff_from(&before), None);
         let after = device(&[(1, 1), (2, 9), (4, 4)]);
-        let change = after.change(&before).unwrap();
+        let change = after.diff_from(&before).unwrap();
         assert_eq!((change.private_key.clone(), change.port), (None, None));
         assert_eq!(change.remove, [[3; 32]]);
         assert_eq!(change.put.keys().map(|key| key[0]).collect::<Vec<_>>(), [2, 4]);
-        let all = after.change(&Device::default()).unwrap();
+        let all = after.diff_from(&Device::default()).unwrap();
         assert_eq!((all.port, all.put), (Some(7947), after.peers.clone()));
         assert_eq!(all.private_key, after.private_key);
     }

@@ -4,14 +4,14 @@
 
 use std::fmt::Display;
 
-use super::device::{Change, KEEPALIVE_S, Peer, Seen};
+use super::device::{Change, DeviceStatus, KEEPALIVE_SECS, Peer};
 use crate::key::{Bytes, PrivateKey};
 
 /// The request for a device's complete state.
 pub const GET: &str = "get=1\n\n";
 
 /// Encodes the request that applies `change`.
-pub fn set(change: &Change) -> String {
+pub fn encode_set(change: &Change) -> String {
     let mut text = "set=1\n".to_string();
     let mut line = |key: &str, value: &dyn Display| text.push_str(&format!("{key}={value}\n"));
     if let Some(key) = &change.private_key {
@@ -27,7 +27,7 @@ pub fn set(change: &Change) -> String {
     for (key, peer) in &change.put {
         line("public_key", &hex::encode(key));
         line("endpoint", &peer.endpoint);
-        line("persistent_keepalive_interval", &KEEPALIVE_S);
+        line("persistent_keepalive_interval", &KEEPALIVE_SECS);
         line("replace_allowed_ips", &true);
         line("allowed_ip", &format_args!("{}/32", peer.address));
     }
@@ -36,27 +36,27 @@ pub fn set(change: &Change) -> String {
 }
 
 /// Returns the errno at the end of a response (0 for success), or `None` if the response has none.
-pub fn outcome(answer: &str) -> Option<i32> {
-    answer
+pub fn parse_errno(response: &str) -> Option<i32> {
+    response
         .lines()
         .find_map(|line| line.strip_prefix("errno=")?.parse().ok())
 }
 
 /// Parses the response to [`GET`].
-pub fn read(answer: &str) -> Seen {
-    let mut seen = Seen::default();
+pub fn parse_status(response: &str) -> DeviceStatus {
+    let mut status = DeviceStatus::default();
     let mut peer: Option<(Bytes, Peer)> = None;
-    for (key, value) in answer.lines().filter_map(|line| line.split_once('=')) {
+    for (key, value) in response.lines().filter_map(|line| line.split_once('=')) {
         let current = peer.as_mut();
         match key {
             "private_key" => {
                 let bytes = from_hex(value).filter(|bytes| *bytes != [0; 32]);
-                seen.device.private_key = bytes.map(PrivateKey::new);
+                status.device.private_key = bytes.map(PrivateKey::new);
             }
-            "listen_port" => seen.device.port = value.parse().unwrap_or(0),
+            "listen_port" => status.device.port = value.parse().unwrap_or(0),
             "public_key" => {
-                seen.device.peers.extend(peer.take());
-                peer = from_hex(value).map(|key| (key, Peer::nobody()));
+                status.device.peers.extend(peer.take());
+                peer = from_hex(value).map(|key| (key, Peer::unspecified()));
             }
             "endpoint" => {
                 if let (Some((_, peer)), Ok(endpoint)) = (current, value.parse()) {
@@ -72,14 +72,14 @@ pub fn read(answer: &str) -> Seen {
             }
             "last_handshake_time_sec" => {
                 if let (Some((key, _)), Some(at)) = (current, value.parse().ok().filter(|at| *at != 0)) {
-                    seen.handshakes.insert(*key, at);
+                    status.handshakes.insert(*key, at);
                 }
             }
             _ => {}
         }
     }
-    seen.device.peers.extend(peer);
-    seen
+    status.device.peers.extend(peer);
+    status
 }
 
 pub fn from_hex(text: &str) -> Option<Bytes> {
@@ -116,12 +116,12 @@ mod tests {
             key(7),
             key(9)
         );
-        assert_eq!(set(&change), expected);
+        assert_eq!(encode_set(&change), expected);
     }
 
     #[test]
     fn what_a_device_says_of_itself_is_read() {
-        let answer = format!(
+        let response = format!(
             "private_key={}\nlisten_port=7947\npublic_key={}\nendpoint=192.0.2.2:7947\npersistent_keepalive_interval=25\n\
              last_handshake_time_sec=1700000000\nlast_handshake_time_nsec=5\nrx_bytes=1\ntx_bytes=2\nallowed_ip=240.0.0.2/32\n\
              public_key={}\nallowed_ip=10.0.0.0/8\nlast_handshake_time_sec=0\nerrno=0\n",
@@ -129,15 +129,15 @@ mod tests {
             key(9),
             key(7)
         );
-        let seen = read(&answer);
-        assert_eq!(outcome(&answer), Some(0));
+        let seen = parse_status(&response);
+        assert_eq!(parse_errno(&response), Some(0));
         assert_eq!(seen.device.private_key, Some(PrivateKey::new([0x48; 32])));
         assert_eq!(seen.device.port, 7947);
         assert_eq!(seen.handshakes, BTreeMap::from([([9; 32], 1_700_000_000)]));
         let peers = seen.device.peers;
         assert_eq!(peers[&[9; 32]].address, Ipv4Addr::new(240, 0, 0, 2));
-        assert_eq!(peers[&[7; 32]], Peer::nobody());
-        assert_eq!(read("errno=0\n"), Seen::default());
+        assert_eq!(peers[&[7; 32]], Peer::unspecified());
+        assert_eq!(parse_status("errno=0\n"), DeviceStatus::default());
     }
 
     #[test]

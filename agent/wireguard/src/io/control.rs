@@ -11,18 +11,18 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use crate::core::device::{Change, Seen};
+use crate::core::device::{Change, DeviceStatus};
 use crate::core::text;
 
 /// A device that does not respond within this time is treated as dead.
-const DEADLINE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the device's current state.
 ///
 /// # Errors
 /// Fails if no process listens on the socket, or if the device does not respond.
-pub async fn get(socket: &Path) -> io::Result<Seen> {
-    Ok(text::read(&ask(socket, text::GET).await?))
+pub async fn get(socket: &Path) -> io::Result<DeviceStatus> {
+    Ok(text::parse_status(&send_request(socket, text::GET).await?))
 }
 
 /// Applies a change to the device.
@@ -30,14 +30,14 @@ pub async fn get(socket: &Path) -> io::Result<Seen> {
 /// # Errors
 /// Fails like [`get`], or if the device rejects the change.
 pub async fn set(socket: &Path, change: &Change) -> io::Result<()> {
-    ask(socket, &text::set(change)).await.map(drop)
+    send_request(socket, &text::encode_set(change)).await.map(drop)
 }
 
 /// Kills the process that listens on the socket, if there is one.
 ///
 /// # Errors
 /// Fails if the process exists, but cannot be identified or killed.
-pub async fn end(socket: &Path) -> io::Result<()> {
+pub async fn kill_process(socket: &Path) -> io::Result<()> {
     let stream = match UnixStream::connect(socket).await {
         Err(error) if [io::ErrorKind::NotFound, io::ErrorKind::ConnectionRefused].contains(&error.kind()) => {
             return Ok(());
@@ -51,18 +51,18 @@ pub async fn end(socket: &Path) -> io::Result<()> {
     }
 }
 
-async fn ask(socket: &Path, question: &str) -> io::Result<String> {
-    let answered = timeout(DEADLINE, async {
+async fn send_request(socket: &Path, request: &str) -> io::Result<String> {
+    let exchange = timeout(REQUEST_TIMEOUT, async {
         let mut stream = UnixStream::connect(socket).await?;
-        stream.write_all(question.as_bytes()).await?;
+        stream.write_all(request.as_bytes()).await?;
         stream.shutdown().await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        io::Result::Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        io::Result::Ok(response)
     });
-    let answer = answered.await.map_err(io::Error::from)??;
-    match text::outcome(&answer) {
-        Some(0) => Ok(answer),
+    let response = exchange.await.map_err(io::Error::from)??;
+    match text::parse_errno(&response) {
+        Some(0) => Ok(response),
         Some(number) => Err(io::Error::from_raw_os_error(number)),
         None => Err(io::ErrorKind::UnexpectedEof.into()),
     }

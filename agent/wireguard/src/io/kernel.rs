@@ -9,18 +9,18 @@ use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use wireguard_control::{Backend, DeviceUpdate, InterfaceName, Key, PeerConfigBuilder, PeerInfo};
 
-use crate::core::device::{Change, Device, KEEPALIVE_S, Peer, Seen};
+use crate::core::device::{Change, Device, DeviceStatus, KEEPALIVE_SECS, Peer};
 use crate::key::PrivateKey;
 
 /// The name of a temporary device that tests for WireGuard support. Creating a device is the only test that also loads the kernel module.
-const TRIAL: &str = "skep-wg-try";
+const TEST_DEVICE: &str = "skep-wg-try";
 
 /// Whether the kernel has WireGuard.
 ///
 /// # Errors
 /// Fails if the test device cannot be created or removed for any other reason.
-pub fn is_there() -> io::Result<bool> {
-    let name = named(TRIAL)?;
+pub fn is_supported() -> io::Result<bool> {
+    let name = parse_name(TEST_DEVICE)?;
     match DeviceUpdate::new().apply(&name, Backend::Kernel) {
         Ok(()) => {}
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => return Ok(false),
@@ -34,18 +34,18 @@ pub fn is_there() -> io::Result<bool> {
 ///
 /// # Errors
 /// Fails if the device does not exist (`ENODEV`), or if the kernel does not respond.
-pub fn get(name: &str) -> io::Result<Seen> {
-    let device = wireguard_control::Device::get(&named(name)?, Backend::Kernel)?;
+pub fn get(name: &str) -> io::Result<DeviceStatus> {
+    let device = wireguard_control::Device::get(&parse_name(name)?, Backend::Kernel)?;
     let handshake = |peer: &PeerInfo| {
         let since = peer.stats.last_handshake_time?.duration_since(UNIX_EPOCH).ok()?;
         Some((peer.config.public_key.0, since.as_secs()))
     };
-    Ok(Seen {
+    Ok(DeviceStatus {
         handshakes: device.peers.iter().filter_map(handshake).collect(),
         device: Device {
             private_key: device.private_key.map(|key| PrivateKey::new(key.0)),
             port: device.listen_port.unwrap_or(0),
-            peers: device.peers.iter().map(read).collect(),
+            peers: device.peers.iter().map(convert_peer).collect(),
         },
     })
 }
@@ -56,7 +56,7 @@ pub fn get(name: &str) -> io::Result<Seen> {
 /// Fails like [`get`], or if the kernel rejects the change.
 pub fn set(name: &str, change: &Change) -> io::Result<()> {
     let index = if_nametoindex(name)?;
-    let device = named(name)?;
+    let device = parse_name(name)?;
     let mut update = DeviceUpdate::new();
     if let Some(key) = &change.private_key {
         update = update.set_private_key(Key(*key.bytes()));
@@ -68,12 +68,12 @@ pub fn set(name: &str, change: &Change) -> io::Result<()> {
         update = update.remove_peer_by_key(&Key(*key));
     }
     for (key, peer) in &change.put {
-        let told = PeerConfigBuilder::new(&Key(*key))
+        let config = PeerConfigBuilder::new(&Key(*key))
             .set_endpoint(peer.endpoint)
-            .set_persistent_keepalive_interval(KEEPALIVE_S)
+            .set_persistent_keepalive_interval(KEEPALIVE_SECS)
             .replace_allowed_ips()
             .add_allowed_ip(peer.address.into(), 32);
-        update = update.add_peer(told);
+        update = update.add_peer(config);
     }
     update.apply(&device, Backend::Kernel)?;
     if if_nametoindex(name) != Ok(index) {
@@ -83,17 +83,17 @@ pub fn set(name: &str, change: &Change) -> io::Result<()> {
     Ok(())
 }
 
-fn named(name: &str) -> io::Result<InterfaceName> {
+fn parse_name(name: &str) -> io::Result<InterfaceName> {
     name.parse::<InterfaceName>().map_err(io::Error::from)
 }
 
-fn read(peer: &PeerInfo) -> ([u8; 32], Peer) {
-    let mut told = Peer::nobody();
-    told.endpoint = peer.config.endpoint.unwrap_or(told.endpoint);
+fn convert_peer(peer: &PeerInfo) -> ([u8; 32], Peer) {
+    let mut converted = Peer::unspecified();
+    converted.endpoint = peer.config.endpoint.unwrap_or(converted.endpoint);
     for allowed in &peer.config.allowed_ips {
         if let (IpAddr::V4(address), 32) = (allowed.address, allowed.cidr) {
-            told.address = address;
+            converted.address = address;
         }
     }
-    (peer.config.public_key.0, told)
+    (peer.config.public_key.0, converted)
 }

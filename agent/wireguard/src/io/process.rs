@@ -16,12 +16,12 @@ use gotatun::udp::{UdpTransportFactory, UdpTransportFactoryParams};
 use nix::sys::prctl::set_dumpable;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
-use skep_common::{chain, or_empty};
+use skep_common::{chain, default_if_not_found};
 
 use super::tun::Tun;
 
 /// The size of the socket's send buffer and of its receive buffer, in bytes.
-const SOCKET_BUFFER: usize = 4 << 20;
+const SOCKET_BUFFER_SIZE: usize = 4 << 20;
 /// The UID and GID of `nobody` on every distribution. The process needs no privileges once its files are open.
 const NOBODY: u32 = 65_534;
 
@@ -32,7 +32,7 @@ pub enum ProcessError {
     #[error("listen on {path}: {source}")]
     Listen { path: PathBuf, source: io::Error },
     #[error("drop root privileges: {0}")]
-    Rights(#[source] nix::Error),
+    DropPrivileges(#[source] nix::Error),
     #[error("start WireGuard: {0}")]
     Device(#[source] device::Error),
     #[error("the TUN device is gone")]
@@ -50,13 +50,13 @@ pub async fn run(address: IpAddr, socket: &Path) -> Result<(), ProcessError> {
         path: socket.to_path_buf(),
         source,
     })?;
-    give_up_rights().map_err(ProcessError::Rights)?;
+    drop_privileges().map_err(ProcessError::DropPrivileges)?;
     let (client, server) = UapiServer::new();
-    let udp = At {
+    let udp = BoundSocketFactory {
         address,
         sockets: UdpSocketFactory {
-            recv_buffer_size: Some(SOCKET_BUFFER),
-            send_buffer_size: Some(SOCKET_BUFFER),
+            recv_buffer_size: Some(SOCKET_BUFFER_SIZE),
+            send_buffer_size: Some(SOCKET_BUFFER_SIZE),
         },
     };
     let built = device::build()
@@ -71,7 +71,7 @@ pub async fn run(address: IpAddr, socket: &Path) -> Result<(), ProcessError> {
 }
 
 fn listen(socket: &Path) -> io::Result<UnixListener> {
-    or_empty(std::fs::remove_file(socket))?;
+    default_if_not_found(std::fs::remove_file(socket))?;
     // The umask restricts the socket to root from the moment it is created.
     umask(Mode::from_bits_truncate(0o177));
     UnixListener::bind(socket)
@@ -88,7 +88,7 @@ fn serve(listener: &UnixListener, client: &UapiClient) {
     }
 }
 
-fn give_up_rights() -> nix::Result<()> {
+fn drop_privileges() -> nix::Result<()> {
     if Uid::effective().is_root() {
         let (user, group) = (Uid::from_raw(NOBODY), Gid::from_raw(NOBODY));
         setgroups(&[])?;
@@ -100,20 +100,20 @@ fn give_up_rights() -> nix::Result<()> {
 }
 
 /// Binds sockets to the node's own address, so that peers see it as the source address.
-struct At {
+struct BoundSocketFactory {
     address: IpAddr,
     sockets: UdpSocketFactory,
 }
 
-impl UdpTransportFactory for At {
+impl UdpTransportFactory for BoundSocketFactory {
     type Send = UdpSocket;
     type Recv = UdpSocket;
 
-    async fn bind(&mut self, asked: &UdpTransportFactoryParams) -> io::Result<(UdpSocket, UdpSocket)> {
-        let here = UdpTransportFactoryParams {
+    async fn bind(&mut self, params: &UdpTransportFactoryParams) -> io::Result<(UdpSocket, UdpSocket)> {
+        let bound_params = UdpTransportFactoryParams {
             addr: Some(self.address),
-            ..asked.clone()
+            ..params.clone()
         };
-        self.sockets.bind(&here).await
+        self.sockets.bind(&bound_params).await
     }
 }

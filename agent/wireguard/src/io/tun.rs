@@ -16,9 +16,9 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// The max number of packets that are read before yielding to other tasks.
-const BATCH: usize = 64;
+const MAX_BATCH_SIZE: usize = 64;
 /// The max size of an IP packet, in bytes.
-const LARGEST: usize = 65_535;
+const MAX_PACKET_SIZE: usize = 65_535;
 
 nix::ioctl_readwrite_bad!(set_interface, libc::TUNSETIFF, libc::ifreq);
 
@@ -26,7 +26,7 @@ nix::ioctl_readwrite_bad!(set_interface, libc::TUNSETIFF, libc::ifreq);
 ///
 /// # Errors
 /// Fails if /dev/net/tun is missing or not accessible, or if another process holds a device of that name.
-pub fn make(name: &str) -> io::Result<OwnedFd> {
+pub fn create(name: &str) -> io::Result<OwnedFd> {
     let device = open("/dev/net/tun", OFlag::O_RDWR | OFlag::O_CLOEXEC, Mode::empty())?;
     // SAFETY: `ifreq` contains only plain numbers and bytes, so all zeros is a valid value.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
@@ -47,7 +47,7 @@ pub fn make(name: &str) -> io::Result<OwnedFd> {
 pub struct Tun {
     device: Arc<AsyncFd<OwnedFd>>,
     /// A scratch buffer for the part of a packet that does not fit into a pool buffer.
-    rest: Vec<u8>,
+    overflow: Vec<u8>,
 }
 
 impl Tun {
@@ -62,7 +62,7 @@ impl Tun {
         let device = unsafe { AsyncFd::register(device) }?;
         Ok(Self {
             device: Arc::new(device),
-            rest: vec![0; LARGEST],
+            overflow: vec![0; MAX_PACKET_SIZE],
         })
     }
 }
@@ -84,12 +84,15 @@ impl IpRecv for Tun {
         &'a mut self,
         pool: &mut PacketBufPool,
     ) -> io::Result<impl Iterator<Item = Packet<Ip>> + Send + 'a> {
-        let Self { device, rest } = self;
+        let Self {
+            device,
+            overflow: rest,
+        } = self;
         let mut packets = Vec::new();
         device
             .async_io(Interest::READABLE, |device| {
-                while packets.len() < BATCH {
-                    match read(device, pool, rest) {
+                while packets.len() < MAX_BATCH_SIZE {
+                    match read_packet(device, pool, rest) {
                         Ok(packet) => packets.push(packet),
                         Err(Errno::EAGAIN) if !packets.is_empty() => break,
                         Err(error) => return Err(error.into()),
@@ -108,13 +111,16 @@ impl IpRecv for Tun {
     }
 }
 
-fn read(device: &OwnedFd, pool: &PacketBufPool, rest: &mut [u8]) -> Result<Packet, Errno> {
+fn read_packet(device: &OwnedFd, pool: &PacketBufPool, overflow: &mut [u8]) -> Result<Packet, Errno> {
     let mut packet = pool.get();
-    let room = packet.len();
-    let length = readv(device, &mut [IoSliceMut::new(&mut packet), IoSliceMut::new(rest)])?;
+    let capacity = packet.len();
+    let length = readv(
+        device,
+        &mut [IoSliceMut::new(&mut packet), IoSliceMut::new(overflow)],
+    )?;
     packet.truncate(length);
-    if let Some(more) = length.checked_sub(room) {
-        packet.buf_mut().extend_from_slice(&rest[..more]);
+    if let Some(more) = length.checked_sub(capacity) {
+        packet.buf_mut().extend_from_slice(&overflow[..more]);
     }
     Ok(packet)
 }

@@ -14,9 +14,9 @@ mod tests;
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The maximum number of entries of all clients together.
-    pub in_all: usize,
+    pub max_total: usize,
     /// The maximum number of entries per client.
-    pub of_one: usize,
+    pub max_per_client: usize,
     /// An entry younger than this is evicted only for a client that has fewer entries. Other new entries are rejected. Without this grace period, a client that sends queries faster than they are answered would evict each of them before its response arrives.
     pub grace: Duration,
 }
@@ -25,7 +25,7 @@ pub struct Limits {
 #[derive(Debug)]
 pub struct Table<T> {
     limits: Limits,
-    last: u64,
+    last_id: u64,
     entries: BTreeMap<u64, Entry<T>>,
     clients: Counts,
     networks: Counts,
@@ -44,7 +44,7 @@ impl<T> Table<T> {
     pub fn new(limits: Limits) -> Table<T> {
         Table {
             limits,
-            last: 0,
+            last_id: 0,
             entries: BTreeMap::new(),
             clients: Counts::default(),
             networks: Counts::default(),
@@ -57,56 +57,56 @@ impl<T> Table<T> {
     }
 
     /// Inserts an entry. Returns its id, and the handle of the entry that was evicted for it. If the new entry is rejected, its own handle is returned. `now` is the time since any fixed instant.
-    pub fn enter(&mut self, source: Source, now: Duration, handle: T) -> (u64, Option<T>) {
-        self.last += 1;
+    pub fn insert(&mut self, source: Source, now: Duration, handle: T) -> (u64, Option<T>) {
+        self.last_id += 1;
         let entry = Entry {
             source,
             since: now,
             is_pinned: false,
             handle,
         };
-        self.entries.insert(self.last, entry);
+        self.entries.insert(self.last_id, entry);
         self.clients.add(source);
         self.networks.add(source.network());
-        let surplus = self.surplus(source, now);
-        (self.last, surplus.and_then(|number| self.leave(number)))
+        let victim = self.choose_victim(source, now);
+        (self.last_id, victim.and_then(|id| self.remove(id)))
     }
 
     /// Returns the entry to evict, if the entry just inserted for `newcomer` exceeds a limit.
-    fn surplus(&self, newcomer: Source, now: Duration) -> Option<u64> {
-        let is_over_share = self.clients.of(newcomer) > self.limits.of_one;
-        if !is_over_share && self.entries.len() <= self.limits.in_all {
+    fn choose_victim(&self, newcomer: Source, now: Duration) -> Option<u64> {
+        let is_over_share = self.clients.get(newcomer) > self.limits.max_per_client;
+        if !is_over_share && self.entries.len() <= self.limits.max_total {
             return None;
         }
-        let load = |source: Source| (self.networks.of(source.network()), self.clients.of(source));
+        let load = |source: Source| (self.networks.get(source.network()), self.clients.get(source));
         let entries = self.entries.iter();
-        let (number, entry) = entries
+        let (id, entry) = entries
             .filter(|(_, entry)| !entry.is_pinned && (!is_over_share || entry.source == newcomer))
-            .min_by_key(|(number, entry)| (Reverse(load(entry.source)), entry.since, **number))?;
+            .min_by_key(|(id, entry)| (Reverse(load(entry.source)), entry.since, **id))?;
         let is_old = now.saturating_sub(entry.since) >= self.limits.grace;
         Some(match is_old || load(entry.source) > load(newcomer) {
-            true => *number,
-            false => self.last,
+            true => *id,
+            false => self.last_id,
         })
     }
 
     /// Marks the entry as just used, which resets its age.
-    pub fn renew(&mut self, number: u64, now: Duration) {
-        if let Some(entry) = self.entries.get_mut(&number) {
+    pub fn renew(&mut self, id: u64, now: Duration) {
+        if let Some(entry) = self.entries.get_mut(&id) {
             entry.since = now;
         }
     }
 
     /// Exempts the entry from eviction.
-    pub fn pin(&mut self, number: u64) {
-        if let Some(entry) = self.entries.get_mut(&number) {
+    pub fn pin(&mut self, id: u64) {
+        if let Some(entry) = self.entries.get_mut(&id) {
             entry.is_pinned = true;
         }
     }
 
     /// Removes the entry. Returns `None` if it was already evicted.
-    pub fn leave(&mut self, number: u64) -> Option<T> {
-        let entry = self.entries.remove(&number)?;
+    pub fn remove(&mut self, id: u64) -> Option<T> {
+        let entry = self.entries.remove(&id)?;
         self.clients.remove(entry.source);
         self.networks.remove(entry.source.network());
         Some(entry.handle)
@@ -118,7 +118,7 @@ impl<T> Table<T> {
 struct Counts(BTreeMap<Source, usize>);
 
 impl Counts {
-    fn of(&self, source: Source) -> usize {
+    fn get(&self, source: Source) -> usize {
         self.0.get(&source).copied().unwrap_or(0)
     }
 
@@ -127,7 +127,7 @@ impl Counts {
     }
 
     fn remove(&mut self, source: Source) {
-        match self.of(source) {
+        match self.get(source) {
             0 | 1 => self.0.remove(&source),
             count => self.0.insert(source, count - 1),
         };

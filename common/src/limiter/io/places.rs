@@ -11,39 +11,39 @@ use crate::limiter::core::table::{Limits, Table};
 
 /// Hands out permits fairly among clients. Clones share the same permits.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct FairLimiter {
     table: Arc<Mutex<Table<CancellationToken>>>,
-    began: Instant,
+    created_at: Instant,
 }
 
 /// A permit for one connection or query. Dropping it releases it.
 #[derive(Debug)]
-pub struct Place {
-    places: Places,
-    number: u64,
-    lost: CancellationToken,
+pub struct FairPermit {
+    limiter: FairLimiter,
+    id: u64,
+    evicted: CancellationToken,
 }
 
-impl Places {
-    pub fn new(limits: Limits) -> Places {
-        Places {
+impl FairLimiter {
+    pub fn new(limits: Limits) -> FairLimiter {
+        FairLimiter {
             table: Arc::new(Mutex::new(Table::new(limits))),
-            began: Instant::now(),
+            created_at: Instant::now(),
         }
     }
 
     /// Acquires a permit without waiting. A rejected client gets a permit that is already evicted.
-    pub fn take(&self, client: IpAddr) -> Place {
-        let lost = CancellationToken::new();
-        let now = self.began.elapsed();
-        let (number, given_up) = self.table().enter(client.into(), now, lost.clone());
-        if let Some(given_up) = given_up {
-            given_up.cancel();
+    pub fn acquire(&self, client: IpAddr) -> FairPermit {
+        let evicted = CancellationToken::new();
+        let now = self.created_at.elapsed();
+        let (id, victim) = self.table().insert(client.into(), now, evicted.clone());
+        if let Some(victim) = victim {
+            victim.cancel();
         }
-        Place {
-            places: self.clone(),
-            number,
-            lost,
+        FairPermit {
+            limiter: self.clone(),
+            id,
+            evicted,
         }
     }
 
@@ -52,30 +52,30 @@ impl Places {
     }
 }
 
-impl Place {
-    pub fn is_lost(&self) -> bool {
-        self.lost.is_cancelled()
+impl FairPermit {
+    pub fn is_evicted(&self) -> bool {
+        self.evicted.is_cancelled()
     }
 
     /// Runs `work` to completion, or returns `None` when the permit is evicted. If it is already evicted, `work` does not start.
-    pub async fn hold<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn run_until_evicted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            () = self.lost.cancelled() => None,
+            () = self.evicted.cancelled() => None,
             done = work => Some(done),
         }
     }
 
     /// Marks the permit as just used, so that the client's idle permits are evicted first.
     pub fn renew(&self) {
-        let now = self.places.began.elapsed();
-        self.places.table().renew(self.number, now);
+        let now = self.limiter.created_at.elapsed();
+        self.limiter.table().renew(self.id, now);
     }
 }
 
-impl Drop for Place {
+impl Drop for FairPermit {
     fn drop(&mut self) {
-        self.places.table().leave(self.number);
+        self.limiter.table().remove(self.id);
     }
 }
 
@@ -89,21 +89,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn work_ends_with_its_place() {
         let grace = Duration::from_secs(1);
-        let places = Places::new(Limits {
-            in_all: 1,
-            of_one: 1,
+        let places = FairLimiter::new(Limits {
+            max_total: 1,
+            max_per_client: 1,
             grace,
         });
         let client = IpAddr::from([192, 0, 2, 1]);
-        let first = places.take(client);
-        let first = tokio::spawn(async move { first.hold(pending::<()>()).await });
-        assert_eq!(places.take(client).hold(async {}).await, None);
+        let first = places.acquire(client);
+        let first = tokio::spawn(async move { first.run_until_evicted(pending::<()>()).await });
+        assert_eq!(places.acquire(client).run_until_evicted(async {}).await, None);
         tokio::time::sleep(grace).await;
         assert!(!first.is_finished());
-        let second = places.take(client);
+        let second = places.acquire(client);
         assert_eq!(first.await.unwrap(), None);
-        assert_eq!(second.hold(async { 7 }).await, Some(7));
+        assert_eq!(second.run_until_evicted(async { 7 }).await, Some(7));
         drop(second);
-        assert!(!places.take(client).is_lost());
+        assert!(!places.acquire(client).is_evicted());
     }
 }

@@ -6,21 +6,24 @@ use skep_model::NO_GATEWAY_OPTION;
 
 use crate::Api;
 use crate::daemon::ApiError;
-use crate::networks::overlays::twins;
+use crate::networks::overlays::known_networks;
 
 /// Whether one of the networks has a gateway and is not an overlay. `endpoints` is keyed by network name or id.
-pub async fn is_local(api: &Api, mode: Option<&str>, endpoints: &Value) -> Result<bool, ApiError> {
-    let known = twins(api.daemon.as_ref());
+pub async fn has_local_gateway(api: &Api, mode: Option<&str>, endpoints: &Value) -> Result<bool, ApiError> {
+    let local_networks = known_networks(api.daemon.as_ref());
     let names = endpoints.as_object().into_iter().flat_map(Map::keys);
     let names: Vec<&str> = names.map(String::as_str).chain(mode).collect();
     for name in names {
         if matches!(name, "default" | "bridge") {
             return Ok(true);
         }
-        if known.exact(name).is_some_and(|network| !network.is_node_local()) {
+        if local_networks
+            .find_exact(name)
+            .is_some_and(|network| !network.is_node_local())
+        {
             continue;
         }
-        let (status, network) = api.engine.network(name).await?;
+        let (status, network) = api.engine.inspect_network(name).await?;
         let has_gateway = network["Internal"] == false
             && !matches!(network["Driver"].as_str(), Some("skep" | "null" | "host"));
         if status == StatusCode::OK && has_gateway {

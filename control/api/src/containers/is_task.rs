@@ -7,20 +7,20 @@ use serde_json::Value;
 
 use super::show::list;
 use crate::Api;
-use crate::answer::{Answer, Body, fail, json};
+use crate::answer::{ApiResult, Body, api_error, json};
 use crate::core::filter::Filters;
 use crate::core::query::Query;
 use crate::daemon::ApiError;
-use crate::pass::Call;
+use crate::pass::ApiRequest;
 
 /// The label that every task container has.
 pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 /// Lists containers, and applies the `is-task` filter if the request has one.
-pub async fn list_chosen(api: &Api, mut call: Call, query: &Query) -> Answer {
+pub async fn list_filtered(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
     let filters = Filters::parse_any(query.get("filters"));
     let Some((mut filters, are_tasks)) = filters.ok().and_then(|filters| {
-        let are_tasks = are_tasks(filters.get("is-task"))?;
+        let are_tasks = parse_is_task(filters.get("is-task"))?;
         Some((filters, are_tasks))
     }) else {
         // Let the Engine report an invalid filter.
@@ -39,30 +39,33 @@ pub async fn list_chosen(api: &Api, mut call: Call, query: &Query) -> Answer {
     }
     query.set("filters", filters.encode());
     call.query = query.encode();
-    let answer = list(api, call, &query).await?;
-    if are_tasks || answer.status() != StatusCode::OK {
-        return Ok(answer);
+    let response = list(api, call, &query).await?;
+    if are_tasks || response.status() != StatusCode::OK {
+        return Ok(response);
     }
-    let mut containers = read(answer.into_body()).await?;
+    let mut containers = read_containers(response.into_body()).await?;
     containers.retain(|container| container["Labels"].get(TASK_LABEL).is_none());
     containers.truncate(limit.unwrap_or(usize::MAX));
     json(StatusCode::OK, &containers)
 }
 
 /// Returns `None` if the filter is absent or invalid.
-fn are_tasks(words: &[String]) -> Option<bool> {
-    match words {
-        [word] if matches!(word.as_str(), "true" | "1") => Some(true),
-        [word] if matches!(word.as_str(), "false" | "0") => Some(false),
+fn parse_is_task(values: &[String]) -> Option<bool> {
+    match values {
+        [value] if matches!(value.as_str(), "true" | "1") => Some(true),
+        [value] if matches!(value.as_str(), "false" | "0") => Some(false),
         _ => None,
     }
 }
 
-async fn read(body: Body) -> Result<Vec<Value>, ApiError> {
-    let unread = |error: String| {
+async fn read_containers(body: Body) -> Result<Vec<Value>, ApiError> {
+    let read_error = |error: String| {
         let text = format!("reading the Docker Engine's list of containers: {error}");
-        fail(StatusCode::BAD_GATEWAY, text)
+        api_error(StatusCode::BAD_GATEWAY, text)
     };
-    let bytes = body.collect().await.map_err(|error| unread(error.to_string()))?;
-    serde_json::from_slice(&bytes.to_bytes()).map_err(|error| unread(error.to_string()))
+    let bytes = body
+        .collect()
+        .await
+        .map_err(|error| read_error(error.to_string()))?;
+    serde_json::from_slice(&bytes.to_bytes()).map_err(|error| read_error(error.to_string()))
 }

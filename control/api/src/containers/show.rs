@@ -5,51 +5,51 @@ use serde_json::Value;
 
 use super::default_route;
 use crate::Api;
-use crate::answer::{Answer, json as json_answer};
+use crate::answer::{ApiResult, json as json_answer};
 use crate::core::filter::Filters;
 use crate::core::host_ports;
 use crate::core::query::Query;
-use crate::io::engine::json_of;
-use crate::networks::overlays::twins;
-use crate::pass::{Call, pass, pass_with, stream};
+use crate::io::engine::read_json_response;
+use crate::networks::overlays::known_networks;
+use crate::pass::{ApiRequest, proxy_request, proxy_with_body, stream_response};
 
-pub(super) async fn list(api: &Api, mut call: Call, query: &Query) -> Answer {
-    let known = twins(api.daemon.as_ref());
-    if query.has("filters") && !known.is_empty() {
+pub(super) async fn list(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
+    let local_networks = known_networks(api.daemon.as_ref());
+    if query.has("filters") && !local_networks.is_empty() {
         // The Engine validates the keys.
-        if let Ok(mut asked) = Filters::parse_any(query.get("filters")) {
-            asked.set_if_there("network", |network| known.engine_id(network));
+        if let Ok(mut requested) = Filters::parse_any(query.get("filters")) {
+            requested.map_values("network", |network| local_networks.engine_id(network));
             let mut query = query.clone();
-            query.set("filters", asked.encode());
+            query.set("filters", requested.encode());
             call.query = query.encode();
         }
     }
-    shown(api, call).await
+    forward_and_rewrite(api, call).await
 }
 
 /// Forwards an inspect or list request, and replaces the ids of local networks in the response.
-pub(super) async fn shown(api: &Api, call: Call) -> Answer {
-    let known = twins(api.daemon.as_ref());
-    if known.is_empty() {
-        return pass(api, call).await;
+pub(super) async fn forward_and_rewrite(api: &Api, call: ApiRequest) -> ApiResult {
+    let local_networks = known_networks(api.daemon.as_ref());
+    if local_networks.is_empty() {
+        return proxy_request(api, call).await;
     }
     let path = call.path.clone();
-    let response = pass_with(api, call, Vec::new()).await?;
+    let response = proxy_with_body(api, call, Vec::new()).await?;
     if response.status() != StatusCode::OK {
-        return Ok(stream(response));
+        return Ok(stream_response(response));
     }
-    let mut value: Value = json_of(response.into_body(), &path).await?;
+    let mut value: Value = read_json_response(response.into_body(), &path).await?;
     let ports = api.daemon.host_ports();
     let containers = match &mut value {
         Value::Array(containers) => containers.as_mut_slice(),
         one => std::slice::from_mut(one),
     };
     for container in containers {
-        known.rewrite_container(container);
-        host_ports::show(container, &ports);
-        host_ports::show_exposed(container, |id| {
-            known
-                .exact(id)
+        local_networks.rewrite_container(container);
+        host_ports::add_published(container, &ports);
+        host_ports::add_exposed(container, |id| {
+            local_networks
+                .find_exact(id)
                 .is_some_and(|network| !network.is_node_local() && !network.internal)
         });
         default_route::hide_option(container);

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use skep_model::{Network, Node, Payload, PayloadKind, Service, ServiceMode, Timestamp, Word};
+use skep_model::{Network, Node, Payload, PayloadKind, Service, ServiceMode, StringEnum, Timestamp};
 use skep_orchestrator::state::{ClusterState, Records};
 
 use super::filter::Filters;
@@ -28,7 +28,7 @@ impl Event {
         }
     }
 
-    pub fn shape(&self) -> Value {
+    pub fn to_json(&self) -> Value {
         json!({
             "Type": self.kind,
             "Action": self.action,
@@ -40,7 +40,7 @@ impl Event {
     }
 
     /// Applies `filters` as moby daemon/events/filter.go does: names and ids of every kind match by prefix.
-    pub fn passes(&self, filters: &Filters) -> bool {
+    pub fn matches(&self, filters: &Filters) -> bool {
         let name = self.attributes.get("name").map_or("", String::as_str);
         let named = [
             "container",
@@ -52,15 +52,15 @@ impl Event {
             "secret",
             "config",
         ];
-        filters.exact("scope", self.scope())
-            && filters.exact("type", self.kind)
-            && filters.exact("event", self.action)
+        filters.matches_exact("scope", self.scope())
+            && filters.matches_exact("type", self.kind)
+            && filters.matches_exact("event", self.action)
             && !filters.has("daemon")
             && !filters.has("image")
-            && filters.labels("label", &self.attributes)
+            && filters.matches_labels("label", &self.attributes)
             && named
                 .iter()
-                .all(|key| filters.prefix(key, &self.id) || filters.prefix(key, name))
+                .all(|key| filters.matches_prefix(key, &self.id) || filters.matches_prefix(key, name))
     }
 }
 
@@ -71,7 +71,7 @@ pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Ev
     events.extend(diff("service", &old.services, &new.services, now, &service));
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
         let (old, new) = (old.payloads(kind), new.payloads(kind));
-        events.extend(diff(kind.word(), old, new, now, &payload));
+        events.extend(diff(kind.as_str(), old, new, now, &payload));
     }
     events
 }
@@ -87,8 +87,8 @@ fn diff<T: PartialEq>(
     describe: &Describe<T>,
 ) -> Vec<Event> {
     let mut events = Vec::new();
-    let mut push = |action, id: &str, said: Option<(Timestamp, BTreeMap<String, String>)>| {
-        events.extend(said.map(|(at, attributes)| Event {
+    let mut push = |action, id: &str, description: Option<(Timestamp, BTreeMap<String, String>)>| {
+        events.extend(description.map(|(at, attributes)| Event {
             kind,
             action,
             id: id.to_string(),
@@ -127,7 +127,7 @@ fn payload(_: Option<&Payload>, payload: &Payload) -> Option<(Timestamp, BTreeMa
     Some((payload.meta.updated_at, BTreeMap::from([name])))
 }
 
-fn pair(attributes: &mut BTreeMap<String, String>, key: &str, old: &str, new: &str) {
+fn insert_change(attributes: &mut BTreeMap<String, String>, key: &str, old: &str, new: &str) {
     if old == new {
         return;
     }
@@ -143,19 +143,24 @@ fn node(old: Option<&Node>, node: &Node) -> Option<(Timestamp, BTreeMap<String, 
     let name = node.description.as_ref().map_or("", |d| d.hostname.as_str());
     let mut attributes = BTreeMap::from([("name".to_string(), name.to_string())]);
     if let Some(old) = old {
-        pair(
+        insert_change(
             &mut attributes,
             "availability",
-            old.spec.availability().word(),
-            node.spec.availability().word(),
+            old.spec.availability().as_str(),
+            node.spec.availability().as_str(),
         );
-        pair(
+        insert_change(
             &mut attributes,
             "role",
-            old.spec.role().word(),
-            node.spec.role().word(),
+            old.spec.role().as_str(),
+            node.spec.role().as_str(),
         );
-        pair(&mut attributes, "state", old.state().word(), node.state().word());
+        insert_change(
+            &mut attributes,
+            "state",
+            old.state().as_str(),
+            node.state().as_str(),
+        );
     }
     Some((node.meta.updated_at, attributes))
 }
@@ -163,20 +168,20 @@ fn node(old: Option<&Node>, node: &Node) -> Option<(Timestamp, BTreeMap<String, 
 fn service(old: Option<&Service>, service: &Service) -> Option<(Timestamp, BTreeMap<String, String>)> {
     let mut attributes = BTreeMap::from([("name".to_string(), service.spec.name.clone())]);
     if let Some(old) = old {
-        pair(&mut attributes, "replicas", &replicas(old), &replicas(service));
-        pair(
+        insert_change(&mut attributes, "replicas", &replicas(old), &replicas(service));
+        insert_change(
             &mut attributes,
             "image",
             &old.spec.task.container.image,
             &service.spec.task.container.image,
         );
-        pair(
+        insert_change(
             &mut attributes,
             "updatestate",
             update_state(old),
             update_state(service),
         );
-        pair(&mut attributes, "run", last_run(old), last_run(service));
+        insert_change(&mut attributes, "run", last_run(old), last_run(service));
     }
     Some((service.meta.updated_at, attributes))
 }
@@ -184,7 +189,7 @@ fn service(old: Option<&Service>, service: &Service) -> Option<(Timestamp, BTree
 /// The state of a scheduled service's latest run.
 fn last_run(service: &Service) -> &str {
     let last = service.cron.as_ref().and_then(|cron| cron.runs.last());
-    last.map_or("", |run| run.state().word())
+    last.map_or("", |run| run.state().as_str())
 }
 
 fn replicas(service: &Service) -> String {
@@ -260,7 +265,7 @@ mod tests {
     #[test]
     fn filters_choose() {
         let event = &changes(&state(None), &state(Some(web(1, None))), 1)[0];
-        let passes = |text| event.passes(&Filters::parse_any(text).unwrap());
+        let passes = |text| event.matches(&Filters::parse_any(text).unwrap());
         assert!(passes(""));
         assert!(passes(
             r#"{"type":["service"],"scope":["swarm"],"service":["web"]}"#
@@ -281,7 +286,7 @@ mod tests {
                 attributes: BTreeMap::new(),
                 at: 0,
             };
-            event.passes(&filters)
+            event.matches(&filters)
         };
         assert_eq!(
             ["service", "container", "volume"].map(passes),

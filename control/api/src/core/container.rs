@@ -12,7 +12,7 @@ use crate::daemon::Addresses;
 
 /// A network endpoint that a create request asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct EndpointRequest {
     /// The network's name or id, as the client wrote it.
     pub network: String,
     pub aliases: Vec<String>,
@@ -25,7 +25,7 @@ pub struct Wish {
 /// The attachment that the swarm granted for a requested endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewAttachment {
-    pub wish: Wish,
+    pub request: EndpointRequest,
     pub id: String,
     /// Without prefix lengths.
     pub addresses: Addresses,
@@ -41,33 +41,33 @@ pub fn is_predefined(network: &str) -> bool {
 }
 
 /// Renames the fields that this module reads to their spelling in Docker's API reference. Go matches field names case-insensitively.
-pub fn spell_create(body: &mut Value) {
-    spell(
+pub fn normalize_create_keys(body: &mut Value) {
+    normalize_keys(
         Some(body),
         &["HostConfig", "Hostname", "Labels", "NetworkingConfig"],
     );
-    spell(body.get_mut("HostConfig"), &["Binds", "Mounts", "NetworkMode"]);
-    spell(body.get_mut("NetworkingConfig"), &["EndpointsConfig"]);
+    normalize_keys(body.get_mut("HostConfig"), &["Binds", "Mounts", "NetworkMode"]);
+    normalize_keys(body.get_mut("NetworkingConfig"), &["EndpointsConfig"]);
     let endpoints = body.pointer_mut("/NetworkingConfig/EndpointsConfig");
     let endpoints = endpoints.and_then(Value::as_object_mut);
     endpoints
         .into_iter()
         .flat_map(Map::values_mut)
-        .for_each(spell_endpoint);
+        .for_each(normalize_endpoint_keys);
 }
 
-/// As [`spell_create`], for `/networks/{id}/connect`.
-pub fn spell_connect(body: &mut Value) {
-    spell(Some(body), &["Container", "EndpointConfig"]);
-    body.get_mut("EndpointConfig").map(spell_endpoint);
+/// As [`normalize_create_keys`], for `/networks/{id}/connect`.
+pub fn normalize_connect_keys(body: &mut Value) {
+    normalize_keys(Some(body), &["Container", "EndpointConfig"]);
+    body.get_mut("EndpointConfig").map(normalize_endpoint_keys);
 }
 
-fn spell_endpoint(endpoint: &mut Value) {
-    spell(Some(endpoint), &["Aliases", "IPAMConfig", "Links"]);
-    spell(endpoint.get_mut("IPAMConfig"), &["IPv4Address", "IPv6Address"]);
+fn normalize_endpoint_keys(endpoint: &mut Value) {
+    normalize_keys(Some(endpoint), &["Aliases", "IPAMConfig", "Links"]);
+    normalize_keys(endpoint.get_mut("IPAMConfig"), &["IPv4Address", "IPv6Address"]);
 }
 
-fn spell(value: Option<&mut Value>, names: &[&str]) {
+fn normalize_keys(value: Option<&mut Value>, names: &[&str]) {
     let Some(Value::Object(members)) = value else {
         return;
     };
@@ -114,7 +114,7 @@ pub fn is_connect_body(body: &Value) -> bool {
 }
 
 /// Returns the networks in a create body that might be overlays. The network of `NetworkMode` comes first.
-pub fn wishes(body: &Value) -> Vec<Wish> {
+pub fn endpoint_requests(body: &Value) -> Vec<EndpointRequest> {
     let mode = body
         .pointer("/HostConfig/NetworkMode")
         .and_then(Value::as_str)
@@ -122,20 +122,20 @@ pub fn wishes(body: &Value) -> Vec<Wish> {
     let endpoints = body
         .pointer("/NetworkingConfig/EndpointsConfig")
         .and_then(Value::as_object);
-    let mut wishes: Vec<Wish> = endpoints
+    let mut requests: Vec<EndpointRequest> = endpoints
         .into_iter()
         .flatten()
-        .map(|(network, endpoint)| wish(network, endpoint))
+        .map(|(network, endpoint)| parse_endpoint_request(network, endpoint))
         .collect();
-    match wishes.iter().position(|wish| wish.network == mode) {
-        Some(at) => wishes.swap(0, at),
-        None => wishes.insert(0, wish(mode, &Value::Null)),
+    match requests.iter().position(|request| request.network == mode) {
+        Some(at) => requests.swap(0, at),
+        None => requests.insert(0, parse_endpoint_request(mode, &Value::Null)),
     }
-    wishes.retain(|wish| !is_predefined(&wish.network));
-    for wish in &mut wishes {
-        wish.addresses.sources = sources(body);
+    requests.retain(|request| !is_predefined(&request.network));
+    for request in &mut requests {
+        request.addresses.sources = sources(body);
     }
-    wishes
+    requests
 }
 
 /// The label `skep.network.sources` in a create body, or in `Config` of an inspected container.
@@ -143,10 +143,10 @@ pub fn sources(config: &Value) -> Option<String> {
     config["Labels"][sources::LABEL].as_str().map(str::to_string)
 }
 
-pub fn wish(network: &str, endpoint: &Value) -> Wish {
+pub fn parse_endpoint_request(network: &str, endpoint: &Value) -> EndpointRequest {
     let aliases = endpoint["Aliases"].as_array().into_iter().flatten();
     let fixed = |key: &str| endpoint["IPAMConfig"][key].as_str().unwrap_or("").to_string();
-    Wish {
+    EndpointRequest {
         network: network.to_string(),
         aliases: aliases.filter_map(Value::as_str).map(str::to_string).collect(),
         links: links(&endpoint["Links"]),
@@ -180,16 +180,18 @@ pub fn names(name: &str, config: &Value) -> Vec<String> {
 /// Writes the attachments into a create body: the Engine's ids and names of the local networks, and static addresses.
 pub fn write_attachments(body: &mut Value, attachments: &[NewAttachment]) {
     for attachment in attachments {
-        let host = member(body, "HostConfig");
-        if host.get("NetworkMode").and_then(Value::as_str) == Some(&attachment.wish.network) {
+        let host = member_object(body, "HostConfig");
+        if host.get("NetworkMode").and_then(Value::as_str) == Some(&attachment.request.network) {
             host.insert(
                 "NetworkMode".to_string(),
                 Value::String(attachment.engine_id.clone()),
             );
         }
-        let networking = member(body, "NetworkingConfig");
-        let endpoints = child(networking, "EndpointsConfig");
-        let mut endpoint = endpoints.remove(&attachment.wish.network).unwrap_or(Value::Null);
+        let networking = member_object(body, "NetworkingConfig");
+        let endpoints = child_object(networking, "EndpointsConfig");
+        let mut endpoint = endpoints
+            .remove(&attachment.request.network)
+            .unwrap_or(Value::Null);
         set_addresses(&mut endpoint, &attachment.addresses);
         endpoints.insert(attachment.name.clone(), endpoint);
     }
@@ -197,7 +199,7 @@ pub fn write_attachments(body: &mut Value, attachments: &[NewAttachment]) {
 
 /// Sets the static addresses of an endpoint.
 pub fn set_addresses(endpoint: &mut Value, addresses: &Addresses) {
-    let fixed = child(object(endpoint), "IPAMConfig");
+    let fixed = child_object(ensure_object(endpoint), "IPAMConfig");
     for (key, address) in [("IPv4Address", &addresses.v4), ("IPv6Address", &addresses.v6)] {
         if !address.is_empty() {
             fixed.insert(key.to_string(), Value::String(address.clone()));
@@ -214,7 +216,7 @@ pub fn split_endpoints(body: &mut Value, mode_names: &[&str]) -> Vec<(String, Va
     {
         return Vec::new();
     }
-    let endpoints = child(member(body, "NetworkingConfig"), "EndpointsConfig");
+    let endpoints = child_object(member_object(body, "NetworkingConfig"), "EndpointsConfig");
     let keep = endpoints
         .keys()
         .find(|name| mode_names.contains(&name.as_str()))
@@ -230,23 +232,23 @@ pub fn split_endpoints(body: &mut Value, mode_names: &[&str]) -> Vec<(String, Va
 /// Replaces binds of Docker's socket with the one that the container should get. True if one was replaced.
 pub fn redirect_socket(body: &mut Value, sockets: &Sockets) -> bool {
     let label = body["Labels"][sockets::LABEL].as_str().map(str::to_string);
-    let wanted = |source: &str| sockets.in_place_of(source, label.as_deref());
+    let replacement = |source: &str| sockets.replacement_for(source, label.as_deref());
     let mut changed = false;
-    for bind in list(body, "/HostConfig/Binds") {
+    for bind in array_mut(body, "/HostConfig/Binds") {
         let (source, rest) = bind
             .as_str()
             .and_then(|text| text.split_once(':'))
             .unwrap_or_default();
-        if let Some(socket) = wanted(source) {
+        if let Some(socket) = replacement(source) {
             *bind = Value::String(format!("{socket}:{rest}"));
             changed = true;
         }
     }
-    for mount in list(body, "/HostConfig/Mounts")
+    for mount in array_mut(body, "/HostConfig/Mounts")
         .iter_mut()
         .filter(|mount| mount["Type"] == "bind")
     {
-        if let Some(socket) = mount["Source"].as_str().and_then(wanted) {
+        if let Some(socket) = mount["Source"].as_str().and_then(replacement) {
             mount["Source"] = Value::String(socket.to_string());
             changed = true;
         }
@@ -254,14 +256,14 @@ pub fn redirect_socket(body: &mut Value, sockets: &Sockets) -> bool {
     changed
 }
 
-fn list<'a>(body: &'a mut Value, pointer: &str) -> &'a mut [Value] {
+fn array_mut<'a>(body: &'a mut Value, pointer: &str) -> &'a mut [Value] {
     match body.pointer_mut(pointer) {
         Some(Value::Array(list)) => list,
         _ => &mut [],
     }
 }
 
-fn object(value: &mut Value) -> &mut Map<String, Value> {
+fn ensure_object(value: &mut Value) -> &mut Map<String, Value> {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
@@ -271,12 +273,12 @@ fn object(value: &mut Value) -> &mut Map<String, Value> {
     }
 }
 
-fn child<'a>(members: &'a mut Map<String, Value>, key: &str) -> &'a mut Map<String, Value> {
-    object(members.entry(key.to_string()).or_insert(Value::Null))
+fn child_object<'a>(members: &'a mut Map<String, Value>, key: &str) -> &'a mut Map<String, Value> {
+    ensure_object(members.entry(key.to_string()).or_insert(Value::Null))
 }
 
-fn member<'a>(body: &'a mut Value, key: &str) -> &'a mut Map<String, Value> {
-    child(object(body), key)
+fn member_object<'a>(body: &'a mut Value, key: &str) -> &'a mut Map<String, Value> {
+    child_object(ensure_object(body), key)
 }
 
 #[cfg(test)]
@@ -287,9 +289,9 @@ mod tests {
 
     fn placed(network: &str, address: &str) -> NewAttachment {
         NewAttachment {
-            wish: Wish {
+            request: EndpointRequest {
                 network: network.to_string(),
-                ..Wish::default()
+                ..EndpointRequest::default()
             },
             id: "a".to_string(),
             addresses: Addresses {
@@ -310,7 +312,7 @@ mod tests {
                 "app": {"IPAMConfig": {"IPv4Address": "10.0.1.9"}},
             }},
         });
-        let found: Vec<_> = wishes(&body)
+        let found: Vec<_> = endpoint_requests(&body)
             .into_iter()
             .map(|w| (w.network, w.aliases, w.addresses.v4))
             .collect();
@@ -319,8 +321,8 @@ mod tests {
             ("abc".to_string(), vec!["x".to_string()], String::new()),
         ];
         assert_eq!(found, expected);
-        assert!(wishes(&json!({"HostConfig": {"NetworkMode": "host"}})).is_empty());
-        assert!(wishes(&json!({})).is_empty());
+        assert!(endpoint_requests(&json!({"HostConfig": {"NetworkMode": "host"}})).is_empty());
+        assert!(endpoint_requests(&json!({})).is_empty());
     }
 
     #[test]
@@ -352,14 +354,14 @@ mod tests {
             "hostconfig": {"networkMode": "app"},
             "NetworkingConfig": {"endpointsConfig": {"App": {"ipamconfig": {"ipv4address": "10.0.1.9"}}}},
         });
-        spell_create(&mut body);
+        normalize_create_keys(&mut body);
         let expected = json!({
             "HostConfig": {"NetworkMode": "app"},
             "NetworkingConfig": {"EndpointsConfig": {"App": {"IPAMConfig": {"IPv4Address": "10.0.1.9"}}}},
         });
         assert_eq!(body, expected);
         let mut body = json!({"container": "a", "endpointconfig": {"aliases": ["b"]}});
-        spell_connect(&mut body);
+        normalize_connect_keys(&mut body);
         assert_eq!(
             body,
             json!({"Container": "a", "EndpointConfig": {"Aliases": ["b"]}})

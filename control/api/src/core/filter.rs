@@ -77,12 +77,12 @@ impl Filters {
     }
 
     /// Whether the filters `label` and `label!` select an object with these labels for pruning.
-    pub fn prunes(&self, labels: &Labels) -> bool {
-        self.labels("label", labels) && !(self.has("label!") && self.labels("label!", labels))
+    pub fn should_prune(&self, labels: &Labels) -> bool {
+        self.matches_labels("label", labels) && !(self.has("label!") && self.matches_labels("label!", labels))
     }
 
     /// Replaces each value of `key` for which `map` returns `Some`.
-    pub fn set_if_there(&mut self, key: &str, map: impl Fn(&str) -> Option<String>) {
+    pub fn map_values(&mut self, key: &str, map: impl Fn(&str) -> Option<String>) {
         for value in self.0.get_mut(key).into_iter().flatten() {
             if let Some(other) = map(value) {
                 *value = other;
@@ -91,22 +91,22 @@ impl Filters {
     }
 
     /// Whether `key` has no filter, or one of its values equals `actual`.
-    pub fn exact(&self, key: &str, actual: &str) -> bool {
-        self.any(key, |wanted| wanted == actual)
+    pub fn matches_exact(&self, key: &str, actual: &str) -> bool {
+        self.matches_any(key, |wanted| wanted == actual)
     }
 
     /// Whether `key` has no filter, or one of its values is a prefix of `actual`.
-    pub fn prefix(&self, key: &str, actual: &str) -> bool {
-        self.any(key, |wanted| actual.starts_with(wanted))
+    pub fn matches_prefix(&self, key: &str, actual: &str) -> bool {
+        self.matches_any(key, |wanted| actual.starts_with(wanted))
     }
 
-    pub fn any(&self, key: &str, matches: impl Fn(&str) -> bool) -> bool {
+    pub fn matches_any(&self, key: &str, matches: impl Fn(&str) -> bool) -> bool {
         let values = self.get(key);
         values.is_empty() || values.iter().any(|value| matches(value))
     }
 
     /// Whether every `k` or `k=v` of `key` is among `labels`.
-    pub fn labels(&self, key: &str, labels: &Labels) -> bool {
+    pub fn matches_labels(&self, key: &str, labels: &Labels) -> bool {
         self.get(key).iter().all(|wanted| match wanted.split_once('=') {
             Some((name, value)) => labels.get(name).is_some_and(|actual| actual == value),
             None => labels.contains_key(wanted),
@@ -128,10 +128,10 @@ mod tests {
         let list = Filters::parse(r#"{"name":["a","b"]}"#, &["name"]).unwrap();
         let map = Filters::parse(r#"{"name":{"a":true,"b":true,"c":false}}"#, &["name"]).unwrap();
         assert_eq!(list, map);
-        assert!(list.prefix("name", "abc"));
-        assert!(!list.prefix("name", "cab"));
-        assert!(list.exact("name", "a"));
-        assert!(!list.exact("name", "ab"));
+        assert!(list.matches_prefix("name", "abc"));
+        assert!(!list.matches_prefix("name", "cab"));
+        assert!(list.matches_exact("name", "a"));
+        assert!(!list.matches_exact("name", "ab"));
     }
 
     #[test]
@@ -147,8 +147,8 @@ mod tests {
     fn labels_must_all_match() {
         let labels = Labels::from([("a".into(), "1".into()), ("b".into(), "2".into())]);
         let filters = |text| Filters::parse_any(text).unwrap();
-        assert!(filters(r#"{"label":["a","b=2"]}"#).labels("label", &labels));
-        assert!(!filters(r#"{"label":["a","b=3"]}"#).labels("label", &labels));
-        assert!(filters("{}").labels("label", &labels));
+        assert!(filters(r#"{"label":["a","b=2"]}"#).matches_labels("label", &labels));
+        assert!(!filters(r#"{"label":["a","b=3"]}"#).matches_labels("label", &labels));
+        assert!(filters("{}").matches_labels("label", &labels));
     }
 }

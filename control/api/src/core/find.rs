@@ -10,7 +10,7 @@ use skep_orchestrator::state::{ClusterState, Records, task_name};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FindError {
     #[error("{kind} {reference} not found")]
-    None { kind: &'static str, reference: String },
+    NotFound { kind: &'static str, reference: String },
     #[error("{kind} {reference} is ambiguous ({count} matches found)")]
     Ambiguous {
         kind: &'static str,
@@ -25,12 +25,12 @@ fn find<'a, T>(
     reference: &str,
     name: impl Fn(&T) -> &str,
 ) -> Result<&'a Arc<T>, FindError> {
-    let none = || FindError::None {
+    let not_found = || FindError::NotFound {
         kind,
         reference: reference.to_string(),
     };
     if reference.is_empty() {
-        return Err(none());
+        return Err(not_found());
     }
     if let Some(object) = objects.get(reference) {
         return Ok(object);
@@ -41,13 +41,13 @@ fn find<'a, T>(
         .collect();
     if matches.is_empty() {
         matches = objects
-            .after(|id| id.as_str() < reference)
+            .iter_from(|id| id.as_str() < reference)
             .take_while(|(id, _)| id.starts_with(reference))
             .map(|(_, object)| object)
             .collect();
     }
     match matches.as_slice() {
-        [] => Err(none()),
+        [] => Err(not_found()),
         [one] => Ok(one),
         many => Err(FindError::Ambiguous {
             kind,
@@ -91,7 +91,7 @@ pub fn payload<'a>(
     kind: PayloadKind,
     reference: &str,
 ) -> Result<&'a Arc<Payload>, FindError> {
-    find(kind.word(), state.payloads(kind), reference, |payload| {
+    find(kind.as_str(), state.payloads(kind), reference, |payload| {
         &payload.spec.name
     })
 }
@@ -101,7 +101,7 @@ pub fn ingress_address<'a>(
     state: &'a ClusterState,
     reference: &str,
 ) -> Result<&'a Arc<IngressAddress>, FindError> {
-    match ip_of(reference).and_then(|address| state.ingress_address(address)) {
+    match parse_ip(reference).and_then(|address| state.ingress_address(address)) {
         Some(found) => Ok(found),
         None => find("ingress address", &state.ingress_addresses, reference, |_| ""),
     }

@@ -5,10 +5,10 @@ use skep_model::{ContainerSpec, Placement, ResourceRequirements, ServiceMode, Se
 use super::version::ApiVersion;
 
 /// Resets an option of a spec, as if it were absent.
-type Drop = fn(&mut ServiceSpec);
+type ResetFn = fn(&mut ServiceSpec);
 
 /// Each option, with the first minor API version that supports it.
-const PARTS: &[(u32, Drop)] = &[
+const VERSIONED_OPTIONS: &[(u32, ResetFn)] = &[
     (40, |spec| container(spec).sysctls.clear()),
     (40, |spec| placement(spec, |placement| placement.max_replicas = 0)),
     (41, |spec| container(spec).capability_add.clear()),
@@ -65,9 +65,9 @@ fn resources(spec: &mut ServiceSpec, change: fn(&mut ResourceRequirements)) {
 /// Resets all options that are newer than the client's API version. Without a version, nothing is reset.
 pub fn adjust(version: Option<ApiVersion>, spec: &mut ServiceSpec) {
     let Some(version) = version else { return };
-    for (minor, drop) in PARTS {
+    for (minor, reset) in VERSIONED_OPTIONS {
         if version < ApiVersion::v1(*minor) {
-            drop(spec);
+            reset(spec);
         }
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use crate::daemon::HostPort;
 
 /// `container` is the response to an inspect request, or an element of the list of containers.
-pub fn show(container: &mut Value, by_endpoint: &BTreeMap<String, Vec<HostPort>>) {
+pub fn add_published(container: &mut Value, by_endpoint: &BTreeMap<String, Vec<HostPort>>) {
     let endpoints = container["NetworkSettings"]["Networks"]
         .as_object()
         .into_iter()
@@ -26,7 +26,7 @@ pub fn show(container: &mut Value, by_endpoint: &BTreeMap<String, Vec<HostPort>>
 
 /// Adds the exposed ports that have no mapping to an inspect response. Proxies such as Traefik find a container's port there.
 /// `is_external_overlay` gets a network id. Swarm shows no ports for containers that have only internal networks.
-pub fn show_exposed(container: &mut Value, is_external_overlay: impl Fn(&str) -> bool) {
+pub fn add_exposed(container: &mut Value, is_external_overlay: impl Fn(&str) -> bool) {
     let endpoints = container["NetworkSettings"]["Networks"]
         .as_object()
         .into_iter()

@@ -13,9 +13,9 @@ use serde_json::{Map, Value};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadError {
     /// The field's own type rejected the value. The message is Swarm's.
-    Refused(String),
+    Rejected(String),
     /// The value has the wrong type, such as a string where the API expects a number.
-    Kind { place: String, reason: String },
+    WrongType { path: String, reason: String },
 }
 
 impl std::error::Error for ReadError {}
@@ -23,34 +23,36 @@ impl std::error::Error for ReadError {}
 impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ReadError::Refused(text) => f.write_str(text),
-            ReadError::Kind { place, reason } if place.is_empty() => write!(f, "invalid JSON: {reason}"),
-            ReadError::Kind { place, reason } => write!(f, "invalid JSON: {place}: {reason}"),
+            ReadError::Rejected(text) => f.write_str(text),
+            ReadError::WrongType { path: place, reason } if place.is_empty() => {
+                write!(f, "invalid JSON: {reason}")
+            }
+            ReadError::WrongType { path: place, reason } => write!(f, "invalid JSON: {place}: {reason}"),
         }
     }
 }
 
 impl Error for ReadError {
     fn custom<T: fmt::Display>(message: T) -> ReadError {
-        ReadError::Refused(message.to_string())
+        ReadError::Rejected(message.to_string())
     }
 
     fn invalid_type(found: Unexpected, expected: &dyn Expected) -> ReadError {
-        ReadError::Kind {
-            place: String::new(),
+        ReadError::WrongType {
+            path: String::new(),
             reason: format!("invalid type: {found}, expected {expected}"),
         }
     }
 
     fn invalid_value(found: Unexpected, expected: &dyn Expected) -> ReadError {
-        ReadError::Kind {
-            place: String::new(),
+        ReadError::WrongType {
+            path: String::new(),
             reason: format!("invalid value: {found}, expected {expected}"),
         }
     }
 
     fn missing_field(field: &'static str) -> ReadError {
-        ReadError::Refused(match field {
+        ReadError::Rejected(match field {
             // moby daemon/cluster/convert/service.go.
             "TaskTemplate" | "ContainerSpec" => "mismatched Runtime and *Spec fields".to_string(),
             // In Go, an absent string is an empty string.
@@ -60,10 +62,10 @@ impl Error for ReadError {
 }
 
 impl ReadError {
-    fn within(self, name: &str) -> ReadError {
+    fn with_parent(self, name: &str) -> ReadError {
         match self {
-            ReadError::Kind { place, reason } => ReadError::Kind {
-                place: match place.as_str() {
+            ReadError::WrongType { path: place, reason } => ReadError::WrongType {
+                path: match place.as_str() {
                     "" => name.to_string(),
                     inner if inner.starts_with('[') => format!("{name}{inner}"),
                     inner => format!("{name}.{inner}"),
@@ -77,21 +79,21 @@ impl ReadError {
 
 /// Deserializes `value` by Go's rules. The error says what is wrong, and where.
 pub fn read<T: DeserializeOwned>(value: Value) -> Result<T, ReadError> {
-    T::deserialize(Reader(value))
+    T::deserialize(GoDeserializer(value))
 }
 
-struct Reader(Value);
+struct GoDeserializer(Value);
 
-impl<'de> Deserializer<'de> for Reader {
+impl<'de> Deserializer<'de> for GoDeserializer {
     type Error = ReadError;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
         match self.0 {
             Value::Array(elements) => visitor.visit_seq(Elements {
                 rest: elements.into_iter(),
-                at: 0,
+                index: 0,
             }),
-            Value::Object(members) => visitor.visit_map(Members::of(members, &[])),
+            Value::Object(members) => visitor.visit_map(Members::new(members, &[])),
             Value::String(text) => visitor.visit_string(text),
             Value::Bool(on) => visitor.visit_bool(on),
             Value::Null => visitor.visit_unit(),
@@ -110,16 +112,16 @@ impl<'de> Deserializer<'de> for Reader {
         visitor: V,
     ) -> Result<V::Value, ReadError> {
         match self.0 {
-            Value::Object(members) => visitor.visit_map(Members::of(members, fields)),
+            Value::Object(members) => visitor.visit_map(Members::new(members, fields)),
             Value::Array(_) => Err(ReadError::invalid_type(Unexpected::Seq, &visitor)),
-            other => Reader(other).deserialize_any(visitor),
+            other => GoDeserializer(other).deserialize_any(visitor),
         }
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
         match self.0 {
             Value::Null => visitor.visit_none(),
-            value => visitor.visit_some(Reader(value)),
+            value => visitor.visit_some(GoDeserializer(value)),
         }
     }
 
@@ -145,14 +147,14 @@ struct Members {
 
 impl Members {
     /// For a struct, renames the members to the exact spelling in `fields`. For a map (`fields` is empty), keeps the user's keys.
-    fn of(mut members: Map<String, Value>, fields: &[&str]) -> Members {
+    fn new(mut members: Map<String, Value>, fields: &[&str]) -> Members {
         members.retain(|_, value| !value.is_null());
         let mut named: Vec<(String, Value)> = Vec::with_capacity(members.len());
         for field in fields {
-            let is_it = |name: &&String| name.eq_ignore_ascii_case(field);
+            let is_match = |name: &&String| name.eq_ignore_ascii_case(field);
             let found = match members.contains_key(*field) {
                 true => Some((*field).to_string()),
-                false => members.keys().find(is_it).cloned(),
+                false => members.keys().find(is_match).cloned(),
             };
             let value = found.and_then(|name| members.remove(&name));
             named.extend(value.map(|value| ((*field).to_string(), value)));
@@ -180,14 +182,14 @@ impl<'de> MapAccess<'de> for Members {
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, ReadError> {
         let (name, value) = self.value.take().unwrap_or_default();
-        seed.deserialize(Reader(value))
-            .map_err(|error| error.within(&name))
+        seed.deserialize(GoDeserializer(value))
+            .map_err(|error| error.with_parent(&name))
     }
 }
 
 struct Elements {
     rest: std::vec::IntoIter<Value>,
-    at: usize,
+    index: usize,
 }
 
 impl<'de> SeqAccess<'de> for Elements {
@@ -197,11 +199,11 @@ impl<'de> SeqAccess<'de> for Elements {
         let Some(value) = self.rest.next() else {
             return Ok(None);
         };
-        let place = format!("[{}]", self.at);
-        self.at += 1;
-        seed.deserialize(Reader(value))
+        let path = format!("[{}]", self.index);
+        self.index += 1;
+        seed.deserialize(GoDeserializer(value))
             .map(Some)
-            .map_err(|error| error.within(&place))
+            .map_err(|error| error.with_parent(&path))
     }
 }
 

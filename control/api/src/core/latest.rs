@@ -6,51 +6,51 @@ use bytes::Bytes;
 
 /// The latest version of a value. Most readers have the previous version, so the event for that step is encoded once and shared.
 pub struct Latest<T> {
-    pub now: Arc<T>,
-    before: Option<(Arc<T>, Bytes)>,
+    pub current: Arc<T>,
+    previous: Option<(Arc<T>, Bytes)>,
 }
 
 impl<T: Default> Default for Latest<T> {
     fn default() -> Self {
-        Latest::first(T::default())
+        Latest::new(T::default())
     }
 }
 
 impl<T> Clone for Latest<T> {
     fn clone(&self) -> Self {
         Latest {
-            now: Arc::clone(&self.now),
-            before: self.before.clone(),
+            current: Arc::clone(&self.current),
+            previous: self.previous.clone(),
         }
     }
 }
 
 impl<T> Latest<T> {
-    pub fn first(now: T) -> Self {
+    pub fn new(value: T) -> Self {
         Latest {
-            now: Arc::new(now),
-            before: None,
+            current: Arc::new(value),
+            previous: None,
         }
     }
 
     /// Returns the successor that holds `new`. `event` encodes the change. If it returns `None`, nothing changed and there is no successor.
     pub fn next(&self, new: T, event: impl Fn(&T, &T) -> Option<Bytes>) -> Option<Self> {
-        let event = event(&self.now, &new)?;
+        let event = event(&self.current, &new)?;
         Some(Latest {
-            now: Arc::new(new),
-            before: Some((Arc::clone(&self.now), event)),
+            current: Arc::new(new),
+            previous: Some((Arc::clone(&self.current), event)),
         })
     }
 
     /// Returns the event that brings a reader from `seen` up to date. Every reader starts from the initial value.
-    pub fn since(&self, seen: &Arc<T>, event: impl Fn(&T, &T) -> Option<Bytes>) -> Option<Bytes> {
-        let (before, step) = self.before.as_ref()?;
-        if Arc::ptr_eq(seen, &self.now) {
+    pub fn event_since(&self, seen: &Arc<T>, event: impl Fn(&T, &T) -> Option<Bytes>) -> Option<Bytes> {
+        let (before, step) = self.previous.as_ref()?;
+        if Arc::ptr_eq(seen, &self.current) {
             return None;
         }
         match Arc::ptr_eq(seen, before) {
             true => Some(step.clone()),
-            false => event(seen, &self.now),
+            false => event(seen, &self.current),
         }
     }
 }
@@ -62,14 +62,14 @@ mod tests {
     #[test]
     fn every_reader_hears_what_it_missed() {
         let event = |old: &u32, new: &u32| (old != new).then(|| Bytes::from(format!("{old} to {new}")));
-        let first = Latest::first(1);
+        let first = Latest::new(1);
         assert!(first.next(1, event).is_none());
         let second = first.next(2, event).unwrap();
         let third = second.next(3, event).unwrap();
-        assert_eq!(third.since(&third.now, event), None);
-        assert_eq!(third.since(&second.now, event).unwrap(), "2 to 3");
-        assert_eq!(third.since(&first.now, event).unwrap(), "1 to 3");
+        assert_eq!(third.event_since(&third.current, event), None);
+        assert_eq!(third.event_since(&second.current, event).unwrap(), "2 to 3");
+        assert_eq!(third.event_since(&first.current, event).unwrap(), "1 to 3");
         // The update is serialized once for all readers that saw the second version.
-        assert_eq!(third.since(&second.now, |_, _| None).unwrap(), "2 to 3");
+        assert_eq!(third.event_since(&second.current, |_, _| None).unwrap(), "2 to 3");
     }
 }

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
-use skep_model::{Measure, TaskMeasure};
+use skep_model::{NodeUsageStats, TaskUsageStats};
 
-use super::objects::{Objects, changes, objects};
+use super::objects::{Objects, encode_objects, push_changes};
 
 /// Measurements by node id.
-type All = BTreeMap<String, Measure>;
+type Measurements = BTreeMap<String, NodeUsageStats>;
 
-const SECOND: f64 = 1e9;
+const NANOS_PER_SECOND: f64 = 1e9;
 /// Significant bits of reported values: a precision of about 1% and 0.1%.
-const ROUGH: u32 = 7;
-const FINE: u32 = 10;
+const COARSE_BITS: u32 = 7;
+const FINE_BITS: u32 = 10;
 
 /// The load of nodes and tasks, by id.
 #[derive(Debug, Default)]
@@ -22,11 +22,11 @@ pub struct Load {
     tasks: Objects,
 }
 
-/// Computes the load of the nodes and tasks that are in both measurements. `told` is the previous result.
-pub fn load(before: &All, now: &All, told: Option<&Load>) -> Load {
+/// Computes the load of the nodes and tasks that are in both measurements. `previous` is the previous result.
+pub fn load(before: &Measurements, now: &Measurements, previous: Option<&Load>) -> Load {
     let both = now.iter().filter_map(|(id, new)| {
         let old = before.get(id).filter(|old| new.at > old.at)?;
-        Some((id, old, new, new.at.abs_diff(old.at) as f64 / SECOND))
+        Some((id, old, new, new.at.abs_diff(old.at) as f64 / NANOS_PER_SECOND))
     });
     let nodes = both
         .clone()
@@ -36,33 +36,33 @@ pub fn load(before: &All, now: &All, told: Option<&Load>) -> Load {
         tasks.filter_map(move |(id, new)| Some((id, task(old.tasks.get(id)?, new, seconds))))
     });
     Load {
-        nodes: objects(told.map(|told| &told.nodes), nodes),
-        tasks: objects(told.map(|told| &told.tasks), tasks),
+        nodes: encode_objects(previous.map(|previous| &previous.nodes), nodes),
+        tasks: encode_objects(previous.map(|previous| &previous.tasks), tasks),
     }
 }
 
 /// Encodes the changes from `old` to `new`. An event is sent even if nothing changed, because each one extends the dashboard's charts.
-pub fn change(old: &Load, new: &Load) -> String {
+pub fn delta_event(old: &Load, new: &Load) -> String {
     let mut text = String::from("{");
-    changes(&mut text, "nodes", &old.nodes, &new.nodes);
-    changes(&mut text, "tasks", &old.tasks, &new.tasks);
+    push_changes(&mut text, "nodes", &old.nodes, &new.nodes);
+    push_changes(&mut text, "tasks", &old.tasks, &new.tasks);
     text.push('}');
     text
 }
 
-fn node(old: &Measure, new: &Measure, seconds: f64) -> Value {
+fn node(old: &NodeUsageStats, new: &NodeUsageStats, seconds: f64) -> Value {
     let (old, host) = (&old.host, &new.host);
-    let disks = host.disks.iter().map(|(folder, disk)| {
+    let disks = host.disks.iter().map(|(dir, disk)| {
         let used = disk.size.saturating_sub(disk.available);
         (
-            folder.clone(),
-            json!({"used": coarse(used, FINE), "all": disk.size}),
+            dir.clone(),
+            json!({"used": round_to_bits(used, FINE_BITS), "all": disk.size}),
         )
     });
     json!({
-        "cpu": processors(old.cpu, host.cpu, seconds),
+        "cpu": cpu_usage(old.cpu, host.cpu, seconds),
         "cpus": host.cpus,
-        "memory": coarse(host.memory.saturating_sub(host.memory_available), ROUGH),
+        "memory": round_to_bits(host.memory.saturating_sub(host.memory_available), COARSE_BITS),
         "memory_all": host.memory,
         "received": rate(old.received, host.received, seconds),
         "sent": rate(old.sent, host.sent, seconds),
@@ -70,33 +70,36 @@ fn node(old: &Measure, new: &Measure, seconds: f64) -> Value {
     })
 }
 
-fn task(old: &TaskMeasure, new: &TaskMeasure, seconds: f64) -> Value {
+fn task(old: &TaskUsageStats, new: &TaskUsageStats, seconds: f64) -> Value {
     let used = old.cpu.zip(new.cpu);
     json!({
-        "cpu": used.map(|(old, new)| processors(old, new, seconds)),
-        "memory": new.memory.map(|memory| coarse(memory, ROUGH)),
+        "cpu": used.map(|(old, new)| cpu_usage(old, new, seconds)),
+        "memory": new.memory.map(|memory| round_to_bits(memory, COARSE_BITS)),
         "limit": new.memory_limit,
     })
 }
 
 /// The number of CPUs in use, to two significant digits: 0.07, 1.5, 12. `old` and `new` are CPU times in nanoseconds.
-fn processors(old: u64, new: u64, seconds: f64) -> f64 {
-    let used = new.saturating_sub(old) as f64 / SECOND / seconds;
-    let parts = match used {
+fn cpu_usage(old: u64, new: u64, seconds: f64) -> f64 {
+    let used = new.saturating_sub(old) as f64 / NANOS_PER_SECOND / seconds;
+    let scale = match used {
         used if used < 1.0 => 100.0,
         used if used < 10.0 => 10.0,
         _ => 1.0,
     };
-    (used * parts).round() / parts
+    (used * scale).round() / scale
 }
 
 /// The increase of a counter per second.
 fn rate(old: u64, new: u64, seconds: f64) -> u64 {
-    coarse((new.saturating_sub(old) as f64 / seconds).round() as u64, ROUGH)
+    round_to_bits(
+        (new.saturating_sub(old) as f64 / seconds).round() as u64,
+        COARSE_BITS,
+    )
 }
 
 /// Rounds `count` to `digits` significant bits.
-pub fn coarse(count: u64, digits: u32) -> u64 {
+pub fn round_to_bits(count: u64, digits: u32) -> u64 {
     let rest = (u64::BITS - count.leading_zeros()).saturating_sub(digits);
     let half = (1_u64 << rest) >> 1;
     (count.saturating_add(half) >> rest) << rest
@@ -106,20 +109,20 @@ pub fn coarse(count: u64, digits: u32) -> u64 {
 mod tests {
     use super::*;
 
-    fn told(load: &Load) -> Value {
-        serde_json::from_str(&change(&Load::default(), load)).unwrap()
+    fn to_json(load: &Load) -> Value {
+        serde_json::from_str(&delta_event(&Load::default(), load)).unwrap()
     }
 
-    fn measure(at: i64, cpu: u64, received: u64) -> All {
-        let mut measure = Measure {
+    fn measure(at: i64, cpu: u64, received: u64) -> Measurements {
+        let mut measure = NodeUsageStats {
             at: at * 1_000_000_000,
-            ..Measure::default()
+            ..NodeUsageStats::default()
         };
         measure.host.cpu = cpu;
         measure.host.received = received;
-        let task = TaskMeasure {
+        let task = TaskUsageStats {
             cpu: Some(cpu / 2),
-            ..TaskMeasure::default()
+            ..TaskUsageStats::default()
         };
         measure.tasks.insert("t1".to_string(), task);
         BTreeMap::from([("n1".to_string(), measure)])
@@ -127,7 +130,7 @@ mod tests {
 
     #[test]
     fn rates_are_for_a_second() {
-        let shown = told(&load(
+        let shown = to_json(&load(
             &measure(10, 0, 1000),
             &measure(12, 3_000_000_000, 5000),
             None,
@@ -139,10 +142,10 @@ mod tests {
 
     #[test]
     fn a_host_that_started_again_counts_from_nothing() {
-        let shown = told(&load(&measure(10, 9_000_000_000, 7000), &measure(12, 0, 0), None));
+        let shown = to_json(&load(&measure(10, 9_000_000_000, 7000), &measure(12, 0, 0), None));
         assert_eq!(shown["nodes"]["n1"]["cpu"], 0.0);
         assert_eq!(
-            told(&load(&measure(10, 0, 0), &measure(10, 0, 0), None)),
+            to_json(&load(&measure(10, 0, 0), &measure(10, 0, 0), None)),
             json!({})
         );
     }
@@ -155,7 +158,7 @@ mod tests {
             &measure(12, 3_004_000_000, 100_100),
             Some(&first),
         );
-        assert_eq!(change(&first, &next), "{}");
+        assert_eq!(delta_event(&first, &next), "{}");
         for (count, rounded) in [
             (0, 0),
             (127, 127),
@@ -163,7 +166,7 @@ mod tests {
             (1005, 1008),
             (u64::MAX, 127 << 57),
         ] {
-            assert_eq!(coarse(count, ROUGH), rounded, "{count}");
+            assert_eq!(round_to_bits(count, COARSE_BITS), rounded, "{count}");
         }
     }
 }

@@ -5,19 +5,19 @@
 
 use skep_model::{Task, Timestamp};
 
-use super::time::seconds;
+use super::time::parse_timestamp;
 
-const HEADER: usize = 8;
+const HEADER_SIZE: usize = 8;
 pub const STDOUT: u8 = 1;
 pub const STDERR: u8 = 2;
 /// The stream of server errors. A client exits with such a message as its error.
 pub const SYSTEM_ERROR: u8 = 3;
 /// The Engine splits longer lines, and each part has its own timestamp and details (moby daemon/logger/copier.go).
-const LINE: usize = 16 << 10;
+const MAX_LINE_SIZE: usize = 16 << 10;
 /// The max size of an incomplete line. A worker could announce a frame of 4 GiB.
 const MAX_BUFFERED: usize = 4 << 20;
 /// A larger backward step in timestamps, in nanoseconds, means that the clock was set rather than that two streams raced.
-const RACE: Timestamp = 1_000_000_000;
+const MAX_REORDERING: Timestamp = 1_000_000_000;
 
 /// The `key=value` pairs that identify the task on each line.
 pub fn details(task: &Task) -> Vec<String> {
@@ -30,11 +30,11 @@ pub fn details(task: &Task) -> Vec<String> {
 
 /// The format of one task's log lines.
 #[derive(Clone, Debug)]
-pub struct Style {
+pub struct LogFormat {
     /// Empty if the client requested no details. Otherwise each line from the Engine starts with its own details, which may be empty.
     pub details: Vec<String>,
     /// The Engine's lines start with a timestamp.
-    pub timed: bool,
+    pub engine_timestamps: bool,
     /// The client requested timestamps.
     pub timestamps: bool,
     /// The task has a terminal: one stream, no frames.
@@ -43,9 +43,9 @@ pub struct Style {
 
 /// Converts the Engine's log stream to Swarm's format, chunk by chunk.
 pub struct Rewriter {
-    style: Style,
-    rest: Vec<u8>,
-    reached: Reached,
+    format: LogFormat,
+    buffer: Vec<u8>,
+    cursor: Cursor,
 }
 
 /// A log line from the Engine.
@@ -61,7 +61,7 @@ struct Line<'a> {
 
 /// The read position in a log, by line timestamps.
 #[derive(Default)]
-struct Reached {
+struct Cursor {
     /// The latest timestamp; 0 before the first line.
     at: Timestamp,
     /// The number of lines read with that timestamp.
@@ -70,7 +70,7 @@ struct Reached {
     repeated: usize,
 }
 
-impl Reached {
+impl Cursor {
     /// Advances the cursor, and returns whether the line with this timestamp was not read before.
     fn is_new(&mut self, at: Timestamp) -> bool {
         if at == self.at && self.repeated > 0 {
@@ -79,8 +79,8 @@ impl Reached {
         }
         if at == self.at {
             self.lines += 1;
-        } else if at > self.at || at > 0 && self.at - at > RACE {
-            *self = Reached {
+        } else if at > self.at || at > 0 && self.at - at > MAX_REORDERING {
+            *self = Cursor {
                 at,
                 lines: 1,
                 repeated: 0,
@@ -91,50 +91,50 @@ impl Reached {
 }
 
 impl Rewriter {
-    pub fn new(style: Style) -> Rewriter {
+    pub fn new(format: LogFormat) -> Rewriter {
         Rewriter {
-            style,
-            rest: Vec::new(),
-            reached: Reached::default(),
+            format,
+            buffer: Vec::new(),
+            cursor: Cursor::default(),
         }
     }
 
     /// Sets the start time, so that a resumed log skips lines from before `at`.
-    pub fn begin(&mut self, at: Timestamp) {
-        self.reached.at = at;
+    pub fn start_at(&mut self, at: Timestamp) {
+        self.cursor.at = at;
     }
 
     /// Buffers a chunk, and returns the output for the lines that are now complete.
-    pub fn take(&mut self, piece: &[u8]) -> Vec<u8> {
-        if self.style.tty && !self.style.timed && self.style.details.is_empty() {
+    pub fn push(&mut self, chunk: &[u8]) -> Vec<u8> {
+        if self.format.tty && !self.format.engine_timestamps && self.format.details.is_empty() {
             // Pass the bytes through, because a prompt does not end with a newline.
-            return piece.to_vec();
+            return chunk.to_vec();
         }
-        self.rest.extend_from_slice(piece);
+        self.buffer.extend_from_slice(chunk);
         let mut out = Vec::new();
         let mut used = 0;
-        while let Some((line, length)) = self.style.next(&self.rest[used..]) {
-            if self.reached.is_new(line.at) {
-                self.style.rewrite(&line, &mut out);
+        while let Some((line, length)) = self.format.next_line(&self.buffer[used..]) {
+            if self.cursor.is_new(line.at) {
+                self.format.rewrite(&line, &mut out);
             }
             used += length;
         }
-        self.rest.drain(..used);
+        self.buffer.drain(..used);
         out
     }
 
     pub fn is_overfull(&self) -> bool {
-        self.rest.len() > MAX_BUFFERED
+        self.buffer.len() > MAX_BUFFERED
     }
 
     /// Returns the incomplete last line, if the stream ended in mid-line.
-    pub fn end(&mut self) -> Vec<u8> {
+    pub fn finish(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
-        let rest = std::mem::take(&mut self.rest);
-        if self.style.tty && !rest.is_empty() {
-            let line = self.style.line(STDOUT, &rest);
-            if self.reached.is_new(line.at) {
-                self.style.rewrite(&line, &mut out);
+        let rest = std::mem::take(&mut self.buffer);
+        if self.format.tty && !rest.is_empty() {
+            let line = self.format.parse_line(STDOUT, &rest);
+            if self.cursor.is_new(line.at) {
+                self.format.rewrite(&line, &mut out);
             }
         }
         out
@@ -142,37 +142,37 @@ impl Rewriter {
 
     /// Prepares for a new stream that starts at the last line read. Returns the `since` parameter for the Engine, or `None` if no line with a timestamp has been read yet.
     pub fn resume(&mut self) -> Option<String> {
-        self.rest.clear();
-        self.reached.repeated = self.reached.lines;
-        let at = self.reached.at;
+        self.buffer.clear();
+        self.cursor.repeated = self.cursor.lines;
+        let at = self.cursor.at;
         (at > 0).then(|| format!("{}.{:09}", at / 1_000_000_000, at % 1_000_000_000))
     }
 }
 
-impl Style {
+impl LogFormat {
     /// Parses the first line of the Engine's stream. Also returns the number of bytes consumed.
-    fn next<'a>(&self, stream: &'a [u8]) -> Option<(Line<'a>, usize)> {
+    fn next_line<'a>(&self, stream: &'a [u8]) -> Option<(Line<'a>, usize)> {
         if self.tty {
-            let (_, text) = word(self.line(STDOUT, stream).rest, !self.details.is_empty());
-            let longest = stream.len() - text.len() + LINE;
-            let end = match stream.iter().take(longest).position(|byte| *byte == b'\n') {
+            let (_, text) = split_word(self.parse_line(STDOUT, stream).rest, !self.details.is_empty());
+            let max_len = stream.len() - text.len() + MAX_LINE_SIZE;
+            let end = match stream.iter().take(max_len).position(|byte| *byte == b'\n') {
                 Some(at) => at + 1,
-                None if stream.len() >= longest => longest,
+                None if stream.len() >= max_len => max_len,
                 None => return None,
             };
-            return Some((self.line(STDOUT, &stream[..end]), end));
+            return Some((self.parse_line(STDOUT, &stream[..end]), end));
         }
-        let header = stream.get(..HEADER)?;
+        let header = stream.get(..HEADER_SIZE)?;
         let length = u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize;
-        let line = stream.get(HEADER..HEADER + length)?;
-        Some((self.line(header[0], line), HEADER + length))
+        let line = stream.get(HEADER_SIZE..HEADER_SIZE + length)?;
+        Some((self.parse_line(header[0], line), HEADER_SIZE + length))
     }
 
-    fn line<'a>(&self, stream: u8, line: &'a [u8]) -> Line<'a> {
-        let (time, rest) = word(line, self.timed);
+    fn parse_line<'a>(&self, stream: u8, line: &'a [u8]) -> Line<'a> {
+        let (time, rest) = split_word(line, self.engine_timestamps);
         let text = std::str::from_utf8(time).unwrap_or_default();
-        let at = if self.timed {
-            seconds(text.trim_end())
+        let at = if self.engine_timestamps {
+            parse_timestamp(text.trim_end())
         } else {
             None
         };
@@ -190,7 +190,7 @@ impl Style {
 
     /// Writes one line from the Engine: `[time ][details ]text`.
     fn rewrite(&self, line: &Line, out: &mut Vec<u8>) {
-        let (own, text) = word(line.rest, !self.details.is_empty());
+        let (own, text) = split_word(line.rest, !self.details.is_empty());
         let time = if self.timestamps { line.time } else { &[] };
         let mut payload = time.to_vec();
         if !self.details.is_empty() {
@@ -231,10 +231,10 @@ impl Style {
     }
 }
 
-/// If `is_there`, splits off the first word, including its trailing space.
-fn word(line: &[u8], is_there: bool) -> (&[u8], &[u8]) {
+/// If `is_present`, splits off the first word, including its trailing space.
+fn split_word(line: &[u8], is_present: bool) -> (&[u8], &[u8]) {
     let end = line.iter().position(|byte| *byte == b' ').map_or(0, |at| at + 1);
-    line.split_at(if is_there { end } else { 0 })
+    line.split_at(if is_present { end } else { 0 })
 }
 
 #[cfg(test)]
@@ -244,7 +244,7 @@ mod tests {
 
     fn frame(stream: u8, text: &str) -> Vec<u8> {
         let mut out = Vec::new();
-        let plain = Style {
+        let plain = LogFormat {
             details: Vec::new(),
             ..style(false, false)
         };
@@ -252,10 +252,10 @@ mod tests {
         out
     }
 
-    fn style(timestamps: bool, tty: bool) -> Style {
-        Style {
+    fn style(timestamps: bool, tty: bool) -> LogFormat {
+        LogFormat {
             details: vec!["b=c".to_string()],
-            timed: timestamps,
+            engine_timestamps: timestamps,
             timestamps,
             tty,
         }
@@ -263,9 +263,9 @@ mod tests {
 
     /// A rewriter for a followed log whose client wants only the text.
     fn followed(tty: bool) -> Rewriter {
-        Rewriter::new(Style {
+        Rewriter::new(LogFormat {
             details: Vec::new(),
-            timed: true,
+            engine_timestamps: true,
             ..style(false, tty)
         })
     }
@@ -273,27 +273,27 @@ mod tests {
     #[test]
     fn an_endless_frame_is_noticed() {
         let mut log = Rewriter::new(style(false, false));
-        log.take(&[0xff; LINE]);
+        log.push(&[0xff; MAX_LINE_SIZE]);
         assert!(!log.is_overfull());
-        log.take(&vec![0; MAX_BUFFERED]);
+        log.push(&vec![0; MAX_BUFFERED]);
         assert!(log.is_overfull());
     }
 
     #[test]
     fn details_stand_after_the_time() {
         let mut rewriter = Rewriter::new(style(true, false));
-        let out = rewriter.take(&frame(STDERR, "2026-11-24T06:32:22Z  an error\n"));
+        let out = rewriter.push(&frame(STDERR, "2026-11-24T06:32:22Z  an error\n"));
         assert_eq!(out, frame(STDERR, "2026-11-24T06:32:22Z b=c an error\n"));
         let mut rewriter = Rewriter::new(style(true, false));
-        let out = rewriter.take(&frame(STDERR, "2026-11-24T06:32:22Z b=x,label=1 an error\n"));
+        let out = rewriter.push(&frame(STDERR, "2026-11-24T06:32:22Z b=x,label=1 an error\n"));
         assert_eq!(out, frame(STDERR, "2026-11-24T06:32:22Z b=c,label=1 an error\n"));
     }
 
     #[test]
     fn a_terminal_has_no_frames() {
         let mut rewriter = Rewriter::new(style(false, true));
-        assert_eq!(rewriter.take(b" one\n tw"), b"b=c one\n");
-        assert_eq!(rewriter.end(), b"b=c tw");
+        assert_eq!(rewriter.push(b" one\n tw"), b"b=c one\n");
+        assert_eq!(rewriter.finish(), b"b=c tw");
     }
 
     #[test]
@@ -305,13 +305,13 @@ mod tests {
         let first = [line(1, "a"), line(2, "b"), line(2, "c")].concat();
         let torn = &line(3, "d")[..20];
         assert_eq!(
-            log.take(&[&first, torn].concat()),
+            log.push(&[&first, torn].concat()),
             [frame(STDOUT, "a\n"), frame(STDOUT, "b\n"), frame(STDOUT, "c\n")].concat()
         );
         assert_eq!(log.resume().as_deref(), Some("1795501922.500000000"));
         let again = [line(2, "b"), line(2, "c"), line(2, "new"), line(3, "d")].concat();
         assert_eq!(
-            log.take(&again),
+            log.push(&again),
             [frame(STDOUT, "new\n"), frame(STDOUT, "d\n")].concat()
         );
     }
@@ -320,26 +320,26 @@ mod tests {
     fn a_clock_that_was_set_back_silences_no_log() {
         let line = |time: &str| frame(STDOUT, &format!("2026-11-24T{time}Z x\n"));
         let mut log = followed(false);
-        assert!(!log.take(&line("09:00:00")).is_empty());
-        assert!(!log.take(&line("06:00:00")).is_empty());
+        assert!(!log.push(&line("09:00:00")).is_empty());
+        assert!(!log.push(&line("06:00:00")).is_empty());
         // The timestamps of two streams may be slightly out of order.
-        assert!(!log.take(&line("05:59:59.999")).is_empty());
+        assert!(!log.push(&line("05:59:59.999")).is_empty());
         assert_eq!(log.resume().as_deref(), Some("1795500000.000000000"));
     }
 
     #[test]
     fn a_terminals_long_line_comes_in_parts_with_a_time_each() {
         let mut log = followed(true);
-        let long = "x".repeat(LINE);
+        let long = "x".repeat(MAX_LINE_SIZE);
         let stream =
             format!("2026-11-24T06:32:22.5Z {long}2026-11-24T06:32:22.5Z end\r\n2026-11-24T06:32:23.5Z $ ");
         let got: Vec<u8> = stream
             .as_bytes()
             .chunks(1000)
-            .flat_map(|piece| log.take(piece))
+            .flat_map(|piece| log.push(piece))
             .collect();
         assert_eq!(String::from_utf8(got).unwrap(), format!("{long}end\r\n"));
-        assert_eq!(log.end(), b"$ ");
+        assert_eq!(log.finish(), b"$ ");
     }
 
     proptest! {
@@ -348,7 +348,7 @@ mod tests {
             let stream: Vec<u8> = lines.iter().flat_map(|line| frame(STDOUT, &format!(" {line}"))).collect();
             let expected: Vec<u8> = lines.iter().flat_map(|line| frame(STDOUT, &format!("b=c {line}"))).collect();
             let mut rewriter = Rewriter::new(style(false, false));
-            let got: Vec<u8> = stream.chunks(cut).flat_map(|piece| rewriter.take(piece)).collect();
+            let got: Vec<u8> = stream.chunks(cut).flat_map(|piece| rewriter.push(piece)).collect();
             prop_assert_eq!(got, expected);
         }
     }

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use skep_model::inventory::Inventory;
-use skep_model::{MovePhase, Node, NodeState, TaskState, VolumeMove, Word};
+use skep_model::{MovePhase, Node, NodeState, StringEnum, TaskState, VolumeMove};
 use skep_orchestrator::state::{ClusterState, is_wanted, node_name};
 use skep_orchestrator::volume::local;
-use skep_orchestrator::volume::moves::{Group, Users};
+use skep_orchestrator::volume::moves::{MoveGroup, VolumeUsers};
 
 use super::older::is_anonymous;
 
@@ -15,12 +15,12 @@ use super::older::is_anonymous;
 pub struct Proposal {
     pub from: String,
     pub from_id: String,
-    pub moves: Vec<Proposed>,
-    pub stays: Vec<Staying>,
+    pub moves: Vec<ProposedMove>,
+    pub stays: Vec<SkippedMove>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Proposed {
+pub struct ProposedMove {
     pub volumes: Vec<String>,
     pub to: String,
     pub to_id: String,
@@ -35,7 +35,7 @@ pub struct Proposed {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Staying {
+pub struct SkippedMove {
     pub volumes: Vec<String>,
     pub reason: String,
 }
@@ -56,7 +56,7 @@ impl Target<'_> {
 }
 
 /// The user's selection of volumes and target.
-pub struct Wish<'a> {
+pub struct MoveSelection<'a> {
     /// The volumes to move. Those that are linked to them move, too.
     pub seeds: &'a [String],
     /// The id of the target, if the user chose one.
@@ -66,7 +66,7 @@ pub struct Wish<'a> {
 }
 
 /// Why the volume cannot move to any node. `inventory` is what the volume's node reported.
-pub fn failed_precondition(users: &Users, inventory: &Inventory, volume: &str) -> Option<String> {
+pub fn failed_precondition(users: &VolumeUsers, inventory: &Inventory, volume: &str) -> Option<String> {
     let group = users.group(&[volume.to_string()]);
     let of_node = |volume: &String| match inventory.volumes.get(volume) {
         Some(held) => held
@@ -85,7 +85,7 @@ pub fn failed_precondition(users: &Users, inventory: &Inventory, volume: &str) -
 
 /// Returns the volumes that `--from` moves: those that tasks use, and all other named volumes with data.
 /// Retained data is left out.
-pub fn everything(users: &Users, inventory: &Inventory) -> Vec<String> {
+pub fn all_volumes(users: &VolumeUsers, inventory: &Inventory) -> Vec<String> {
     let held = inventory.volumes.iter();
     let unused = held.filter(|(name, held)| !is_anonymous(name) && !held.is_empty && !held.is_retained);
     let mut all = users.volumes();
@@ -95,10 +95,10 @@ pub fn everything(users: &Users, inventory: &Inventory) -> Vec<String> {
 
 /// Finds a target for each group of volumes. The target with the most space wins.
 pub fn propose(
-    users: &Users,
+    users: &VolumeUsers,
     from: &Node,
     inventory: &Inventory,
-    wish: &Wish,
+    selection: &MoveSelection,
     mut targets: Vec<Target>,
 ) -> Proposal {
     let mut proposal = Proposal {
@@ -106,15 +106,15 @@ pub fn propose(
         from_id: from.id.clone(),
         ..Proposal::default()
     };
-    let mut placed: Vec<(Group, String)> = Vec::new();
+    let mut placed: Vec<(MoveGroup, String)> = Vec::new();
     let mut seen: BTreeSet<String> = BTreeSet::new();
-    for seed in wish.seeds {
+    for seed in selection.seeds {
         if seen.contains(seed) {
             continue;
         }
         let group = users.group(std::slice::from_ref(seed));
         seen.extend(group.volumes.iter().cloned());
-        let is_doubtful = !wish.is_named && !users.volumes().contains(seed.as_str());
+        let is_doubtful = !selection.is_named && !users.volumes().contains(seed.as_str());
         let name_collision = targets
             .iter()
             .find(|target| is_doubtful && target.has_data_in(seed));
@@ -124,14 +124,14 @@ pub fn propose(
         });
         let chosen = match failed_precondition(users, inventory, seed).or(doubt) {
             Some(reason) => Err(reason),
-            None => choose(&group, inventory, wish, &placed, &mut targets),
+            None => choose_target(&group, inventory, selection, &placed, &mut targets),
         };
         match chosen {
             Ok(proposed) => {
                 placed.push((group, proposed.to_id.clone()));
                 proposal.moves.push(proposed);
             }
-            Err(reason) => proposal.stays.push(Staying {
+            Err(reason) => proposal.stays.push(SkippedMove {
                 volumes: group.volumes.into_iter().collect(),
                 reason,
             }),
@@ -140,13 +140,13 @@ pub fn propose(
     proposal
 }
 
-fn choose(
-    group: &Group,
+fn choose_target(
+    group: &MoveGroup,
     inventory: &Inventory,
-    wish: &Wish,
-    placed: &[(Group, String)],
+    selection: &MoveSelection,
+    placed: &[(MoveGroup, String)],
     targets: &mut [Target],
-) -> Result<Proposed, String> {
+) -> Result<ProposedMove, String> {
     // Volumes without a service may belong to a stack that comes back, so they stay together.
     let idle = placed.iter().find(|(other, _)| other.services().is_empty());
     let idle = idle
@@ -155,14 +155,14 @@ fn choose(
     let (mut reasons, mut fitting) = (Vec::new(), Vec::new());
     for target in targets
         .iter_mut()
-        .filter(|target| wish.to.or(idle).is_none_or(|to| to == target.node.id))
+        .filter(|target| selection.to.or(idle).is_none_or(|to| to == target.node.id))
     {
         let earlier = placed.iter().filter(|(_, to)| *to == target.node.id);
-        let earlier: Vec<&Group> = earlier.map(|(other, _)| other).collect();
+        let earlier: Vec<&MoveGroup> = earlier.map(|(other, _)| other).collect();
         let taken = group
             .volumes
             .iter()
-            .find(|volume| wish.to.is_none() && target.has_data_in(volume));
+            .find(|volume| selection.to.is_none() && target.has_data_in(volume));
         let taken = taken.map(|volume| {
             format!(
                 "{} has other data in {volume}: choose that node with --to",
@@ -186,7 +186,7 @@ fn choose(
     let free_after = min_free(&after);
     target.inventory.free.extend(after);
     let has_data = |volume: &&String| target.has_data_in(volume);
-    Ok(Proposed {
+    Ok(ProposedMove {
         volumes: group.volumes.iter().cloned().collect(),
         to: node_name(target.node).to_string(),
         to_id: target.node.id.clone(),
@@ -202,7 +202,11 @@ fn choose(
 }
 
 /// The free bytes on each of the target's disks that gets a part of the group.
-fn space_after(group: &Group, inventory: &Inventory, target: &Target) -> Result<BTreeMap<u64, u64>, String> {
+fn space_after(
+    group: &MoveGroup,
+    inventory: &Inventory,
+    target: &Target,
+) -> Result<BTreeMap<u64, u64>, String> {
     let name = node_name(target.node);
     let mut after = BTreeMap::new();
     for volume in &group.volumes {
@@ -269,63 +273,76 @@ pub struct MoveRow {
 
 /// All moves, oldest first.
 pub fn rows(state: &ClusterState) -> Vec<MoveRow> {
-    let mut all: Vec<&VolumeMove> = state.volume_moves.values().map(|of| &**of).collect();
-    all.sort_by_key(|of| (of.meta.created_at, &of.volumes));
-    all.into_iter().map(|of| row(state, of)).collect()
+    let mut all: Vec<&VolumeMove> = state
+        .volume_moves
+        .values()
+        .map(|volume_move| &**volume_move)
+        .collect();
+    all.sort_by_key(|volume_move| (volume_move.meta.created_at, &volume_move.volumes));
+    all.into_iter()
+        .map(|volume_move| row(state, volume_move))
+        .collect()
 }
 
-fn row(state: &ClusterState, of: &VolumeMove) -> MoveRow {
-    let (from, to) = (state.name_of_node(&of.from), state.name_of_node(&of.to));
-    let kept = [(from, &of.source), (to, &of.target)].into_iter();
+fn row(state: &ClusterState, volume_move: &VolumeMove) -> MoveRow {
+    let (from, to) = (
+        state.name_of_node(&volume_move.from),
+        state.name_of_node(&volume_move.to),
+    );
+    let kept = [(from, &volume_move.source), (to, &volume_move.target)].into_iter();
     let kept = kept.flat_map(|(node, side)| {
-        side.kept.iter().map(move |name| RetainedVolume {
+        side.retained.iter().map(move |name| RetainedVolume {
             name: name.clone(),
             node: node.to_string(),
         })
     });
-    let waits_for = waits_for(state, of);
-    let has_paused = of.stopped_at != 0 && of.decided_at != 0;
+    let waits_for = waits_for(state, volume_move);
+    let has_paused = volume_move.stopped_at != 0 && volume_move.decided_at != 0;
     MoveRow {
-        id: of.id.clone(),
-        volumes: of.volumes.clone(),
-        services: of.services.clone(),
+        id: volume_move.id.clone(),
+        volumes: volume_move.volumes.clone(),
+        services: volume_move.services.clone(),
         from: from.to_string(),
         to: to.to_string(),
-        phase: of.phase().word().to_string(),
-        is_failover: of.recovery_point.is_some(),
-        error: of.error.clone(),
-        is_finished: of.phase().is_decided() && waits_for.is_empty(),
+        phase: volume_move.phase().as_str().to_string(),
+        is_failover: volume_move.recovery_point.is_some(),
+        error: volume_move.error.clone(),
+        is_finished: volume_move.phase().is_decided() && waits_for.is_empty(),
         waits_for,
         kept: kept.collect(),
-        pass: of.source.pass,
-        total_bytes: of.source.total_bytes,
-        done_bytes: of.source.done_bytes,
-        sent_bytes: of.source.sent_bytes,
-        is_relayed: of.source.is_relayed,
+        pass: volume_move.source.pass,
+        total_bytes: volume_move.source.total_bytes,
+        done_bytes: volume_move.source.done_bytes,
+        sent_bytes: volume_move.source.sent_bytes,
+        is_relayed: volume_move.source.is_relayed,
         pause_ms: if has_paused {
-            (of.decided_at - of.stopped_at) / 1_000_000
+            (volume_move.decided_at - volume_move.stopped_at) / 1_000_000
         } else {
             0
         },
-        starting: starting(state, of),
+        starting: starting_tasks(state, volume_move),
     }
 }
 
-fn waits_for(state: &ClusterState, of: &VolumeMove) -> Vec<String> {
-    match of.phase() {
-        MovePhase::Copying if !of.target.is_ready => {
+fn waits_for(state: &ClusterState, volume_move: &VolumeMove) -> Vec<String> {
+    match volume_move.phase() {
+        MovePhase::Copying if !volume_move.target.is_ready => {
             vec![format!(
                 "{} to get ready and pull the images",
-                state.name_of_node(&of.to)
+                state.name_of_node(&volume_move.to)
             )]
         }
-        MovePhase::Copying if of.source.is_ready => {
-            let jobs = local::writers(state, of).filter(|task| task.job_iteration.is_some());
+        MovePhase::Copying if volume_move.source.is_ready => {
+            let jobs = local::writers(state, volume_move).filter(|task| task.job_iteration.is_some());
             jobs.map(|task| format!("job {} to end", task.service.name))
                 .collect()
         }
         MovePhase::Moved | MovePhase::Failed => {
-            let sides = [(&of.from, &of.source), (&of.to, &of.target)].into_iter();
+            let sides = [
+                (&volume_move.from, &volume_move.source),
+                (&volume_move.to, &volume_move.target),
+            ]
+            .into_iter();
             let open =
                 sides.filter_map(|(id, side)| Some((state.nodes.get(id).filter(|_| !side.is_done)?, side)));
             let text = open.map(
@@ -341,19 +358,19 @@ fn waits_for(state: &ClusterState, of: &VolumeMove) -> Vec<String> {
     }
 }
 
-fn starting(state: &ClusterState, of: &VolumeMove) -> Vec<String> {
-    let node_id = match of.phase() {
-        MovePhase::Moved => &of.to,
-        MovePhase::Failed => &of.from,
+fn starting_tasks(state: &ClusterState, volume_move: &VolumeMove) -> Vec<String> {
+    let node_id = match volume_move.phase() {
+        MovePhase::Moved => &volume_move.to,
+        MovePhase::Failed => &volume_move.from,
         _ => return Vec::new(),
     };
     let tasks = state.tasks.values().filter(|task| {
         let is_starting =
             is_wanted(task) && task.job_iteration.is_none() && task.status.state() != TaskState::Running;
-        is_starting && task.volume_node == *node_id && local::uses(state, task, &of.volumes)
+        is_starting && task.volume_node == *node_id && local::uses(state, task, &volume_move.volumes)
     });
     let text = tasks.map(|task| {
-        let (word, err) = (task.status.state().word(), &task.status.err);
+        let (word, err) = (task.status.state().as_str(), &task.status.err);
         format!("{}.{}: {word} {err}", task.service.name, task.slot)
             .trim_end()
             .to_string()
@@ -363,15 +380,15 @@ fn starting(state: &ClusterState, of: &VolumeMove) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use skep_model::inventory::Held;
+    use skep_model::inventory::InventoryVolume;
 
     use super::*;
 
     /// A node with one disk. Each volume has the given size.
     fn inventory(free: u64, volumes: &[(&str, u64)]) -> Inventory {
-        let held = |bytes| Held {
+        let held = |bytes| InventoryVolume {
             bytes: Some(bytes),
-            ..Held::default()
+            ..InventoryVolume::default()
         };
         Inventory {
             volumes: volumes
@@ -405,13 +422,13 @@ mod tests {
             },
         ];
         let seeds: Vec<String> = seeds.iter().map(|seed| seed.to_string()).collect();
-        let wish = Wish {
+        let wish = MoveSelection {
             seeds: &seeds,
             to,
             is_named,
         };
         let own = inventory(0, &[("a", 6), ("b", 6), ("c", 1)]);
-        let proposal = propose(&Users::on(&state, "n1"), &from, &own, &wish, targets);
+        let proposal = propose(&VolumeUsers::on_node(&state, "n1"), &from, &own, &wish, targets);
         let moves = proposal.moves.into_iter().map(|one| one.to);
         moves
             .chain(proposal.stays.into_iter().map(|staying| staying.reason))

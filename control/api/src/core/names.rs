@@ -9,10 +9,10 @@ const SURNAMES: [&str; 16] = [
     "lovelace", "noether", "perlman", "shannon", "turing", "wilson",
 ];
 
-/// Generates a name that is not `taken`, from the random number `chance`. Appends a number once all plain names are taken.
-pub fn invent(chance: u64, taken: impl Fn(&str) -> bool) -> String {
+/// Generates a name that is not `is_taken`, from the random number `seed`. Appends a number once all plain names are taken.
+pub fn generate(seed: u64, is_taken: impl Fn(&str) -> bool) -> String {
     let pairs = (ADJECTIVES.len() * SURNAMES.len()) as u64;
-    let start = chance % pairs;
+    let start = seed % pairs;
     let mut number = 0;
     loop {
         for step in 0..pairs {
@@ -22,7 +22,7 @@ pub fn invent(chance: u64, taken: impl Fn(&str) -> bool) -> String {
                 0 => format!("{adjective}_{surname}"),
                 _ => format!("{adjective}_{surname}{number}"),
             };
-            if !taken(&name) {
+            if !is_taken(&name) {
                 return name;
             }
         }
@@ -39,7 +39,7 @@ mod tests {
     fn never_invents_a_taken_name() {
         let mut taken = BTreeSet::new();
         for chance in 0..600 {
-            let name = invent(chance * 7919, |name| taken.contains(name));
+            let name = generate(chance * 7919, |name| taken.contains(name));
             assert!(taken.insert(name));
         }
     }

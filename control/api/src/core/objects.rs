@@ -9,7 +9,7 @@ use serde_json::Value;
 pub type Objects = BTreeMap<String, Arc<str>>;
 
 /// Encodes `value`. Reuses `old` if the text is the same.
-pub fn kept(old: Option<&Arc<str>>, value: &Value) -> Arc<str> {
+pub fn encode_or_reuse(old: Option<&Arc<str>>, value: &Value) -> Arc<str> {
     let text = value.to_string();
     match old.filter(|old| ***old == *text) {
         Some(old) => Arc::clone(old),
@@ -18,17 +18,20 @@ pub fn kept(old: Option<&Arc<str>>, value: &Value) -> Arc<str> {
 }
 
 /// Encodes the objects in `new`, and reuses the unchanged ones from `old`.
-pub fn objects<Id: Into<String>>(old: Option<&Objects>, new: impl Iterator<Item = (Id, Value)>) -> Objects {
+pub fn encode_objects<Id: Into<String>>(
+    old: Option<&Objects>,
+    new: impl Iterator<Item = (Id, Value)>,
+) -> Objects {
     let texts = new.map(|(id, value)| {
         let id = id.into();
-        let text = kept(old.and_then(|old| old.get(&id)), &value);
+        let text = encode_or_reuse(old.and_then(|old| old.get(&id)), &value);
         (id, text)
     });
     texts.collect()
 }
 
 /// Adds a member to a JSON object that is not closed yet.
-pub fn member(text: &mut String, name: &str, value: &str) {
+pub fn push_member(text: &mut String, name: &str, value: &str) {
     if !text.ends_with('{') {
         text.push(',');
     }
@@ -38,32 +41,32 @@ pub fn member(text: &mut String, name: &str, value: &str) {
 }
 
 /// Adds all objects under the name of their kind.
-pub fn all(text: &mut String, kind: &str, objects: &Objects) {
+pub fn push_all(text: &mut String, kind: &str, objects: &Objects) {
     let mut members = String::from("{");
     for (id, object) in objects {
-        member(&mut members, id, object);
+        push_member(&mut members, id, object);
     }
     members.push('}');
-    member(text, kind, &members);
+    push_member(text, kind, &members);
 }
 
 /// Adds the new and changed objects under the name of their kind, and `null` for each removed one.
-pub fn changes(text: &mut String, kind: &str, old: &Objects, new: &Objects) {
+pub fn push_changes(text: &mut String, kind: &str, old: &Objects, new: &Objects) {
     let mut members = String::from("{");
     for (id, object) in new {
         if !old
             .get(id)
             .is_some_and(|old| Arc::ptr_eq(old, object) || old == object)
         {
-            member(&mut members, id, object);
+            push_member(&mut members, id, object);
         }
     }
     for id in old.keys().filter(|id| !new.contains_key(*id)) {
-        member(&mut members, id, "null");
+        push_member(&mut members, id, "null");
     }
     if members.len() > 1 {
         members.push('}');
-        member(text, kind, &members);
+        push_member(text, kind, &members);
     }
 }
 
@@ -75,15 +78,16 @@ mod tests {
 
     #[test]
     fn only_differences_are_written() {
-        let set = |pairs: &[(&str, u32)]| objects(None, pairs.iter().map(|(id, value)| (*id, json!(value))));
+        let set =
+            |pairs: &[(&str, u32)]| encode_objects(None, pairs.iter().map(|(id, value)| (*id, json!(value))));
         let (old, new) = (
             set(&[("a", 1), ("b", 2), ("gone", 3)]),
             set(&[("a", 1), ("b", 5), ("\"", 6)]),
         );
         let mut text = String::from("{");
-        changes(&mut text, "none", &old, &old);
-        changes(&mut text, "some", &old, &new);
-        all(&mut text, "all", &new);
+        push_changes(&mut text, "none", &old, &old);
+        push_changes(&mut text, "some", &old, &new);
+        push_all(&mut text, "all", &new);
         text.push('}');
         let told: Value = serde_json::from_str(&text).unwrap();
         let expected = json!({"some": {"b": 5, "\"": 6, "gone": null}, "all": {"a": 1, "b": 5, "\"": 6}});

@@ -10,14 +10,14 @@ use super::json::with_member;
 use super::version::ApiVersion;
 
 /// Since this version, network names are unique, and a MAC address belongs to an endpoint.
-pub const ONE_NAME: ApiVersion = ApiVersion::v1(44);
+pub const UNIQUE_NETWORK_NAMES: ApiVersion = ApiVersion::v1(44);
 /// Since this version, the Engine accepts several endpoints in one create request.
-pub const SEVERAL_ENDPOINTS: ApiVersion = ONE_NAME;
+pub const MULTIPLE_ENDPOINTS: ApiVersion = UNIQUE_NETWORK_NAMES;
 /// Since this version, `docker volume prune` keeps named volumes.
-pub const NAMED_VOLUMES_STAY: ApiVersion = ApiVersion::v1(42);
+pub const PRUNE_KEEPS_NAMED_VOLUMES: ApiVersion = ApiVersion::v1(42);
 
 /// Options that an older Engine silently ignores: the path in a create body, the first minor version with support, and a description. A client that knew the Engine's version would reject them itself.
-const OPTIONS: [(&str, u32, &str); 2] = [
+const VERSIONED_OPTIONS: [(&str, u32, &str); 2] = [
     ("/HostConfig/Annotations", 43, "an annotation"),
     (
         "/Healthcheck/StartInterval",
@@ -27,18 +27,18 @@ const OPTIONS: [(&str, u32, &str); 2] = [
 ];
 
 /// Returns an error message if the create body uses an option that the Engine does not support.
-pub fn lost_option(body: &Value, engine: ApiVersion) -> Option<String> {
+pub fn unsupported_option(body: &Value, engine: ApiVersion) -> Option<String> {
     let is_given = |path: &str| match body.pointer(path) {
         Some(Value::Object(members)) => !members.is_empty(),
         Some(Value::Number(number)) => number.as_f64() != Some(0.0),
         _ => false,
     };
-    let mut given = OPTIONS.iter().filter(|(path, ..)| is_given(path));
+    let mut given = VERSIONED_OPTIONS.iter().filter(|(path, ..)| is_given(path));
     given.find_map(|(_, minor, what)| too_old(what, ApiVersion::v1(*minor), engine))
 }
 
 /// Returns an error message if the Engine cannot stop a container with a custom signal.
-pub fn lost_signal(engine: ApiVersion) -> Option<String> {
+pub fn unsupported_signal(engine: ApiVersion) -> Option<String> {
     let since = ApiVersion::v1(42);
     too_old("stopping a container by a signal of one's choice", since, engine)
 }
@@ -49,12 +49,12 @@ fn too_old(what: &str, since: ApiVersion, engine: ApiVersion) -> Option<String> 
 }
 
 /// Whether the client expects a behavior introduced in version `since` that the Engine lacks.
-pub fn is_left_to_us(client: Option<ApiVersion>, engine: ApiVersion, since: ApiVersion) -> bool {
+pub fn needs_emulation(client: Option<ApiVersion>, engine: ApiVersion, since: ApiVersion) -> bool {
     client.is_none_or(|client| client >= since) && engine < since
 }
 
 /// Changes a `/networks/create` body so that the Engine rejects a duplicate name.
-pub fn with_one_name(body: &[u8]) -> Option<Vec<u8>> {
+pub fn with_check_duplicate(body: &[u8]) -> Option<Vec<u8>> {
     with_member(body, "CheckDuplicate", Value::Bool(true))
 }
 
@@ -85,8 +85,9 @@ mod tests {
     #[test]
     fn only_what_the_client_relies_on_and_the_engine_lacks_is_ours() {
         let version = |text: &str| ApiVersion::parse(text).unwrap();
-        let is_ours =
-            |client: Option<&str>, engine| is_left_to_us(client.map(version), version(engine), ONE_NAME);
+        let is_ours = |client: Option<&str>, engine| {
+            needs_emulation(client.map(version), version(engine), UNIQUE_NETWORK_NAMES)
+        };
         assert!(is_ours(Some("1.44"), "1.41"));
         assert!(is_ours(None, "1.43"));
         assert!(!is_ours(Some("1.43"), "1.41"));
@@ -95,10 +96,10 @@ mod tests {
 
     #[test]
     fn names_are_checked_whatever_the_client_says() {
-        let body = with_one_name(br#"{"Name": "d", "checkDuplicate": false}"#).unwrap();
+        let body = with_check_duplicate(br#"{"Name": "d", "checkDuplicate": false}"#).unwrap();
         let body: Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(body, json!({"Name": "d", "CheckDuplicate": true}));
-        assert_eq!(with_one_name(b"[]"), None);
+        assert_eq!(with_check_duplicate(b"[]"), None);
     }
 
     #[test]
@@ -122,16 +123,16 @@ mod tests {
 
     #[test]
     fn what_an_old_engine_leaves_out_is_told() {
-        let (old, new) = (ApiVersion::parse("1.41").unwrap(), ONE_NAME);
+        let (old, new) = (ApiVersion::parse("1.41").unwrap(), UNIQUE_NETWORK_NAMES);
         let body = json!({"HostConfig": {"Annotations": {}}, "Healthcheck": {"StartInterval": 0}});
-        assert_eq!(lost_option(&body, old), None);
+        assert_eq!(unsupported_option(&body, old), None);
         let body = json!({"Healthcheck": {"StartInterval": 5}});
-        assert_eq!(lost_option(&body, new), None);
+        assert_eq!(unsupported_option(&body, new), None);
         assert_eq!(
-            lost_option(&body, old).unwrap(),
+            unsupported_option(&body, old).unwrap(),
             "the start interval of a health check needs version 1.44 of the Docker Engine's API, this node has 1.41"
         );
-        assert!(lost_signal(old).is_some() && lost_signal(new).is_none());
+        assert!(unsupported_signal(old).is_some() && unsupported_signal(new).is_none());
     }
 
     #[test]

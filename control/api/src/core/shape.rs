@@ -17,7 +17,7 @@ pub use skep_model::json::{Labels, is_empty};
 use skep_model::{Meta, Timestamp};
 
 /// Formats a time as Go does: RFC 3339 with nanoseconds, without trailing zeros.
-pub fn time(at: Timestamp) -> String {
+pub fn format_time(at: Timestamp) -> String {
     match jiff::Timestamp::from_nanosecond(i128::from(at)) {
         Ok(time) if at != 0 => time.to_string(),
         _ => "0001-01-01T00:00:00Z".to_string(),
@@ -26,7 +26,7 @@ pub fn time(at: Timestamp) -> String {
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct VersionShape {
+pub struct VersionDto {
     #[serde(skip_serializing_if = "is_empty")]
     pub index: u64,
 }
@@ -34,18 +34,18 @@ pub struct VersionShape {
 /// `Version`, `CreatedAt` and `UpdatedAt` of every object.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct MetaShape {
-    pub version: VersionShape,
+pub struct MetaDto {
+    pub version: VersionDto,
     pub created_at: String,
     pub updated_at: String,
 }
 
-impl From<&Meta> for MetaShape {
-    fn from(meta: &Meta) -> MetaShape {
-        MetaShape {
-            version: VersionShape { index: meta.version },
-            created_at: time(meta.created_at),
-            updated_at: time(meta.updated_at),
+impl From<&Meta> for MetaDto {
+    fn from(meta: &Meta) -> MetaDto {
+        MetaDto {
+            version: VersionDto { index: meta.version },
+            created_at: format_time(meta.created_at),
+            updated_at: format_time(meta.updated_at),
         }
     }
 }
@@ -56,8 +56,11 @@ mod tests {
 
     #[test]
     fn times_read_as_in_go() {
-        assert_eq!(time(1_700_000_000_123_450_000), "2023-11-14T22:13:20.12345Z");
-        assert_eq!(time(1_700_000_000_000_000_000), "2023-11-14T22:13:20Z");
-        assert_eq!(time(0), "0001-01-01T00:00:00Z");
+        assert_eq!(
+            format_time(1_700_000_000_123_450_000),
+            "2023-11-14T22:13:20.12345Z"
+        );
+        assert_eq!(format_time(1_700_000_000_000_000_000), "2023-11-14T22:13:20Z");
+        assert_eq!(format_time(0), "0001-01-01T00:00:00Z");
     }
 }

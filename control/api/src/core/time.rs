@@ -3,7 +3,7 @@
 use skep_model::Timestamp;
 
 /// Parses Unix seconds with an optional fraction. Clients send that format, whatever the user typed.
-pub fn seconds(text: &str) -> Option<Timestamp> {
+pub fn parse_timestamp(text: &str) -> Option<Timestamp> {
     if let Ok(time) = text.parse::<jiff::Timestamp>() {
         let nanoseconds = time
             .as_nanosecond()
@@ -24,11 +24,17 @@ mod tests {
 
     #[test]
     fn times_of_clients() {
-        assert_eq!(seconds("1700000000"), Some(1_700_000_000_000_000_000));
-        assert_eq!(seconds("1700000000.000000012"), Some(1_700_000_000_000_000_012));
-        assert_eq!(seconds("2023-11-14T22:13:20Z"), Some(1_700_000_000_000_000_000));
-        assert_eq!(seconds("32472144000.000000000"), Some(Timestamp::MAX));
-        assert_eq!(seconds("2999-01-01T00:00:00Z"), Some(Timestamp::MAX));
-        assert_eq!(seconds("yesterday"), None);
+        assert_eq!(parse_timestamp("1700000000"), Some(1_700_000_000_000_000_000));
+        assert_eq!(
+            parse_timestamp("1700000000.000000012"),
+            Some(1_700_000_000_000_000_012)
+        );
+        assert_eq!(
+            parse_timestamp("2023-11-14T22:13:20Z"),
+            Some(1_700_000_000_000_000_000)
+        );
+        assert_eq!(parse_timestamp("32472144000.000000000"), Some(Timestamp::MAX));
+        assert_eq!(parse_timestamp("2999-01-01T00:00:00Z"), Some(Timestamp::MAX));
+        assert_eq!(parse_timestamp("yesterday"), None);
     }
 }

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use skep_model::Flow;
 
-use super::load::coarse;
-use super::objects::{Objects, changes, objects};
+use super::load::round_to_bits;
+use super::objects::{Objects, encode_objects, push_changes};
 
 /// The max number of service pairs. Further pairs are ignored.
-const EDGES: usize = 2000;
+const MAX_EDGES: usize = 2000;
 /// A pair is removed after this many ticks without a packet, so that pairs with occasional traffic do not flicker.
-const SILENCE: u32 = 3;
+const MAX_IDLE_TICKS: u32 = 3;
 /// Significant bits of reported values: steps of about a tenth.
-const DIGITS: u32 = 3;
+const SIGNIFICANT_BITS: u32 = 3;
 
 /// The traffic between pairs of services in the last few seconds.
 #[derive(Default)]
@@ -30,7 +30,7 @@ struct Edge {
     /// The reason for the most recent drops.
     reason: String,
     /// Ticks without a packet.
-    silent: u32,
+    idle_ticks: u32,
 }
 
 impl Traffic {
@@ -43,15 +43,15 @@ impl Traffic {
     }
 
     fn count(&mut self, flow: Flow) {
-        if !counts(&flow) {
+        if !should_count(&flow) {
             return;
         }
         let ends = (flow.from.service, flow.to.service);
-        if self.0.len() >= EDGES && !self.0.contains_key(&ends) {
+        if self.0.len() >= MAX_EDGES && !self.0.contains_key(&ends) {
             return;
         }
         let edge = self.0.entry(ends).or_default();
-        edge.silent = 0;
+        edge.idle_ticks = 0;
         // Other nodes send these numbers, so they may have any size.
         edge.bytes = edge.bytes.saturating_add(flow.bytes);
         if !flow.dropped.is_empty() {
@@ -60,29 +60,29 @@ impl Traffic {
         }
     }
 
-    /// Updates the averages and returns the edges to report. Call once a second. `told` is the previous result.
-    pub fn look(&mut self, told: &Objects) -> Objects {
-        self.0.retain(|_, edge| edge.silent < SILENCE);
+    /// Updates the averages and returns the edges to report. Call once a second. `previous` is the previous result.
+    pub fn tick(&mut self, previous: &Objects) -> Objects {
+        self.0.retain(|_, edge| edge.idle_ticks < MAX_IDLE_TICKS);
         let edges = self.0.iter_mut().map(|((from, to), edge)| {
-            edge.settle();
+            edge.update_averages();
             let value = json!({
                 "from": from,
                 "to": to,
-                "bytes": coarse(edge.mean_bytes, DIGITS),
-                "dropped": coarse(edge.mean_dropped, DIGITS),
+                "bytes": round_to_bits(edge.mean_bytes, SIGNIFICANT_BITS),
+                "dropped": round_to_bits(edge.mean_dropped, SIGNIFICANT_BITS),
                 "reason": edge.reason,
             });
             (format!("{from}>{to}"), value)
         });
-        objects(Some(told), edges)
+        encode_objects(Some(previous), edges)
     }
 }
 
 impl Edge {
-    fn settle(&mut self) {
+    fn update_averages(&mut self) {
         let dropped = std::mem::take(&mut self.dropped);
-        self.mean_bytes = mean(self.mean_bytes, std::mem::take(&mut self.bytes));
-        self.mean_dropped = mean(
+        self.mean_bytes = moving_average(self.mean_bytes, std::mem::take(&mut self.bytes));
+        self.mean_dropped = moving_average(
             self.mean_dropped,
             dropped.values().copied().fold(0, u64::saturating_add),
         );
@@ -92,12 +92,12 @@ impl Edge {
             None if self.mean_dropped == 0 => self.reason.clear(),
             None => {}
         }
-        self.silent += 1;
+        self.idle_ticks += 1;
     }
 }
 
 /// An exponential moving average that converges within a few seconds. The first sample is taken as is.
-fn mean(old: u64, new: u64) -> u64 {
+fn moving_average(old: u64, new: u64) -> u64 {
     match old {
         0 => new,
         _ => old.saturating_mul(3).saturating_add(new) / 4,
@@ -105,19 +105,19 @@ fn mean(old: u64, new: u64) -> u64 {
 }
 
 /// Encodes the changes from `old` to `new`. Returns `None` if there are none.
-pub fn change(old: &Objects, new: &Objects) -> Option<String> {
+pub fn delta_event(old: &Objects, new: &Objects) -> Option<String> {
     let mut text = String::from("{");
-    changes(&mut text, "edges", old, new);
+    push_changes(&mut text, "edges", old, new);
     let has_changed = text.len() > 1;
     text.push('}');
     has_changed.then_some(text)
 }
 
 /// Both nodes see a packet between them, so it counts only on the source node. External packets count on the destination node.
-fn counts(flow: &Flow) -> bool {
+fn should_count(flow: &Flow) -> bool {
     let mut ends = [&flow.from.node, &flow.to.node].into_iter();
-    let place = ends.find(|node| !node.is_empty());
-    !flow.dropped.is_empty() || place.is_none_or(|place| *place == flow.node)
+    let counting_node = ends.find(|node| !node.is_empty());
+    !flow.dropped.is_empty() || counting_node.is_none_or(|counting_node| *counting_node == flow.node)
 }
 
 #[cfg(test)]
@@ -143,8 +143,8 @@ mod tests {
         ];
         let none = Objects::new();
         traffic.add(lines.join("\n").as_bytes());
-        let told = traffic.look(&none);
-        let event: serde_json::Value = serde_json::from_str(&change(&none, &told).unwrap()).unwrap();
+        let told = traffic.tick(&none);
+        let event: serde_json::Value = serde_json::from_str(&delta_event(&none, &told).unwrap()).unwrap();
         assert_eq!(
             event["edges"],
             json!({
@@ -160,11 +160,11 @@ mod tests {
         let flow = flow.to_string();
         let mut traffic = Traffic::default();
         traffic.add(flow.as_bytes());
-        let first = traffic.look(&Objects::new());
+        let first = traffic.tick(&Objects::new());
         traffic.add(flow.as_bytes());
-        let second = traffic.look(&first);
-        assert_eq!(change(&first, &second), None);
-        let ended = (0..SILENCE).fold(second, |told, _| traffic.look(&told));
+        let second = traffic.tick(&first);
+        assert_eq!(delta_event(&first, &second), None);
+        let ended = (0..MAX_IDLE_TICKS).fold(second, |told, _| traffic.tick(&told));
         assert_eq!(ended.len(), 0);
     }
 
@@ -175,7 +175,7 @@ mod tests {
         let mut traffic = Traffic::default();
         for _ in 0..2 {
             traffic.add(lines.join("\n").as_bytes());
-            assert_eq!(traffic.look(&Objects::new()).len(), 1);
+            assert_eq!(traffic.tick(&Objects::new()).len(), 1);
         }
     }
 }

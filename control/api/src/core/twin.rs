@@ -4,21 +4,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
-use skep_model::{NetworkItem, OVERLAY};
+use skep_model::{NetworkAssignment, OVERLAY};
 
-use super::shape::network::driver_of;
+use super::shape::network::driver_name;
 
 /// The overlays that this node knows, and their local networks.
-pub struct Twins {
+pub struct LocalNetworks {
     /// Engine network id -> swarm network id.
     to_swarm: Arc<BTreeMap<String, String>>,
     /// By swarm network id. A manager has all of the swarm's networks, a worker only those it hosts.
-    overlays: BTreeMap<String, NetworkItem>,
+    overlays: BTreeMap<String, NetworkAssignment>,
 }
 
-impl Twins {
-    pub fn new(to_swarm: Arc<BTreeMap<String, String>>, overlays: BTreeMap<String, NetworkItem>) -> Twins {
-        Twins { to_swarm, overlays }
+impl LocalNetworks {
+    pub fn new(
+        to_swarm: Arc<BTreeMap<String, String>>,
+        overlays: BTreeMap<String, NetworkAssignment>,
+    ) -> LocalNetworks {
+        LocalNetworks { to_swarm, overlays }
     }
 
     /// Whether this node has no local networks, so that the Engine's responses need no rewriting.
@@ -26,7 +29,7 @@ impl Twins {
         self.to_swarm.is_empty()
     }
 
-    pub fn overlays(&self) -> impl Iterator<Item = &NetworkItem> {
+    pub fn overlays(&self) -> impl Iterator<Item = &NetworkAssignment> {
         self.overlays.values()
     }
 
@@ -37,7 +40,7 @@ impl Twins {
 
     /// Returns the Engine id of an overlay's local network, if it exists on this node. `reference` is a swarm id or name.
     pub fn engine_id(&self, reference: &str) -> Option<String> {
-        let overlay = self.exact(reference)?;
+        let overlay = self.find_exact(reference)?;
         let (engine_id, _) = self
             .to_swarm
             .iter()
@@ -46,7 +49,7 @@ impl Twins {
     }
 
     /// Finds an overlay by full swarm id, name, or full Engine id.
-    pub fn exact(&self, reference: &str) -> Option<&NetworkItem> {
+    pub fn find_exact(&self, reference: &str) -> Option<&NetworkAssignment> {
         self.overlays
             .get(reference)
             .or_else(|| self.overlays.values().find(|overlay| overlay.name == reference))
@@ -54,7 +57,7 @@ impl Twins {
     }
 
     /// Finds the overlay whose local network's id starts with `prefix`.
-    pub fn by_engine_prefix(&self, prefix: &str) -> Option<&NetworkItem> {
+    pub fn by_engine_prefix(&self, prefix: &str) -> Option<&NetworkAssignment> {
         if prefix.is_empty() {
             return None;
         }
@@ -66,7 +69,7 @@ impl Twins {
     }
 
     /// Returns the overlays whose swarm id starts with `prefix`.
-    pub fn by_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a NetworkItem> {
+    pub fn by_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a NetworkAssignment> {
         self.overlays
             .values()
             .filter(move |overlay| overlay.network_id.starts_with(prefix))
@@ -108,7 +111,7 @@ impl Twins {
             return true;
         };
         let overlay = self.overlays.get(swarm_id);
-        let driver = overlay.map_or(OVERLAY, driver_of).to_string();
+        let driver = overlay.map_or(OVERLAY, driver_name).to_string();
         event["Actor"]["ID"] = Value::String(swarm_id.to_string());
         event["Actor"]["Attributes"]["type"] = Value::String(driver);
         event["Action"] == "connect" || event["Action"] == "disconnect"
@@ -120,15 +123,15 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn twins() -> Twins {
-        let network = NetworkItem {
+    fn twins() -> LocalNetworks {
+        let network = NetworkAssignment {
             network_id: "swarmid".to_string(),
             name: "app".to_string(),
-            ..NetworkItem::default()
+            ..NetworkAssignment::default()
         };
         let to_swarm = BTreeMap::from([("e".repeat(64), "swarmid".to_string())]);
         let overlays = BTreeMap::from([("swarmid".to_string(), network)]);
-        Twins::new(Arc::new(to_swarm), overlays)
+        LocalNetworks::new(Arc::new(to_swarm), overlays)
     }
 
     #[test]
@@ -166,10 +169,10 @@ mod tests {
     #[test]
     fn references() {
         let twins = twins();
-        assert_eq!(twins.exact("app").unwrap().network_id, "swarmid");
-        assert_eq!(twins.exact(&"e".repeat(64)).unwrap().network_id, "swarmid");
+        assert_eq!(twins.find_exact("app").unwrap().network_id, "swarmid");
+        assert_eq!(twins.find_exact(&"e".repeat(64)).unwrap().network_id, "swarmid");
         assert_eq!(twins.engine_id("app"), Some("e".repeat(64)));
-        assert!(twins.exact("swarm").is_none());
+        assert!(twins.find_exact("swarm").is_none());
         assert_eq!(twins.by_prefix("swarm").count(), 1);
     }
 }

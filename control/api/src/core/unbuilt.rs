@@ -51,7 +51,7 @@ struct Mount {
 }
 
 /// Returns the first unsupported feature in a service's spec.
-pub fn of_service(body: &Value) -> Option<&'static str> {
+pub fn service_feature(body: &Value) -> Option<&'static str> {
     // An invalid body is rejected later, when the spec is parsed.
     let task = read::<Service>(body.clone()).ok()?.task_template;
     if task.plugin_spec.is_some() || task.runtime == "plugin" {
@@ -67,7 +67,7 @@ pub fn of_service(body: &Value) -> Option<&'static str> {
         .any(|config| config.runtime.is_some() && config.file.is_none())
     {
         Some("a config for the runtime (a credential spec)")
-    } else if asks_for_something(&container.privileges.credential_spec) {
+    } else if is_non_zero(&container.privileges.credential_spec) {
         Some("a credential spec (for Windows containers)")
     } else {
         container
@@ -89,14 +89,14 @@ pub fn has_unknown_runtime(body: &Value) -> bool {
 }
 
 /// Whether a value holds more than Go's zero values.
-fn asks_for_something(value: &Value) -> bool {
+fn is_non_zero(value: &Value) -> bool {
     match value {
         Value::Null => false,
         Value::Bool(on) => *on,
         Value::Number(number) => number.as_f64() != Some(0.0),
         Value::String(text) => !text.is_empty(),
-        Value::Array(elements) => elements.iter().any(asks_for_something),
-        Value::Object(members) => members.values().any(asks_for_something),
+        Value::Array(elements) => elements.iter().any(is_non_zero),
+        Value::Object(members) => members.values().any(is_non_zero),
     }
 }
 
@@ -119,7 +119,7 @@ struct Ca {
 }
 
 /// Returns the first unsupported feature in the swarm's spec.
-pub fn of_swarm(spec: &Value) -> Option<&'static str> {
+pub fn swarm_feature(spec: &Value) -> Option<&'static str> {
     let ca = read::<Swarm>(spec.clone()).ok()?.ca;
     if !ca.external.is_empty() {
         Some("an external certificate authority")
@@ -131,7 +131,7 @@ pub fn of_swarm(spec: &Value) -> Option<&'static str> {
 }
 
 /// Returns the first unsupported feature in a network's spec.
-pub fn of_network(spec: &NetworkSpec) -> Option<&'static str> {
+pub fn network_feature(spec: &NetworkSpec) -> Option<&'static str> {
     if spec.config_only {
         Some("a configuration network in the swarm")
     } else if !spec.config_from.network.is_empty() && spec.driver == OVERLAY {
@@ -165,8 +165,8 @@ mod tests {
             "Secrets": [], "Configs": [], "Isolation": "default",
         });
         let body = json!({"TaskTemplate": {"ContainerSpec": container, "Runtime": "container"}});
-        assert_eq!(of_service(&body), None);
+        assert_eq!(service_feature(&body), None);
         let body = json!({"tasktemplate": {"containerspec": {"mounts": [{}, {"type": "CLUSTER"}]}}});
-        assert_eq!(of_service(&body), Some("a cluster volume (CSI)"));
+        assert_eq!(service_feature(&body), Some("a cluster volume (CSI)"));
     }
 }

@@ -4,11 +4,11 @@
 use std::fmt;
 
 /// The oldest accepted version. Docker has raised its own minimum over the years, which broke tools.
-pub const OLDEST: ApiVersion = ApiVersion::v1(24);
+pub const MIN_VERSION: ApiVersion = ApiVersion::v1(24);
 /// The newest version whose bodies Skep knows.
-pub const NEWEST: ApiVersion = ApiVersion::v1(53);
+pub const MAX_VERSION: ApiVersion = ApiVersion::v1(53);
 /// The lowest version to advertise. The docker CLI 29.0 to 29.2 rejects servers that advertise less.
-pub const ADVERTISED_AT_LEAST: ApiVersion = ApiVersion::v1(44);
+pub const MIN_ADVERTISED_VERSION: ApiVersion = ApiVersion::v1(44);
 
 /// `major.minor`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,14 +38,14 @@ impl fmt::Display for ApiVersion {
     }
 }
 
-/// A version outside of [`OLDEST`]`..=`[`NEWEST`]. The texts are those of moby daemon/server/middleware/version.go.
+/// A version outside of [`MIN_VERSION`]`..=`[`MAX_VERSION`]. The texts are those of moby daemon/server/middleware/version.go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OutOfRange {
     #[error(
-        "client version {0} is too old. Minimum supported API version is {OLDEST}, please upgrade your client to a newer version"
+        "client version {0} is too old. Minimum supported API version is {MIN_VERSION}, please upgrade your client to a newer version"
     )]
     TooOld(ApiVersion),
-    #[error("client version {0} is too new. Maximum supported API version is {NEWEST}")]
+    #[error("client version {0} is too new. Maximum supported API version is {MAX_VERSION}")]
     TooNew(ApiVersion),
 }
 
@@ -59,10 +59,10 @@ pub fn split(path: &str) -> Result<(Option<ApiVersion>, &str), OutOfRange> {
     let Some(version) = ApiVersion::parse(text) else {
         return Ok((None, path));
     };
-    if version < OLDEST {
+    if version < MIN_VERSION {
         return Err(OutOfRange::TooOld(version));
     }
-    if version > NEWEST {
+    if version > MAX_VERSION {
         return Err(OutOfRange::TooNew(version));
     }
     Ok((Some(version), if tail.is_empty() { "/" } else { tail }))
@@ -71,8 +71,8 @@ pub fn split(path: &str) -> Result<(Option<ApiVersion>, &str), OutOfRange> {
 /// The version that `/_ping` and `/version` report, given the Engine's newest version, if known.
 pub fn advertised(engine: Option<ApiVersion>) -> ApiVersion {
     match engine {
-        Some(engine) => NEWEST.min(engine).max(ADVERTISED_AT_LEAST),
-        None => ADVERTISED_AT_LEAST,
+        Some(engine) => MAX_VERSION.min(engine).max(MIN_ADVERTISED_VERSION),
+        None => MIN_ADVERTISED_VERSION,
     }
 }
 

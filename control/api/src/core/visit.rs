@@ -4,50 +4,50 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_model::{Items, Task, TaskState, Timestamp};
+use skep_model::{Assignments, Task, TaskState, Timestamp};
 use skep_orchestrator::state::{ClusterState, is_wanted};
 
 use super::change::Event;
 
 /// The id length that `docker ps` shows. A shorter hex string, such as `cafe`, could be the name of a container that scripts stop on every host.
-const ID_DIGITS: usize = 12;
+const SHORT_ID_LEN: usize = 12;
 /// The length of task and node ids.
-const SWARM_ID: usize = 25;
+const SWARM_ID_LEN: usize = 25;
 
 /// Whether `reference` is a container id, either full or as `docker ps` shows it.
 pub fn is_container_id(reference: &str) -> bool {
-    reference.len() >= ID_DIGITS && reference.bytes().all(|byte| byte.is_ascii_hexdigit())
+    reference.len() >= SHORT_ID_LEN && reference.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Whether `reference` has the form `service.slot` or `service.node`, optionally followed by the task's id.
 pub fn is_task_name(reference: &str) -> bool {
     let mut parts = reference.split('.').skip(1);
-    let is_place = |place: &str| {
-        let is_slot = !place.is_empty() && place.bytes().all(|byte| byte.is_ascii_digit());
-        is_slot || place.len() == SWARM_ID
+    let is_slot_or_node = |part: &str| {
+        let is_slot = !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+        is_slot || part.len() == SWARM_ID_LEN
     };
-    parts.next().is_some_and(is_place) && parts.next().is_none_or(|id| id.len() == SWARM_ID)
+    parts.next().is_some_and(is_slot_or_node) && parts.next().is_none_or(|id| id.len() == SWARM_ID_LEN)
 }
 
 /// Whether a task's name, with or without its id, is `reference`.
-fn is_named(reference: &str, service: &str, place: &str, id: &str) -> bool {
+fn is_named(reference: &str, service: &str, slot_or_node: &str, id: &str) -> bool {
     let rest = reference
         .strip_prefix(service)
         .and_then(|rest| rest.strip_prefix('.'));
-    let rest = rest.and_then(|rest| rest.strip_prefix(place));
+    let rest = rest.and_then(|rest| rest.strip_prefix(slot_or_node));
     rest.is_some_and(|rest| rest.is_empty() || rest.strip_prefix('.') == Some(id))
 }
 
-pub fn container_of(task: &Task) -> &str {
+pub fn task_container_id(task: &Task) -> &str {
     let container = task.status.container.as_ref();
     container.map_or("", |container| &container.container_id)
 }
 
 /// Finds the task whose container `reference` names. Among several in one slot, prefers the newest running task, then the newest.
-pub fn task_of<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc<Task>> {
+pub fn find_task<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc<Task>> {
     let mut tasks = state.tasks.values();
     if is_container_id(reference) {
-        return tasks.find(|task| container_of(task).starts_with(reference));
+        return tasks.find(|task| task_container_id(task).starts_with(reference));
     }
     let named = tasks.filter(|task| match task.slot {
         0 => is_named(reference, &task.service.name, &task.node_id, &task.id),
@@ -55,7 +55,7 @@ pub fn task_of<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc<T
     });
     named.max_by_key(|task| {
         let runs = task.status.state() == TaskState::Running;
-        (runs, !container_of(task).is_empty(), task.meta.created_at)
+        (runs, !task_container_id(task).is_empty(), task.meta.created_at)
     })
 }
 
@@ -63,16 +63,16 @@ pub fn task_of<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Arc<T
 ///
 /// # Errors
 /// There is no such running task. The message is shown to users.
-pub fn forwarded<'a>(
+pub fn forward_target<'a>(
     state: &'a ClusterState,
     reference: &str,
     own_id: &str,
 ) -> Result<&'a Arc<Task>, String> {
     let runs =
-        |task: &&Arc<Task>| task.status.state() == TaskState::Running && !container_of(task).is_empty();
+        |task: &&Arc<Task>| task.status.state() == TaskState::Running && !task_container_id(task).is_empty();
     let Some(service) = state.service_named(reference) else {
         let is_task = is_task_name(reference) || is_container_id(reference);
-        let task = task_of(state, reference).filter(|_| is_task);
+        let task = find_task(state, reference).filter(|_| is_task);
         let task = task.ok_or_else(|| format!("there is no service or task {reference}"))?;
         let stopped = || format!("{reference} does not run: skep explain {reference}");
         return Some(task).filter(runs).ok_or_else(stopped);
@@ -86,15 +86,15 @@ pub fn forwarded<'a>(
 }
 
 /// Resolves `reference` among this node's own tasks, and returns the container's name.
-pub fn own_name(items: &Items, node_id: &str, reference: &str) -> Option<String> {
+pub fn local_container_name(items: &Assignments, node_id: &str, reference: &str) -> Option<String> {
     let tasks = items.tasks.values().filter(|task| {
-        let place = task.place(node_id);
-        is_named(reference, &task.service.name, &place, &task.id)
+        let slot_or_node = task.slot_or_node_id(node_id);
+        is_named(reference, &task.service.name, &slot_or_node, &task.id)
     });
     let found = tasks.max_by_key(|task| {
         (
             task.observed_state == TaskState::Running as i32,
-            !task.is_leaving(),
+            !task.should_stop(),
         )
     });
     found.map(|task| task.name(node_id))
@@ -116,7 +116,7 @@ pub fn is_allowed(method: &str, action: &[&str]) -> bool {
 }
 
 /// Whether a manager may make this request about the node itself or its volumes.
-pub fn is_of_node(method: &str, path: &[&str]) -> bool {
+pub fn is_node_request(method: &str, path: &[&str]) -> bool {
     matches!(
         (method, path),
         (
@@ -130,7 +130,7 @@ pub fn is_of_node(method: &str, path: &[&str]) -> bool {
 }
 
 /// The error message for any other request.
-pub fn refusal(method: &str, task: &str, node: &str) -> String {
+pub fn rejection_message(method: &str, task: &str, node: &str) -> String {
     let reason = match method {
         "DELETE" => {
             "the swarm removes its container by itself. 'docker service scale' and 'docker service rm' end tasks"
@@ -183,7 +183,7 @@ impl Access {
 
 #[cfg(test)]
 mod tests {
-    use skep_model::{ContainerStatus, Service, ServiceSpec, TaskItem};
+    use skep_model::{ContainerStatus, Service, ServiceSpec, TaskAssignment};
 
     use super::*;
 
@@ -208,7 +208,7 @@ mod tests {
     }
 
     fn found(state: &ClusterState, reference: &str) -> Option<String> {
-        task_of(state, reference).map(|task| task.id.clone())
+        find_task(state, reference).map(|task| task.id.clone())
     }
 
     #[test]
@@ -244,7 +244,7 @@ mod tests {
     fn ports_of_a_service_lead_to_a_task_that_runs() {
         let mut state = ClusterState::default();
         let to = |state: &ClusterState, reference: &str, own: &str| {
-            forwarded(state, reference, own).map(|task| task.id.clone())
+            forward_target(state, reference, own).map(|task| task.id.clone())
         };
         let service = Service {
             id: "s".to_string(),
@@ -280,15 +280,18 @@ mod tests {
 
     #[test]
     fn a_worker_knows_its_own() {
-        let mut task = TaskItem {
+        let mut task = TaskAssignment {
             id: ID.to_string(),
             slot: 3,
-            ..TaskItem::default()
+            ..TaskAssignment::default()
         };
         task.service.name = "web".to_string();
-        let items = Items::of(task);
-        assert_eq!(own_name(&items, NODE, "web.3"), Some(format!("web.3.{ID}")));
-        assert_eq!(own_name(&items, NODE, "web.2"), None);
+        let items = Assignments::single(task);
+        assert_eq!(
+            local_container_name(&items, NODE, "web.3"),
+            Some(format!("web.3.{ID}"))
+        );
+        assert_eq!(local_container_name(&items, NODE, "web.2"), None);
     }
 
     #[test]

@@ -9,9 +9,9 @@ use skep_model::{MountKind, Node, SECOND, Task, TaskState, Timestamp};
 use skep_orchestrator::state::{ClusterState, node_name};
 use skep_orchestrator::volume::backups::due;
 use skep_orchestrator::volume::backups::policy::Policy;
-use skep_orchestrator::volume::bind_mounts::is_folder;
+use skep_orchestrator::volume::bind_mounts::is_dir;
 use skep_orchestrator::volume::local;
-use skep_orchestrator::volume::moves::Users;
+use skep_orchestrator::volume::moves::VolumeUsers;
 use skep_orchestrator::volume::replication::policy::{self, ConsistencyGroup};
 
 use super::change::Event;
@@ -21,33 +21,33 @@ use super::moves::failed_precondition;
 pub fn rows(
     state: &ClusterState,
     node: &Node,
-    users: &Users,
+    users: &VolumeUsers,
     listed: &Value,
     inventory: Option<&Inventory>,
 ) -> Vec<VolumeInfo> {
-    let used = users.volumes().into_iter().filter(|volume| is_folder(volume));
+    let used = users.volumes().into_iter().filter(|volume| is_dir(volume));
     let mut all: Vec<Value> = used
         .map(|path| json!({"Name": path, "Driver": "folder"}))
         .collect();
     all.extend(listed["Volumes"].as_array().into_iter().flatten().cloned());
     all.sort_by(|one, other| one["Name"].as_str().cmp(&other["Name"].as_str()));
-    let policy = Policy::of(state, &node.id);
-    let groups = policy::on(state, &node.id);
+    let policy = Policy::for_node(state, &node.id);
+    let groups = policy::groups_on_node(state, &node.id);
     let row = |volume: &Value| {
         let name = volume["Name"].as_str().unwrap_or("");
         let held = inventory.and_then(|inventory| inventory.volumes.get(name));
         let mut services = running_services(state, node, name);
         services.extend(users.services_of(name));
         let mut moves = state.volume_moves.values();
-        let moving = moves.find(|of| {
-            !of.phase().is_decided()
-                && of.involves(&node.id)
-                && of.volumes.iter().any(|volume| volume == name)
+        let moving = moves.find(|volume_move| {
+            !volume_move.phase().is_decided()
+                && volume_move.involves(&node.id)
+                && volume_move.volumes.iter().any(|volume| volume == name)
         });
         let record = local::record(state, &node.id, name);
         let saved = record
             .and_then(|record| record.backup.as_ref())
-            .filter(|_| !is_elsewhere(volume));
+            .filter(|_| !is_external(volume));
         let group = groups
             .iter()
             .find(|group| group.volumes.iter().any(|volume| volume == name));
@@ -60,42 +60,44 @@ pub fn rows(
             bytes: held.and_then(|held| held.bytes),
             is_retained: held.is_some_and(|held| held.is_retained),
             failed_precondition: inventory.and_then(|inventory| failed_precondition(users, inventory, name)),
-            moving_to: moving.map(|of| state.name_of_node(&of.to).to_string()),
+            moving_to: moving.map(|volume_move| state.name_of_node(&volume_move.to).to_string()),
             copy: group
-                .filter(|_| !is_elsewhere(volume))
-                .map(|group| copy(state, group)),
+                .filter(|_| !is_external(volume))
+                .map(|group| standby_status(state, group)),
             backup_at: saved.map(|backup| backup.at / SECOND),
             backup_error: record
                 .map(|record| record.backup_error.clone())
                 .filter(|error| !error.is_empty()),
-            not_covered: not_covered(state, &policy, volume).map(String::from),
+            not_covered: no_backup_reason(state, &policy, volume).map(String::from),
         }
     };
     all.iter().map(row).collect()
 }
 
 /// The volume's standby on another node, or why it has none. Times are in seconds.
-fn copy(state: &ClusterState, group: &ConsistencyGroup) -> ReplicationInfo {
+fn standby_status(state: &ClusterState, group: &ConsistencyGroup) -> ReplicationInfo {
     let reason = group
         .settings
         .as_ref()
         .err()
         .map(|left_out| left_out.reason.clone());
-    let Some(copy) = group.best_standby(state) else {
+    let Some(replication) = group.best_standby(state) else {
         return ReplicationInfo::NoStandby {
-            trouble: group.why_no_standby(),
+            trouble: group.no_standby_reason(),
         };
     };
     ReplicationInfo::Standby {
-        node: state.name_of_node(&copy.to).to_string(),
-        at: copy.is_complete().then_some(copy.standby.at / SECOND),
-        every: copy.every / SECOND,
-        real_interval: copy.real_interval / SECOND,
-        trouble: reason.or_else(|| policy::trouble(state, copy)),
+        node: state.name_of_node(&replication.to).to_string(),
+        at: replication
+            .is_complete()
+            .then_some(replication.standby.at / SECOND),
+        every: replication.interval / SECOND,
+        real_interval: replication.actual_interval / SECOND,
+        trouble: reason.or_else(|| policy::stall_reason(state, replication)),
     }
 }
 
-fn is_elsewhere(volume: &Value) -> bool {
+fn is_external(volume: &Value) -> bool {
     let has_options = volume["Options"]
         .as_object()
         .is_some_and(|options| !options.is_empty());
@@ -103,12 +105,12 @@ fn is_elsewhere(volume: &Value) -> bool {
 }
 
 /// Why the volume gets no scheduled backups.
-fn not_covered<'a>(state: &ClusterState, policy: &'a Policy, volume: &Value) -> Option<&'a str> {
+fn no_backup_reason<'a>(state: &ClusterState, policy: &'a Policy, volume: &Value) -> Option<&'a str> {
     let name = volume["Name"].as_str().unwrap_or("");
-    if is_elsewhere(volume) {
+    if is_external(volume) {
         return Some("its data is not on the node");
     }
-    match (policy.group_of(name), policy.left_out.get(name)) {
+    match (policy.group_of(name), policy.excluded.get(name)) {
         (_, Some(reason)) => Some(reason),
         (None, None) => Some("no task uses it"),
         (Some(_), _) if state.backup_repository.is_none() => {
@@ -123,12 +125,12 @@ fn not_covered<'a>(state: &ClusterState, policy: &'a Policy, volume: &Value) -> 
 /// The services whose tasks on the node mount the volume, whatever its driver is.
 fn running_services<'a>(state: &'a ClusterState, node: &Node, volume: &str) -> BTreeSet<&'a str> {
     let tasks = state.tasks.values().filter(|task| task.node_id == node.id);
-    let users = tasks.filter(|task| task.status.state() <= TaskState::Running && mounts(task, volume));
+    let users = tasks.filter(|task| task.status.state() <= TaskState::Running && mounts_volume(task, volume));
     users.map(|task| task.service.name.as_str()).collect()
 }
 
 /// The event that the manager emits when it removes a volume on another node. That node has the Engine's own event. `uid` is the requesting user's, if known.
-pub fn removal(node: &Node, volume: &str, uid: Option<u32>, at: Timestamp) -> Event {
+pub fn removal_event(node: &Node, volume: &str, uid: Option<u32>, at: Timestamp) -> Event {
     let mut attributes = BTreeMap::from([
         ("node".to_string(), node_name(node).to_string()),
         ("request".to_string(), "rm".to_string()),
@@ -145,7 +147,7 @@ pub fn removal(node: &Node, volume: &str, uid: Option<u32>, at: Timestamp) -> Ev
     }
 }
 
-fn mounts(task: &Task, volume: &str) -> bool {
+fn mounts_volume(task: &Task, volume: &str) -> bool {
     let mut mounts = task.spec.container.mounts.iter();
     mounts.any(|mount| mount.kind() == MountKind::Volume && mount.source == volume)
 }

@@ -13,13 +13,13 @@ pub(super) const HISTORY: usize = 256;
 
 /// The time range that a client requested.
 #[derive(Clone, Copy)]
-pub(super) struct Span {
+pub(super) struct TimeRange {
     pub(super) since: Option<Timestamp>,
     pub(super) until: Option<Timestamp>,
 }
 
-impl Span {
-    pub(super) fn holds(self, at: Timestamp) -> bool {
+impl TimeRange {
+    pub(super) fn contains(self, at: Timestamp) -> bool {
         self.since.is_none_or(|since| at >= since) && self.until.is_none_or(|until| at <= until)
     }
 }
@@ -27,31 +27,33 @@ impl Span {
 /// The swarm's events as this node saw them.
 pub struct EventLog {
     sender: broadcast::Sender<Event>,
-    past: Mutex<VecDeque<Event>>,
+    history: Mutex<VecDeque<Event>>,
 }
 
 impl EventLog {
     pub fn new() -> EventLog {
         EventLog {
             sender: broadcast::Sender::new(HISTORY),
-            past: Mutex::new(VecDeque::new()),
+            history: Mutex::new(VecDeque::new()),
         }
     }
 
     /// Subscribes to new events. Also returns past events if the client gave a time. No event is duplicated or lost between the two.
-    pub(super) fn follow(&self, span: Span) -> (Vec<Event>, broadcast::Receiver<Event>) {
-        let past = self.past.lock();
-        let wants_past = span.since.is_some() || span.until.is_some();
-        let old = past.iter().filter(|event| wants_past && span.holds(event.at));
+    pub(super) fn subscribe(&self, span: TimeRange) -> (Vec<Event>, broadcast::Receiver<Event>) {
+        let history = self.history.lock();
+        let wants_history = span.since.is_some() || span.until.is_some();
+        let old = history
+            .iter()
+            .filter(|event| wants_history && span.contains(event.at));
         (old.cloned().collect(), self.sender.subscribe())
     }
 
-    pub fn tell(&self, event: Event) {
-        let mut past = self.past.lock();
-        if past.len() == HISTORY {
-            past.pop_front();
+    pub fn publish(&self, event: Event) {
+        let mut history = self.history.lock();
+        if history.len() == HISTORY {
+            history.pop_front();
         }
-        past.push_back(event.clone());
+        history.push_back(event.clone());
         if self.sender.send(event).is_err() {
             tracing::trace!("nobody listens to events");
         }

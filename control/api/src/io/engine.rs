@@ -15,32 +15,32 @@ use hyper::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use skep_common::http::speak;
+use skep_common::http::send_request;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout};
 
-use crate::answer::{Body, BoxError, empty_body, fail, full_body};
+use crate::answer::{Body, BoxError, api_error, empty_body, full_body};
 use crate::core::query::encode_name;
 use crate::core::version::ApiVersion;
 use crate::daemon::ApiError;
 
 /// How long the Engine may take to accept a connection.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for requests that Skep makes on behalf of a client. A busy Engine may be very slow, and its own clients would wait too, so this only ends requests whose clients have left. Forwarded requests have no timeout.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(600);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the Engine's version is cached. The Engine may be upgraded at any time.
-const VERSION_AGE: Duration = Duration::from_secs(30);
+const VERSION_TTL: Duration = Duration::from_secs(30);
 /// How long a request waits for a refresh of the version before it uses the cached one.
-const VERSION_WAIT: Duration = Duration::from_millis(500);
+const VERSION_REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// The max size of a buffered response, in bytes.
-const ANSWER_LIMIT: usize = 64 << 20;
+const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     #[error("the Docker Engine of this node does not answer on {socket}: {source}")]
     Connect { socket: String, source: std::io::Error },
-    #[error("the Docker Engine of this node did not accept a connection on {socket} within {} s", CONNECT_DEADLINE.as_secs())]
-    ConnectDeadline { socket: String },
+    #[error("the Docker Engine of this node did not accept a connection on {socket} within {} s", CONNECT_TIMEOUT.as_secs())]
+    ConnectTimeout { socket: String },
     #[error("the Docker Engine of this node broke off its answer: {0}")]
     Http(#[source] hyper::Error),
     #[error("asking the Docker Engine of this node for {path}: {source}")]
@@ -49,7 +49,7 @@ pub enum EngineError {
         source: hyper::http::Error,
     },
     #[error("the Docker Engine of this node did not answer {path} within {seconds} s")]
-    Deadline { path: String, seconds: u64 },
+    Timeout { path: String, seconds: u64 },
     #[error("reading the answer of the Docker Engine of this node to {path}: {source}")]
     Read { path: String, source: BoxError },
     #[error("the answer of the Docker Engine of this node to {path} is not JSON: {source}")]
@@ -64,9 +64,9 @@ pub struct EngineRange {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Known {
+struct VersionCache {
     /// When the version was last requested. `None` after a failed connection.
-    asked: Option<Instant>,
+    requested_at: Option<Instant>,
     /// The last result.
     range: Option<EngineRange>,
 }
@@ -74,37 +74,37 @@ struct Known {
 #[derive(Clone)]
 pub struct Engine {
     socket: PathBuf,
-    known: Arc<Mutex<Known>>,
+    version_cache: Arc<Mutex<VersionCache>>,
 }
 
 impl Engine {
     pub fn new(socket: PathBuf) -> Engine {
         Engine {
             socket,
-            known: Arc::default(),
+            version_cache: Arc::default(),
         }
     }
 
     /// Sends a request, and returns once the response head has arrived. The caller handles an upgrade.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, EngineError> {
         let stream = self.connect().await?;
-        speak(stream, request).await.map_err(EngineError::Http)
+        send_request(stream, request).await.map_err(EngineError::Http)
     }
 
     async fn connect(&self) -> Result<UnixStream, EngineError> {
         let socket = self.socket.display().to_string();
-        match timeout(CONNECT_DEADLINE, UnixStream::connect(&self.socket)).await {
+        match timeout(CONNECT_TIMEOUT, UnixStream::connect(&self.socket)).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err(source)) => {
-                self.known.lock().asked = None;
+                self.version_cache.lock().requested_at = None;
                 Err(EngineError::Connect { socket, source })
             }
-            Err(_) => Err(EngineError::ConnectDeadline { socket }),
+            Err(_) => Err(EngineError::ConnectTimeout { socket }),
         }
     }
 
     /// Sends one of Skep's own requests, with an optional JSON body, and reads the whole response.
-    pub async fn ask(
+    pub async fn request(
         &self,
         method: Method,
         path: &str,
@@ -122,23 +122,23 @@ impl Engine {
             path: path.to_string(),
             source,
         })?;
-        let answer = async {
+        let exchange = async {
             let response = self.send(request).await?;
             let status = response.status();
             let bytes = read(response.into_body(), path).await?;
             Ok((status, bytes))
         };
-        timeout(ANSWER_DEADLINE, answer)
+        timeout(REQUEST_TIMEOUT, exchange)
             .await
-            .map_err(|_| EngineError::Deadline {
+            .map_err(|_| EngineError::Timeout {
                 path: path.to_string(),
-                seconds: ANSWER_DEADLINE.as_secs(),
+                seconds: REQUEST_TIMEOUT.as_secs(),
             })?
     }
 
     /// Sends a GET request, and parses the response as JSON.
     pub async fn get(&self, path: &str) -> Result<(StatusCode, Value), EngineError> {
-        let (status, bytes) = self.ask(Method::GET, path, None).await?;
+        let (status, bytes) = self.request(Method::GET, path, None).await?;
         let value = serde_json::from_slice(&bytes).map_err(|source| EngineError::Json {
             path: path.to_string(),
             source,
@@ -147,55 +147,58 @@ impl Engine {
     }
 
     /// Inspects a container by client-supplied name or id. Returns the Engine's status and body.
-    pub async fn container(&self, reference: &str) -> Result<(StatusCode, Value), EngineError> {
+    pub async fn inspect_container(&self, reference: &str) -> Result<(StatusCode, Value), EngineError> {
         // The Engine itself shows names with a slash in front (moby daemon/names.go).
         let name = reference.strip_prefix('/').unwrap_or(reference);
         match encode_name(name) {
             Some(name) => self.get(&format!("/containers/{name}/json")).await,
-            None => Ok(unknown(format!("No such container: {reference}"))),
+            None => Ok(not_found(format!("No such container: {reference}"))),
         }
     }
 
     /// Inspects a network by client-supplied name or id. Returns the Engine's status and body.
-    pub async fn network(&self, reference: &str) -> Result<(StatusCode, Value), EngineError> {
+    pub async fn inspect_network(&self, reference: &str) -> Result<(StatusCode, Value), EngineError> {
         match encode_name(reference) {
             Some(name) => self.get(&format!("/networks/{name}")).await,
-            None => Ok(unknown(format!("network {reference} not found"))),
+            None => Ok(not_found(format!("network {reference} not found"))),
         }
     }
 
     /// The Engine's cached version range. Never waits.
-    pub fn last_range(&self) -> Option<EngineRange> {
-        self.known.lock().range
+    pub fn cached_version_range(&self) -> Option<EngineRange> {
+        self.version_cache.lock().range
     }
 
     /// The Engine's version range. Waits for the Engine only if nothing is cached. A stale value is refreshed in the background.
-    pub async fn range(&self) -> Result<EngineRange, EngineError> {
-        let Known { asked, range } = *self.known.lock();
+    pub async fn version_range(&self) -> Result<EngineRange, EngineError> {
+        let VersionCache {
+            requested_at: asked,
+            range,
+        } = *self.version_cache.lock();
         let Some(range) = range else {
-            return self.ask_range().await;
+            return self.fetch_version_range().await;
         };
-        if asked.is_some_and(|asked| asked.elapsed() < VERSION_AGE) {
+        if asked.is_some_and(|asked| asked.elapsed() < VERSION_TTL) {
             return Ok(range);
         }
-        self.known.lock().asked = Some(Instant::now());
+        self.version_cache.lock().requested_at = Some(Instant::now());
         let engine = self.clone();
-        let asking = tokio::spawn(async move { engine.ask_range().await });
-        match timeout(VERSION_WAIT, asking).await {
-            Ok(Ok(answer)) => answer,
+        let refresh = tokio::spawn(async move { engine.fetch_version_range().await });
+        match timeout(VERSION_REFRESH_TIMEOUT, refresh).await {
+            Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Ok(range),
         }
     }
 
-    async fn ask_range(&self) -> Result<EngineRange, EngineError> {
+    async fn fetch_version_range(&self) -> Result<EngineRange, EngineError> {
         let (_, version) = self.get("/version").await?;
         let read = |key: &str| version[key].as_str().and_then(ApiVersion::parse);
         // An Engine without these fields would be older than any in use.
         let newest = read("ApiVersion").unwrap_or(ApiVersion::v1(24));
         let oldest = read("MinAPIVersion").unwrap_or(newest);
         let range = EngineRange { oldest, newest };
-        *self.known.lock() = Known {
-            asked: Some(Instant::now()),
+        *self.version_cache.lock() = VersionCache {
+            requested_at: Some(Instant::now()),
             range: Some(range),
         };
         Ok(range)
@@ -203,13 +206,13 @@ impl Engine {
 }
 
 /// The Engine's response for an object that does not exist.
-fn unknown(message: String) -> (StatusCode, Value) {
+fn not_found(message: String) -> (StatusCode, Value) {
     (StatusCode::NOT_FOUND, json!({"message": message}))
 }
 
 /// Reads a whole response from the Engine. More than 64 MiB is an error.
 pub async fn read(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
-    read_at_most(body, path, ANSWER_LIMIT).await
+    read_at_most(body, path, MAX_RESPONSE_SIZE).await
 }
 
 /// The max size of another node's response. A worker is not trusted, and JSON grows many times when it is parsed.
@@ -232,16 +235,16 @@ async fn read_at_most(body: Incoming, path: &str, max_bytes: usize) -> Result<By
 }
 
 /// Reads a whole response from the Engine as JSON. Fails with status 502 if it is not JSON.
-pub async fn json_of<T: DeserializeOwned>(body: Incoming, path: &str) -> Result<T, ApiError> {
+pub async fn read_json_response<T: DeserializeOwned>(body: Incoming, path: &str) -> Result<T, ApiError> {
     serde_json::from_slice(&read(body, path).await?).map_err(|error| {
         let text = format!("the Docker Engine's answer is not JSON: {error}");
-        fail(StatusCode::BAD_GATEWAY, text)
+        api_error(StatusCode::BAD_GATEWAY, text)
     })
 }
 
 impl From<EngineError> for ApiError {
     fn from(error: EngineError) -> ApiError {
-        fail(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+        api_error(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
     }
 }
 
@@ -259,8 +262,8 @@ mod tests {
             let (mut stream, _) = listener.accept().await.unwrap();
             assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
             sleep(Duration::from_secs(60)).await;
-            let answer = format!("HTTP/1.1 200 OK\r\n\r\n{{\"ApiVersion\":\"1.{minor}\"}}");
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            let response = format!("HTTP/1.1 200 OK\r\n\r\n{{\"ApiVersion\":\"1.{minor}\"}}");
+            stream.write_all(response.as_bytes()).await.unwrap();
             // Dropping the stream is not enough: a program that another test is starting holds a copy of the socket until its `exec`.
             stream.shutdown().await.unwrap();
         }
@@ -278,10 +281,10 @@ mod tests {
         let socket = directory.path().join("engine.sock");
         tokio::spawn(slow_engine(UnixListener::bind(&socket).unwrap()));
         let engine = Engine::new(socket);
-        assert_eq!(engine.range().await.unwrap().newest.minor, 41);
-        sleep(VERSION_AGE * 2).await;
-        assert_eq!(engine.range().await.unwrap().newest.minor, 41);
+        assert_eq!(engine.version_range().await.unwrap().newest.minor, 41);
+        sleep(VERSION_TTL * 2).await;
+        assert_eq!(engine.version_range().await.unwrap().newest.minor, 41);
         sleep(Duration::from_secs(70)).await;
-        assert_eq!(engine.range().await.unwrap().newest.minor, 42);
+        assert_eq!(engine.version_range().await.unwrap().newest.minor, 42);
     }
 }

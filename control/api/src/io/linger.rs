@@ -11,24 +11,24 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 /// How long input is read and discarded after the response.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Set by the handler if the last response was an error, which may have been sent before the request body was read.
-pub type Refused = Arc<AtomicBool>;
+pub type RefusedFlag = Arc<AtomicBool>;
 
 pub struct Lingering<S> {
     stream: S,
-    refused: Refused,
+    refused: RefusedFlag,
     /// Starts when the write half is shut down.
-    until: Option<Pin<Box<Sleep>>>,
+    deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> Lingering<S> {
-    pub fn new(stream: S, refused: Refused) -> Lingering<S> {
+    pub fn new(stream: S, refused: RefusedFlag) -> Lingering<S> {
         Lingering {
             stream,
             refused,
-            until: None,
+            deadline: None,
         }
     }
 }
@@ -65,16 +65,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Lingering<S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.until.is_none() {
+        if self.deadline.is_none() {
             ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
-            self.until = Some(Box::pin(sleep(PATIENCE)));
+            self.deadline = Some(Box::pin(sleep(LINGER_TIMEOUT)));
         }
         if !self.refused.load(Ordering::Relaxed) {
             return Poll::Ready(Ok(()));
         }
         let mut bytes = [0; 16 << 10];
         loop {
-            if let Some(until) = &mut self.until
+            if let Some(until) = &mut self.deadline
                 && until.as_mut().poll(cx).is_ready()
             {
                 return Poll::Ready(Ok(()));

@@ -11,96 +11,99 @@ use skep_orchestrator::state::{ClusterState, has_ended};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::gather::{Gather, Selector};
+use super::gather::{LogCollector, Selector};
 use crate::core::log::Rewriter;
 use crate::core::query::Query;
 use crate::events::now;
 
 /// The delay before reopening a log that ended or broke off. It doubles while no lines arrive.
-const PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Shorter outages are not reported to the client. A restarted agent is back within this time.
-const HICCUP: Duration = Duration::from_secs(5);
+const OUTAGE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// What to do next with a task's log.
 #[derive(Debug, PartialEq)]
-enum Next {
+enum Action {
     Read,
     /// The task has no log yet.
     Wait,
     /// The task's node is down, and may come back.
-    Away,
+    NodeDown,
     /// Nothing more will come.
     End,
 }
 
 /// Waits until the container has started, because before that the Engine ends the log at once. Gives up on the log of an ended task whose node is down.
-fn next(state: &ClusterState, task: &Task) -> Next {
-    let (is_there, is_over) = (task.status.container.is_some(), has_ended(task));
+fn next_action(state: &ClusterState, task: &Task) -> Action {
+    let (has_container, is_over) = (task.status.container.is_some(), has_ended(task));
     let has_begun = is_over || task.status.state() >= TaskState::Starting;
-    match (is_there && has_begun, state.may_run(&task.node_id)) {
-        (true, true) => Next::Read,
-        _ if is_over => Next::End,
-        (true, false) => Next::Away,
-        (false, _) => Next::Wait,
+    match (has_container && has_begun, state.may_run(&task.node_id)) {
+        (true, true) => Action::Read,
+        _ if is_over => Action::End,
+        (true, false) => Action::NodeDown,
+        (false, _) => Action::Wait,
     }
 }
 
 /// Follows one task's log for a client.
 struct Follower {
-    gather: Arc<Gather>,
+    collector: Arc<LogCollector>,
     task_id: String,
     query: Query,
     log: Option<Rewriter>,
     /// When the current stream was opened.
     opened: Option<Instant>,
     /// When the log became unreadable.
-    outage: Option<Instant>,
-    is_told: bool,
+    outage_since: Option<Instant>,
+    is_outage_reported: bool,
 }
 
 impl Follower {
     /// `is_old`: the task was running before the request. `tail` applies only to such tasks; newer ones are read in full.
-    fn new(gather: Arc<Gather>, task_id: String, is_old: bool) -> Follower {
-        let mut query = gather.query.clone();
+    fn new(collector: Arc<LogCollector>, task_id: String, is_old: bool) -> Follower {
+        let mut query = collector.query.clone();
         query.set("timestamps", "1".to_string());
         if !is_old {
             query.remove("tail");
         }
         Follower {
-            gather,
+            collector,
             task_id,
             query,
             log: None,
             opened: None,
-            outage: None,
-            is_told: false,
+            outage_since: None,
+            is_outage_reported: false,
         }
     }
 
     /// Runs until the task has ended and its log has been read to the end.
     async fn run(mut self) {
-        let mut pause = PAUSE;
-        while let Some(task) = self.task_to_read().await {
+        let mut backoff = INITIAL_BACKOFF;
+        while let Some(task) = self.wait_until_readable().await {
             let read = self.read(&task).await;
-            if self.has_gone_on() {
-                (self.outage, self.is_told, pause) = (None, false, PAUSE);
+            if self.advance() {
+                (self.outage_since, self.is_outage_reported, backoff) = (None, false, INITIAL_BACKOFF);
             }
-            let is_over = has_ended(&task) && !read.as_ref().is_err_and(will_pass);
+            let is_over = has_ended(&task) && !read.as_ref().is_err_and(is_transient);
             if let Err(error) = &read {
-                self.miss(&task, error, is_over).await;
+                self.report_outage(&task, error, is_over).await;
             }
             if is_over {
                 return;
             }
-            self.task_ended(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            self.wait_for_task_end(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
     /// Moves the query past the last stream. Returns whether that stream had lines or stayed open for a while.
-    fn has_gone_on(&mut self) -> bool {
-        let has_lasted = self.opened.take().is_some_and(|at| at.elapsed() > HICCUP);
+    fn advance(&mut self) -> bool {
+        let has_lasted = self
+            .opened
+            .take()
+            .is_some_and(|at| at.elapsed() > OUTAGE_GRACE_PERIOD);
         let Some(since) = self.log.as_mut().and_then(Rewriter::resume) else {
             return has_lasted;
         };
@@ -111,43 +114,43 @@ impl Follower {
     }
 
     async fn read(&mut self, task: &Task) -> Result<(), LogError> {
-        let mut source = self.gather.open(task, &self.query).await?;
+        let mut source = self.collector.open(task, &self.query).await?;
         self.opened = Some(Instant::now());
         let log = self.log.get_or_insert_with(|| {
-            let mut log = Rewriter::new(self.gather.style(task, true));
+            let mut log = Rewriter::new(self.collector.log_format(task, true));
             if self.query.get("tail").parse::<u64>().is_ok() {
                 // The client wants only the tail, even if the stream breaks before its first line.
-                log.begin(now());
+                log.start_at(now());
             }
             log
         });
-        self.gather.copy(&mut source, log).await
+        self.collector.copy(&mut source, log).await
     }
 
     /// Notifies the client, once per outage, that lines are missing.
-    async fn miss(&mut self, task: &Task, error: &LogError, is_final: bool) {
-        let since = *self.outage.get_or_insert_with(Instant::now);
-        if !self.is_told && (is_final || since.elapsed() > HICCUP) {
-            self.is_told = true;
-            self.gather.say_missing(task, error).await;
+    async fn report_outage(&mut self, task: &Task, error: &LogError, is_final: bool) {
+        let since = *self.outage_since.get_or_insert_with(Instant::now);
+        if !self.is_outage_reported && (is_final || since.elapsed() > OUTAGE_GRACE_PERIOD) {
+            self.is_outage_reported = true;
+            self.collector.report_missing(task, error).await;
         }
     }
 
     /// Waits until there is something to read; `None` when there never will be.
-    async fn task_to_read(&mut self) -> Option<Arc<Task>> {
-        let mut states = self.gather.manager.state();
+    async fn wait_until_readable(&mut self) -> Option<Arc<Task>> {
+        let mut states = self.collector.manager.state();
         loop {
             let state = states.borrow_and_update().clone();
             let task = state.tasks.get(&self.task_id)?;
-            match next(&state, task) {
-                Next::Read => return Some(Arc::clone(task)),
-                Next::End => return None,
-                Next::Wait => {}
-                Next::Away if self.is_told => {}
-                Next::Away => {
-                    self.is_told = true;
-                    let error = LogError::NodeAway(task.node_id.clone());
-                    self.gather.say_missing(task, &error).await;
+            match next_action(&state, task) {
+                Action::Read => return Some(Arc::clone(task)),
+                Action::End => return None,
+                Action::Wait => {}
+                Action::NodeDown if self.is_outage_reported => {}
+                Action::NodeDown => {
+                    self.is_outage_reported = true;
+                    let error = LogError::NodeUnavailable(task.node_id.clone());
+                    self.collector.report_missing(task, &error).await;
                 }
             }
             states.changed().await.ok()?;
@@ -155,8 +158,8 @@ impl Follower {
     }
 
     /// Waits for the task's end, but no longer than `limit`.
-    async fn task_ended(&self, limit: Duration) {
-        let mut states = self.gather.manager.state();
+    async fn wait_for_task_end(&self, limit: Duration) {
+        let mut states = self.collector.manager.state();
         let is_over = |task: &Arc<Task>| has_ended(task);
         let ended = states.wait_for(|state| state.tasks.get(&self.task_id).is_none_or(is_over));
         // The log is checked again in either case.
@@ -165,9 +168,9 @@ impl Follower {
 }
 
 /// Whether the log still exists and is only unreachable for now.
-fn will_pass(error: &LogError) -> bool {
+fn is_transient(error: &LogError) -> bool {
     match error {
-        LogError::NodeAway(_) | LogError::Broken(_) | LogError::NoLeader => true,
+        LogError::NodeUnavailable(_) | LogError::Disconnected(_) | LogError::NoLeader => true,
         LogError::Unreadable(_) => false,
     }
 }
@@ -176,22 +179,22 @@ fn will_pass(error: &LogError) -> bool {
 pub(super) struct Stopped;
 
 /// Follows the logs of all selected tasks, and of tasks that start later.
-pub async fn follow_all(gather: &Arc<Gather>) -> Result<(), Stopped> {
-    let mut states = gather.manager.state();
+pub async fn follow_all(collector: &Arc<LogCollector>) -> Result<(), Stopped> {
+    let mut states = collector.manager.state();
     let mut known: BTreeSet<String> = BTreeSet::new();
     let mut is_first = true;
     let mut logs = JoinSet::new();
     loop {
         let state = states.borrow_and_update().clone();
         known.retain(|id| state.tasks.contains_key(id));
-        for task in gather.selector.tasks(&state) {
+        for task in collector.selector.tasks(&state) {
             if known.insert(task.id.clone()) {
                 let is_old = is_first && task.status.state() >= TaskState::Running;
-                logs.spawn(Follower::new(Arc::clone(gather), task.id.clone(), is_old).run());
+                logs.spawn(Follower::new(Arc::clone(collector), task.id.clone(), is_old).run());
             }
         }
         is_first = false;
-        let more_may_come = match &gather.selector {
+        let more_may_come = match &collector.selector {
             Selector::Service(id) => state.services.contains_key(id),
             Selector::Task(_) => false,
         };
@@ -232,12 +235,18 @@ mod tests {
             }
         };
         let (up, down) = (state(NodeState::Ready), state(NodeState::Down));
-        let at = |task: Task| (next(&up, &task), next(&down, &task));
+        let at = |task: Task| (next_action(&up, &task), next_action(&down, &task));
         // A replacement that waits for the restart delay has a container already.
-        assert_eq!(at(task(TaskState::Ready, true)), (Next::Wait, Next::Wait));
-        assert_eq!(at(task(TaskState::Starting, true)), (Next::Read, Next::Away));
-        assert_eq!(at(task(TaskState::Running, true)), (Next::Read, Next::Away));
-        assert_eq!(at(task(TaskState::Failed, true)), (Next::Read, Next::End));
-        assert_eq!(at(task(TaskState::Rejected, false)), (Next::End, Next::End));
+        assert_eq!(at(task(TaskState::Ready, true)), (Action::Wait, Action::Wait));
+        assert_eq!(
+            at(task(TaskState::Starting, true)),
+            (Action::Read, Action::NodeDown)
+        );
+        assert_eq!(
+            at(task(TaskState::Running, true)),
+            (Action::Read, Action::NodeDown)
+        );
+        assert_eq!(at(task(TaskState::Failed, true)), (Action::Read, Action::End));
+        assert_eq!(at(task(TaskState::Rejected, false)), (Action::End, Action::End));
     }
 }

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::source::Source;
 use crate::Api;
 use crate::answer::BoxError;
-use crate::core::log::{Rewriter, STDERR, SYSTEM_ERROR, Style, details};
+use crate::core::log::{LogFormat, Rewriter, STDERR, SYSTEM_ERROR, details};
 use crate::core::query::Query;
 
 /// Selects the tasks whose logs are read.
@@ -36,10 +36,10 @@ impl Selector {
 }
 
 /// A client's log request, and the channel for the response body.
-pub struct Gather {
+pub struct LogCollector {
     pub api: Arc<Api>,
     pub manager: Arc<Manager>,
-    pub own_node: String,
+    pub local_node_id: String,
     pub selector: Selector,
     /// The query for the Engine's `/containers/{id}/logs`.
     pub query: Query,
@@ -50,7 +50,7 @@ pub struct Gather {
     pub sender: mpsc::Sender<Result<Bytes, BoxError>>,
 }
 
-impl Gather {
+impl LogCollector {
     /// Reads the logs once, without following. Unreadable logs are reported at the end.
     pub(super) async fn read_all(self: &Arc<Self>) {
         let state = self.manager.state().borrow().clone();
@@ -73,13 +73,13 @@ impl Gather {
             }
         }
         if !failures.is_empty() {
-            self.say_incomplete(failures.into_iter().collect()).await;
+            self.report_incomplete(failures.into_iter().collect()).await;
         }
     }
 
     async fn read(self: Arc<Self>, task: Arc<Task>) -> Result<(), LogError> {
         let mut source = self.open(&task, &self.query).await?;
-        let mut log = Rewriter::new(self.style(&task, self.timestamps));
+        let mut log = Rewriter::new(self.log_format(&task, self.timestamps));
         self.copy(&mut source, &mut log).await
     }
 
@@ -88,64 +88,64 @@ impl Gather {
         let container = task.status.container.as_ref();
         let container = container.map_or("", |status| &status.container_id);
         let query = query.encode();
-        if task.node_id == self.own_node {
-            return Source::here(&self.api.engine, container, &query).await;
+        if task.node_id == self.local_node_id {
+            return Source::open_local(&self.api.engine, container, &query).await;
         }
-        let pieces = self.manager.node_log(&task.node_id, container, &query).await?;
-        Ok(Source::There(pieces))
+        let chunks = self.manager.node_log(&task.node_id, container, &query).await?;
+        Ok(Source::Remote(chunks))
     }
 
     /// Forwards the log to the client until the source ends.
     pub(super) async fn copy(&self, source: &mut Source, log: &mut Rewriter) -> Result<(), LogError> {
-        while let Some(piece) = source.next().await {
-            self.say(log.take(&piece?)).await;
+        while let Some(chunk) = source.next().await {
+            self.send(log.push(&chunk?)).await;
             if log.is_overfull() {
                 return Err(LogError::Unreadable(
                     "the log has a line that is too long".to_string(),
                 ));
             }
         }
-        self.say(log.end()).await;
+        self.send(log.finish()).await;
         Ok(())
     }
 
     /// `timed`: timestamps were requested from the Engine.
-    pub(super) fn style(&self, task: &Task, timed: bool) -> Style {
-        Style {
+    pub(super) fn log_format(&self, task: &Task, timed: bool) -> LogFormat {
+        LogFormat {
             details: if self.details { details(task) } else { Vec::new() },
-            timed,
+            engine_timestamps: timed,
             timestamps: self.timestamps,
             tty: self.tty,
         }
     }
 
     /// Sends a following client a notice that a log is missing. The other logs continue, so the notice cannot wait for the end.
-    pub(super) async fn say_missing(&self, task: &Task, error: &LogError) {
+    pub(super) async fn report_missing(&self, task: &Task, error: &LogError) {
         let mut notice = Vec::new();
-        let text = format!("{}\n", incomplete(&[error.to_string()]));
-        self.style(task, false)
+        let text = format!("{}\n", incomplete_warning(&[error.to_string()]));
+        self.log_format(task, false)
             .write(STDERR, text.as_bytes(), &mut notice);
-        self.say(notice).await;
+        self.send(notice).await;
     }
 
     /// Ends an incomplete stream as Swarm does (swarmkit manager/logbroker/subscription.go Err, moby daemon/server/httputils/logstream). The CLI prints the earlier lines, then fails with this error.
-    pub(super) async fn say_incomplete(&self, reasons: Vec<String>) {
+    pub(super) async fn report_incomplete(&self, reasons: Vec<String>) {
         let text = format!(
             "Error grabbing logs: rpc error: code = Unknown desc = {}\n",
-            incomplete(&reasons)
+            incomplete_warning(&reasons)
         );
-        let style = Style {
+        let style = LogFormat {
             details: Vec::new(),
-            timed: false,
+            engine_timestamps: false,
             timestamps: false,
             tty: self.tty,
         };
         let mut frame = Vec::new();
         style.write(SYSTEM_ERROR, text.as_bytes(), &mut frame);
-        self.say(frame).await;
+        self.send(frame).await;
     }
 
-    async fn say(&self, bytes: Vec<u8>) {
+    async fn send(&self, bytes: Vec<u8>) {
         if !bytes.is_empty() && self.sender.send(Ok(Bytes::from(bytes))).await.is_err() {
             // `run` ends at the same moment.
             tracing::debug!("the reader of a log went away");
@@ -153,7 +153,7 @@ impl Gather {
     }
 }
 
-fn incomplete(reasons: &[String]) -> String {
+fn incomplete_warning(reasons: &[String]) -> String {
     format!(
         "warning: incomplete log stream. some logs could not be retrieved for the following reasons: {}",
         reasons.join(", ")

@@ -16,15 +16,15 @@ use crate::io::engine::{Engine, read};
 
 /// A log being read.
 pub enum Source {
-    Here(Incoming),
-    There(mpsc::Receiver<Result<Vec<u8>, LogError>>),
+    Local(Incoming),
+    Remote(mpsc::Receiver<Result<Vec<u8>, LogError>>),
     /// The container is gone, and its log with it.
-    Nothing,
+    Empty,
 }
 
 impl Source {
     /// Opens the log of a container on this node's Engine.
-    pub async fn here(engine: &Engine, container_id: &str, query: &str) -> Result<Source, LogError> {
+    pub async fn open_local(engine: &Engine, container_id: &str, query: &str) -> Result<Source, LogError> {
         let unreadable = |error: &dyn std::error::Error| LogError::Unreadable(error.to_string());
         let path = format!("/containers/{}/logs?{query}", encode(container_id));
         let request = Request::get(&path)
@@ -33,9 +33,9 @@ impl Source {
             .map_err(|error| unreadable(&error))?;
         let response = engine.send(request).await.map_err(|error| unreadable(&error))?;
         match response.status() {
-            StatusCode::OK => Ok(Source::Here(response.into_body())),
+            StatusCode::OK => Ok(Source::Local(response.into_body())),
             // The Engine reports a conflict for a container that is being removed.
-            StatusCode::NOT_FOUND | StatusCode::CONFLICT => Ok(Source::Nothing),
+            StatusCode::NOT_FOUND | StatusCode::CONFLICT => Ok(Source::Empty),
             status => {
                 let body = read(response.into_body(), &path).await.unwrap_or_default();
                 let message: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
@@ -48,9 +48,9 @@ impl Source {
     /// Returns the next chunk, or `None` at the end.
     pub async fn next(&mut self) -> Option<Result<Vec<u8>, LogError>> {
         match self {
-            Source::Nothing => None,
-            Source::There(pieces) => pieces.recv().await,
-            Source::Here(body) => Some(match body.frame().await? {
+            Source::Empty => None,
+            Source::Remote(chunks) => chunks.recv().await,
+            Source::Local(body) => Some(match body.frame().await? {
                 Ok(frame) => Ok(frame.data_ref().map_or(&[][..], |data| data).to_vec()),
                 Err(error) => Err(LogError::Unreadable(error.to_string())),
             }),
@@ -71,9 +71,9 @@ where
     /// Below the limit of `Logs/Publish` in `control/manager/proto/`.
     const MAX_CHUNK: usize = 64 << 10;
     let engine = Engine::new(socket.to_path_buf());
-    let mut source = Source::here(&engine, container_id, query).await?;
-    while let Some(piece) = source.next().await {
-        for chunk in piece?.chunks(MAX_CHUNK) {
+    let mut source = Source::open_local(&engine, container_id, query).await?;
+    while let Some(data) = source.next().await {
+        for chunk in data?.chunks(MAX_CHUNK) {
             if !send(chunk.to_vec()).await {
                 return Ok(());
             }

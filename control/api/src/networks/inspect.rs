@@ -4,90 +4,96 @@
 use hyper::StatusCode;
 use serde_json::Value;
 use skep_common::chain;
-use skep_model::{NetworkItem, predefined};
+use skep_model::{NetworkAssignment, predefined};
 
-use super::overlays::{by_prefix, surely, twins};
+use super::overlays::{find_overlay, find_overlay_by_prefix, known_networks};
 use crate::Api;
-use crate::answer::{Answer, bool_value, fail, ok};
+use crate::answer::{ApiResult, api_error, bool_value, ok};
 use crate::core::query::Query;
 use crate::core::shape::members;
 use crate::core::shape::network::inspect as describe;
-use crate::core::twin::Twins;
+use crate::core::twin::LocalNetworks;
 use crate::core::version::ApiVersion;
 use crate::daemon::{ApiError, Membership};
-use crate::pass::{Call, pass};
+use crate::pass::{ApiRequest, proxy_request};
 
-pub async fn inspect(api: &Api, reference: &str, call: Call, query: &Query) -> Answer {
-    let shown = Shown {
+pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query) -> ApiResult {
+    let options = InspectOptions {
         verbose: bool_value(query, "verbose")?,
-        status: call.version.is_none_or(|version| version >= STATUS),
+        status: call.version.is_none_or(|version| version >= STATUS_SINCE),
     };
     // A name refers to the Engine's own network, unless the client asks for the swarm scope.
     if let Some(network) = predefined(reference)
         && (query.get("scope") == "swarm" || network.id == reference)
     {
-        return ok(&describe(&NetworkItem::new(&network, false), None));
+        return ok(&describe(&NetworkAssignment::new(&network, false), None));
     }
-    let twins = twins(api.daemon.as_ref());
-    let is_ours = matches!(query.get("scope"), "" | "swarm");
-    match surely(&twins, reference) {
-        Some(overlay) if is_ours => return ok(&inspect_overlay(api, &twins, overlay, shown).await?),
+    let local_networks = known_networks(api.daemon.as_ref());
+    let allows_swarm_scope = matches!(query.get("scope"), "" | "swarm");
+    match find_overlay(&local_networks, reference) {
+        Some(overlay) if allows_swarm_scope => {
+            return ok(&inspect_overlay(api, &local_networks, overlay, options).await?);
+        }
         // The Engine would show the local network.
         Some(_) => {
             let message = format!("network {reference} not found");
-            return Err(fail(StatusCode::NOT_FOUND, message));
+            return Err(api_error(StatusCode::NOT_FOUND, message));
         }
         None => {}
     }
-    let response = pass(api, call).await;
+    let response = proxy_request(api, call).await;
     let unknown = response
         .as_ref()
         .is_ok_and(|response| response.status() == StatusCode::NOT_FOUND);
-    if is_ours
+    if allows_swarm_scope
         && (unknown || response.is_err())
-        && let Some(overlay) = by_prefix(api, reference).await?
+        && let Some(overlay) = find_overlay_by_prefix(api, reference).await?
     {
-        return ok(&inspect_overlay(api, &twins, &overlay, shown).await?);
+        return ok(&inspect_overlay(api, &local_networks, &overlay, options).await?);
     }
     response
 }
 
 /// First version with `Status`.
-const STATUS: ApiVersion = ApiVersion::v1(52);
+const STATUS_SINCE: ApiVersion = ApiVersion::v1(52);
 
 /// The optional parts of an inspect response.
 #[derive(Clone, Copy)]
-struct Shown {
+struct InspectOptions {
     verbose: bool,
     status: bool,
 }
 
 async fn inspect_overlay(
     api: &Api,
-    twins: &Twins,
-    overlay: &NetworkItem,
-    shown: Shown,
+    local_networks: &LocalNetworks,
+    overlay: &NetworkAssignment,
+    options: InspectOptions,
 ) -> Result<Value, ApiError> {
-    let mut answer = with_containers(api, twins, overlay).await?;
+    let mut response = with_containers(api, local_networks, overlay).await?;
     if let Membership::Manager(_, manager) = api.daemon.membership() {
         let state = manager.state().borrow().clone();
         if let Some(network) = state.networks.get(&overlay.network_id) {
-            members::add(&state, network, shown.verbose, &mut answer);
-            if shown.status {
-                answer["Status"] = members::status(&state, network);
+            members::add(&state, network, options.verbose, &mut response);
+            if options.status {
+                response["Status"] = members::status(&state, network);
             }
         }
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Describes the overlay with this node's containers, which the Engine lists on the local network. Omits them while the Engine is down.
-async fn with_containers(api: &Api, twins: &Twins, overlay: &NetworkItem) -> Result<Value, ApiError> {
-    let Some(engine_id) = twins.engine_id(&overlay.network_id) else {
+async fn with_containers(
+    api: &Api,
+    local_networks: &LocalNetworks,
+    overlay: &NetworkAssignment,
+) -> Result<Value, ApiError> {
+    let Some(engine_id) = local_networks.engine_id(&overlay.network_id) else {
         return Ok(describe(overlay, None));
     };
     match api.engine.get(&format!("/networks/{engine_id}")).await {
-        Ok((StatusCode::OK, twin)) => Ok(describe(overlay, Some(&twin["Containers"]))),
+        Ok((StatusCode::OK, network)) => Ok(describe(overlay, Some(&network["Containers"]))),
         Ok(_) => Ok(describe(overlay, None)),
         Err(error) => {
             tracing::debug!(error = %chain(&error), "inspecting a local network");

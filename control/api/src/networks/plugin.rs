@@ -9,47 +9,47 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 use skep_model::{Code, NetworkSpec, OVERLAY};
 
-use super::overlays::{NO_SWARM, manager_for_scope};
+use super::overlays::{NO_SWARM_MESSAGE, manager_for_scope};
 use crate::Api;
-use crate::answer::{Answer, json as json_answer, not_built, rpc_error};
+use crate::answer::{ApiResult, json as json_answer, not_implemented, rpc_error};
 use crate::core::json::with_member;
 use crate::core::query::encode;
 use crate::daemon::Membership;
-use crate::io::engine::json_of;
-use crate::pass::{Call, pass_with, stream};
+use crate::io::engine::read_json_response;
+use crate::pass::{ApiRequest, proxy_with_body, stream_response};
 
 /// The Engine's error for the scope `local` with a driver of global scope. It comes before the driver is called.
-const IS_GLOBAL: &str = "cannot downgrade network scope";
+const GLOBAL_DRIVER_MESSAGE: &str = "cannot downgrade network scope";
 
 /// Whether the network's driver is not built into the Engine. A configuration network has no driver.
-pub fn is_asked_for(request: &NetworkSpec) -> bool {
+pub fn uses_plugin_driver(request: &NetworkSpec) -> bool {
     let built_in = ["bridge", "host", "ipvlan", "macvlan", OVERLAY, ""];
     !request.config_only && !built_in.contains(&request.driver.as_str())
 }
 
 /// Forwards the request to the Engine. If the network is meant for all nodes, returns the swarm's error instead.
-pub async fn create(api: &Api, call: Call, body: Vec<u8>, request: &NetworkSpec) -> Answer {
+pub async fn create(api: &Api, call: ApiRequest, body: Vec<u8>, request: &NetworkSpec) -> ApiResult {
     let membership = api.daemon.membership();
     let is_member = matches!(membership, Membership::Manager(..) | Membership::Worker(_));
-    let (body, for_all_nodes) = match request.scope.as_str() {
-        "swarm" => (body, NO_SWARM),
+    let (body, swarm_scope_error) = match request.scope.as_str() {
+        "swarm" => (body, NO_SWARM_MESSAGE),
         // Without a scope, a newer Engine would create the network of a global driver on this node alone.
         "" if is_member => (
             with_member(&body, "Scope", json!("local")).unwrap_or(body),
-            IS_GLOBAL,
+            GLOBAL_DRIVER_MESSAGE,
         ),
-        _ => return Ok(stream(pass_with(api, call, body).await?)),
+        _ => return Ok(stream_response(proxy_with_body(api, call, body).await?)),
     };
-    let response = pass_with(api, call, body).await?;
+    let response = proxy_with_body(api, call, body).await?;
     if response.status() != StatusCode::FORBIDDEN {
-        return Ok(stream(response));
+        return Ok(stream_response(response));
     }
-    let answer: Value = json_of(response.into_body(), "/networks").await?;
-    if !answer["message"]
+    let error_body: Value = read_json_response(response.into_body(), "/networks").await?;
+    if !error_body["message"]
         .as_str()
-        .is_some_and(|text| text.starts_with(for_all_nodes))
+        .is_some_and(|text| text.starts_with(swarm_scope_error))
     {
-        return json_answer(StatusCode::FORBIDDEN, &answer);
+        return json_answer(StatusCode::FORBIDDEN, &error_body);
     }
     manager_for_scope(api)?;
     let driver = &request.driver;
@@ -59,7 +59,9 @@ pub async fn create(api: &Api, call: Call, body: Vec<u8>, request: &NetworkSpec)
         .get(&format!("/plugins/{}/json", encode(driver)))
         .await?;
     if installed == StatusCode::OK {
-        return Err(not_built("a network of the swarm with the driver of a plugin"));
+        return Err(not_implemented(
+            "a network of the swarm with the driver of a plugin",
+        ));
     }
     let message = format!("legacy plugin {driver} of type NetworkDriver is not supported in swarm mode");
     Err(rpc_error(Code::InvalidArgument, &message))

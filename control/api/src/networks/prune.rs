@@ -8,50 +8,50 @@ use skep_common::chain;
 use skep_model::duration;
 use skep_model::{Change, GWBRIDGE, RemoveNetwork, Timestamp};
 
-use super::overlays::{twins, used_networks};
+use super::overlays::{known_networks, used_networks};
 use crate::Api;
-use crate::answer::{Answer, bad_request, filters, ok};
+use crate::answer::{ApiResult, bad_request, filters, ok};
 use crate::core::filter::Filters;
 use crate::core::query::{Query, encode};
-use crate::core::time::seconds;
-use crate::core::twin::Twins;
+use crate::core::time::parse_timestamp;
+use crate::core::twin::LocalNetworks;
 use crate::daemon::{ApiError, Membership};
 use crate::events::now;
-use crate::io::engine::json_of;
-use crate::pass::{Call, pass_with, stream};
+use crate::io::engine::read_json_response;
+use crate::pass::{ApiRequest, proxy_with_body, stream_response};
 
 /// Prunes the Engine's networks one by one, so that currently unused local networks of overlays are kept. On a manager, also prunes unused overlays.
-pub async fn prune(api: &Api, call: Call, query: &Query) -> Answer {
+pub async fn prune(api: &Api, call: ApiRequest, query: &Query) -> ApiResult {
     let filters = filters(query, &["label", "label!", "until"])?;
-    let until = until(&filters)?;
-    let known = twins(api.daemon.as_ref());
+    let until = parse_until(&filters)?;
+    let local_networks = known_networks(api.daemon.as_ref());
     let mut deleted: Vec<Value> = Vec::new();
     let is_member = matches!(
         api.daemon.membership(),
         Membership::Manager(..) | Membership::Worker(_)
     );
-    if known.is_empty() && !is_member {
-        let response = pass_with(api, call, Vec::new()).await?;
+    if local_networks.is_empty() && !is_member {
+        let response = proxy_with_body(api, call, Vec::new()).await?;
         if response.status() != StatusCode::OK {
-            return Ok(stream(response));
+            return Ok(stream_response(response));
         }
-        let answer: Value = json_of(response.into_body(), "/networks").await?;
+        let report: Value = read_json_response(response.into_body(), "/networks").await?;
         deleted.extend(
-            answer["NetworksDeleted"]
+            report["NetworksDeleted"]
                 .as_array()
                 .into_iter()
                 .flatten()
                 .cloned(),
         );
     } else {
-        deleted.extend(prune_engine(api, &known, &filters, until).await?);
+        deleted.extend(prune_engine(api, &local_networks, &filters, until).await?);
     }
     if let Membership::Manager(_, manager) = api.daemon.membership() {
         let used = used_networks(api);
-        let unused = known
+        let unused = local_networks
             .overlays()
             .filter(|overlay| !overlay.ingress && overlay.created_at <= until && !used(&overlay.network_id));
-        for overlay in unused.filter(|overlay| filters.prunes(&overlay.labels)) {
+        for overlay in unused.filter(|overlay| filters.should_prune(&overlay.labels)) {
             let id = overlay.network_id.clone();
             match manager.propose(Change::RemoveNetwork(RemoveNetwork { id })).await {
                 Ok(_) => deleted.push(Value::String(overlay.name.clone())),
@@ -63,20 +63,20 @@ pub async fn prune(api: &Api, call: Call, query: &Query) -> Answer {
 }
 
 /// Parses the `until` filter: a point in time, or a duration before now. Newer networks are kept (moby daemon/prune.go getUntilFromPruneFilters).
-fn until(filters: &Filters) -> Result<Timestamp, ApiError> {
+fn parse_until(filters: &Filters) -> Result<Timestamp, ApiError> {
     let text = match filters.get("until") {
         [] => return Ok(Timestamp::MAX),
         [text] => text,
         _ => return Err(bad_request("more than one until filter specified")),
     };
     let ago = duration::parse_go(text).map(|age| now().saturating_sub(age));
-    ago.or_else(|| seconds(text))
+    ago.or_else(|| parse_timestamp(text))
         .ok_or_else(|| bad_request(format!("failed to parse value as time or duration: {text:?}")))
 }
 
 async fn prune_engine(
     api: &Api,
-    known: &Twins,
+    local_networks: &LocalNetworks,
     filters: &Filters,
     until: Timestamp,
 ) -> Result<Vec<Value>, ApiError> {
@@ -90,16 +90,16 @@ async fn prune_engine(
         let id = network["Id"].as_str().unwrap_or("");
         let labels: BTreeMap<String, String> =
             serde_json::from_value(network["Labels"].clone()).unwrap_or_default();
-        let created = network["Created"].as_str().and_then(seconds);
+        let created = network["Created"].as_str().and_then(parse_timestamp);
         let is_young = created.is_none_or(|created| created > until);
         // Containers on overlays use docker_gwbridge without having an endpoint on it.
-        let is_needed = known.swarm_id(id).is_some() || network["Name"] == GWBRIDGE;
-        if is_needed || is_young || !filters.prunes(&labels) {
+        let is_needed = local_networks.swarm_id(id).is_some() || network["Name"] == GWBRIDGE;
+        if is_needed || is_young || !filters.should_prune(&labels) {
             continue;
         }
         let (status, _) = api
             .engine
-            .ask(hyper::Method::DELETE, &format!("/networks/{id}"), None)
+            .request(hyper::Method::DELETE, &format!("/networks/{id}"), None)
             .await?;
         if status.is_success() {
             deleted.push(network["Name"].clone());

@@ -5,10 +5,10 @@ use std::process::Stdio;
 use tokio::process::Command;
 use tokio::time::{Duration, timeout};
 
-use super::{Served, inactive, manager};
+use super::{TestServer, inactive, manager};
 
 /// Runs `docker ...` and returns its standard output. On failure, the error is its standard error.
-pub async fn docker(served: &Served, arguments: &[&str]) -> Result<String, String> {
+pub async fn docker(served: &TestServer, arguments: &[&str]) -> Result<String, String> {
     let socket = format!("unix://{}", served.dir.path().join("skep.sock").display());
     let output = Command::new("docker")
         .args(["-H", &socket])
@@ -151,32 +151,32 @@ async fn a_user_runs_a_service() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the docker CLI"]
 async fn a_user_deploys_a_stack() {
-    let served = manager().await;
-    let file = served.dir.path().join("stack.yml");
+    let server = manager().await;
+    let file = server.dir.path().join("stack.yml");
     let stack = "services:\n  web:\n    image: busybox\n    ports: ['8081:80']\n    networks: [front]\n    deploy: {replicas: 2}\nnetworks:\n  front: {}\n";
     std::fs::write(&file, stack).unwrap();
     let file = file.to_string_lossy().into_owned();
     for _ in 0..2 {
         docker(
-            &served,
+            &server,
             &["stack", "deploy", "-c", &file, "--detach=false", "shop"],
         )
         .await
         .unwrap();
     }
-    let stacks = docker(&served, &["stack", "ls", "--format", "{{.Name}} {{.Services}}"])
+    let stacks = docker(&server, &["stack", "ls", "--format", "{{.Name}} {{.Services}}"])
         .await
         .unwrap();
     assert_eq!(stacks, "shop 1\n");
     let tasks = docker(
-        &served,
+        &server,
         &["stack", "ps", "shop", "--format", "{{.Name}} {{.DesiredState}}"],
     )
     .await
     .unwrap();
     assert_eq!(tasks, "shop_web.1 Running\nshop_web.2 Running\n");
-    docker(&served, &["stack", "rm", "shop"]).await.unwrap();
-    assert!(served.swarm.state().services.is_empty());
+    docker(&server, &["stack", "rm", "shop"]).await.unwrap();
+    assert!(server.swarm.state().services.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -228,15 +228,15 @@ async fn modes_show_what_swarm_shows() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the docker CLI"]
 async fn errors_reach_the_user() {
-    let served = manager().await;
+    let server = manager().await;
     let error = docker(
-        &served,
+        &server,
         &["service", "create", "--detach", "--secret", "s", "busybox"],
     )
     .await
     .unwrap_err();
     assert!(error.contains("secret not found: s"), "{error}");
-    let error = docker(&served, &["service", "inspect", "none"])
+    let error = docker(&server, &["service", "inspect", "none"])
         .await
         .unwrap_err();
     assert!(error.contains("no such service: none"), "{error}");

@@ -16,7 +16,7 @@ async fn one_name_is_one_network() {
     let served = manager().await;
     served
         .engine
-        .answer_with("POST /networks/create", 201, json!({"Id": "n1", "Warning": ""}));
+        .respond_with("POST /networks/create", 201, json!({"Id": "n1", "Warning": ""}));
     for (version, told) in [("v1.44", json!(true)), ("v1.43", Value::Null)] {
         let body = json!({"Name": "lan", "Driver": "bridge"});
         let path = format!("/{version}/networks/create");
@@ -31,10 +31,10 @@ async fn one_name_is_one_network() {
 async fn an_installed_plugin_is_not_called_legacy() {
     let served = manager().await;
     let global = json!({"message": "cannot downgrade network scope for weave networks"});
-    served.engine.answer_with("POST /networks/create", 403, global);
+    served.engine.respond_with("POST /networks/create", 403, global);
     served
         .engine
-        .answer_with("GET /plugins/weave/json", 200, json!({}));
+        .respond_with("GET /plugins/weave/json", 200, json!({}));
     let body = json!({"Name": "x", "Driver": "weave", "scope": ""});
     let (status, answer) = served.call("POST", "/networks/create", Some(body)).await;
     let text = "a network of the swarm with the driver of a plugin is not supported by Skep yet";
@@ -48,7 +48,7 @@ async fn a_worker_creates_no_network_for_all_nodes() {
     let served = inactive().await;
     served.daemon.set(Membership::Worker(DaemonStub::member()));
     let global = json!({"message": "cannot downgrade network scope for weave networks"});
-    served.engine.answer_with("POST /networks/create", 403, global);
+    served.engine.respond_with("POST /networks/create", 403, global);
     let text = "Cannot create a multi-host network from a worker node. Please create the network from a manager node.";
     for body in [
         json!({"Name": "x", "Driver": "weave"}),
@@ -74,16 +74,16 @@ async fn pruning_spares_volumes_with_a_name() {
     let anonymous = "0a".repeat(32);
     let volume = |name: &str| json!({"Name": name, "Driver": "local", "Labels": null});
     let unused = json!({"Volumes": [volume("data"), volume(&anonymous)], "Warnings": null});
-    served.engine.answer_with("GET /volumes", 200, unused);
+    served.engine.respond_with("GET /volumes", 200, unused);
     let path = format!("DELETE /volumes/{anonymous}");
-    served.engine.answer_with(&path, 204, Value::Null);
+    served.engine.respond_with(&path, 204, Value::Null);
     let pruned = json!({"VolumesDeleted": ["data"], "SpaceReclaimed": 7});
     served
         .engine
-        .answer_with("POST /volumes/prune", 200, pruned.clone());
+        .respond_with("POST /volumes/prune", 200, pruned.clone());
     let (status, answer) = served.call("POST", "/v1.44/volumes/prune", None).await;
     assert_eq!((status, &answer["VolumesDeleted"]), (200, &json!([anonymous])));
-    let asked = served.engine.asked();
+    let asked = served.engine.requests();
     let touched = |line: &String| line.starts_with("DELETE /volumes/data") || line.contains("prune");
     assert!(!asked.iter().any(touched), "{asked:?}");
     // Newer clients must ask for named volumes explicitly. Older clients know no difference, and prune both kinds.
@@ -94,7 +94,7 @@ async fn pruning_spares_volumes_with_a_name() {
     for path in [all.as_str(), "/v1.41/volumes/prune"] {
         assert_eq!(served.call("POST", path, None).await, (200, pruned.clone()));
     }
-    let asked = served.engine.asked();
+    let asked = served.engine.requests();
     assert!(
         asked.iter().all(|line| !line.contains("all")),
         "the Engine knows no such filter: {asked:?}"
@@ -105,48 +105,50 @@ async fn pruning_spares_volumes_with_a_name() {
 
 #[tokio::test]
 async fn networks_are_pruned_by_age() {
-    let served = manager().await;
-    served.network("app").await;
+    let server = manager().await;
+    server.network("app").await;
     let network = |id: &str, created: &str| json!({"Id": id, "Name": id, "Created": created, "Labels": {}});
     let young = jiff::Timestamp::now().to_string();
     let unused = json!([network("old", "2020-01-01T00:00:00Z"), network("young", &young)]);
-    served.engine.answer_with("GET /networks", 200, unused);
-    served
+    server.engine.respond_with("GET /networks", 200, unused);
+    server
         .engine
-        .answer_with("DELETE /networks/old", 204, Value::Null);
+        .respond_with("DELETE /networks/old", 204, Value::Null);
     let path = |until: &Value| format!("/networks/prune?filters={}", filters(&json!({"until": until})));
-    let (status, answer) = served.call("POST", &path(&json!(["24h"])), None).await;
+    let (status, answer) = server.call("POST", &path(&json!(["24h"])), None).await;
     let deleted = answer["NetworksDeleted"].as_array().unwrap();
     assert!(
         status == 200 && deleted.contains(&json!("old")) && !deleted.contains(&json!("young")),
         "{answer}"
     );
     for wrong in [json!(["yesterday"]), json!(["1h", "2h"])] {
-        assert_eq!(served.call("POST", &path(&wrong), None).await.0, 400);
+        assert_eq!(server.call("POST", &path(&wrong), None).await.0, 400);
     }
 }
 
 #[tokio::test]
 async fn tasks_are_told_from_other_containers() {
-    let served = manager().await;
+    let server = manager().await;
     let task = json!({"Id": "t", "Labels": {"com.docker.swarm.task.id": "x"}});
     let plain = |id: &str| json!({"Id": id, "Labels": {}});
     let containers = json!([plain("a"), task, plain("b")]);
-    served.engine.answer_with("GET /containers/json", 200, containers);
+    server
+        .engine
+        .respond_with("GET /containers/json", 200, containers);
     let path = format!(
         "/containers/json?limit=1&filters={}",
         filters(&json!({"is-task": ["false"]}))
     );
-    assert_eq!(served.get(&path).await, json!([plain("a")]));
-    let asked = served.engine.asked();
+    assert_eq!(server.get(&path).await, json!([plain("a")]));
+    let asked = server.engine.requests();
     assert!(asked.last().unwrap().contains("all=1"), "{asked:?}");
     let path = format!(
         "/containers/json?filters={}",
         filters(&json!({"is-task": {"true": true}, "name": ["web"]}))
     );
-    served.get(&path).await;
+    server.get(&path).await;
     let wanted = filters(&json!({"label": ["com.docker.swarm.task.id"], "name": ["web"]}));
-    let asked = served.engine.asked();
+    let asked = server.engine.requests();
     assert!(asked.last().unwrap().contains(&wanted), "{asked:?}");
 }
 
@@ -154,12 +156,12 @@ async fn tasks_are_told_from_other_containers() {
 #[tokio::test]
 async fn a_container_on_several_local_networks_is_made_by_an_old_engine() {
     let served = manager().await;
-    served.engine.answer_with("GET /networks/front", 200, json!({}));
-    served.engine.answer_with("GET /networks/back", 200, json!({}));
+    served.engine.respond_with("GET /networks/front", 200, json!({}));
+    served.engine.respond_with("GET /networks/back", 200, json!({}));
     served
         .engine
-        .answer_with("POST /containers/create", 201, json!({"Id": "c1"}));
-    served.engine.answer_with("/connect", 200, Value::Null);
+        .respond_with("POST /containers/create", 201, json!({"Id": "c1"}));
+    served.engine.respond_with("/connect", 200, Value::Null);
     let body = json!({
         "Image": "busybox",
         "HostConfig": {"NetworkMode": "front"},
@@ -182,18 +184,18 @@ async fn a_container_on_several_local_networks_is_made_by_an_old_engine() {
 
 #[tokio::test]
 async fn services_are_on_the_host_network_by_its_id() {
-    let served = manager().await;
+    let server = manager().await;
     let id = "f".repeat(64);
-    served
+    server
         .engine
-        .answer_with(&format!("GET /networks/{id}"), 200, json!({"Name": "host"}));
-    served
+        .respond_with(&format!("GET /networks/{id}"), 200, json!({"Name": "host"}));
+    server
         .service(json!({
             "Name": "agent",
             "TaskTemplate": {"ContainerSpec": {"Image": "busybox"}, "Networks": [{"Target": id}]},
         }))
         .await;
-    let service = served.get("/services/agent").await;
+    let service = server.get("/services/agent").await;
     let target = &service["Spec"]["TaskTemplate"]["Networks"][0]["Target"];
     assert_eq!(target, "000000000000000000000host");
 }

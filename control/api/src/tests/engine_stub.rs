@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::answer::{Body, empty_body, full_body};
 use crate::core::query::Query;
-use crate::core::time::seconds;
+use crate::core::time::parse_timestamp;
 
 #[derive(Clone, Default)]
 pub struct EngineStub {
@@ -41,7 +41,7 @@ impl EngineStub {
                 let stub = serving.clone();
                 let service = service_fn(move |request| {
                     let stub = stub.clone();
-                    async move { Ok::<_, Infallible>(stub.answer(request).await) }
+                    async move { Ok::<_, Infallible>(stub.handle(request).await) }
                 });
                 tokio::spawn(
                     http1::Builder::new()
@@ -53,17 +53,17 @@ impl EngineStub {
         stub
     }
 
-    pub fn answer_with(&self, what: &str, status: u16, answer: Value) {
-        self.answers.lock().push((what.to_string(), status, answer));
+    pub fn respond_with(&self, what: &str, status: u16, response: Value) {
+        self.answers.lock().push((what.to_string(), status, response));
     }
 
-    pub fn asked(&self) -> Vec<String> {
+    pub fn requests(&self) -> Vec<String> {
         self.asked.lock().clone()
     }
 
     /// Returns the last body that was sent to a path with this suffix.
     pub fn body_of(&self, what: &str) -> Value {
-        let asked = self.asked();
+        let asked = self.requests();
         let line = asked.iter().rev().find(|line| line.contains(what)).unwrap();
         let body = line.splitn(3, ' ').nth(2).unwrap();
         serde_json::from_str(body).unwrap()
@@ -86,7 +86,7 @@ impl EngineStub {
 
     fn timed_log(&self, target: &str) -> Response<Body> {
         let query = Query::parse(target.split('?').nth(1).unwrap());
-        let since = seconds(query.get("since")).unwrap_or(0) / 1_000_000_000;
+        let since = parse_timestamp(query.get("since")).unwrap_or(0) / 1_000_000_000;
         let log = self.log.lock();
         let mut stream = Vec::new();
         for (second, text) in log.iter().filter(|(second, _)| *second >= since) {
@@ -98,7 +98,7 @@ impl EngineStub {
         Response::new(full_body(stream))
     }
 
-    async fn answer(&self, mut request: Request<Incoming>) -> Response<Body> {
+    async fn handle(&self, mut request: Request<Incoming>) -> Response<Body> {
         let upgrade = request
             .headers()
             .contains_key("upgrade")

@@ -166,7 +166,7 @@ async fn bad_requests_are_refused_in_swarms_words() {
 
 #[tokio::test]
 async fn who_is_no_manager_says_so() {
-    let served = inactive().await;
+    let server = inactive().await;
     for path in [
         "/nodes",
         "/services",
@@ -175,7 +175,7 @@ async fn who_is_no_manager_says_so() {
         "/secrets",
         "/services/x",
     ] {
-        let (status, answer) = served.call("GET", path, None).await;
+        let (status, answer) = server.call("GET", path, None).await;
         assert_eq!(status, 503, "{path}");
         let message = answer["message"].as_str().unwrap();
         assert!(
@@ -183,8 +183,8 @@ async fn who_is_no_manager_says_so() {
             "{message}"
         );
     }
-    served.daemon.set(Membership::Worker(DaemonStub::member()));
-    let (status, answer) = served.call("GET", "/nodes", None).await;
+    server.daemon.set(Membership::Worker(DaemonStub::member()));
+    let (status, answer) = server.call("GET", "/nodes", None).await;
     assert_eq!(status, 503);
     assert!(
         answer["message"]
@@ -192,15 +192,15 @@ async fn who_is_no_manager_says_so() {
             .unwrap()
             .contains("Worker nodes can't be used to view")
     );
-    let info = served.get("/info").await;
+    let info = server.get("/info").await;
     assert_eq!(info["Swarm"]["LocalNodeState"], "active");
     assert_eq!(info["Swarm"]["ControlAvailable"], false);
 }
 
 #[skep_sim_kernel::test]
 async fn a_change_runs_to_its_end_when_its_client_goes_away() {
-    let served = manager().await;
-    let mut client = UnixStream::connect(served.dir.path().join("skep.sock"))
+    let server = manager().await;
+    let mut client = UnixStream::connect(server.dir.path().join("skep.sock"))
         .await
         .unwrap();
     let request = b"POST /v1.44/swarm/leave?force=1 HTTP/1.1\r\nHost: docker\r\n\r\n";
@@ -212,10 +212,10 @@ async fn a_change_runs_to_its_end_when_its_client_goes_away() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let has_begun = || served.daemon.calls.lock().contains(&"leave true".to_string());
+    let has_begun = || server.daemon.calls.lock().contains(&"leave true".to_string());
     until("the leave begins", &has_begun).await;
     drop(client);
-    let has_left = || matches!(served.daemon.membership(), Membership::Inactive);
+    let has_left = || matches!(server.daemon.membership(), Membership::Inactive);
     until("the leave ends", &has_left).await;
 }
 
@@ -255,39 +255,39 @@ async fn join_leave_and_init() {
 
 #[tokio::test]
 async fn a_locked_manager_asks_for_its_key() {
-    let served = inactive().await;
-    served.daemon.set(Membership::Locked {
+    let server = inactive().await;
+    server.daemon.set(Membership::Locked {
         node_id: "node1aaaaaaaaaaaaaaaaaaaa".to_string(),
     });
     let locked = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
     for path in ["/swarm", "/nodes", "/services", "/swarm/unlockkey"] {
-        let (status, answer) = served.call("GET", path, None).await;
+        let (status, answer) = server.call("GET", path, None).await;
         assert_eq!((status, &answer["message"]), (503, &json!(locked)), "{path}");
     }
-    let info = served.get("/info").await;
+    let info = server.get("/info").await;
     assert_eq!(info["Swarm"]["LocalNodeState"], "locked");
-    let (status, answer) = served.call("POST", "/swarm/leave", None).await;
+    let (status, answer) = server.call("POST", "/swarm/leave", None).await;
     let text =
         "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message.";
     assert_eq!((status, &answer["message"]), (503, &json!(text)));
     let wrong = json!({"UnlockKey": "nonsense"});
-    let (status, answer) = served.call("POST", "/swarm/unlock", Some(wrong)).await;
+    let (status, answer) = server.call("POST", "/swarm/unlock", Some(wrong)).await;
     assert_eq!((status, &answer["message"]), (400, &json!("invalid key string")));
     let key = json!({"UnlockKey": format!("SWMKEY-1-{}", "A".repeat(43))});
-    assert_eq!(served.call("POST", "/swarm/unlock", Some(key)).await.0, 200);
-    assert_eq!(served.get("/swarm/unlockkey").await["UnlockKey"], "");
+    assert_eq!(server.call("POST", "/swarm/unlock", Some(key)).await.0, 200);
+    assert_eq!(server.get("/swarm/unlockkey").await["UnlockKey"], "");
 }
 
 #[tokio::test]
 async fn managers_are_locked_by_a_key_that_rotates() {
-    let served = manager().await;
+    let server = manager().await;
     let update = async |lock: bool, query: &str| {
-        let swarm = served.get("/swarm").await;
+        let swarm = server.get("/swarm").await;
         let mut spec = swarm["Spec"].clone();
         spec["EncryptionConfig"]["AutoLockManagers"] = json!(lock);
         let path = format!("/swarm/update?version={}{query}", swarm["Version"]["Index"]);
-        assert_eq!(served.call("POST", &path, Some(spec)).await.0, 200);
-        let key = served.get("/swarm/unlockkey").await["UnlockKey"].clone();
+        assert_eq!(server.call("POST", &path, Some(spec)).await.0, 200);
+        let key = server.get("/swarm/unlockkey").await["UnlockKey"].clone();
         key.as_str().unwrap().to_string()
     };
     let first = update(true, "").await;
@@ -300,8 +300,8 @@ async fn managers_are_locked_by_a_key_that_rotates() {
 
 #[tokio::test]
 async fn without_a_leader_reads_and_writes_fail_in_swarms_words() {
-    let served = manager().await;
-    served.swarm.lose_quorum();
+    let server = manager().await;
+    server.swarm.lose_quorum();
     let text = "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online.";
     for path in [
         "/swarm",
@@ -311,10 +311,10 @@ async fn without_a_leader_reads_and_writes_fail_in_swarms_words() {
         "/tasks",
         "/swarm/unlockkey",
     ] {
-        let (status, answer) = served.call("GET", path, None).await;
+        let (status, answer) = server.call("GET", path, None).await;
         assert_eq!((status, &answer["message"]), (500, &json!(text)), "{path}");
     }
-    assert_eq!(served.get("/info").await["Swarm"]["LocalNodeState"], "active");
+    assert_eq!(server.get("/info").await["Swarm"]["LocalNodeState"], "active");
 }
 
 #[tokio::test]
@@ -391,11 +391,11 @@ async fn a_demotion_asks_first_whether_the_quorum_remains() {
 
 #[tokio::test]
 async fn without_a_quorum_reads_say_so_instead_of_what_may_be_old() {
-    let served = manager().await;
-    served.service(service("web")).await;
-    served.swarm.lose_quorum();
+    let server = manager().await;
+    server.service(service("web")).await;
+    server.swarm.lose_quorum();
     for path in ["/services", "/services/web", "/tasks", "/nodes", "/swarm"] {
-        let (status, answer) = served.call("GET", path, None).await;
+        let (status, answer) = server.call("GET", path, None).await;
         assert_eq!(status, 500, "{path}");
         let text = answer["message"].as_str().unwrap_or_default();
         assert!(
@@ -403,21 +403,21 @@ async fn without_a_quorum_reads_say_so_instead_of_what_may_be_old() {
             "{path}: {answer}"
         );
     }
-    assert_eq!(served.call("GET", "/info", None).await.0, 200);
+    assert_eq!(server.call("GET", "/info", None).await.0, 200);
 }
 
 /// The error is sent before the body is read. The client reads the error after it has sent everything.
 #[tokio::test]
 async fn an_early_refusal_is_heard() {
-    let served = manager().await;
-    let socket = served.dir.path().join("skep.sock");
+    let server = manager().await;
+    let socket = server.dir.path().join("skep.sock");
     let mut stream = UnixStream::connect(socket).await.unwrap();
     let body = vec![b'x'; 4 << 20];
     let length = body.len();
     let head = format!("POST /swarm/strange HTTP/1.1\r\nHost: docker\r\nContent-Length: {length}\r\n\r\n");
     stream.write_all(head.as_bytes()).await.unwrap();
     stream.write_all(&body).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 404 "), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 404 "), "{response}");
 }

@@ -10,18 +10,18 @@ use skep_fake_swarm::World;
 use skep_fuzz::{Format, Run, Target, reach};
 use skep_orchestrator::state::{ClusterState, node_name};
 
-use super::{Served, manager};
+use super::{TestServer, manager};
 use crate::answer::full_body;
-use crate::is_about_the_swarm;
+use crate::is_swarm_path;
 
 /// Later requests of an input are ignored, because each input must be quick.
-const REQUESTS: usize = 8;
+const MAX_REQUESTS: usize = 8;
 
 /// These endpoints must work for any state.
 const LISTS: [&str; 5] = ["/services?status=1", "/tasks", "/nodes", "/swarm", "/skep/cron"];
 
 #[rustfmt::skip]
-const WORDS: &[&str] = &[
+const DICTIONARY: &[&str] = &[
     "skep.drain=1m30s", "skep.update.deadline=10s", "skep.rebalance=true", "skep.placement.strategy=pack", "skep.volume.affinity=true",
     "skep.cron.schedule=*/5 * * * *", "skep.cron.schedule=@every 1h30m", "skep.cron.schedule=TZ=Asia/Tehran 0 0 3 L * 5#2",
     "skep.cron.timezone=Europe/Berlin", "skep.cron.concurrency=replace", "skep.cron.deadline=1h", "skep.cron.history=2",
@@ -38,7 +38,7 @@ fn target() -> Target {
         name: "api",
         format: Format::Text,
         samples: Vec::new(),
-        words: WORDS.iter().map(ToString::to_string).collect(),
+        words: DICTIONARY.iter().map(ToString::to_string).collect(),
         inputs_per_seed: 10,
         seeds: 10,
         memory: 64 << 20,
@@ -74,7 +74,7 @@ fn start() -> Run {
 async fn run(first: &World, input: &[u8]) {
     let served = manager().await;
     served.swarm.fuzz(first.clone());
-    for line in input.split(|byte| *byte == b'\n').take(REQUESTS) {
+    for line in input.split(|byte| *byte == b'\n').take(MAX_REQUESTS) {
         send(&served, line).await;
     }
     let mut world = served.swarm.fuzz(first.clone()).unwrap();
@@ -91,7 +91,7 @@ async fn run(first: &World, input: &[u8]) {
 }
 
 /// Returns `None` if the line is no HTTP request, or if the server has closed the connection early.
-async fn send(served: &Served, line: &[u8]) -> Option<StatusCode> {
+async fn send(served: &TestServer, line: &[u8]) -> Option<StatusCode> {
     let before = served.swarm.state();
     let mut parts = line.splitn(3, |byte| *byte == b' ');
     let (method, target) = (parts.next()?, std::str::from_utf8(parts.next()?).ok()?);
@@ -123,13 +123,13 @@ async fn send(served: &Served, line: &[u8]) -> Option<StatusCode> {
         let kind = target
             .split(['/', '?'])
             .nth(1)
-            .filter(|_| is_about_the_swarm(&target) || target.starts_with("/networks/"));
+            .filter(|_| is_swarm_path(&target) || target.starts_with("/networks/"));
         reach(&format!(
             "{} /{}",
             String::from_utf8_lossy(method),
             kind.unwrap_or_default()
         ));
-    } else if is_about_the_swarm(&target) {
+    } else if is_swarm_path(&target) {
         let after = ClusterState {
             index: before.index,
             ..ClusterState::clone(&served.swarm.state())

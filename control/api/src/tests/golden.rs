@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use super::{Served, manager};
+use super::{TestServer, manager};
 
 /// Random ids are replaced by what they name.
-async fn shown(served: &Served, path: &str) -> String {
-    let value = served.get(path).await;
+async fn shown(server: &TestServer, path: &str) -> String {
+    let value = server.get(path).await;
     let mut text = serde_json::to_string_pretty(&value).unwrap();
-    let state = served.swarm.state();
+    let state = server.swarm.state();
     for service in state.services.values() {
         text = text.replace(&service.id, &format!("<{}>", service.spec.name));
     }
@@ -45,35 +45,35 @@ fn web(network: &str) -> Value {
 
 #[tokio::test]
 async fn a_service_with_network_and_port() {
-    let served = manager().await;
-    served.network("app").await;
-    served.service(web("app")).await;
-    insta::assert_snapshot!("service", shown(&served, "/services/web").await);
-    insta::assert_snapshot!("tasks", shown(&served, "/tasks").await);
-    insta::assert_snapshot!("networks", shown(&served, "/networks").await);
-    insta::assert_snapshot!("network", shown(&served, "/networks/app?verbose=true").await);
+    let server = manager().await;
+    server.network("app").await;
+    server.service(web("app")).await;
+    insta::assert_snapshot!("service", shown(&server, "/services/web").await);
+    insta::assert_snapshot!("tasks", shown(&server, "/tasks").await);
+    insta::assert_snapshot!("networks", shown(&server, "/networks").await);
+    insta::assert_snapshot!("network", shown(&server, "/networks/app?verbose=true").await);
 }
 
 #[tokio::test]
 async fn a_service_of_an_image_only() {
-    let served = manager().await;
-    served
+    let server = manager().await;
+    server
         .service(json!({"Name": "bare", "TaskTemplate": {"ContainerSpec": {"Image": "busybox"}}}))
         .await;
-    insta::assert_snapshot!("bare", shown(&served, "/services/bare").await);
+    insta::assert_snapshot!("bare", shown(&server, "/services/bare").await);
     insta::assert_snapshot!(
         "bare_with_defaults",
-        shown(&served, "/services/bare?insertDefaults=true").await
+        shown(&server, "/services/bare?insertDefaults=true").await
     );
 }
 
 #[tokio::test]
 async fn the_swarm_itself() {
-    let served = manager().await;
-    insta::assert_snapshot!("nodes", shown(&served, "/nodes").await);
-    insta::assert_snapshot!("swarm", shown(&served, "/swarm").await);
-    insta::assert_snapshot!("info", shown(&served, "/info").await);
-    let version = shown(&served, "/v1.24/version").await;
+    let server = manager().await;
+    insta::assert_snapshot!("nodes", shown(&server, "/nodes").await);
+    insta::assert_snapshot!("swarm", shown(&server, "/swarm").await);
+    insta::assert_snapshot!("info", shown(&server, "/info").await);
+    let version = shown(&server, "/v1.24/version").await;
     let own = concat!('"', env!("CARGO_PKG_VERSION"), '"');
     insta::assert_snapshot!("version", version.replace(own, "\"<version>\""));
 }

@@ -5,29 +5,29 @@ use skep_model::{Change, Dsr, NodeDescription, ReportNode};
 
 use super::cli::docker;
 use super::swarm_stub::{DaemonStub, NODE};
-use super::{Served, inactive, manager};
+use super::{TestServer, inactive, manager};
 use crate::daemon::Membership;
 
 const ADDRESSES: &str = "/skep/ingress/addresses";
 
-async fn add(served: &Served, address: &str) -> (u16, Value) {
-    served
+async fn add(server: &TestServer, address: &str) -> (u16, Value) {
+    server
         .call("POST", ADDRESSES, Some(json!({"address": address})))
         .await
 }
 
-fn message(answer: &Value) -> &str {
-    answer["message"].as_str().unwrap_or_default()
+fn message(response: &Value) -> &str {
+    response["message"].as_str().unwrap_or_default()
 }
 
-fn report_dsr(served: &Served, dsr: Dsr, text: &str) {
-    let node = served.swarm.state().nodes[NODE].clone();
+fn report_dsr(server: &TestServer, dsr: Dsr, text: &str) {
+    let node = server.swarm.state().nodes[NODE].clone();
     let description = NodeDescription {
         dsr: dsr.into(),
         dsr_text: text.to_string(),
         ..node.description.clone().unwrap()
     };
-    served.swarm.commit(Change::ReportNode(ReportNode {
+    server.swarm.commit(Change::ReportNode(ReportNode {
         id: NODE.to_string(),
         description: Some(description),
         ..ReportNode::default()
@@ -78,8 +78,8 @@ async fn an_address_comes_and_goes() {
 
 #[tokio::test]
 async fn what_cannot_be_is_refused() {
-    let served = manager().await;
-    assert_eq!(add(&served, "192.0.2.100/24").await.0, 201);
+    let server = manager().await;
+    assert_eq!(add(&server, "192.0.2.100/24").await.0, 201);
     let invalid = "rpc error: code = InvalidArgument desc = ";
     let long = json!({"address": "192.0.2.101/24", "interface": "an-interface-with-a-name"});
     let constraint = json!({"address": "192.0.2.101/24", "constraints": ["zone=a"]});
@@ -94,10 +94,10 @@ async fn what_cannot_be_is_refused() {
         (json!({"address": "192.0.2.101/24", "nodes": []}), 400, "invalid JSON: unknown field `nodes`, expected one of `address`, `interface`, `constraints` at line 1 column 35".to_string()),
     ];
     for (body, status, text) in cases {
-        let (got, answer) = served.call("POST", ADDRESSES, Some(body.clone())).await;
+        let (got, answer) = server.call("POST", ADDRESSES, Some(body.clone())).await;
         assert_eq!((got, message(&answer)), (status, text.as_str()), "{body}");
     }
-    let (status, answer) = served
+    let (status, answer) = server
         .call(
             "POST",
             &format!("{ADDRESSES}/192.0.2.100/move"),
@@ -105,18 +105,18 @@ async fn what_cannot_be_is_refused() {
         )
         .await;
     assert_eq!((status, message(&answer)), (404, "node two not found"));
-    assert_eq!(served.call("PUT", ADDRESSES, None).await.0, 404);
-    assert_eq!(served.get(ADDRESSES).await.as_array().unwrap().len(), 1);
+    assert_eq!(server.call("PUT", ADDRESSES, None).await.0, 404);
+    assert_eq!(server.get(ADDRESSES).await.as_array().unwrap().len(), 1);
 }
 
 #[tokio::test]
 async fn who_cannot_write_says_why() {
-    let served = inactive().await;
+    let server = inactive().await;
     let body = || Some(json!({"address": "192.0.2.100/24"}));
-    let (status, answer) = served.call("POST", ADDRESSES, body()).await;
+    let (status, answer) = server.call("POST", ADDRESSES, body()).await;
     assert_eq!(status, 503);
     assert!(message(&answer).contains("\"docker swarm init\""), "{answer}");
-    served.daemon.set(Membership::Worker(DaemonStub::member()));
+    server.daemon.set(Membership::Worker(DaemonStub::member()));
     let move_to = (
         format!("{ADDRESSES}/192.0.2.100/move"),
         Some(json!({"node": "one"})),
@@ -128,16 +128,16 @@ async fn who_cannot_write_says_why() {
         ("DELETE", format!("{ADDRESSES}/192.0.2.100"), None),
     ];
     for (method, path, body) in calls {
-        let (status, answer) = served.call(method, &path, body).await;
+        let (status, answer) = server.call(method, &path, body).await;
         assert_eq!(status, 503, "{method} {path}");
         assert!(
             message(&answer).starts_with("This node is not a swarm manager. Worker nodes can't be used"),
             "{answer}"
         );
     }
-    served.daemon.become_manager(&served.swarm);
-    served.swarm.lose_quorum();
-    let (status, answer) = served.call("POST", ADDRESSES, body()).await;
+    server.daemon.become_manager(&server.swarm);
+    server.swarm.lose_quorum();
+    let (status, answer) = server.call("POST", ADDRESSES, body()).await;
     assert_eq!(status, 500);
     assert!(
         message(&answer).starts_with("rpc error: code = Unknown desc = The swarm does not have a leader."),
@@ -149,17 +149,17 @@ async fn who_cannot_write_says_why() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the docker CLI"]
 async fn services_ask_for_addresses_by_label() {
-    let served = manager().await;
+    let server = manager().await;
     for address in ["192.0.2.100/24", "192.0.2.101/24"] {
-        assert_eq!(add(&served, address).await.0, 201);
+        assert_eq!(add(&server, address).await.0, 201);
     }
     let create = |name: &'static str, port: &'static str, labels: &'static [&'static str]| {
-        let served = &served;
+        let server = &server;
         async move {
             let mut words = vec!["service", "create", "--detach", "--name", name, "-p", port];
             labels.iter().for_each(|label| words.extend(["--label", label]));
             words.extend(["busybox", "httpd"]);
-            docker(served, &words).await
+            docker(server, &words).await
         }
     };
     create("web", "443:80", &["skep.ingress.address=192.0.2.100"])
@@ -200,12 +200,12 @@ async fn services_ask_for_addresses_by_label() {
         let error = create("none", port, labels).await.unwrap_err();
         assert!(error.contains(text), "{error}");
     }
-    let listed = served.get(ADDRESSES).await;
+    let listed = server.get(ADDRESSES).await;
     assert_eq!(
         (&listed[0]["services"], &listed[1]["services"]),
         (&json!(["web"]), &json!(["api"]))
     );
-    let (status, answer) = served
+    let (status, answer) = server
         .call("DELETE", &format!("{ADDRESSES}/192.0.2.100"), None)
         .await;
     assert_eq!(status, 400);
@@ -221,7 +221,7 @@ async fn services_ask_for_addresses_by_label() {
         "skep.ingress.address=192.0.2.101",
         "web",
     ];
-    let error = docker(&served, &moved).await.unwrap_err();
+    let error = docker(&server, &moved).await.unwrap_err();
     assert!(
         error.contains("port '443' is already in use by service 'api'"),
         "{error}"
@@ -234,14 +234,14 @@ async fn services_ask_for_addresses_by_label() {
         "skep.ingress.address",
         "api",
     ];
-    let error = docker(&served, &shared).await.unwrap_err();
+    let error = docker(&server, &shared).await.unwrap_err();
     assert!(
         error.contains("port '443' is already in use by service 'all'"),
         "{error}"
     );
-    docker(&served, &["service", "rm", "web"]).await.unwrap();
+    docker(&server, &["service", "rm", "web"]).await.unwrap();
     assert_eq!(
-        served
+        server
             .call("DELETE", &format!("{ADDRESSES}/192.0.2.100"), None)
             .await
             .0,
@@ -276,10 +276,10 @@ async fn dsr_is_refused_where_the_network_drops_it() {
 #[ignore = "needs the docker CLI"]
 async fn who_may_connect_is_asked_and_set() {
     const ALLOW: &str = "/skep/ingress/allow";
-    let served = manager().await;
+    let server = manager().await;
     let everybody = json!({"allow": ["all"], "services": []});
-    assert_eq!(served.get(ALLOW).await, everybody);
-    let set = |text: &str| served.call("POST", ALLOW, Some(json!({"allow": text})));
+    assert_eq!(server.get(ALLOW).await, everybody);
+    let set = |text: &str| server.call("POST", ALLOW, Some(json!({"allow": text})));
     let (status, answer) = set("10.0.0.0/8, 192.168.1.7").await;
     let expected = json!({"allow": ["10.0.0.0/8", "192.168.1.7/32"], "services": []});
     assert_eq!((status, answer), (200, expected));
@@ -290,12 +290,12 @@ async fn who_may_connect_is_asked_and_set() {
         "service", "create", "--detach", "--name", "db", "-p", "1:1", "--label",
     ];
     let label = ["skep.ingress.allow=all", "busybox"];
-    docker(&served, &[&create[..], &label].concat()).await.unwrap();
-    let services = &served.get(ALLOW).await["services"];
+    docker(&server, &[&create[..], &label].concat()).await.unwrap();
+    let services = &server.get(ALLOW).await["services"];
     assert_eq!(services, &json!([{"service": "db", "allow": ["all"]}]));
     assert_eq!(set("all").await.1["allow"], json!(["all"]));
     assert!(
-        served
+        server
             .swarm
             .state()
             .cluster

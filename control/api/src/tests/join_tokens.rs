@@ -1,7 +1,7 @@
 //! Tests the API requests with which `skep swarm token` manages expiring join tokens.
 
 use serde_json::{Value, json};
-use skep_manager::invitation::invitation;
+use skep_manager::invitation::validate_token;
 use skep_model::Role;
 
 use super::manager;
@@ -20,8 +20,8 @@ async fn a_token_comes_and_goes() {
     let text = made["token"].as_str().unwrap();
     let cluster = state.cluster.as_ref().unwrap();
     let now = cluster.join_tokens[0].created_at;
-    assert_eq!(invitation(cluster, text, now).unwrap().role, Role::Manager);
-    assert_eq!(invitation(cluster, text, now + YEARS), None);
+    assert_eq!(validate_token(cluster, text, now).unwrap().role, Role::Manager);
+    assert_eq!(validate_token(cluster, text, now + YEARS), None);
     let listed = served.get(TOKENS).await;
     assert_eq!(
         (&listed[0]["id"], &listed[0]["role"], &listed[0]["uses_left"]),

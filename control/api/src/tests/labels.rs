@@ -1,30 +1,30 @@
 //! Tests that a wrong label which came with a migration only causes warnings.
 
 use skep_model::{Change, CreateService};
-use skep_orchestrator::faults::{Facts, find};
+use skep_orchestrator::faults::{Observations, find};
 
 use super::*;
 
-async fn update(served: &Served, spec: &Value, query: &str) -> (u16, String) {
-    let version = served.get("/services/web").await["Version"]["Index"].clone();
+async fn update(server: &TestServer, spec: &Value, query: &str) -> (u16, String) {
+    let version = server.get("/services/web").await["Version"]["Index"].clone();
     let path = format!("/services/web/update?version={version}{query}");
-    let (status, response) = served.call("POST", &path, Some(spec.clone())).await;
+    let (status, response) = server.call("POST", &path, Some(spec.clone())).await;
     (status, response.to_string())
 }
 
 #[tokio::test]
 async fn a_stored_typo_warns_and_a_new_typo_is_refused() {
     const HINT: &str = "did you mean skep.ingress.allow?";
-    let served = manager().await;
+    let server = manager().await;
     let is_reported = || {
-        find(&served.swarm.state(), &Facts::default())
+        find(&server.swarm.state(), &Observations::default())
             .iter()
-            .any(|fault| fault.is("label", "service web"))
+            .any(|fault| fault.matches("label", "service web"))
     };
     let clean = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "web"}}});
     let mut typo = clean.clone();
     typo["Labels"] = json!({"skep.ingres.allow": "10.0.0.0/8"});
-    served.swarm.commit(Change::CreateService(CreateService {
+    server.swarm.commit(Change::CreateService(CreateService {
         id: "migrated".into(),
         spec: serde_json::from_value(typo.clone()).unwrap(),
     }));
@@ -35,7 +35,7 @@ async fn a_stored_typo_warns_and_a_new_typo_is_refused() {
         (&typo, "", (400, true, false)),
         (&clean, "&rollback=previous", (200, true, true)),
     ] {
-        let (status, text) = update(&served, spec, query).await;
+        let (status, text) = update(&server, spec, query).await;
         assert_eq!((status, text.contains(HINT), is_reported()), expected, "{text}");
     }
 }

@@ -14,7 +14,7 @@ use super::swarm_stub::engine_id;
 use super::{inactive, manager};
 use crate::answer::{empty_body, full_body};
 
-const SOON: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[skep_sim_kernel::test]
 async fn the_version_is_mapped_and_bodies_stream() {
@@ -31,13 +31,13 @@ async fn the_version_is_mapped_and_bodies_stream() {
     assert!(
         served
             .engine
-            .asked()
+            .requests()
             .iter()
             .any(|line| line.starts_with("POST /v1.41/build?t=a%2Fb "))
     );
     served.call("GET", "/v1.30/images/json", None).await;
     served.call("GET", "/images/json", None).await;
-    let asked = served.engine.asked();
+    let asked = served.engine.requests();
     assert!(
         asked
             .iter()
@@ -52,32 +52,35 @@ async fn the_version_is_mapped_and_bodies_stream() {
 
 #[skep_sim_kernel::test]
 async fn hijacked_streams_end_one_way_first() {
-    let served = inactive().await;
-    let mut stream = UnixStream::connect(served.dir.path().join("skep.sock"))
+    let server = inactive().await;
+    let mut stream = UnixStream::connect(server.dir.path().join("skep.sock"))
         .await
         .unwrap();
     // The first bytes of the stream arrive together with the request.
     let head = "POST /v1.44/exec/abc/start HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 2\r\n\r\n{}early ";
     stream.write_all(head.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        answer.push(timeout(SOON, stream.read_u8()).await.unwrap().unwrap());
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(timeout(TIMEOUT, stream.read_u8()).await.unwrap().unwrap());
     }
-    let answer = String::from_utf8(answer).unwrap().to_lowercase();
-    assert!(answer.starts_with("http/1.1 101 "), "{answer}");
-    assert!(answer.contains("application/vnd.docker.raw-stream"), "{answer}");
+    let response = String::from_utf8(response).unwrap().to_lowercase();
+    assert!(response.starts_with("http/1.1 101 "), "{response}");
+    assert!(
+        response.contains("application/vnd.docker.raw-stream"),
+        "{response}"
+    );
     stream.write_all(b"and late").await.unwrap();
     stream.shutdown().await.unwrap();
     let mut echo = String::new();
-    timeout(SOON, stream.read_to_string(&mut echo))
+    timeout(TIMEOUT, stream.read_to_string(&mut echo))
         .await
         .unwrap()
         .unwrap();
     assert_eq!(echo, "EARLY AND LATE");
     assert!(
-        served
+        server
             .engine
-            .asked()
+            .requests()
             .contains(&"POST /v1.41/exec/abc/start {}".to_string())
     );
 }
@@ -115,12 +118,12 @@ async fn ping_answers_without_an_engine() {
 async fn a_container_gets_its_place_from_the_swarm() {
     let served = manager().await;
     let (app, other) = (served.network("app").await, served.network("other").await);
-    served.engine.answer_with(
+    served.engine.respond_with(
         "POST /containers/create",
         201,
         json!({"Id": "c1", "Warnings": []}),
     );
-    served.engine.answer_with("/connect", 200, json!({}));
+    served.engine.respond_with("/connect", 200, json!({}));
     let body = json!({
         "Image": "busybox",
         "HostConfig": {"NetworkMode": "app", "Dns": ["9.9.9.9"], "Binds": ["/var/run/docker.sock:/var/run/docker.sock"]},
@@ -156,29 +159,29 @@ async fn a_container_gets_its_place_from_the_swarm() {
 
     served
         .engine
-        .answer_with("GET /containers/box/json", 200, json!({"Id": "c1"}));
+        .respond_with("GET /containers/box/json", 200, json!({"Id": "c1"}));
     served
         .engine
-        .answer_with("DELETE /containers/box", 204, Value::Null);
+        .respond_with("DELETE /containers/box", 204, Value::Null);
     assert_eq!(served.call("DELETE", "/containers/box", None).await.0, 204);
     assert!(served.swarm.state().attachments.is_empty());
 }
 
 #[skep_sim_kernel::test]
 async fn a_refused_container_gives_its_place_back() {
-    let served = manager().await;
-    served.network("app").await;
-    served.engine.answer_with(
+    let server = manager().await;
+    server.network("app").await;
+    server.engine.respond_with(
         "POST /containers/create",
         404,
         json!({"message": "No such image: none"}),
     );
     let body = json!({"Image": "none", "HostConfig": {"NetworkMode": "app"}});
-    let (status, answer) = served.call("POST", "/containers/create", Some(body)).await;
+    let (status, answer) = server.call("POST", "/containers/create", Some(body)).await;
     assert_eq!((status, &answer["message"]), (404, &json!("No such image: none")));
-    assert!(served.swarm.state().attachments.is_empty());
+    assert!(server.swarm.state().attachments.is_empty());
     let body = json!({"Image": "busybox", "HostConfig": {"NetworkMode": "ingress"}});
-    let (status, answer) = served.call("POST", "/containers/create", Some(body)).await;
+    let (status, answer) = server.call("POST", "/containers/create", Some(body)).await;
     let text = "Could not attach to network ingress: rpc error: code = PermissionDenied desc = network ingress not manually attachable";
     assert_eq!((status, &answer["message"]), (403, &json!(text)));
 }
@@ -187,13 +190,13 @@ async fn a_refused_container_gives_its_place_back() {
 async fn a_container_joins_and_leaves_an_overlay() {
     let served = manager().await;
     let app = served.network("app").await;
-    served.engine.answer_with(
+    served.engine.respond_with(
         "GET /containers/box/json",
         200,
         json!({"Id": "c1", "Name": "/box"}),
     );
-    served.engine.answer_with("/connect", 200, Value::Null);
-    served.engine.answer_with("/disconnect", 200, Value::Null);
+    served.engine.respond_with("/connect", 200, Value::Null);
+    served.engine.respond_with("/disconnect", 200, Value::Null);
     let body = json!({"Container": "box", "EndpointConfig": {"Aliases": ["db"]}});
     let (status, _) = served.call("POST", "/networks/app/connect", Some(body)).await;
     assert_eq!(status, 200);
@@ -225,10 +228,10 @@ async fn joining_twice_is_an_error_while_the_container_runs_and_else_a_change() 
     for (name, running) in [("stopped", false), ("started", true)] {
         let container = json!({"Id": "c1", "Name": "/box", "State": {"Running": running}});
         let path = format!("GET /containers/{name}/json");
-        served.engine.answer_with(&path, 200, container);
+        served.engine.respond_with(&path, 200, container);
     }
-    served.engine.answer_with("/connect", 200, Value::Null);
-    served.engine.answer_with("/disconnect", 200, Value::Null);
+    served.engine.respond_with("/connect", 200, Value::Null);
+    served.engine.respond_with("/disconnect", 200, Value::Null);
     for alias in ["first", "second"] {
         assert_eq!(connect("stopped", alias).await.0, 200);
         let attachments: Vec<_> = served.swarm.state().attachments.values().cloned().collect();
@@ -251,7 +254,7 @@ async fn what_is_no_container_joins_no_overlay() {
     let served = manager().await;
     served.network("app").await;
     let wrong = json!({"message": "json: cannot unmarshal object"});
-    served.engine.answer_with("/connect", 400, wrong);
+    served.engine.respond_with("/connect", 400, wrong);
     let bodies = [
         (json!({}), 400, "invalid name or ID supplied: \"\""),
         (json!({"Container": {}}), 400, "json: cannot unmarshal object"),
@@ -280,10 +283,10 @@ async fn twins_are_hidden() {
     let network = json!({"Name": "app", "Id": twin, "Driver": "skep", "Scope": "local", "Containers": {"c1": {"Name": "box"}}});
     served
         .engine
-        .answer_with("GET /networks", 200, json!([local, network]));
+        .respond_with("GET /networks", 200, json!([local, network]));
     served
         .engine
-        .answer_with(&format!("GET /networks/{twin}"), 200, network);
+        .respond_with(&format!("GET /networks/{twin}"), 200, network);
     let listed = served.get("/networks").await;
     let seen: Vec<_> = listed
         .as_array()
@@ -309,10 +312,10 @@ async fn twins_are_hidden() {
     let container = json!({"Id": "c1", "NetworkSettings": {"Networks": {"app": {"NetworkID": twin}}}});
     served
         .engine
-        .answer_with("GET /containers/c1/json", 200, container.clone());
+        .respond_with("GET /containers/c1/json", 200, container.clone());
     served
         .engine
-        .answer_with("GET /containers/json", 200, json!([container]));
+        .respond_with("GET /containers/json", 200, json!([container]));
     let inspected = served.get("/containers/c1/json").await;
     assert_eq!(
         inspected["NetworkSettings"]["Networks"]["app"]["NetworkID"],
@@ -327,7 +330,7 @@ async fn twins_are_hidden() {
     assert!(
         !served
             .engine
-            .asked()
+            .requests()
             .iter()
             .any(|line| line.starts_with("DELETE"))
     );
@@ -336,7 +339,7 @@ async fn twins_are_hidden() {
 #[skep_sim_kernel::test]
 async fn events_of_both_are_merged() {
     let served = manager().await;
-    served.engine.answer_with(
+    served.engine.respond_with(
         "GET /events",
         200,
         json!({"Type": "container", "Action": "start"}),
@@ -361,7 +364,7 @@ async fn events_of_both_are_merged() {
         }
         String::new()
     };
-    let text = timeout(SOON, seen).await.unwrap();
+    let text = timeout(TIMEOUT, seen).await.unwrap();
     let event: Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
     assert_eq!(event["scope"], "swarm");
     assert_eq!(event["Action"], "create");
@@ -394,7 +397,7 @@ async fn logs_are_framed_as_swarm_does() {
     );
     assert!(text.starts_with(&expected), "{text}");
     assert!(text.ends_with(" hello\n"), "{text}");
-    let asked = served.engine.asked();
+    let asked = served.engine.requests();
     assert!(
         asked.iter().any(|line| line.contains("/logs?stdout=1&tail=all")),
         "{asked:?}"
@@ -414,12 +417,16 @@ async fn a_followed_log_that_ends_before_its_task_goes_on() {
     let mut followed = served.client.send(request).await.unwrap().into_body();
     for (second, text) in [(7, "one"), (7, "two"), (8, "three")] {
         served.engine.log.lock().push((second, text));
-        let frame = timeout(SOON, followed.frame()).await.unwrap().unwrap().unwrap();
+        let frame = timeout(TIMEOUT, followed.frame())
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap();
         let line = frame.into_data().unwrap();
         assert_eq!(line[8..], *format!("{text}\n").as_bytes());
     }
     served.call("DELETE", "/services/web", None).await;
-    assert!(timeout(SOON, followed.frame()).await.unwrap().is_none());
+    assert!(timeout(TIMEOUT, followed.frame()).await.unwrap().is_none());
 }
 
 #[skep_sim_kernel::test]
@@ -430,13 +437,17 @@ async fn who_stops_following_leaves_the_engine_too() {
         .body(empty_body())
         .unwrap();
     let mut response = served.client.send(request).await.unwrap();
-    let first = timeout(SOON, response.frame()).await.unwrap().unwrap().unwrap();
+    let first = timeout(TIMEOUT, response.frame())
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap();
     assert_eq!(first.into_data().unwrap(), Bytes::from_static(b"first"));
     drop(response);
     let left = async {
-        while !served.engine.asked().contains(&"the reader left".to_string()) {
+        while !served.engine.requests().contains(&"the reader left".to_string()) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(SOON, left).await.unwrap();
+    timeout(TIMEOUT, left).await.unwrap();
 }

@@ -21,15 +21,15 @@ fn with_reference(member: &str, reference: &Value) -> Value {
 
 #[tokio::test]
 async fn a_secret_is_kept_and_never_told() {
-    let served = manager().await;
+    let server = manager().await;
     let body = json!({"Name": "key", "Data": "aHVudGVyMg==", "Labels": {"a": "b"}});
-    let (status, made) = served.call("POST", "/secrets/create", Some(body.clone())).await;
+    let (status, made) = server.call("POST", "/secrets/create", Some(body.clone())).await;
     assert_eq!(status, 201, "{made}");
-    let secret = served.get("/secrets/key").await;
+    let secret = server.get("/secrets/key").await;
     assert_eq!(secret["ID"], made["ID"]);
     assert_eq!(secret["Spec"], json!({"Name": "key", "Labels": {"a": "b"}}));
-    let (_, made) = served.call("POST", "/configs/create", Some(body.clone())).await;
-    let config = served
+    let (_, made) = server.call("POST", "/configs/create", Some(body.clone())).await;
+    let config = server
         .get(&format!("/configs/{}", made["ID"].as_str().unwrap()))
         .await;
     assert_eq!(config["Spec"], body);
@@ -43,26 +43,26 @@ async fn a_secret_is_kept_and_never_told() {
     ];
     for (kind, filters, count) in counts {
         let path = format!("/{kind}?filters={}", encode(&filters.to_string()));
-        let found = served.get(&path).await;
+        let found = server.get(&path).await;
         assert_eq!(
             found.as_array().unwrap().len(),
             count,
             "{kind} {filters}: {found}"
         );
     }
-    let (status, _) = served.call("DELETE", "/secrets/key", None).await;
+    let (status, _) = server.call("DELETE", "/secrets/key", None).await;
     assert_eq!(status, 204);
-    assert_eq!(served.get("/secrets").await, json!([]));
+    assert_eq!(server.get("/secrets").await, json!([]));
 }
 
 #[tokio::test]
 async fn no_service_gets_the_account_that_orders_certificates() {
-    let served = manager().await;
+    let server = manager().await;
     let secret = json!({"Name": "account", "Data": "eA==", "Labels": {"skep.gateway.account": "https://ca.example.com"}});
-    let (_, made) = served.call("POST", "/secrets/create", Some(secret)).await;
+    let (_, made) = server.call("POST", "/secrets/create", Some(secret)).await;
     let reference = json!({"SecretID": made["ID"], "SecretName": "account", "File": {"Name": "a"}});
     let service = with_reference("Secrets", &reference);
-    let (status, answer) = served.call("POST", "/services/create", Some(service)).await;
+    let (status, answer) = server.call("POST", "/services/create", Some(service)).await;
     assert_eq!(status, 400, "{answer}");
     assert!(
         answer["message"].as_str().unwrap().contains("secret account"),
@@ -73,28 +73,28 @@ async fn no_service_gets_the_account_that_orders_certificates() {
 /// `docker stack deploy` sends such an update every time.
 #[tokio::test]
 async fn only_labels_change() {
-    let served = manager().await;
+    let server = manager().await;
     let body = |labels: Value, data: Value| json!({"Name": "key", "Data": data, "Labels": labels});
     let data = || json!("aHVudGVyMg==");
-    served
+    server
         .call("POST", "/secrets/create", Some(body(json!({}), data())))
         .await;
-    let version = served.get("/secrets/key").await["Version"]["Index"].clone();
+    let version = server.get("/secrets/key").await["Version"]["Index"].clone();
     let path = format!("/secrets/key/update?version={version}");
-    let (status, answer) = served
+    let (status, answer) = server
         .call("POST", &path, Some(body(json!({"a": "b"}), json!("eA=="))))
         .await;
     let text = format!("{INVALID}only updates to Labels are allowed");
     assert_eq!((status, &answer["message"]), (400, &json!(text)));
-    let changed = served
+    let changed = server
         .call("POST", &path, Some(body(json!({"a": "b"}), data())))
         .await;
     assert_eq!(changed.0, 200, "{changed:?}");
     assert_eq!(
-        served.get("/secrets/key").await["Spec"]["Labels"],
+        server.get("/secrets/key").await["Spec"]["Labels"],
         json!({"a": "b"})
     );
-    let (status, answer) = served
+    let (status, answer) = server
         .call("POST", &path, Some(body(json!({}), Value::Null)))
         .await;
     let text = "rpc error: code = Unknown desc = update out of sequence";
@@ -211,8 +211,8 @@ async fn bad_ones_are_refused_in_swarms_words() {
 
 #[tokio::test]
 async fn what_a_service_reads_stays() {
-    let served = manager().await;
-    let (_, made) = served
+    let server = manager().await;
+    let (_, made) = server
         .call(
             "POST",
             "/secrets/create",
@@ -221,13 +221,13 @@ async fn what_a_service_reads_stays() {
         .await;
     let file = json!({"Name": "f", "UID": "1", "GID": "2", "Mode": 256});
     let reference = json!({"SecretID": made["ID"], "SecretName": "key", "File": file});
-    served.service(with_reference("Secrets", &reference)).await;
-    let service = served.get("/services/web").await;
+    server.service(with_reference("Secrets", &reference)).await;
+    let service = server.get("/services/web").await;
     let container = &service["Spec"]["TaskTemplate"]["ContainerSpec"];
     assert_eq!(container["Secrets"], json!([reference]));
-    let (status, answer) = served.call("DELETE", "/secrets/key", None).await;
+    let (status, answer) = server.call("DELETE", "/secrets/key", None).await;
     let text = format!("{INVALID}secret 'key' is in use by the following service: web");
     assert_eq!((status, &answer["message"]), (400, &json!(text)));
-    served.call("DELETE", "/services/web", None).await;
-    assert_eq!(served.call("DELETE", "/secrets/key", None).await.0, 204);
+    server.call("DELETE", "/services/web", None).await;
+    assert_eq!(server.call("DELETE", "/secrets/key", None).await.0, 204);
 }

@@ -5,20 +5,20 @@ use std::io::{ErrorKind, Write};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use super::{Served, inactive};
-use crate::CUT_OFF;
+use super::{TestServer, inactive};
+use crate::SHUTDOWN_MESSAGE;
 
 const PING: &[u8] = b"GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n";
 
 /// Connects without yielding to the server, so the connection stays in the accept queue.
-fn queue(served: &Served, socket: &str, sent: &[u8]) -> std::io::Result<UnixStream> {
-    let mut stream = std::os::unix::net::UnixStream::connect(served.dir.path().join(socket))?;
+fn queue(server: &TestServer, socket: &str, sent: &[u8]) -> std::io::Result<UnixStream> {
+    let mut stream = std::os::unix::net::UnixStream::connect(server.dir.path().join(socket))?;
     stream.write_all(sent)?;
     stream.set_nonblocking(true)?;
     UnixStream::from_std(stream)
 }
 
-async fn answer(mut stream: UnixStream) -> String {
+async fn read_response(mut stream: UnixStream) -> String {
     let mut text = String::new();
     stream.read_to_string(&mut text).await.unwrap();
     text
@@ -26,13 +26,13 @@ async fn answer(mut stream: UnixStream) -> String {
 
 #[tokio::test]
 async fn clients_that_have_connected_are_answered() {
-    let served = inactive().await;
-    let direct = (0..20).map(|_| queue(&served, "skep.sock", PING).unwrap());
+    let server = inactive().await;
+    let direct = (0..20).map(|_| queue(&server, "skep.sock", PING).unwrap());
     let mut clients: Vec<UnixStream> = direct.collect();
-    clients.push(queue(&served, "relay.sock", &[&[0; 4], PING].concat()).unwrap());
-    served.stop.cancel();
+    clients.push(queue(&server, "relay.sock", &[&[0; 4], PING].concat()).unwrap());
+    server.stop.cancel();
     for client in clients {
-        let text = answer(client).await;
+        let text = read_response(client).await;
         assert!(text.starts_with("HTTP/1.1 200"), "{text:?}");
     }
 }
@@ -47,16 +47,16 @@ async fn an_upload_gets_an_error_and_holds_no_socket_open() {
     idle.read_u8().await.unwrap();
     served.stop.cancel();
     // The server has begun to stop when it closes the idle connection.
-    answer(idle).await;
+    read_response(idle).await;
     for socket in ["skep.sock", "relay.sock"] {
         match queue(&served, socket, &[]) {
             Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionRefused),
             Ok(_) => panic!("{socket} takes a connection that nobody will answer"),
         }
     }
-    let text = answer(upload).await;
+    let text = read_response(upload).await;
     assert!(
-        text.starts_with("HTTP/1.1 503") && text.contains(CUT_OFF),
+        text.starts_with("HTTP/1.1 503") && text.contains(SHUTDOWN_MESSAGE),
         "{text:?}"
     );
 }

@@ -9,17 +9,17 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skep_fake_swarm::World;
-use skep_manager::Line;
+use skep_manager::ByteStream;
 use skep_manager::LogError;
 use skep_manager::UnlockKey;
 use skep_manager::{ControlError, LOSS_OF_QUORUM};
-use skep_manager::{Leader, LogFigures};
-use skep_manager::{Manage, Manager};
+use skep_manager::{Leader, LogStats};
+use skep_manager::{Manager, ManagerApi};
 use skep_model::id::{RaftId, object_id};
 use skep_model::*;
 use skep_orchestrator::check;
-use skep_orchestrator::failures::FailureMemory;
-use skep_orchestrator::plan::{Rest, plan};
+use skep_orchestrator::failures::FailureTracker;
+use skep_orchestrator::plan::{SkipCache, plan};
 use skep_orchestrator::sockets::Sockets;
 use skep_orchestrator::state::ClusterState;
 use tokio::net::TcpStream;
@@ -51,9 +51,9 @@ struct Inner {
 
 impl Inner {
     fn apply(&mut self, change: Change) -> Applied {
-        if let Err(refused) = check::change(&change) {
+        if let Err(refused) = check::validate_change(&change) {
             return Applied {
-                refused: Some(refused),
+                rejection: Some(refused),
                 ..Default::default()
             };
         }
@@ -61,7 +61,7 @@ impl Inner {
         let command = Command {
             now: START + index as i64 * 1_000_000,
             change: Some(change),
-            ticket: None,
+            request_id: None,
         };
         self.state.apply(index, &command)
     }
@@ -78,8 +78,8 @@ impl Inner {
                 &self.state,
                 now,
                 &mut new_id,
-                &FailureMemory::default(),
-                &Rest::default(),
+                &FailureTracker::default(),
+                &SkipCache::default(),
             );
             for change in plan.changes() {
                 self.apply(change);
@@ -132,7 +132,7 @@ impl SwarmStub {
             fuzzed: None,
         };
         let applied = inner.apply(Change::InitCluster(first_command().into()));
-        assert_eq!(applied.refused, None);
+        assert_eq!(applied.rejection, None);
         let state = Arc::new(inner.state.clone());
         let leader = Leader {
             raft_id: 1,
@@ -224,7 +224,7 @@ fn first_command() -> InitCluster {
 }
 
 #[async_trait]
-impl Manage for SwarmStub {
+impl ManagerApi for SwarmStub {
     fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.sender.subscribe()
     }
@@ -238,7 +238,7 @@ impl Manage for SwarmStub {
             return Err(ControlError::NoLeader);
         }
         let applied = self.commit(change);
-        match applied.refused {
+        match applied.rejection {
             Some(refused) => Err(ControlError::Refused(refused)),
             None => Ok(applied),
         }
@@ -266,23 +266,23 @@ impl Manage for SwarmStub {
         _container_id: &str,
         _query: &str,
     ) -> Result<mpsc::Receiver<Result<Vec<u8>, LogError>>, LogError> {
-        Err(LogError::NodeAway(node_id.to_string()))
+        Err(LogError::NodeUnavailable(node_id.to_string()))
     }
 
-    async fn visit(
+    async fn open_tunnel(
         &self,
         _node_id: &str,
         _container_id: &str,
         _uid: Option<u32>,
-    ) -> Result<Option<Line>, ControlError> {
+    ) -> Result<Option<ByteStream>, ControlError> {
         Ok(None)
     }
 
-    fn reachable(&self, raft_id: RaftId) -> bool {
+    fn is_reachable(&self, raft_id: RaftId) -> bool {
         raft_id == 1
     }
 
-    fn tables(&self) -> BTreeMap<String, u64> {
+    fn applied_indexes(&self) -> BTreeMap<String, u64> {
         BTreeMap::new()
     }
 
@@ -290,13 +290,13 @@ impl Manage for SwarmStub {
         false
     }
 
-    fn joining(&self, _raft_id: RaftId) -> Option<u32> {
+    fn join_progress(&self, _raft_id: RaftId) -> Option<u32> {
         None
     }
 
     async fn check_removal(&self, _raft_id: RaftId) -> Result<(), ControlError> {
         if self.needs_all.load(Ordering::Relaxed) {
-            return Err(ControlError::Refused(Refused {
+            return Err(ControlError::Refused(Rejection {
                 code: Code::FailedPrecondition as i32,
                 message: LOSS_OF_QUORUM.to_string(),
             }));
@@ -304,25 +304,25 @@ impl Manage for SwarmStub {
         Ok(())
     }
 
-    fn log_figures(&self) -> LogFigures {
-        LogFigures::default()
+    fn log_stats(&self) -> LogStats {
+        LogStats::default()
     }
 
     fn notice(&self) -> Option<String> {
         None
     }
 
-    async fn led_elsewhere(&self) -> Option<String> {
+    async fn find_led_peer(&self) -> Option<String> {
         None
     }
 
-    fn look_at(&self, _address: &str) {}
+    fn add_peer_hint(&self, _address: &str) {}
 
-    fn is_stranded(&self) -> bool {
+    fn is_waiting_for_disk(&self) -> bool {
         false
     }
 
-    fn is_settling(&self) -> bool {
+    fn is_starting(&self) -> bool {
         false
     }
 }
@@ -361,7 +361,7 @@ impl DaemonStub {
         *self.membership.lock() = membership;
     }
 
-    fn called(&self, call: String) {
+    fn record_call(&self, call: String) {
         self.calls.lock().push(call);
     }
 }
@@ -377,7 +377,7 @@ impl NodeDaemon for DaemonStub {
         self.membership.lock().clone()
     }
 
-    async fn manager_after(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>> {
+    async fn wait_manager_change(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>> {
         loop {
             let now = match self.membership() {
                 Membership::Manager(_, manager) => Some(manager),
@@ -391,13 +391,13 @@ impl NodeDaemon for DaemonStub {
     }
 
     async fn init(&self, request: InitRequest) -> Result<String, ApiError> {
-        self.called(format!("init {}", request.advertise_addr));
+        self.record_call(format!("init {}", request.advertise_addr));
         self.become_manager(&self.swarm);
         Ok(NODE.to_string())
     }
 
     async fn join(&self, request: JoinRequest) -> Result<(), ApiError> {
-        self.called(format!(
+        self.record_call(format!(
             "join {} {}",
             request.remote_addrs.join(","),
             request.join_token
@@ -407,7 +407,7 @@ impl NodeDaemon for DaemonStub {
     }
 
     async fn leave(&self, force: bool) -> Result<(), ApiError> {
-        self.called(format!("leave {force}"));
+        self.record_call(format!("leave {force}"));
         // Takes long enough for a client to disconnect meanwhile.
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         self.set(Membership::Inactive);
@@ -415,15 +415,15 @@ impl NodeDaemon for DaemonStub {
     }
 
     async fn unlock(&self, key: UnlockKey) -> Result<(), ApiError> {
-        self.called(format!("unlock {}", key.text().len()));
+        self.record_call(format!("unlock {}", key.text().len()));
         self.become_manager(&self.swarm);
         Ok(())
     }
 
-    fn items(&self) -> Arc<Items> {
+    fn assignments(&self) -> Arc<Assignments> {
         let state = self.swarm.state();
         let attachments = state.attachments.values().map(|attachment| {
-            Items::of(AttachmentItem {
+            Assignments::single(AttachmentAssignment {
                 id: attachment.id.clone(),
                 network: attachment.network.clone(),
                 container_id: attachment.container_id.clone(),
@@ -433,7 +433,7 @@ impl NodeDaemon for DaemonStub {
         Arc::new(attachments.collect())
     }
 
-    fn twins(&self) -> Arc<BTreeMap<String, String>> {
+    fn local_network_ids(&self) -> Arc<BTreeMap<String, String>> {
         let state = self.swarm.state();
         let user = state.networks.values().filter(|network| !network.spec.ingress);
         Arc::new(
@@ -450,7 +450,7 @@ impl NodeDaemon for DaemonStub {
         wished: &Addresses,
     ) -> Result<GrantedAttachment, ApiError> {
         let id = format!("attachment{}", self.calls.lock().len());
-        self.called(format!(
+        self.record_call(format!(
             "attach {} [{}] {}",
             network.len(),
             names.join(","),
@@ -466,7 +466,7 @@ impl NodeDaemon for DaemonStub {
             address: wished.v4.clone(),
             address_v6: wished.v6.clone(),
         }));
-        if let Some(refused) = applied.refused {
+        if let Some(refused) = applied.rejection {
             return Err(ControlError::Refused(refused).into());
         }
         let state = self.swarm.state();
@@ -479,17 +479,17 @@ impl NodeDaemon for DaemonStub {
                     .map_or_else(String::new, |address| address.ip().to_string()),
                 ..Addresses::default()
             },
-            network: NetworkItem {
+            network: NetworkAssignment {
                 network_id: network.id.clone(),
                 name: network.spec.name.clone(),
-                ..NetworkItem::default()
+                ..NetworkAssignment::default()
             },
             engine_network_id: engine_id(&network.id),
         })
     }
 
-    async fn attached(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError> {
-        self.called(format!("attached {attachment_id} {container_id}"));
+    async fn confirm_attachment(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError> {
+        self.record_call(format!("attached {attachment_id} {container_id}"));
         self.swarm.commit(Change::UpdateAttachment(UpdateAttachment {
             id: attachment_id.to_string(),
             node_id: NODE.to_string(),
@@ -501,7 +501,7 @@ impl NodeDaemon for DaemonStub {
     }
 
     async fn detach(&self, attachment_id: &str) -> Result<(), ApiError> {
-        self.called(format!("detach {attachment_id}"));
+        self.record_call(format!("detach {attachment_id}"));
         self.swarm.commit(Change::UpdateAttachment(UpdateAttachment {
             id: attachment_id.to_string(),
             node_id: NODE.to_string(),
@@ -519,11 +519,11 @@ impl NodeDaemon for DaemonStub {
         }
     }
 
-    async fn started(&self) {}
+    async fn wait_started(&self) {}
 
-    async fn settled(&self) {}
+    async fn wait_idle(&self) {}
 
-    fn has_kept_store(&self) -> bool {
+    fn has_retained_store(&self) -> bool {
         false
     }
 
@@ -552,7 +552,7 @@ impl NodeDaemon for DaemonStub {
         })
     }
 
-    async fn page(&self, _path: &str) -> Option<serde_json::Value> {
+    async fn handle_get(&self, _path: &str) -> Option<serde_json::Value> {
         None
     }
 
@@ -563,7 +563,7 @@ impl NodeDaemon for DaemonStub {
         })
     }
 
-    async fn order(&self, _path: &str) -> Option<Result<serde_json::Value, ApiError>> {
+    async fn handle_post(&self, _path: &str) -> Option<Result<serde_json::Value, ApiError>> {
         None
     }
 }

@@ -2,20 +2,20 @@
 
 use hyper::Request;
 use serde_json::{Value, json};
-use skep_common::http::speak;
+use skep_common::http::send_request;
 use skep_manager::TunnelRequest;
 
-use super::{Served, manager};
-use crate::Visit;
+use super::{TestServer, manager};
+use crate::InboundTunnel;
 use crate::answer::empty_body;
 use crate::io::engine::read;
 
 /// Opens the connection for container `one`, whatever the path says.
-async fn visit(served: &Served, method: &str, path: &str) -> (u16, Value) {
-    visit_for(served, "one", method, path).await
+async fn remote_request(server: &TestServer, method: &str, path: &str) -> (u16, Value) {
+    remote_request_for(server, "one", method, path).await
 }
 
-async fn visit_for(served: &Served, container: &str, method: &str, path: &str) -> (u16, Value) {
+async fn remote_request_for(served: &TestServer, container: &str, method: &str, path: &str) -> (u16, Value) {
     let (near, far) = tokio::io::duplex(1 << 10);
     let order = TunnelRequest {
         container_id: container.to_string(),
@@ -24,12 +24,23 @@ async fn visit_for(served: &Served, container: &str, method: &str, path: &str) -
         ..TunnelRequest::default()
     };
     let line = Box::new(far);
-    assert!(served.visits.send(Visit { line, order }).await.is_ok());
+    assert!(
+        served
+            .visits
+            .send(InboundTunnel {
+                stream: line,
+                request: order
+            })
+            .await
+            .is_ok()
+    );
     let request = Request::builder()
         .method(method)
         .uri(path)
         .header("Host", "docker");
-    let response = speak(near, request.body(empty_body()).unwrap()).await.unwrap();
+    let response = send_request(near, request.body(empty_body()).unwrap())
+        .await
+        .unwrap();
     let status = response.status().as_u16();
     let bytes = read(response.into_body(), path).await.unwrap();
     (status, serde_json::from_slice(&bytes).unwrap_or_default())
@@ -39,15 +50,15 @@ async fn visit_for(served: &Served, container: &str, method: &str, path: &str) -
 async fn a_connection_is_for_one_task() {
     let served = manager().await;
     let task = json!({"Name": "/web.1.x", "Config": {"Labels": {"com.docker.swarm.task.id": "x"}}});
-    served.engine.answer_with("GET /containers/one/json", 200, task);
+    served.engine.respond_with("GET /containers/one/json", 200, task);
     served
         .engine
-        .answer_with("GET /containers/one/top", 200, json!({"Processes": []}));
+        .respond_with("GET /containers/one/top", 200, json!({"Processes": []}));
     for (id, container) in [("mine", "one"), ("other", "two")] {
         let command = json!({"ContainerID": container});
         served
             .engine
-            .answer_with(&format!("GET /exec/{id}/json"), 200, command);
+            .respond_with(&format!("GET /exec/{id}/json"), 200, command);
     }
     for (method, path, status) in [
         ("GET", "/v1.41/containers/one/top", 200),
@@ -60,26 +71,26 @@ async fn a_connection_is_for_one_task() {
         ("GET", "/services", 403),
         ("POST", "/swarm/leave", 403),
     ] {
-        let (got, answer) = visit(&served, method, path).await;
+        let (got, answer) = remote_request(&served, method, path).await;
         assert_eq!(got, status, "{method} {path}: {answer}");
     }
 }
 
 #[tokio::test]
 async fn containers_of_users_are_out_of_reach() {
-    let served = manager().await;
+    let server = manager().await;
     let plain = json!({"Name": "/one", "Config": {"Labels": {}}});
-    served.engine.answer_with("GET /containers/one/json", 200, plain);
-    let (status, answer) = visit(&served, "GET", "/containers/one/json").await;
+    server.engine.respond_with("GET /containers/one/json", 200, plain);
+    let (status, answer) = remote_request(&server, "GET", "/containers/one/json").await;
     assert_eq!(status, 403, "{answer}");
 }
 
 #[tokio::test]
 async fn a_node_speaks_of_itself_and_of_nothing_else() {
-    let served = manager().await;
-    served
+    let server = manager().await;
+    server
         .engine
-        .answer_with("GET /volumes", 200, json!({"Volumes": []}));
+        .respond_with("GET /volumes", 200, json!({"Volumes": []}));
     for (container, path, status) in [
         // The daemon stub has no such endpoints.
         ("", "/skep/measure", 404),
@@ -90,7 +101,7 @@ async fn a_node_speaks_of_itself_and_of_nothing_else() {
         ("", "/containers//json", 403),
         ("one", "/skep/measure", 403),
     ] {
-        let (got, answer) = visit_for(&served, container, "GET", path).await;
+        let (got, answer) = remote_request_for(&server, container, "GET", path).await;
         assert_eq!(got, status, "{container:?} {path}: {answer}");
     }
 }

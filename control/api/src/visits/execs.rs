@@ -7,25 +7,25 @@ use std::sync::Arc;
 use hyper::StatusCode;
 use parking_lot::Mutex;
 
-use crate::answer::fail;
+use crate::answer::api_error;
 use crate::daemon::ApiError;
 
 /// After this many newer execs, a client can no longer read the exit code of its own.
-const COMMANDS: usize = 5_000;
+const MAX_EXECS: usize = 5_000;
 
 #[derive(Default)]
-pub struct Execs(Mutex<VecDeque<(String, Arc<Remote>)>>);
+pub struct Execs(Mutex<VecDeque<(String, Arc<RemoteContainer>)>>);
 
 impl Execs {
-    pub fn add(&self, id: &str, remote: &Arc<Remote>) {
+    pub fn add(&self, id: &str, remote: &Arc<RemoteContainer>) {
         let mut commands = self.0.lock();
-        if commands.len() == COMMANDS {
+        if commands.len() == MAX_EXECS {
             commands.pop_front();
         }
         commands.push_back((id.to_string(), Arc::clone(remote)));
     }
 
-    pub fn get(&self, id: &str) -> Option<Arc<Remote>> {
+    pub fn get(&self, id: &str) -> Option<Arc<RemoteContainer>> {
         let commands = self.0.lock();
         let found = commands.iter().rev().find(|(known, _)| known == id);
         found.map(|(_, remote)| Arc::clone(remote))
@@ -33,7 +33,7 @@ impl Execs {
 }
 
 /// A task's container on another node.
-pub struct Remote {
+pub struct RemoteContainer {
     pub(super) node_id: String,
     pub(super) node: String,
     pub(super) container_id: String,
@@ -41,9 +41,9 @@ pub struct Remote {
     pub(super) name: String,
 }
 
-impl Remote {
-    pub(super) fn broken(&self, reason: &str) -> ApiError {
+impl RemoteContainer {
+    pub(super) fn bad_gateway(&self, reason: &str) -> ApiError {
         let text = format!("{} on node {}: {reason}", self.name, self.node);
-        fail(StatusCode::BAD_GATEWAY, text)
+        api_error(StatusCode::BAD_GATEWAY, text)
     }
 }

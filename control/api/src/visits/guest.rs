@@ -3,21 +3,21 @@
 //! this node's `docker events`.
 
 use hyper::StatusCode;
-use skep_manager::Line;
+use skep_manager::ByteStream;
 use skep_manager::TunnelRequest;
 
 use crate::Api;
-use crate::answer::fail;
+use crate::answer::api_error;
 use crate::containers::TASK_LABEL;
 use crate::core::query::encode;
-use crate::core::visit::{Access, is_allowed, is_of_node};
+use crate::core::visit::{Access, is_allowed, is_node_request};
 use crate::daemon::ApiError;
 use crate::events::now;
 
 /// A reverse tunnel through which a manager sends requests to this node.
-pub struct Visit {
-    pub line: Line,
-    pub order: TunnelRequest,
+pub struct InboundTunnel {
+    pub stream: ByteStream,
+    pub request: TunnelRequest,
 }
 
 /// Rejects requests outside the scope for which the manager opened the connection.
@@ -28,58 +28,60 @@ pub async fn check(
     segments: &[&str],
 ) -> Result<(), ApiError> {
     match segments {
-        path if order.container_id.is_empty() => match is_of_node(method, path) {
+        path if order.container_id.is_empty() => match is_node_request(method, path) {
             true => Ok(()),
-            false => Err(foreign()),
+            false => Err(forbidden()),
         },
         ["containers", id, action @ ..] if *id == order.container_id && is_allowed(method, action) => {
-            of_task(api, order, action).await
+            authorize_task(api, order, action).await
         }
-        ["skep", "forward", id] if *id == order.container_id => of_task(api, order, &["forward"]).await,
+        ["skep", "forward", id] if *id == order.container_id => {
+            authorize_task(api, order, &["forward"]).await
+        }
         ["exec", id, _] => {
             let (status, command) = api.engine.get(&format!("/exec/{}/json", encode(id))).await?;
             if status == StatusCode::OK && command["ContainerID"] != order.container_id.as_str() {
-                return Err(foreign());
+                return Err(forbidden());
             }
             Ok(())
         }
-        _ => Err(foreign()),
+        _ => Err(forbidden()),
     }
 }
 
-async fn of_task(api: &Api, order: &TunnelRequest, action: &[&str]) -> Result<(), ApiError> {
-    let (status, container) = api.engine.container(&order.container_id).await?;
+async fn authorize_task(api: &Api, tunnel: &TunnelRequest, action: &[&str]) -> Result<(), ApiError> {
+    let (status, container) = api.engine.inspect_container(&tunnel.container_id).await?;
     // The Engine itself reports a missing container.
     if status == StatusCode::OK && !container["Config"]["Labels"][TASK_LABEL].is_string() {
-        return Err(foreign());
+        return Err(forbidden());
     }
     if *action != ["resize"] {
         let name = container["Name"].as_str().unwrap_or("").trim_start_matches('/');
-        tell(api, order, name, action);
+        publish_access_event(api, tunnel, name, action);
     }
     Ok(())
 }
 
-fn foreign() -> ApiError {
-    fail(StatusCode::FORBIDDEN, "this connection is for something else")
+fn forbidden() -> ApiError {
+    api_error(StatusCode::FORBIDDEN, "this connection is for something else")
 }
 
-fn tell(api: &Api, order: &TunnelRequest, name: &str, action: &[&str]) {
-    let items = api.daemon.items();
-    let from = items.peers.get(&order.manager_id);
+fn publish_access_event(api: &Api, tunnel: &TunnelRequest, name: &str, action: &[&str]) {
+    let items = api.daemon.assignments();
+    let from = items.peers.get(&tunnel.manager_id);
     let node = items
         .swarm
         .as_ref()
         .and_then(|swarm| items.peers.get(&swarm.self_node_id));
     let access = Access {
-        container_id: order.container_id.clone(),
+        container_id: tunnel.container_id.clone(),
         name: name.to_string(),
         node: node.map_or_else(String::new, |node| node.hostname.clone()),
-        from: from.map_or_else(|| order.manager_id.clone(), |peer| peer.hostname.clone()),
-        uid: order.uid,
+        from: from.map_or_else(|| tunnel.manager_id.clone(), |peer| peer.hostname.clone()),
+        uid: tunnel.uid,
         request: action.join("/"),
         // The Engine's own event has the command.
         command: String::new(),
     };
-    api.events.tell(access.event(now()));
+    api.events.publish(access.event(now()));
 }

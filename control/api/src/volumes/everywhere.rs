@@ -12,11 +12,11 @@ use skep_model::api::volumes::{InventoryResponse, VolumeList, VolumeRemoved};
 use skep_model::inventory::{ALL_VOLUMES, Inventory};
 use skep_model::{Change, ForgetVolume, Node, NodeState};
 use skep_orchestrator::state::{ClusterState, node_name};
-use skep_orchestrator::volume::moves::Users;
+use skep_orchestrator::volume::moves::VolumeUsers;
 use skep_orchestrator::volume::replication::failover;
 use tokio::time::timeout;
 
-use crate::answer::{Answer, bad_request, fail, manager, ok};
+use crate::answer::{ApiResult, api_error, bad_request, ok, require_manager};
 use crate::core::query::{Query, encode, encode_name};
 use crate::core::{find, volumes};
 use crate::daemon::{ApiError, Membership};
@@ -25,17 +25,17 @@ use crate::io::engine::read_from_node;
 use crate::{Api, visits};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-pub(super) const AT_ONCE: usize = 64;
+pub(super) const MAX_CONCURRENT_REQUESTS: usize = 64;
 
 /// `uid` is the requesting user's, if known.
-pub async fn answer(api: &Api, method: &Method, rest: &[&str], query: &Query, uid: Option<u32>) -> Answer {
+pub async fn handle(api: &Api, method: &Method, rest: &[&str], query: &Query, uid: Option<u32>) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
     let client = NodeClient { api, state: &state };
     match (method.as_str(), rest) {
         ("GET", []) => client.list().await,
         ("GET", [name]) => client.inspect(name).await,
         ("DELETE", [name]) => client.remove(name, query, uid).await,
-        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
     }
 }
 
@@ -45,26 +45,29 @@ pub(super) struct NodeClient<'a> {
 }
 
 impl<'a> NodeClient<'a> {
-    async fn list(&self) -> Answer {
-        let (responses, silent) = self.everywhere("/volumes").await;
+    async fn list(&self) -> ApiResult {
+        let (responses, unreachable) = self.get_from_all("/volumes").await;
         let measured = responses.iter().map(|(node, response)| async move {
-            let users = Users::on(self.state, &node.id);
+            let users = VolumeUsers::on_node(self.state, &node.id);
             // If the node cannot measure its volumes, they are listed without sizes.
             let inventory = self.full_inventory(node, &users).await.ok();
             volumes::rows(self.state, node, &users, response, inventory.as_ref())
         });
         let measured: Vec<_> = measured.collect();
-        let rows = stream::iter(measured).buffered(AT_ONCE).concat().await;
+        let rows = stream::iter(measured)
+            .buffered(MAX_CONCURRENT_REQUESTS)
+            .concat()
+            .await;
         ok(&VolumeList {
             volumes: rows,
-            silent,
+            silent: unreachable,
         })
     }
 
     /// Fetches the node's inventory of all its Docker volumes, and of the labelled directories that its tasks use.
-    pub async fn full_inventory(&self, node: &Node, users: &Users<'_>) -> Result<Inventory, ApiError> {
+    pub async fn full_inventory(&self, node: &Node, users: &VolumeUsers<'_>) -> Result<Inventory, ApiError> {
         let mut names = vec![ALL_VOLUMES.to_string()];
-        names.extend(users.folders().into_iter().map(str::to_string));
+        names.extend(users.dirs().into_iter().map(str::to_string));
         self.inventory(node, &names).await
     }
 
@@ -72,8 +75,11 @@ impl<'a> NodeClient<'a> {
     pub async fn inventory(&self, node: &Node, names: &[String]) -> Result<Inventory, ApiError> {
         let (name, names) = (node_name(node), names.join(","));
         if node.state() == NodeState::Down {
-            let text = format!("{name} is down: {}", failover::way_out(self.state, &node.id));
-            return Err(fail(StatusCode::CONFLICT, text));
+            let text = format!(
+                "{name} is down: {}",
+                failover::recovery_advice(self.state, &node.id)
+            );
+            return Err(api_error(StatusCode::CONFLICT, text));
         }
         let response = match self.api.manager_id() == node.id {
             true => self.api.daemon.inventory(&names).await,
@@ -89,25 +95,28 @@ impl<'a> NodeClient<'a> {
             Some(InventoryResponse::Error(reason)) => reason,
             None => "its response cannot be read".to_string(),
         };
-        Err(fail(StatusCode::BAD_GATEWAY, format!("node {name}: {reason}")))
+        Err(api_error(
+            StatusCode::BAD_GATEWAY,
+            format!("node {name}: {reason}"),
+        ))
     }
 
     /// Returns Docker's description of the volume from each node that has it.
-    async fn inspect(&self, name: &str) -> Answer {
+    async fn inspect(&self, name: &str) -> ApiResult {
         let found = self.locations(name).await?;
-        let shown = found.into_iter().map(|(node, mut volume)| {
+        let volumes = found.into_iter().map(|(node, mut volume)| {
             volume["Node"] = json!(node_name(node));
             volume
         });
-        ok(&shown.collect::<Vec<_>>())
+        ok(&volumes.collect::<Vec<_>>())
     }
 
     /// Removes the volume from the node in the query's `node`, or from the only node that has it.
-    async fn remove(&self, name: &str, query: &Query, uid: Option<u32>) -> Answer {
+    async fn remove(&self, name: &str, query: &Query, uid: Option<u32>) -> ApiResult {
         let records = || skep_orchestrator::volume::local::named(self.state, name);
-        let kept = failover::left_behind(self.state)
+        let kept = failover::retained_data(self.state)
             .find(|(kept, _)| *kept == name)
-            .map(|(_, of)| &of.from);
+            .map(|(_, volume_move)| &volume_move.from);
         let mut hosts: Vec<&str> = records().map(|record| record.hostname.as_str()).collect();
         hosts.extend(kept.map(|node_id| self.state.name_of_node(node_id)));
         if query.flag("forget") && !hosts.is_empty() {
@@ -117,7 +126,7 @@ impl<'a> NodeClient<'a> {
             });
         }
         if query.flag("forget") {
-            return Err(fail(
+            return Err(api_error(
                 StatusCode::NOT_FOUND,
                 format!("the swarm has no record of where {name} is"),
             ));
@@ -131,19 +140,23 @@ impl<'a> NodeClient<'a> {
                     let text = format!(
                         "{name} is on several nodes, each with data of its own: choose one of {names} with --node"
                     );
-                    return Err(fail(StatusCode::CONFLICT, text));
+                    return Err(api_error(StatusCode::CONFLICT, text));
                 }
             },
             reference => find::node(self.state, reference)?,
         };
         let mut moves = self.state.volume_moves.values();
-        if moves.any(|of| of.involves(&node.id) && of.volumes.iter().any(|volume| volume == name)) {
+        if moves.any(|volume_move| {
+            volume_move.involves(&node.id) && volume_move.volumes.iter().any(|volume| volume == name)
+        }) {
             let text = format!("{name} is being moved: see 'skep volume moves'");
-            return Err(fail(StatusCode::CONFLICT, text));
+            return Err(api_error(StatusCode::CONFLICT, text));
         }
-        let (status, body) = self.request(node, Method::DELETE, &path(name)?).await?;
+        let (status, body) = self.request(node, Method::DELETE, &volume_path(name)?).await?;
         if status.is_success() {
-            self.api.events.tell(volumes::removal(node, name, uid, now()));
+            self.api
+                .events
+                .publish(volumes::removal_event(node, name, uid, now()));
             if kept == Some(&node.id) || records().any(|record| record.node_id == node.id) {
                 self.forget(name, &node.id).await?;
             }
@@ -156,7 +169,7 @@ impl<'a> NodeClient<'a> {
             .as_str()
             .unwrap_or("Docker refused it")
             .to_string();
-        Err(fail(status, format!("node {}: {reason}", node_name(node))))
+        Err(api_error(status, format!("node {}: {reason}", node_name(node))))
     }
 
     /// Removes the volume's record on this node, or on all nodes if `node_id` is empty.
@@ -165,25 +178,27 @@ impl<'a> NodeClient<'a> {
             volume: name.to_string(),
             node_id: node_id.to_string(),
         });
-        manager(self.api.daemon.membership())?.propose(change).await?;
+        require_manager(self.api.daemon.membership())?
+            .propose(change)
+            .await?;
         Ok(())
     }
 
     /// The nodes that have a volume of this name.
     pub async fn locations(&self, name: &str) -> Result<Vec<(&'a Node, Value)>, ApiError> {
-        let (responses, silent) = self.everywhere(&path(name)?).await;
+        let (responses, unreachable) = self.get_from_all(&volume_path(name)?).await;
         if responses.is_empty() {
             let mut text = format!("no node has a volume {name}");
-            if !silent.is_empty() {
-                text += &format!("; no answer from {}", silent.join(", "));
+            if !unreachable.is_empty() {
+                text += &format!("; no answer from {}", unreachable.join(", "));
             }
-            return Err(fail(StatusCode::NOT_FOUND, text));
+            return Err(api_error(StatusCode::NOT_FOUND, text));
         }
         Ok(responses)
     }
 
     /// Sends a GET request to every node's Engine. Returns the responses, without 404s, and the names of the nodes that did not respond.
-    async fn everywhere(&self, path: &str) -> (Vec<(&'a Node, Value)>, Vec<String>) {
+    async fn get_from_all(&self, path: &str) -> (Vec<(&'a Node, Value)>, Vec<String>) {
         let nodes = self.state.nodes.values().map(|node| &**node);
         let members = nodes.filter(|node| !node.has_left);
         let requests = members.map(|node| async move {
@@ -194,19 +209,22 @@ impl<'a> NodeClient<'a> {
             (node, response)
         });
         let requests: Vec<_> = requests.collect();
-        let mut responses: Vec<_> = stream::iter(requests).buffer_unordered(AT_ONCE).collect().await;
+        let mut responses: Vec<_> = stream::iter(requests)
+            .buffer_unordered(MAX_CONCURRENT_REQUESTS)
+            .collect()
+            .await;
         responses.sort_by_key(|(node, _)| node_name(node));
-        let (mut found, mut silent) = (Vec::new(), Vec::new());
+        let (mut found, mut unreachable) = (Vec::new(), Vec::new());
         for (node, response) in responses {
             match response {
                 Some((StatusCode::OK, body)) => {
                     found.push((node, serde_json::from_slice(&body).unwrap_or_default()));
                 }
                 Some((StatusCode::NOT_FOUND, _)) => {}
-                _ => silent.push(node_name(node).to_string()),
+                _ => unreachable.push(node_name(node).to_string()),
             }
         }
-        (found, silent)
+        (found, unreachable)
     }
 
     /// Sends a request to a node's Engine.
@@ -219,24 +237,24 @@ impl<'a> NodeClient<'a> {
         if let Membership::Manager(member, _) = self.api.daemon.membership()
             && member.node_id == node.id
         {
-            return Ok(self.api.engine.ask(method, path, None).await?);
+            return Ok(self.api.engine.request(method, path, None).await?);
         }
         let exchange = async {
             let mut connection =
-                visits::connect(manager(self.api.daemon.membership())?.as_ref(), &node.id).await?;
-            let response = visits::ask(&mut connection, &node.id, method, path).await?;
+                visits::connect(require_manager(self.api.daemon.membership())?.as_ref(), &node.id).await?;
+            let response = visits::send_node_request(&mut connection, &node.id, method, path).await?;
             let status = response.status();
             Ok((status, read_from_node(response.into_body(), path).await?))
         };
         let response = timeout(REQUEST_TIMEOUT, exchange).await;
         response.unwrap_or_else(|_| {
             let text = format!("node {} did not answer", node_name(node));
-            Err(fail(StatusCode::GATEWAY_TIMEOUT, text))
+            Err(api_error(StatusCode::GATEWAY_TIMEOUT, text))
         })
     }
 }
 
-fn path(name: &str) -> Result<String, ApiError> {
+fn volume_path(name: &str) -> Result<String, ApiError> {
     let name = encode_name(name).ok_or_else(|| bad_request(format!("{name} is no name of a volume")))?;
     Ok(format!("/volumes/{name}"))
 }

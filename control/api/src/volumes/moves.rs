@@ -8,13 +8,13 @@ use skep_model::id::object_id;
 use skep_model::{CancelMove, Change, Node, NodeState, StartMoves, VolumeMove};
 use skep_orchestrator::state::{ClusterState, node_name};
 use skep_orchestrator::volume::local;
-use skep_orchestrator::volume::moves::Users;
+use skep_orchestrator::volume::moves::VolumeUsers;
 
-use super::everywhere::{AT_ONCE, NodeClient};
+use super::everywhere::{MAX_CONCURRENT_REQUESTS, NodeClient};
 use crate::Api;
-use crate::answer::{Answer, bad_request, fail, ok, read_own_json};
+use crate::answer::{ApiResult, api_error, bad_request, ok, read_skep_json};
 use crate::core::find;
-use crate::core::moves::{self, Proposal, Target, Wish};
+use crate::core::moves::{self, MoveSelection, Proposal, Target};
 use crate::daemon::ApiError;
 
 /// `POST /skep/moves/proposal`. Without a volume, the request is about everything on `from`.
@@ -25,17 +25,21 @@ pub struct MoveRequest {
     pub to: Option<String>,
 }
 
-pub async fn answer(api: &Api, method: &str, rest: &[&str], body: Incoming) -> Answer {
+pub async fn handle(api: &Api, method: &str, rest: &[&str], body: Incoming) -> ApiResult {
     let (manager, state) = api.fresh_state().await?;
     match (method, rest) {
         ("GET", []) => ok(&moves::rows(&state)),
         ("POST", ["proposal"]) => {
             let client = NodeClient { api, state: &state };
-            ok(&propose(&client, read_own_json(body).await?).await?)
+            ok(&propose(&client, read_skep_json(body).await?).await?)
         }
         ("POST", []) => {
-            let start = confirmed(&state, read_own_json(body).await?)?;
-            let ids: Vec<String> = start.moves.iter().map(|of| of.id.clone()).collect();
+            let start = revalidate(&state, read_skep_json(body).await?)?;
+            let ids: Vec<String> = start
+                .moves
+                .iter()
+                .map(|volume_move| volume_move.id.clone())
+                .collect();
             manager.propose(Change::StartMoves(start)).await?;
             ok(&ids)
         }
@@ -44,12 +48,12 @@ pub async fn answer(api: &Api, method: &str, rest: &[&str], body: Incoming) -> A
             manager.propose(Change::CancelMove(CancelMove { id })).await?;
             ok(&())
         }
-        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
     }
 }
 
 fn conflict(text: String) -> ApiError {
-    fail(StatusCode::CONFLICT, text)
+    api_error(StatusCode::CONFLICT, text)
 }
 
 async fn propose(client: &NodeClient<'_>, request: MoveRequest) -> Result<Proposal, ApiError> {
@@ -65,13 +69,13 @@ async fn propose(client: &NodeClient<'_>, request: MoveRequest) -> Result<Propos
         .transpose()?;
     let from: &Node = match (&request.from, volume) {
         (Some(from), _) => find::node(state, from)?,
-        (None, Some(volume)) => source_of(client, volume).await?,
+        (None, Some(volume)) => find_source_node(client, volume).await?,
         (None, None) => return Err(bad_request("name a volume, or a node with --from")),
     };
     if to.is_some_and(|to| to.id == from.id) {
         return Err(conflict(format!("the data is on {} already", node_name(from))));
     }
-    let users = Users::on(state, &from.id);
+    let users = VolumeUsers::on_node(state, &from.id);
     let (inventory, seeds) = match volume {
         Some(volume) => {
             let seeds = vec![volume.to_string()];
@@ -80,7 +84,7 @@ async fn propose(client: &NodeClient<'_>, request: MoveRequest) -> Result<Propos
         }
         None => {
             let inventory = client.full_inventory(from, &users).await?;
-            let seeds = moves::everything(&users, &inventory);
+            let seeds = moves::all_volumes(&users, &inventory);
             (inventory, seeds)
         }
     };
@@ -96,12 +100,12 @@ async fn propose(client: &NodeClient<'_>, request: MoveRequest) -> Result<Propos
         let inventory = client.inventory(node, &names).await?;
         targets.push(Target { node, inventory });
     }
-    let wish = Wish {
+    let selection = MoveSelection {
         seeds: &seeds,
         to: to.map(|to| to.id.as_str()),
         is_named: volume.is_some(),
     };
-    Ok(moves::propose(&users, from, &inventory, &wish, targets))
+    Ok(moves::propose(&users, from, &inventory, &selection, targets))
 }
 
 /// The other nodes that respond.
@@ -112,22 +116,25 @@ async fn candidates<'a>(client: &NodeClient<'a>, from: &Node, names: &[String]) 
         Some(Target { node, inventory })
     });
     let requests: Vec<_> = requests.collect();
-    let responses: Vec<_> = stream::iter(requests).buffered(AT_ONCE).collect().await;
+    let responses: Vec<_> = stream::iter(requests)
+        .buffered(MAX_CONCURRENT_REQUESTS)
+        .collect()
+        .await;
     responses.into_iter().flatten().collect()
 }
 
 /// The node where tasks use the volume; else the node to which it last moved; else the only node that has it.
-async fn source_of<'a>(client: &NodeClient<'a>, volume: &str) -> Result<&'a Node, ApiError> {
+async fn find_source_node<'a>(client: &NodeClient<'a>, volume: &str) -> Result<&'a Node, ApiError> {
     let state: &'a ClusterState = client.state;
     let nodes = state.nodes.values().map(|node| &**node);
-    let is_used = |node: &&Node| Users::on(state, &node.id).volumes().contains(volume);
+    let is_used = |node: &&Node| VolumeUsers::on_node(state, &node.id).volumes().contains(volume);
     let mut nodes: Vec<&Node> = nodes.filter(is_used).collect();
     if nodes.is_empty() {
         nodes = match local::only_node(state, volume) {
             Some(node) => vec![node],
             None if volume.starts_with('/') => {
                 let text = format!("no task uses {volume} and names it in the label skep.volume.folders");
-                return Err(fail(StatusCode::NOT_FOUND, text));
+                return Err(api_error(StatusCode::NOT_FOUND, text));
             }
             None => client
                 .locations(volume)
@@ -150,12 +157,12 @@ async fn source_of<'a>(client: &NodeClient<'a>, volume: &str) -> Result<&'a Node
 }
 
 /// Checks the proposal again, because the user may have taken a while to confirm it.
-fn confirmed(state: &ClusterState, proposal: Proposal) -> Result<StartMoves, ApiError> {
+fn revalidate(state: &ClusterState, proposal: Proposal) -> Result<StartMoves, ApiError> {
     let from = find::node(state, &proposal.from_id)?;
     if from.state() == NodeState::Down {
         return Err(conflict(format!("{} is down", node_name(from))));
     }
-    let users = Users::on(state, &from.id);
+    let users = VolumeUsers::on_node(state, &from.id);
     let mut moves = Vec::new();
     for proposed in proposal.moves {
         let (group, to) = (

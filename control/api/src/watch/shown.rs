@@ -6,20 +6,20 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::core::latest::Latest;
-use crate::core::live::Picture;
+use crate::core::live::Snapshot;
 use crate::core::load::Load;
 use crate::core::objects::Objects;
 
 /// The data sent to readers. All of them share each part.
 #[derive(Clone, Default)]
-pub(super) struct Shown {
+pub(super) struct DashboardState {
     /// `None` until the first snapshot is built.
-    pub(super) picture: Option<Latest<Picture>>,
+    pub(super) snapshot: Option<Latest<Snapshot>>,
     pub(super) load: Latest<Load>,
     pub(super) traffic: Latest<Objects>,
 }
 
-pub(super) type Sender = Arc<watch::Sender<Shown>>;
+pub(super) type Sender = Arc<watch::Sender<DashboardState>>;
 
 /// The publisher task's channel, while that task runs.
 #[derive(Default)]
@@ -31,12 +31,12 @@ impl Watch {
     }
 
     /// If the last reader has gone, clears the slot so that no new reader can subscribe, and returns true.
-    pub(super) fn ends(&self, own: &Sender) -> bool {
+    pub(super) fn close_if_unused(&self, own: &Sender) -> bool {
         let mut slot = self.slot();
-        let ends = own.receiver_count() == 0;
-        if ends {
+        let is_unused = own.receiver_count() == 0;
+        if is_unused {
             slot.take_if(|sender| Arc::ptr_eq(sender, own));
         }
-        ends
+        is_unused
     }
 }

@@ -8,24 +8,24 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData,
 };
-use skep_model::{Cluster, ClusterSpec, Moment, Node, Subject};
+use skep_model::{Cluster, ClusterSpec, LogPosition, Node, Subject};
 use time::{Duration, OffsetDateTime};
 
 use super::names::{SERIAL_NUMBER, key_digest, role_name, serial_number};
 
 /// swarmkit `DefaultNodeCertExpiration`: 90 days.
-pub const NODE_LIFE: Duration = Duration::days(90);
+pub const DEFAULT_NODE_CERT_LIFETIME: Duration = Duration::days(90);
 
 /// How long the swarm's node certificates are valid.
-pub fn node_life(spec: &ClusterSpec) -> Duration {
+pub fn node_cert_lifetime(spec: &ClusterSpec) -> Duration {
     match spec.ca.node_cert_expiry {
-        0 => NODE_LIFE,
+        0 => DEFAULT_NODE_CERT_LIFETIME,
         nanos => Duration::nanoseconds(nanos),
     }
 }
 
 /// 9999-12-31T23:59:59Z, which means "no expiry" (RFC 5280, 4.1.2.5).
-const NO_END: i64 = 253_402_300_799;
+const NO_EXPIRY: i64 = 253_402_300_799;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
@@ -54,27 +54,27 @@ pub struct Authority {
 }
 
 /// A certificate signing request. Only its key is used; its subject, names and CA flag are ignored.
-pub struct KeyRequest(CertificateSigningRequestParams);
+pub struct SigningRequest(CertificateSigningRequestParams);
 
-impl KeyRequest {
+impl SigningRequest {
     /// Parses a PEM request and verifies its self-signature. Fails for keys other than ECDSA P-256.
-    pub fn read(csr_pem: &str) -> Result<KeyRequest, AuthorityError> {
+    pub fn from_pem(csr_pem: &str) -> Result<SigningRequest, AuthorityError> {
         let request = CertificateSigningRequestParams::from_pem(csr_pem).map_err(AuthorityError::Request)?;
         if request.public_key.algorithm() != &PKCS_ECDSA_P256_SHA256 {
             return Err(AuthorityError::KeyType);
         }
-        Ok(KeyRequest(request))
+        Ok(SigningRequest(request))
     }
 
-    /// SHA-256 of the public key, as in [`skep_swarm::model::CertNames::key`].
-    pub fn key(&self) -> Vec<u8> {
+    /// SHA-256 of the public key, as in [`skep_swarm::model::CertClaims::key`].
+    pub fn key_digest(&self) -> Vec<u8> {
         key_digest(&self.0.public_key.subject_public_key_info())
     }
 }
 
 impl Authority {
     /// A new self-signed root, ECDSA P-256.
-    pub fn make() -> Result<Authority, AuthorityError> {
+    pub fn generate() -> Result<Authority, AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(AuthorityError::MakeRoot)?;
         let certificate = root_params()
             .self_signed(&key)
@@ -95,10 +95,10 @@ impl Authority {
     /// Issues a PEM certificate for the request's key and the given subject. `now` is in Unix seconds.
     pub fn sign(
         &self,
-        request: &KeyRequest,
+        request: &SigningRequest,
         subject: &Subject,
         now: i64,
-        life: Duration,
+        lifetime: Duration,
     ) -> Result<String, AuthorityError> {
         let sign_error = |source| AuthorityError::Sign {
             node_id: subject.node_id.clone(),
@@ -108,7 +108,7 @@ impl Authority {
         let names = vec![role.to_string(), subject.node_id.clone()];
         let mut params = CertificateParams::new(names).map_err(sign_error)?;
         params.not_before = date(0);
-        params.not_after = date(now.saturating_add(life.whole_seconds()));
+        params.not_after = date(now.saturating_add(lifetime.whole_seconds()));
         params.distinguished_name = DistinguishedName::new();
         let name = &mut params.distinguished_name;
         name.push(DnType::CommonName, &subject.node_id);
@@ -138,11 +138,11 @@ impl Authority {
 }
 
 /// Issues a PEM certificate for a node, based on the state at `since`, from the current signing root. During a rotation, the new root's cross-signed certificate is appended. `now` is in Unix seconds.
-pub fn certify(
+pub fn issue_node_certificate(
     cluster: &Cluster,
     node: &Node,
-    since: Moment,
-    request: &KeyRequest,
+    since: LogPosition,
+    request: &SigningRequest,
     now: i64,
 ) -> Result<String, AuthorityError> {
     let (root_pem, key, chain) = match &cluster.root_rotation {
@@ -164,19 +164,19 @@ pub fn certify(
         raft_id: node.raft_id,
         since,
     };
-    let leaf = authority.sign(request, &subject, now, node_life(&cluster.spec))?;
+    let leaf = authority.sign(request, &subject, now, node_cert_lifetime(&cluster.spec))?;
     Ok(format!("{leaf}{chain}"))
 }
 
 /// Converts Unix seconds to a date, clamped to the range of a certificate.
 fn date(unix_s: i64) -> OffsetDateTime {
-    OffsetDateTime::from_unix_timestamp(unix_s.clamp(0, NO_END)).unwrap_or(OffsetDateTime::UNIX_EPOCH)
+    OffsetDateTime::from_unix_timestamp(unix_s.clamp(0, NO_EXPIRY)).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
 fn root_params() -> CertificateParams {
     let mut params = CertificateParams::default();
     params.not_before = date(0);
-    params.not_after = date(NO_END);
+    params.not_after = date(NO_EXPIRY);
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, "swarm-ca");
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
@@ -185,7 +185,7 @@ fn root_params() -> CertificateParams {
 }
 
 /// Generates a key and a signing request for it: `(key PEM, request PEM)`.
-pub fn make_request() -> Result<(String, String), AuthorityError> {
+pub fn generate_csr() -> Result<(String, String), AuthorityError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(AuthorityError::MakeRequest)?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -203,14 +203,14 @@ mod tests {
     use skep_model::Role;
 
     use super::*;
-    use crate::ca::names::names;
+    use crate::ca::names::parse_names;
 
     fn subject(raft_id: u64) -> Subject {
         Subject {
             node_id: "node1".into(),
             cluster_id: "cluster1".into(),
             raft_id,
-            since: Moment {
+            since: LogPosition {
                 generation: 1,
                 index: 7,
             },
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn a_certificate_says_what_the_authority_decided() {
         let now = 1_800_000_000;
-        let authority = Authority::make().unwrap();
+        let authority = Authority::generate().unwrap();
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
         let mut forged = CertificateParams::new(vec!["swarm-manager".to_string()]).unwrap();
         forged
@@ -228,13 +228,15 @@ mod tests {
             .push(DnType::OrganizationalUnitName, "swarm-manager");
         forged.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let csr = forged.serialize_request(&key).unwrap().pem().unwrap();
-        let request = KeyRequest::read(&csr).unwrap();
-        let pem = authority.sign(&request, &subject(0), now, NODE_LIFE).unwrap();
+        let request = SigningRequest::from_pem(&csr).unwrap();
+        let pem = authority
+            .sign(&request, &subject(0), now, DEFAULT_NODE_CERT_LIFETIME)
+            .unwrap();
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
-        let read = names(&der).unwrap();
+        let read = parse_names(&der).unwrap();
         assert_eq!((&read.subject, read.subject.role()), (&subject(0), Role::Worker));
         assert_eq!((read.issued, read.not_after), (now, now + 90 * 86400));
-        assert_eq!(read.key, request.key());
+        assert_eq!(read.key, request.key_digest());
         let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
         assert!(!parsed.is_ca());
         assert_eq!(parsed.validity().not_before.timestamp(), 0);
@@ -244,12 +246,14 @@ mod tests {
 
     #[test]
     fn no_clock_makes_a_certificate_that_cannot_be_read() {
-        let authority = Authority::make().unwrap();
-        let request = KeyRequest::read(&make_request().unwrap().1).unwrap();
-        for now in [i64::MIN, -1, 0, NO_END, i64::MAX] {
-            let pem = authority.sign(&request, &subject(3), now, NODE_LIFE).unwrap();
+        let authority = Authority::generate().unwrap();
+        let request = SigningRequest::from_pem(&generate_csr().unwrap().1).unwrap();
+        for now in [i64::MIN, -1, 0, NO_EXPIRY, i64::MAX] {
+            let pem = authority
+                .sign(&request, &subject(3), now, DEFAULT_NODE_CERT_LIFETIME)
+                .unwrap();
             let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
-            assert_eq!(names(&der).unwrap().subject, subject(3), "{now}");
+            assert_eq!(parse_names(&der).unwrap().subject, subject(3), "{now}");
         }
     }
 
@@ -261,9 +265,12 @@ mod tests {
             .unwrap()
             .pem()
             .unwrap();
-        assert!(matches!(KeyRequest::read(&csr), Err(AuthorityError::KeyType)));
         assert!(matches!(
-            KeyRequest::read("nonsense"),
+            SigningRequest::from_pem(&csr),
+            Err(AuthorityError::KeyType)
+        ));
+        assert!(matches!(
+            SigningRequest::from_pem("nonsense"),
             Err(AuthorityError::Request(_))
         ));
     }

@@ -9,10 +9,10 @@ use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use skep_common::{FileContext, FileError, disk, if_found};
-use skep_model::{CertNames, Role};
+use skep_model::{CertClaims, Role};
 
 use super::UnlockKey;
-use super::names::names;
+use super::names::parse_names;
 
 /// A node's certificate. Cheap to clone; the key is PEM text and is never logged.
 #[derive(Clone, PartialEq, Eq)]
@@ -54,13 +54,13 @@ pub enum IdentityError {
     Locked { path: PathBuf },
 }
 
-pub(crate) const CERT: &str = "node.crt";
-pub(crate) const ROOT: &str = "root.crt";
+pub(crate) const CERT_FILE: &str = "node.crt";
+pub(crate) const ROOT_FILE: &str = "root.crt";
 /// Precedes the checksum at the end of both files. PEM parsers skip text outside of blocks (RFC 7468, section 2).
-const SUM_MARK: &str = "\nSHA-256 of what stands above: ";
-const KEY_MARK: &str = "-----BEGIN PRIVATE KEY-----";
+const CHECKSUM_MARKER: &str = "\nSHA-256 of what stands above: ";
+const KEY_MARKER: &str = "-----BEGIN PRIVATE KEY-----";
 /// Marks the encrypted key that is stored while managers are locked.
-const LOCKED_MARK: &str = "LOCKED PRIVATE KEY";
+const LOCKED_KEY_MARKER: &str = "LOCKED PRIVATE KEY";
 
 impl Identity {
     /// Parses the certificate's subject. Returns `None` if it is not a node certificate.
@@ -84,14 +84,14 @@ impl Identity {
     }
 
     /// The fields of the certificate in a directory. Works even while the key is locked.
-    pub fn stored_names(directory: &Path) -> Result<Option<CertNames>, IdentityError> {
-        let bundle = read(&directory.join(CERT))?;
+    pub fn stored_names(directory: &Path) -> Result<Option<CertClaims>, IdentityError> {
+        let bundle = read(&directory.join(CERT_FILE))?;
         Ok(bundle.and_then(|bundle| read_names(&bundle)))
     }
 
     /// Loads the identity in a directory, or returns `None` if there is none. `unlock` decrypts a locked key. Fails if the key cannot be unlocked, or if a file is damaged.
     pub fn load(directory: &Path, unlock: Option<&UnlockKey>) -> Result<Option<Identity>, IdentityError> {
-        let path = directory.join(CERT);
+        let path = directory.join(CERT_FILE);
         let Some(bundle) = read(&path)? else {
             return Ok(None);
         };
@@ -100,8 +100,8 @@ impl Identity {
             reason: reason.to_string(),
         };
         // Certificate and key are one file, so that a renewal replaces both at once.
-        let parted = |mark: &str| bundle.find(mark).map(|at| bundle.split_at(at));
-        let (cert_pem, key_pem) = match (parted(KEY_MARK), parted(LOCKED_MARK)) {
+        let split_at_marker = |mark: &str| bundle.find(mark).map(|at| bundle.split_at(at));
+        let (cert_pem, key_pem) = match (split_at_marker(KEY_MARKER), split_at_marker(LOCKED_KEY_MARKER)) {
             (Some((cert, key)), _) => (cert, key.to_string()),
             (None, Some((cert, locked))) => {
                 let opened = unlock.and_then(|unlock| open_key(unlock, cert, locked));
@@ -111,7 +111,7 @@ impl Identity {
             (None, None) => return Err(malformed("it holds no private key")),
         };
         let root_pem =
-            read(&directory.join(ROOT))?.ok_or_else(|| malformed("root.crt is missing beside it"))?;
+            read(&directory.join(ROOT_FILE))?.ok_or_else(|| malformed("root.crt is missing beside it"))?;
         Identity::from_pem(cert_pem.to_string(), key_pem, root_pem)
             .map(Some)
             .ok_or_else(|| malformed("its names are not a node's"))
@@ -119,7 +119,7 @@ impl Identity {
 
     /// Writes the identity with mode 0600, and encrypts its key with `lock` if given. A crash leaves either the old or the new identity.
     pub fn store(&self, directory: &Path, lock: Option<&UnlockKey>) -> Result<(), IdentityError> {
-        let path = directory.join(CERT);
+        let path = directory.join(CERT_FILE);
         let key = match lock {
             None => self.key_pem.clone(),
             Some(lock) => {
@@ -129,20 +129,20 @@ impl Identity {
                 })?
             }
         };
-        write(&directory.join(ROOT), self.root_pem.clone())?;
+        write(&directory.join(ROOT_FILE), self.root_pem.clone())?;
         write(&path, format!("{}{key}", self.cert_pem))
     }
 
     /// The certificate's fields. `None` if it cannot be parsed, which [`Identity::from_pem`] rules out.
-    pub fn names(&self) -> Option<CertNames> {
+    pub fn names(&self) -> Option<CertClaims> {
         read_names(&self.cert_pem)
     }
 }
 
 /// The names in the first certificate of a PEM text.
-fn read_names(pem: &str) -> Option<CertNames> {
+fn read_names(pem: &str) -> Option<CertClaims> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
-    names(&der)
+    parse_names(&der)
 }
 
 /// Encrypts a key, bound to its certificate. The result holds the nonce and ciphertext in base64.
@@ -150,24 +150,24 @@ fn lock_key(lock: &UnlockKey, cert_pem: &str, key_pem: &str) -> Option<String> {
     let nonce: [u8; 24] = rand::random();
     let mut sealed = nonce.to_vec();
     sealed.extend(lock.seal(cert_pem.as_bytes(), key_pem.as_bytes(), nonce)?);
-    Some(format!("{LOCKED_MARK}\n{}\n", STANDARD.encode(sealed)))
+    Some(format!("{LOCKED_KEY_MARKER}\n{}\n", STANDARD.encode(sealed)))
 }
 
 fn open_key(unlock: &UnlockKey, cert_pem: &str, locked: &str) -> Option<String> {
-    let text = locked.strip_prefix(LOCKED_MARK)?.trim();
+    let text = locked.strip_prefix(LOCKED_KEY_MARKER)?.trim();
     let sealed = STANDARD.decode(text).ok()?;
     let (nonce, sealed) = sealed.split_at_checked(24)?;
     let plain = unlock.open(cert_pem.as_bytes(), sealed, nonce.try_into().ok()?)?;
     String::from_utf8(plain.to_vec()).ok()
 }
 
-fn sum(text: &str) -> String {
+fn checksum(text: &str) -> String {
     STANDARD.encode(digest(&SHA256, text.as_bytes()))
 }
 
 /// Writes text followed by a checksum. Without it, a flipped bit in a certificate would show only as a failed handshake, far from its cause.
 fn write(path: &Path, text: String) -> Result<(), IdentityError> {
-    let end = format!("{SUM_MARK}{}\n", sum(&text));
+    let end = format!("{CHECKSUM_MARKER}{}\n", checksum(&text));
     write_private(path, (text + &end).as_bytes())
 }
 
@@ -176,15 +176,15 @@ fn read(path: &Path) -> Result<Option<String>, IdentityError> {
     let Some(bytes) = if_found(disk::read(path)).on_file("read", path)? else {
         return Ok(None);
     };
-    let whole = String::from_utf8(bytes).ok().and_then(|text| {
-        let (text, end) = text.split_at(text.rfind(SUM_MARK)?);
-        let is_whole = end.strip_prefix(SUM_MARK)?.strip_suffix('\n')? == sum(text);
-        is_whole.then(|| text.to_string())
+    let verified = String::from_utf8(bytes).ok().and_then(|text| {
+        let (text, end) = text.split_at(text.rfind(CHECKSUM_MARKER)?);
+        let is_intact = end.strip_prefix(CHECKSUM_MARKER)?.strip_suffix('\n')? == checksum(text);
+        is_intact.then(|| text.to_string())
     });
     let damaged = || IdentityError::Damaged {
         path: path.to_path_buf(),
     };
-    whole.map(Some).ok_or_else(damaged)
+    verified.map(Some).ok_or_else(damaged)
 }
 
 /// Replaces a file with mode 0600. After a crash, the file has the old or the new content.
@@ -199,27 +199,27 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result<(), IdentityE
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use skep_model::{Moment, Subject};
+    use skep_model::{LogPosition, Subject};
 
     use super::*;
     use crate::ca::authority::Authority;
-    use crate::ca::authority::{KeyRequest, NODE_LIFE, make_request};
+    use crate::ca::authority::{DEFAULT_NODE_CERT_LIFETIME, SigningRequest, generate_csr};
 
     #[test]
     fn an_identity_survives_the_disk_and_is_private() {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(Identity::load(directory.path(), None).unwrap(), None);
-        let authority = Authority::make().unwrap();
-        let (key, csr) = make_request().unwrap();
+        let authority = Authority::generate().unwrap();
+        let (key, csr) = generate_csr().unwrap();
         let subject = Subject {
             node_id: "n1".into(),
             cluster_id: "c1".into(),
             raft_id: 1,
-            since: Moment::default(),
+            since: LogPosition::default(),
         };
-        let request = KeyRequest::read(&csr).unwrap();
+        let request = SigningRequest::from_pem(&csr).unwrap();
         let cert = authority
-            .sign(&request, &subject, 1_800_000_000, NODE_LIFE)
+            .sign(&request, &subject, 1_800_000_000, DEFAULT_NODE_CERT_LIFETIME)
             .unwrap();
         let identity = Identity::from_pem(cert, key, authority.root_pem).unwrap();
         identity.store(directory.path(), None).unwrap();
@@ -227,13 +227,13 @@ mod tests {
             Identity::load(directory.path(), None).unwrap(),
             Some(identity.clone())
         );
-        let mode = std::fs::metadata(directory.path().join(CERT))
+        let mode = std::fs::metadata(directory.path().join(CERT_FILE))
             .unwrap()
             .permissions()
             .mode();
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(identity.names().unwrap().subject, subject);
-        for name in [CERT, ROOT] {
+        for name in [CERT_FILE, ROOT_FILE] {
             let path = directory.path().join(name);
             let whole = std::fs::read(&path).unwrap();
             for bit in 0..whole.len() * 8 {

@@ -10,7 +10,7 @@ use super::token;
 
 /// What a valid token grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Invitation {
+pub struct TokenGrant {
     pub role: Role,
     /// The id of a limited token. Empty for a permanent one.
     pub join_token: String,
@@ -22,10 +22,10 @@ pub fn token_digest(text: &str) -> Vec<u8> {
 }
 
 /// Validates the presented token. Returns `None` if it is not a valid token of this swarm.
-pub fn invitation(cluster: &Cluster, presented: &str, now: Timestamp) -> Option<Invitation> {
-    let manager = token::same(presented, &cluster.manager_token);
-    let worker = token::same(presented, &cluster.worker_token);
-    let permanent = |role| Invitation {
+pub fn validate_token(cluster: &Cluster, presented: &str, now: Timestamp) -> Option<TokenGrant> {
+    let manager = token::constant_time_eq(presented, &cluster.manager_token);
+    let worker = token::constant_time_eq(presented, &cluster.worker_token);
+    let permanent = |role| TokenGrant {
         role,
         join_token: String::new(),
     };
@@ -35,7 +35,7 @@ pub fn invitation(cluster: &Cluster, presented: &str, now: Timestamp) -> Option<
     let digest = token_digest(presented);
     let mut tokens = cluster.join_tokens.iter();
     let token = tokens.find(|token| token.digest == digest && token.is_valid(now))?;
-    Some(Invitation {
+    Some(TokenGrant {
         role: token.role(),
         join_token: token.id.clone(),
     })
@@ -45,9 +45,9 @@ pub fn invitation(cluster: &Cluster, presented: &str, now: Timestamp) -> Option<
 pub fn awaited_node(state: &ClusterState, presented: &str) -> Option<(String, Role)> {
     let manager_token = &state.cluster.as_ref()?.manager_token;
     state.nodes.values().find_map(|node| {
-        let role = awaited::open_role(node)?;
-        let is_meant = token::same(presented, &awaited::join_token(manager_token, &node.id));
-        is_meant.then(|| (node.id.clone(), role))
+        let role = awaited::claimable_role(node)?;
+        let is_match = token::constant_time_eq(presented, &awaited::join_token(manager_token, &node.id));
+        is_match.then(|| (node.id.clone(), role))
     })
 }
 
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn a_token_lets_in_whom_it_was_made_for_until_its_end() {
-        let text = |number| token::make("root", [number; 16]);
+        let text = |number| token::generate("root", [number; 16]);
         let ending = |number: u8, role: Role, expires_at, uses_left| JoinToken {
             id: format!("t{number}"),
             role: role as i32,
@@ -77,7 +77,7 @@ mod tests {
             ..Default::default()
         };
         let found = |number, now| {
-            let found = invitation(&cluster, &text(number), now);
+            let found = validate_token(&cluster, &text(number), now);
             found.map(|invitation| (invitation.role, invitation.join_token))
         };
         assert_eq!(found(1, 0), Some((Role::Worker, String::new())));

@@ -40,7 +40,7 @@ impl UnlockKey {
 
     /// The key in the swarm's state; `None` if the text is empty, because managers are not locked. Fails if the text is
     /// damaged.
-    pub fn stored(text: &str) -> Result<Option<UnlockKey>, InvalidKey> {
+    pub fn from_state(text: &str) -> Result<Option<UnlockKey>, InvalidKey> {
         if text.is_empty() {
             return Ok(None);
         }
@@ -51,14 +51,14 @@ impl UnlockKey {
         format!("{PREFIX}{}", STANDARD_NO_PAD.encode(&*self.0))
     }
 
-    /// Encrypts `plain`, bound to the associated data `place`. Returns `None` if encryption fails.
-    pub fn seal(&self, place: &[u8], plain: &[u8], nonce: [u8; 24]) -> Option<Vec<u8>> {
-        self.cipher().seal(nonce, place, plain)
+    /// Encrypts `plain`, bound to the associated data `aad`. Returns `None` if encryption fails.
+    pub fn seal(&self, aad: &[u8], plain: &[u8], nonce: [u8; 24]) -> Option<Vec<u8>> {
+        self.cipher().seal(nonce, aad, plain)
     }
 
     /// Decrypts `sealed`. Returns `None` if the key or the associated data is wrong, or the data is damaged.
-    pub fn open(&self, place: &[u8], sealed: &[u8], nonce: [u8; 24]) -> Option<Zeroizing<Vec<u8>>> {
-        self.cipher().open(nonce, place, sealed).map(Zeroizing::new)
+    pub fn open(&self, aad: &[u8], sealed: &[u8], nonce: [u8; 24]) -> Option<Zeroizing<Vec<u8>>> {
+        self.cipher().open(nonce, aad, sealed).map(Zeroizing::new)
     }
 
     fn cipher(&self) -> Cipher {
@@ -88,9 +88,9 @@ mod tests {
     #[test]
     fn a_damaged_key_is_not_no_lock() {
         let key = UnlockKey::new([7; 32]);
-        assert_eq!(UnlockKey::stored(""), Ok(None));
-        assert_eq!(UnlockKey::stored(&key.text()), Ok(Some(key)));
-        assert_eq!(UnlockKey::stored("SWMKEY-1-="), Err(InvalidKey));
+        assert_eq!(UnlockKey::from_state(""), Ok(None));
+        assert_eq!(UnlockKey::from_state(&key.text()), Ok(Some(key)));
+        assert_eq!(UnlockKey::from_state("SWMKEY-1-="), Err(InvalidKey));
     }
 
     #[test]

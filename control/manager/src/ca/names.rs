@@ -1,8 +1,8 @@
-//! Writes and reads the fields of a node certificate ([`CertNames`]). CN, OU and O are the same as in swarmkit. Skep adds the
+//! Writes and reads the fields of a node certificate ([`CertClaims`]). CN, OU and O are the same as in swarmkit. Skep adds the
 //! attribute `serialNumber`, which holds the swarm's generation, Raft index, Raft id and issue time. `authority.rs` sets the lifetime.
 
 use ring::digest::{SHA256, digest};
-use skep_model::{CertNames, Moment, Role, Subject};
+use skep_model::{CertClaims, LogPosition, Role, Subject};
 use x509_parser::x509::AttributeTypeAndValue;
 
 /// `serialNumber` of a subject (X.520).
@@ -10,7 +10,7 @@ pub(super) const SERIAL_NUMBER: [u64; 4] = [2, 5, 4, 5];
 
 /// The value of the attribute `serialNumber`. `issued`: Unix seconds.
 pub(super) fn serial_number(subject: &Subject, issued: i64) -> String {
-    let Moment { generation, index } = subject.since;
+    let LogPosition { generation, index } = subject.since;
     format!("{generation}.{index}.{}.{issued}", subject.raft_id)
 }
 
@@ -28,19 +28,19 @@ pub(super) fn key_digest(public_key: &[u8]) -> Vec<u8> {
 }
 
 /// Parses a DER certificate. Returns `None` if it is not a node certificate. Does not verify the signature: either TLS did, or the file is this node's own.
-pub fn names(der: &[u8]) -> Option<CertNames> {
+pub fn parse_names(der: &[u8]) -> Option<CertClaims> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let name = certificate.subject();
     let serial = x509_parser::oid_registry::OID_X509_SERIALNUMBER;
-    let (since, raft_id, issued) = parse_serial_number(&only(name.iter_by_oid(&serial))?)?;
+    let (since, raft_id, issued) = parse_serial_number(&single_value(name.iter_by_oid(&serial))?)?;
     let subject = Subject {
-        node_id: only(name.iter_common_name())?,
-        cluster_id: only(name.iter_organization())?,
+        node_id: single_value(name.iter_common_name())?,
+        cluster_id: single_value(name.iter_organization())?,
         raft_id,
         since,
     };
-    let says_role = only(name.iter_organizational_unit())? == role_name(subject.role());
-    says_role.then(|| CertNames {
+    let role_matches = single_value(name.iter_organizational_unit())? == role_name(subject.role());
+    role_matches.then(|| CertClaims {
         subject,
         issued,
         not_after: certificate.validity().not_after.timestamp(),
@@ -49,18 +49,18 @@ pub fn names(der: &[u8]) -> Option<CertNames> {
 }
 
 /// The value of an attribute that occurs exactly once.
-fn only<'a>(mut values: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Option<String> {
+fn single_value<'a>(mut values: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Option<String> {
     let value = values.next()?.as_str().ok()?.to_string();
     values.next().is_none().then_some(value)
 }
 
-fn parse_serial_number(text: &str) -> Option<(Moment, u64, i64)> {
+fn parse_serial_number(text: &str) -> Option<(LogPosition, u64, i64)> {
     let mut parts = text.split('.');
     let mut number = || parts.next()?.parse::<u64>().ok();
     let (generation, index, raft_id, issued) = (number()?, number()?, number()?, number()?);
-    let is_whole = parts.next().is_none();
-    let since = Moment { generation, index };
-    is_whole.then_some((since, raft_id, i64::try_from(issued).ok()?))
+    let is_exhausted = parts.next().is_none();
+    let since = LogPosition { generation, index };
+    is_exhausted.then_some((since, raft_id, i64::try_from(issued).ok()?))
 }
 
 #[cfg(test)]
@@ -73,7 +73,7 @@ mod tests {
             node_id: "n".into(),
             cluster_id: "c".into(),
             raft_id: 4,
-            since: Moment {
+            since: LogPosition {
                 generation: 2,
                 index: 120,
             },
@@ -91,6 +91,6 @@ mod tests {
 
     #[test]
     fn names_are_read_from_nothing_else() {
-        assert!(names(b"no certificate").is_none());
+        assert!(parse_names(b"no certificate").is_none());
     }
 }

@@ -4,7 +4,7 @@
 //! The proof is signed with a key that only managers have, so a node cannot claim a higher log index than a manager has given it.
 
 use ring::hmac::{HMAC_SHA256, Key, sign, verify};
-use skep_model::Seen;
+use skep_model::CommitProof;
 
 /// A domain separator for this use of the key.
 const DOMAIN: &[u8] = b"skep seen 1";
@@ -14,17 +14,22 @@ fn message(index: u64) -> Vec<u8> {
 }
 
 /// Creates a proof that the log is committed up to `index`.
-pub fn prove(key: &[u8], index: u64) -> Seen {
+pub fn prove(key: &[u8], index: u64) -> CommitProof {
     let tag = sign(&Key::new(HMAC_SHA256, key), &message(index));
-    Seen {
+    CommitProof {
         index,
-        seal: tag.as_ref().to_vec(),
+        signature: tag.as_ref().to_vec(),
     }
 }
 
 /// Verifies a proof. Also false for a proof from before the swarm was recreated from one manager's data.
-pub fn holds(key: &[u8], seen: &Seen) -> bool {
-    verify(&Key::new(HMAC_SHA256, key), &message(seen.index), &seen.seal).is_ok()
+pub fn is_valid(key: &[u8], proof: &CommitProof) -> bool {
+    verify(
+        &Key::new(HMAC_SHA256, key),
+        &message(proof.index),
+        &proof.signature,
+    )
+    .is_ok()
 }
 
 #[cfg(test)]
@@ -34,8 +39,8 @@ mod tests {
     #[test]
     fn no_node_can_claim_more_than_it_was_told() {
         let seen = prove(b"key", 7);
-        assert!(holds(b"key", &seen));
-        assert!(!holds(b"another", &seen));
-        assert!(!holds(b"key", &Seen { index: 8, ..seen }));
+        assert!(is_valid(b"key", &seen));
+        assert!(!is_valid(b"another", &seen));
+        assert!(!is_valid(b"key", &CommitProof { index: 8, ..seen }));
     }
 }

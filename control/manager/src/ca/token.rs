@@ -22,7 +22,7 @@ pub fn root_digest(root_pem: &str) -> [u8; 32] {
 }
 
 /// A token for the root certificate with a secret made from 16 random bytes.
-pub fn make(root_pem: &str, random: [u8; 16]) -> String {
+pub fn generate(root_pem: &str, random: [u8; 16]) -> String {
     format!(
         "{PREFIX}{}-{}",
         base36(&root_digest(root_pem), DIGEST_LEN),
@@ -52,7 +52,7 @@ pub fn parse(text: &str) -> Result<[u8; 32], InvalidToken> {
 }
 
 /// Compares in a time that depends only on the lengths.
-pub fn same(presented: &str, stored: &str) -> bool {
+pub fn constant_time_eq(presented: &str, stored: &str) -> bool {
     if presented.len() != stored.len() {
         return false;
     }
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_token_has_swarm_form_and_names_its_root() {
-        let token = make("root", [255; 16]);
+        let token = generate("root", [255; 16]);
         assert_eq!(token.len(), "SWMTKN-1-".len() + 50 + 1 + 25);
         assert_eq!(parse(&token).unwrap(), root_digest("root"));
         // 2^128 - 1 in base 36.
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn malformed_tokens_are_refused() {
-        let token = make("root", [1; 16]);
+        let token = generate("root", [1; 16]);
         for bad in [
             "",
             "SWMTKN-1-",
@@ -128,12 +128,12 @@ mod tests {
 
     #[test]
     fn comparison_sees_every_byte() {
-        let token = make("root", [1; 16]);
-        assert!(same(&token, &token.clone()));
+        let token = generate("root", [1; 16]);
+        assert!(constant_time_eq(&token, &token.clone()));
         for position in 0..token.len() {
             let mut other = token.clone().into_bytes();
             other[position] ^= 1;
-            assert!(!same(&token, std::str::from_utf8(&other).unwrap()));
+            assert!(!constant_time_eq(&token, std::str::from_utf8(&other).unwrap()));
         }
     }
 

@@ -15,21 +15,21 @@ use skep_orchestrator::state::ClusterState;
 use tokio::sync::mpsc;
 
 use super::samples::{self, Body, Calls};
-use crate::ca::authority::{Authority, KeyRequest, NODE_LIFE};
-use crate::ca::invitation::{awaited_node, invitation};
+use crate::ca::authority::{Authority, DEFAULT_NODE_CERT_LIFETIME, SigningRequest};
+use crate::ca::invitation::{awaited_node, validate_token};
 use crate::ca::token;
 use crate::clock::{Clock, SwarmClock};
-use crate::leader::dispatcher::{Dispatcher, News};
+use crate::leader::dispatcher::{Dispatcher, NodeEvent};
 use crate::raft::record::EntryRecord;
 use crate::raft::types::LogEntry;
 use crate::rpc::contents;
 use crate::rpc::wire::{AgentMessage, IssueRequest, ManagerMessage, NodeStatus};
 
 /// Later calls of an input are ignored, because each input must be quick.
-const CALLS: usize = 6;
+const MAX_CALLS: usize = 6;
 
 #[rustfmt::skip]
-const WORDS: &[&str] = &[
+const DICTIONARY: &[&str] = &[
     "node1aaaaaaaaaaaaaaaaaaaa", "task1", "task2", "id-web", "id-app", "id-ingress", "ingress", "host", "10.0.0.1", "10.0.0.2", "192.0.2.1",
     "10.0.0.0/8", "10.0.1.0/24", "fd00::/8", "fc00::/6", "::/0", "8000::/1", "SSD", "GPU",
 ];
@@ -39,7 +39,7 @@ fn target() -> Target {
         name: "rpc",
         format: Format::Protobuf,
         samples: samples::all(),
-        words: WORDS.iter().map(ToString::to_string).collect(),
+        words: DICTIONARY.iter().map(ToString::to_string).collect(),
         inputs_per_seed: 20,
         seeds: 8,
         memory: 32 << 20,
@@ -54,22 +54,22 @@ fn search_fuzz_rpc() {
 }
 
 fn start() -> Run {
-    let (first, authority) = (World::new(), Authority::make().unwrap());
+    let (first, authority) = (World::new(), Authority::generate().unwrap());
     Box::new(move |input| {
         let Ok(Calls { calls }) = Calls::decode(input) else {
             return;
         };
         let mut world = first.clone();
-        for body in calls.into_iter().take(CALLS).filter_map(|call| call.body) {
+        for body in calls.into_iter().take(MAX_CALLS).filter_map(|call| call.body) {
             handle(&mut world, &authority, body);
         }
         if world.state.index != first.state.index {
             world.age();
-            let changes = Items::default().changes_to(&world.items(WORKER));
+            let changes = Assignments::default().changes_to(&world.items(WORKER));
             let word = ManagerMessage::Assignments(
-                Assignments {
+                AssignmentsMessage {
                     changes,
-                    ..Assignments::default()
+                    ..AssignmentsMessage::default()
                 }
                 .into(),
             );
@@ -81,7 +81,10 @@ fn start() -> Run {
 fn handle(world: &mut World, authority: &Authority, body: Body) {
     let node_id = WORKER.to_string();
     match body {
-        Body::Session(message) => message.message.into_iter().for_each(|word| hear(world, word)),
+        Body::Session(message) => message
+            .message
+            .into_iter()
+            .for_each(|word| handle_message(world, word)),
         Body::CreateAttachment(create) => {
             from_worker(
                 world,
@@ -98,7 +101,7 @@ fn handle(world: &mut World, authority: &Authority, body: Body) {
         Body::KeyRequest(der) => sign(authority, &der),
         Body::Propose(command) => {
             let applied = command.change.map(|change| world.commit(change));
-            if applied.is_some_and(|applied| applied.refused.is_none()) {
+            if applied.is_some_and(|applied| applied.rejection.is_none()) {
                 reach("proposed");
             }
         }
@@ -112,7 +115,7 @@ fn handle(world: &mut World, authority: &Authority, body: Body) {
     }
 }
 
-fn hear(world: &mut World, word: AgentMessage) {
+fn handle_message(world: &mut World, word: AgentMessage) {
     let (sender, mut queue) = mpsc::channel(4);
     let dispatcher = Dispatcher::new(sender, Arc::new(SwarmClock::new(Clock::default())));
     dispatcher.begin(&mut queue);
@@ -122,19 +125,21 @@ fn hear(world: &mut World, word: AgentMessage) {
         .unwrap();
     // The opening node status is empty, and is skipped.
     assert!(queue.try_recv().is_ok());
-    let heard = dispatcher.hear(WORKER, session.id, word);
+    let heard = dispatcher.handle_message(WORKER, session.id, word);
     heard.now_or_never().expect("the queue has room");
     while let Ok(news) = queue.try_recv() {
         let change = match news {
-            News::Node(report) => Change::ReportNode(*report),
-            News::Tasks { node_id, reports, .. } => Change::ReportTasks(ReportTasks { node_id, reports }),
+            NodeEvent::Node(report) => Change::ReportNode(*report),
+            NodeEvent::Tasks { node_id, reports, .. } => {
+                Change::ReportTasks(ReportTasks { node_id, reports })
+            }
         };
         from_worker(world, change);
     }
-    reachability::news(&world.state, &dispatcher.reach());
-    for own in dispatcher.clocks().into_values() {
-        let ahead_s = clock::ahead(&[own.min(0), own.max(0)], own) / SECOND;
-        clock::text(clock::news(0, ahead_s).unwrap_or(0));
+    reachability::cut_off_changes(&world.state, &dispatcher.unreachable_peers());
+    for own in dispatcher.clock_offsets().into_values() {
+        let ahead_s = clock::skew(&[own.min(0), own.max(0)], own) / SECOND;
+        clock::format_skew(clock::skew_update(0, ahead_s).unwrap_or(0));
     }
 }
 
@@ -149,11 +154,11 @@ fn from_worker(world: &mut World, change: Change) {
         rest.tasks.retain(|_, task| task.node_id != WORKER);
         rest.attachments
             .retain(|_, attachment| attachment.node_id != WORKER);
-        rest.resting = Default::default();
+        rest.quarantined = Default::default();
         rest
     };
     let before = others(&world.state);
-    if world.apply(change).refused.is_none() {
+    if world.apply(change).rejection.is_none() {
         reach("heard");
     }
     assert!(
@@ -168,7 +173,7 @@ fn from_worker(world: &mut World, change: Change) {
 fn join(world: &mut World, request: IssueRequest) {
     if token::parse(&request.token).is_ok() {
         let cluster = world.state.cluster.as_ref().unwrap();
-        assert!(invitation(cluster, &request.token, world.now).is_none());
+        assert!(validate_token(cluster, &request.token, world.now).is_none());
         assert!(awaited_node(&world.state, &request.token).is_none());
     }
     let node = Node {
@@ -180,12 +185,12 @@ fn join(world: &mut World, request: IssueRequest) {
         address: request.address,
         data_path_address: request.data_path_address,
         description: request.description,
-        newest_level: request.newest_level,
+        max_level: request.newest_level,
         ..Node::default()
     };
     if world
         .commit(Change::CreateNode(CreateNode { node }))
-        .refused
+        .rejection
         .is_none()
     {
         reach("joined");
@@ -195,16 +200,18 @@ fn join(world: &mut World, request: IssueRequest) {
 fn sign(authority: &Authority, der: &[u8]) {
     let text = STANDARD.encode(der);
     let pem = format!("-----BEGIN CERTIFICATE REQUEST-----\n{text}\n-----END CERTIFICATE REQUEST-----\n");
-    let Ok(request) = KeyRequest::read(&pem) else {
+    let Ok(request) = SigningRequest::from_pem(&pem) else {
         return;
     };
     let subject = Subject {
         node_id: WORKER.to_string(),
         cluster_id: "cluster".to_string(),
         raft_id: 0,
-        since: Moment::default(),
+        since: LogPosition::default(),
     };
-    let pem = authority.sign(&request, &subject, 0, NODE_LIFE).unwrap();
+    let pem = authority
+        .sign(&request, &subject, 0, DEFAULT_NODE_CERT_LIFETIME)
+        .unwrap();
     let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).unwrap();
     let certificate = block.parse_x509().unwrap();
     assert!(!certificate.is_ca() && certificate.subject().to_string().contains(WORKER));

@@ -52,26 +52,26 @@ pub fn all() -> Vec<Vec<u8>> {
         }
         .encode_to_vec()
     };
-    let lists = [of_worker(), vec![vec![issue()]], of_manager()];
+    let lists = [worker_calls(), vec![vec![issue()]], manager_calls()];
     lists.into_iter().flatten().map(encode).collect()
 }
 
-fn say(word: AgentMessage) -> Body {
+fn session_call(word: AgentMessage) -> Body {
     Body::Session(Box::new(NodeToManager { message: Some(word) }))
 }
 
 fn hello(hostname: &str) -> Body {
-    say(AgentMessage::Status(NodeStatus {
+    session_call(AgentMessage::Status(NodeStatus {
         description: Some(description(hostname)),
         address: "192.0.2.2".to_string(),
         data_path_address: "192.0.2.2".to_string(),
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         reach: Some(Reachability { unreachable: vec![1] }),
         ..NodeStatus::default()
     }))
 }
 
-fn of_worker() -> Vec<Vec<Body>> {
+fn worker_calls() -> Vec<Vec<Body>> {
     let world = World::new();
     // One of the tasks belongs to the manager's node.
     let reports = world.state.tasks.keys().map(|task_id| TaskReport {
@@ -105,26 +105,26 @@ fn of_worker() -> Vec<Vec<Body>> {
         vec![hello("two")],
         vec![hello(MANAGER)],
         vec![
-            say(AgentMessage::Heartbeat(NodeHeartbeat { now: world.now })),
-            say(AgentMessage::Applied(1)),
+            session_call(AgentMessage::Heartbeat(NodeHeartbeat { now: world.now })),
+            session_call(AgentMessage::Applied(1)),
         ],
-        vec![say(AgentMessage::Report(Report { reports }))],
+        vec![session_call(AgentMessage::Report(Report { reports }))],
         vec![Body::CreateAttachment(attach), Body::UpdateAttachment(attached)],
     ]
 }
 
 fn issue() -> Body {
     Body::Issue(Box::new(IssueRequest {
-        token: token::make("", [7; 16]),
+        token: token::generate("", [7; 16]),
         availability: Availability::Pause as i32,
         address: "192.0.2.3".to_string(),
         description: Some(description("three")),
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         ..IssueRequest::default()
     }))
 }
 
-fn of_manager() -> Vec<Vec<Body>> {
+fn manager_calls() -> Vec<Vec<Body>> {
     let mut spec = service_spec("web");
     spec.task.force_update = 1;
     let create = CreateTask {

@@ -15,7 +15,7 @@ use super::members::Members;
 use crate::raft::propose::Proposer;
 use crate::rpc::wire::StateHash;
 
-const LOOK: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Hashes by index.
 type Hashes = BTreeMap<u64, Vec<u8>>;
@@ -28,9 +28,9 @@ fn by_index(hashes: Vec<StateHash>) -> Hashes {
 }
 
 /// The first index at which a majority of the voters share a hash that differs from this member's.
-fn differs_at(raft_id: u64, voters: &BTreeSet<u64>, told: &BTreeMap<u64, Hashes>) -> Option<u64> {
-    let own = told.get(&raft_id)?;
-    let others = || told.iter().filter(|(id, _)| voters.contains(id));
+fn differs_at(raft_id: u64, voters: &BTreeSet<u64>, reported: &BTreeMap<u64, Hashes>) -> Option<u64> {
+    let own = reported.get(&raft_id)?;
+    let others = || reported.iter().filter(|(id, _)| voters.contains(id));
     let is_outvoted = |index: &u64, hash: &Vec<u8>| {
         let mut counts: BTreeMap<&Vec<u8>, usize> = BTreeMap::new();
         for theirs in others().filter_map(|(_, hashes)| hashes.get(index)) {
@@ -49,7 +49,7 @@ pub struct Audit {
     proposer: Arc<Proposer>,
     members: Arc<Members>,
     /// The hashes that each member has reported, by Raft id.
-    told: Mutex<BTreeMap<u64, Hashes>>,
+    reported: Mutex<BTreeMap<u64, Hashes>>,
 }
 
 impl Audit {
@@ -57,15 +57,15 @@ impl Audit {
         Audit {
             proposer,
             members,
-            told: Mutex::default(),
+            reported: Mutex::default(),
         }
     }
 
     /// Records a member's hashes. If its state has diverged from the others', removes it as a voter and returns the index of the divergence.
-    pub fn hear(&self, raft_id: u64, hashes: Vec<StateHash>) -> Option<u64> {
+    pub fn handle_hashes(&self, raft_id: u64, hashes: Vec<StateHash>) -> Option<u64> {
         let index = self.compare(raft_id, hashes)?;
         let group = self.proposer.group();
-        if !group.keeps_quorum(raft_id, &group.answering()) {
+        if !group.keeps_quorum(raft_id, &group.reachable_members()) {
             tracing::error!(
                 raft_id,
                 index,
@@ -89,21 +89,21 @@ impl Audit {
 
     fn compare(&self, raft_id: u64, hashes: Vec<StateHash>) -> Option<u64> {
         let voters = self.members.voters();
-        let mut told = self.told.lock();
-        told.retain(|id, _| voters.contains(id));
-        told.insert(raft_id, by_index(hashes));
-        told.insert(
+        let mut reported = self.reported.lock();
+        reported.retain(|id, _| voters.contains(id));
+        reported.insert(raft_id, by_index(hashes));
+        reported.insert(
             self.proposer.group().raft_id(),
             by_index(self.proposer.group().hashes()),
         );
-        differs_at(raft_id, &voters, &told)
+        differs_at(raft_id, &voters, &reported)
     }
 }
 
 /// Runs while this manager leads. Transfers leadership if this manager's own state has diverged.
 pub async fn watch(audit: Arc<Audit>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let own = audit.proposer.group().raft_id();
         let hashes = audit.proposer.group().hashes();
         if let Some(index) = audit.compare(own, hashes) {
@@ -111,7 +111,7 @@ pub async fn watch(audit: Arc<Audit>) {
                 index,
                 "the state of this manager, which leads, differs from that of the others"
             );
-            audit.proposer.hand_over().await;
+            audit.proposer.transfer_leadership().await;
         }
     }
 }

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use skep_common::chain;
 use skep_model::*;
-use skep_orchestrator::clock::{ahead, news};
+use skep_orchestrator::clock::{skew, skew_update};
 
 use super::dispatcher::Dispatcher;
 use super::log::Log;
 
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs while this manager leads.
 pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     loop {
-        tokio::time::sleep(LOOK).await;
-        let clocks = dispatcher.clocks();
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let clocks = dispatcher.clock_offsets();
         let mut all: Vec<Nanos> = clocks.values().copied().collect();
         all.sort_unstable();
         let state = log.state().borrow().clone();
@@ -25,15 +25,15 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
             let Some(node) = state.nodes.get(node_id) else {
                 continue;
             };
-            let Some(told) = news(node.clock_ahead_s, ahead(&all, *own) / 1_000_000_000) else {
+            let Some(skew_s) = skew_update(node.clock_ahead_s, skew(&all, *own) / 1_000_000_000) else {
                 continue;
             };
-            if told != 0 {
-                tracing::warn!(node_id, ahead_s = told, "a node's clock is wrong");
+            if skew_s != 0 {
+                tracing::warn!(node_id, ahead_s = skew_s, "a node's clock is wrong");
             }
             let report = ReportNode {
                 id: node_id.clone(),
-                clock_ahead_s: Some(told),
+                clock_ahead_s: Some(skew_s),
                 ..Default::default()
             };
             if let Err(error) = log.propose(Change::ReportNode(report)).await {

@@ -24,19 +24,19 @@ use crate::rpc::wire::{
 };
 
 /// The max number of queued messages for a slow node. While the queue is full, the node gets nothing new. Afterwards it gets the difference to the newest state.
-const WORDS: usize = 16;
+const MESSAGE_QUEUE_CAPACITY: usize = 16;
 /// The max number of queued log and tunnel requests for a node. Further callers wait.
-const ORDERS: usize = 16;
+const REQUEST_QUEUE_CAPACITY: usize = 16;
 /// swarmkit's default. `ClusterSpec` can override it.
-const HEARTBEAT: Duration = Duration::from_secs(5);
+const DEFAULT_HEARTBEAT_PERIOD: Duration = Duration::from_secs(5);
 /// How often a session that is blocked on the event queue advances its node's last heartbeat time.
-const EXCUSE: Duration = Duration::from_millis(250);
+const HEARTBEAT_EXTENSION_INTERVAL: Duration = Duration::from_millis(250);
 
 pub struct Dispatcher {
     /// Every heartbeat takes this lock, so assignments must not be computed while holding it.
     inner: Mutex<Inner>,
     wake: Notify,
-    news: mpsc::Sender<News>,
+    events: mpsc::Sender<NodeEvent>,
     clock: Arc<SwarmClock>,
 }
 
@@ -48,9 +48,9 @@ struct Inner {
     heartbeat: Option<Duration>,
     sessions: BTreeMap<String, Session>,
     /// The time of each node's last heartbeat or session start, including ended sessions. See also [`Dispatcher::excuse`].
-    heard: BTreeMap<String, Instant>,
+    last_heartbeats: BTreeMap<String, Instant>,
     /// How far each node's clock was ahead of this manager's at its last heartbeat.
-    clocks: BTreeMap<String, Nanos>,
+    clock_offsets: BTreeMap<String, Nanos>,
 }
 
 struct Session {
@@ -58,25 +58,25 @@ struct Session {
     /// Where the node's connection comes from.
     source: Option<IpAddr>,
     /// The node's latest status.
-    hello: NodeStatus,
+    status: NodeStatus,
     /// [`NodeStatus::peers_digest`] of the first greeting.
     peers_digest: Vec<u8>,
-    words: mpsc::Sender<ManagerMessage>,
+    messages: mpsc::Sender<ManagerMessage>,
     /// A separate queue, so that many requests never delay assignments.
-    orders: mpsc::Sender<ManagerMessage>,
+    requests: mpsc::Sender<ManagerMessage>,
     ended: CancellationToken,
     progress: Progress,
 }
 
 /// The half of a session that the gRPC stream owns.
-pub struct Opened {
+pub struct OpenedSession {
     pub id: u64,
     /// Starts with the welcome message.
-    pub words: mpsc::Receiver<ManagerMessage>,
-    pub orders: mpsc::Receiver<ManagerMessage>,
+    pub messages: mpsc::Receiver<ManagerMessage>,
+    pub requests: mpsc::Receiver<ManagerMessage>,
     pub ended: CancellationToken,
     /// The initial status, if the event queue was full. The caller must pass it to [`Dispatcher::hear`] before the node's other messages.
-    pub unheard: Option<NodeStatus>,
+    pub pending_status: Option<NodeStatus>,
 }
 
 /// Two machines claim to be the same node, because one has a copy of the other's disk.
@@ -84,38 +84,38 @@ pub struct Opened {
 #[error(
     "another machine, at {at}, is this node already. If this machine has a copy of its disk, run `docker swarm leave --force` here and join again"
 )]
-pub struct Copied {
+pub struct DuplicateNodeError {
     at: IpAddr,
 }
 
 /// The state that a node last reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct ReportedState {
     pub state: NodeState,
     pub message: String,
 }
 
 /// A node's liveness, according to its heartbeats.
-pub struct Pulse {
+pub struct NodeLiveness {
     /// `None` if this leader has never heard from the node.
-    pub heard: Option<Instant>,
+    pub last_heartbeat: Option<Instant>,
     /// `None` while the node has no session.
-    pub said: Option<Said>,
+    pub reported: Option<ReportedState>,
 }
 
 impl Dispatcher {
-    pub fn new(news: mpsc::Sender<News>, clock: Arc<SwarmClock>) -> Dispatcher {
+    pub fn new(events: mpsc::Sender<NodeEvent>, clock: Arc<SwarmClock>) -> Dispatcher {
         Dispatcher {
             inner: Mutex::new(Inner::default()),
             wake: Notify::new(),
-            news,
+            events,
             clock,
         }
     }
 
-    /// Starts accepting sessions. Drops the events left in `news` from an earlier term: a node may have died or moved since, and it reports everything again in its next session.
-    pub fn begin(&self, news: &mut mpsc::Receiver<News>) {
-        while news.try_recv().is_ok() {}
+    /// Starts accepting sessions. Drops the events left in `events` from an earlier term: a node may have died or moved since, and it reports everything again in its next session.
+    pub fn begin(&self, events: &mut mpsc::Receiver<NodeEvent>) {
+        while events.try_recv().is_ok() {}
         let mut inner = self.inner.lock();
         *inner = Inner {
             since: Some(Instant::now()),
@@ -142,119 +142,127 @@ impl Dispatcher {
         &self,
         node_id: &str,
         source: Option<IpAddr>,
-        hello: NodeStatus,
-    ) -> Result<Option<Opened>, Copied> {
+        status: NodeStatus,
+    ) -> Result<Option<OpenedSession>, DuplicateNodeError> {
         // A node that connects from its advertised address is the original.
-        if source.is_none_or(|source| source.to_string() != hello.address) {
+        if source.is_none_or(|source| source.to_string() != status.address) {
             self.check_source(node_id, source)?;
         }
-        Ok(self.open_checked(node_id, source, hello))
+        Ok(self.open_checked(node_id, source, status))
     }
 
     /// # Errors
     /// Another machine has a session as this node, and sent a heartbeat recently.
-    pub fn check_source(&self, node_id: &str, source: Option<IpAddr>) -> Result<(), Copied> {
+    pub fn check_source(&self, node_id: &str, source: Option<IpAddr>) -> Result<(), DuplicateNodeError> {
         let inner = self.inner.lock();
-        let patience = inner.heartbeat.unwrap_or(HEARTBEAT) * 2;
-        let is_heard = inner.heard.get(node_id).is_some_and(|at| at.elapsed() < patience);
+        let max_age = inner.heartbeat.unwrap_or(DEFAULT_HEARTBEAT_PERIOD) * 2;
+        let is_alive = inner
+            .last_heartbeats
+            .get(node_id)
+            .is_some_and(|at| at.elapsed() < max_age);
         let known = inner.sessions.get(node_id).and_then(|session| session.source);
-        match known.filter(|_| is_heard) {
-            Some(at) if source.is_some_and(|source| source != at) => Err(Copied { at }),
+        match known.filter(|_| is_alive) {
+            Some(at) if source.is_some_and(|source| source != at) => Err(DuplicateNodeError { at }),
             _ => Ok(()),
         }
     }
 
-    fn open_checked(&self, node_id: &str, source: Option<IpAddr>, hello: NodeStatus) -> Option<Opened> {
-        let (words, receiver) = mpsc::channel(WORDS);
-        let (orders, ordered) = mpsc::channel(ORDERS);
+    fn open_checked(
+        &self,
+        node_id: &str,
+        source: Option<IpAddr>,
+        status: NodeStatus,
+    ) -> Option<OpenedSession> {
+        let (messages, receiver) = mpsc::channel(MESSAGE_QUEUE_CAPACITY);
+        let (requests, request_receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let ended = CancellationToken::new();
         let mut inner = self.inner.lock();
         inner.since?;
         inner.next_id += 1;
         let id = inner.next_id;
-        let heartbeat = inner.heartbeat.unwrap_or(HEARTBEAT);
-        let news = News::Node(Box::new(hello.report(node_id)));
-        words.try_send(welcome(heartbeat)).ok()?;
-        let unheard = self.news.try_send(news).is_err().then(|| hello.clone());
+        let heartbeat = inner.heartbeat.unwrap_or(DEFAULT_HEARTBEAT_PERIOD);
+        let event = NodeEvent::Node(Box::new(status.report(node_id)));
+        messages.try_send(welcome(heartbeat)).ok()?;
+        let pending_status = self.events.try_send(event).is_err().then(|| status.clone());
         let session = Session {
             id,
             source,
-            peers_digest: hello.peers_digest.clone(),
-            hello,
-            words,
-            orders,
+            peers_digest: status.peers_digest.clone(),
+            status,
+            messages,
+            requests,
             ended: ended.clone(),
             progress: Progress::default(),
         };
-        inner.heard.insert(node_id.to_string(), Instant::now());
+        inner.last_heartbeats.insert(node_id.to_string(), Instant::now());
         if let Some(older) = inner.sessions.insert(node_id.to_string(), session) {
             older.finish();
         }
         drop(inner);
         self.wake.notify_one();
-        Some(Opened {
+        Some(OpenedSession {
             id,
-            words: receiver,
-            orders: ordered,
+            messages: receiver,
+            requests: request_receiver,
             ended,
-            unheard,
+            pending_status,
         })
     }
 
     /// Handles a message from a node's session.
-    pub async fn hear(&self, node_id: &str, id: u64, word: AgentMessage) {
+    pub async fn handle_message(&self, node_id: &str, id: u64, message: AgentMessage) {
         let ended = {
             let mut inner = self.inner.lock();
             let Some(session) = inner.sessions.get_mut(node_id).filter(|session| session.id == id) else {
                 return;
             };
             let ended = session.ended.clone();
-            if let AgentMessage::Applied(index) = &word
+            if let AgentMessage::Applied(index) = &message
                 && session.progress.acknowledge(*index)
             {
                 self.wake.notify_one();
             }
-            if let AgentMessage::Status(hello) = &word {
-                session.hello.clone_from(hello);
+            if let AgentMessage::Status(status) = &message {
+                session.status.clone_from(status);
             }
             // Only heartbeats count, as in Swarm. Otherwise the death of a node right after a report would be detected up to a period later.
-            if let AgentMessage::Heartbeat(beat) = &word {
-                inner.heard.insert(node_id.to_string(), Instant::now());
+            if let AgentMessage::Heartbeat(beat) = &message {
+                inner.last_heartbeats.insert(node_id.to_string(), Instant::now());
                 let ahead = beat.now.saturating_sub(self.clock.now());
-                inner.clocks.insert(node_id.to_string(), ahead);
+                inner.clock_offsets.insert(node_id.to_string(), ahead);
             }
             ended
         };
-        let news = match word {
+        let event = match message {
             AgentMessage::Heartbeat(_) | AgentMessage::Applied(_) => return,
             AgentMessage::Report(Report { mut reports }) => {
                 reports
                     .iter_mut()
-                    .for_each(|report| size::clip_status(&mut report.status));
-                News::Tasks {
+                    .for_each(|report| size::truncate_status(&mut report.status));
+                NodeEvent::Tasks {
                     node_id: node_id.to_string(),
                     session: id,
                     reports,
                 }
             }
-            AgentMessage::Status(hello) => News::Node(Box::new(hello.report(node_id))),
+            AgentMessage::Status(status) => NodeEvent::Node(Box::new(status.report(node_id))),
         };
         // An event that is blocked on the queue must not outlive its session.
         tokio::select! {
             biased;
             () = ended.cancelled() => {}
-            Ok(()) = self.news.send(news) => {}
-            () = self.excuse(node_id) => {}
+            Ok(()) = self.events.send(event) => {}
+            () = self.extend_heartbeat(node_id) => {}
         }
     }
 
     /// Keeps advancing the node's last heartbeat time while its heartbeats go unread because the event queue is full. Never returns.
-    async fn excuse(&self, node_id: &str) {
+    async fn extend_heartbeat(&self, node_id: &str) {
         loop {
             let began = Instant::now();
-            tokio::time::sleep(EXCUSE).await;
-            if let Some(heard) = self.inner.lock().heard.get_mut(node_id) {
-                *heard = (*heard + began.elapsed()).min(Instant::now());
+            tokio::time::sleep(HEARTBEAT_EXTENSION_INTERVAL).await;
+            if let Some(last_heartbeat) = self.inner.lock().last_heartbeats.get_mut(node_id) {
+                *last_heartbeat = (*last_heartbeat + began.elapsed()).min(Instant::now());
             }
         }
     }
@@ -283,33 +291,33 @@ impl Dispatcher {
     }
 
     /// Forwards another manager's request to a node, if this manager leads.
-    pub async fn pass_on(&self, node_id: &str, order: ManagerMessage) -> ForwardResponse {
-        let leads = self.since().is_some();
-        let told = leads && self.order(node_id, order).await;
+    pub async fn forward_request(&self, node_id: &str, request: ManagerMessage) -> ForwardResponse {
+        let leads = self.leader_since().is_some();
+        let is_sent = leads && self.send_request(node_id, request).await;
         ForwardResponse {
             is_leader: leads,
-            delivered: told,
+            delivered: is_sent,
         }
     }
 
     /// Sends a node a request, and waits while its queue is full. Returns false if the node has no session here, or the session ends.
-    async fn order(&self, node_id: &str, order: ManagerMessage) -> bool {
-        let queue = |session: &Session| (session.orders.clone(), session.ended.clone());
-        let Some((orders, ended)) = self.inner.lock().sessions.get(node_id).map(queue) else {
+    async fn send_request(&self, node_id: &str, order: ManagerMessage) -> bool {
+        let queue = |session: &Session| (session.requests.clone(), session.ended.clone());
+        let Some((requests, ended)) = self.inner.lock().sessions.get(node_id).map(queue) else {
             return false;
         };
         ended
-            .run_until_cancelled(orders.send(order))
+            .run_until_cancelled(requests.send(order))
             .await
             .is_some_and(|sent| sent.is_ok())
     }
 
     /// Sends the commit proof to all sessions. A node with a full queue gets the next one.
-    pub fn tell_seen(&self, seen: &Seen) {
+    pub fn broadcast_commit_proof(&self, proof: &CommitProof) {
         for (node_id, session) in &self.inner.lock().sessions {
             if session
-                .words
-                .try_send(ManagerMessage::Seen(seen.clone()))
+                .messages
+                .try_send(ManagerMessage::Seen(proof.clone()))
                 .is_err()
             {
                 tracing::debug!(node_id, "a slow node misses a commit proof");
@@ -318,57 +326,59 @@ impl Dispatcher {
     }
 
     /// When this manager began to lead.
-    pub fn since(&self) -> Option<Instant> {
+    pub fn leader_since(&self) -> Option<Instant> {
         self.inner.lock().since
     }
 
-    pub fn pulse(&self, node_id: &str) -> Pulse {
+    pub fn liveness(&self, node_id: &str) -> NodeLiveness {
         let inner = self.inner.lock();
-        Pulse {
-            heard: inner.heard.get(node_id).copied(),
-            said: inner.sessions.get(node_id).map(|session| Said {
-                state: session.hello.state(),
-                message: session.hello.problems(),
+        NodeLiveness {
+            last_heartbeat: inner.last_heartbeats.get(node_id).copied(),
+            reported: inner.sessions.get(node_id).map(|session| ReportedState {
+                state: session.status.state(),
+                message: session.status.problems(),
             }),
         }
     }
 
     /// The clock offset of each node that has sent a heartbeat, all relative to the same clock.
-    pub fn clocks(&self) -> BTreeMap<String, Nanos> {
-        self.inner.lock().clocks.clone()
+    pub fn clock_offsets(&self) -> BTreeMap<String, Nanos> {
+        self.inner.lock().clock_offsets.clone()
     }
 
     /// For each node in session that has tested its network: the indexes of the nodes that it cannot reach, or that cannot reach it.
-    pub fn reach(&self) -> BTreeMap<String, BTreeSet<u32>> {
+    pub fn unreachable_peers(&self) -> BTreeMap<String, BTreeSet<u32>> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
-        let told = sessions.filter_map(|(node_id, session)| Some((node_id, session.hello.reach.as_ref()?)));
-        told.map(|(node_id, reach)| (node_id.clone(), reach.unreachable.iter().copied().collect()))
+        let reported =
+            sessions.filter_map(|(node_id, session)| Some((node_id, session.status.reach.as_ref()?)));
+        reported
+            .map(|(node_id, reach)| (node_id.clone(), reach.unreachable.iter().copied().collect()))
             .collect()
     }
 
     /// For each node in session: the Raft index up to which its tables reflect the state.
-    pub fn tables(&self) -> BTreeMap<String, u64> {
+    pub fn applied_indexes(&self) -> BTreeMap<String, u64> {
         let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
         sessions
-            .map(|(node_id, session)| (node_id.clone(), session.progress.clean()))
+            .map(|(node_id, session)| (node_id.clone(), session.progress.applied_index()))
             .collect()
     }
 }
 
 impl Inner {
     /// Sends a changed heartbeat period to all sessions. Nodes get the same grace period as after a leader change.
-    fn beat(&mut self, period: Duration) {
+    fn set_heartbeat_period(&mut self, period: Duration) {
         // A session that opened before the term's first round received the default.
-        if self.heartbeat.replace(period).unwrap_or(HEARTBEAT) == period {
+        if self.heartbeat.replace(period).unwrap_or(DEFAULT_HEARTBEAT_PERIOD) == period {
             return;
         }
         self.since = self.since.map(|_| Instant::now());
-        let word = welcome(period);
+        let message = welcome(period);
         for (node_id, session) in &self.sessions {
             // A node with a full queue times out, and gets the period in its next session.
-            if session.words.try_send(word.clone()).is_err() {
+            if session.messages.try_send(message.clone()).is_err() {
                 tracing::debug!(node_id, "a slow node misses the new heartbeat period");
             }
         }
@@ -385,7 +395,7 @@ impl Session {
     fn finish(self) {
         // If the queue is full, the node still sees the stream end.
         if self
-            .words
+            .messages
             .try_send(ManagerMessage::Redirect(Redirect::default()))
             .is_err()
         {
@@ -404,11 +414,11 @@ pub fn heartbeat_period(state: &ClusterState) -> Duration {
     nanos
         .and_then(|nanos| u64::try_from(nanos).ok())
         .filter(|n| *n > 0)
-        .map_or(HEARTBEAT, Duration::from_nanos)
+        .map_or(DEFAULT_HEARTBEAT_PERIOD, Duration::from_nanos)
 }
 
 /// A report from a node, queued for the Raft log.
-pub enum News {
+pub enum NodeEvent {
     Node(Box<ReportNode>),
     Tasks {
         node_id: String,

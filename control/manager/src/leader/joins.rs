@@ -15,22 +15,22 @@ use skep_model::{Node, ReportNode, Role};
 use tokio::time::{Instant, timeout};
 
 use super::members::{MemberError, Members};
-use crate::raft::catch_up::{caught_up, copy_bytes};
+use crate::raft::catch_up::{bytes_to_copy, wait_caught_up};
 use crate::raft::group::Group;
-use crate::raft::network::patience;
-use crate::raft::pulse::Pulses;
+use crate::raft::network::rpc_timeout;
+use crate::raft::pulse::Heartbeats;
 use crate::raft::types::Member;
 
 /// How long a new manager may take to respond at its advertised address.
-const REACH_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one request waits for the learner to catch up.
-const WAIT: Duration = Duration::from_secs(3);
+const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
 /// A join has failed when the newcomer has sent no request, or no response, for this long.
-const ABANDONED: Duration = Duration::from_secs(30);
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The outcome of one join request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Joining {
+pub enum JoinStatus {
     Voter,
     CatchingUp,
     /// This manager does not lead, or cannot commit now. The newcomer retries.
@@ -40,8 +40,8 @@ pub enum Joining {
 #[derive(Clone, Copy)]
 struct Attempt {
     term: u64,
-    began: Instant,
-    asked: Instant,
+    started_at: Instant,
+    last_request: Instant,
 }
 
 /// The joins in progress, by Raft id.
@@ -50,25 +50,25 @@ struct Attempts(Mutex<BTreeMap<u64, Attempt>>);
 
 impl Attempts {
     /// Records a join request. Returns how long the join has taken in this term.
-    fn ask(&self, raft_id: u64, term: u64) -> Duration {
-        let mut attempts = self.of_term(term);
+    fn record_request(&self, raft_id: u64, term: u64) -> Duration {
+        let mut attempts = self.for_term(term);
         let attempt = attempts.entry(raft_id).or_insert_with(|| Attempt::new(term));
-        attempt.asked = Instant::now();
-        attempt.began.elapsed()
+        attempt.last_request = Instant::now();
+        attempt.started_at.elapsed()
     }
 
     /// Whether the newcomer has sent no request for too long. The time counts from when this term first saw the newcomer.
     fn is_abandoned(&self, raft_id: u64, term: u64) -> bool {
-        let mut attempts = self.of_term(term);
+        let mut attempts = self.for_term(term);
         let attempt = attempts.entry(raft_id).or_insert_with(|| Attempt::new(term));
-        attempt.asked.elapsed() >= ABANDONED
+        attempt.last_request.elapsed() >= ABANDON_TIMEOUT
     }
 
     fn end(&self, raft_id: u64, term: u64) {
-        self.of_term(term).remove(&raft_id);
+        self.for_term(term).remove(&raft_id);
     }
 
-    fn of_term(&self, term: u64) -> MutexGuard<'_, BTreeMap<u64, Attempt>> {
+    fn for_term(&self, term: u64) -> MutexGuard<'_, BTreeMap<u64, Attempt>> {
         let mut attempts = self.0.lock();
         attempts.retain(|_, attempt| attempt.term == term);
         attempts
@@ -80,14 +80,14 @@ impl Attempt {
         let now = Instant::now();
         Attempt {
             term,
-            began: now,
-            asked: now,
+            started_at: now,
+            last_request: now,
         }
     }
 }
 
-fn not_in_reach(member: &Member) -> MemberError {
-    MemberError::NotInReach {
+fn unreachable_error(member: &Member) -> MemberError {
+    MemberError::Unreachable {
         address: member.address.clone(),
     }
 }
@@ -95,16 +95,16 @@ fn not_in_reach(member: &Member) -> MemberError {
 /// Adds new managers, on the leader.
 pub struct Joins {
     group: Arc<Group>,
-    pulses: Arc<Pulses>,
+    heartbeats: Arc<Heartbeats>,
     members: Arc<Members>,
     attempts: Attempts,
 }
 
 impl Joins {
-    pub fn new(group: Arc<Group>, pulses: Arc<Pulses>, members: Arc<Members>) -> Joins {
+    pub fn new(group: Arc<Group>, heartbeats: Arc<Heartbeats>, members: Arc<Members>) -> Joins {
         Joins {
             group,
-            pulses,
+            heartbeats,
             members,
             attempts: Attempts::default(),
         }
@@ -114,9 +114,9 @@ impl Joins {
     ///
     /// # Errors
     /// The join has failed and was undone, or a voter cannot be reached at its new address.
-    pub async fn join(&self, node_id: &str, address: Option<&str>) -> Result<Joining, MemberError> {
-        if !self.group.leads() {
-            return Ok(Joining::Undecided);
+    pub async fn join(&self, node_id: &str, address: Option<&str>) -> Result<JoinStatus, MemberError> {
+        if !self.group.is_leader() {
+            return Ok(JoinStatus::Undecided);
         }
         let node = self.members.node(node_id);
         let node = node.ok_or_else(|| MemberError::NotManager(node_id.to_string()))?;
@@ -126,13 +126,15 @@ impl Joins {
         };
         let is_voter = self.members.voters().contains(&node.raft_id);
         let step = if is_voter {
-            self.place(&node, &member).await.map(|()| Joining::Voter)
+            self.register_member(&node, &member)
+                .await
+                .map(|()| JoinStatus::Voter)
         } else {
             self.add(&node, &member).await
         };
         let failure = match step {
             Ok(joining) => return Ok(joining),
-            Err(error) if error.is_passing() => error,
+            Err(error) if error.is_transient() => error,
             Err(error) if is_voter => return Err(error),
             Err(error) => match self.undo_join(&node, address.is_none()).await {
                 Ok(()) => return Err(error),
@@ -140,70 +142,70 @@ impl Joins {
             },
         };
         tracing::warn!(node_id, error = %chain(&failure), "a join has to be tried again");
-        Ok(Joining::Undecided)
+        Ok(JoinStatus::Undecided)
     }
 
-    async fn add(&self, node: &Node, member: &Member) -> Result<Joining, MemberError> {
-        self.check_wanted(node)?;
+    async fn add(&self, node: &Node, member: &Member) -> Result<JoinStatus, MemberError> {
+        self.check_still_manager(node)?;
         let (raft_id, term) = (node.raft_id, self.group.term());
-        let taken = self.attempts.ask(raft_id, term);
-        self.place(node, member).await?;
-        if timeout(WAIT, caught_up(&self.group, raft_id)).await == Ok(true) {
-            let _turn = self.members.turn().await;
-            self.check_wanted(node)?;
-            if self.pulses.can_add(raft_id).await {
+        let elapsed = self.attempts.record_request(raft_id, term);
+        self.register_member(node, member).await?;
+        if timeout(CATCH_UP_WAIT, wait_caught_up(&self.group, raft_id)).await == Ok(true) {
+            let _guard = self.members.lock_changes().await;
+            self.check_still_manager(node)?;
+            if self.heartbeats.can_add(raft_id).await {
                 self.members
                     .change(ChangeMembers::AddVoterIds(BTreeSet::from([raft_id])))
                     .await?;
                 self.attempts.end(raft_id, term);
-                return Ok(Joining::Voter);
+                return Ok(JoinStatus::Voter);
             }
         }
-        let last_sign = self.group.peers().last_sign(raft_id);
-        if last_sign.map_or(taken, |at| at.elapsed().min(taken)) > ABANDONED {
-            return Err(not_in_reach(member));
+        let last_contact = self.group.peers().last_activity(raft_id);
+        if last_contact.map_or(elapsed, |at| at.elapsed().min(elapsed)) > ABANDON_TIMEOUT {
+            return Err(unreachable_error(member));
         }
-        let bytes = copy_bytes(&self.group);
-        if taken > ABANDONED + patience(bytes) {
+        let bytes = bytes_to_copy(&self.group);
+        if elapsed > ABANDON_TIMEOUT + rpc_timeout(bytes) {
             return Err(MemberError::TooSlow {
                 mib: bytes.div_ceil(1 << 20),
-                seconds: taken.as_secs(),
+                seconds: elapsed.as_secs(),
             });
         }
-        Ok(Joining::CatchingUp)
+        Ok(JoinStatus::CatchingUp)
     }
 
     /// A node may be demoted, or may leave, while it catches up.
-    fn check_wanted(&self, asking: &Node) -> Result<(), MemberError> {
-        let is_wanted = self.members.node(&asking.id).is_some_and(|node| {
+    fn check_still_manager(&self, requester: &Node) -> Result<(), MemberError> {
+        let is_wanted = self.members.node(&requester.id).is_some_and(|node| {
             let stays = node.spec.role() == Role::Manager && !node.has_left;
-            stays && node.raft_id != 0 && node.raft_id == asking.raft_id
+            stays && node.raft_id != 0 && node.raft_id == requester.raft_id
         });
         if is_wanted {
             Ok(())
         } else {
-            Err(MemberError::NotManager(asking.id.clone()))
+            Err(MemberError::NotManager(requester.id.clone()))
         }
     }
 
     /// Records a manager's address in the Raft group and in the state. A manager that is not yet a member becomes a learner.
     ///
     /// The Raft group is updated first, because any other commit may need this member. The entry takes effect as soon as it is in the leader's log.
-    async fn place(&self, node: &Node, member: &Member) -> Result<(), MemberError> {
+    async fn register_member(&self, node: &Node, member: &Member) -> Result<(), MemberError> {
         if self.group.membership().get_node(&node.raft_id) != Some(member) {
             if node.raft_id != self.group.raft_id() {
-                self.reach(member).await?;
+                self.check_reachable(member).await?;
             }
-            let _turn = self.members.turn().await;
-            let placed = BTreeMap::from([(node.raft_id, member.clone())]);
-            self.members.change(ChangeMembers::SetNodes(placed)).await?;
+            let _guard = self.members.lock_changes().await;
+            let nodes = BTreeMap::from([(node.raft_id, member.clone())]);
+            self.members.change(ChangeMembers::SetNodes(nodes)).await?;
         }
         self.report_address(node, &member.address).await
     }
 
-    async fn reach(&self, member: &Member) -> Result<(), MemberError> {
-        let reply = self.group.peers().sound_out(member, REACH_TIMEOUT).await;
-        reply.map(drop).ok_or_else(|| not_in_reach(member))
+    async fn check_reachable(&self, member: &Member) -> Result<(), MemberError> {
+        let reply = self.group.peers().query_status(member, CONNECT_TIMEOUT).await;
+        reply.map(drop).ok_or_else(|| unreachable_error(member))
     }
 
     async fn report_address(&self, node: &Node, address: &str) -> Result<(), MemberError> {
@@ -219,13 +221,13 @@ impl Joins {
         self.members.report(report).await
     }
 
-    /// Removes a newcomer from the Raft group and from the list of managers. With `forgets`, also removes the node. Fails if the newcomer has become a voter in the meantime.
-    async fn undo_join(&self, node: &Node, forgets: bool) -> Result<(), MemberError> {
+    /// Removes a newcomer from the Raft group and from the list of managers. With `remove_node`, also removes the node. Fails if the newcomer has become a voter in the meantime.
+    async fn undo_join(&self, node: &Node, remove_node: bool) -> Result<(), MemberError> {
         tracing::warn!(node_id = node.id, "a manager could not join: taking it out again");
-        let _turn = self.members.turn().await;
+        let _guard = self.members.lock_changes().await;
         self.members.remove_learner(node.raft_id).await?;
         self.attempts.end(node.raft_id, self.group.term());
-        if forgets {
+        if remove_node {
             self.members.forget(&node.id).await
         } else {
             self.report_address(node, "").await
@@ -250,8 +252,8 @@ impl Joins {
     /// For tests: makes all joins look abandoned.
     #[cfg(test)]
     pub(crate) fn age_joins(&self) {
-        for attempt in self.attempts.of_term(self.group.term()).values_mut() {
-            attempt.asked -= ABANDONED;
+        for attempt in self.attempts.for_term(self.group.term()).values_mut() {
+            attempt.last_request -= ABANDON_TIMEOUT;
         }
     }
 }
@@ -264,13 +266,13 @@ mod tests {
     async fn a_join_is_abandoned_when_nobody_asks_and_each_term_counts_anew() {
         let attempts = Attempts::default();
         assert!(!attempts.is_abandoned(2, 1));
-        tokio::time::advance(ABANDONED / 2).await;
-        assert_eq!(attempts.ask(2, 1), ABANDONED / 2);
-        tokio::time::advance(ABANDONED / 2).await;
+        tokio::time::advance(ABANDON_TIMEOUT / 2).await;
+        assert_eq!(attempts.record_request(2, 1), ABANDON_TIMEOUT / 2);
+        tokio::time::advance(ABANDON_TIMEOUT / 2).await;
         assert!(!attempts.is_abandoned(2, 1));
-        tokio::time::advance(ABANDONED / 2).await;
+        tokio::time::advance(ABANDON_TIMEOUT / 2).await;
         assert!(attempts.is_abandoned(2, 1));
         assert!(!attempts.is_abandoned(2, 3));
-        assert_eq!(attempts.ask(2, 3), Duration::ZERO);
+        assert_eq!(attempts.record_request(2, 3), Duration::ZERO);
     }
 }

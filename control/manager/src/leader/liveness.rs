@@ -14,22 +14,22 @@ use skep_common::chain;
 use skep_model::*;
 use tokio::time::Instant;
 
-use super::dispatcher::{Dispatcher, Said, heartbeat_period};
+use super::dispatcher::{Dispatcher, ReportedState, heartbeat_period};
 use super::log::Log;
-use patience::{Awake, Crowd, LOOK};
+use patience::{LateNodes, StallTracker, TICK_INTERVAL};
 
 /// The number of heartbeats that a node may miss, as in swarmkit manager/dispatcher.
-const MISSED: u32 = 3;
+const MAX_MISSED_HEARTBEATS: u32 = 3;
 /// A node is late when it has missed this many heartbeats.
-const LATE: u32 = 2;
-/// The check interval grows by one [`LOOK`] per this many nodes, so that the cost does not grow with the swarm.
-const NODES_OF_LOOK: usize = 250;
+const LATE_AFTER_HEARTBEATS: u32 = 2;
+/// The check interval grows by one [`TICK_INTERVAL`] per this many nodes, so that the cost does not grow with the swarm.
+const NODES_PER_TICK: usize = 250;
 
-/// The node's new state, if it has to change. `said` is what the node reports in its session.
-fn verdict(state: NodeState, said: Option<Said>, is_overdue: bool) -> Option<Said> {
+/// The node's new state, if it has to change. `reported` is what the node reports in its session.
+fn next_state(state: NodeState, reported: Option<ReportedState>, is_overdue: bool) -> Option<ReportedState> {
     match state {
-        NodeState::Down => said.filter(|_| !is_overdue),
-        _ if is_overdue => Some(Said {
+        NodeState::Down => reported.filter(|_| !is_overdue),
+        _ if is_overdue => Some(ReportedState {
             state: NodeState::Down,
             message: "heartbeat failure".to_string(),
         }),
@@ -39,34 +39,36 @@ fn verdict(state: NodeState, said: Option<Said>, is_overdue: bool) -> Option<Sai
 
 /// Runs while this manager leads.
 pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
-    let (mut awake, mut crowd) = (Awake::new(Instant::now()), Crowd::default());
-    for look in 0_usize.. {
-        tokio::time::sleep(LOOK).await;
+    let (mut stalls, mut late_nodes) = (StallTracker::new(Instant::now()), LateNodes::default());
+    for tick in 0_usize.. {
+        tokio::time::sleep(TICK_INTERVAL).await;
         // If this manager pauses after this line, the pause does not count against any node.
-        awake.look(Instant::now());
-        let Some(since) = dispatcher.since() else {
+        stalls.tick(Instant::now());
+        let Some(since) = dispatcher.leader_since() else {
             continue;
         };
         let state = log.state().borrow().clone();
-        if !look.is_multiple_of(state.nodes.len().div_ceil(NODES_OF_LOOK).max(1)) {
+        if !tick.is_multiple_of(state.nodes.len().div_ceil(NODES_PER_TICK).max(1)) {
             continue;
         }
         let period = heartbeat_period(&state);
-        let pulses = state.nodes.values().map(|node| {
-            let pulse = dispatcher.pulse(&node.id);
+        let statuses = state.nodes.values().map(|node| {
+            let liveness = dispatcher.liveness(&node.id);
             // A new leader restarts every node's timeout.
-            let heard = pulse.heard.map_or(since, |heard| heard.max(since));
-            (node, pulse.said, awake.listened_since(heard))
+            let last_heartbeat = liveness
+                .last_heartbeat
+                .map_or(since, |last_heartbeat| last_heartbeat.max(since));
+            (node, liveness.reported, stalls.active_time_since(last_heartbeat))
         });
-        let pulses: Vec<(&Arc<Node>, Option<Said>, Duration)> = pulses.collect();
-        let late = pulses
-            .iter()
-            .filter(|(node, _, silence)| node.state() != NodeState::Down && *silence > period * LATE);
-        crowd.note(&late.map(|(node, ..)| &node.id).collect::<Vec<_>>());
+        let statuses: Vec<(&Arc<Node>, Option<ReportedState>, Duration)> = statuses.collect();
+        let late = statuses.iter().filter(|(node, _, silence)| {
+            node.state() != NodeState::Down && *silence > period * LATE_AFTER_HEARTBEATS
+        });
+        late_nodes.update(&late.map(|(node, ..)| &node.id).collect::<Vec<_>>());
         let mut reports = Vec::new();
-        for (node, said, silence) in pulses {
-            let is_overdue = silence > period * MISSED + crowd.grace(&node.id);
-            let Some(verdict) = verdict(node.state(), said, is_overdue) else {
+        for (node, reported, silence) in statuses {
+            let is_overdue = silence > period * MAX_MISSED_HEARTBEATS + late_nodes.grace(&node.id);
+            let Some(verdict) = next_state(node.state(), reported, is_overdue) else {
                 continue;
             };
             tracing::info!(
@@ -89,7 +91,7 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
             biased;
             _ = join_all(reports.into_iter().map(|report| record(&*log, report))) => {}
             // The leader still receives heartbeats during a slow commit, so that time is not a stall.
-            () = awake.keep_looking() => {}
+            () = stalls.run() => {}
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use super::dispatcher::Dispatcher;
 use crate::raft::group::Group;
 use crate::raft::propose::{LAST_MANAGER, LOSS_OF_QUORUM, Proposer};
-use crate::raft::pulse::Pulses;
+use crate::raft::pulse::Heartbeats;
 use crate::raft::types::Member;
 
 /// How long a change may take to commit.
@@ -29,7 +29,7 @@ pub enum MemberError {
     #[error("{}", LAST_MANAGER)]
     LastManager,
     #[error("could not connect to prospective new cluster member using its advertised address: {address}")]
-    NotInReach { address: String },
+    Unreachable { address: String },
     #[error(
         "the new manager did not catch up with the swarm's data ({mib} MiB) in {seconds} s: its link or its disk is too slow"
     )]
@@ -45,7 +45,7 @@ pub enum MemberError {
 
 impl MemberError {
     /// Whether a retry may succeed, here or on the next leader.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(
             self,
             MemberError::NotLeading | MemberError::Change(_) | MemberError::Stopped
@@ -56,7 +56,7 @@ impl MemberError {
 /// Changes the members of the Raft group, on the leader.
 pub struct Members {
     group: Arc<Group>,
-    pulses: Arc<Pulses>,
+    heartbeats: Arc<Heartbeats>,
     proposer: Arc<Proposer>,
     dispatcher: Arc<Dispatcher>,
     /// One change of the Raft membership at a time.
@@ -64,17 +64,17 @@ pub struct Members {
 }
 
 impl Members {
-    pub fn new(proposer: Arc<Proposer>, pulses: Arc<Pulses>, dispatcher: Arc<Dispatcher>) -> Members {
+    pub fn new(proposer: Arc<Proposer>, heartbeats: Arc<Heartbeats>, dispatcher: Arc<Dispatcher>) -> Members {
         Members {
             group: proposer.group().clone(),
-            pulses,
+            heartbeats,
             proposer,
             dispatcher,
             changes: Mutex::default(),
         }
     }
 
-    pub(super) async fn turn(&self) -> MutexGuard<'_, ()> {
+    pub(super) async fn lock_changes(&self) -> MutexGuard<'_, ()> {
         self.changes.lock().await
     }
 
@@ -112,7 +112,10 @@ impl Members {
     }
 
     fn check_leading(&self) -> Result<(), MemberError> {
-        self.group.leads().then_some(()).ok_or(MemberError::NotLeading)
+        self.group
+            .is_leader()
+            .then_some(())
+            .ok_or(MemberError::NotLeading)
     }
 
     /// Polls the other managers now, because one of them may have just died. The caller holds the lock `changes`.
@@ -120,7 +123,7 @@ impl Members {
         if self.voters().len() == 1 {
             return Err(MemberError::LastManager);
         }
-        let present = self.pulses.present_for(raft_id).await;
+        let present = self.heartbeats.reachable_for_removal(raft_id).await;
         if self.group.keeps_quorum(raft_id, &present) {
             return Ok(());
         }
@@ -130,14 +133,14 @@ impl Members {
 
     /// Removes a member. Fails if the others would have no quorum. A leader that is being removed transfers leadership and returns [`MemberError::NotLeading`]. It removes itself only if no remaining manager takes over.
     pub async fn remove_member(&self, raft_id: u64) -> Result<(), MemberError> {
-        let _turn = self.turn().await;
+        let _guard = self.lock_changes().await;
         self.check_leading()?;
         if !self.voters().contains(&raft_id) {
             return self.remove_learner(raft_id).await;
         }
         self.check_quorum_without(raft_id).await?;
         if raft_id == self.group.raft_id() {
-            if self.proposer.hand_over().await {
+            if self.proposer.transfer_leadership().await {
                 return Err(MemberError::NotLeading);
             }
             // The attempt took seconds.
@@ -162,9 +165,9 @@ impl Members {
         let Some(node) = self.node(node_id) else {
             return Ok(());
         };
-        let mut gives_up_join = false;
+        let mut aborts_join = false;
         if node.raft_id != 0 {
-            let _turn = self.turn().await;
+            let _guard = self.lock_changes().await;
             if self.voters().contains(&node.raft_id) {
                 match self.check_quorum_without(node.raft_id).await {
                     // The swarm ends with its last manager, so there is nothing to record.
@@ -172,28 +175,28 @@ impl Members {
                     checked => checked?,
                 }
             } else {
-                gives_up_join = !node.had_session && !node.has_left;
+                aborts_join = !node.had_session && !node.has_left;
             }
         }
-        self.report_gone(node_id).await?;
+        self.report_left(node_id).await?;
         self.dispatcher.drop_session(node_id);
         if node.raft_id != 0 {
             self.remove_member(node.raft_id).await?;
         }
-        if gives_up_join {
+        if aborts_join {
             self.remove_node(node_id).await?;
         }
         Ok(())
     }
 
     /// Marks the node as having left. Clears its manager address, so that it can be removed and nobody dials it.
-    async fn report_gone(&self, node_id: &str) -> Result<(), MemberError> {
+    async fn report_left(&self, node_id: &str) -> Result<(), MemberError> {
         let report = ReportNode {
             id: node_id.to_string(),
             state: Some(NodeState::Down as i32),
             message: Some("the node left the swarm".to_string()),
             manager_address: Some(String::new()),
-            leaves: true,
+            is_leaving: true,
             ..Default::default()
         };
         self.report(report).await
@@ -201,13 +204,16 @@ impl Members {
 
     /// Removes the record of a node that never took part. The node's next join has a new id.
     pub(super) async fn forget(&self, node_id: &str) -> Result<(), MemberError> {
-        self.report_gone(node_id).await?;
+        self.report_left(node_id).await?;
         self.remove_node(node_id).await
     }
 
     /// Keeps an awaited node: its host may try again, and tasks wait for its volumes.
     async fn remove_node(&self, node_id: &str) -> Result<(), MemberError> {
-        if self.node(node_id).is_some_and(|node| node.awaited_as.is_some()) {
+        if self
+            .node(node_id)
+            .is_some_and(|node| node.imported_role.is_some())
+        {
             return Ok(());
         }
         let remove = RemoveNode {
@@ -233,7 +239,7 @@ impl Members {
 
     /// Finishes a joint-consensus change that was interrupted between its two steps.
     pub(super) async fn finish_change(&self) -> Result<(), MemberError> {
-        let _turn = self.turn().await;
+        let _guard = self.lock_changes().await;
         match self.group.membership().get_joint_config().as_slice() {
             [_, goal] => self.change(ChangeMembers::ReplaceAllVoters(goal.clone())).await,
             _ => Ok(()),

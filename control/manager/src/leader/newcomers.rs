@@ -10,12 +10,12 @@ use skep_orchestrator::newcomers::overdue;
 use super::members::Members;
 use crate::raft::group::Group;
 
-const LOOK: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs while this manager leads.
 pub async fn remove(group: Arc<Group>, members: Arc<Members>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let state = group.state().borrow().clone();
         let listed: BTreeSet<u64> = group.membership().nodes().map(|(id, _)| *id).collect();
         for node_id in overdue(&state, &listed, group.clock().now()) {

@@ -6,21 +6,21 @@ use skep_orchestrator::state::ClusterState;
 use tokio::time::{Instant, sleep_until};
 
 /// The period in a small swarm.
-pub(super) const SHORTEST: Duration = Duration::from_millis(10);
-const OF_NODE: Duration = Duration::from_micros(50);
-const LONGEST: Duration = Duration::from_millis(100);
+pub(super) const MIN_PERIOD: Duration = Duration::from_millis(10);
+const PERIOD_PER_NODE: Duration = Duration::from_micros(50);
+const MAX_PERIOD: Duration = Duration::from_millis(100);
 
 /// The minimum time between two rounds of a loop in this swarm.
 pub(super) fn period(state: &ClusterState) -> Duration {
     let nodes = u32::try_from(state.nodes.len()).unwrap_or(u32::MAX);
-    (OF_NODE * nodes).clamp(SHORTEST, LONGEST)
+    (PERIOD_PER_NODE * nodes).clamp(MIN_PERIOD, MAX_PERIOD)
 }
 
 /// Remembers when a loop began its last round.
 #[derive(Default)]
-pub(super) struct Pace(Option<Instant>);
+pub(super) struct Throttle(Option<Instant>);
 
-impl Pace {
+impl Throttle {
     /// Waits until `period` has passed since the previous call returned.
     pub(super) async fn wait(&mut self, period: Duration) {
         if let Some(last) = self.0.filter(|last| last.elapsed() < period) {

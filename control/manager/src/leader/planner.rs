@@ -7,72 +7,72 @@ use std::time::Duration;
 use skep_common::chain;
 use skep_model::id::object_id;
 use skep_model::*;
-use skep_orchestrator::failures::FailureMemory;
-use skep_orchestrator::plan::{Rest, plan};
+use skep_orchestrator::failures::FailureTracker;
+use skep_orchestrator::plan::{SkipCache, plan};
 
 use super::log::Log;
-use super::pace::{self, Pace};
+use super::pace::{self, Throttle};
 use crate::raft::propose::ControlError;
 
 /// The max number of consecutive rounds without a delay. More means that apply skips the planned steps, which must not fill the log.
-const FULL_SPEED: u64 = 64;
+const MAX_UNTHROTTLED_ROUNDS: u64 = 64;
 /// Each log entry from another source allows this many more rounds, because in a busy swarm the planners always have new work.
-const ROUNDS_OF_ENTRY: u64 = 4;
-/// The delay after a failed proposal, and between rounds beyond [`FULL_SPEED`].
-const RETRY: Duration = Duration::from_millis(500);
+const ROUNDS_PER_ENTRY: u64 = 4;
+/// The delay after a failed proposal, and between rounds beyond [`MAX_UNTHROTTLED_ROUNDS`].
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Runs while this manager leads.
 pub async fn plan_and_propose(log: Arc<impl Log>) {
     let mut state = log.state();
-    let mut failures = FailureMemory::default();
-    let mut rest = Rest::default();
+    let mut failures = FailureTracker::default();
+    let mut skip_cache = SkipCache::default();
     let mut rounds: u64 = 0;
-    let mut pace = Pace::default();
+    let mut throttle = Throttle::default();
     loop {
         let current = state.borrow_and_update().clone();
         let period = pace::period(&current);
         let time = log.now();
         failures.observe(&current, time);
-        rest.prepare(&current);
+        skip_cache.prepare(&current);
         let plan = plan(
             &current,
             time,
             &mut || object_id(rand::random()),
             &failures,
-            &rest,
+            &skip_cache,
         );
         let changes = plan.changes();
         if !changes.is_empty() {
             tracing::debug!(changes = changes.len(), "planned");
             rounds += 1;
-            if rounds > FULL_SPEED {
+            if rounds > MAX_UNTHROTTLED_ROUNDS {
                 tracing::warn!(rounds, "the planners find no end");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             let (before, own) = (current.index, changes.len() as u64);
             match commit(&*log, changes).await {
-                Ok(()) => rest.begin(current, &plan),
+                Ok(()) => skip_cache.record(current, &plan),
                 Err(error) => {
                     tracing::warn!(error = %chain(&error), "cannot commit what was planned");
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
             // A small swarm plans the next step at once.
-            if period > pace::SHORTEST {
-                pace.wait(period).await;
+            if period > pace::MIN_PERIOD {
+                throttle.wait(period).await;
             }
-            let of_others = state.borrow().index.saturating_sub(before + own);
-            rounds = rounds.saturating_sub(of_others * ROUNDS_OF_ENTRY);
+            let other_entries = state.borrow().index.saturating_sub(before + own);
+            rounds = rounds.saturating_sub(other_entries * ROUNDS_PER_ENTRY);
             continue;
         }
         rounds = 0;
-        rest.begin(current, &plan);
+        skip_cache.record(current, &plan);
         tokio::select! {
             changed = state.changed() => {
                 if changed.is_err() {
                     return;
                 }
-                pace.wait(period).await;
+                throttle.wait(period).await;
             }
             () = sleep_until(log.now(), plan.wake_at) => {}
         }
@@ -92,7 +92,7 @@ async fn sleep_until(now: Timestamp, wake_at: Option<Timestamp>) {
         Some(at) => {
             let nanos = u64::try_from(at.saturating_sub(now)).unwrap_or(0);
             // Avoids a busy loop if the planner asks to wake at a time when there is nothing to do.
-            tokio::time::sleep(Duration::from_nanos(nanos).max(pace::SHORTEST)).await;
+            tokio::time::sleep(Duration::from_nanos(nanos).max(pace::MIN_PERIOD)).await;
         }
         None => std::future::pending().await,
     }

@@ -17,7 +17,7 @@ pub struct Progress {
 
 impl Progress {
     /// Records that a set was computed from the state at `index`. `sent` is whether it had changes and was sent.
-    pub fn compute(&mut self, index: u64, sent: bool) {
+    pub fn record_computed(&mut self, index: u64, sent: bool) {
         // A node acknowledges each index only once. A message repeats an index when it only releases tasks, or is the first of a session.
         if sent && self.acknowledged != Some(index) {
             self.outstanding.push_back((index, self.computed));
@@ -27,16 +27,16 @@ impl Progress {
 
     /// Records that the node has applied all sets up to this index. Returns whether [`Progress::clean`] changed.
     pub fn acknowledge(&mut self, index: u64) -> bool {
-        let before = self.clean();
+        let before = self.applied_index();
         self.acknowledged = Some(index);
         while self.outstanding.front().is_some_and(|(sent, _)| *sent <= index) {
             self.outstanding.pop_front();
         }
-        self.clean() != before
+        self.applied_index() != before
     }
 
     /// The index up to which the node's tables reflect the state.
-    pub fn clean(&self) -> u64 {
+    pub fn applied_index(&self) -> u64 {
         self.outstanding
             .front()
             .map_or(self.computed, |(_, before)| *before)
@@ -47,12 +47,12 @@ impl Progress {
 pub fn release(
     released: &mut BTreeSet<String>,
     withdrawn: impl IntoIterator<Item = (String, u64)>,
-    clean: impl IntoIterator<Item = u64>,
+    applied: impl IntoIterator<Item = u64>,
 ) -> bool {
-    let clean = clean.into_iter().min().unwrap_or(u64::MAX);
+    let applied = applied.into_iter().min().unwrap_or(u64::MAX);
     let next = withdrawn
         .into_iter()
-        .filter(|(task_id, at)| *at <= clean || released.contains(task_id))
+        .filter(|(task_id, at)| *at <= applied || released.contains(task_id))
         .map(|(task_id, _)| task_id)
         .collect();
     let changed = *released != next;
@@ -67,33 +67,33 @@ mod tests {
     #[test]
     fn a_session_is_clean_up_to_what_it_acknowledged() {
         let mut progress = Progress::default();
-        progress.compute(5, true);
-        assert_eq!(progress.clean(), 0);
+        progress.record_computed(5, true);
+        assert_eq!(progress.applied_index(), 0);
         assert!(progress.acknowledge(5));
-        assert_eq!(progress.clean(), 5);
-        progress.compute(7, false);
-        assert_eq!(progress.clean(), 7);
-        progress.compute(9, true);
-        progress.compute(12, true);
-        assert_eq!(progress.clean(), 7);
+        assert_eq!(progress.applied_index(), 5);
+        progress.record_computed(7, false);
+        assert_eq!(progress.applied_index(), 7);
+        progress.record_computed(9, true);
+        progress.record_computed(12, true);
+        assert_eq!(progress.applied_index(), 7);
         assert!(progress.acknowledge(9));
-        assert_eq!(progress.clean(), 9);
+        assert_eq!(progress.applied_index(), 9);
         assert!(!progress.acknowledge(9));
         assert!(progress.acknowledge(12));
-        assert_eq!(progress.clean(), 12);
+        assert_eq!(progress.applied_index(), 12);
     }
 
     #[test]
     fn a_set_with_an_acknowledged_index_needs_no_second_acknowledgement() {
         let mut progress = Progress::default();
         progress.acknowledge(5);
-        progress.compute(5, true);
-        assert_eq!(progress.clean(), 5);
-        progress.compute(7, true);
+        progress.record_computed(5, true);
+        assert_eq!(progress.applied_index(), 5);
+        progress.record_computed(7, true);
         assert!(progress.acknowledge(7));
-        progress.compute(7, true);
-        progress.compute(8, false);
-        assert_eq!(progress.clean(), 8);
+        progress.record_computed(7, true);
+        progress.record_computed(8, false);
+        assert_eq!(progress.applied_index(), 8);
     }
 
     #[test]

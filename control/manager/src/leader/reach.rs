@@ -10,17 +10,17 @@ use skep_orchestrator::network::reach;
 use super::dispatcher::Dispatcher;
 use super::log::Log;
 
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs while this manager leads.
 pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let state = log.state().borrow().clone();
-        for (id, is_cut_off) in reach::news(&state, &dispatcher.reach()) {
+        for (id, is_cut_off) in reach::cut_off_changes(&state, &dispatcher.unreachable_peers()) {
             let change = Change::ReportNode(ReportNode {
                 id: id.clone(),
-                is_cut_off: Some(is_cut_off),
+                is_isolated: Some(is_cut_off),
                 ..Default::default()
             });
             tracing::info!(

@@ -12,19 +12,19 @@ use super::joins::Joins;
 use super::members::{MemberError, Members};
 use crate::raft::group::Group;
 
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs while this manager leads.
 pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>) {
     loop {
-        tokio::time::sleep(LOOK).await;
-        warn(members.finish_change().await);
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        log_failure(members.finish_change().await);
         // Read the members first, so that the state includes all their nodes.
         let listed = group.membership().nodes().map(|(id, _)| *id).collect();
         let state = group.state().borrow().clone();
         if state.cluster.is_some() {
             remove_unwanted(&members, &state, listed).await;
-            warn(joins.undo_abandoned().await);
+            log_failure(joins.undo_abandoned().await);
         }
     }
 }
@@ -33,17 +33,17 @@ pub async fn repair(group: Arc<Group>, members: Arc<Members>, joins: Arc<Joins>)
 async fn remove_unwanted(members: &Members, state: &ClusterState, listed: Vec<u64>) {
     let managers = || state.nodes.values().filter(|node| node.raft_id != 0);
     for node in managers().filter(|node| node.spec.role() == Role::Worker) {
-        warn(members.demote(node).await);
+        log_failure(members.demote(node).await);
     }
     for raft_id in listed {
         if !managers().any(|node| node.raft_id == raft_id && !node.has_left) {
             tracing::info!(raft_id, "taking a member out whose node is gone");
-            warn(members.remove_member(raft_id).await);
+            log_failure(members.remove_member(raft_id).await);
         }
     }
 }
 
-fn warn(repaired: Result<(), MemberError>) {
+fn log_failure(repaired: Result<(), MemberError>) {
     match repaired {
         Ok(()) | Err(MemberError::NotLeading) => {}
         Err(error) => tracing::warn!(error = %chain(&error), "cannot repair the Raft membership"),

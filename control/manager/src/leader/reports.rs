@@ -9,14 +9,14 @@ use skep_common::chain;
 use skep_model::*;
 use tokio::sync::{Mutex, mpsc};
 
-use super::dispatcher::{Dispatcher, News};
+use super::dispatcher::{Dispatcher, NodeEvent};
 use super::log::Log;
-use super::pace::{self, Pace};
+use super::pace::{self, Throttle};
 use crate::raft::propose::ControlError;
 
 /// What is proposed for one node, in this order.
 #[derive(Default)]
-struct Gathered {
+struct NodeBatch {
     /// Only the newest `NodeStatus` is proposed. All nodes wait for the batch, so no node may add more than two proposals to it.
     node: Option<ReportNode>,
     reports: Vec<TaskReport>,
@@ -27,34 +27,34 @@ struct Gathered {
 pub async fn propose(
     log: Arc<impl Log>,
     dispatcher: Arc<Dispatcher>,
-    news: Arc<Mutex<mpsc::Receiver<News>>>,
+    events: Arc<Mutex<mpsc::Receiver<NodeEvent>>>,
 ) {
-    let mut news = news.lock().await;
-    let mut pace = Pace::default();
+    let mut events = events.lock().await;
+    let mut throttle = Throttle::default();
     loop {
-        let mut gathered: BTreeMap<String, Gathered> = BTreeMap::new();
-        let Some(first) = news.recv().await else {
+        let mut batches: BTreeMap<String, NodeBatch> = BTreeMap::new();
+        let Some(first) = events.recv().await else {
             return;
         };
-        gather(&mut gathered, first);
+        add_to_batch(&mut batches, first);
         let period = pace::period(&log.state().borrow());
-        pace.wait(period).await;
-        while let Ok(next) = news.try_recv() {
-            gather(&mut gathered, next);
+        throttle.wait(period).await;
+        while let Ok(next) = events.try_recv() {
+            add_to_batch(&mut batches, next);
         }
         join_all(
-            gathered
+            batches
                 .into_iter()
-                .map(|(node_id, gathered)| propose_one(&*log, &dispatcher, node_id, gathered)),
+                .map(|(node_id, batches)| propose_one(&*log, &dispatcher, node_id, batches)),
         )
         .await;
     }
 }
 
-fn gather(gathered: &mut BTreeMap<String, Gathered>, news: News) {
-    match news {
-        News::Node(mut report) => {
-            let entry = gathered.entry(report.id.clone()).or_default();
+fn add_to_batch(batches: &mut BTreeMap<String, NodeBatch>, event: NodeEvent) {
+    match event {
+        NodeEvent::Node(mut report) => {
+            let entry = batches.entry(report.id.clone()).or_default();
             if let Some(older) = entry.node.take() {
                 report.description = report.description.or(older.description);
                 report.address = report.address.or(older.address);
@@ -62,31 +62,31 @@ fn gather(gathered: &mut BTreeMap<String, Gathered>, news: News) {
             }
             entry.node = Some(*report);
         }
-        News::Tasks {
+        NodeEvent::Tasks {
             node_id,
             session,
             reports,
         } => {
-            let entry = gathered.entry(node_id).or_default();
+            let entry = batches.entry(node_id).or_default();
             entry.reports.extend(reports);
             entry.session = session;
         }
     }
 }
 
-async fn propose_one(log: &impl Log, dispatcher: &Dispatcher, node_id: String, gathered: Gathered) {
-    if let Some(report) = gathered.node
+async fn propose_one(log: &impl Log, dispatcher: &Dispatcher, node_id: String, batch: NodeBatch) {
+    if let Some(report) = batch.node
         && let Err(error) = log.propose(Change::ReportNode(report)).await
     {
         tracing::warn!(node_id, error = %chain(&error), "cannot record a node's status");
         dispatcher.drop_session(&node_id);
     }
-    if gathered.reports.is_empty() {
+    if batch.reports.is_empty() {
         return;
     }
     let report = ReportTasks {
         node_id: node_id.clone(),
-        reports: gathered.reports,
+        reports: batch.reports,
     };
     match log.propose(Change::ReportTasks(report)).await {
         Ok(_) => {}
@@ -100,7 +100,7 @@ async fn propose_one(log: &impl Log, dispatcher: &Dispatcher, node_id: String, g
         Err(error) => {
             // The reports may or may not be in the log. The node resends them in its next session.
             tracing::warn!(node_id, error = %chain(&error), "cannot record a node's reports");
-            dispatcher.close(&node_id, gathered.session);
+            dispatcher.close(&node_id, batch.session);
         }
     }
 }

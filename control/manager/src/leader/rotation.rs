@@ -14,10 +14,10 @@ use skep_orchestrator::state::ClusterState;
 use super::log::Log;
 use crate::ca::token;
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The rotation in progress, if every node already has a certificate from its new root.
-fn arrived(state: &ClusterState) -> Option<&RootRotation> {
+fn completed_rotation(state: &ClusterState) -> Option<&RootRotation> {
     let rotation = state.cluster.as_ref()?.root_rotation.as_ref()?;
     let issuer = root::digest(&rotation.ca_cert);
     let all = state.nodes.values().all(|n| n.issuer_digest == issuer);
@@ -29,17 +29,17 @@ pub async fn finish(log: Arc<impl Log>) {
     let mut state = log.state();
     loop {
         let now = state.borrow_and_update().clone();
-        if let Some(rotation) = arrived(&now) {
+        if let Some(rotation) = completed_rotation(&now) {
             let change = FinishRootRotation {
                 ca_cert: rotation.ca_cert.clone(),
-                worker_token: token::make(&rotation.ca_cert, rand::random()),
-                manager_token: token::make(&rotation.ca_cert, rand::random()),
+                worker_token: token::generate(&rotation.ca_cert, rand::random()),
+                manager_token: token::generate(&rotation.ca_cert, rand::random()),
             };
             match log.propose(Change::FinishRootRotation(change)).await {
                 Ok(_) => tracing::info!("the new root certificate has taken over"),
                 Err(error) => {
                     tracing::warn!(error = %chain(&error), "finish the rotation of the root");
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
             }

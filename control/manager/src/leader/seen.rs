@@ -7,15 +7,15 @@ use super::dispatcher::Dispatcher;
 use crate::ca::proof;
 use crate::raft::group::Group;
 
-const PERIOD: Duration = Duration::from_secs(5);
+const BROADCAST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs while this manager leads.
-pub async fn tell(group: Arc<Group>, dispatcher: Arc<Dispatcher>) {
+pub async fn broadcast(group: Arc<Group>, dispatcher: Arc<Dispatcher>) {
     loop {
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep(BROADCAST_INTERVAL).await;
         let state = group.state().borrow().clone();
         if let Some(cluster) = &state.cluster {
-            dispatcher.tell_seen(&proof::prove(&cluster.seen_key, state.index));
+            dispatcher.broadcast_commit_proof(&proof::prove(&cluster.commit_proof_key, state.index));
         }
     }
 }

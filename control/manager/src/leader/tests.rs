@@ -19,7 +19,7 @@ use skep_orchestrator::state::ClusterState;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
-use super::dispatcher::{self, Dispatcher, News, Opened};
+use super::dispatcher::{self, Dispatcher, NodeEvent, OpenedSession};
 use super::log::Log;
 use crate::clock::{Clock, SwarmClock};
 use crate::raft::propose::ControlError;
@@ -29,7 +29,7 @@ use crate::rpc::wire::{AgentMessage, ManagerMessage, ManagerToNode, NodeHeartbea
 const EPOCH: Timestamp = 1_700_000_000 * SECOND;
 
 /// The scripted log's response to a proposal.
-enum Answer {
+enum ScriptedResponse {
     Fails(ControlError),
     /// The proposal is committed, but changes nothing.
     Ignored,
@@ -40,7 +40,7 @@ enum Answer {
 /// A Raft log of one manager. A proposal without a scripted response is applied at once.
 struct Script {
     state: watch::Sender<Arc<ClusterState>>,
-    answers: Mutex<VecDeque<Answer>>,
+    answers: Mutex<VecDeque<ScriptedResponse>>,
     proposed: Mutex<Vec<Change>>,
     began: Instant,
 }
@@ -56,11 +56,11 @@ impl Log for Script {
 
     async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
         self.proposed.lock().push(change.clone());
-        let answer = self.answers.lock().pop_front();
-        match answer {
-            Some(Answer::Fails(error)) => return Err(error),
-            Some(Answer::Ignored) => return Ok(Applied::default()),
-            Some(Answer::Late(seconds)) => pass(seconds).await,
+        let response = self.answers.lock().pop_front();
+        match response {
+            Some(ScriptedResponse::Fails(error)) => return Err(error),
+            Some(ScriptedResponse::Ignored) => return Ok(Applied::default()),
+            Some(ScriptedResponse::Late(seconds)) => advance_seconds(seconds).await,
             None => {}
         }
         self.apply(change)
@@ -72,14 +72,14 @@ impl Script {
         let command = Command {
             now: self.now(),
             change: Some(change),
-            ticket: None,
+            request_id: None,
         };
         let mut applied = Applied::default();
         self.edit(|state| {
             let index = state.index;
             applied = state.apply(index, &command);
         });
-        match applied.refused.take() {
+        match applied.rejection.take() {
             Some(refused) => Err(ControlError::Refused(refused)),
             None => Ok(applied),
         }
@@ -119,7 +119,7 @@ impl Script {
     }
 
     fn fail(&self, times: usize) {
-        let failures = (0..times).map(|_| Answer::Fails(ControlError::NoLeader));
+        let failures = (0..times).map(|_| ScriptedResponse::Fails(ControlError::NoLeader));
         self.answers.lock().extend(failures);
     }
 
@@ -141,25 +141,25 @@ impl Script {
 struct Leader {
     log: Arc<Script>,
     dispatcher: Arc<Dispatcher>,
-    news: Arc<tokio::sync::Mutex<mpsc::Receiver<News>>>,
+    news: Arc<tokio::sync::Mutex<mpsc::Receiver<NodeEvent>>>,
 }
 
 impl Leader {
     /// All nodes are ready, and have had a session before.
-    fn of(node_ids: &[&str]) -> Leader {
+    fn with_nodes(node_ids: &[&str]) -> Leader {
         let nodes = (1..).zip(node_ids).map(|(index, id)| {
             let node = Node {
                 id: id.to_string(),
                 index,
                 state: NodeState::Ready as i32,
                 had_session: true,
-                newest_level: level::NEWEST,
+                max_level: level::LATEST,
                 ..Default::default()
             };
             (node.id.clone(), Arc::new(node))
         });
         let cluster = Cluster {
-            level: level::NEWEST,
+            level: level::LATEST,
             ..Default::default()
         };
         let state = ClusterState {
@@ -201,7 +201,7 @@ impl Leader {
             dispatcher: self.dispatcher.clone(),
             node_id,
             opened: opened.unwrap().unwrap(),
-            items: Items::default(),
+            items: Assignments::default(),
             at: 0,
         }
     }
@@ -211,20 +211,20 @@ impl Leader {
 struct Session {
     dispatcher: Arc<Dispatcher>,
     node_id: &'static str,
-    opened: Opened,
-    items: Items,
+    opened: OpenedSession,
+    items: Assignments,
     /// The index of the last assignments that were read.
     at: u64,
 }
 
 impl Session {
-    fn say(&self, word: AgentMessage) {
-        let heard = self.dispatcher.hear(self.node_id, self.opened.id, word);
+    fn send(&self, word: AgentMessage) {
+        let heard = self.dispatcher.handle_message(self.node_id, self.opened.id, word);
         heard.now_or_never().expect("the queue has room");
     }
 
-    fn beat(&self, ahead: Nanos) {
-        self.say(AgentMessage::Heartbeat(NodeHeartbeat {
+    fn heartbeat(&self, ahead: Nanos) {
+        self.send(AgentMessage::Heartbeat(NodeHeartbeat {
             now: Clock::default().now() + ahead,
         }));
     }
@@ -232,7 +232,7 @@ impl Session {
     /// Takes all pending messages, and applies the assignments among them. Checks that the assignments have no gap.
     async fn read(&mut self) -> Vec<ManagerMessage> {
         settle().await;
-        let sent = std::iter::from_fn(|| self.opened.words.try_recv().ok());
+        let sent = std::iter::from_fn(|| self.opened.messages.try_recv().ok());
         let sent = sent.map(|word| ManagerToNode { message: Some(word) }.encode_to_vec());
         let words: Vec<_> = sent
             .map(|bytes| ManagerToNode::decode(&bytes[..]).unwrap().message.unwrap())
@@ -250,7 +250,7 @@ impl Session {
 
     async fn acknowledge(&mut self) {
         self.read().await;
-        self.say(AgentMessage::Applied(self.at));
+        self.send(AgentMessage::Applied(self.at));
     }
 
     fn has_ended(&self) -> bool {
@@ -261,7 +261,7 @@ impl Session {
 fn hello(message: &str) -> NodeStatus {
     NodeStatus {
         message: message.to_string(),
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         ..Default::default()
     }
 }
@@ -271,6 +271,6 @@ async fn settle() {
     sleep(Duration::from_millis(75)).await;
 }
 
-async fn pass(seconds: u64) {
+async fn advance_seconds(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }

@@ -10,14 +10,14 @@ use skep_orchestrator::level;
 use super::log::Log;
 
 /// Polls instead of sleeping until the deadline, because clocks may be set.
-const LOOK: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Runs while this manager leads.
 pub async fn finish(log: Arc<impl Log>) {
     loop {
         let state = log.state().borrow().clone();
-        if level::due(&state).is_some_and(|due| due <= log.now()) {
-            let level = level::common(&state);
+        if level::auto_raise_at(&state).is_some_and(|due| due <= log.now()) {
+            let level = level::common_level(&state);
             match log.propose(Change::RaiseLevel(RaiseLevel { level })).await {
                 Ok(_) => tracing::info!(
                     level,
@@ -26,6 +26,6 @@ pub async fn finish(log: Arc<impl Log>) {
                 Err(error) => tracing::warn!(error = %chain(&error), "take the next level"),
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }

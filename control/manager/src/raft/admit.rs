@@ -12,7 +12,7 @@ use openraft::raft::VoteRequest;
 use openraft::{CommittedLeaderId, EntryPayload};
 use prost::Message;
 use skep_model::Command;
-use skep_orchestrator::title::titles;
+use skep_orchestrator::title::summarize;
 use tonic::Status;
 
 use super::batch::unpack;
@@ -23,8 +23,8 @@ use super::types::*;
 use crate::rpc::wire::AppendRequest;
 
 /// The max number of lost changes that the message lists. The rest are only counted.
-const NAMED: usize = 10;
-const LOOK: Duration = Duration::from_millis(50);
+const MAX_LISTED_CHANGES: usize = 10;
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// No member has this Raft id, so a vote for it elects nobody.
 const NOBODY: u64 = 0;
 
@@ -37,7 +37,7 @@ pub enum Admission {
 }
 
 /// Compares a request with the entries applied here. The error is the index of the first conflicting entry.
-fn look(lineage: &Lineage, request: &AppendRequest) -> Result<Admission, u64> {
+fn check_against_lineage(lineage: &Lineage, request: &AppendRequest) -> Result<Admission, u64> {
     if request.prev.is_some_and(|prev| lineage.contradicts(prev.into())) {
         return Ok(Admission::Conflict);
     }
@@ -49,9 +49,9 @@ fn look(lineage: &Lineage, request: &AppendRequest) -> Result<Admission, u64> {
 }
 
 /// The max number of terms that the first campaign after a start skips.
-const LEAP: u64 = 1 << 16;
+const MAX_TERM_SKIP: u64 = 1 << 16;
 
-pub fn stopped(error: impl std::error::Error) -> Status {
+pub fn stopped_status(error: impl std::error::Error) -> Status {
     Status::unavailable(format!("the Raft core does not run: {error}"))
 }
 
@@ -60,15 +60,15 @@ pub async fn admit_append(group: &Group, request: &AppendRequest) -> Result<Admi
     let vote = Vote::from(request.vote.unwrap_or_default());
     let confirmed = request.confirmed.map(LogId::from);
     if confirmed > group.history().last() && !is_outdated(group, vote).await? {
-        begin_after_setback(group, confirmed, vote).await?;
+        recover_from_rollback(group, confirmed, vote).await?;
     }
-    meet(group, vote).await?;
+    wait_for_applied(group, vote).await?;
     let lineage = group.history().lineage.borrow().clone();
-    match look(&lineage, request) {
+    match check_against_lineage(&lineage, request) {
         Ok(Admission::Pass) => Ok(Admission::Pass),
         _ if is_outdated(group, vote).await? => Ok(Admission::Pass),
         Ok(admission) => Ok(admission),
-        Err(index) => Err(keep_from(group, index).await),
+        Err(index) => Err(halt_on_divergence(group, index).await),
     }
 }
 
@@ -79,13 +79,13 @@ pub async fn admit_snapshot(
     last: Option<LogId>,
     body: &[u8],
 ) -> Result<(), Status> {
-    meet(group, vote).await?;
+    wait_for_applied(group, vote).await?;
     let body = BodyLineage::decode(body)
         .map_err(|error| Status::invalid_argument(format!("the snapshot does not decode: {error}")))?;
     let theirs = Lineage::new(body.firsts.into_iter().map(LogId::from).collect(), last);
     let own = group.history().lineage.borrow().clone();
     match own.first_difference(&theirs) {
-        Some(index) if !is_outdated(group, vote).await? => Err(keep_from(group, index).await),
+        Some(index) if !is_outdated(group, vote).await? => Err(halt_on_divergence(group, index).await),
         _ => Ok(()),
     }
 }
@@ -93,28 +93,28 @@ pub async fn admit_snapshot(
 /// Whether this member follows or has voted for a later leader. openraft then rejects the request.
 async fn is_outdated(group: &Group, vote: Vote) -> Result<bool, Status> {
     let own = group.raft().with_raft_state(|state| *state.vote_ref());
-    Ok(own.await.map_err(stopped)? > vote)
+    Ok(own.await.map_err(stopped_status)? > vote)
 }
 
 /// On a leader's first request, waits until all earlier commits are applied. Only then does the lineage cover everything that openraft assumes to match.
-async fn meet(group: &Group, vote: Vote) -> Result<(), Status> {
-    if group.history().has_met(vote) || is_outdated(group, vote).await? {
+async fn wait_for_applied(group: &Group, vote: Vote) -> Result<(), Status> {
+    if group.history().is_leader_checked(vote) || is_outdated(group, vote).await? {
         return Ok(());
     }
     let committed = group.raft().with_raft_state(|state| state.committed);
-    let committed = committed.await.map_err(stopped)?;
+    let committed = committed.await.map_err(stopped_status)?;
     let mut lineage = group.history().lineage.clone();
     let applied = lineage.wait_for(|lineage| lineage.last() >= committed);
-    drop(applied.await.map_err(stopped)?);
-    group.history().note_met(vote);
+    drop(applied.await.map_err(stopped_status)?);
+    group.history().mark_leader_checked(vote);
     Ok(())
 }
 
 /// Halts this member because the leader's entries differ from those applied here. Applied entries are never dropped, and the message lists them.
-async fn keep_from(group: &Group, index: u64) -> Status {
+async fn halt_on_divergence(group: &Group, index: u64) -> Status {
     let last = group.history().lineage.borrow().last();
     let last = last.map_or(index, |last| last.index).max(index);
-    let lost = name_changes(group, index..=last).await;
+    let lost = describe_changes(group, index..=last).await;
     group.halt(format!(
         "This manager has entries {index} to {last} of the swarm's log ({lost}), which the other managers do not have: the disk \
          of one of them was set back while this one was away. To give these changes up, demote this node and promote it \
@@ -124,7 +124,7 @@ async fn keep_from(group: &Group, index: u64) -> Status {
     Status::failed_precondition("this manager has entries that the leader does not have: it takes no part")
 }
 
-async fn name_changes(group: &Group, range: RangeInclusive<u64>) -> String {
+async fn describe_changes(group: &Group, range: RangeInclusive<u64>) -> String {
     let log = group.history().log.clone();
     let entries = tokio::task::spawn_blocking(move || log.entries(range)).await;
     let entries = match entries {
@@ -140,20 +140,20 @@ async fn name_changes(group: &Group, range: RangeInclusive<u64>) -> String {
         })
         .flatten()
         .collect();
-    titles(commands.iter(), NAMED)
+    summarize(commands.iter(), MAX_LISTED_CHANGES)
 }
 
 /// Handles the leader's proof that this member has lost entries. openraft assumes that members never lose entries, so this forces a new term.
-async fn begin_after_setback(group: &Group, confirmed: Option<LogId>, leader: Vote) -> Result<(), Status> {
+async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: Vote) -> Result<(), Status> {
     if let Some(confirmed) = confirmed {
-        group.history().note_setback(confirmed);
+        group.history().record_rollback(confirmed);
     }
     let term = leader.leader_id.term + 1;
-    begin_anew(group, term).await.map_err(stopped)
+    advance_term(group, term).await.map_err(stopped_status)
 }
 
 /// From now on, follows only leaders of `term` or later. What this member confirmed to earlier leaders then no longer counts, because the next leader probes its log again.
-async fn begin_anew(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
+async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
     let vote = Vote::new(term, NOBODY);
     // A log id newer than any real one, so that this member grants its own request.
     let last = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
@@ -168,14 +168,14 @@ async fn begin_anew(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
             return Ok(());
         }
         // openraft rejects votes while its lease for the last leader lasts.
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Skips a random number of terms before this member's first campaign. After a disk rollback, it may already have led in the next terms, and would write different entries under the same ids.
-pub(super) async fn leap(group: &Group) -> Result<(), Fatal<u64>> {
+pub(super) async fn skip_terms(group: &Group) -> Result<(), Fatal<u64>> {
     let term = group.raft().metrics().borrow().current_term;
-    begin_anew(group, term + rand::random_range(1..LEAP)).await
+    advance_term(group, term + rand::random_range(1..MAX_TERM_SKIP)).await
 }
 
 #[cfg(test)]
@@ -207,7 +207,7 @@ mod tests {
         let id = |term, index| LogId::new(CommittedLeaderId::new(term, 1), index);
         let mut lineage = Lineage::default();
         (0..5).for_each(|index| lineage.push(id(1, index)));
-        let look = |request| look(&lineage, &request);
+        let look = |request| check_against_lineage(&lineage, &request);
         assert_eq!(look(request(None, &[])), Ok(Admission::Pass));
         assert_eq!(
             look(request(Some((1, 2)), &[(1, 3), (1, 4), (2, 5)])),

@@ -6,7 +6,7 @@ use openraft::Snapshot;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest as RaftVoteRequest};
 use tonic::Status;
 
-use super::admit::{Admission, admit_append, stopped};
+use super::admit::{Admission, admit_append, stopped_status};
 use super::group::Group;
 use super::timing::LEASE;
 use super::types::*;
@@ -31,9 +31,9 @@ pub async fn append(group: &Group, request: AppendRequest) -> Result<AppendRespo
             leader_commit: None,
         },
     };
-    let response = group.raft().append_entries(rpc).await.map_err(stopped)?;
+    let response = group.raft().append_entries(rpc).await.map_err(stopped_status)?;
     if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-        group.hearing().heard(term);
+        group.lease().record_contact(term);
     }
     let outcome = match response {
         AppendEntriesResponse::Success if admission == Admission::Conflict => AppendOutcome::Conflict(()),
@@ -58,8 +58,8 @@ pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteResponse, S
     } else {
         LEASE
     };
-    let leads = !request.is_handed_over && group.leads();
-    if !group.history().may_lead(last) || leads || !group.hearing().gives_up(vote.term, lease) {
+    let leads = !request.is_handed_over && group.is_leader();
+    if !group.history().may_lead(last) || leads || !group.lease().try_release(vote.term, lease) {
         return Ok(VoteResponse {
             vote: Some(group.raft().metrics().borrow().vote.into()),
             granted: false,
@@ -67,9 +67,9 @@ pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteResponse, S
         });
     }
     let rpc = RaftVoteRequest::new(vote.into(), request.last_log_id.map(Into::into));
-    let response = group.raft().vote(rpc).await.map_err(stopped)?;
+    let response = group.raft().vote(rpc).await.map_err(stopped_status)?;
     if response.vote_granted {
-        group.hearing().voted();
+        group.lease().record_vote();
     }
     Ok(VoteResponse {
         vote: Some(response.vote.into()),
@@ -93,37 +93,39 @@ pub async fn install_snapshot(
         .raft()
         .install_full_snapshot(vote, snapshot)
         .await
-        .map_err(stopped)?;
+        .map_err(stopped_status)?;
     Ok(InstallSnapshotResponse {
         vote: Some(response.vote.into()),
     })
 }
 
-pub fn pulse(group: &Group, request: HeartbeatRequest) -> HeartbeatResponse {
-    let works = group.raft().metrics().borrow().running_state.is_ok();
-    let hears = works && group.hearing().heard(request.term);
-    if hears {
-        group.hearing().note_quorum(request.term, request.lacks_quorum);
+pub fn heartbeat(group: &Group, request: HeartbeatRequest) -> HeartbeatResponse {
+    let is_running = group.raft().metrics().borrow().running_state.is_ok();
+    let is_accepted = is_running && group.lease().record_contact(request.term);
+    if is_accepted {
+        group.lease().record_quorum(request.term, request.lacks_quorum);
     }
-    HeartbeatResponse { accepted: hears }
+    HeartbeatResponse {
+        accepted: is_accepted,
+    }
 }
 
 /// `raft_id` is the requesting member.
 pub fn pre_vote(group: &Group, raft_id: u64, request: PreVoteRequest) -> PreVoteResponse {
-    let hearing = group.hearing();
+    let lease = group.lease();
     // A candidate must not begin an election in which this member would refuse its vote.
-    let refuses = request.candidate.is_some() && hearing.is_bound(LEASE);
-    let (hears_leader, last) = (group.hears_leader() || refuses, group.last_log_id());
+    let refuses = request.candidate.is_some() && lease.is_bound(LEASE);
+    let (hears_leader, last) = (group.has_leader_contact() || refuses, group.last_log_id());
     if let Some(candidate) = request.candidate
         && !hears_leader
     {
         let other = (candidate.last_log_id.map(Into::into), raft_id);
-        hearing.lets_stand(other, (last, group.raft_id()));
+        lease.defer_to_candidate(other, (last, group.raft_id()));
     }
     PreVoteResponse {
         has_leader: hears_leader,
         last_log_id: last.map(Into::into),
-        leader_lacks_quorum: !group.leads() && hearing.leader_within(LEASE).is_none(),
+        leader_lacks_quorum: !group.is_leader() && lease.leader_within(LEASE).is_none(),
         committed: group.history().lineage.borrow().last().map(Into::into),
     }
 }

@@ -9,34 +9,34 @@ use skep_common::chain;
 use skep_orchestrator::snapshot::encode;
 
 use super::group::Group;
-use crate::rpc::channel::timely;
+use crate::rpc::channel::call_with_timeout;
 use crate::rpc::wire::{AuditRequest, StateHash};
 
-const TELL: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Hashes the states that are due. Skips some if hashing cannot keep up.
-pub async fn hash(group: Arc<Group>) {
+pub async fn hash_states(group: Arc<Group>) {
     let mut due = group.history().due.clone();
     while due.changed().await.is_ok() {
         let state = due.borrow_and_update().clone();
         let index = state.index;
         let hashed = tokio::task::spawn_blocking(move || sha(&SHA256, &encode(&state)).as_ref().to_vec());
         match hashed.await {
-            Ok(hash) => group.history().hashes.keep(index, hash),
+            Ok(hash) => group.history().hashes.insert(index, hash),
             Err(error) => tracing::error!(error = %chain(&error), "hash the state"),
         }
     }
 }
 
 /// Reports this member's hashes to the leader. Halts this member if its state differs from the others'.
-pub async fn tell(group: Arc<Group>) {
+pub async fn report_hashes(group: Arc<Group>) {
     loop {
-        tokio::time::sleep(TELL).await;
+        tokio::time::sleep(REPORT_INTERVAL).await;
         let hashes = group.history().hashes.all();
-        if group.leads() || hashes.is_empty() {
+        if group.is_leader() || hashes.is_empty() {
             continue;
         }
-        if let Some(index) = ask_leader(&group, hashes).await {
+        if let Some(index) = send_hashes(&group, hashes).await {
             group.halt(format!(
                 "The state of this manager at entry {index} of the swarm's log differs from that of most managers, though all have \
                  applied the same entries. It takes no part any more. For a fresh copy, demote this node and promote it again; if \
@@ -48,9 +48,11 @@ pub async fn tell(group: Arc<Group>) {
 }
 
 /// Returns the index at which this member's state differs from the others'. Also `None` if the leader does not respond.
-async fn ask_leader(group: &Group, hashes: Vec<StateHash>) -> Option<u64> {
+async fn send_hashes(group: &Group, hashes: Vec<StateHash>) -> Option<u64> {
     let leader = group.leader().borrow().clone()?;
     let mut client = group.peers().control(&leader.member()).ok()?;
-    let reply = timely(TELL, AuditRequest { hashes }, |request| client.audit(request));
+    let reply = call_with_timeout(REPORT_INTERVAL, AuditRequest { hashes }, |request| {
+        client.audit(request)
+    });
     reply.await.ok()?.differs_at
 }

@@ -50,7 +50,7 @@ mod tests {
         Command {
             now,
             change: Some(Change::CreateNetwork(CreateNetwork::default())),
-            ticket: None,
+            request_id: None,
         }
     }
 

@@ -13,13 +13,13 @@ use tokio::sync::oneshot;
 use super::batch::pack;
 use super::types::*;
 
-const COMMANDS: usize = 256;
+const MAX_BATCH_COMMANDS: usize = 256;
 /// The max size of one entry, unless a single command is larger.
-const BYTES: usize = 256 << 10;
+const MAX_BATCH_BYTES: usize = 256 << 10;
 
 /// Why a command has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unanswered {
+pub enum WriteError {
     /// This manager does not lead. The command is not applied.
     NotLeader,
     /// The Raft core has stopped. The command may be applied.
@@ -30,19 +30,19 @@ pub enum Unanswered {
 #[async_trait::async_trait]
 pub trait Core: Send + Sync + 'static {
     /// Commits and applies one entry.
-    async fn commit(&self, proposal: Proposal) -> Result<Answer, Unanswered>;
+    async fn commit(&self, proposal: Proposal) -> Result<ApplyResponse, WriteError>;
     fn term(&self) -> u64;
     /// Waits until this manager does not lead in `term`.
-    async fn lead_ends(&self, term: u64);
+    async fn wait_for_step_down(&self, term: u64);
 }
 
 #[async_trait::async_trait]
 impl Core for Raft {
-    async fn commit(&self, proposal: Proposal) -> Result<Answer, Unanswered> {
+    async fn commit(&self, proposal: Proposal) -> Result<ApplyResponse, WriteError> {
         match self.client_write(proposal).await {
             Ok(response) => Ok(response.data),
-            Err(RaftError::APIError(_)) => Err(Unanswered::NotLeader),
-            Err(RaftError::Fatal(_)) => Err(Unanswered::Stopped),
+            Err(RaftError::APIError(_)) => Err(WriteError::NotLeader),
+            Err(RaftError::Fatal(_)) => Err(WriteError::Stopped),
         }
     }
 
@@ -50,7 +50,7 @@ impl Core for Raft {
         self.metrics().borrow().current_term
     }
 
-    async fn lead_ends(&self, term: u64) {
+    async fn wait_for_step_down(&self, term: u64) {
         let mut metrics = self.metrics();
         let ended = metrics.wait_for(|metrics| metrics.current_term != term || !metrics.state.is_leader());
         // A closed channel means that the core has stopped, which also ends the leadership.
@@ -59,11 +59,11 @@ impl Core for Raft {
 }
 
 /// The encoded result of `apply` for one command.
-type Outcome = Result<Vec<u8>, Unanswered>;
+type Outcome = Result<Vec<u8>, WriteError>;
 
 struct Waiter {
     command: Vec<u8>,
-    answer: oneshot::Sender<Outcome>,
+    reply: oneshot::Sender<Outcome>,
 }
 
 #[derive(Default)]
@@ -89,19 +89,19 @@ impl<C: Core> Batcher<C> {
 
     /// Commits an encoded command, in one entry with the other waiting commands. If this future is dropped while the command is still queued, the command is not written.
     pub async fn write(self: &Arc<Self>, command: Vec<u8>) -> Outcome {
-        let (answer, answered) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let is_served = {
             let mut queue = self.queue.lock();
             if queue.waiting.len() == queue.waiting.capacity() {
-                queue.waiting.retain(|waiter| !waiter.answer.is_closed());
+                queue.waiting.retain(|waiter| !waiter.reply.is_closed());
             }
-            queue.waiting.push_back(Waiter { command, answer });
+            queue.waiting.push_back(Waiter { command, reply });
             std::mem::replace(&mut queue.is_served, true)
         };
         if !is_served {
             tokio::spawn(self.clone().serve());
         }
-        answered.await.unwrap_or(Err(Unanswered::Stopped))
+        receiver.await.unwrap_or(Err(WriteError::Stopped))
     }
 
     async fn serve(self: Arc<Self>) {
@@ -111,7 +111,7 @@ impl<C: Core> Batcher<C> {
             // openraft may never respond for an entry of a former leader. Such an entry must not block the commands after it.
             tokio::select! {
                 _ = written => {}
-                () = self.core.lead_ends(term) => {}
+                () = self.core.wait_for_step_down(term) => {}
             }
         }
     }
@@ -119,22 +119,26 @@ impl<C: Core> Batcher<C> {
     /// `None` if no command waits. The queue is then no longer served.
     fn next_batch(&self) -> Option<Vec<Waiter>> {
         let mut queue = self.queue.lock();
-        queue.waiting.retain(|waiter| !waiter.answer.is_closed());
+        queue.waiting.retain(|waiter| !waiter.reply.is_closed());
         let mut bytes = 0;
-        let fitting = queue.waiting.iter().take(COMMANDS).take_while(|waiter| {
-            bytes += waiter.command.len();
-            bytes <= BYTES
-        });
+        let fitting = queue
+            .waiting
+            .iter()
+            .take(MAX_BATCH_COMMANDS)
+            .take_while(|waiter| {
+                bytes += waiter.command.len();
+                bytes <= MAX_BATCH_BYTES
+            });
         let count = fitting.count().max(1).min(queue.waiting.len());
         queue.is_served = count > 0;
         (count > 0).then(|| queue.waiting.drain(..count).collect())
     }
 
     async fn commit(self: Arc<Self>, batch: Vec<Waiter>) {
-        let parts = batch.into_iter().map(|waiter| (waiter.command, waiter.answer));
+        let parts = batch.into_iter().map(|waiter| (waiter.command, waiter.reply));
         let (commands, senders): (Vec<_>, Vec<_>) = parts.unzip();
         let outcomes: Vec<Outcome> = match self.core.commit(pack(commands)).await {
-            Ok(answer) => answer.0.into_iter().map(Ok).collect(),
+            Ok(results) => results.0.into_iter().map(Ok).collect(),
             Err(reason) => vec![Err(reason); senders.len()],
         };
         for (sender, outcome) in senders.into_iter().zip(outcomes) {
@@ -173,7 +177,7 @@ mod tests {
 
     #[async_trait::async_trait]
     impl Core for Scripted {
-        async fn commit(&self, proposal: Proposal) -> Result<Answer, Unanswered> {
+        async fn commit(&self, proposal: Proposal) -> Result<ApplyResponse, WriteError> {
             let numbers: Vec<i64> = unpack(&proposal)
                 .unwrap()
                 .iter()
@@ -185,16 +189,18 @@ mod tests {
             }
             sleep(COMMIT).await;
             if numbers.contains(&TOO_LATE) {
-                return Err(Unanswered::NotLeader);
+                return Err(WriteError::NotLeader);
             }
-            Ok(Answer(numbers.iter().map(|number| vec![*number as u8]).collect()))
+            Ok(ApplyResponse(
+                numbers.iter().map(|number| vec![*number as u8]).collect(),
+            ))
         }
 
         fn term(&self) -> u64 {
             *self.term.borrow()
         }
 
-        async fn lead_ends(&self, term: u64) {
+        async fn wait_for_step_down(&self, term: u64) {
             self.term.subscribe().wait_for(|now| *now != term).await.unwrap();
         }
     }
@@ -207,7 +213,7 @@ mod tests {
                 id: "n".repeat(bytes),
                 ..Default::default()
             })),
-            ticket: None,
+            request_id: None,
         };
         let batcher = batcher.clone();
         let writing = tokio::spawn(async move { batcher.write(command.encode_to_vec()).await });
@@ -219,7 +225,7 @@ mod tests {
     async fn commands_that_wait_share_an_entry_as_far_as_they_fit() {
         let batcher = Batcher::new(Scripted::default());
         let mut writes = Vec::new();
-        for (number, bytes) in [(1, 0), (2, 0), (3, 0), (4, 2 * BYTES), (5, 0)] {
+        for (number, bytes) in [(1, 0), (2, 0), (3, 0), (4, 2 * MAX_BATCH_BYTES), (5, 0)] {
             writes.push((number, write(&batcher, number, bytes).await));
         }
         for (number, writing) in writes {
@@ -250,7 +256,7 @@ mod tests {
         assert_eq!(batcher.core.entries.lock().len(), 1);
         batcher.core.term.send_replace(2);
         for writing in later {
-            assert_eq!(writing.await.unwrap(), Err(Unanswered::NotLeader));
+            assert_eq!(writing.await.unwrap(), Err(WriteError::NotLeader));
         }
         assert!(!hanging.is_finished(), "its outcome is still unknown");
     }

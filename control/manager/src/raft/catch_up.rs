@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 
 use super::group::Group;
-use super::timing::ELECTION_MIN;
+use super::timing::MIN_ELECTION_TIMEOUT;
 
 /// The last entry that a member has confirmed to this leader.
-fn matching(group: &Group, raft_id: u64) -> Option<u64> {
+fn match_index(group: &Group, raft_id: u64) -> Option<u64> {
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow();
     Some(metrics.replication.as_ref()?.get(&raft_id)?.as_ref()?.index)
@@ -18,16 +18,16 @@ fn matching(group: &Group, raft_id: u64) -> Option<u64> {
 /// Waits until a learner has caught up. In each round the learner gets all that the log held when the round began. The
 /// learner has caught up when a round took less than an election timeout (Ongaro's thesis, 4.2.1). False: the Raft core
 /// has stopped.
-pub async fn caught_up(group: &Group, raft_id: u64) -> bool {
+pub async fn wait_caught_up(group: &Group, raft_id: u64) -> bool {
     let mut metrics = group.raft().metrics();
     loop {
         let (began, goal) = (Instant::now(), group.history().last().map(|last| last.index));
-        while matching(group, raft_id) < goal {
+        while match_index(group, raft_id) < goal {
             if metrics.changed().await.is_err() {
                 return false;
             }
         }
-        if began.elapsed() < ELECTION_MIN {
+        if began.elapsed() < MIN_ELECTION_TIMEOUT {
             return true;
         }
     }
@@ -41,7 +41,7 @@ fn snapshot_end(group: &Group) -> Option<u64> {
 }
 
 /// The bytes that a new member has to copy.
-pub fn copy_bytes(group: &Group) -> u64 {
+pub fn bytes_to_copy(group: &Group) -> u64 {
     match snapshot_end(group) {
         Some(end) => group.history().snapshot_bytes() + group.history().log.bytes_from(end + 1),
         None => group.history().log.bytes_from(0),
@@ -49,10 +49,10 @@ pub fn copy_bytes(group: &Group) -> u64 {
 }
 
 /// The percentage of the data that each learner has, by Raft id. Only the leader knows this.
-pub fn copied(group: &Group) -> BTreeMap<u64, u32> {
+pub fn learner_progress(group: &Group) -> BTreeMap<u64, u32> {
     let copied = |raft_id: u64| {
-        let all = copy_bytes(group).max(1);
-        let has = match matching(group, raft_id) {
+        let all = bytes_to_copy(group).max(1);
+        let has = match match_index(group, raft_id) {
             Some(index) => all.saturating_sub(group.history().log.bytes_from(index + 1)),
             None => group.peers().snapshot_sent(raft_id),
         };

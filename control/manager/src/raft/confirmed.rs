@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 use super::types::LogId;
 
 #[derive(Default)]
-pub struct Confirmed {
+pub struct ConfirmedEntries {
     /// The leader's term and the last confirmed entry, by Raft id.
     last: Mutex<BTreeMap<u64, (u64, LogId)>>,
 }
 
-impl Confirmed {
+impl ConfirmedEntries {
     /// Records that the member confirmed everything up to `entry` to the leader of `term`.
-    pub fn note(&self, raft_id: u64, term: u64, entry: Option<LogId>) {
+    pub fn record(&self, raft_id: u64, term: u64, entry: Option<LogId>) {
         let Some(entry) = entry else { return };
         let mut last = self.last.lock();
         match last.get_mut(&raft_id) {
@@ -27,9 +27,9 @@ impl Confirmed {
     }
 
     /// What the member confirmed to the leader of that term.
-    pub fn by(&self, raft_id: u64, term: u64) -> Option<LogId> {
+    pub fn get(&self, raft_id: u64, term: u64) -> Option<LogId> {
         let last = self.last.lock();
-        let (_, entry) = last.get(&raft_id).filter(|(of, _)| *of == term)?;
+        let (_, entry) = last.get(&raft_id).filter(|(entry_term, _)| *entry_term == term)?;
         Some(*entry)
     }
 }

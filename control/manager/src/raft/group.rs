@@ -15,18 +15,18 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::halt::Halt;
-use super::hearing::Hearing;
+use super::hearing::LeaderLease;
 use super::history::History;
 use super::network::Peers;
 use super::rounds::{is_quorum, keeps_quorum};
-use super::store::{GroupError, Store};
-use super::timing::{CORE_LEASE, HEARTBEAT, KEEP_ENTRIES, LEASE};
+use super::store::{GroupError, StoreOptions};
+use super::timing::{CORE_LEASE, EMPTY_APPEND_INTERVAL, KEEP_ENTRIES, LEASE};
 use super::types::*;
 use crate::clock::{Clock, SwarmClock};
 use crate::rpc::wire::StateHash;
 
 /// A member that has not responded to the leader for this long is unreachable.
-pub(super) const REACHABLE: Duration = Duration::from_secs(3);
+pub(super) const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The leader, as this manager sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,14 +48,14 @@ impl Leader {
 
 /// The term and indexes of this manager's Raft log. 0 means none yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LogFigures {
+pub struct LogStats {
     pub term: u64,
     pub last: u64,
     pub applied: u64,
     pub snapshot: u64,
 }
 
-/// This manager as a member of the Raft group. Heartbeats ([`super::pulse::Pulses`]) and proposals ([`super::propose::Proposer`]) build on it.
+/// This manager as a member of the Raft group. Heartbeats ([`super::pulse::Heartbeats`]) and proposals ([`super::propose::Proposer`]) build on it.
 pub struct Group {
     raft: Raft,
     raft_id: u64,
@@ -63,12 +63,12 @@ pub struct Group {
     clock: Arc<SwarmClock>,
     peers: Arc<Peers>,
     history: History,
-    hearing: Hearing,
+    lease: LeaderLease,
     halt: Halt,
     state: watch::Receiver<Arc<ClusterState>>,
     leader: watch::Sender<Option<Leader>>,
     /// When this member last knew a leader. Initially its start time.
-    led_at: Mutex<Instant>,
+    leader_seen_at: Mutex<Instant>,
 }
 
 impl Group {
@@ -80,16 +80,17 @@ impl Group {
         raft_id: u64,
         peers: Arc<Peers>,
         clock: Clock,
-        store: Store,
+        store: StoreOptions,
     ) -> Result<Arc<Group>, GroupError> {
-        let (log, machine, past, hearing) = store.open(directory, cluster_id, node_id, raft_id).await?;
+        let (log, machine, high_water_mark, lease) =
+            store.open(directory, cluster_id, node_id, raft_id).await?;
         let (state, halt) = (machine.subscribe(), log.halt());
-        let history = History::new(past, &machine, log.peek());
+        let history = History::new(high_water_mark, &machine, log.weak_reader());
         let config = Arc::new(config().map_err(GroupError::Config)?);
         let raft = Raft::new(raft_id, config, peers.clone(), log, machine)
             .await
             .map_err(|error| GroupError::Stopped(Box::new(error)))?;
-        history.compare_with_past();
+        history.check_high_water_mark();
         Ok(Arc::new(Group {
             raft,
             raft_id,
@@ -97,17 +98,17 @@ impl Group {
             clock: Arc::new(SwarmClock::new(clock)),
             peers,
             history,
-            hearing,
+            lease,
             halt,
             state,
             leader: watch::channel(None).0,
-            led_at: Mutex::new(Instant::now()),
+            leader_seen_at: Mutex::new(Instant::now()),
         }))
     }
 
     /// Stops this member until the agent starts it again. `reason` is shown to users.
     pub(super) async fn halt(&self, reason: String) {
-        self.halt.because(reason);
+        self.halt.permanently(reason);
         self.shut_down().await;
     }
 
@@ -130,7 +131,7 @@ impl Group {
         match fatal {
             // The snapshot or the log could not be read or written.
             Some(openraft::error::Fatal::StorageError(error)) => {
-                self.halt.for_now(format!("its store does not work: {error}"));
+                self.halt.temporarily(format!("its store does not work: {error}"));
             }
             Some(_) => {}
             None => drop(self.raft.shutdown().await),
@@ -145,8 +146,8 @@ impl Group {
     }
 
     /// Whether this member stopped because its disk was not writable. It can then be restarted.
-    pub fn is_stranded(&self) -> bool {
-        self.halt.is_passing()
+    pub fn is_waiting_for_disk(&self) -> bool {
+        self.halt.is_transient()
     }
 
     /// Why this member stopped, if it did.
@@ -155,7 +156,7 @@ impl Group {
     }
 
     /// Creates a new group with this member alone. Fails if the store already belongs to a group.
-    pub async fn found(&self, address: &str) -> Result<(), GroupError> {
+    pub async fn bootstrap(&self, address: &str) -> Result<(), GroupError> {
         let member = Member {
             node_id: self.node_id.clone(),
             address: address.to_string(),
@@ -164,7 +165,7 @@ impl Group {
         self.raft
             .initialize(members)
             .await
-            .map_err(|error| GroupError::Found(Box::new(error)))
+            .map_err(|error| GroupError::Initialize(Box::new(error)))
     }
 
     pub(super) fn raft(&self) -> &Raft {
@@ -184,8 +185,8 @@ impl Group {
         &self.clock
     }
 
-    pub(super) fn hearing(&self) -> &Hearing {
-        &self.hearing
+    pub(super) fn lease(&self) -> &LeaderLease {
+        &self.lease
     }
 
     pub(super) fn history(&self) -> &History {
@@ -210,12 +211,12 @@ impl Group {
     }
 
     /// Whether this member is the leader, and a quorum has acknowledged it within the lease. Members that are slow to replicate count too.
-    pub fn leads(&self) -> bool {
-        self.is_heard(LEASE)
+    pub fn is_leader(&self) -> bool {
+        self.has_quorum_within(LEASE)
     }
 
     /// Whether this member is the leader, and a quorum has acknowledged it within `period`.
-    pub fn is_heard(&self, period: Duration) -> bool {
+    pub fn has_quorum_within(&self, period: Duration) -> bool {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow();
         if metrics.running_state.is_err()
@@ -224,8 +225,8 @@ impl Group {
         {
             return false;
         }
-        let hearers = self.peers().hearing(metrics.current_term, period);
-        let present: BTreeSet<u64> = hearers.into_iter().chain([self.raft_id()]).collect();
+        let acknowledged = self.peers().acked_members(metrics.current_term, period);
+        let present: BTreeSet<u64> = acknowledged.into_iter().chain([self.raft_id()]).collect();
         is_quorum(
             metrics.membership_config.membership().get_joint_config(),
             &present,
@@ -233,8 +234,8 @@ impl Group {
     }
 
     /// Whether this member is the leader, or has heard from one within the lease.
-    pub fn hears_leader(&self) -> bool {
-        self.leads() || self.hearing.within(LEASE)
+    pub fn has_leader_contact(&self) -> bool {
+        self.is_leader() || self.lease.has_contact_within(LEASE)
     }
 
     pub fn term(&self) -> u64 {
@@ -256,9 +257,9 @@ impl Group {
     }
 
     /// The Raft ids of the members that respond to this leader, including its own.
-    pub fn answering(&self) -> BTreeSet<u64> {
+    pub fn reachable_members(&self) -> BTreeSet<u64> {
         self.peers
-            .answering(REACHABLE)
+            .responsive(REACHABILITY_TIMEOUT)
             .into_iter()
             .chain([self.raft_id])
             .collect()
@@ -289,10 +290,10 @@ impl Group {
         }
     }
 
-    pub fn log_figures(&self) -> LogFigures {
+    pub fn log_stats(&self) -> LogStats {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow();
-        LogFigures {
+        LogStats {
             term: metrics.current_term,
             last: self.last_log_id().map_or(0, |id| id.index),
             applied: metrics.last_applied.map_or(0, |id| id.index),
@@ -301,14 +302,14 @@ impl Group {
     }
 
     fn current_leader(&self) -> Option<Leader> {
-        let heard = if self.leads() {
+        let leader_term = if self.is_leader() {
             None
         } else {
-            Some(self.hearing.leader_within(LEASE)?)
+            Some(self.lease.leader_within(LEASE)?)
         };
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
-        if heard.is_some_and(|term| term != metrics.current_term) {
+        if leader_term.is_some_and(|term| term != metrics.current_term) {
             // The Raft core does not know this leader yet.
             return None;
         }
@@ -327,14 +328,14 @@ impl Group {
         loop {
             let now = self.current_leader();
             if now.is_some() {
-                *self.led_at.lock() = Instant::now();
+                *self.leader_seen_at.lock() = Instant::now();
             }
             self.leader.send_if_modified(|leader| {
                 let changed = *leader != now;
                 *leader = now;
                 changed
             });
-            if let Ok(Err(_)) = tokio::time::timeout(HEARTBEAT, metrics.changed()).await {
+            if let Ok(Err(_)) = tokio::time::timeout(EMPTY_APPEND_INTERVAL, metrics.changed()).await {
                 self.leader.send_replace(None);
                 return;
             }
@@ -342,8 +343,8 @@ impl Group {
     }
 
     /// How long this member has known no leader.
-    pub(super) fn without_leader(&self) -> Duration {
-        self.led_at.lock().elapsed()
+    pub(super) fn leaderless_for(&self) -> Duration {
+        self.leader_seen_at.lock().elapsed()
     }
 }
 
@@ -351,7 +352,7 @@ fn config() -> Result<Config, Box<ConfigError>> {
     let millis = |duration: Duration| duration.as_millis() as u64;
     Config {
         cluster_name: "swarm".to_string(),
-        heartbeat_interval: millis(HEARTBEAT),
+        heartbeat_interval: millis(EMPTY_APPEND_INTERVAL),
         // openraft uses its max election timeout as the lease. Its own elections are disabled.
         election_timeout_min: millis(CORE_LEASE) - 1,
         election_timeout_max: millis(CORE_LEASE),
@@ -372,8 +373,8 @@ impl Group {
         &self.raft
     }
 
-    pub fn past(&self) -> &super::past::Past {
-        &self.history.past
+    pub fn high_water_mark(&self) -> &super::past::HighWaterMark {
+        &self.history.high_water_mark
     }
 
     /// Adds `delay` to every later write to the Raft log.

@@ -17,35 +17,35 @@ pub struct Halt(Arc<Inner>);
 #[derive(Default)]
 struct Inner {
     reason: watch::Sender<Option<String>>,
-    is_passing: AtomicBool,
+    is_transient: AtomicBool,
 }
 
 impl Halt {
     /// Halts the manager. Only the first reason is kept, because later ones follow from it.
-    pub fn because(&self, reason: String) {
+    pub fn permanently(&self, reason: String) {
         self.set(reason, false);
     }
 
-    /// Like [`Self::because`], but the agent restarts the manager once its disk is writable.
-    pub fn for_now(&self, reason: String) {
+    /// Like [`Self::permanently`], but the agent restarts the manager once its disk is writable.
+    pub fn temporarily(&self, reason: String) {
         self.set(reason, true);
     }
 
-    fn set(&self, reason: String, is_passing: bool) {
+    fn set(&self, reason: String, is_transient: bool) {
         self.0.reason.send_if_modified(|known| {
             if known.is_some() {
                 return false;
             }
             tracing::error!(%reason, "this manager stops");
-            self.0.is_passing.store(is_passing, Ordering::Release);
+            self.0.is_transient.store(is_transient, Ordering::Release);
             *known = Some(reason);
             true
         });
     }
 
     /// Whether this manager stopped and can be started again.
-    pub fn is_passing(&self) -> bool {
-        self.0.is_passing.load(Ordering::Acquire)
+    pub fn is_transient(&self) -> bool {
+        self.0.is_transient.load(Ordering::Acquire)
     }
 
     pub fn subscribe(&self) -> watch::Receiver<Option<String>> {
@@ -54,7 +54,7 @@ impl Halt {
 }
 
 /// Describes a failed disk write for users.
-pub fn unwritable(error: &io::Error) -> String {
+pub fn write_error_reason(error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "the disk is full".to_string(),
         ErrorKind::ReadOnlyFilesystem => "the disk is read-only".to_string(),
@@ -70,13 +70,13 @@ mod tests {
     fn the_first_reason_stays() {
         let halt = Halt::default();
         assert_eq!(
-            (halt.subscribe().borrow().clone(), halt.is_passing()),
+            (halt.subscribe().borrow().clone(), halt.is_transient()),
             (None, false)
         );
-        halt.because("first".into());
-        halt.for_now("second".into());
+        halt.permanently("first".into());
+        halt.temporarily("second".into());
         assert_eq!(
-            (halt.subscribe().borrow().clone().as_deref(), halt.is_passing()),
+            (halt.subscribe().borrow().clone().as_deref(), halt.is_transient()),
             (Some("first"), false)
         );
     }
@@ -84,9 +84,9 @@ mod tests {
     #[test]
     fn a_full_disk_passes() {
         let halt = Halt::default();
-        halt.for_now(unwritable(&io::Error::from_raw_os_error(28)));
+        halt.temporarily(write_error_reason(&io::Error::from_raw_os_error(28)));
         assert_eq!(
-            (halt.subscribe().borrow().clone().as_deref(), halt.is_passing()),
+            (halt.subscribe().borrow().clone().as_deref(), halt.is_transient()),
             (Some("the disk is full"), true)
         );
     }

@@ -12,26 +12,26 @@ use tokio::time::{Instant, timeout};
 use super::group::Group;
 use super::timing::{CORE_LEASE, LEASE};
 use super::types::*;
-use crate::rpc::channel::within;
+use crate::rpc::channel::request_with_timeout;
 
 /// The timeout of each step: draining writes in flight, the successor's catch-up, and its election.
-const STEP: Duration = Duration::from_secs(1);
-const LOOK: Duration = Duration::from_millis(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Disables the leader's heartbeats during a transfer, and re-enables them on drop. The transfer's future may be dropped at any step, because the leader's loops end as soon as the successor leads.
-struct Quiet<'a> {
+struct HeartbeatPause<'a> {
     group: &'a Group,
     has_yielded: &'a AtomicBool,
 }
 
-impl<'a> Quiet<'a> {
-    fn begin(group: &'a Group, has_yielded: &'a AtomicBool) -> Quiet<'a> {
+impl<'a> HeartbeatPause<'a> {
+    fn begin(group: &'a Group, has_yielded: &'a AtomicBool) -> HeartbeatPause<'a> {
         group.raft().runtime_config().heartbeat(false);
-        Quiet { group, has_yielded }
+        HeartbeatPause { group, has_yielded }
     }
 }
 
-impl Drop for Quiet<'_> {
+impl Drop for HeartbeatPause<'_> {
     fn drop(&mut self) {
         self.has_yielded.store(false, Ordering::Release);
         self.group.raft().runtime_config().heartbeat(true);
@@ -39,7 +39,7 @@ impl Drop for Quiet<'_> {
 }
 
 #[derive(Default)]
-pub struct HandOver {
+pub struct LeaderTransfer {
     /// Each write on this leader holds this lock shared. A transfer holds it exclusively.
     writing: RwLock<()>,
     /// Set once a successor has been asked to lead. This member's state may be stale from then on.
@@ -48,24 +48,24 @@ pub struct HandOver {
     yielded_term: AtomicU64,
 }
 
-impl HandOver {
+impl LeaderTransfer {
     /// Returns true once another member leads. False if this member is not the leader, or nobody took over.
     pub async fn run(&self, group: &Group) -> bool {
         let others = group.membership().voter_ids().any(|id| id != group.raft_id());
-        if !others || !group.leads() {
+        if !others || !group.is_leader() {
             return false;
         }
-        let Ok(_no_writes) = timeout(STEP, self.writing.write()).await else {
+        let Ok(_no_writes) = timeout(STEP_TIMEOUT, self.writing.write()).await else {
             return false;
         };
-        let Some((raft_id, successor)) = successor(group).await else {
+        let Some((raft_id, successor)) = find_successor(group).await else {
             return false;
         };
-        let _quiet = Quiet::begin(group, &self.has_yielded);
+        let _quiet = HeartbeatPause::begin(group, &self.has_yielded);
         tokio::time::sleep(CORE_LEASE).await;
         self.yielded_term.store(group.term(), Ordering::Release);
         self.has_yielded.store(true, Ordering::Release);
-        let is_done = ask_successor(group, raft_id, &successor).await;
+        let is_done = request_take_over(group, raft_id, &successor).await;
         tracing::info!(to = successor.node_id, is_done, "handed the lead over");
         is_done
     }
@@ -87,49 +87,49 @@ impl HandOver {
 }
 
 /// Whether a member will remain a manager. A successor that leaves or is demoted would only transfer leadership back.
-fn stays(group: &Group, raft_id: u64) -> bool {
+fn remains_manager(group: &Group, raft_id: u64) -> bool {
     let state = group.state().borrow().clone();
     let mut nodes = state.nodes.values();
     nodes.any(|node| node.raft_id == raft_id && node.spec.role() == Role::Manager && !node.has_left)
 }
 
 /// Finds a reachable voter that remains a manager and has the complete log. Does not wait if none is reachable.
-async fn successor(group: &Group) -> Option<(u64, Member)> {
-    let deadline = Instant::now() + STEP;
+async fn find_successor(group: &Group) -> Option<(u64, Member)> {
+    let deadline = Instant::now() + STEP_TIMEOUT;
     while Instant::now() < deadline {
-        let mut answering = group.peers().answering(LEASE);
-        answering.retain(|raft_id| stays(group, *raft_id));
-        if answering.is_empty() {
+        let mut reachable = group.peers().responsive(LEASE);
+        reachable.retain(|raft_id| remains_manager(group, *raft_id));
+        if reachable.is_empty() {
             return None;
         }
         let metrics = group.raft().metrics().borrow().clone();
         let membership = metrics.membership_config.membership();
         let mut followers = metrics.replication.iter().flatten();
-        let whole = followers.find(|(id, matching)| {
+        let up_to_date = followers.find(|(id, matching)| {
             **id != group.raft_id()
                 && matching.map(|at| at.index) == metrics.last_log_index
-                && answering.contains(id)
+                && reachable.contains(id)
                 && membership.voter_ids().any(|voter| voter == **id)
         });
-        if let Some((id, _)) = whole {
+        if let Some((id, _)) = up_to_date {
             return membership.get_node(id).map(|member| (*id, member.clone()));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     None
 }
 
-async fn ask_successor(group: &Group, raft_id: u64, member: &Member) -> bool {
+async fn request_take_over(group: &Group, raft_id: u64, member: &Member) -> bool {
     let Ok(mut client) = group.peers().raft(member) else {
         return false;
     };
-    if let Err(error) = client.timeout_now(within((), STEP)).await {
+    if let Err(error) = client.timeout_now(request_with_timeout((), STEP_TIMEOUT)).await {
         tracing::warn!(raft_id, error = %chain(&error), "a member does not take over");
         return false;
     }
     let mut leader = group.leader();
     let taken = leader.wait_for(|now| now.as_ref().is_some_and(|now| now.raft_id != group.raft_id()));
-    matches!(timeout(STEP, taken).await, Ok(Ok(_)))
+    matches!(timeout(STEP_TIMEOUT, taken).await, Ok(Ok(_)))
 }
 
 /// Handles the leader's request to take over: campaigns at once, and marks the vote requests as a transfer.
@@ -138,6 +138,6 @@ async fn ask_successor(group: &Group, raft_id: u64, member: &Member) -> bool {
 /// The Raft core does not run.
 pub async fn take_over(group: &Group) -> Result<(), openraft::error::Fatal<u64>> {
     let next = group.raft().metrics().borrow().current_term + 1;
-    group.peers().stand_as_asked(next);
+    group.peers().set_transfer_term(next);
     group.raft().trigger().elect().await
 }

@@ -9,12 +9,12 @@ use super::types::*;
 
 /// This member's contact with leaders, and its promises to candidates. One lock covers both, because an acknowledged leader relies on this member not voting for anybody else during the lease.
 #[derive(Default)]
-pub struct Hearing {
-    heard: Mutex<Heard>,
+pub struct LeaderLease {
+    state: Mutex<LeaseState>,
 }
 
 #[derive(Default)]
-struct Heard {
+struct LeaseState {
     /// The term and time of the last leader contact.
     leader: Option<(u64, Instant)>,
     /// The term of a leader whose last heartbeat said that it has no quorum.
@@ -24,128 +24,132 @@ struct Heard {
     /// When the election timer was last reset.
     timer: Option<Instant>,
     /// The latest term in which this member voted or campaigned. Leaders of earlier terms are rejected.
-    given_up_before: u64,
+    min_term: u64,
     /// This member is campaigning, and does not know the term yet.
-    stands: bool,
+    is_campaigning: bool,
     /// This member is running a pre-vote.
-    asks: bool,
+    is_pre_voting: bool,
     /// This member has deferred to another candidate since the last leader contact.
-    has_let_stand: bool,
+    has_deferred: bool,
 }
 
-impl Hearing {
+impl LeaderLease {
     /// For a member that starts with `vote` on its disk. The promises of its last run still bind the member.
-    pub fn after_start(vote: Option<Vote>) -> Hearing {
-        let heard = Heard {
+    pub fn new(vote: Option<Vote>) -> LeaderLease {
+        let state = LeaseState {
             restarted: vote.map(|_| Instant::now()),
-            given_up_before: vote.map_or(0, |vote| vote.leader_id.term),
-            ..Heard::default()
+            min_term: vote.map_or(0, |vote| vote.leader_id.term),
+            ..LeaseState::default()
         };
-        Hearing {
-            heard: Mutex::new(heard),
+        LeaderLease {
+            state: Mutex::new(state),
         }
     }
 
     /// Records whether the leader of `term` reports a quorum. A leader without a quorum does not count as the swarm's leader.
-    pub fn note_quorum(&self, term: u64, lacks_quorum: bool) {
-        self.heard.lock().lacks_quorum = lacks_quorum.then_some(term);
+    pub fn record_quorum(&self, term: u64, lacks_quorum: bool) {
+        self.state.lock().lacks_quorum = lacks_quorum.then_some(term);
     }
 
     /// Whether this member has not voted or campaigned in any term after `term`.
-    pub fn stays_with(&self, term: u64) -> bool {
-        self.heard.lock().stays_with(term)
+    pub fn accepts_term(&self, term: u64) -> bool {
+        self.state.lock().accepts_term(term)
     }
 
     /// Whether this member may currently owe a leader the promise not to vote for anybody else.
     pub fn is_bound(&self, lease: Duration) -> bool {
-        self.heard.lock().is_bound(lease)
+        self.state.lock().is_bound(lease)
     }
 
     /// Records contact with the leader of `term`. Returns false if this member no longer accepts that term.
-    pub fn heard(&self, term: u64) -> bool {
-        let mut heard = self.heard.lock();
-        if !heard.stays_with(term) {
+    pub fn record_contact(&self, term: u64) -> bool {
+        let mut state = self.state.lock();
+        if !state.accepts_term(term) {
             return false;
         }
         let now = Instant::now();
-        heard.leader = Some((term, now));
-        heard.timer = Some(now);
-        heard.has_let_stand = false;
+        state.leader = Some((term, now));
+        state.timer = Some(now);
+        state.has_deferred = false;
         true
     }
 
     /// Must be called before this member votes in `term`. Returns false if it is still bound by a leader's lease.
-    pub fn gives_up(&self, term: u64, lease: Duration) -> bool {
-        let mut heard = self.heard.lock();
-        if heard.is_bound(lease) {
+    pub fn try_release(&self, term: u64, lease: Duration) -> bool {
+        let mut state = self.state.lock();
+        if state.is_bound(lease) {
             return false;
         }
-        heard.given_up_before = heard.given_up_before.max(term);
+        state.min_term = state.min_term.max(term);
         true
     }
 
-    /// Must be called before this member campaigns. If it returns true, [`Self::stands_in`] must follow.
-    pub fn may_stand(&self, lease: Duration) -> bool {
-        let mut heard = self.heard.lock();
-        if heard.within(lease) {
+    /// Must be called before this member campaigns. If it returns true, [`Self::set_campaign_term`] must follow.
+    pub fn try_begin_campaign(&self, lease: Duration) -> bool {
+        let mut state = self.state.lock();
+        if state.has_contact_within(lease) {
             return false;
         }
-        heard.stands = true;
+        state.is_campaigning = true;
         true
     }
 
-    pub fn stands_in(&self, term: u64) {
-        let mut heard = self.heard.lock();
-        heard.stands = false;
-        heard.given_up_before = heard.given_up_before.max(term);
+    pub fn set_campaign_term(&self, term: u64) {
+        let mut state = self.state.lock();
+        state.is_campaigning = false;
+        state.min_term = state.min_term.max(term);
     }
 
     /// Handles another member's pre-vote. Simultaneous candidates split the vote, so this member lets the other go first. If both are in a pre-vote, the longer log goes first, then the greater Raft id. Defers only once until the next leader contact, so that a member that cannot win does not block the others.
-    pub fn lets_stand(&self, other: (Option<LogId>, u64), own: (Option<LogId>, u64)) {
-        let mut heard = self.heard.lock();
-        let goes_first = if heard.asks { other > own } else { other.0 >= own.0 };
-        if goes_first && !heard.has_let_stand {
-            heard.has_let_stand = true;
-            heard.timer = Some(Instant::now());
+    pub fn defer_to_candidate(&self, other: (Option<LogId>, u64), own: (Option<LogId>, u64)) {
+        let mut state = self.state.lock();
+        let goes_first = if state.is_pre_voting {
+            other > own
+        } else {
+            other.0 >= own.0
+        };
+        if goes_first && !state.has_deferred {
+            state.has_deferred = true;
+            state.timer = Some(Instant::now());
         }
     }
 
-    pub(super) fn asks(&self, asks: bool) {
-        self.heard.lock().asks = asks;
+    pub(super) fn set_pre_voting(&self, asks: bool) {
+        self.state.lock().is_pre_voting = asks;
     }
 
     /// Resets the election timer after a vote, to give the candidate time to win.
-    pub fn voted(&self) {
-        self.heard.lock().timer = Some(Instant::now());
+    pub fn record_vote(&self) {
+        self.state.lock().timer = Some(Instant::now());
     }
 
     /// Whether there was leader contact within `period`.
-    pub fn within(&self, period: Duration) -> bool {
-        self.heard.lock().within(period)
+    pub fn has_contact_within(&self, period: Duration) -> bool {
+        self.state.lock().has_contact_within(period)
     }
 
     /// The last leader's term, if it made contact within `period` and has a quorum.
     pub fn leader_within(&self, period: Duration) -> Option<u64> {
-        let heard = self.heard.lock();
-        let (term, _) = heard.leader.filter(|_| heard.within(period))?;
-        (heard.lacks_quorum != Some(term)).then_some(term)
+        let state = self.state.lock();
+        let (term, _) = state.leader.filter(|_| state.has_contact_within(period))?;
+        (state.lacks_quorum != Some(term)).then_some(term)
     }
 
     pub(super) fn timer(&self) -> Option<Instant> {
-        self.heard.lock().timer
+        self.state.lock().timer
     }
 }
 
-impl Heard {
-    fn stays_with(&self, term: u64) -> bool {
-        !self.stands && term >= self.given_up_before
+impl LeaseState {
+    fn accepts_term(&self, term: u64) -> bool {
+        !self.is_campaigning && term >= self.min_term
     }
 
     fn is_bound(&self, lease: Duration) -> bool {
-        self.within(lease) || self.restarted.is_some_and(|at| at.elapsed() < lease)
+        self.has_contact_within(lease) || self.restarted.is_some_and(|at| at.elapsed() < lease)
     }
 
-    fn within(&self, period: Duration) -> bool {
+    fn has_contact_within(&self, period: Duration) -> bool {
         self.leader.is_some_and(|(_, at)| at.elapsed() < period)
     }
 }
@@ -163,36 +167,36 @@ mod tests {
 
     #[test]
     fn a_leader_that_was_given_up_is_heard_no_more() {
-        let (hearing, lease) = (Hearing::default(), Duration::from_secs(3600));
-        assert!(hearing.heard(2));
-        assert!(!hearing.gives_up(3, lease) && !hearing.may_stand(lease));
-        assert!(hearing.heard(2), "the refusal changed nothing");
-        assert!(hearing.gives_up(3, Duration::ZERO), "it hands over");
-        assert!(!hearing.heard(2) && hearing.heard(3));
-        assert!(hearing.may_stand(Duration::ZERO));
-        assert!(!hearing.heard(9), "its own term is not known yet");
-        hearing.stands_in(5);
-        assert!(!hearing.heard(4) && hearing.heard(5));
+        let (hearing, lease) = (LeaderLease::default(), Duration::from_secs(3600));
+        assert!(hearing.record_contact(2));
+        assert!(!hearing.try_release(3, lease) && !hearing.try_begin_campaign(lease));
+        assert!(hearing.record_contact(2), "the refusal changed nothing");
+        assert!(hearing.try_release(3, Duration::ZERO), "it hands over");
+        assert!(!hearing.record_contact(2) && hearing.record_contact(3));
+        assert!(hearing.try_begin_campaign(Duration::ZERO));
+        assert!(!hearing.record_contact(9), "its own term is not known yet");
+        hearing.set_campaign_term(5);
+        assert!(!hearing.record_contact(4) && hearing.record_contact(5));
         assert_eq!(hearing.leader_within(lease), Some(5));
     }
 
     #[tokio::test(start_paused = true)]
     async fn promises_outlast_a_restart() {
         let lease = LEASE;
-        let hearing = Hearing::after_start(Some(Vote::new(5, 2)));
-        assert!(!hearing.heard(4), "the member has voted in term 5");
-        assert!(!hearing.gives_up(6, lease), "a leader may rely on the lease");
+        let hearing = LeaderLease::new(Some(Vote::new(5, 2)));
+        assert!(!hearing.record_contact(4), "the member has voted in term 5");
+        assert!(!hearing.try_release(6, lease), "a leader may rely on the lease");
         tokio::time::advance(lease).await;
-        assert!(hearing.gives_up(6, lease));
-        assert!(Hearing::after_start(None).gives_up(1, lease));
+        assert!(hearing.try_release(6, lease));
+        assert!(LeaderLease::new(None).try_release(1, lease));
     }
 
     #[test]
     fn of_two_that_want_to_stand_one_waits() {
         let waits = |asks: bool, other: (Option<LogId>, u64), own: (Option<LogId>, u64)| {
-            let hearing = Hearing::default();
-            hearing.asks(asks);
-            hearing.lets_stand(other, own);
+            let hearing = LeaderLease::default();
+            hearing.set_pre_voting(asks);
+            hearing.defer_to_candidate(other, own);
             hearing.timer().is_some()
         };
         let log = log_id(2, 10);
@@ -203,11 +207,11 @@ mod tests {
 
     #[test]
     fn one_that_cannot_win_keeps_nobody_from_standing() {
-        let hearing = Hearing::default();
-        hearing.lets_stand((None, 1), (None, 2));
+        let hearing = LeaderLease::default();
+        hearing.defer_to_candidate((None, 1), (None, 2));
         let first = hearing.timer();
         assert!(first.is_some());
-        hearing.lets_stand((None, 1), (None, 2));
+        hearing.defer_to_candidate((None, 1), (None, 2));
         assert_eq!(hearing.timer(), first);
     }
 }

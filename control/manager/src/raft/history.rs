@@ -10,33 +10,33 @@ use skep_orchestrator::state::ClusterState;
 use tokio::sync::watch;
 
 use super::lineage::Lineage;
-use super::log::Peek;
-use super::machine::Machine;
-use super::past::Past;
+use super::log::WeakLogReader;
+use super::machine::StateMachine;
+use super::past::HighWaterMark;
 use super::types::*;
 use crate::rpc::wire::StateHash;
 
 pub struct History {
-    pub past: Past,
+    pub high_water_mark: HighWaterMark,
     pub lineage: watch::Receiver<Lineage>,
-    pub log: Peek,
+    pub log: WeakLogReader,
     pub hashes: Hashes,
     /// States that are to be hashed.
     pub due: watch::Receiver<Arc<ClusterState>>,
     /// The vote of the last leader whose requests were checked against all earlier commits.
-    met: Mutex<Option<Vote>>,
+    checked_vote: Mutex<Option<Vote>>,
     snapshot_bytes: Arc<AtomicU64>,
 }
 
 impl History {
-    pub fn new(past: Past, machine: &Machine, log: Peek) -> History {
+    pub fn new(high_water_mark: HighWaterMark, machine: &StateMachine, log: WeakLogReader) -> History {
         History {
-            past,
+            high_water_mark,
             lineage: machine.lineage(),
             due: machine.due(),
             log,
             hashes: Hashes::default(),
-            met: Mutex::new(None),
+            checked_vote: Mutex::new(None),
             snapshot_bytes: machine.snapshot_bytes(),
         }
     }
@@ -48,14 +48,14 @@ impl History {
 
     /// Whether a member whose log ends with `last` may lead, as far as this member knows. A new member knows nothing.
     pub fn may_lead(&self, last: Option<LogId>) -> bool {
-        let is_new = self.last().is_none() && self.past.known().entry().is_none();
-        !is_new && self.past.may_lead(last)
+        let is_new = self.last().is_none() && self.high_water_mark.committed().entry().is_none();
+        !is_new && self.high_water_mark.may_lead(last)
     }
 
     /// Records a disk rollback: this member once had the entry `confirmed`, and no longer has it.
-    pub fn note_setback(&self, confirmed: LogId) {
+    pub fn record_rollback(&self, confirmed: LogId) {
         let has = self.last();
-        if self.past.note_setback(confirmed, has) {
+        if self.high_water_mark.record_rollback(confirmed, has) {
             tracing::error!(
                 had = confirmed.index,
                 has = has.map_or(0, |last| last.index),
@@ -65,9 +65,9 @@ impl History {
     }
 
     /// Detects a rollback by comparing the log with the high-water mark, which is kept outside the store.
-    pub(super) fn compare_with_past(&self) {
-        if let Some(lost) = self.past.lost(self.last()) {
-            self.note_setback(lost);
+    pub(super) fn check_high_water_mark(&self) {
+        if let Some(lost) = self.high_water_mark.lost_entry(self.last()) {
+            self.record_rollback(lost);
         }
     }
 
@@ -77,17 +77,17 @@ impl History {
     }
 
     /// Whether the requests of the leader with this vote have been checked against all earlier commits.
-    pub fn has_met(&self, vote: Vote) -> bool {
-        *self.met.lock() == Some(vote)
+    pub fn is_leader_checked(&self, vote: Vote) -> bool {
+        *self.checked_vote.lock() == Some(vote)
     }
 
-    pub fn note_met(&self, vote: Vote) {
-        *self.met.lock() = Some(vote);
+    pub fn mark_leader_checked(&self, vote: Vote) {
+        *self.checked_vote.lock() = Some(vote);
     }
 }
 
 /// The number of hashes that are kept and reported.
-const KEPT: usize = 8;
+const MAX_HASHES: usize = 8;
 
 /// The last hashes by index.
 #[derive(Default)]
@@ -95,8 +95,9 @@ pub struct Hashes(Mutex<BTreeMap<u64, Vec<u8>>>);
 
 impl Hashes {
     pub fn all(&self) -> Vec<StateHash> {
-        let kept = self.0.lock();
-        kept.iter()
+        let hashes = self.0.lock();
+        hashes
+            .iter()
             .map(|(index, hash)| StateHash {
                 index: *index,
                 hash: hash.clone(),
@@ -104,11 +105,11 @@ impl Hashes {
             .collect()
     }
 
-    pub(super) fn keep(&self, index: u64, hash: Vec<u8>) {
-        let mut kept = self.0.lock();
-        kept.insert(index, hash);
-        if kept.len() > KEPT {
-            kept.pop_first();
+    pub(super) fn insert(&self, index: u64, hash: Vec<u8>) {
+        let mut hashes = self.0.lock();
+        hashes.insert(index, hash);
+        if hashes.len() > MAX_HASHES {
+            hashes.pop_first();
         }
     }
 }

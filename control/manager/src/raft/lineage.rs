@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::types::LogId;
 
 /// The max number of leaders remembered. The leaders of older entries are unknown.
-const LEADERS: usize = 4096;
+const MAX_LEADERS: usize = 4096;
 
 /// Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Lineage {
         }
         let firsts = Arc::make_mut(&mut self.firsts);
         firsts.push(id);
-        if firsts.len() > LEADERS {
+        if firsts.len() > MAX_LEADERS {
             firsts.remove(0);
         }
     }
@@ -112,9 +112,9 @@ mod tests {
 
     #[test]
     fn what_is_forgotten_contradicts_nothing() {
-        let terms: Vec<u64> = (0..LEADERS as u64 + 10).collect();
+        let terms: Vec<u64> = (0..MAX_LEADERS as u64 + 10).collect();
         let lineage = lineage(&terms);
-        assert_eq!(lineage.firsts().len(), LEADERS);
+        assert_eq!(lineage.firsts().len(), MAX_LEADERS);
         assert!(!lineage.contradicts(id(77, 3)));
         assert!(lineage.contradicts(id(77, 20)));
     }

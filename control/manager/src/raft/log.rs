@@ -30,14 +30,14 @@ use super::types::*;
 use disk::{Bounds, COMMITTED, Shared, VOTE};
 use writer::{Op, Writer};
 
-pub use disk::{LogError, WAY_BACK};
-pub use peek::Peek;
+pub use disk::{LogError, RECOVERY_HINT};
+pub use peek::WeakLogReader;
 
 /// Attempts to open a store that a stopped member may still hold. With the delay below, 20 seconds in total.
-const LOOKS: u32 = 400;
-const PAUSE: Duration = Duration::from_millis(50);
+const OPEN_ATTEMPTS: u32 = 400;
+const OPEN_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The max bytes of entries that the leader reads and sends at a time, unless a single entry is larger.
-const APPEND: u64 = 1 << 20;
+const MAX_APPEND_BYTES: u64 = 1 << 20;
 
 /// openraft's log store. Clones read the same log.
 #[derive(Clone)]
@@ -75,7 +75,7 @@ impl LogStore {
         };
         shared.prepare(path, must_exist)?;
         if is_new {
-            file::put_in_place(path)?;
+            file::persist(path)?;
         }
         shared.check()?;
         let committed = shared.meta::<LogIdRecord>(COMMITTED)?.map(LogId::from);
@@ -100,12 +100,12 @@ impl LogStore {
 
     /// Like [`Self::open`] for a log that must exist, but waits until a member that was just stopped has released it. A request in flight may hold it for a moment. Blocking.
     pub fn open_released(path: &Path, sealer: &Arc<Sealer>) -> Result<LogStore, LogError> {
-        for _ in 0..LOOKS {
+        for _ in 0..OPEN_ATTEMPTS {
             match Self::open(path, sealer.clone(), true) {
                 Err(LogError::Open {
                     source: DatabaseError::DatabaseAlreadyOpen,
                     ..
-                }) => std::thread::sleep(PAUSE),
+                }) => std::thread::sleep(OPEN_RETRY_DELAY),
                 opened => return opened,
             }
         }
@@ -128,8 +128,8 @@ impl LogStore {
     }
 
     /// A reader that does not keep the log open.
-    pub fn peek(&self) -> Peek {
-        Peek::new(&self.shared)
+    pub fn weak_reader(&self) -> WeakLogReader {
+        WeakLogReader::new(&self.shared)
     }
 
     async fn submit(&self, make: impl FnOnce(oneshot::Sender<()>) -> Op) -> Result<(), LogError> {
@@ -162,7 +162,7 @@ impl LogStore {
         }
         // Read `pending` first: an entry that leaves it in the meantime is already stored.
         let mut entries = Vec::new();
-        fill(
+        extend_up_to(
             &mut entries,
             limit,
             self.shared.pending.read().range(bounds).map(|(_, entry)| entry),
@@ -176,18 +176,18 @@ impl LogStore {
             return Ok(entries);
         }
         let shared = self.shared.clone();
-        let stored = tokio::task::spawn_blocking(move || shared.stored(before, limit)).await;
+        let stored = tokio::task::spawn_blocking(move || shared.read_stored(before, limit)).await;
         let mut stored = stored.map_err(LogError::Task)??;
         let next = stored.last().map(|last| last.log_id.index + 1);
         if next.is_none() || next == entries.first().map(|first| first.log_id.index) {
-            fill(&mut stored, limit, entries.iter());
+            extend_up_to(&mut stored, limit, entries.iter());
         }
         Ok(stored)
     }
 }
 
 /// Adds entries while all fit into `limit` bytes. The first entry always fits.
-fn fill<'a>(entries: &mut Vec<LogEntry>, limit: u64, more: impl Iterator<Item = &'a LogEntry>) {
+fn extend_up_to<'a>(entries: &mut Vec<LogEntry>, limit: u64, more: impl Iterator<Item = &'a LogEntry>) {
     let mut bytes: u64 = entries.iter().map(entry_bytes).sum();
     for entry in more {
         bytes += entry_bytes(entry);
@@ -212,11 +212,11 @@ fn is_empty(bounds: Bounds) -> bool {
     }
 }
 
-fn reading(error: LogError) -> StorageError {
+fn read_error(error: LogError) -> StorageError {
     StorageIoError::read_logs(&error).into()
 }
 
-fn writing(error: LogError) -> StorageError {
+fn write_error(error: LogError) -> StorageError {
     StorageIoError::write_logs(&error).into()
 }
 
@@ -226,13 +226,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
         range: RB,
     ) -> Result<Vec<LogEntry>, StorageError> {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
-        self.entries(bounds, u64::MAX).await.map_err(reading)
+        self.entries(bounds, u64::MAX).await.map_err(read_error)
     }
 
     /// Reads what one append to another member carries.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageError> {
         let bounds = (Bound::Included(start), Bound::Excluded(end));
-        let mut entries = self.entries(bounds, APPEND).await.map_err(reading)?;
+        let mut entries = self.entries(bounds, MAX_APPEND_BYTES).await.map_err(read_error)?;
         // The log may have been purged meanwhile. Later entries must not be sent in place of the first ones.
         if entries.first().is_some_and(|first| first.log_id.index != start) {
             entries.clear();
@@ -245,7 +245,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogStore;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
-        self.state().map_err(reading)
+        self.state().map_err(read_error)
     }
 
     async fn get_log_reader(&mut self) -> LogStore {
@@ -282,7 +282,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             let (mut pending, mut sizes) = (self.shared.pending.write(), self.shared.sizes.lock());
             for entry in &entries {
-                sizes.note(entry.log_id.index, entry_bytes(entry));
+                sizes.record(entry.log_id.index, entry_bytes(entry));
                 pending.insert(entry.log_id.index, entry.clone());
             }
         }
@@ -291,7 +291,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         self.writer
             .send(Op::Append { entries, callback })
-            .map_err(writing)
+            .map_err(write_error)
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
@@ -299,20 +299,20 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.shared.sizes.lock().truncate(from);
         self.submit(|done| Op::Truncate { from, done })
             .await
-            .map_err(writing)
+            .map_err(write_error)
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         if let Some(snapshot_end) = &mut self.snapshot_end {
             let holds = |end: &Option<LogId>| end.is_some_and(|end| end.index >= log_id.index);
             if snapshot_end.wait_for(holds).await.is_err() {
-                return Err(writing(LogError::NoSnapshot { index: log_id.index }));
+                return Err(write_error(LogError::NoSnapshot { index: log_id.index }));
             }
         }
-        self.shared.note_purge(log_id);
+        self.shared.record_purge(log_id);
         self.submit(|done| Op::Purge { upto: log_id, done })
             .await
-            .map_err(writing)
+            .map_err(write_error)
     }
 }
 

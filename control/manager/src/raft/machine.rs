@@ -19,7 +19,7 @@ use skep_orchestrator::state::ClusterState;
 use tokio::sync::watch;
 
 use super::batch::unpack;
-use super::halt::{Halt, unwritable};
+use super::halt::{Halt, write_error_reason};
 use super::lineage::Lineage;
 use super::record::*;
 use super::seal::{SealError, Sealer};
@@ -70,7 +70,7 @@ struct SnapshotFile {
 }
 
 /// openraft's state machine.
-pub struct Machine {
+pub struct StateMachine {
     state: Arc<ClusterState>,
     applied: Lineage,
     membership: StoredMembership,
@@ -84,14 +84,14 @@ pub struct Machine {
     newest_level: u32,
 }
 
-impl Machine {
+impl StateMachine {
     /// Starts from the snapshot, if there is one. Fails if this manager does not support the swarm's feature level. Blocking.
     pub fn open(
         path: &Path,
         sealer: Arc<Sealer>,
         newest_level: u32,
         halt: Halt,
-    ) -> Result<Machine, MachineError> {
+    ) -> Result<StateMachine, MachineError> {
         let file = SnapshotFile {
             path: path.to_path_buf(),
             sealer,
@@ -100,7 +100,7 @@ impl Machine {
             end: watch::Sender::new(None),
             writing: Arc::default(),
         };
-        let mut machine = Machine {
+        let mut machine = StateMachine {
             state: Arc::new(ClusterState::default()),
             applied: Lineage::default(),
             membership: StoredMembership::default(),
@@ -112,7 +112,7 @@ impl Machine {
             newest_level,
         };
         if let Some(record) = machine.file.load()? {
-            let (state, applied) = read(&record)?;
+            let (state, applied) = decode_snapshot(&record)?;
             machine.file.end.send_replace(applied.last());
             machine.restore(state, applied, &record.meta.into());
             machine.check_level(&machine.state)?;
@@ -132,8 +132,8 @@ impl Machine {
     }
 
     /// Halts the manager because nothing more can be applied. The Raft core stops with this error.
-    fn halted(&self, error: &MachineError) {
-        self.file.halt.because(error.to_string());
+    fn halt(&self, error: &MachineError) {
+        self.file.halt.permanently(error.to_string());
     }
 
     /// The applied state and its changes.
@@ -173,19 +173,19 @@ impl Machine {
         self.publish();
     }
 
-    fn apply_one(&mut self, entry: LogEntry) -> Result<Answer, MachineError> {
+    fn apply_one(&mut self, entry: LogEntry) -> Result<ApplyResponse, MachineError> {
         let index = entry.log_id.index;
         self.applied.push(entry.log_id);
         let state = Arc::make_mut(&mut self.state);
         match entry.payload {
             EntryPayload::Blank => {
                 state.index = index;
-                Ok(Answer::default())
+                Ok(ApplyResponse::default())
             }
             EntryPayload::Membership(membership) => {
                 state.index = index;
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
-                Ok(Answer::default())
+                Ok(ApplyResponse::default())
             }
             EntryPayload::Normal(proposal) => {
                 let commands = unpack(&proposal).map_err(|source| MachineError::Command { index, source })?;
@@ -194,30 +194,30 @@ impl Machine {
         }
     }
 
-    fn apply_commands(&mut self, index: u64, commands: &[Command]) -> Result<Answer, MachineError> {
-        let (mut answers, mut is_hashed) = (Vec::new(), false);
+    fn apply_commands(&mut self, index: u64, commands: &[Command]) -> Result<ApplyResponse, MachineError> {
+        let (mut results, mut is_hashed) = (Vec::new(), false);
         for command in commands {
             if command.change.is_none() {
                 return Err(MachineError::Unknown { index });
             }
-            answers.push(
+            results.push(
                 Arc::make_mut(&mut self.state)
                     .apply(index, command)
                     .encode_to_vec(),
             );
             self.check_level(&self.state)?;
-            is_hashed |= is_due(std::mem::replace(&mut self.time, command.now), command.now);
+            is_hashed |= is_hash_due(std::mem::replace(&mut self.time, command.now), command.now);
         }
         // Managers compare their hashes by index, so every manager must hash the state after the whole entry.
         if is_hashed {
             self.due.send_replace(self.state.clone());
         }
-        Ok(Answer(answers))
+        Ok(ApplyResponse(results))
     }
 }
 
 /// Decodes a snapshot's state and lineage.
-fn read(record: &SnapshotRecord) -> Result<(ClusterState, Lineage), MachineError> {
+fn decode_snapshot(record: &SnapshotRecord) -> Result<(ClusterState, Lineage), MachineError> {
     let body = BodyRecord::decode(record.body.as_slice()).map_err(MachineError::Record)?;
     let firsts = body.firsts.into_iter().map(LogId::from).collect();
     let last = record.meta.last_log_id.map(LogId::from);
@@ -249,7 +249,7 @@ impl SnapshotFile {
         let sealed = self.sealer.seal(SNAPSHOT, 0, term, &record.encode_to_vec())?;
         let written = write_private(&self.path, &sealed);
         if let Err(IdentityError::Write { source, .. }) = &written {
-            self.halt.for_now(unwritable(source));
+            self.halt.temporarily(write_error_reason(source));
         }
         written.map_err(MachineError::Write)?;
         self.bytes.store(sealed.len() as u64, Ordering::Relaxed);
@@ -266,48 +266,48 @@ async fn in_background<T: Send + 'static>(
     done.map_err(MachineError::Task)?
 }
 
-fn reading(error: MachineError) -> StorageError {
+fn read_error(error: MachineError) -> StorageError {
     StorageIoError::read_state_machine(&error).into()
 }
 
-fn writing(error: MachineError) -> StorageError {
+fn write_error(error: MachineError) -> StorageError {
     StorageIoError::write_snapshot(None, &error).into()
 }
 
-fn snapshot(record: SnapshotRecord) -> Snapshot<TypeConfig> {
+fn to_snapshot(record: SnapshotRecord) -> Snapshot<TypeConfig> {
     Snapshot {
         meta: record.meta.into(),
         snapshot: Box::new(Cursor::new(record.body)),
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
-    type SnapshotBuilder = Builder;
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotBuilder = StateSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
         Ok((self.applied.last(), self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Answer>, StorageError>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ApplyResponse>, StorageError>
     where
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut answers = Vec::new();
+        let mut results = Vec::new();
         for entry in entries {
             let log_id = entry.log_id;
-            let answer = self.apply_one(entry).map_err(|error| {
-                self.halted(&error);
+            let result = self.apply_one(entry).map_err(|error| {
+                self.halt(&error);
                 StorageIoError::apply(log_id, &error)
             })?;
-            answers.push(answer);
+            results.push(result);
         }
         self.publish();
-        Ok(answers)
+        Ok(results)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder {
+    async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {
+        StateSnapshotBuilder {
             state: self.state.clone(),
             applied: self.applied.clone(),
             membership: self.membership.clone(),
@@ -328,16 +328,16 @@ impl RaftStateMachine<TypeConfig> for Machine {
             meta: meta.into(),
             body: snapshot.into_inner(),
         };
-        let decoded = in_background(move || Ok((read(&record)?, record))).await;
-        let ((state, applied), record) = decoded.map_err(reading)?;
+        let decoded = in_background(move || Ok((decode_snapshot(&record)?, record))).await;
+        let ((state, applied), record) = decoded.map_err(read_error)?;
         if let Err(error) = self.check_level(&state) {
-            self.halted(&error);
-            return Err(writing(error));
+            self.halt(&error);
+            return Err(write_error(error));
         }
         let file = self.file.clone();
         in_background(move || file.store(&record))
             .await
-            .map_err(writing)?;
+            .map_err(write_error)?;
         self.restore(state, applied, meta);
         Ok(())
     }
@@ -345,19 +345,19 @@ impl RaftStateMachine<TypeConfig> for Machine {
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
         let file = self.file.clone();
         let record = in_background(move || file.load()).await;
-        Ok(record.map_err(reading)?.map(snapshot))
+        Ok(record.map_err(read_error)?.map(to_snapshot))
     }
 }
 
 /// Builds a snapshot of the state at one index while later entries are applied.
-pub struct Builder {
+pub struct StateSnapshotBuilder {
     state: Arc<ClusterState>,
     applied: Lineage,
     membership: StoredMembership,
     file: SnapshotFile,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
         let last_log_id = self.applied.last();
         let at = last_log_id.map_or_else(
@@ -379,23 +379,23 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             };
             file.store(&record).map(|()| record)
         });
-        stored.await.map(snapshot).map_err(writing)
+        stored.await.map(to_snapshot).map_err(write_error)
     }
 }
 
 /// The interval between state hashes, in nanoseconds of command time, so that all members hash at the same entries.
-const PERIOD: Timestamp = 60_000_000_000;
+const HASH_INTERVAL: Timestamp = 60_000_000_000;
 
 /// Whether a hash is due at a command with timestamp `now`. `last` is the previous command's.
-fn is_due(last: Timestamp, now: Timestamp) -> bool {
-    last / PERIOD != now / PERIOD
+fn is_hash_due(last: Timestamp, now: Timestamp) -> bool {
+    last / HASH_INTERVAL != now / HASH_INTERVAL
 }
 
 #[cfg(test)]
 mod tests {
     use openraft::CommittedLeaderId;
-    use skep_model::{Change, CreateNetwork, Ticket};
-    use skep_orchestrator::level::NEWEST;
+    use skep_model::{Change, CreateNetwork, RequestId};
+    use skep_orchestrator::level::LATEST;
 
     use super::*;
     use crate::raft::batch::pack;
@@ -405,14 +405,14 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let sealer = Sealer::open(&directory.path().join("key"), "swarm", "node", None).unwrap();
         let path = directory.path().join("snapshot");
-        let mut machine = Machine::open(&path, Arc::new(sealer), NEWEST, Halt::default()).unwrap();
+        let mut machine = StateMachine::open(&path, Arc::new(sealer), LATEST, Halt::default()).unwrap();
         let command = |number| Command {
-            now: PERIOD,
+            now: HASH_INTERVAL,
             change: Some(Change::CreateNetwork(CreateNetwork::default())),
-            ticket: Some(Ticket {
+            request_id: Some(RequestId {
                 proposer: 1,
                 number,
-                first_waiting: 1,
+                first_pending: 1,
             }),
         };
         let entry = |index, numbers: [u64; 2]| LogEntry {

@@ -18,88 +18,90 @@ use super::types::Member;
 use crate::rpc::wire::PeerAddresses;
 use crate::rpc::wire::raft_client::RaftClient;
 
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Discovery starts after this long without a leader. A normal election takes less.
-const LEADERLESS: Duration = Duration::from_secs(2);
-const TIMEOUT: Duration = Duration::from_secs(2);
+const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Never returns.
-pub async fn meet(group: Arc<Group>) {
+pub async fn run(group: Arc<Group>) {
     loop {
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
         let membership = group.membership();
         let all: Vec<Member> = membership.nodes().map(|(_, member)| member.clone()).collect();
         let is_listed = |id: &str, at: &str| all.iter().any(|m| m.node_id == id && m.address == at);
-        group.peers().dialer().moves().retain(is_listed);
+        group.peers().dialer().overrides().retain(is_listed);
         let has_stopped = group.halted().borrow().is_some();
-        if !has_stopped && group.without_leader() >= LEADERLESS {
-            look(&group, &all).await;
+        if !has_stopped && group.leaderless_for() >= LEADERLESS_THRESHOLD {
+            discover(&group, &all).await;
         }
     }
 }
 
 /// Contacts each member at its known address, and then tries all other addresses for those that did not respond.
-async fn look(group: &Group, all: &[Member]) {
-    let moves = group.peers().dialer().moves();
+async fn discover(group: &Group, all: &[Member]) {
+    let overrides = group.peers().dialer().overrides();
     let others: Vec<&Member> = all.iter().filter(|m| m.node_id != group.node_id()).collect();
-    let mut asked = Vec::new();
+    let mut requests = Vec::new();
     for member in &others {
-        asked.push(ask(group, member, &member.address));
+        requests.push(exchange_addresses(group, member, &member.address));
     }
-    let answers = join_all(asked).await;
+    let responses = join_all(requests).await;
     // Hosts may have swapped their addresses.
-    let mut places: BTreeSet<String> = all.iter().map(|member| member.address.clone()).collect();
-    places.extend(moves.hints());
-    places.retain(|place| place != moves.own() && !answers.iter().flatten().any(|taken| taken == place));
-    let mut asked = Vec::new();
-    for (member, answer) in others.iter().zip(&answers) {
-        for place in &places {
-            if answer.is_none() && *place != member.address {
-                asked.push(ask(group, member, place));
+    let mut candidates: BTreeSet<String> = all.iter().map(|member| member.address.clone()).collect();
+    candidates.extend(overrides.hints());
+    candidates.retain(|address| {
+        address != overrides.own() && !responses.iter().flatten().any(|taken| taken == address)
+    });
+    let mut requests = Vec::new();
+    for (member, response) in others.iter().zip(&responses) {
+        for address in &candidates {
+            if response.is_none() && *address != member.address {
+                requests.push(exchange_addresses(group, member, address));
             }
         }
     }
-    join_all(asked).await;
+    join_all(requests).await;
 }
 
-/// Returns the member's address, if the member responds at `place`.
-async fn ask(group: &Group, member: &Member, place: &str) -> Option<String> {
+/// Returns the member's address, if the member responds at `address`.
+async fn exchange_addresses(group: &Group, member: &Member, address: &str) -> Option<String> {
     let dialer = group.peers().dialer();
-    let mut client = RaftClient::new(dialer.channel(place, &member.node_id).ok()?);
-    let reply = timeout(TIMEOUT, client.discover(whereabouts(group))).await;
+    let mut client = RaftClient::new(dialer.channel(address, &member.node_id).ok()?);
+    let reply = timeout(REQUEST_TIMEOUT, client.discover(local_announcement(group))).await;
     let reply = reply.ok()?.ok()?.into_inner();
-    learn(group, member, &reply);
+    record_addresses(group, member, &reply);
     Some(reply.address)
 }
 
 /// Handles another manager's address announcement.
-pub fn met(group: &Group, caller: &Subject, told: &PeerAddresses) -> PeerAddresses {
+pub fn handle_announcement(group: &Group, caller: &Subject, announced: &PeerAddresses) -> PeerAddresses {
     let membership = group.membership();
     let member = membership.get_node(&caller.raft_id);
     if let Some(member) = member.filter(|member| member.node_id == caller.node_id) {
         // A leader decides on new addresses itself.
-        if group.leader().borrow().is_none() || told.address == member.address {
-            learn(group, member, told);
+        if group.leader().borrow().is_none() || announced.address == member.address {
+            record_addresses(group, member, announced);
         }
     }
-    whereabouts(group)
+    local_announcement(group)
 }
 
-fn whereabouts(group: &Group) -> PeerAddresses {
-    let moves = group.peers().dialer().moves();
+fn local_announcement(group: &Group) -> PeerAddresses {
+    let overrides = group.peers().dialer().overrides();
     PeerAddresses {
-        address: moves.own().to_string(),
-        others: moves.known(),
+        address: overrides.own().to_string(),
+        others: overrides.addresses(),
     }
 }
 
-fn learn(group: &Group, member: &Member, told: &PeerAddresses) {
-    let moves = group.peers().dialer().moves();
+fn record_addresses(group: &Group, member: &Member, announced: &PeerAddresses) {
+    let overrides = group.peers().dialer().overrides();
     let is_address = |text: &str| text.parse::<SocketAddr>().is_ok();
-    if is_address(&told.address) {
-        moves.note(&member.node_id, &member.address, &told.address);
+    if is_address(&announced.address) {
+        overrides.record(&member.node_id, &member.address, &announced.address);
     }
-    for other in told.others.iter().filter(|other| is_address(other)) {
-        moves.hint(other);
+    for other in announced.others.iter().filter(|other| is_address(other)) {
+        overrides.add_hint(other);
     }
 }

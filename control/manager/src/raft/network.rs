@@ -19,15 +19,15 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, Snapshot};
 use parking_lot::Mutex;
-use skep_model::MAX_MESSAGE;
+use skep_model::MAX_MESSAGE_SIZE;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::confirmed::Confirmed;
+use super::confirmed::ConfirmedEntries;
 use super::record::*;
 use super::types::*;
-use crate::rpc::channel::{Dialer, Kind, timely, within};
+use crate::rpc::channel::{Dialer, Kind, call_with_timeout, request_with_timeout};
 use crate::rpc::wire::control_client::ControlClient;
 use crate::rpc::wire::logs_client::LogsClient;
 use crate::rpc::wire::raft_client::RaftClient;
@@ -35,15 +35,15 @@ use crate::rpc::wire::reverse_tunnel_client::ReverseTunnelClient;
 use crate::rpc::wire::{self, AppendOutcome};
 
 /// Max bytes of snapshot data per message. The slowest supported link transfers one message per second.
-const CHUNK: usize = 64 << 10;
+const SNAPSHOT_CHUNK_SIZE: usize = 64 << 10;
 /// An append of up to this many bytes is sent without first checking whether the member already has the entries.
-const SMALL_APPEND: u64 = 16 << 10;
+const SMALL_APPEND_BYTES: u64 = 16 << 10;
 /// Timeout for a call without payload. It is generous because the member's disk may be busy.
-const SLOWEST_ANSWER: Duration = Duration::from_secs(10);
+const BASE_RPC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum throughput that a member must sustain, in bytes per second.
-const SLOWEST_LINK: u64 = 64 << 10;
+const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 /// A call in flight is considered lost if the member responds to nothing for this long, not even to heartbeats.
-const SILENT: Duration = Duration::from_secs(3);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before retrying an unreachable member.
 const BACKOFF: Duration = Duration::from_millis(200);
 
@@ -52,16 +52,16 @@ pub struct Peers {
     calls: Channels,
     /// Channels for log entries and snapshots.
     bulk: Channels,
-    /// Channels for the leader's heartbeats and for pre-votes ([`super::pulse`]).
-    pulses: Channels,
-    answered: Mutex<BTreeMap<u64, Instant>>,
+    /// Channels for the leader's heartbeats and for pre-votes ([`super::heartbeat`]).
+    heartbeats: Channels,
+    last_response: Mutex<BTreeMap<u64, Instant>>,
     /// The latest heartbeat that each member acknowledged: its term and the time it was sent.
-    hearing: Mutex<BTreeMap<u64, (u64, Instant)>>,
+    heartbeat_acks: Mutex<BTreeMap<u64, (u64, Instant)>>,
     /// Snapshot progress per member: the bytes handed to its connection so far, and the time of the latest chunk.
-    snapshots: Mutex<BTreeMap<u64, (u64, Instant)>>,
+    snapshot_progress: Mutex<BTreeMap<u64, (u64, Instant)>>,
     /// The term in which this member campaigns because of a leadership transfer, or 0 if there has been none.
-    asked_term: AtomicU64,
-    confirmed: Confirmed,
+    transfer_term: AtomicU64,
+    confirmed: ConfirmedEntries,
     /// Total size of all entries sent, in bytes.
     #[cfg(test)]
     pub(crate) sent: AtomicU64,
@@ -85,7 +85,7 @@ impl Channels {
         }
     }
 
-    fn to(&self, member: &Member) -> Result<Channel, Status> {
+    fn get_or_connect(&self, member: &Member) -> Result<Channel, Status> {
         let key = key(member);
         let mut open = self.open.lock();
         if let Some(channel) = open.get(&key) {
@@ -104,13 +104,13 @@ impl Peers {
     pub fn new(dialer: Dialer) -> Peers {
         Peers {
             calls: Channels::new(dialer.clone()),
-            bulk: Channels::new(dialer.of_kind(Kind::Bulk)),
-            pulses: Channels::new(dialer.of_kind(Kind::Pulses)),
-            answered: Mutex::new(BTreeMap::new()),
-            hearing: Mutex::new(BTreeMap::new()),
-            snapshots: Mutex::default(),
-            asked_term: AtomicU64::default(),
-            confirmed: Confirmed::default(),
+            bulk: Channels::new(dialer.with_kind(Kind::Bulk)),
+            heartbeats: Channels::new(dialer.with_kind(Kind::Heartbeats)),
+            last_response: Mutex::new(BTreeMap::new()),
+            heartbeat_acks: Mutex::new(BTreeMap::new()),
+            snapshot_progress: Mutex::default(),
+            transfer_term: AtomicU64::default(),
+            confirmed: ConfirmedEntries::default(),
             #[cfg(test)]
             sent: AtomicU64::default(),
         }
@@ -122,48 +122,48 @@ impl Peers {
     }
 
     /// Drops all cached channels, so that later calls reconnect. Members refuse calls on a connection whose certificate has expired.
-    pub fn dial_anew(&self) {
-        for channels in [&self.calls, &self.bulk, &self.pulses] {
+    pub fn reset_channels(&self) {
+        for channels in [&self.calls, &self.bulk, &self.heartbeats] {
             channels.open.lock().clear();
         }
     }
 
     /// Call this only on the heartbeat thread: a channel's I/O runs on the runtime that first requested the channel.
-    pub fn pulse(&self, member: &Member) -> Result<RaftClient<Channel>, Status> {
-        Ok(RaftClient::new(self.pulses.to(member)?))
+    pub fn heartbeat(&self, member: &Member) -> Result<RaftClient<Channel>, Status> {
+        Ok(RaftClient::new(self.heartbeats.get_or_connect(member)?))
     }
 
     pub fn raft(&self, member: &Member) -> Result<RaftClient<Channel>, Status> {
-        Ok(RaftClient::new(self.calls.to(member)?))
+        Ok(RaftClient::new(self.calls.get_or_connect(member)?))
     }
 
     /// Returns a client for messages that may be large.
     fn bulk(&self, member: &Member) -> Result<RaftClient<Channel>, Status> {
-        let client = RaftClient::new(self.bulk.to(member)?);
+        let client = RaftClient::new(self.bulk.get_or_connect(member)?);
         Ok(client
-            .max_decoding_message_size(MAX_MESSAGE)
-            .max_encoding_message_size(MAX_MESSAGE))
+            .max_decoding_message_size(MAX_MESSAGE_SIZE)
+            .max_encoding_message_size(MAX_MESSAGE_SIZE))
     }
 
     pub fn control(&self, member: &Member) -> Result<ControlClient<Channel>, Status> {
-        let client = ControlClient::new(self.calls.to(member)?);
+        let client = ControlClient::new(self.calls.get_or_connect(member)?);
         Ok(client
-            .max_decoding_message_size(MAX_MESSAGE)
-            .max_encoding_message_size(MAX_MESSAGE))
+            .max_decoding_message_size(MAX_MESSAGE_SIZE)
+            .max_encoding_message_size(MAX_MESSAGE_SIZE))
     }
 
     pub fn logs(&self, member: &Member) -> Result<LogsClient<Channel>, Status> {
-        Ok(LogsClient::new(self.calls.to(member)?))
+        Ok(LogsClient::new(self.calls.get_or_connect(member)?))
     }
 
     pub fn visits(&self, member: &Member) -> Result<ReverseTunnelClient<Channel>, Status> {
-        Ok(ReverseTunnelClient::new(self.calls.to(member)?))
+        Ok(ReverseTunnelClient::new(self.calls.get_or_connect(member)?))
     }
 
     /// Asks a member whether it has a leader, without starting an election. Returns `None` if it does not respond in time.
-    pub async fn sound_out(&self, member: &Member, deadline: Duration) -> Option<wire::PreVoteResponse> {
+    pub async fn query_status(&self, member: &Member, deadline: Duration) -> Option<wire::PreVoteResponse> {
         let (mut client, request) = (self.raft(member).ok()?, wire::PreVoteRequest::default());
-        let reply = timely(deadline, request, |request| client.pre_vote(request));
+        let reply = call_with_timeout(deadline, request, |request| client.pre_vote(request));
         reply.await.ok()
     }
 
@@ -175,14 +175,14 @@ impl Peers {
         deadline: Duration,
     ) -> Option<wire::HealthResponse> {
         let (mut client, request) = (self.control(member).ok()?, wire::HealthRequest { leaving });
-        let reply = timely(deadline, request, |request| client.health(request));
+        let reply = call_with_timeout(deadline, request, |request| client.health(request));
         reply.await.ok()
     }
 
     /// Returns the members that responded to one of our Raft RPCs within the given time.
-    pub fn answering(&self, within: Duration) -> Vec<u64> {
+    pub fn responsive(&self, within: Duration) -> Vec<u64> {
         let now = Instant::now();
-        self.answered
+        self.last_response
             .lock()
             .iter()
             .filter(|(_, at)| now.duration_since(**at) <= within)
@@ -191,9 +191,9 @@ impl Peers {
     }
 
     /// Returns the members that acknowledged a heartbeat of `term` that was sent within the given time.
-    pub fn hearing(&self, term: u64, within: Duration) -> Vec<u64> {
+    pub fn acked_members(&self, term: u64, within: Duration) -> Vec<u64> {
         let now = Instant::now();
-        self.hearing
+        self.heartbeat_acks
             .lock()
             .iter()
             .filter(|(_, (of, sent))| *of == term && now.duration_since(*sent) <= within)
@@ -202,41 +202,44 @@ impl Peers {
     }
 
     /// Marks the vote requests of `term` as part of a leadership transfer.
-    pub fn stand_as_asked(&self, term: u64) {
-        self.asked_term.store(term, Ordering::Release);
+    pub fn set_transfer_term(&self, term: u64) {
+        self.transfer_term.store(term, Ordering::Release);
     }
 
-    pub(super) fn note_answer(&self, raft_id: u64) {
-        self.answered.lock().insert(raft_id, Instant::now());
+    pub(super) fn record_response(&self, raft_id: u64) {
+        self.last_response.lock().insert(raft_id, Instant::now());
     }
 
     /// Returns when a member last responded or accepted a snapshot chunk. Chunks count because heartbeats may be lost while a snapshot saturates the link.
-    pub fn last_sign(&self, raft_id: u64) -> Option<Instant> {
-        let answered = self.answered.lock().get(&raft_id).copied();
-        answered.max(self.snapshots.lock().get(&raft_id).map(|(_, at)| *at))
+    pub fn last_activity(&self, raft_id: u64) -> Option<Instant> {
+        let answered = self.last_response.lock().get(&raft_id).copied();
+        answered.max(self.snapshot_progress.lock().get(&raft_id).map(|(_, at)| *at))
     }
 
     /// Returns how many bytes of the latest snapshot have been sent to a member.
     pub(super) fn snapshot_sent(&self, raft_id: u64) -> u64 {
-        self.snapshots.lock().get(&raft_id).map_or(0, |(bytes, _)| *bytes)
+        self.snapshot_progress
+            .lock()
+            .get(&raft_id)
+            .map_or(0, |(bytes, _)| *bytes)
     }
 
-    /// Completes once the member has responded to nothing for [`SILENT`], not even to heartbeats.
-    async fn silence(&self, raft_id: u64) {
+    /// Completes once the member has responded to nothing for [`SILENCE_TIMEOUT`], not even to heartbeats.
+    async fn wait_for_silence(&self, raft_id: u64) {
         let start = Instant::now();
         loop {
-            let last = self.last_sign(raft_id);
+            let last = self.last_activity(raft_id);
             let silent = last.map_or(start, |last| last.max(start)).elapsed();
-            if silent >= SILENT {
+            if silent >= SILENCE_TIMEOUT {
                 return;
             }
-            tokio::time::sleep(SILENT - silent).await;
+            tokio::time::sleep(SILENCE_TIMEOUT - silent).await;
         }
     }
 
     /// Records a heartbeat acknowledgement. Keeps the newest one, because responses may arrive out of order.
-    pub(super) fn note_hearing(&self, raft_id: u64, term: u64, sent: Instant) {
-        let mut hearing = self.hearing.lock();
+    pub(super) fn record_heartbeat_ack(&self, raft_id: u64, term: u64, sent: Instant) {
+        let mut hearing = self.heartbeat_acks.lock();
         let last = hearing.entry(raft_id).or_insert((term, sent));
         *last = (*last).max((term, sent));
     }
@@ -248,7 +251,7 @@ pub struct Connection {
     target: u64,
     member: Member,
     /// Whether the end of the member's log has been found. If so, the member lacks all later entries.
-    has_found_end: bool,
+    found_log_end: bool,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Arc<Peers> {
@@ -259,7 +262,7 @@ impl RaftNetworkFactory<TypeConfig> for Arc<Peers> {
             peers: self.clone(),
             target,
             member: node.clone(),
-            has_found_end: false,
+            found_log_end: false,
         }
     }
 }
@@ -275,25 +278,25 @@ fn rpc_error<E: std::error::Error>(status: &Status) -> RpcError<E> {
 }
 
 /// Returns the timeout for a call that carries `bytes` of payload.
-pub fn patience(bytes: u64) -> Duration {
-    SLOWEST_ANSWER + Duration::from_secs(bytes / SLOWEST_LINK)
+pub fn rpc_timeout(bytes: u64) -> Duration {
+    BASE_RPC_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
 }
 
 impl Connection {
     /// Awaits the response to a call on the bulk channel. If the member times out or goes silent, the next call reconnects: TCP may take minutes to notice that a link works again.
-    async fn answer<T>(
+    async fn await_response<T>(
         &self,
         deadline: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, Status> {
         tokio::select! {
-            answer = call => {
-                let answer = answer?.into_inner();
-                self.peers.note_answer(self.target);
-                return Ok(answer);
+            response = call => {
+                let response = response?.into_inner();
+                self.peers.record_response(self.target);
+                return Ok(response);
             }
             () = tokio::time::sleep(deadline) => {}
-            () = self.peers.silence(self.target) => {}
+            () = self.peers.wait_for_silence(self.target) => {}
         }
         self.peers.bulk.open.lock().remove(&key(&self.member));
         Err(Status::deadline_exceeded("the member did not answer in time"))
@@ -314,20 +317,20 @@ impl Connection {
             prev: prev.map(Into::into),
             entries: entries.iter().map(Into::into).collect(),
             commit: rpc.leader_commit.map(Into::into),
-            confirmed: self.peers.confirmed.by(self.target, term).map(Into::into),
+            confirmed: self.peers.confirmed.get(self.target, term).map(Into::into),
             to: self.target,
         };
         #[cfg(test)]
         self.peers.sent.fetch_add(bytes, Ordering::Relaxed);
-        let deadline = patience(bytes);
+        let deadline = rpc_timeout(bytes);
         let mut client = self.peers.bulk(&self.member).map_err(|s| rpc_error(&s))?;
         let reply = self
-            .answer(deadline, client.append(within(request, deadline)))
+            .await_response(deadline, client.append(request_with_timeout(request, deadline)))
             .await
             .map_err(|s| rpc_error(&s))?;
         match reply.outcome {
             Some(AppendOutcome::Success(_)) => {
-                self.peers.confirmed.note(self.target, term, last);
+                self.peers.confirmed.record(self.target, term, last);
                 Ok(AppendEntriesResponse::Success)
             }
             Some(AppendOutcome::Partial(partial)) => Ok(AppendEntriesResponse::PartialSuccess(
@@ -347,7 +350,7 @@ impl RaftNetwork<TypeConfig> for Connection {
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        if !self.has_found_end && rpc.entries.iter().map(entry_bytes).sum::<u64>() > SMALL_APPEND {
+        if !self.found_log_end && rpc.entries.iter().map(entry_bytes).sum::<u64>() > SMALL_APPEND_BYTES {
             // At first no member has the entries of this leader's own term.
             let ids = || rpc.entries.iter().map(|entry| entry.log_id);
             let older = ids().rfind(|id| id.leader_id.term < rpc.vote.leader_id().term);
@@ -355,11 +358,11 @@ impl RaftNetwork<TypeConfig> for Connection {
             match self.append(&rpc, last, &[]).await? {
                 AppendEntriesResponse::Success => return Ok(AppendEntriesResponse::PartialSuccess(last)),
                 AppendEntriesResponse::Conflict => {}
-                answer => return Ok(answer),
+                response => return Ok(response),
             }
             match self.append(&rpc, rpc.prev_log_id, &[]).await? {
-                AppendEntriesResponse::Success => self.has_found_end = true,
-                answer => return Ok(answer),
+                AppendEntriesResponse::Success => self.found_log_end = true,
+                response => return Ok(response),
             }
         }
         self.append(&rpc, rpc.prev_log_id, &rpc.entries).await
@@ -383,7 +386,7 @@ impl RaftNetwork<TypeConfig> for Connection {
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
         let meta = SnapshotMetaRecord::from(&snapshot.meta);
         let data = snapshot.snapshot.into_inner();
-        let deadline = patience(data.len() as u64);
+        let deadline = rpc_timeout(data.len() as u64);
         let first = wire::SnapshotChunk {
             vote: Some(vote.into()),
             meta: Some(meta),
@@ -392,13 +395,13 @@ impl RaftNetwork<TypeConfig> for Connection {
         };
         let (peers, target) = (self.peers.clone(), self.target);
         // The connection polls for the next chunk only when the member's flow control allows it.
-        let rest = stream::iter((0..data.len()).step_by(CHUNK)).map(move |start| {
+        let rest = stream::iter((0..data.len()).step_by(SNAPSHOT_CHUNK_SIZE)).map(move |start| {
             peers
-                .snapshots
+                .snapshot_progress
                 .lock()
                 .insert(target, (start as u64, Instant::now()));
             wire::SnapshotChunk {
-                data: data[start..data.len().min(start + CHUNK)].to_vec(),
+                data: data[start..data.len().min(start + SNAPSHOT_CHUNK_SIZE)].to_vec(),
                 ..Default::default()
             }
         });
@@ -408,7 +411,10 @@ impl RaftNetwork<TypeConfig> for Connection {
             _ => StreamingError::Network(NetworkError::new(status)),
         };
         let mut client = self.peers.bulk(&self.member).map_err(|s| failed(&s))?;
-        let call = self.answer(deadline, client.install_snapshot(within(chunks, deadline)));
+        let call = self.await_response(
+            deadline,
+            client.install_snapshot(request_with_timeout(chunks, deadline)),
+        );
         let reply = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             reply = call => reply.map_err(|s| failed(&s))?,
@@ -424,14 +430,14 @@ impl RaftNetwork<TypeConfig> for Connection {
         let request = wire::VoteRequest {
             vote: Some(rpc.vote.into()),
             last_log_id: rpc.last_log_id.map(Into::into),
-            is_handed_over: self.peers.asked_term.load(Ordering::Acquire) == rpc.vote.leader_id().term,
+            is_handed_over: self.peers.transfer_term.load(Ordering::Acquire) == rpc.vote.leader_id().term,
             to: self.target,
         };
 
         let mut client = self.peers.raft(&self.member).map_err(|s| rpc_error(&s))?;
-        let reply = timely(patience(0), request, |request| client.vote(request)).await;
+        let reply = call_with_timeout(rpc_timeout(0), request, |request| client.vote(request)).await;
         let reply = reply.map_err(|s| rpc_error(&s))?;
-        self.peers.note_answer(self.target);
+        self.peers.record_response(self.target);
         let last_log_id = reply.last_log_id.map(Into::into);
         Ok(VoteResponse::new(
             Vote::from(reply.vote.unwrap_or_default()),
@@ -451,7 +457,7 @@ mod tests {
 
     #[test]
     fn a_large_append_may_take_longer() {
-        assert_eq!(patience(0), SLOWEST_ANSWER);
-        assert!(patience(1 << 20) >= SLOWEST_ANSWER + Duration::from_secs(16));
+        assert_eq!(rpc_timeout(0), BASE_RPC_TIMEOUT);
+        assert!(rpc_timeout(1 << 20) >= BASE_RPC_TIMEOUT + Duration::from_secs(16));
     }
 }

@@ -19,23 +19,23 @@ pub const FILE: &str = "reached.json";
 
 /// The newest log position that is known to be committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Known {
+pub struct CommitPoint {
     entry: Option<LogId>,
     /// The highest index reported by nodes. Nodes know only an entry's index, not its term.
     index: u64,
 }
 
-impl Known {
-    pub fn hear(&mut self, entry: Option<LogId>) {
+impl CommitPoint {
+    pub fn observe(&mut self, entry: Option<LogId>) {
         self.entry = self.entry.max(entry);
     }
 
-    pub fn hear_index(&mut self, index: u64) {
+    pub fn observe_index(&mut self, index: u64) {
         self.index = self.index.max(index);
     }
 
     /// Whether a log that ends at `last` contains everything that is known to be committed.
-    pub fn is_in(&self, last: Option<LogId>) -> bool {
+    pub fn is_covered_by(&self, last: Option<LogId>) -> bool {
         last >= self.entry && last.map_or(0, |last| last.index) >= self.index
     }
 
@@ -51,7 +51,7 @@ impl Known {
 
 /// The file's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Reached {
+struct MarkRecord {
     raft_id: u64,
     /// `term`, `leader` (a Raft id) and `index` identify the newest entry that is known to be committed.
     term: u64,
@@ -66,25 +66,25 @@ struct Reached {
 
 /// A detected rollback: this manager's store lacks entries that it had acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Setback {
+pub struct Rollback {
     /// Index of the last entry that the manager had acknowledged.
-    pub had: u64,
+    pub acked_index: u64,
     /// Index of the last entry in the manager's store.
-    pub has: u64,
+    pub stored_index: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum PastError {
+pub enum HighWaterMarkError {
     #[error("encode the commit high-water mark")]
     Encode(#[source] serde_json::Error),
     #[error("write the commit high-water mark")]
     Write(#[source] IdentityError),
 }
 
-impl Setback {
+impl Rollback {
     /// Returns the notice for users. `last` is the current end of the log.
-    pub fn text(&self, last: Option<LogId>) -> String {
-        let (had, has) = (self.had, self.has);
+    pub fn message(&self, last: Option<LogId>) -> String {
+        let (had, has) = (self.acked_index, self.stored_index);
         let begin = format!(
             "the disk of this manager was set back: its data ended with entry {has} of the swarm's log, and it had confirmed entry {had}"
         );
@@ -96,22 +96,22 @@ impl Setback {
     }
 }
 
-pub struct Past {
+pub struct HighWaterMark {
     path: PathBuf,
     raft_id: u64,
-    known: Mutex<Known>,
-    written: Mutex<Option<Reached>>,
+    committed: Mutex<CommitPoint>,
+    written: Mutex<Option<MarkRecord>>,
     /// Whether the other managers have been queried since startup. Until then, this manager grants no votes.
-    has_asked: watch::Sender<bool>,
-    setback: watch::Sender<Option<Setback>>,
+    peers_queried: watch::Sender<bool>,
+    rollback: watch::Sender<Option<Rollback>>,
 }
 
-impl Past {
+impl HighWaterMark {
     /// Reads the file next to the store in `directory`. A damaged file is treated as missing, since the other managers are queried too. `discard` drops the mark and so gives up any lost entries (`--force-new-cluster`). Blocking.
-    pub fn open(directory: &Path, raft_id: u64, forgets: bool) -> Past {
-        let path = file_of(directory);
+    pub fn open(directory: &Path, raft_id: u64, discard: bool) -> HighWaterMark {
+        let path = file_path(directory);
         let written = match disk::read(&path) {
-            Ok(_) if forgets => None,
+            Ok(_) if discard => None,
             Ok(bytes) => parse(&path, &bytes).filter(|reached| reached.raft_id == raft_id),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => {
@@ -122,20 +122,20 @@ impl Past {
                 None
             }
         };
-        let mut known = Known::default();
+        let mut known = CommitPoint::default();
         // A manager without entries writes zeros. They must not look like an entry that the manager has lost.
-        known.hear(
+        known.observe(
             written
                 .map(|reached| log_id(&reached))
                 .filter(|id| *id != LogId::default()),
         );
-        Past {
+        HighWaterMark {
             path,
             raft_id,
-            known: Mutex::new(known),
+            committed: Mutex::new(known),
             written: Mutex::new(written),
-            has_asked: watch::Sender::new(false),
-            setback: watch::Sender::new(None),
+            peers_queried: watch::Sender::new(false),
+            rollback: watch::Sender::new(None),
         }
     }
 
@@ -147,51 +147,53 @@ impl Past {
     }
 
     /// Returns the newest committed entry if the file shows that this manager once had entries beyond `last`. A manager that merely lags behind has lost nothing.
-    pub fn lost(&self, last: Option<LogId>) -> Option<LogId> {
+    pub fn lost_entry(&self, last: Option<LogId>) -> Option<LogId> {
         let reached = (*self.written.lock())?;
         let had_more = reached.own_index > last.map_or(0, |last| last.index);
-        self.known().entry.filter(|known| had_more && Some(*known) > last)
+        self.committed()
+            .entry
+            .filter(|known| had_more && Some(*known) > last)
     }
 
-    pub fn known(&self) -> Known {
-        *self.known.lock()
+    pub fn committed(&self) -> CommitPoint {
+        *self.committed.lock()
     }
 
     /// Records that `entry` is known to be committed.
-    pub fn hear(&self, entry: Option<LogId>) {
-        self.known.lock().hear(entry);
+    pub fn observe(&self, entry: Option<LogId>) {
+        self.committed.lock().observe(entry);
     }
 
     /// Records that a node has seen the state at `index`.
-    pub fn hear_index(&self, index: u64) {
-        self.known.lock().hear_index(index);
+    pub fn observe_index(&self, index: u64) {
+        self.committed.lock().observe_index(index);
     }
 
     /// Whether a candidate whose log ends at `last` may become leader, as far as this manager knows.
     pub fn may_lead(&self, last: Option<LogId>) -> bool {
-        *self.has_asked.borrow() && self.known().is_in(last)
+        *self.peers_queried.borrow() && self.committed().is_covered_by(last)
     }
 
-    pub fn has_asked(&self) -> bool {
-        *self.has_asked.borrow()
+    pub fn peers_queried(&self) -> bool {
+        *self.peers_queried.borrow()
     }
 
-    pub fn finish_asking(&self) {
-        self.has_asked.send_replace(true);
+    pub fn set_peers_queried(&self) {
+        self.peers_queried.send_replace(true);
     }
 
-    pub fn setback(&self) -> watch::Receiver<Option<Setback>> {
-        self.setback.subscribe()
+    pub fn rollback(&self) -> watch::Receiver<Option<Rollback>> {
+        self.rollback.subscribe()
     }
 
     /// Records that this manager had acknowledged an entry beyond the current end of its log. Returns true if no rollback was recorded before.
-    pub fn note_setback(&self, had: LogId, has: Option<LogId>) -> bool {
-        self.hear(Some(had));
-        let setback = Setback {
-            had: had.index,
-            has: has.map_or(0, |last| last.index),
+    pub fn record_rollback(&self, had: LogId, has: Option<LogId>) -> bool {
+        self.observe(Some(had));
+        let setback = Rollback {
+            acked_index: had.index,
+            stored_index: has.map_or(0, |last| last.index),
         };
-        self.setback.send_if_modified(|noted| {
+        self.rollback.send_if_modified(|noted| {
             let is_new = noted.is_none();
             noted.get_or_insert(setback);
             is_new
@@ -202,12 +204,12 @@ impl Past {
     ///
     /// # Errors
     /// Fails if the file cannot be written. The old file is then kept.
-    pub fn store(&self, entry: Option<LogId>, vote: &Vote) -> Result<(), PastError> {
-        self.hear(entry);
-        let known = self.known().entry.unwrap_or_default();
+    pub fn store(&self, entry: Option<LogId>, vote: &Vote) -> Result<(), HighWaterMarkError> {
+        self.observe(entry);
+        let known = self.committed().entry.unwrap_or_default();
         let mut written = self.written.lock();
         let own_before = written.map_or(0, |reached| reached.own_index);
-        let reached = Reached {
+        let reached = MarkRecord {
             raft_id: self.raft_id,
             term: known.leader_id.term,
             leader: known.leader_id.node_id,
@@ -219,21 +221,21 @@ impl Past {
         if *written == Some(reached) {
             return Ok(());
         }
-        let bytes = serde_json::to_vec(&reached).map_err(PastError::Encode)?;
-        write_private(&self.path, &bytes).map_err(PastError::Write)?;
+        let bytes = serde_json::to_vec(&reached).map_err(HighWaterMarkError::Encode)?;
+        write_private(&self.path, &bytes).map_err(HighWaterMarkError::Write)?;
         *written = Some(reached);
         Ok(())
     }
 }
 
-fn log_id(reached: &Reached) -> LogId {
+fn log_id(reached: &MarkRecord) -> LogId {
     LogId::new(
         CommittedLeaderId::new(reached.term, reached.leader),
         reached.index,
     )
 }
 
-fn parse(path: &Path, bytes: &[u8]) -> Option<Reached> {
+fn parse(path: &Path, bytes: &[u8]) -> Option<MarkRecord> {
     match serde_json::from_slice(bytes) {
         Ok(reached) => Some(reached),
         Err(error) => {
@@ -247,7 +249,7 @@ fn parse(path: &Path, bytes: &[u8]) -> Option<Reached> {
 }
 
 /// Returns the path of the file for the store in `directory`.
-pub fn file_of(directory: &Path) -> PathBuf {
+pub fn file_path(directory: &Path) -> PathBuf {
     directory.with_file_name(FILE)
 }
 
@@ -261,14 +263,14 @@ mod tests {
 
     #[test]
     fn only_who_has_all_that_is_known_to_be_committed_may_lead() {
-        let mut known = Known::default();
-        assert!(known.is_in(None));
-        known.hear(id(2, 90));
-        known.hear(id(1, 95));
-        assert!(known.is_in(id(2, 90)) && known.is_in(id(3, 91)));
-        assert!(!known.is_in(id(2, 89)) && !known.is_in(None));
-        known.hear_index(92);
-        assert!(!known.is_in(id(3, 91)) && known.is_in(id(3, 92)));
+        let mut known = CommitPoint::default();
+        assert!(known.is_covered_by(None));
+        known.observe(id(2, 90));
+        known.observe(id(1, 95));
+        assert!(known.is_covered_by(id(2, 90)) && known.is_covered_by(id(3, 91)));
+        assert!(!known.is_covered_by(id(2, 89)) && !known.is_covered_by(None));
+        known.observe_index(92);
+        assert!(!known.is_covered_by(id(3, 91)) && known.is_covered_by(id(3, 92)));
         assert_eq!(known.index(), 92);
     }
 
@@ -276,43 +278,58 @@ mod tests {
     fn the_file_outlives_the_store_and_belongs_to_one_raft_id() {
         let directory = tempfile::tempdir().unwrap();
         let store = directory.path().join("raft");
-        let past = Past::open(&store, 2, false);
-        assert_eq!((past.vote(), past.known()), (None, Known::default()));
+        let past = HighWaterMark::open(&store, 2, false);
+        assert_eq!((past.vote(), past.committed()), (None, CommitPoint::default()));
         past.store(id(3, 7), &Vote::new(4, 1)).unwrap();
-        let again = Past::open(&store, 2, false);
+        let again = HighWaterMark::open(&store, 2, false);
         assert_eq!(again.vote(), Some(Vote::new(4, 1)));
-        assert!(again.known().is_in(id(3, 7)) && !again.known().is_in(id(3, 6)));
-        assert_eq!(Past::open(&store, 3, false).known(), Known::default());
-        std::fs::write(file_of(&store), b"{").unwrap();
-        assert_eq!(Past::open(&store, 2, false).known(), Known::default());
+        assert!(again.committed().is_covered_by(id(3, 7)) && !again.committed().is_covered_by(id(3, 6)));
+        assert_eq!(
+            HighWaterMark::open(&store, 3, false).committed(),
+            CommitPoint::default()
+        );
+        std::fs::write(file_path(&store), b"{").unwrap();
+        assert_eq!(
+            HighWaterMark::open(&store, 2, false).committed(),
+            CommitPoint::default()
+        );
     }
 
     #[test]
     fn a_manager_that_has_only_heard_of_entries_has_not_lost_them() {
         let directory = tempfile::tempdir().unwrap();
         let store = directory.path().join("raft");
-        let past = Past::open(&store, 2, false);
-        past.hear(id(3, 52));
+        let past = HighWaterMark::open(&store, 2, false);
+        past.observe(id(3, 52));
         past.store(id(3, 49), &Vote::new(3, 1)).unwrap();
-        let again = Past::open(&store, 2, false);
-        assert!(!again.known().is_in(id(3, 49)));
-        assert_eq!(again.lost(id(3, 49)), None);
-        assert_eq!(again.lost(id(3, 48)), id(3, 52));
+        let again = HighWaterMark::open(&store, 2, false);
+        assert!(!again.committed().is_covered_by(id(3, 49)));
+        assert_eq!(again.lost_entry(id(3, 49)), None);
+        assert_eq!(again.lost_entry(id(3, 48)), id(3, 52));
     }
 
     #[test]
     fn nobody_is_voted_for_before_the_others_were_asked() {
         let directory = tempfile::tempdir().unwrap();
-        let past = Past::open(&directory.path().join("raft"), 2, false);
+        let past = HighWaterMark::open(&directory.path().join("raft"), 2, false);
         assert!(!past.may_lead(id(9, 9)));
-        past.finish_asking();
+        past.set_peers_queried();
         assert!(past.may_lead(id(9, 9)));
-        assert!(past.note_setback(id(9, 12).unwrap(), id(9, 9)));
-        assert!(!past.note_setback(id(9, 10).unwrap(), id(9, 9)), "it was noted");
+        assert!(past.record_rollback(id(9, 12).unwrap(), id(9, 9)));
+        assert!(
+            !past.record_rollback(id(9, 10).unwrap(), id(9, 9)),
+            "it was noted"
+        );
         assert!(!past.may_lead(id(9, 11)) && past.may_lead(id(9, 12)));
-        let noted = past.setback().borrow().unwrap();
-        assert_eq!(noted, Setback { had: 12, has: 9 });
-        assert!(noted.text(id(9, 11)).contains("It votes only for"));
-        assert!(noted.text(id(9, 12)).contains("It has copied the rest"));
+        let noted = past.rollback().borrow().unwrap();
+        assert_eq!(
+            noted,
+            Rollback {
+                acked_index: 12,
+                stored_index: 9
+            }
+        );
+        assert!(noted.message(id(9, 11)).contains("It votes only for"));
+        assert!(noted.message(id(9, 12)).contains("It has copied the rest"));
     }
 }

@@ -14,26 +14,26 @@ use skep_orchestrator::refusal::refuse;
 use skep_orchestrator::{check, level};
 use tokio::time::{Instant, sleep};
 
-use super::batcher::{Batcher, Unanswered};
+use super::batcher::{Batcher, WriteError};
 use super::group::{Group, Leader};
-use super::hand_over::HandOver;
-use super::pulse::{Pulses, ROLL_CALL};
-use super::tickets::Tickets;
+use super::hand_over::LeaderTransfer;
+use super::pulse::{Heartbeats, QUORUM_CHECK_TIMEOUT};
+use super::tickets::RequestIds;
 use super::types::*;
-use crate::rpc::channel::within;
+use crate::rpc::channel::request_with_timeout;
 use crate::rpc::wire::ProposeRequest;
 
 /// Timeout of a request, including the wait for a new leader. Same as in Swarm (moby daemon/cluster, `swarmRequestTimeout`).
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this long without a leader, new requests fail at once instead of waiting (swarmkit manager/state/raft, `lostQuorumTimeout`).
-const LONG_WITHOUT: Duration = Duration::from_secs(10);
-pub const RETRY: Duration = Duration::from_millis(50);
+const LOST_QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+pub const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The outcome of one write attempt.
-enum Try {
+enum WriteOutcome {
     Applied(Applied),
     /// Nothing was written: the target is not the leader, or was unreachable.
-    NotThere,
+    NotWritten,
     /// The leader was lost before it responded. The command may have been applied, or may be applied later.
     Unknown,
 }
@@ -47,7 +47,7 @@ pub const LAST_MANAGER: &str = "attempting to demote the last manager of the swa
 pub enum ControlError {
     /// The state machine refused the command. Nothing changed.
     #[error("{}", .0.message)]
-    Refused(Refused),
+    Refused(Rejection),
     #[error(
         "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
     )]
@@ -68,20 +68,20 @@ pub enum ControlError {
 /// Submits writes and reads to the current leader, whichever manager that is.
 pub struct Proposer {
     group: Arc<Group>,
-    pulses: Arc<Pulses>,
-    tickets: Tickets,
+    heartbeats: Arc<Heartbeats>,
+    request_ids: RequestIds,
     batcher: Arc<Batcher<Raft>>,
-    hand_over: HandOver,
+    transfer: LeaderTransfer,
 }
 
 impl Proposer {
-    pub fn new(group: Arc<Group>, pulses: Arc<Pulses>) -> Proposer {
+    pub fn new(group: Arc<Group>, heartbeats: Arc<Heartbeats>) -> Proposer {
         Proposer {
             batcher: Batcher::new(group.raft().clone()),
             group,
-            pulses,
-            tickets: Tickets::default(),
-            hand_over: HandOver::default(),
+            heartbeats,
+            request_ids: RequestIds::default(),
+            transfer: LeaderTransfer::default(),
         }
     }
 
@@ -90,13 +90,13 @@ impl Proposer {
     }
 
     /// Transfers leadership to another manager. Writes wait meanwhile. Returns false if this manager is not the leader, or if no other manager took over.
-    pub async fn hand_over(&self) -> bool {
-        self.hand_over.run(&self.group).await
+    pub async fn transfer_leadership(&self) -> bool {
+        self.transfer.run(&self.group).await
     }
 
     /// Whether a successor has been asked to take over and the leadership transfer is still in progress.
-    pub fn is_yielding(&self) -> bool {
-        self.hand_over.is_yielding()
+    pub fn is_transferring(&self) -> bool {
+        self.transfer.is_yielding()
     }
 
     /// Commits a change through the leader, and waits until this manager has applied it. Retries until a leader responds. Retries are safe: the state machine recognizes the command by its request id and applies it only once ([`skep_swarm::core::answers`]).
@@ -116,18 +116,18 @@ impl Proposer {
         change: Change,
         may_write: impl Fn(&Leader) -> bool,
     ) -> Result<Applied, ControlError> {
-        self.check_able()?;
-        check::change(&change).map_err(ControlError::Refused)?;
+        self.check_available()?;
+        check::validate_change(&change).map_err(ControlError::Refused)?;
         if level::check(&self.group.state().borrow(), &change).is_err() {
             // The cluster version may have been raised in an entry that this member has not applied yet.
             self.barrier().await?;
             level::check(&self.group.state().borrow(), &change).map_err(ControlError::Refused)?;
         }
-        let waiting = self.tickets.draw();
+        let pending = self.request_ids.allocate();
         let command = Command {
             now: self.group.clock().now(),
             change: Some(change),
-            ticket: Some(waiting.ticket),
+            request_id: Some(pending.ticket),
         };
         let bytes = command.encode_to_vec();
         let deadline = Instant::now() + REQUEST_TIMEOUT;
@@ -137,44 +137,44 @@ impl Proposer {
             let leader = match leader
                 .and_then(|leader| Some(leader).filter(&may_write).ok_or(ControlError::NoLeader))
             {
-                Err(_) if may_be_applied => return Err(unknown(deadline)),
+                Err(_) if may_be_applied => return Err(timeout_error(deadline)),
                 found => found?,
             };
-            match self.write_at(&leader, bytes.clone(), deadline).await? {
-                Try::Applied(applied) => {
+            match self.try_write(&leader, bytes.clone(), deadline).await? {
+                WriteOutcome::Applied(applied) => {
                     self.wait_applied(applied.index, deadline).await?;
-                    return match applied.refused {
+                    return match applied.rejection {
                         Some(refused) => Err(ControlError::Refused(refused)),
                         None => Ok(applied),
                     };
                 }
-                Try::NotThere => {}
-                Try::Unknown => may_be_applied = true,
+                WriteOutcome::NotWritten => {}
+                WriteOutcome::Unknown => may_be_applied = true,
             }
             if Instant::now() > deadline {
                 return Err(if may_be_applied {
-                    unknown(deadline)
+                    timeout_error(deadline)
                 } else {
                     ControlError::NoLeader
                 });
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Waits until the local state holds everything that was committed before the call.
     pub async fn barrier(&self) -> Result<(), ControlError> {
-        self.check_able()?;
+        self.check_available()?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
             let leader = self.wait_leader(deadline).await?;
-            if let Some(index) = self.index_at(&leader, deadline).await? {
+            if let Some(index) = self.read_index_from(&leader, deadline).await? {
                 return self.wait_applied(index, deadline).await;
             }
             if Instant::now() > deadline {
                 return Err(ControlError::NoLeader);
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -183,7 +183,7 @@ impl Proposer {
     /// # Errors
     /// Fails if that is the last manager, if the quorum would be lost, or if there is no leader.
     pub async fn check_removal(&self, leaving: u64) -> Result<(), ControlError> {
-        self.check_able()?;
+        self.check_available()?;
         let refused = |text: &str| Err(ControlError::Refused(refuse(Code::FailedPrecondition, text)));
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         while Instant::now() < deadline {
@@ -195,35 +195,37 @@ impl Proposer {
                 return refused(LAST_MANAGER);
             }
             let leader = self.wait_leader(deadline).await?;
-            match self.present_at(&leader, leaving).await {
+            match self.reachable_from(&leader, leaving).await {
                 Some(present) if self.group.keeps_quorum(leaving, &present) => return Ok(()),
                 Some(_) => return refused(LOSS_OF_QUORUM),
-                None => sleep(RETRY).await,
+                None => sleep(RETRY_DELAY).await,
             }
         }
         Err(ControlError::NoLeader)
     }
 
-    /// Runs [`Pulses::present_for`] on the leader. Returns `None` if the leader did not respond or is no longer the leader.
-    async fn present_at(&self, leader: &Leader, leaving: u64) -> Option<BTreeSet<u64>> {
+    /// Runs [`Heartbeats::present_for`] on the leader. Returns `None` if the leader did not respond or is no longer the leader.
+    async fn reachable_from(&self, leader: &Leader, leaving: u64) -> Option<BTreeSet<u64>> {
         if leader.raft_id == self.group.raft_id() {
-            let present = self.pulses.present_for(leaving).await;
-            return self.group.leads().then_some(present);
+            let present = self.heartbeats.reachable_for_removal(leaving).await;
+            return self.group.is_leader().then_some(present);
         }
         let (peers, leader) = (self.group.peers(), leader.member());
-        let reply = peers.health(&leader, Some(leaving), 2 * ROLL_CALL).await?;
+        let reply = peers
+            .health(&leader, Some(leaving), 2 * QUORUM_CHECK_TIMEOUT)
+            .await?;
         reply.is_leader.then(|| reply.reachable.into_iter().collect())
     }
 
     /// Returns a warning for users about this running manager: changes are missing, or its disk was rolled back.
     pub fn notice(&self) -> Option<String> {
-        let setback = *self.group.history().past.setback().borrow();
-        let setback = setback.map(|setback| setback.text(self.group.history().last()));
-        self.missing_changes().or(setback)
+        let rollback = *self.group.history().high_water_mark.rollback().borrow();
+        let rollback = rollback.map(|rollback| rollback.message(self.group.history().last()));
+        self.missing_changes().or(rollback)
     }
 
     /// Fails at once if a request cannot succeed, because this manager has halted or lacks committed changes.
-    fn check_able(&self) -> Result<(), ControlError> {
+    fn check_available(&self) -> Result<(), ControlError> {
         if let Some(reason) = self.group.halted().borrow().clone() {
             return Err(ControlError::Halted(reason));
         }
@@ -233,10 +235,10 @@ impl Proposer {
 
     /// Explains why the reachable managers elect no leader even if they form a quorum: none of them has every entry that is known to be committed.
     fn missing_changes(&self) -> Option<String> {
-        let past = &self.group.history().past;
-        let (known, last) = (past.known(), self.group.history().last());
-        let is_behind = past.has_asked() && !known.is_in(last);
-        (is_behind && self.group.without_leader() > LONG_WITHOUT).then(|| {
+        let past = &self.group.history().high_water_mark;
+        let (known, last) = (past.committed(), self.group.history().last());
+        let is_behind = past.peers_queried() && !known.is_covered_by(last);
+        (is_behind && self.group.leaderless_for() > LOST_QUORUM_TIMEOUT).then(|| {
             format!(
                 "This manager hears no leader. The swarm's newest change is number {}, and this manager has changes up to number {}. If the other \
                  managers have no leader either, start the one that has the missing changes. If it will not return, run \
@@ -254,27 +256,27 @@ impl Proposer {
         match tokio::time::timeout_at(deadline, reached).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ControlError::Stopped),
-            Err(_) => Err(unknown(deadline)),
+            Err(_) => Err(timeout_error(deadline)),
         }
     }
 
     /// Commits an encoded command if this member is the leader. Returns `None` if it is not, or if it is transferring leadership.
-    pub async fn write_here(&self, command: Vec<u8>) -> Result<Option<Applied>, ControlError> {
-        let Some(_writing) = self.hand_over.allow_write() else {
+    pub async fn write_local(&self, command: Vec<u8>) -> Result<Option<Applied>, ControlError> {
+        let Some(_writing) = self.transfer.allow_write() else {
             return Ok(None);
         };
         match self.batcher.write(command).await {
-            Ok(answer) => Applied::decode(answer.as_slice()).map(Some).map_err(|error| {
+            Ok(response) => Applied::decode(response.as_slice()).map(Some).map_err(|error| {
                 tracing::error!(error = %chain(&error), "cannot decode the result of apply");
                 ControlError::Timeout(0)
             }),
-            Err(Unanswered::NotLeader) => Ok(None),
-            Err(Unanswered::Stopped) => Err(ControlError::Stopped),
+            Err(WriteError::NotLeader) => Ok(None),
+            Err(WriteError::Stopped) => Err(ControlError::Stopped),
         }
     }
 
     /// Returns this leader's term if heartbeat acknowledgements can confirm its leadership and it has applied everything that earlier leaders committed. Heartbeats prove nothing once a leadership transfer has begun, because the successor still acknowledges them while it campaigns.
-    fn settled_term(&self) -> Option<u64> {
+    fn established_term(&self) -> Option<u64> {
         let term = {
             let metrics = self.group.raft().metrics();
             let metrics = metrics.borrow();
@@ -282,19 +284,19 @@ impl Proposer {
             let applied = metrics.last_applied?.leader_id.term;
             (leads && applied == metrics.current_term).then_some(applied)?
         };
-        let has_yielded = self.hand_over.has_yielded_in(term);
-        (!has_yielded && self.group.hearing().stays_with(term)).then_some(term)
+        let has_yielded = self.transfer.has_yielded_in(term);
+        (!has_yielded && self.group.lease().accepts_term(term)).then_some(term)
     }
 
     /// Returns the index that a read must wait for, confirmed by a quorum. Returns `None` if this member is not the leader.
-    pub async fn read_index_here(&self) -> Result<Option<u64>, ControlError> {
-        if self.is_yielding() {
+    pub async fn read_index_local(&self) -> Result<Option<u64>, ControlError> {
+        if self.is_transferring() {
             return Ok(None);
         }
-        if let Some(term) = self.settled_term() {
+        if let Some(term) = self.established_term() {
             // Every write that was acknowledged to a client has been applied here.
             let index = self.group.state().borrow().index;
-            let is_confirmed = self.pulses.is_confirmed(term).await;
+            let is_confirmed = self.heartbeats.confirm_leadership(term).await;
             return Ok(is_confirmed.then_some(index));
         }
         match self.group.raft().get_read_log_id().await {
@@ -307,53 +309,59 @@ impl Proposer {
     }
 
     /// Makes one write attempt, and abandons it if `leader` loses its leadership.
-    async fn write_at(
+    async fn try_write(
         &self,
         leader: &Leader,
         command: Vec<u8>,
         deadline: Instant,
-    ) -> Result<Try, ControlError> {
+    ) -> Result<WriteOutcome, ControlError> {
         let mut known = self.group.leader();
         let lost = known.wait_for(|now| now.as_ref().is_none_or(|now| now.raft_id != leader.raft_id));
         tokio::select! {
-            outcome = self.write_by(leader, command, deadline) => outcome,
-            _ = lost => Ok(Try::Unknown),
-            () = tokio::time::sleep_until(deadline) => Err(unknown(deadline)),
+            outcome = self.send_write(leader, command, deadline) => outcome,
+            _ = lost => Ok(WriteOutcome::Unknown),
+            () = tokio::time::sleep_until(deadline) => Err(timeout_error(deadline)),
         }
     }
 
-    async fn write_by(
+    async fn send_write(
         &self,
         leader: &Leader,
         command: Vec<u8>,
         deadline: Instant,
-    ) -> Result<Try, ControlError> {
+    ) -> Result<WriteOutcome, ControlError> {
         if leader.raft_id == self.group.raft_id() {
-            let applied = self.write_here(command).await?;
-            return Ok(applied.map_or(Try::NotThere, Try::Applied));
+            let applied = self.write_local(command).await?;
+            return Ok(applied.map_or(WriteOutcome::NotWritten, WriteOutcome::Applied));
         }
         let Ok(mut client) = self.group.peers().control(&leader.member()) else {
-            return Ok(Try::NotThere);
+            return Ok(WriteOutcome::NotWritten);
         };
         let left = deadline.saturating_duration_since(Instant::now());
-        match client.propose(within(ProposeRequest { command }, left)).await {
-            Ok(reply) => Ok(reply.into_inner().applied.map_or(Try::NotThere, Try::Applied)),
-            Err(status) if never_sent(&status) => Ok(Try::NotThere),
-            Err(_) => Ok(Try::Unknown),
+        match client
+            .propose(request_with_timeout(ProposeRequest { command }, left))
+            .await
+        {
+            Ok(reply) => Ok(reply
+                .into_inner()
+                .applied
+                .map_or(WriteOutcome::NotWritten, WriteOutcome::Applied)),
+            Err(status) if never_sent(&status) => Ok(WriteOutcome::NotWritten),
+            Err(_) => Ok(WriteOutcome::Unknown),
         }
     }
 
-    async fn index_at(&self, leader: &Leader, deadline: Instant) -> Result<Option<u64>, ControlError> {
+    async fn read_index_from(&self, leader: &Leader, deadline: Instant) -> Result<Option<u64>, ControlError> {
         if leader.raft_id == self.group.raft_id() {
-            return tokio::time::timeout_at(deadline, self.read_index_here())
+            return tokio::time::timeout_at(deadline, self.read_index_local())
                 .await
-                .unwrap_or(Err(unknown(deadline)));
+                .unwrap_or(Err(timeout_error(deadline)));
         }
         let Ok(mut client) = self.group.peers().control(&leader.member()) else {
             return Ok(None);
         };
         let left = deadline.saturating_duration_since(Instant::now());
-        let call = client.read_index(within((), left));
+        let call = client.read_index(request_with_timeout((), left));
         match tokio::time::timeout_at(deadline, call).await {
             Ok(Ok(reply)) => Ok(reply.into_inner().index),
             // A read is safe to retry.
@@ -365,7 +373,7 @@ impl Proposer {
     pub async fn wait_leader(&self, deadline: Instant) -> Result<Leader, ControlError> {
         tokio::select! {
             biased;
-            () = self.group.stopped() => self.check_able().and(Err(ControlError::Stopped)),
+            () = self.group.stopped() => self.check_available().and(Err(ControlError::Stopped)),
             leader = self.next_leader(deadline) => leader,
         }
     }
@@ -375,7 +383,7 @@ impl Proposer {
         if let Some(leader) = &*leader.borrow() {
             return Ok(leader.clone());
         }
-        if self.group.without_leader() > LONG_WITHOUT {
+        if self.group.leaderless_for() > LOST_QUORUM_TIMEOUT {
             return Err(ControlError::NoLeader);
         }
         let found = leader.wait_for(Option::is_some);
@@ -388,7 +396,7 @@ impl Proposer {
 }
 
 /// Returns the error for an unknown outcome, with the time that the caller has waited.
-fn unknown(deadline: Instant) -> ControlError {
+fn timeout_error(deadline: Instant) -> ControlError {
     let left = deadline.saturating_duration_since(Instant::now());
     ControlError::Timeout(REQUEST_TIMEOUT.saturating_sub(left).as_millis() as u64)
 }

@@ -17,42 +17,42 @@ pub struct Round {
 #[derive(Default)]
 pub struct Rounds {
     /// The number of the last round that began.
-    begun: AtomicU64,
-    wanted: Notify,
+    last_started: AtomicU64,
+    requested: Notify,
     /// The last round that each member acknowledged, by Raft id.
-    answered: watch::Sender<BTreeMap<u64, Round>>,
+    acks: watch::Sender<BTreeMap<u64, Round>>,
 }
 
 impl Rounds {
     /// Requests a round that begins after this call. All callers get the same round until that round begins.
-    pub fn ask(&self, term: u64) -> Round {
-        let number = self.begun.load(Ordering::SeqCst) + 1;
-        self.wanted.notify_one();
+    pub fn request(&self, term: u64) -> Round {
+        let number = self.last_started.load(Ordering::SeqCst) + 1;
+        self.requested.notify_one();
         Round { term, number }
     }
 
     /// Waits until a round is requested.
-    pub async fn asked(&self) {
-        self.wanted.notified().await;
+    pub async fn wait_for_request(&self) {
+        self.requested.notified().await;
     }
 
     /// Starts the next round. Call this before sending the round's first heartbeat.
     pub fn begin(&self, term: u64) -> Round {
-        let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        let number = self.last_started.fetch_add(1, Ordering::SeqCst) + 1;
         Round { term, number }
     }
 
     /// Records that a member acknowledged `round`. Acknowledgements may arrive out of order.
-    pub fn note(&self, raft_id: u64, round: Round) {
-        self.answered.send_modify(|answered| {
+    pub fn record_ack(&self, raft_id: u64, round: Round) {
+        self.acks.send_modify(|answered| {
             let last = answered.entry(raft_id).or_insert(round);
             *last = round.max(*last);
         });
     }
 
     /// Returns the members that acknowledged this round, or a later round of the same term.
-    pub fn hearers(&self, round: Round) -> BTreeSet<u64> {
-        let answered = self.answered.borrow();
+    pub fn acked_members(&self, round: Round) -> BTreeSet<u64> {
+        let answered = self.acks.borrow();
         let fresh = answered
             .iter()
             .filter(|(_, last)| last.term == round.term && last.number >= round.number);
@@ -60,8 +60,8 @@ impl Rounds {
     }
 
     /// Returns a receiver that is notified of every acknowledgement.
-    pub fn answers(&self) -> watch::Receiver<BTreeMap<u64, Round>> {
-        self.answered.subscribe()
+    pub fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, Round>> {
+        self.acks.subscribe()
     }
 }
 
@@ -87,14 +87,14 @@ mod tests {
     fn only_answers_to_pulses_after_the_question_count() {
         let rounds = Rounds::default();
         let earlier = rounds.begin(4);
-        let (asked, shared) = (rounds.ask(4), rounds.ask(4));
+        let (asked, shared) = (rounds.request(4), rounds.request(4));
         assert_eq!(asked, shared);
-        rounds.note(2, earlier);
-        assert!(rounds.hearers(asked).is_empty());
-        rounds.note(2, rounds.begin(4));
-        rounds.note(2, earlier);
-        rounds.note(3, rounds.begin(5));
-        assert_eq!(rounds.hearers(asked), BTreeSet::from([2]));
+        rounds.record_ack(2, earlier);
+        assert!(rounds.acked_members(asked).is_empty());
+        rounds.record_ack(2, rounds.begin(4));
+        rounds.record_ack(2, earlier);
+        rounds.record_ack(3, rounds.begin(5));
+        assert_eq!(rounds.acked_members(asked), BTreeSet::from([2]));
     }
 
     #[test]

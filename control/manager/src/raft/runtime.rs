@@ -10,7 +10,7 @@ use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use super::timing::CORE_LEASE;
 
 /// Longer than the deadline of any call in [`super::network`].
-const NEVER: Duration = Duration::from_secs(24 * 3600);
+const UNLIMITED_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Runtime;
@@ -49,7 +49,7 @@ impl AsyncRuntime for Runtime {
         future: F,
     ) -> Self::Timeout<R, F> {
         let is_call = duration <= CORE_LEASE;
-        TokioRuntime::timeout(if is_call { NEVER } else { duration }, future)
+        TokioRuntime::timeout(if is_call { UNLIMITED_TIMEOUT } else { duration }, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -91,7 +91,7 @@ impl Sealer {
     ) -> Result<Sealer, SealError> {
         let file = match read_keys(path)? {
             Some(file) => file,
-            None => make_keys(path)?,
+            None => create_key_file(path)?,
         };
         let mut keys = BTreeMap::new();
         for (key_id, (_, key)) in file.open(path, unlock)? {
@@ -118,7 +118,7 @@ impl Sealer {
         plain: &[u8],
     ) -> Result<Vec<u8>, SealError> {
         let nonce: [u8; 24] = rand::random();
-        let aad = self.associated(table, index, term, self.current);
+        let aad = self.associated_data(table, index, term, self.current);
         let failed = || SealError::Seal { table, index };
         let ciphertext = self
             .keys
@@ -143,7 +143,7 @@ impl Sealer {
         if envelope.format != FORMAT {
             return Err(damaged());
         }
-        let aad = self.associated(table, index, envelope.term, envelope.key_id);
+        let aad = self.associated_data(table, index, envelope.term, envelope.key_id);
         let plain = self
             .keys
             .get(&envelope.key_id)
@@ -152,7 +152,7 @@ impl Sealer {
         Ok((envelope.term, plain))
     }
 
-    fn associated(&self, table: &str, index: u64, term: u64, key_id: u32) -> Vec<u8> {
+    fn associated_data(&self, table: &str, index: u64, term: u64, key_id: u32) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(96);
         for text in [self.cluster_id.as_str(), self.node_id.as_str(), table] {
             bytes.extend_from_slice(&(text.len() as u32).to_be_bytes());
@@ -182,14 +182,14 @@ impl KeyFile {
                 Err(error) => return Err(error),
             }
         }
-        let is_whole = self.slots.iter().all(|slot| opened.contains_key(&slot.key_id));
-        is_whole.then_some(opened).ok_or(SealError::Locked)
+        let is_complete = self.slots.iter().all(|slot| opened.contains_key(&slot.key_id));
+        is_complete.then_some(opened).ok_or(SealError::Locked)
     }
 }
 
 impl KeySlot {
     /// Returns the associated data that a locked key is bound to.
-    fn place(&self) -> [u8; 4] {
+    fn associated_data(&self) -> [u8; 4] {
         self.key_id.to_be_bytes()
     }
 
@@ -199,14 +199,14 @@ impl KeySlot {
             1 => {
                 let nonce: [u8; 24] = self.nonce.as_slice().try_into().map_err(|_| malformed(path))?;
                 unlock
-                    .and_then(|unlock| unlock.open(&self.place(), &self.key, nonce))
+                    .and_then(|unlock| unlock.open(&self.associated_data(), &self.key, nonce))
                     .ok_or(SealError::Locked)
             }
             _ => Err(malformed(path)),
         }
     }
 
-    fn locked(&self, plain: &[u8], unlock: Option<&UnlockKey>) -> Option<KeySlot> {
+    fn rewrap(&self, plain: &[u8], unlock: Option<&UnlockKey>) -> Option<KeySlot> {
         let Some(unlock) = unlock else {
             return Some(KeySlot {
                 key_id: self.key_id,
@@ -220,13 +220,13 @@ impl KeySlot {
             key_id: self.key_id,
             wrapping: 1,
             nonce: nonce.to_vec(),
-            key: unlock.seal(&self.place(), plain, nonce)?,
+            key: unlock.seal(&self.associated_data(), plain, nonce)?,
         })
     }
 }
 
 /// Held while a key file is read, changed and written.
-static REWRITE: Mutex<()> = Mutex::new(());
+static REWRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// Rewrites the key file so that each key in `locks` can unlock it. A `None` in `locks` leaves the file unlocked. `unlock` must open the current file. The data keys do not change.
 pub fn relock(
@@ -234,14 +234,14 @@ pub fn relock(
     unlock: Option<&UnlockKey>,
     locks: &[Option<&UnlockKey>],
 ) -> Result<(), SealError> {
-    let _rewriting = REWRITE.lock();
+    let _rewriting = REWRITE_LOCK.lock();
     let Some(file) = read_keys(path)? else {
         return Ok(());
     };
     let mut slots = Vec::new();
     for (slot, plain) in file.open(path, unlock)?.values() {
         for lock in locks {
-            slots.push(slot.locked(plain, *lock).ok_or(SealError::Locked)?);
+            slots.push(slot.rewrap(plain, *lock).ok_or(SealError::Locked)?);
         }
     }
     write_keys(path, &KeyFile { slots, ..file })
@@ -252,7 +252,7 @@ pub fn relock(
 /// # Errors
 /// [`SealError::Locked`] if `unlock` does not open the file.
 pub fn drop_other_locks(path: &Path, unlock: Option<&UnlockKey>) -> Result<(), SealError> {
-    let _rewriting = REWRITE.lock();
+    let _rewriting = REWRITE_LOCK.lock();
     let Some(file) = read_keys(path)? else {
         return Ok(());
     };
@@ -290,7 +290,7 @@ fn malformed(path: &Path) -> SealError {
     }
 }
 
-fn make_keys(path: &Path) -> Result<KeyFile, SealError> {
+fn create_key_file(path: &Path) -> Result<KeyFile, SealError> {
     let key: [u8; 32] = rand::random();
     let file = KeyFile {
         format: FORMAT,

@@ -13,10 +13,10 @@ use skep_orchestrator::snapshot::encode;
 use skep_orchestrator::state::ClusterState;
 
 use super::log::LogStore;
-use super::machine::Machine;
+use super::machine::StateMachine;
 use super::record::BodyRecord;
 use super::seal::{self, Sealer};
-use super::store::{GroupError, KEYS, LOG, SNAPSHOT};
+use super::store::{GroupError, KEY_FILE, LOG_FILE, SNAPSHOT_FILE};
 use super::types::*;
 use crate::ca::{Identity, UnlockKey};
 
@@ -46,7 +46,7 @@ pub async fn seed(
     };
     let (directory, identity) = (directory.to_path_buf(), identity.clone());
     let opening = move || -> Result<_, GroupError> {
-        let keys = directory.join(KEYS);
+        let keys = directory.join(KEY_FILE);
         let sealer = Arc::new(Sealer::open(
             &keys,
             &identity.cluster_id,
@@ -54,8 +54,8 @@ pub async fn seed(
             None,
         )?);
         seal::relock(&keys, None, &[lock.as_ref()])?;
-        let log = LogStore::open(&directory.join(LOG), sealer.clone(), false)?;
-        let machine = Machine::open(&directory.join(SNAPSHOT), sealer, state.level(), log.halt())?;
+        let log = LogStore::open(&directory.join(LOG_FILE), sealer.clone(), false)?;
+        let machine = StateMachine::open(&directory.join(SNAPSHOT_FILE), sealer, state.level(), log.halt())?;
         let body = BodyRecord {
             state: encode(&state),
             firsts: vec![last.into()],

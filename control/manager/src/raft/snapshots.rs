@@ -8,15 +8,15 @@ use std::time::Duration;
 use skep_common::chain;
 
 use super::group::Group;
-use super::timing::SNAPSHOT_EVERY;
+use super::timing::DEFAULT_SNAPSHOT_INTERVAL;
 
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A log smaller than this never triggers a snapshot because of its size.
-const SMALL_LOG: u64 = 16 << 20;
+const MIN_LOG_BYTE_LIMIT: u64 = 16 << 20;
 
 /// Returns the max log size in bytes. It applies separately to the entries after the snapshot and to those kept from before it. The limit grows with the snapshot, so that a large state is not rewritten every few changes, and a slow manager receives entries as long as they are smaller than a snapshot.
 fn byte_limit(snapshot_bytes: u64) -> u64 {
-    snapshot_bytes.max(SMALL_LOG)
+    snapshot_bytes.max(MIN_LOG_BYTE_LIMIT)
 }
 
 fn is_due(applied: u64, snapshot: u64, interval: u64) -> bool {
@@ -24,9 +24,9 @@ fn is_due(applied: u64, snapshot: u64, interval: u64) -> bool {
 }
 
 /// Runs until the Raft core stops.
-pub async fn snapshots(group: Arc<Group>) {
+pub async fn run_snapshot_trigger(group: Arc<Group>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let metrics = group.raft().metrics().borrow().clone();
         if metrics.running_state.is_err() {
             return;
@@ -38,7 +38,7 @@ pub async fn snapshots(group: Arc<Group>) {
             .as_ref()
             .map(|cluster| cluster.spec.raft.snapshot_interval)
             .filter(|interval| *interval != 0);
-        let interval = asked.unwrap_or(SNAPSHOT_EVERY);
+        let interval = asked.unwrap_or(DEFAULT_SNAPSHOT_INTERVAL);
         let applied = metrics.last_applied.map_or(0, |id| id.index);
         let snapshot = metrics.snapshot.map_or(0, |id| id.index);
         let (log, limit) = (&group.history().log, byte_limit(group.history().snapshot_bytes()));

@@ -10,19 +10,19 @@ use openraft::error::RaftError;
 use redb::DatabaseError;
 use skep_common::disk;
 
-use super::hearing::Hearing;
-use super::log::{LogError, LogStore, WAY_BACK};
-use super::machine::{Machine, MachineError};
-use super::past::Past;
+use super::hearing::LeaderLease;
+use super::log::{LogError, LogStore, RECOVERY_HINT};
+use super::machine::{MachineError, StateMachine};
+use super::past::HighWaterMark;
 use super::seal::{SealError, Sealer};
 use super::types::*;
 use crate::ca::UnlockKey;
 
 /// Name of the file with the data keys, in a member's directory.
-pub const KEYS: &str = "raft.key";
+pub const KEY_FILE: &str = "raft.key";
 /// Name of the file with the log and the vote.
-pub const LOG: &str = "raft.redb";
-pub(super) const SNAPSHOT: &str = "raft.snapshot";
+pub const LOG_FILE: &str = "raft.redb";
+pub(super) const SNAPSHOT_FILE: &str = "raft.snapshot";
 
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
@@ -32,7 +32,7 @@ pub enum GroupError {
     Log(#[from] LogError),
     #[error(transparent)]
     Machine(#[from] MachineError),
-    #[error("the Raft store in {path} is damaged. {}", WAY_BACK)]
+    #[error("the Raft store in {path} is damaged. {}", RECOVERY_HINT)]
     Damaged { path: PathBuf, source: Box<GroupError> },
     #[error("write the restored Raft store")]
     Seed(#[source] Box<StorageError>),
@@ -41,14 +41,14 @@ pub enum GroupError {
     #[error("the Raft core does not run")]
     Stopped(#[source] Box<openraft::error::Fatal<u64>>),
     #[error("initialize the Raft group")]
-    Found(#[source] Box<RaftError<u64, openraft::error::InitializeError<u64, Member>>>),
+    Initialize(#[source] Box<RaftError<u64, openraft::error::InitializeError<u64, Member>>>),
     #[error("the task that opens the Raft log failed")]
     Task(#[source] tokio::task::JoinError),
 }
 
 /// Options for opening a member's store.
 #[derive(Clone, Debug)]
-pub struct Store {
+pub struct StoreOptions {
     /// The highest cluster version that this manager supports ([`skep_swarm::core::level`]).
     pub newest_level: u32,
     /// Whether a missing log is an error.
@@ -56,17 +56,17 @@ pub struct Store {
     /// The key that unlocks the data keys if autolock is on.
     pub unlock: Option<UnlockKey>,
     /// If set, this member continues as the only member, at this `host:port` (`--force-new-cluster`).
-    pub alone_at: Option<String>,
+    pub force_new_cluster_addr: Option<String>,
 }
 
-impl Store {
+impl StoreOptions {
     /// Returns the options for a new manager.
-    pub fn new(newest_level: u32) -> Store {
-        Store {
+    pub fn new(newest_level: u32) -> StoreOptions {
+        StoreOptions {
             newest_level,
             must_exist: false,
             unlock: None,
-            alone_at: None,
+            force_new_cluster_addr: None,
         }
     }
 
@@ -77,26 +77,26 @@ impl Store {
         cluster_id: &str,
         node_id: &str,
         raft_id: u64,
-    ) -> Result<Opened, GroupError> {
+    ) -> Result<OpenedStore, GroupError> {
         let (directory, cluster_id, own) = (
             directory.to_path_buf(),
             cluster_id.to_string(),
             node_id.to_string(),
         );
-        let whole = directory.clone();
-        let opening = move || -> Result<Opened, GroupError> {
+        let store_dir = directory.clone();
+        let opening = move || -> Result<OpenedStore, GroupError> {
             let unlock = self.unlock.as_ref();
-            let (keys, path) = (directory.join(KEYS), directory.join(LOG));
-            if (self.must_exist || self.alone_at.is_some()) && !disk::exists(&keys) {
+            let (keys, path) = (directory.join(KEY_FILE), directory.join(LOG_FILE));
+            if (self.must_exist || self.force_new_cluster_addr.is_some()) && !disk::exists(&keys) {
                 return Err(LogError::Missing { path: keys }.into());
             }
             let sealer = Arc::new(Sealer::open(&keys, &cluster_id, &own, unlock)?);
-            let mut log = match &self.alone_at {
+            let mut log = match &self.force_new_cluster_addr {
                 Some(_) => LogStore::open_released(&path, &sealer)?,
                 None => LogStore::open(&path, sealer.clone(), self.must_exist)?,
             };
-            let snapshot = directory.join(SNAPSHOT);
-            let machine = Machine::open(&snapshot, sealer, self.newest_level, log.halt())?;
+            let snapshot = directory.join(SNAPSHOT_FILE);
+            let machine = StateMachine::open(&snapshot, sealer, self.newest_level, log.halt())?;
             let snapshot_end = *machine.snapshot_end().borrow();
             if log.purged()? > snapshot_end {
                 return Err(LogError::Missing { path: snapshot }.into());
@@ -105,29 +105,29 @@ impl Store {
                 log.catch_up_with(snapshot_end)?;
             }
             log.purge_behind(machine.snapshot_end());
-            let past = Past::open(&directory, raft_id, self.alone_at.is_some());
-            if let Some(address) = self.alone_at {
+            let past = HighWaterMark::open(&directory, raft_id, self.force_new_cluster_addr.is_some());
+            if let Some(address) = self.force_new_cluster_addr {
                 let member = Member {
                     node_id: own,
                     address,
                 };
-                log.go_on_alone(raft_id, member)?;
+                log.force_single_member(raft_id, member)?;
             }
             log.step_down(raft_id, past.vote())?;
-            let hearing = Hearing::after_start(log.vote()?);
+            let hearing = LeaderLease::new(log.vote()?);
             Ok((log, machine, past, hearing))
         };
         let opened = tokio::task::spawn_blocking(opening).await;
         let opened = opened.map_err(GroupError::Task).flatten();
-        opened.map_err(|error| explain(&whole, error))
+        opened.map_err(|error| classify_error(&store_dir, error))
     }
 }
 
-type Opened = (LogStore, Machine, Past, Hearing);
+type OpenedStore = (LogStore, StateMachine, HighWaterMark, LeaderLease);
 
 /// Wraps `error` in [`GroupError::Damaged`] if it means that the store in `directory` is damaged.
-fn explain(directory: &Path, error: GroupError) -> GroupError {
-    if is_damage(&error) {
+fn classify_error(directory: &Path, error: GroupError) -> GroupError {
+    if is_corruption(&error) {
         GroupError::Damaged {
             path: directory.to_path_buf(),
             source: Box::new(error),
@@ -137,7 +137,7 @@ fn explain(directory: &Path, error: GroupError) -> GroupError {
     }
 }
 
-fn is_damage(error: &GroupError) -> bool {
+fn is_corruption(error: &GroupError) -> bool {
     match error {
         GroupError::Seal(error)
         | GroupError::Log(LogError::Seal(error))
@@ -147,15 +147,15 @@ fn is_damage(error: &GroupError) -> bool {
         GroupError::Log(error) => match error {
             LogError::Open { source, .. } => match source {
                 DatabaseError::Storage(redb::StorageError::Corrupted(_)) => true,
-                DatabaseError::Storage(redb::StorageError::Io(error)) => is_cut(error),
+                DatabaseError::Storage(redb::StorageError::Io(error)) => is_malformed_file(error),
                 _ => false,
             },
             LogError::Database { source, .. } => match &**source {
                 redb::Error::Corrupted(_) => true,
-                redb::Error::Io(error) => is_cut(error),
+                redb::Error::Io(error) => is_malformed_file(error),
                 _ => false,
             },
-            LogError::Hole { .. } | LogError::Decode { .. } => true,
+            LogError::Gap { .. } | LogError::Decode { .. } => true,
             _ => false,
         },
         GroupError::Machine(error) => matches!(error, MachineError::Record(_) | MachineError::State(_)),
@@ -166,7 +166,7 @@ fn is_damage(error: &GroupError) -> bool {
 }
 
 /// redb returns these errors for a file with a wrong header or length.
-fn is_cut(error: &std::io::Error) -> bool {
+fn is_malformed_file(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
 }
 

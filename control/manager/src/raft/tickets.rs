@@ -3,57 +3,54 @@
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-use skep_model::Ticket;
+use skep_model::RequestId;
 
-pub struct Tickets {
+pub struct RequestIds {
     /// A random id, chosen anew at every start because the numbering restarts.
     proposer: u64,
-    drawn: Mutex<Drawn>,
+    state: Mutex<State>,
 }
 
 #[derive(Default)]
-struct Drawn {
+struct State {
     last: u64,
     /// The numbers of the commands whose callers still wait for a result.
     waiting: BTreeSet<u64>,
 }
 
 /// A command that awaits its response. Once this is dropped, the state machine may forget the response.
-pub struct Waiting<'a> {
-    tickets: &'a Tickets,
-    pub ticket: Ticket,
+pub struct PendingRequest<'a> {
+    ids: &'a RequestIds,
+    pub ticket: RequestId,
 }
 
-impl Default for Tickets {
-    fn default() -> Tickets {
-        Tickets {
+impl Default for RequestIds {
+    fn default() -> RequestIds {
+        RequestIds {
             proposer: rand::random(),
-            drawn: Mutex::default(),
+            state: Mutex::default(),
         }
     }
 }
 
-impl Tickets {
-    pub fn draw(&self) -> Waiting<'_> {
-        let mut drawn = self.drawn.lock();
-        drawn.last += 1;
-        let number = drawn.last;
-        drawn.waiting.insert(number);
-        let ticket = Ticket {
+impl RequestIds {
+    pub fn allocate(&self) -> PendingRequest<'_> {
+        let mut state = self.state.lock();
+        state.last += 1;
+        let number = state.last;
+        state.waiting.insert(number);
+        let ticket = RequestId {
             proposer: self.proposer,
             number,
-            first_waiting: drawn.waiting.first().copied().unwrap_or(number),
+            first_pending: state.waiting.first().copied().unwrap_or(number),
         };
-        Waiting {
-            tickets: self,
-            ticket,
-        }
+        PendingRequest { ids: self, ticket }
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        self.tickets.drawn.lock().waiting.remove(&self.ticket.number);
+        self.ids.state.lock().waiting.remove(&self.ticket.number);
     }
 }
 
@@ -63,14 +60,14 @@ mod tests {
 
     #[test]
     fn a_ticket_names_the_oldest_that_somebody_waits_for() {
-        let tickets = Tickets::default();
-        let (first, second) = (tickets.draw(), tickets.draw());
-        assert_eq!((first.ticket.number, first.ticket.first_waiting), (1, 1));
-        assert_eq!((second.ticket.number, second.ticket.first_waiting), (2, 1));
+        let tickets = RequestIds::default();
+        let (first, second) = (tickets.allocate(), tickets.allocate());
+        assert_eq!((first.ticket.number, first.ticket.first_pending), (1, 1));
+        assert_eq!((second.ticket.number, second.ticket.first_pending), (2, 1));
         drop(second);
-        assert_eq!(tickets.draw().ticket.first_waiting, 1);
+        assert_eq!(tickets.allocate().ticket.first_pending, 1);
         drop(first);
-        let last = tickets.draw().ticket;
-        assert_eq!((last.number, last.first_waiting), (4, 4));
+        let last = tickets.allocate().ticket;
+        assert_eq!((last.number, last.first_pending), (4, 4));
     }
 }

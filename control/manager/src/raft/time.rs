@@ -9,26 +9,26 @@ use skep_model::Timestamp;
 
 use super::group::Group;
 
-const PERIOD: Duration = Duration::from_secs(10);
+const SYNC_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay between attempts while no other manager responds.
-const FIRST: Duration = Duration::from_secs(1);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Keeps [`Group::clock`] in sync with the other managers. Never returns.
-pub async fn keep_time(group: Arc<Group>) {
+pub async fn run_clock_sync(group: Arc<Group>) {
     loop {
         let membership = group.membership();
         let (own, others): (Vec<_>, Vec<_>) = membership.nodes().partition(|(id, _)| **id == group.raft_id());
         // A manager that is about to join knows no members, and does not count as alone.
         let is_alone = others.is_empty() && !own.is_empty();
-        let ask = |member| group.peers().health(member, None, ANSWER_TIMEOUT);
-        let replies = join_all(others.iter().map(|(_, member)| ask(member))).await;
+        let query = |member| group.peers().health(member, None, RESPONSE_TIMEOUT);
+        let replies = join_all(others.iter().map(|(_, member)| query(member))).await;
         let clocks: Vec<Timestamp> = replies.iter().flatten().map(|reply| reply.now).collect();
         if clocks.is_empty() && !is_alone {
-            tokio::time::sleep(FIRST).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
-        group.clock().hear(clocks);
-        tokio::time::sleep(PERIOD).await;
+        group.clock().update(clocks);
+        tokio::time::sleep(SYNC_INTERVAL).await;
     }
 }

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 /// Interval of the leader's empty appends. They keep members up to date; liveness is signalled by the separate heartbeats.
-pub const HEARTBEAT: Duration = Duration::from_millis(250);
+pub const EMPTY_APPEND_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval of the leader's heartbeats ([`super::pulse`]).
-pub const PULSE: Duration = Duration::from_millis(200);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// A leader counts as alive for this long after its last message. Voters refuse other candidates for the same time.
 pub const LEASE: Duration = Duration::from_millis(800);
 /// openraft's own leader lease, set as short as possible. [`super::hearing`] tracks the real lease, which ends on a leadership transfer.
-pub const CORE_LEASE: Duration = Duration::from_millis(HEARTBEAT.as_millis() as u64 + 2);
-pub const ELECTION_MIN: Duration = Duration::from_millis(800);
-pub const ELECTION_MAX: Duration = Duration::from_millis(1400);
+pub const CORE_LEASE: Duration = Duration::from_millis(EMPTY_APPEND_INTERVAL.as_millis() as u64 + 2);
+pub const MIN_ELECTION_TIMEOUT: Duration = Duration::from_millis(800);
+pub const MAX_ELECTION_TIMEOUT: Duration = Duration::from_millis(1400);
 /// Number of entries between snapshots, unless the swarm's spec sets one.
-pub const SNAPSHOT_EVERY: u64 = 10_000;
+pub const DEFAULT_SNAPSHOT_INTERVAL: u64 = 10_000;
 /// Number of entries kept from before a snapshot, for slow followers.
 pub const KEEP_ENTRIES: u64 = 500;

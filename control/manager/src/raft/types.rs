@@ -14,7 +14,7 @@ pub struct Proposal(pub Vec<u8>);
 
 /// An encoded [`skep_model::Applied`] for each command of an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer(pub Vec<Vec<u8>>);
+pub struct ApplyResponse(pub Vec<Vec<u8>>);
 
 /// A member of the Raft group. Its protobuf tags are stored on disk and must never change.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ openraft::declare_raft_types!(
     /// Skep's instance of openraft.
     pub TypeConfig:
         D = Proposal,
-        R = Answer,
+        R = ApplyResponse,
         NodeId = u64,
         Node = Member,
         Entry = Entry<TypeConfig>,

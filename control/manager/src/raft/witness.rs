@@ -7,66 +7,66 @@ use skep_orchestrator::state::ClusterState;
 
 use super::propose::Proposer;
 
-static OBSERVER: OnceLock<fn(Witness)> = OnceLock::new();
+static OBSERVER: OnceLock<fn(Inspector)> = OnceLock::new();
 
 /// For tests: from now on, `observer` is called for each manager that starts. Only the first call has an effect.
-pub fn observe(observer: fn(Witness)) {
+pub fn observe(observer: fn(Inspector)) {
     OBSERVER.get_or_init(|| observer);
 }
 
-pub(crate) fn announce(proposer: &Arc<Proposer>) {
+pub(crate) fn notify_observer(proposer: &Arc<Proposer>) {
     if let Some(observer) = OBSERVER.get() {
-        observer(Witness(Arc::downgrade(proposer)));
+        observer(Inspector(Arc::downgrade(proposer)));
     }
 }
 
 /// A handle to a manager that does not keep the manager alive.
 #[derive(Clone)]
-pub struct Witness(Weak<Proposer>);
+pub struct Inspector(Weak<Proposer>);
 
 /// A manager's Raft status at one point in time.
 #[derive(Clone)]
-pub struct Sight {
+pub struct RaftStatus {
     pub raft_id: u64,
     pub term: u64,
     /// Whether the manager is the leader and has committed an entry in its term.
     pub leads: bool,
     /// Whether the manager has begun a leadership transfer that is still in progress.
-    pub is_yielding: bool,
+    pub is_transferring: bool,
     /// The index of the last entry in the manager's log.
-    pub last: u64,
+    pub last_index: u64,
     /// Term and index of the current membership entry.
-    pub members_at: (u64, u64),
+    pub membership_log_id: (u64, u64),
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
     pub state: Arc<ClusterState>,
     /// Whether the manager has detected that it lost entries.
-    pub is_set_back: bool,
+    pub is_rolled_back: bool,
     pub halted: Option<String>,
 }
 
-impl Witness {
+impl Inspector {
     /// Returns `None` if the manager is gone.
-    pub fn look(&self) -> Option<Sight> {
+    pub fn status(&self) -> Option<RaftStatus> {
         let proposer = self.0.upgrade()?;
         let group = proposer.group();
         let metrics = group.raft().metrics();
         let metrics = metrics.borrow();
         let members = &metrics.membership_config;
         let applied_term = metrics.last_applied.map(|id| id.leader_id.term);
-        Some(Sight {
+        Some(RaftStatus {
             raft_id: group.raft_id(),
             term: metrics.current_term,
             leads: metrics.state.is_leader() && applied_term == Some(metrics.current_term),
-            is_yielding: proposer.is_yielding(),
-            last: group.history().last().map_or(0, |id| id.index),
-            members_at: members
+            is_transferring: proposer.is_transferring(),
+            last_index: group.history().last().map_or(0, |id| id.index),
+            membership_log_id: members
                 .log_id()
                 .map_or((0, 0), |id| (id.leader_id.term, id.index)),
             voters: members.voter_ids().collect(),
             learners: members.membership().learner_ids().collect(),
             state: group.state().borrow().clone(),
-            is_set_back: group.history().past.setback().borrow().is_some(),
+            is_rolled_back: group.history().high_water_mark.rollback().borrow().is_some(),
             halted: group.halted().borrow().clone(),
         })
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use skep_model::{CertNames, Managers, Roster};
+use skep_model::{CertClaims, Managers, Roster};
 use skep_orchestrator::trust::Denied;
 use skep_orchestrator::trust::check_manager;
 use socket2::SockRef;
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::gate::{Closable, Gate, LastRead, Peer};
-use super::moves::Moves;
+use super::moves::AddressOverrides;
 use super::tls::{self, TlsError};
 use crate::ca::Identity;
 use crate::clock::Clock;
@@ -34,7 +34,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long each end of a session waits for the other end, while the other end's kernel still acknowledges packets. Such a peer is
 /// slow or frozen, but not gone. A node leaves a frozen leader sooner (`client/silence.rs`).
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// DNS name in every manager's certificate.
 pub const ANY_MANAGER: &str = "swarm-manager";
@@ -81,8 +81,8 @@ pub enum Trust {
     Member(Credentials),
     /// A joining node that already has the root certificate.
     Pinned(Arc<ClientConfig>, Clock),
-    /// A joining node that has no root certificate yet: see [`tls::unverified`].
-    Anyone(Arc<ClientConfig>),
+    /// A joining node that has no root certificate yet: see [`tls::unverified_config`].
+    Unverified(Arc<ClientConfig>),
 }
 
 impl Trust {
@@ -99,19 +99,19 @@ impl Trust {
 
     fn config(&self) -> Result<Arc<ClientConfig>, TlsError> {
         match self {
-            Trust::Member(credentials) => tls::member(&credentials.identity.borrow()).map(Arc::new),
-            Trust::Pinned(config, _) | Trust::Anyone(config) => Ok(config.clone()),
+            Trust::Member(credentials) => tls::member_config(&credentials.identity.borrow()).map(Arc::new),
+            Trust::Pinned(config, _) | Trust::Unverified(config) => Ok(config.clone()),
         }
     }
 
     /// Checks that the peer is still a manager. Its certificate alone does not prove that: an address that this node learned earlier may belong to a former manager, whose certificate is still valid.
-    fn takes(&self, names: Option<&CertNames>) -> Result<(), Denied> {
+    fn verify_manager(&self, names: Option<&CertClaims>) -> Result<(), Denied> {
         let (roster, clock) = match self {
             Trust::Member(credentials) => (credentials.managers.borrow().roster.clone(), &credentials.clock),
             Trust::Pinned(_, clock) => (Roster::default(), clock),
-            Trust::Anyone(_) => return Ok(()),
+            Trust::Unverified(_) => return Ok(()),
         };
-        check_manager(&roster, names.ok_or(Denied::NoManager)?, clock.now_s())
+        check_manager(&roster, names.ok_or(Denied::NotManager)?, clock.now_s())
     }
 }
 
@@ -122,7 +122,7 @@ pub enum Kind {
     /// Messages of any size. HTTP/2 pings are off, because they would queue behind the data. The caller must detect a dead peer by other means.
     Bulk,
     /// Heartbeats between managers, which a dedicated thread serves ([`crate::raft::pulse`]).
-    Pulses,
+    Heartbeats,
     /// A node's session. It detects a dead host as quickly as other channels, but waits longer for a slow manager.
     Session,
 }
@@ -133,7 +133,7 @@ pub struct Dialer {
     trust: Trust,
     gate: Arc<Gate>,
     kind: Kind,
-    moves: Arc<Moves>,
+    overrides: Arc<AddressOverrides>,
     last_read: Option<LastRead>,
 }
 
@@ -143,33 +143,33 @@ impl Dialer {
             trust,
             gate,
             kind: Kind::Calls,
-            moves: Arc::default(),
+            overrides: Arc::default(),
             last_read: None,
         }
     }
 
     /// Configures the dialer for use by a manager whose own address is `address`.
-    pub fn of_manager_at(self, address: &str) -> Dialer {
+    pub fn with_own_address(self, address: &str) -> Dialer {
         Dialer {
-            moves: Arc::new(Moves::new(address)),
+            overrides: Arc::new(AddressOverrides::new(address)),
             ..self
         }
     }
 
     /// Returns the address overrides, which all clones share.
-    pub fn moves(&self) -> &Moves {
-        &self.moves
+    pub fn overrides(&self) -> &AddressOverrides {
+        &self.overrides
     }
 
-    pub fn of_kind(&self, kind: Kind) -> Dialer {
+    pub fn with_kind(&self, kind: Kind) -> Dialer {
         Dialer { kind, ..self.clone() }
     }
 
     /// Returns a dialer for a node's session. Its connections record the time of each read in `last_read`.
-    pub fn of_session(&self, last_read: &LastRead) -> Dialer {
+    pub fn for_session(&self, last_read: &LastRead) -> Dialer {
         Dialer {
             last_read: Some(last_read.clone()),
-            ..self.of_kind(Kind::Session)
+            ..self.with_kind(Kind::Session)
         }
     }
 
@@ -181,9 +181,9 @@ impl Dialer {
         })?;
         let endpoint = match self.kind {
             Kind::Bulk => endpoint,
-            Kind::Calls | Kind::Pulses | Kind::Session => endpoint
+            Kind::Calls | Kind::Heartbeats | Kind::Session => endpoint
                 .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-                .keep_alive_timeout(self.patience(KEEPALIVE_TIMEOUT))
+                .keep_alive_timeout(self.peer_timeout(KEEPALIVE_TIMEOUT))
                 .keep_alive_while_idle(true),
         };
         let (dialer, address, name) = (self.clone(), address.to_string(), name.to_string());
@@ -194,10 +194,10 @@ impl Dialer {
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
-    /// How long to wait for the process at the other end: [`PATIENCE`] for a session, and `usual` for other channels.
-    fn patience(&self, usual: Duration) -> Duration {
+    /// How long to wait for the process at the other end: [`SESSION_TIMEOUT`] for a session, and `usual` for other channels.
+    fn peer_timeout(&self, usual: Duration) -> Duration {
         if self.kind == Kind::Session {
-            PATIENCE
+            SESSION_TIMEOUT
         } else {
             usual
         }
@@ -205,14 +205,14 @@ impl Dialer {
 
     async fn dial(&self, address: &str, name: &str) -> Result<Closable<TlsStream<TcpStream>>, DialError> {
         let token = self.gate.token();
-        let address = self.moves.follow(name, address);
+        let address = self.overrides.resolve(name, address);
         let address = self.trust.dial_address(&address);
         let is_any = name == ANY_MANAGER;
         let name = ServerName::try_from(name.to_string()).map_err(|source| DialError::Name {
             name: name.to_string(),
             source,
         })?;
-        let late = |_| DialError::Timeout {
+        let timed_out = |_| DialError::Timeout {
             address: address.to_string(),
         };
         let connecting = async {
@@ -221,14 +221,14 @@ impl Dialer {
                 source,
             };
             let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-            let stream = stream.map_err(late)?.map_err(failed)?;
+            let stream = stream.map_err(timed_out)?.map_err(failed)?;
             stream.set_nodelay(true).map_err(failed)?;
             if self.kind == Kind::Session {
-                limit_unacknowledged(&stream, KEEPALIVE_TIMEOUT).map_err(failed)?;
+                set_user_timeout(&stream, KEEPALIVE_TIMEOUT).map_err(failed)?;
             }
             let mut config = self.trust.config()?;
-            if self.kind == Kind::Pulses {
-                Arc::make_mut(&mut config).alpn_protocols = vec![tls::PULSES.to_vec()];
+            if self.kind == Kind::Heartbeats {
+                Arc::make_mut(&mut config).alpn_protocols = vec![tls::HEARTBEAT_ALPN.to_vec()];
             }
             let connector = TlsConnector::from(config);
             connector
@@ -239,28 +239,28 @@ impl Dialer {
                     source,
                 })
         };
-        let connecting = run_until(token.clone(), address, connecting);
-        let stream = tokio::time::timeout(self.patience(CONNECT_TIMEOUT), connecting).await;
-        let stream = stream.map_err(late)??;
+        let connecting = run_until_cancelled(token.clone(), address, connecting);
+        let stream = tokio::time::timeout(self.peer_timeout(CONNECT_TIMEOUT), connecting).await;
+        let stream = stream.map_err(timed_out)??;
         if is_any {
-            let names = tls::names_of(stream.get_ref().1.peer_certificates());
+            let names = tls::peer_names(stream.get_ref().1.peer_certificates());
             self.trust
-                .takes(names.as_ref())
+                .verify_manager(names.as_ref())
                 .map_err(|source| DialError::Manager {
                     address: address.to_string(),
                     source,
                 })?;
         }
-        Ok(Closable::new(stream, token, Peer::default()).noting(self.last_read.clone()))
+        Ok(Closable::new(stream, token, Peer::default()).with_last_read(self.last_read.clone()))
     }
 }
 
 /// Makes the kernel end the connection if sent bytes are not acknowledged within `limit` (`TCP_USER_TIMEOUT` in tcp(7)). A kernel sends ACKs no matter how busy its processes are, so this detects a dead host or network. It also detects a peer whose receive buffer stays full for that long.
-pub fn limit_unacknowledged(stream: &TcpStream, limit: Duration) -> std::io::Result<()> {
+pub fn set_user_timeout(stream: &TcpStream, limit: Duration) -> std::io::Result<()> {
     SockRef::from(stream).set_tcp_user_timeout(Some(limit))
 }
 
-async fn run_until<T>(
+async fn run_until_cancelled<T>(
     token: CancellationToken,
     address: &str,
     work: impl Future<Output = Result<T, DialError>>,
@@ -275,26 +275,26 @@ async fn run_until<T>(
 }
 
 /// Builds a request with a gRPC timeout, which is also sent to the server.
-pub fn within<T>(message: T, deadline: Duration) -> tonic::Request<T> {
+pub fn request_with_timeout<T>(message: T, deadline: Duration) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(deadline);
     request
 }
 
 /// Makes a call with a gRPC timeout. Also enforces the timeout locally, in case the server ignores it.
-pub async fn timely<Q, A, F: Future<Output = Result<tonic::Response<A>, tonic::Status>>>(
+pub async fn call_with_timeout<Q, A, F: Future<Output = Result<tonic::Response<A>, tonic::Status>>>(
     deadline: Duration,
     request: Q,
     call: impl FnOnce(tonic::Request<Q>) -> F,
 ) -> Result<A, tonic::Status> {
-    match tokio::time::timeout(deadline, call(within(request, deadline))).await {
-        Ok(answer) => answer.map(tonic::Response::into_inner),
+    match tokio::time::timeout(deadline, call(request_with_timeout(request, deadline))).await {
+        Ok(response) => response.map(tonic::Response::into_inner),
         Err(_) => Err(tonic::Status::deadline_exceeded("it did not answer in time")),
     }
 }
 
 /// Describes why a call failed. Uses the innermost cause, because tonic describes a failed connection only as "transport error" and "tcp connect error".
-pub fn described(status: &tonic::Status) -> String {
+pub fn describe_status(status: &tonic::Status) -> String {
     const UNTRUSTED: &str = "invalid peer certificate";
     let mut text = status.message().to_string();
     let mut cause = std::error::Error::source(status);

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_model::MAX_MESSAGE;
+use skep_model::MAX_MESSAGE_SIZE;
 use skep_model::*;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -17,26 +17,26 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::channel::{ANY_MANAGER, Credentials, Dialer, PATIENCE, Trust, described};
-use super::contents::Contents;
+use super::channel::{ANY_MANAGER, Credentials, Dialer, SESSION_TIMEOUT, Trust, describe_status};
+use super::contents::ContentCache;
 use super::gate::LastRead;
-use super::pieces::Pieces;
+use super::pieces::Reassembler;
 use super::wire::dispatcher_client::DispatcherClient;
 use super::wire::{
     AgentMessage, LogRequest, ManagerMessage, ManagerToNode, NodeHeartbeat, NodeStatus, NodeToManager,
     Report, TunnelRequest,
 };
 use crate::clock::Clock;
-use silence::{Dialed, Managers as _, until_replaced};
+use silence::{LeaderLookup as _, RpcLeaderLookup, until_replaced};
 
 pub use single::{ClientError, NodeClient};
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// Capacity of the queue of messages to the manager. The sender waits when it is full.
-const WORDS: usize = 64;
+const SEND_QUEUE_SIZE: usize = 64;
 /// Max redirects to follow in one round. After that, the client goes on with the next manager in its list.
-const REDIRECTS: usize = 3;
+const MAX_REDIRECTS: usize = 3;
 
 pub struct SessionConfig {
     pub credentials: Credentials,
@@ -59,9 +59,9 @@ pub enum SessionEvent {
     Connected {
         manager: String,
     },
-    Assignments(Assignments),
+    Assignments(AssignmentsMessage),
     /// The latest log position that this node has seen. The agent must persist it, and send it in the first `Hello` after a restart.
-    Seen(Seen),
+    Seen(CommitProof),
     /// A manager requests the log of a container on this node.
     Log(LogRequest),
     /// A manager requests a reverse tunnel, to send an API request for a container on this node.
@@ -85,19 +85,19 @@ pub enum NodeMessage {
 }
 
 /// Starts the session client. It keeps reconnecting, tries all managers, and follows redirects to the leader.
-pub fn session(config: SessionConfig) -> SessionHandle {
+pub fn start_session(config: SessionConfig) -> SessionHandle {
     let (events_sender, events) = mpsc::channel(64);
     let (sender, messages) = mpsc::channel(64);
     let credentials = config.credentials;
     let client = SessionClient {
         seen: config.hello.seen.clone(),
-        managers: Dialed {
+        managers: RpcLeaderLookup {
             dialer: Dialer::new(Trust::Member(credentials.clone()), Arc::default()),
             credentials,
-            kept: Arc::default(),
+            cached: Arc::default(),
         },
         hello: config.hello,
-        contents: Contents::default(),
+        contents: ContentCache::default(),
         peers_digest: Vec::new(),
         events: events_sender,
         messages,
@@ -109,10 +109,10 @@ pub fn session(config: SessionConfig) -> SessionHandle {
 }
 
 struct SessionClient {
-    managers: Dialed,
+    managers: RpcLeaderLookup,
     hello: NodeStatus,
-    seen: Option<Seen>,
-    contents: Contents,
+    seen: Option<CommitProof>,
+    contents: ContentCache,
     /// The digest from the latest assignments. It is safe to report, because the agent either applies all assignments or starts a new client.
     peers_digest: Vec<u8>,
     events: mpsc::Sender<SessionEvent>,
@@ -130,17 +130,17 @@ struct Link {
 }
 
 /// Error: the [`SessionHandle`] was dropped.
-struct Dropped;
+struct HandleDropped;
 
 /// The outcome of trying each manager once.
-enum Round {
+enum RoundOutcome {
     Served,
     /// No manager accepted a session. The text lists each manager's reason.
     Refused(String),
 }
 
 /// A manager's response to a session request.
-enum Opened {
+enum OpenOutcome {
     Session(Box<Session>),
     Redirect(String),
 }
@@ -154,36 +154,36 @@ struct Session {
 
 impl SessionClient {
     async fn run(mut self) {
-        let mut pause = FIRST_PAUSE;
-        let mut told = String::new();
+        let mut backoff = INITIAL_BACKOFF;
+        let mut last_reason = String::new();
         loop {
-            match self.round().await {
-                Err(Dropped) => return,
+            match self.try_managers().await {
+                Err(HandleDropped) => return,
                 // The session had worked, so look for the next leader at once.
-                Ok(Round::Served) => {
-                    pause = FIRST_PAUSE;
-                    told.clear();
+                Ok(RoundOutcome::Served) => {
+                    backoff = INITIAL_BACKOFF;
+                    last_reason.clear();
                 }
-                Ok(Round::Refused(reason)) if reason == told => {}
-                Ok(Round::Refused(reason)) => {
-                    told.clone_from(&reason);
-                    if self.say(SessionEvent::Disconnected { reason }).await.is_err() {
+                Ok(RoundOutcome::Refused(reason)) if reason == last_reason => {}
+                Ok(RoundOutcome::Refused(reason)) => {
+                    last_reason.clone_from(&reason);
+                    if self.emit(SessionEvent::Disconnected { reason }).await.is_err() {
                         return;
                     }
                 }
             }
             // Jitter to 50-100% of the backoff, so that many nodes do not reconnect at the same time.
-            let jittered = pause.mul_f64(rand::random_range(0.5..1.0));
+            let jittered = backoff.mul_f64(rand::random_range(0.5..1.0));
             tokio::select! {
                 () = tokio::time::sleep(jittered) => {}
                 () = self.events.closed() => return,
             }
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
     /// Tries each manager once until one accepts a session, then runs that session.
-    async fn round(&mut self) -> Result<Round, Dropped> {
+    async fn try_managers(&mut self) -> Result<RoundOutcome, HandleDropped> {
         let mut managers = self.managers.addresses();
         // Try addresses that failed before last, because each may cost a timeout.
         self.failed.retain(|address| managers.contains(address));
@@ -201,28 +201,28 @@ impl SessionClient {
                 Err(_) => self.failed.insert(address.clone()),
             };
             match opened {
-                Ok(Opened::Session(session)) => {
+                Ok(OpenOutcome::Session(session)) => {
                     // If the `Hello` changed while the session was opening, send the new one. A send error is ignored, because `serve` reports a broken session.
                     if self.discard_stale()? {
-                        let hello = word(AgentMessage::Status(self.hello.clone()));
+                        let hello = wrap_message(AgentMessage::Status(self.hello.clone()));
                         session.outgoing.send(hello).await.unwrap_or_default();
                     }
                     self.links.clear();
                     let manager = address.clone();
-                    self.say(SessionEvent::Connected { manager }).await?;
+                    self.emit(SessionEvent::Connected { manager }).await?;
                     let reason = self.serve_until_replaced(&address, *session).await?;
-                    self.say(SessionEvent::Disconnected { reason }).await?;
-                    return Ok(Round::Served);
+                    self.emit(SessionEvent::Disconnected { reason }).await?;
+                    return Ok(RoundOutcome::Served);
                 }
-                Ok(Opened::Redirect(leader)) if !leader.is_empty() && redirects < REDIRECTS => {
+                Ok(OpenOutcome::Redirect(leader)) if !leader.is_empty() && redirects < MAX_REDIRECTS => {
                     redirects += 1;
                     candidates.push_front(leader);
                 }
-                Ok(Opened::Redirect(_)) => {
+                Ok(OpenOutcome::Redirect(_)) => {
                     reasons.insert(address, "it knows no leader".to_string());
                 }
                 Err(status) => {
-                    reasons.insert(address, described(&status));
+                    reasons.insert(address, describe_status(&status));
                 }
             }
             // An address that was found during this round comes next.
@@ -235,45 +235,45 @@ impl SessionClient {
         let reasons = reasons
             .into_iter()
             .map(|(address, reason)| format!("{address}: {reason}"));
-        Ok(Round::Refused(reasons.collect::<Vec<_>>().join("; ")))
+        Ok(RoundOutcome::Refused(reasons.collect::<Vec<_>>().join("; ")))
     }
 
-    async fn say(&self, event: SessionEvent) -> Result<(), Dropped> {
-        self.events.send(event).await.map_err(|_| Dropped)
+    async fn emit(&self, event: SessionEvent) -> Result<(), HandleDropped> {
+        self.events.send(event).await.map_err(|_| HandleDropped)
     }
 
     /// Drops the messages queued for the previous session; the node resends its state in the new one. Returns true if the `Hello` has changed.
-    fn discard_stale(&mut self) -> Result<bool, Dropped> {
+    fn discard_stale(&mut self) -> Result<bool, HandleDropped> {
         let mut has_changed = false;
         loop {
             match self.messages.try_recv() {
                 Ok(NodeMessage::Hello(hello)) => (self.hello, has_changed) = (hello, true),
                 Ok(NodeMessage::Report(_) | NodeMessage::Applied(_)) => {}
                 Err(mpsc::error::TryRecvError::Empty) => return Ok(has_changed),
-                Err(mpsc::error::TryRecvError::Disconnected) => return Err(Dropped),
+                Err(mpsc::error::TryRecvError::Disconnected) => return Err(HandleDropped),
             }
         }
     }
 
     fn link(&mut self, address: &str) -> Result<Link, Status> {
         if let Some(link) = self.links.remove(address) {
-            link.last_read.note();
+            link.last_read.touch();
             return Ok(link);
         }
         let last_read = LastRead::now();
-        let dialer = self.managers.dialer.of_session(&last_read);
+        let dialer = self.managers.dialer.for_session(&last_read);
         let channel = dialer.channel(address, ANY_MANAGER);
         let channel = channel.map_err(|error| Status::invalid_argument(error.to_string()))?;
         Ok(Link { channel, last_read })
     }
 
-    async fn open(&mut self, address: &str) -> Result<Opened, Status> {
+    async fn open(&mut self, address: &str) -> Result<OpenOutcome, Status> {
         let link = self.link(address)?;
         let mut client = DispatcherClient::new(link.channel.clone())
-            .max_decoding_message_size(MAX_MESSAGE)
-            .max_encoding_message_size(MAX_MESSAGE);
-        let (outgoing, words) = mpsc::channel(WORDS);
-        let hello = word(AgentMessage::Status(NodeStatus {
+            .max_decoding_message_size(MAX_MESSAGE_SIZE)
+            .max_encoding_message_size(MAX_MESSAGE_SIZE);
+        let (outgoing, requests) = mpsc::channel(SEND_QUEUE_SIZE);
+        let hello = wrap_message(AgentMessage::Status(NodeStatus {
             seen: self.seen.clone(),
             cached: Some(self.contents.held()),
             peers_digest: self.peers_digest.clone(),
@@ -283,16 +283,16 @@ impl SessionClient {
             .try_send(hello)
             .map_err(|_| Status::internal("a new queue is full"))?;
         let opening = async {
-            let mut incoming = client.session(ReceiverStream::new(words)).await?.into_inner();
+            let mut incoming = client.session(ReceiverStream::new(requests)).await?.into_inner();
             let first = incoming.message().await?.and_then(|message| message.message);
             match first {
-                Some(ManagerMessage::Welcome(welcome)) => Ok(Opened::Session(Box::new(Session {
+                Some(ManagerMessage::Welcome(welcome)) => Ok(OpenOutcome::Session(Box::new(Session {
                     incoming,
                     outgoing,
                     heartbeat: Duration::from_millis(welcome.heartbeat_period_ms.max(100)),
                     last_read: link.last_read.clone(),
                 }))),
-                Some(ManagerMessage::Redirect(redirect)) => Ok(Opened::Redirect(redirect.leader)),
+                Some(ManagerMessage::Redirect(redirect)) => Ok(OpenOutcome::Redirect(redirect.leader)),
                 _ => Err(Status::internal("a session begins with Welcome")),
             }
         };
@@ -300,16 +300,20 @@ impl SessionClient {
             biased;
             opened = opening => opened?,
             reason = until_replaced(&self.managers, address, &link.last_read) => return Err(Status::unavailable(reason)),
-            () = tokio::time::sleep(PATIENCE) => return Err(Status::deadline_exceeded("the manager did not welcome in time")),
+            () = tokio::time::sleep(SESSION_TIMEOUT) => return Err(Status::deadline_exceeded("the manager did not welcome in time")),
         };
-        if matches!(opened, Opened::Redirect(_)) {
+        if matches!(opened, OpenOutcome::Redirect(_)) {
             self.links.insert(address.to_string(), link);
         }
         Ok(opened)
     }
 
     /// Runs a session until it ends, or until its manager is silent and no longer the leader. Returns the reason.
-    async fn serve_until_replaced(&mut self, address: &str, session: Session) -> Result<String, Dropped> {
+    async fn serve_until_replaced(
+        &mut self,
+        address: &str,
+        session: Session,
+    ) -> Result<String, HandleDropped> {
         let (managers, last_read) = (self.managers.clone(), session.last_read.clone());
         tokio::select! {
             biased;
@@ -322,7 +326,7 @@ impl SessionClient {
     }
 
     /// Runs a session until it ends. Returns the reason.
-    async fn serve(&mut self, session: Session) -> Result<String, Dropped> {
+    async fn serve(&mut self, session: Session) -> Result<String, HandleDropped> {
         let Session {
             mut incoming,
             outgoing,
@@ -332,14 +336,14 @@ impl SessionClient {
         // Heartbeats run in their own task, because this loop blocks while the agent handles an event.
         let period = watch::Sender::new(heartbeat);
         let clock = self.managers.credentials.clock.clone();
-        let beats = heartbeats(outgoing.clone(), period.subscribe(), clock);
+        let beats = send_heartbeats(outgoing.clone(), period.subscribe(), clock);
         let _beating = AbortOnDropHandle::new(tokio::spawn(beats));
-        let mut pieces = Pieces::default();
+        let mut chunks = Reassembler::default();
         let reason = loop {
             tokio::select! {
                 message = incoming.message() => match message {
-                    Ok(Some(message)) => match self.hear(message, &mut pieces, &period) {
-                        Ok(Some(event)) => self.say(event).await?,
+                    Ok(Some(message)) => match self.handle_message(message, &mut chunks, &period) {
+                        Ok(Some(event)) => self.emit(event).await?,
                         Ok(None) => {}
                         Err(reason) => break reason,
                     },
@@ -348,31 +352,31 @@ impl SessionClient {
                 },
                 message = self.messages.recv() => {
                     let Some(message) = message else {
-                        return Err(Dropped);
+                        return Err(HandleDropped);
                     };
-                    for part in self.spoken(message) {
-                        if outgoing.send(word(part)).await.is_err() {
+                    for part in self.to_wire(message) {
+                        if outgoing.send(wrap_message(part)).await.is_err() {
                             return Ok("the session broke".to_string());
                         }
                     }
                 }
-                () = self.events.closed() => return Err(Dropped),
+                () = self.events.closed() => return Err(HandleDropped),
             }
         };
         Ok(reason)
     }
 
     /// Handles a message from the manager, and returns the event for the agent, if any. An error is the reason to end the session.
-    fn hear(
+    fn handle_message(
         &mut self,
         message: ManagerToNode,
-        pieces: &mut Pieces,
+        chunks: &mut Reassembler,
         period: &watch::Sender<Duration>,
     ) -> Result<Option<SessionEvent>, String> {
-        let Some(word) = pieces.join(message).map_err(|error| error.to_string())? else {
+        let Some(payload) = chunks.push(message).map_err(|error| error.to_string())? else {
             return Ok(None);
         };
-        Ok(match word {
+        Ok(match payload {
             ManagerMessage::Content(item) => {
                 self.contents.add(item);
                 None
@@ -388,8 +392,8 @@ impl SessionClient {
                 self.seen = Some(seen.clone());
                 Some(SessionEvent::Seen(seen))
             }
-            ManagerMessage::Log(order) => Some(SessionEvent::Log(order)),
-            ManagerMessage::Tunnel(order) => Some(SessionEvent::Visit(order)),
+            ManagerMessage::Log(request) => Some(SessionEvent::Log(request)),
+            ManagerMessage::Tunnel(request) => Some(SessionEvent::Visit(request)),
             ManagerMessage::Welcome(welcome) => {
                 period.send_replace(Duration::from_millis(welcome.heartbeat_period_ms.max(100)));
                 None
@@ -399,7 +403,7 @@ impl SessionClient {
         })
     }
 
-    fn spoken(&mut self, message: NodeMessage) -> Vec<AgentMessage> {
+    fn to_wire(&mut self, message: NodeMessage) -> Vec<AgentMessage> {
         match message {
             NodeMessage::Report(reports) => Report::split(reports)
                 .into_iter()
@@ -414,7 +418,7 @@ impl SessionClient {
     }
 }
 
-fn word(mut word: AgentMessage) -> NodeToManager {
+fn wrap_message(mut word: AgentMessage) -> NodeToManager {
     // A long list of problems must not push the message over the manager's size limit.
     if let AgentMessage::Status(hello) = &mut word {
         hello.message = hello.problems();
@@ -423,7 +427,7 @@ fn word(mut word: AgentMessage) -> NodeToManager {
 }
 
 /// Sends heartbeats until the session's queue closes. Sends one at once when the period changes.
-async fn heartbeats(
+async fn send_heartbeats(
     outgoing: mpsc::Sender<NodeToManager>,
     mut period: watch::Receiver<Duration>,
     clock: Clock,
@@ -436,7 +440,11 @@ async fn heartbeats(
             Ok(()) = period.changed() => {}
         }
         let beat = NodeHeartbeat { now: clock.now() };
-        if outgoing.send(word(AgentMessage::Heartbeat(beat))).await.is_err() {
+        if outgoing
+            .send(wrap_message(AgentMessage::Heartbeat(beat)))
+            .await
+            .is_err()
+        {
             return;
         }
     }

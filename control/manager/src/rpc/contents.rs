@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use skep_model::{Assignments, AssignmentsKind, PayloadItem, payload_key};
+use skep_model::{AssignmentsKind, AssignmentsMessage, PayloadAssignment, payload_key};
 
 use super::wire::{CachedContents, ManagerMessage};
 
@@ -15,40 +15,40 @@ use super::wire::{CachedContents, ManagerMessage};
 const MAX_HELD: usize = 4096;
 
 /// Manager side: splits a message into one message per content that the node lacks, followed by the assignments without contents.
-pub fn split(word: ManagerMessage, held: &CachedContents) -> Vec<ManagerMessage> {
-    let ManagerMessage::Assignments(mut assignments) = word else {
-        return vec![word];
+pub fn split(message: ManagerMessage, held: &CachedContents) -> Vec<ManagerMessage> {
+    let ManagerMessage::Assignments(mut assignments) = message else {
+        return vec![message];
     };
     // With the complete set, the node drops all other contents.
     let is_complete = assignments.kind() == AssignmentsKind::Complete;
     let held: BTreeSet<&String> = held.keys.iter().filter(|_| is_complete).collect();
-    let mut words = Vec::new();
+    let mut messages = Vec::new();
     for (key, item) in &mut assignments.changes.put.payloads {
         if !held.contains(key) {
-            words.push(ManagerMessage::Content(item.clone()));
+            messages.push(ManagerMessage::Content(item.clone()));
         }
         item.data = Bytes::new();
     }
-    words.push(ManagerMessage::Assignments(assignments));
-    words
+    messages.push(ManagerMessage::Assignments(assignments));
+    messages
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the manager did not send the content of {0}")]
-pub struct Missing(String);
+pub struct MissingContent(String);
 
 /// Node side: the contents that the node has, by key. They are kept in memory across sessions.
 #[derive(Default)]
-pub struct Contents(BTreeMap<String, Bytes>);
+pub struct ContentCache(BTreeMap<String, Bytes>);
 
-impl Contents {
+impl ContentCache {
     pub fn held(&self) -> CachedContents {
         CachedContents {
             keys: self.0.keys().take(MAX_HELD).cloned().collect(),
         }
     }
 
-    pub fn add(&mut self, item: PayloadItem) {
+    pub fn add(&mut self, item: PayloadAssignment) {
         self.0.insert(payload_key(item.kind(), &item.id), item.data);
     }
 
@@ -56,11 +56,15 @@ impl Contents {
     ///
     /// # Errors
     /// Fails if a content has not been received.
-    pub fn fill(&mut self, assignments: &mut Assignments) -> Result<(), Missing> {
+    pub fn fill(&mut self, assignments: &mut AssignmentsMessage) -> Result<(), MissingContent> {
         let is_complete = assignments.kind() == AssignmentsKind::Complete;
         let changes = &mut assignments.changes;
         for (key, item) in &mut changes.put.payloads {
-            item.data = self.0.get(key).ok_or_else(|| Missing(key.clone()))?.clone();
+            item.data = self
+                .0
+                .get(key)
+                .ok_or_else(|| MissingContent(key.clone()))?
+                .clone();
         }
         self.0.retain(|key, _| match is_complete {
             true => changes.put.payloads.contains_key(key),
@@ -73,41 +77,41 @@ impl Contents {
 #[cfg(test)]
 mod tests {
     use prost::Message;
-    use skep_model::{Items, MAX_MESSAGE, PayloadKind};
+    use skep_model::{Assignments, MAX_MESSAGE_SIZE, PayloadKind};
 
     use super::*;
     use crate::rpc::wire::ManagerToNode;
 
     static DATA: [u8; 950 << 10] = [7; 950 << 10];
 
-    fn configs(numbers: std::ops::Range<u32>) -> Items {
-        let item = |number| PayloadItem {
+    fn configs(numbers: std::ops::Range<u32>) -> Assignments {
+        let item = |number| PayloadAssignment {
             kind: PayloadKind::Config as i32,
             id: format!("c{number}"),
             data: Bytes::from_static(&DATA),
             templating: String::new(),
         };
-        numbers.map(item).map(Items::of).collect()
+        numbers.map(item).map(Assignments::single).collect()
     }
 
-    fn word(old: Option<&Items>, new: &Items) -> ManagerMessage {
+    fn assignments_message(old: Option<&Assignments>, new: &Assignments) -> ManagerMessage {
         let kind = old.map_or(AssignmentsKind::Complete, |_| AssignmentsKind::Incremental);
         ManagerMessage::Assignments(
-            Assignments {
+            AssignmentsMessage {
                 kind: kind as i32,
-                changes: old.unwrap_or(&Items::default()).changes_to(new),
-                ..Assignments::default()
+                changes: old.unwrap_or(&Assignments::default()).changes_to(new),
+                ..AssignmentsMessage::default()
             }
             .into(),
         )
     }
 
     /// Handles the messages as a node does. Returns how many contents arrived separately from the assignments.
-    fn hear(contents: &mut Contents, words: Vec<ManagerMessage>) -> usize {
+    fn receive(contents: &mut ContentCache, words: Vec<ManagerMessage>) -> usize {
         let apart = words.len() - 1;
         for word in words {
             let message = ManagerToNode { message: Some(word) };
-            assert!(message.encoded_len() < MAX_MESSAGE);
+            assert!(message.encoded_len() < MAX_MESSAGE_SIZE);
             match message.message {
                 Some(ManagerMessage::Content(item)) => contents.add(item),
                 Some(ManagerMessage::Assignments(mut set)) => {
@@ -128,27 +132,40 @@ mod tests {
 
     #[test]
     fn a_set_larger_than_a_message_arrives_and_a_new_leader_sends_only_what_is_missing() {
-        let mut contents = Contents::default();
+        let mut contents = ContentCache::default();
         let held = contents.held();
-        assert_eq!(hear(&mut contents, split(word(None, &configs(0..75)), &held)), 75);
+        assert_eq!(
+            receive(
+                &mut contents,
+                split(assignments_message(None, &configs(0..75)), &held)
+            ),
+            75
+        );
         let (held, second) = (contents.held(), configs(5..77));
-        assert_eq!(hear(&mut contents, split(word(None, &second), &held)), 2);
+        assert_eq!(
+            receive(&mut contents, split(assignments_message(None, &second), &held)),
+            2
+        );
         assert_eq!(contents.held().keys.len(), 72);
         // What the node had when the session began may be gone by now.
-        let words = split(word(Some(&second), &configs(4..6)), &held);
-        assert_eq!(hear(&mut contents, words), 1);
+        let words = split(assignments_message(Some(&second), &configs(4..6)), &held);
+        assert_eq!(receive(&mut contents, words), 1);
         assert_eq!(contents.held().keys, ["config/c4", "config/c5"]);
     }
 
     #[test]
     fn a_set_without_one_of_its_contents_is_refused() {
-        let last = split(word(None, &configs(0..1)), &CachedContents::default()).pop();
+        let last = split(
+            assignments_message(None, &configs(0..1)),
+            &CachedContents::default(),
+        )
+        .pop();
         let Some(ManagerMessage::Assignments(mut set)) = last else {
             unreachable!()
         };
         assert_eq!(
-            Contents::default().fill(&mut set),
-            Err(Missing("config/c0".into()))
+            ContentCache::default().fill(&mut set),
+            Err(MissingContent("config/c0".into()))
         );
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
-use skep_model::CertNames;
+use skep_model::CertClaims;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
@@ -26,7 +26,7 @@ impl Gate {
         self.token.lock().child_token()
     }
 
-    pub fn shut(&self) {
+    pub fn close(&self) {
         self.token.lock().cancel();
     }
 
@@ -40,7 +40,7 @@ impl Gate {
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
     /// The names in the client certificate, if there is one.
-    pub names: Option<Arc<CertNames>>,
+    pub names: Option<Arc<CertClaims>>,
     /// The connection's source address.
     pub source: Option<IpAddr>,
 }
@@ -54,7 +54,7 @@ impl LastRead {
         LastRead(Arc::new(Mutex::new(Instant::now())))
     }
 
-    pub fn note(&self) {
+    pub fn touch(&self) {
         *self.0.lock() = Instant::now();
     }
 
@@ -84,7 +84,7 @@ impl<S> Closable<S> {
     }
 
     /// Makes the stream record the time of each read in `last_read`.
-    pub fn noting(self, last_read: Option<LastRead>) -> Closable<S> {
+    pub fn with_last_read(self, last_read: Option<LastRead>) -> Closable<S> {
         Closable { last_read, ..self }
     }
 
@@ -121,7 +121,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Closable<S> {
         self.poll_closed(context)?;
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
         if let Some(last_read) = &self.last_read {
-            last_read.note();
+            last_read.touch();
         }
         Poll::Ready(read)
     }

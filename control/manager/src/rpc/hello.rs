@@ -18,21 +18,21 @@ impl NodeStatus {
     /// Returns `message`, truncated to the size that the state can store.
     pub(crate) fn problems(&self) -> String {
         let mut message = self.message.clone();
-        size::clip(&mut message);
+        size::truncate_text(&mut message);
         message
     }
 
     /// Returns the change that records this status in the swarm's state.
     pub(crate) fn report(&self, node_id: &str) -> ReportNode {
-        let told = |text: &String| (!text.is_empty()).then(|| text.clone());
+        let non_empty = |text: &String| (!text.is_empty()).then(|| text.clone());
         ReportNode {
             id: node_id.to_string(),
             state: Some(self.state() as i32),
             message: Some(self.problems()),
             description: self.description.clone(),
-            address: told(&self.address),
-            data_path_address: told(&self.data_path_address),
-            newest_level: Some(self.newest_level),
+            address: non_empty(&self.address),
+            data_path_address: non_empty(&self.data_path_address),
+            max_level: Some(self.newest_level),
             ..Default::default()
         }
     }

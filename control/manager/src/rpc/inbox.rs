@@ -11,18 +11,18 @@ use skep_model::id::object_id;
 use tokio::sync::oneshot;
 
 /// How long to wait for a node that responds to no request at all. A node that has just died still has a session with the leader.
-const SILENCE: Duration = Duration::from_secs(5);
-/// Max number of [`SILENCE`] periods that a request waits while its node responds to other requests.
-const SPANS: usize = 12;
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Max number of [`SILENCE_TIMEOUT`] periods that a request waits while its node responds to other requests.
+const MAX_WAIT_PERIODS: usize = 12;
 
 /// Stream requests that are waiting for their node to respond.
-pub struct Inbox<T> {
-    waiting: Mutex<BTreeMap<String, Waiting<T>>>,
+pub struct PendingStreams<T> {
+    waiting: Mutex<BTreeMap<String, Waiter<T>>>,
 }
 
-struct Waiting<T> {
+struct Waiter<T> {
     node_id: String,
-    begun: oneshot::Sender<T>,
+    sender: oneshot::Sender<T>,
     /// Whether the node has responded to another request in the current wait period.
     is_node_busy: bool,
 }
@@ -30,18 +30,18 @@ struct Waiting<T> {
 /// Handle to one pending request. Dropping it cancels the request.
 pub struct Pending<T> {
     entry: Entry<T>,
-    begun: oneshot::Receiver<T>,
+    receiver: oneshot::Receiver<T>,
 }
 
-/// Removes the request from [`Inbox`] when dropped.
+/// Removes the request from [`PendingStreams`] when dropped.
 struct Entry<T> {
-    inbox: Arc<Inbox<T>>,
+    streams: Arc<PendingStreams<T>>,
     id: String,
 }
 
 impl<T> Drop for Entry<T> {
     fn drop(&mut self) {
-        self.inbox.waiting.lock().remove(&self.id);
+        self.streams.waiting.lock().remove(&self.id);
     }
 }
 
@@ -52,13 +52,13 @@ impl<T> Pending<T> {
     }
 
     /// Waits until the node opens the stream. Returns `None` on timeout.
-    pub async fn begun(mut self) -> Option<T> {
-        for _ in 0..SPANS {
-            if let Ok(begun) = tokio::time::timeout(SILENCE, &mut self.begun).await {
+    pub async fn wait(mut self) -> Option<T> {
+        for _ in 0..MAX_WAIT_PERIODS {
+            if let Ok(begun) = tokio::time::timeout(SILENCE_TIMEOUT, &mut self.receiver).await {
                 return begun.ok();
             }
             // A missing entry means that the node's stream is just being delivered, so keep waiting.
-            if let Some(waiting) = self.entry.inbox.waiting.lock().get_mut(&self.entry.id)
+            if let Some(waiting) = self.entry.streams.waiting.lock().get_mut(&self.entry.id)
                 && !std::mem::take(&mut waiting.is_node_busy)
             {
                 break;
@@ -68,31 +68,31 @@ impl<T> Pending<T> {
     }
 }
 
-impl<T> Default for Inbox<T> {
-    fn default() -> Inbox<T> {
-        Inbox {
+impl<T> Default for PendingStreams<T> {
+    fn default() -> PendingStreams<T> {
+        PendingStreams {
             waiting: Mutex::default(),
         }
     }
 }
 
-impl<T> Inbox<T> {
+impl<T> PendingStreams<T> {
     /// Registers a request for a stream from `node_id`.
-    pub fn wait_for(self: &Arc<Inbox<T>>, node_id: &str) -> Pending<T> {
-        let (tell, begun) = oneshot::channel();
+    pub fn register(self: &Arc<PendingStreams<T>>, node_id: &str) -> Pending<T> {
+        let (sender, receiver) = oneshot::channel();
         let id = object_id(rand::random());
-        let waiting = Waiting {
+        let waiting = Waiter {
             node_id: node_id.to_string(),
-            begun: tell,
+            sender,
             is_node_busy: false,
         };
         self.waiting.lock().insert(id.clone(), waiting);
         Pending {
             entry: Entry {
-                inbox: Arc::clone(self),
+                streams: Arc::clone(self),
                 id,
             },
-            begun,
+            receiver,
         }
     }
 
@@ -102,7 +102,7 @@ impl<T> Inbox<T> {
         if waiting.get(id)?.node_id != node_id {
             return None;
         }
-        let Waiting { begun, .. } = waiting.remove(id)?;
+        let Waiter { sender: begun, .. } = waiting.remove(id)?;
         let others = waiting.values_mut().filter(|other| other.node_id == node_id);
         others.for_each(|other| other.is_node_busy = true);
         (!begun.is_closed()).then_some(begun)
@@ -115,38 +115,38 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_node_that_was_asked_answers_and_only_once() {
-        let inbox = Arc::new(Inbox::default());
-        let place = inbox.wait_for("n1");
+        let inbox = Arc::new(PendingStreams::default());
+        let place = inbox.register("n1");
         let id = place.id().to_string();
         assert!(inbox.take(&id, "n2").is_none());
         let sender = inbox.take(&id, "n1").unwrap();
         assert!(inbox.take(&id, "n1").is_none());
         sender.send("a log").unwrap();
-        assert_eq!(place.begun().await, Some("a log"));
+        assert_eq!(place.wait().await, Some("a log"));
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_order_waits_while_its_node_answers_others_but_not_for_a_silent_node() {
-        let inbox = Arc::new(Inbox::default());
-        let places: Vec<_> = (0..10).map(|_| inbox.wait_for("slow")).collect();
+        let inbox = Arc::new(PendingStreams::default());
+        let places: Vec<_> = (0..10).map(|_| inbox.register("slow")).collect();
         let ids: Vec<String> = places.iter().map(|place| place.id().to_string()).collect();
-        let silent = inbox.wait_for("dead");
+        let silent = inbox.register("dead");
         let node = async {
             for id in &ids {
-                tokio::time::sleep(SILENCE / 2).await;
+                tokio::time::sleep(SILENCE_TIMEOUT / 2).await;
                 inbox.take(id, "slow").unwrap().send(()).unwrap();
             }
         };
-        let answers = futures_util::future::join_all(places.into_iter().map(Pending::begun));
-        let silent = tokio::time::timeout(SILENCE * 2, silent.begun());
+        let answers = futures_util::future::join_all(places.into_iter().map(Pending::wait));
+        let silent = tokio::time::timeout(SILENCE_TIMEOUT * 2, silent.wait());
         let (answers, silent, ()) = tokio::join!(answers, silent, node);
         assert_eq!((answers, silent), (vec![Some(()); 10], Ok(None)));
     }
 
     #[test]
     fn who_waits_no_more_is_not_sent_to() {
-        let inbox = Arc::new(Inbox::<()>::default());
-        let place = inbox.wait_for("n1");
+        let inbox = Arc::new(PendingStreams::<()>::default());
+        let place = inbox.register("n1");
         let id = place.id().to_string();
         drop(place);
         assert!(inbox.take(&id, "n1").is_none());

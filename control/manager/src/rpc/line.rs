@@ -18,32 +18,36 @@ use tonic::{Status, Streaming};
 use super::wire::TunnelChunk;
 
 /// Capacity of the send queue, in chunks. The writer waits when it is full.
-pub const PIECES: usize = 8;
-const PIECE_SIZE: usize = 64 << 10;
+pub const CHUNK_QUEUE_SIZE: usize = 8;
+const CHUNK_SIZE: usize = 64 << 10;
 
 /// One end of a connection.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-pub type Line = Box<dyn Duplex>;
+pub type ByteStream = Box<dyn Duplex>;
 
 /// Which end of the gRPC call this is.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum End {
-    Caller,
-    Called,
+pub enum Side {
+    Client,
+    Server,
 }
 
 /// Combines the two directions of a gRPC call into a byte stream. Dropping it closes both directions.
-pub fn line(end: End, incoming: Streaming<TunnelChunk>, outgoing: mpsc::Sender<TunnelChunk>) -> Line {
+pub fn join_streams(
+    end: Side,
+    incoming: Streaming<TunnelChunk>,
+    outgoing: mpsc::Sender<TunnelChunk>,
+) -> ByteStream {
     let incoming = Incoming {
         end,
-        pieces: Some(incoming),
+        chunks: Some(incoming),
         has_ended: false,
     };
     let outgoing = Outgoing {
-        pieces: PollSender::new(outgoing),
+        chunks: PollSender::new(outgoing),
         has_ended: false,
     };
     Box::new(tokio::io::join(StreamReader::new(incoming), outgoing))
@@ -51,20 +55,20 @@ pub fn line(end: End, incoming: Streaming<TunnelChunk>, outgoing: mpsc::Sender<T
 
 /// The read half. It keeps the gRPC stream even after EOF, because the other direction may still be in use.
 struct Incoming {
-    end: End,
+    end: Side,
     /// Always `Some`, except during drop.
-    pieces: Option<Streaming<TunnelChunk>>,
+    chunks: Option<Streaming<TunnelChunk>>,
     has_ended: bool,
 }
 
 impl Drop for Incoming {
     /// On the client, drains the response stream in the background until the server closes it. Dropping the stream would cancel the call and lose the data that has not been sent yet.
     fn drop(&mut self) {
-        if self.end == End::Caller
-            && let Some(mut pieces) = self.pieces.take()
+        if self.end == Side::Client
+            && let Some(mut chunks) = self.chunks.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            runtime.spawn(async move { while let Ok(Some(_)) = pieces.message().await {} });
+            runtime.spawn(async move { while let Ok(Some(_)) = chunks.message().await {} });
         }
     }
 }
@@ -74,16 +78,16 @@ impl Stream for Incoming {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let has_ended = self.has_ended;
-        let Some(pieces) = self.pieces.as_mut().filter(|_| !has_ended) else {
+        let Some(chunks) = self.chunks.as_mut().filter(|_| !has_ended) else {
             return Poll::Ready(None);
         };
-        let piece: Option<Result<TunnelChunk, Status>> = ready!(Pin::new(pieces).poll_next(cx));
-        Poll::Ready(match piece {
-            Some(Ok(piece)) if piece.is_end => {
+        let chunk: Option<Result<TunnelChunk, Status>> = ready!(Pin::new(chunks).poll_next(cx));
+        Poll::Ready(match chunk {
+            Some(Ok(chunk)) if chunk.is_end => {
                 self.has_ended = true;
                 None
             }
-            Some(Ok(piece)) => Some(Ok(piece.data)),
+            Some(Ok(chunk)) => Some(Ok(chunk.data)),
             Some(Err(status)) => Some(Err(io::Error::other(status.message().to_string()))),
             None => Some(Err(io::ErrorKind::UnexpectedEof.into())),
         })
@@ -91,7 +95,7 @@ impl Stream for Incoming {
 }
 
 struct Outgoing {
-    pieces: PollSender<TunnelChunk>,
+    chunks: PollSender<TunnelChunk>,
     has_ended: bool,
 }
 
@@ -99,22 +103,22 @@ impl Outgoing {
     fn poll_send(
         &mut self,
         cx: &mut Context<'_>,
-        piece: impl FnOnce() -> TunnelChunk,
+        chunk: impl FnOnce() -> TunnelChunk,
     ) -> Poll<io::Result<()>> {
         let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-        ready!(self.pieces.poll_reserve(cx)).map_err(gone)?;
-        Poll::Ready(self.pieces.send_item(piece()).map_err(gone))
+        ready!(self.chunks.poll_reserve(cx)).map_err(gone)?;
+        Poll::Ready(self.chunks.send_item(chunk()).map_err(gone))
     }
 }
 
 impl AsyncWrite for Outgoing {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let part = &bytes[..bytes.len().min(PIECE_SIZE)];
-        let piece = || TunnelChunk {
+        let part = &bytes[..bytes.len().min(CHUNK_SIZE)];
+        let chunk = || TunnelChunk {
             data: Bytes::copy_from_slice(part),
             ..TunnelChunk::default()
         };
-        self.poll_send(cx, piece).map_ok(|()| part.len())
+        self.poll_send(cx, chunk).map_ok(|()| part.len())
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -151,13 +155,13 @@ mod tests {
     use crate::rpc::wire::reverse_tunnel_server::{ReverseTunnel, ReverseTunnelServer};
     use crate::rpc::wire::{ForwardResponse, ForwardTunnelRequest};
 
-    const SOON: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// A server that sends each accepted stream to a channel.
-    struct Called(mpsc::Sender<Line>);
+    struct StreamServer(mpsc::Sender<ByteStream>);
 
     #[tonic::async_trait]
-    impl ReverseTunnel for Called {
+    impl ReverseTunnel for StreamServer {
         async fn forward(
             &self,
             _: Request<ForwardTunnelRequest>,
@@ -180,30 +184,30 @@ mod tests {
             &self,
             request: Request<Streaming<TunnelChunk>>,
         ) -> Result<Response<Self::OpenStream>, Status> {
-            let (sender, answers) = mpsc::channel(PIECES);
-            let line = line(End::Called, request.into_inner(), sender);
+            let (sender, answers) = mpsc::channel(CHUNK_QUEUE_SIZE);
+            let line = join_streams(Side::Server, request.into_inner(), sender);
             assert!(self.0.send(line).await.is_ok());
             Ok(Response::new(Box::pin(ReceiverStream::new(answers).map(Ok))))
         }
     }
 
     /// Both ends of a new connection.
-    async fn pair(address: &str, called: &mut mpsc::Receiver<Line>) -> (Line, Line) {
+    async fn pair(address: &str, called: &mut mpsc::Receiver<ByteStream>) -> (ByteStream, ByteStream) {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let mut client = ReverseTunnelClient::new(endpoint.connect_lazy());
-        let (sender, pieces) = mpsc::channel(PIECES);
+        let (sender, pieces) = mpsc::channel(CHUNK_QUEUE_SIZE);
         let answers = client.open(ReceiverStream::new(pieces)).await.unwrap();
         (
-            line(End::Caller, answers.into_inner(), sender),
+            join_streams(Side::Client, answers.into_inner(), sender),
             called.recv().await.unwrap(),
         )
     }
 
-    async fn serve() -> (String, mpsc::Receiver<Line>) {
+    async fn serve() -> (String, mpsc::Receiver<ByteStream>) {
         let address = skep_sim::free_address().to_string();
         let listener = TcpListener::bind(&address).await.unwrap();
         let (sender, called) = mpsc::channel(1);
-        let server = Server::builder().add_service(ReverseTunnelServer::new(Called(sender)));
+        let server = Server::builder().add_service(ReverseTunnelServer::new(StreamServer(sender)));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         (address, called)
     }
@@ -228,7 +232,7 @@ mod tests {
                 other.shutdown().await.unwrap();
             });
             let mut got = Vec::new();
-            let reading = tokio::time::timeout(SOON, one.read_to_end(&mut got)).await;
+            let reading = tokio::time::timeout(TIMEOUT, one.read_to_end(&mut got)).await;
             reading.unwrap().unwrap();
             assert_eq!(got.len(), sent.len(), "round {round}");
         }
@@ -243,12 +247,12 @@ mod tests {
                 std::mem::swap(&mut left, &mut gone);
             }
             drop(gone);
-            let reading = tokio::time::timeout(SOON, left.read_u8()).await;
+            let reading = tokio::time::timeout(TIMEOUT, left.read_u8()).await;
             assert!(reading.unwrap().is_err());
             if is_caller_left {
                 // Otherwise it would keep sending a log that nobody reads.
                 let writing = async { while left.write_all(&[7; 1000]).await.is_ok() {} };
-                tokio::time::timeout(SOON, writing).await.unwrap();
+                tokio::time::timeout(TIMEOUT, writing).await.unwrap();
             }
         }
     }

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use parking_lot::Mutex;
 
 /// Max number of hints. The oldest hint is dropped first.
-const HINTS: usize = 16;
+const MAX_HINTS: usize = 16;
 
 /// Overrides for the addresses of managers that have moved. All addresses are `host:port`.
 #[derive(Default)]
-pub struct Moves {
+pub struct AddressOverrides {
     own: String,
     inner: Mutex<Inner>,
 }
@@ -25,10 +25,10 @@ struct Inner {
     hints: VecDeque<String>,
 }
 
-impl Moves {
+impl AddressOverrides {
     /// `own` is the address of this manager.
-    pub fn new(own: &str) -> Moves {
-        Moves {
+    pub fn new(own: &str) -> AddressOverrides {
+        AddressOverrides {
             own: own.to_string(),
             inner: Mutex::default(),
         }
@@ -39,7 +39,7 @@ impl Moves {
     }
 
     /// Returns the address to dial for a node that is listed at `address`.
-    pub fn follow(&self, node_id: &str, address: &str) -> String {
+    pub fn resolve(&self, node_id: &str, address: &str) -> String {
         match self.inner.lock().moved.get(node_id) {
             Some((listed, now)) if listed == address => now.clone(),
             _ => address.to_string(),
@@ -47,7 +47,7 @@ impl Moves {
     }
 
     /// Records that a manager which the membership lists at `listed` has reported the address `now`.
-    pub fn note(&self, node_id: &str, listed: &str, now: &str) {
+    pub fn record(&self, node_id: &str, listed: &str, now: &str) {
         let mut inner = self.inner.lock();
         if listed == now {
             inner.moved.remove(node_id);
@@ -68,7 +68,7 @@ impl Moves {
     }
 
     /// The new addresses of all managers that have moved.
-    pub fn known(&self) -> Vec<String> {
+    pub fn addresses(&self) -> Vec<String> {
         self.inner
             .lock()
             .moved
@@ -77,11 +77,11 @@ impl Moves {
             .collect()
     }
 
-    pub fn hint(&self, address: &str) {
+    pub fn add_hint(&self, address: &str) {
         let hints = &mut self.inner.lock().hints;
         hints.retain(|known| known != address);
         hints.push_front(address.to_string());
-        hints.truncate(HINTS);
+        hints.truncate(MAX_HINTS);
     }
 
     pub fn hints(&self) -> Vec<String> {
@@ -95,15 +95,15 @@ mod tests {
 
     #[test]
     fn a_move_counts_only_until_the_manager_is_back_or_listed_elsewhere() {
-        let moves = Moves::default();
-        moves.note("n1", "a:1", "b:1");
-        assert_eq!(moves.follow("n1", "a:1"), "b:1");
-        assert_eq!(moves.follow("n1", "c:1"), "c:1");
-        assert_eq!(moves.follow("n2", "a:1"), "a:1");
-        moves.note("n1", "a:1", "a:1");
-        assert_eq!(moves.follow("n1", "a:1"), "a:1");
-        moves.note("n1", "a:1", "b:1");
+        let moves = AddressOverrides::default();
+        moves.record("n1", "a:1", "b:1");
+        assert_eq!(moves.resolve("n1", "a:1"), "b:1");
+        assert_eq!(moves.resolve("n1", "c:1"), "c:1");
+        assert_eq!(moves.resolve("n2", "a:1"), "a:1");
+        moves.record("n1", "a:1", "a:1");
+        assert_eq!(moves.resolve("n1", "a:1"), "a:1");
+        moves.record("n1", "a:1", "b:1");
         moves.retain(|_, listed| listed != "a:1");
-        assert_eq!(moves.follow("n1", "a:1"), "a:1");
+        assert_eq!(moves.resolve("n1", "a:1"), "a:1");
     }
 }

@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use skep_model::MovePeer;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::line::Line;
+use super::line::ByteStream;
 use super::tls;
 use crate::ca::Identity;
 
@@ -15,12 +15,18 @@ use crate::ca::Identity;
 ///
 /// # Errors
 /// The handshake failed, or the other end is not `peer`.
-pub async fn connect_peer(line: Line, identity: &Identity, peer: &MovePeer) -> io::Result<Line> {
-    let mut config = tls::member(identity).map_err(io::Error::other)?;
+pub async fn connect_peer(
+    transport: ByteStream,
+    identity: &Identity,
+    peer: &MovePeer,
+) -> io::Result<ByteStream> {
+    let mut config = tls::member_config(identity).map_err(io::Error::other)?;
     config.alpn_protocols.clear();
     let name = ServerName::try_from(peer.node_id.clone()).map_err(io::Error::other)?;
-    let stream = TlsConnector::from(Arc::new(config)).connect(name, line).await?;
-    check(
+    let stream = TlsConnector::from(Arc::new(config))
+        .connect(name, transport)
+        .await?;
+    verify_peer(
         stream.get_ref().1.peer_certificates(),
         identity,
         std::slice::from_ref(peer),
@@ -32,19 +38,23 @@ pub async fn connect_peer(line: Line, identity: &Identity, peer: &MovePeer) -> i
 ///
 /// # Errors
 /// The handshake failed, or the other end is none of `peers`.
-pub async fn accept_peer(line: Line, identity: &Identity, peers: &[MovePeer]) -> io::Result<(Line, String)> {
-    let config = tls::server(identity).map_err(io::Error::other)?;
-    let stream = TlsAcceptor::from(Arc::new(config)).accept(line).await?;
-    let node_id = check(stream.get_ref().1.peer_certificates(), identity, peers)?;
+pub async fn accept_peer(
+    transport: ByteStream,
+    identity: &Identity,
+    peers: &[MovePeer],
+) -> io::Result<(ByteStream, String)> {
+    let config = tls::server_config(identity).map_err(io::Error::other)?;
+    let stream = TlsAcceptor::from(Arc::new(config)).accept(transport).await?;
+    let node_id = verify_peer(stream.get_ref().1.peer_certificates(), identity, peers)?;
     Ok((Box::new(stream), node_id))
 }
 
-fn check(
+fn verify_peer(
     certificates: Option<&[CertificateDer<'_>]>,
     identity: &Identity,
     peers: &[MovePeer],
 ) -> io::Result<String> {
-    let names = tls::names_of(certificates).filter(|names| names.subject.cluster_id == identity.cluster_id);
+    let names = tls::peer_names(certificates).filter(|names| names.subject.cluster_id == identity.cluster_id);
     let found = names.and_then(|names| {
         peers
             .iter()
@@ -58,27 +68,27 @@ fn check(
 
 #[cfg(test)]
 mod tests {
-    use skep_model::{Moment, Subject};
+    use skep_model::{LogPosition, Subject};
 
     use super::*;
-    use crate::ca::authority::{Authority, KeyRequest, NODE_LIFE, make_request};
+    use crate::ca::authority::{Authority, DEFAULT_NODE_CERT_LIFETIME, SigningRequest, generate_csr};
 
     /// A worker's identity, and how the swarm's state describes the worker.
     fn worker(authority: &Authority, node_id: &str) -> (Identity, MovePeer) {
-        let (key_pem, csr_pem) = make_request().unwrap();
-        let request = KeyRequest::read(&csr_pem).unwrap();
+        let (key_pem, csr_pem) = generate_csr().unwrap();
+        let request = SigningRequest::from_pem(&csr_pem).unwrap();
         let subject = Subject {
             node_id: node_id.into(),
             cluster_id: "swarm".into(),
             raft_id: 0,
-            since: Moment::default(),
+            since: LogPosition::default(),
         };
         let cert_pem = authority
-            .sign(&request, &subject, 1_800_000_000, NODE_LIFE)
+            .sign(&request, &subject, 1_800_000_000, DEFAULT_NODE_CERT_LIFETIME)
             .unwrap();
         let peer = MovePeer {
             node_id: node_id.into(),
-            keys: vec![request.key()],
+            keys: vec![request.key_digest()],
             ..MovePeer::default()
         };
         (
@@ -89,7 +99,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_two_named_nodes_with_their_keys_meet() {
-        let (authority, foreign) = (Authority::make().unwrap(), Authority::make().unwrap());
+        let (authority, foreign) = (Authority::generate().unwrap(), Authority::generate().unwrap());
         let ((source, as_source), (target, as_target)) =
             (worker(&authority, "one"), worker(&authority, "two"));
         let meet = async |source: &Identity, target: &Identity| {
@@ -109,7 +119,7 @@ mod tests {
             assert!(!meet(&source, &worker(signer, name).0).await.0, "{name}");
         }
         let (near, far) = tokio::io::duplex(1 << 16);
-        let anonymous = TlsConnector::from(Arc::new(tls::pinned(&authority.root_pem).unwrap()));
+        let anonymous = TlsConnector::from(Arc::new(tls::pinned_config(&authority.root_pem).unwrap()));
         let connecting = anonymous.connect(ServerName::try_from("two").unwrap(), near);
         assert!(
             tokio::join!(

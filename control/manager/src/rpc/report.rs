@@ -22,7 +22,7 @@ impl Report {
         let mut messages: Vec<Report> = Vec::new();
         let mut bytes = 0;
         for mut report in reports {
-            size::clip_status(&mut report.status);
+            size::truncate_status(&mut report.status);
             let length = message::encoded_len(REPORTS_TAG, &report);
             bytes += length;
             match messages.last_mut() {

@@ -15,13 +15,13 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
-use skep_model::CertNames;
+use skep_model::CertClaims;
 
 use crate::ca::Identity;
-use crate::ca::names::names;
+use crate::ca::names::parse_names;
 
 /// The ALPN protocol of heartbeat connections. They use HTTP/2 like all others, but are served on a dedicated thread.
-pub const PULSES: &[u8] = b"skep-pulses";
+pub const HEARTBEAT_ALPN: &[u8] = b"skep-pulses";
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -38,17 +38,17 @@ pub enum TlsError {
 
 /// Reports a fixed time at which all of a swarm's certificates are valid. This disables the expiry check.
 #[derive(Debug)]
-struct Dawn;
+struct FixedTime;
 
-impl TimeProvider for Dawn {
+impl TimeProvider for FixedTime {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(Duration::from_secs(1)))
     }
 }
 
 /// Returns the names in the peer's certificate. `None` if there is no certificate, or if it is not a node certificate.
-pub fn names_of(certificates: Option<&[CertificateDer<'_>]>) -> Option<CertNames> {
-    names(certificates?.first()?)
+pub fn peer_names(certificates: Option<&[CertificateDer<'_>]>) -> Option<CertClaims> {
+    parse_names(certificates?.first()?)
 }
 
 fn provider() -> Arc<CryptoProvider> {
@@ -78,13 +78,13 @@ fn key(identity: &Identity) -> Result<PrivateKeyDer<'static>, TlsError> {
 }
 
 /// Returns the TLS config for a manager's port. The client certificate is optional, because a joining node has none. Each method authorizes its caller by the certificate.
-pub fn server(identity: &Identity) -> Result<ServerConfig, TlsError> {
+pub fn server_config(identity: &Identity) -> Result<ServerConfig, TlsError> {
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots(&identity.root_pem)?), provider())
             .allow_unauthenticated()
             .build()
             .map_err(TlsError::Verifier)?;
-    let mut config = ServerConfig::builder_with_details(provider(), Arc::new(Dawn))
+    let mut config = ServerConfig::builder_with_details(provider(), Arc::new(FixedTime))
         .with_safe_default_protocol_versions()
         .map_err(TlsError::Configure)?
         .with_client_cert_verifier(verifier)
@@ -93,12 +93,12 @@ pub fn server(identity: &Identity) -> Result<ServerConfig, TlsError> {
             key(identity)?,
         )
         .map_err(TlsError::Configure)?;
-    config.alpn_protocols = vec![b"h2".to_vec(), PULSES.to_vec()];
+    config.alpn_protocols = vec![b"h2".to_vec(), HEARTBEAT_ALPN.to_vec()];
     Ok(config)
 }
 
 /// Returns the TLS config with which a swarm member calls a manager.
-pub fn member(identity: &Identity) -> Result<ClientConfig, TlsError> {
+pub fn member_config(identity: &Identity) -> Result<ClientConfig, TlsError> {
     let mut config = builder()?
         .with_root_certificates(roots(&identity.root_pem)?)
         .with_client_auth_cert(
@@ -111,7 +111,7 @@ pub fn member(identity: &Identity) -> Result<ClientConfig, TlsError> {
 }
 
 /// Returns the TLS config for a joining node that already has the root certificate.
-pub fn pinned(root_pem: &str) -> Result<ClientConfig, TlsError> {
+pub fn pinned_config(root_pem: &str) -> Result<ClientConfig, TlsError> {
     let mut config = builder()?
         .with_root_certificates(roots(root_pem)?)
         .with_no_client_auth();
@@ -120,25 +120,25 @@ pub fn pinned(root_pem: &str) -> Result<ClientConfig, TlsError> {
 }
 
 /// Returns the TLS config with which a joining node fetches the root certificate. It accepts any server. That is safe, because the root's digest is checked against the token before anything else is sent.
-pub fn unverified() -> Result<ClientConfig, TlsError> {
+pub fn unverified_config() -> Result<ClientConfig, TlsError> {
     let mut config = builder()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anyone(provider())))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCert(provider())))
         .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
 }
 
 fn builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, TlsError> {
-    ClientConfig::builder_with_details(provider(), Arc::new(Dawn))
+    ClientConfig::builder_with_details(provider(), Arc::new(FixedTime))
         .with_safe_default_protocol_versions()
         .map_err(TlsError::Configure)
 }
 
 #[derive(Debug)]
-struct Anyone(Arc<CryptoProvider>);
+struct AcceptAnyCert(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for AcceptAnyCert {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

@@ -5,16 +5,16 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use skep_model::{Change, ForceNewCluster};
-use skep_orchestrator::newest::restored_text;
+use skep_orchestrator::newest::restore_warning;
 
 use super::error::RunError;
 use super::files;
 use super::start::{self, ManagerConfig, RunningManager};
 use crate::ca::{Identity, UnlockKey};
 use crate::manager::Manager;
-use crate::raft::store::Store;
+use crate::raft::store::StoreOptions;
 
-/// Starts this node's stopped manager as the only manager of its swarm, and keeps everything in its log. `listen` and `advertise`, if given, replace the stored addresses. `after` is the generation that [`super::kept::take_back`] returned.
+/// Starts this node's stopped manager as the only manager of its swarm, and keeps everything in its log. `listen` and `advertise`, if given, replace the stored addresses. `after` is the generation that [`super::kept::restore_retained`] returned.
 pub async fn force_new_cluster(
     state_dir: &Path,
     identity: &Identity,
@@ -24,7 +24,7 @@ pub async fn force_new_cluster(
     after: u64,
     newest_level: u32,
 ) -> Result<RunningManager, RunError> {
-    let mut facts = files::stored_facts(state_dir)?.ok_or(RunError::NotMember)?;
+    let mut facts = files::load_member_info(state_dir)?.ok_or(RunError::NotMember)?;
     facts.listen = listen.unwrap_or(facts.listen);
     facts.advertise = advertise.unwrap_or(facts.advertise);
     facts.managers = vec![facts.advertise.clone()];
@@ -32,17 +32,17 @@ pub async fn force_new_cluster(
         newest_level,
         ..facts.manager_config(state_dir, identity.clone(), unlock.clone())
     };
-    let store = Store {
+    let store = StoreOptions {
         newest_level,
         must_exist: true,
         unlock,
-        alone_at: Some(facts.advertise.clone()),
+        force_new_cluster_addr: Some(facts.advertise.clone()),
     };
     let change = Change::ForceNewCluster(ForceNewCluster {
         node_id: identity.node_id.clone(),
         manager_address: facts.advertise.clone(),
-        seen_key: rand::random::<[u8; 32]>().to_vec(),
-        after,
+        commit_proof_key: rand::random::<[u8; 32]>().to_vec(),
+        after_generation: after,
     });
     let propose = |manager: Manager| {
         let change = change.clone();
@@ -51,9 +51,9 @@ pub async fn force_new_cluster(
     let finish = |running: &RunningManager| {
         let state = running.manager.state().borrow().clone();
         if let Some(restored) = state.cluster.as_ref().and_then(|cluster| cluster.restored) {
-            tracing::warn!("{}", restored_text(&restored));
+            tracing::warn!("{}", restore_warning(&restored));
         }
-        files::store_facts(state_dir, &facts)
+        files::store_member_info(state_dir, &facts)
     };
-    start::start_alone(config, store, propose, finish).await
+    start::start_sole_manager(config, store, propose, finish).await
 }

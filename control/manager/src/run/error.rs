@@ -13,14 +13,14 @@ use crate::rpc::client::ClientError;
 use crate::server::ServerError;
 
 /// The advice appended to every error about a missing or damaged swarm file.
-pub const WAY_BACK: &str = "Nothing was changed. Put the file back from a backup, or give up what this node has of its swarm with `docker swarm leave --force`";
+pub const RECOVERY_HINT: &str = "Nothing was changed. Put the file back from a backup, or give up what this node has of its swarm with `docker swarm leave --force`";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error("{path} does not decode")]
-    Facts {
+    Decode {
         path: PathBuf,
         source: serde_json::Error,
     },
@@ -31,7 +31,7 @@ pub enum RunError {
     Incompatible { path: PathBuf },
     #[error(
         "{missing} is missing, but {found} is there: this node was in a swarm. {}",
-        WAY_BACK
+        RECOVERY_HINT
     )]
     Missing { missing: PathBuf, found: PathBuf },
     #[error("a `{}` of this node was cut short: run it again", step.command())]
@@ -50,7 +50,7 @@ pub enum RunError {
          has no leader, run `docker swarm init --force-new-cluster` there: its data is newer. To go back to the backup, run \
          `docker swarm leave --force` on all managers first"
     )]
-    StillRuns { address: String },
+    ManagerStillRunning { address: String },
     #[error("the lock of the Raft store")]
     Lock(#[source] SealError),
     #[error("this node is in no swarm")]

@@ -16,14 +16,14 @@ use crate::ca::Identity;
 use crate::ca::identity::write_private;
 use crate::raft::past;
 
-pub(super) const FACTS: &str = "node.json";
-pub(super) const RAFT: &str = "raft";
+pub(super) const NODE_FILE: &str = "node.json";
+pub(super) const RAFT_DIR: &str = "raft";
 /// The format version of the entire state directory. Development builds stored no version.
 const FORMAT: u32 = 1;
 
 /// What a swarm member persists about itself across restarts, apart from its identity (`node.json` in the state directory).
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct Facts {
+pub struct MemberInfo {
     /// The node's Raft id, or 0 for a worker.
     pub raft_id: u64,
     pub listen: SocketAddr,
@@ -33,11 +33,11 @@ pub struct Facts {
 }
 
 pub(super) fn raft_dir(state_dir: &Path) -> PathBuf {
-    state_dir.join(RAFT)
+    state_dir.join(RAFT_DIR)
 }
 
 pub(super) fn make_dir(path: &Path) -> Result<(), RunError> {
-    Ok(disk::make_folder(path).on_file("make the directory", path)?)
+    Ok(disk::create_dir_all(path).on_file("make the directory", path)?)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -45,45 +45,45 @@ struct Content {
     #[serde(skip_serializing_if = "Option::is_none")]
     format: Option<u32>,
     #[serde(flatten)]
-    facts: Facts,
+    facts: MemberInfo,
 }
 
 /// The file's content with a checksum, so that a flipped bit in an address or a Raft id is detected.
 #[derive(Serialize, Deserialize)]
-struct Checked {
+struct Checksummed {
     #[serde(flatten)]
     content: Content,
     /// SHA-256 of the content as JSON without spaces, in Base64.
     sha256: String,
 }
 
-impl Checked {
-    fn new(content: Content) -> serde_json::Result<Checked> {
+impl Checksummed {
+    fn new(content: Content) -> serde_json::Result<Checksummed> {
         let sum = digest(&SHA256, &serde_json::to_vec(&content)?);
         let sha256 = STANDARD.encode(sum);
-        Ok(Checked { content, sha256 })
+        Ok(Checksummed { content, sha256 })
     }
 
     fn read(bytes: &[u8]) -> serde_json::Result<Content> {
-        let stored: Checked = serde_json::from_slice(bytes)?;
-        let again = Checked::new(stored.content)?;
-        if again.sha256 == stored.sha256 {
-            Ok(again.content)
+        let stored: Checksummed = serde_json::from_slice(bytes)?;
+        let recomputed = Checksummed::new(stored.content)?;
+        if recomputed.sha256 == stored.sha256 {
+            Ok(recomputed.content)
         } else {
             Err(serde_json::Error::custom("its checksum is wrong"))
         }
     }
 }
 
-pub(super) fn stored_facts(state_dir: &Path) -> Result<Option<Facts>, RunError> {
-    let path = state_dir.join(FACTS);
+pub(super) fn load_member_info(state_dir: &Path) -> Result<Option<MemberInfo>, RunError> {
+    let path = state_dir.join(NODE_FILE);
     let Some(bytes) = if_found(disk::read(&path)).on_file("read", &path)? else {
         return Ok(None);
     };
-    match Checked::read(&bytes) {
+    match Checksummed::read(&bytes) {
         Ok(content) if content.format == Some(FORMAT) => Ok(Some(content.facts)),
         Ok(_) => Err(RunError::Incompatible { path }),
-        Err(source) => Err(RunError::Facts { path, source }),
+        Err(source) => Err(RunError::Decode { path, source }),
     }
 }
 
@@ -92,26 +92,26 @@ pub(super) fn stored_facts(state_dir: &Path) -> Result<Option<Facts>, RunError> 
 /// # Errors
 /// The directory has another format. A damaged or unreadable file is no error here, because the agent runs with it and reports it.
 pub fn check_format(state_dir: &Path) -> Result<(), RunError> {
-    match stored_facts(state_dir) {
+    match load_member_info(state_dir) {
         Err(error @ RunError::Incompatible { .. }) => Err(error),
         _ => Ok(()),
     }
 }
 
 /// Persists the identity and `node.json`, which makes this node a member from its next start on.
-pub(super) fn store(state_dir: &Path, identity: &Identity, facts: &Facts) -> Result<(), RunError> {
+pub(super) fn store(state_dir: &Path, identity: &Identity, facts: &MemberInfo) -> Result<(), RunError> {
     identity.store(state_dir, None)?;
-    store_facts(state_dir, facts)
+    store_member_info(state_dir, facts)
 }
 
-pub fn store_facts(state_dir: &Path, facts: &Facts) -> Result<(), RunError> {
-    let path = state_dir.join(FACTS);
+pub fn store_member_info(state_dir: &Path, facts: &MemberInfo) -> Result<(), RunError> {
+    let path = state_dir.join(NODE_FILE);
     let content = Content {
         format: Some(FORMAT),
         facts: facts.clone(),
     };
-    let checked = Checked::new(content).and_then(|checked| serde_json::to_vec_pretty(&checked));
-    let bytes = checked.map_err(|source| RunError::Facts {
+    let checked = Checksummed::new(content).and_then(|checked| serde_json::to_vec_pretty(&checked));
+    let bytes = checked.map_err(|source| RunError::Decode {
         path: path.clone(),
         source,
     })?;
@@ -122,8 +122,8 @@ pub fn store_facts(state_dir: &Path, facts: &Facts) -> Result<(), RunError> {
 /// Removes the Raft store, for a node that is no longer a manager, or not yet one.
 pub(super) fn clear_raft(state_dir: &Path) -> Result<(), RunError> {
     let path = raft_dir(state_dir);
-    remove(&past::file_of(&path))?;
-    Ok(disk::remove_folder(&path).on_file("remove", &path)?)
+    remove(&past::file_path(&path))?;
+    Ok(disk::remove_dir_all(&path).on_file("remove", &path)?)
 }
 
 /// Removes a file durably, if it is there.
@@ -138,15 +138,15 @@ mod tests {
     #[test]
     fn a_flipped_bit_changes_no_fact() {
         let directory = tempfile::tempdir().unwrap();
-        let facts = Facts {
+        let facts = MemberInfo {
             raft_id: 2,
             listen: "0.0.0.0:2377".parse().unwrap(),
             advertise: "10.0.0.1:2377".to_string(),
             managers: vec!["10.0.0.2:2377".to_string()],
         };
-        store_facts(directory.path(), &facts).unwrap();
-        assert_eq!(stored_facts(directory.path()).unwrap(), Some(facts.clone()));
-        let path = directory.path().join(FACTS);
+        store_member_info(directory.path(), &facts).unwrap();
+        assert_eq!(load_member_info(directory.path()).unwrap(), Some(facts.clone()));
+        let path = directory.path().join(NODE_FILE);
         let whole = std::fs::read(&path).unwrap();
         for bit in 0..whole.len() * 8 {
             let mut flipped = whole.clone();
@@ -155,7 +155,7 @@ mod tests {
             assert!(check_format(directory.path()).is_ok(), "bit {bit}");
             // A space may turn into another whitespace character.
             assert!(
-                !matches!(stored_facts(directory.path()), Ok(found) if found != Some(facts.clone())),
+                !matches!(load_member_info(directory.path()), Ok(found) if found != Some(facts.clone())),
                 "bit {bit}"
             );
         }

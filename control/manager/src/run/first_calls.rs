@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 use super::error::JoinError;
 use crate::ca::token;
 use crate::clock::Clock;
-use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust, described, timely};
+use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust, call_with_timeout, describe_status};
 use crate::rpc::tls::{self, TlsError};
 use crate::rpc::wire::ca_client::CaClient;
 use crate::rpc::wire::{IssueRequest, IssueResponse};
@@ -39,9 +39,9 @@ fn unreachable(address: &str, why: &str) -> JoinError {
 /// Fetches the root certificate (PEM) from `host:port` and checks that it is the one the token names.
 pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinError> {
     let digest = token::parse(join_token).map_err(|_| JoinError::InvalidToken)?;
-    let config = Arc::new(tls::unverified().map_err(refused)?);
-    let mut client = client(Trust::Anyone(config), address)?;
-    let root_pem = match timely(CALL_TIMEOUT, (), |request| client.get_root(request)).await {
+    let config = Arc::new(tls::unverified_config().map_err(refused)?);
+    let mut client = client(Trust::Unverified(config), address)?;
+    let root_pem = match call_with_timeout(CALL_TIMEOUT, (), |request| client.get_root(request)).await {
         Ok(reply) => reply.root_pem,
         // The server speaks gRPC, but lacks Skep's CA service.
         Err(status) if status.code() == Code::Unimplemented => {
@@ -49,7 +49,7 @@ pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinE
                 "{address} is a manager of Docker's own Swarm mode, not of Skep: docs/move.md says how to move a swarm"
             )));
         }
-        Err(status) => return Err(unreachable(address, &described(&status))),
+        Err(status) => return Err(unreachable(address, &describe_status(&status))),
     };
     if token::root_digest(&root_pem) != digest {
         return Err(JoinError::Fingerprint {
@@ -66,12 +66,12 @@ pub async fn issue(
     request: IssueRequest,
     clock: &Clock,
 ) -> Result<IssueResponse, JoinError> {
-    let config = Arc::new(tls::pinned(root_pem).map_err(refused)?);
+    let config = Arc::new(tls::pinned_config(root_pem).map_err(refused)?);
     let mut client = client(Trust::Pinned(config, clock.clone()), address)?;
-    let reply = timely(CALL_TIMEOUT, request, |request| client.issue(request)).await;
+    let reply = call_with_timeout(CALL_TIMEOUT, request, |request| client.issue(request)).await;
     reply.map_err(|status| match (status.code(), status.message()) {
         (_, text) if text == JoinError::InvalidToken.to_string() => JoinError::InvalidToken,
         (Code::InvalidArgument | Code::FailedPrecondition, text) => JoinError::Refused(text.to_string()),
-        _ => unreachable(address, &described(&status)),
+        _ => unreachable(address, &describe_status(&status)),
     })
 }

@@ -9,16 +9,16 @@ use skep_model::*;
 use skep_orchestrator::root;
 
 use super::error::RunError;
-use super::files::{self, Facts};
+use super::files::{self, MemberInfo};
 use super::start::{self, ManagerConfig, RunningManager};
 use super::step::Step;
 use super::whole;
-use crate::ca::authority::{Authority, KeyRequest, make_request, node_life};
+use crate::ca::authority::{Authority, SigningRequest, generate_csr, node_cert_lifetime};
 use crate::ca::{Identity, UnlockKey, token};
 use crate::clock::Clock;
-use crate::raft::store::Store;
+use crate::raft::store::StoreOptions;
 
-/// The [`Moment`] generation of a new swarm. It is 1, so that the swarm's certificates are newer than the default of a node outside any swarm.
+/// The [`LogPosition`] generation of a new swarm. It is 1, so that the swarm's certificates are newer than the default of a node outside any swarm.
 const FIRST_GENERATION: u64 = 1;
 
 /// The parameters of a new swarm. Zeros and empty lists select Swarm's defaults.
@@ -49,32 +49,32 @@ pub async fn init(
     params: InitParams,
 ) -> Result<(RunningManager, Identity), RunError> {
     whole::prepare(state_dir, Step::Init)?;
-    let authority = Authority::make()?;
+    let authority = Authority::generate()?;
     let subject = Subject {
         node_id: object_id(rand::random()),
         cluster_id: object_id(rand::random()),
         raft_id: 1,
-        since: Moment {
+        since: LogPosition {
             generation: FIRST_GENERATION,
             index: 0,
         },
     };
-    let (key_pem, csr_pem) = make_request()?;
-    let request = KeyRequest::read(&csr_pem)?;
-    let life = node_life(&params.spec);
-    let cert_pem = authority.sign(&request, &subject, params.clock.now_s(), life)?;
+    let (key_pem, csr_pem) = generate_csr()?;
+    let request = SigningRequest::from_pem(&csr_pem)?;
+    let lifetime = node_cert_lifetime(&params.spec);
+    let cert_pem = authority.sign(&request, &subject, params.clock.now_s(), lifetime)?;
     let identity =
         Identity::from_pem(cert_pem, key_pem, authority.root_pem.clone()).ok_or(RunError::Certificate)?;
-    let facts = Facts::of_only_manager(identity.raft_id, listen, advertise);
+    let facts = MemberInfo::for_sole_manager(identity.raft_id, listen, advertise);
     let config = ManagerConfig {
         newest_level: params.newest_level,
         clock: params.clock.clone(),
         ..facts.manager_config(state_dir, identity.clone(), None)
     };
-    let running = start::assemble(config, Store::new(params.newest_level)).await?;
-    let found = async {
-        running.group.found(advertise).await?;
-        let command = first_command(&identity, &authority, request.key(), advertise, params);
+    let running = start::assemble(config, StoreOptions::new(params.newest_level)).await?;
+    let bootstrap = async {
+        running.group.bootstrap(advertise).await?;
+        let command = first_command(&identity, &authority, request.key_digest(), advertise, params);
         running
             .proposer
             .propose(command)
@@ -83,7 +83,7 @@ pub async fn init(
         files::store(state_dir, &identity, &facts)?;
         whole::finish(state_dir)
     };
-    match found.await {
+    match bootstrap.await {
         Ok(()) => Ok((running, identity)),
         Err(error) => {
             running.stop().await;
@@ -98,18 +98,18 @@ pub async fn init(
 /// # Errors
 /// Fails if the root certificate cannot be created.
 pub fn new_keys() -> Result<Cluster, RunError> {
-    Ok(with_keys(&Authority::make()?))
+    Ok(with_keys(&Authority::generate()?))
 }
 
 fn with_keys(authority: &Authority) -> Cluster {
     Cluster {
         root_ca_cert: authority.root_pem.clone(),
         root_ca_key: authority.root_key_pem.clone(),
-        worker_token: token::make(&authority.root_pem, rand::random()),
-        manager_token: token::make(&authority.root_pem, rand::random()),
+        worker_token: token::generate(&authority.root_pem, rand::random()),
+        manager_token: token::generate(&authority.root_pem, rand::random()),
         probe_key: rand::random::<[u8; 32]>().to_vec(),
         mesh_seed: rand::random(),
-        seen_key: rand::random::<[u8; 32]>().to_vec(),
+        commit_proof_key: rand::random::<[u8; 32]>().to_vec(),
         generation: FIRST_GENERATION,
         ..Default::default()
     }
@@ -159,7 +159,7 @@ fn first_command(
         data_path_address,
         description: Some(params.description),
         state: NodeState::Unknown as i32,
-        newest_level: params.newest_level,
+        max_level: params.newest_level,
         key,
         trust_digest: root::digest(&authority.root_pem),
         issuer_digest: root::digest(&authority.root_pem),

@@ -11,16 +11,16 @@ use skep_model::*;
 use tokio::sync::watch;
 
 use super::error::{JoinError, RunError};
-use super::files::{self, Facts};
+use super::files::{self, MemberInfo};
 use super::first_calls::{fetch_root, issue};
 use super::start::{self, ManagerConfig, RunningManager};
 use super::step::Step;
 use super::whole;
-use crate::ca::authority::make_request;
+use crate::ca::authority::generate_csr;
 use crate::ca::{Identity, token};
 use crate::clock::Clock;
 use crate::raft::catch_up::is_listed;
-use crate::raft::store::Store;
+use crate::raft::store::StoreOptions;
 use crate::rpc::channel::Credentials;
 use crate::rpc::client::{ClientError, NodeClient};
 use crate::rpc::wire::IssueRequest;
@@ -29,7 +29,7 @@ use crate::server::bind;
 /// How long a new voter may take to apply the log that it has copied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a manager that aborts its join tries to notify the other managers.
-const TELL: Duration = Duration::from_secs(5);
+const ABORT_NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The information that a joining node sends about itself.
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ pub struct JoinParams {
 }
 
 /// The outcome of a join. A worker runs no manager.
-pub struct Joined {
+pub struct JoinOutcome {
     pub identity: Identity,
     pub managers: Managers,
     pub running: Option<RunningManager>,
@@ -60,26 +60,26 @@ pub async fn join(
     remote_addrs: &[String],
     join_token: &str,
     params: JoinParams,
-) -> Result<Joined, JoinError> {
+) -> Result<JoinOutcome, JoinError> {
     whole::prepare(state_dir, Step::Join)?;
     let newest_level = params.newest_level;
     // Bind before requesting a certificate, because a node that cannot listen must not become a manager. A worker needs no port, so the error is checked later.
     let listener = bind(listen).await;
     let clock = params.clock.clone();
     let joined = async {
-        let issued = first_certificate(remote_addrs, join_token, advertise, params).await?;
+        let issued = request_certificate(remote_addrs, join_token, advertise, params).await?;
         let identity = issued.identity;
         let mut managers = issued.managers;
         if managers.addresses.is_empty() {
             managers.addresses = remote_addrs.to_vec();
         }
-        let facts = Facts {
+        let facts = MemberInfo {
             raft_id: issued.raft_id,
             listen,
             advertise: advertise.to_string(),
             managers: managers.addresses.clone(),
         };
-        let begun = async {
+        let start_member = async {
             // Persist before the other managers rely on this node, so that it resumes the join after a crash.
             files::store(state_dir, &identity, &facts)?;
             if identity.role == Role::Worker {
@@ -87,25 +87,25 @@ pub async fn join(
             }
             let config = ManagerConfig {
                 newest_level,
-                told: managers.roster.clone(),
+                initial_roster: managers.roster.clone(),
                 clock: clock.clone(),
                 ..facts.manager_config(state_dir, identity.clone(), None)
             };
-            let running = start::assemble_on(listener?, config, Store::new(newest_level)).await?;
+            let running = start::assemble_on(listener?, config, StoreOptions::new(newest_level)).await?;
             become_member(state_dir, running, without(&managers, advertise))
                 .await
                 .map(Some)
         };
-        let running = match begun.await {
+        let running = match start_member.await {
             Ok(running) => running,
             // The leader has removed the node.
             Err(error @ JoinError::NotMember(ClientError::Refused(_))) => return Err(error),
             Err(error) => {
-                give_up(&identity, without(&managers, advertise), clock).await;
+                abort_join(&identity, without(&managers, advertise), clock).await;
                 return Err(error);
             }
         };
-        Ok(Joined {
+        Ok(JoinOutcome {
             identity,
             managers,
             running,
@@ -125,32 +125,32 @@ fn without(managers: &Managers, own: &str) -> Managers {
 }
 
 /// Tells the managers that this node aborts its join. If they miss this, they clean up later.
-async fn give_up(identity: &Identity, managers: Managers, clock: Clock) {
+async fn abort_join(identity: &Identity, managers: Managers, clock: Clock) {
     let client = NodeClient::new(Credentials {
         identity: watch::Sender::new(identity.clone()).subscribe(),
         own_manager: None,
         managers: watch::Sender::new(managers).subscribe(),
         clock,
     });
-    if let Err(error) = client.leave_within(TELL).await {
+    if let Err(error) = client.leave_within(ABORT_NOTIFY_TIMEOUT).await {
         tracing::warn!(error = %chain(&error), "tell the managers that the join failed");
     }
 }
 
-struct Issued {
+struct IssuedCertificate {
     identity: Identity,
     raft_id: u64,
     managers: Managers,
 }
 
-async fn first_certificate(
+async fn request_certificate(
     remote_addrs: &[String],
     join_token: &str,
     advertise: &str,
     params: JoinParams,
-) -> Result<Issued, JoinError> {
+) -> Result<IssuedCertificate, JoinError> {
     token::parse(join_token).map_err(|_| JoinError::InvalidToken)?;
-    let (key_pem, csr_pem) = make_request().map_err(RunError::from)?;
+    let (key_pem, csr_pem) = generate_csr().map_err(RunError::from)?;
     let data_path_address = if params.data_path_address.is_empty() {
         params.address.clone()
     } else {
@@ -177,7 +177,7 @@ async fn first_certificate(
             Ok((root_pem, reply)) => {
                 let identity =
                     Identity::from_pem(reply.cert_pem, key_pem, root_pem).ok_or(RunError::Certificate)?;
-                return Ok(Issued {
+                return Ok(IssuedCertificate {
                     identity,
                     raft_id: reply.raft_id,
                     managers: Managers {
@@ -196,7 +196,7 @@ async fn first_certificate(
 
 /// Asks the leader to make this manager a voter, and waits until it has the swarm's state. On an error, the manager is stopped.
 ///
-/// A manager that may already be a voter never aborts, because the quorum may need it. Its join counts as done, and the agent keeps retrying ([`super::promote::enter`]).
+/// A manager that may already be a voter never aborts, because the quorum may need it. Its join counts as done, and the agent keeps retrying ([`super::promote::join_raft`]).
 async fn become_member(
     state_dir: &Path,
     running: RunningManager,
@@ -204,13 +204,13 @@ async fn become_member(
 ) -> Result<RunningManager, JoinError> {
     let client = NodeClient::new(running.credentials(others));
     // Finish the step before this manager can become a voter, because nothing may fail after that.
-    let asked = match whole::finish(state_dir) {
+    let result = match whole::finish(state_dir) {
         Ok(()) => client.join("").await.map_err(JoinError::NotMember),
         Err(error) => Err(error.into()),
     };
-    if let Err(error) = asked {
+    if let Err(error) = result {
         // Close all connections, so that no entry arrives between checking the log and stopping.
-        running.gate.shut();
+        running.gate.close();
         let may_vote = match &error {
             JoinError::NotMember(ClientError::Refused(_)) => running.is_voter(),
             _ => is_listed(&running.group).await,

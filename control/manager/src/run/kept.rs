@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use skep_common::{FileContext, disk, or_empty};
+use skep_common::{FileContext, default_if_not_found, disk};
 
 use super::error::RunError;
-use super::files::{self, FACTS, Facts, RAFT};
-use crate::ca::identity::{CERT, ROOT};
+use super::files::{self, MemberInfo, NODE_FILE, RAFT_DIR};
+use crate::ca::identity::{CERT_FILE, ROOT_FILE};
 use crate::ca::{Identity, UnlockKey};
 use crate::raft::past;
 
@@ -15,7 +15,7 @@ use crate::raft::past;
 const PREFIX: &str = "before-new-cluster-";
 
 /// Lists the directories with retained stores, oldest first.
-pub fn kept(state_dir: &Path) -> Vec<PathBuf> {
+pub fn list_retained(state_dir: &Path) -> Vec<PathBuf> {
     let entries = disk::list(state_dir).into_iter().flatten();
     let mut found: Vec<(u64, PathBuf)> = entries
         .filter_map(|path| Some((generation(&path)?, path)))
@@ -24,25 +24,25 @@ pub fn kept(state_dir: &Path) -> Vec<PathBuf> {
     found.into_iter().map(|(_, path)| path).collect()
 }
 
-fn generation(folder: &Path) -> Option<u64> {
-    folder.file_name()?.to_str()?.strip_prefix(PREFIX)?.parse().ok()
+fn generation(dir: &Path) -> Option<u64> {
+    dir.file_name()?.to_str()?.strip_prefix(PREFIX)?.parse().ok()
 }
 
 /// Moves the store of a stopped manager to a new directory, together with everything that it needs to start again.
-pub(super) fn keep(
+pub(super) fn retain(
     state_dir: &Path,
-    facts: &Facts,
+    facts: &MemberInfo,
     identity: &Identity,
     lock: Option<&UnlockKey>,
     generation: u64,
 ) -> Result<(), RunError> {
-    let folder = state_dir.join(format!("{PREFIX}{generation}"));
-    files::make_dir(&folder)?;
-    identity.store(&folder, lock)?;
-    files::store_facts(&folder, facts)?;
-    tracing::warn!(folder = %folder.display(), "the swarm went on without this manager: what it had is kept");
-    for name in [past::FILE, RAFT] {
-        put(&state_dir.join(name), &folder.join(name))?;
+    let dir = state_dir.join(format!("{PREFIX}{generation}"));
+    files::make_dir(&dir)?;
+    identity.store(&dir, lock)?;
+    files::store_member_info(&dir, facts)?;
+    tracing::warn!(folder = %dir.display(), "the swarm went on without this manager: what it had is kept");
+    for name in [past::FILE, RAFT_DIR] {
+        move_if_exists(&state_dir.join(name), &dir.join(name))?;
     }
     Ok(())
 }
@@ -51,20 +51,20 @@ pub(super) fn keep(
 ///
 /// # Errors
 /// Fails if a file cannot be moved. The call is safe to retry.
-pub fn take_back(state_dir: &Path) -> Result<u64, RunError> {
-    let is_worker = files::stored_facts(state_dir)?.is_some_and(|facts| facts.raft_id == 0);
-    let Some(folder) = kept(state_dir).pop().filter(|_| is_worker) else {
+pub fn restore_retained(state_dir: &Path) -> Result<u64, RunError> {
+    let is_worker = files::load_member_info(state_dir)?.is_some_and(|facts| facts.raft_id == 0);
+    let Some(dir) = list_retained(state_dir).pop().filter(|_| is_worker) else {
         return Ok(0);
     };
     // Move `node.json` last. Until then, the node is still a worker.
-    for name in [past::FILE, RAFT, ROOT, CERT, FACTS] {
-        put(&folder.join(name), &state_dir.join(name))?;
+    for name in [past::FILE, RAFT_DIR, ROOT_FILE, CERT_FILE, NODE_FILE] {
+        move_if_exists(&dir.join(name), &state_dir.join(name))?;
     }
-    disk::remove_folder(&folder).on_file("remove", &folder)?;
-    Ok(generation(&folder).unwrap_or(0))
+    disk::remove_dir_all(&dir).on_file("remove", &dir)?;
+    Ok(generation(&dir).unwrap_or(0))
 }
 
 /// Moves a file or folder, if it is there.
-fn put(from: &Path, to: &Path) -> Result<(), RunError> {
-    Ok(or_empty(disk::rename(from, to)).on_file("move", from)?)
+fn move_if_exists(from: &Path, to: &Path) -> Result<(), RunError> {
+    Ok(default_if_not_found(disk::rename(from, to)).on_file("move", from)?)
 }

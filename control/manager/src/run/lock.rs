@@ -6,7 +6,7 @@ use super::error::RunError;
 use super::files;
 use crate::ca::{Identity, UnlockKey};
 use crate::raft::seal::{self, SealError};
-use crate::raft::store::KEYS;
+use crate::raft::store::KEY_FILE;
 
 /// Locks the Raft store and the node's key with `new`, or unlocks them if `new` is `None`. `old` is the current unlock key. Fails if neither key opens them. Blocking.
 ///
@@ -17,7 +17,7 @@ pub fn relock(
     old: Option<&UnlockKey>,
     new: Option<&UnlockKey>,
 ) -> Result<(), RunError> {
-    let keys = files::raft_dir(state_dir).join(KEYS);
+    let keys = files::raft_dir(state_dir).join(KEY_FILE);
     let lock_with = |locks: &[Option<&UnlockKey>]| {
         match seal::relock(&keys, old, locks) {
             // An earlier call had already switched to `new` when it failed.

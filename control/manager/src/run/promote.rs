@@ -7,32 +7,32 @@ use std::time::Duration;
 use skep_model::{Managers, Roster};
 
 use super::error::{JoinError, RunError};
-use super::files::{self, Facts};
+use super::files::{self, MemberInfo};
 use super::kept;
 use super::start::{self, ManagerConfig, RunningManager};
 use crate::ca::{Identity, UnlockKey};
 use crate::clock::Clock;
-use crate::raft::store::Store;
+use crate::raft::store::StoreOptions;
 use crate::rpc::client::NodeClient;
 
 /// How long the first copy of the state may take.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts the manager on a node whose certificate has the manager role. The manager is not a Raft member until [`enter`] succeeds. `raft_id` is the id that the swarm assigned. A store with another id is left over from an earlier period as a manager, and is removed. For the roster, see `ManagerConfig::told`.
+/// Starts the manager on a node whose certificate has the manager role. The manager is not a Raft member until [`join_raft`] succeeds. `raft_id` is the id that the swarm assigned. A store with another id is left over from an earlier period as a manager, and is removed. For the roster, see `ManagerConfig::initial_roster`.
 pub async fn promote(
     state_dir: &Path,
     identity: &Identity,
     raft_id: u64,
     unlock: Option<UnlockKey>,
-    told: Roster,
+    roster: Roster,
     clock: Clock,
     newest_level: u32,
 ) -> Result<RunningManager, RunError> {
-    let facts = files::stored_facts(state_dir)?.ok_or(RunError::NotMember)?;
+    let facts = files::load_member_info(state_dir)?.ok_or(RunError::NotMember)?;
     let config = ManagerConfig {
         raft_id,
         newest_level,
-        told,
+        initial_roster: roster,
         clock,
         ..facts.manager_config(state_dir, identity.clone(), None)
     };
@@ -41,10 +41,13 @@ pub async fn promote(
     }
     remove_store(state_dir).await?;
     files::make_dir(&files::raft_dir(state_dir))?;
-    let (facts, store) = (Facts { raft_id, ..facts }, Store::new(config.newest_level));
+    let (facts, store) = (
+        MemberInfo { raft_id, ..facts },
+        StoreOptions::new(config.newest_level),
+    );
     let running = start::assemble(config, store).await?;
     // Write `node.json` only after the store exists, so that a restart finds the store that the file refers to.
-    match files::store_facts(state_dir, &facts) {
+    match files::store_member_info(state_dir, &facts) {
         Ok(()) => Ok(running),
         Err(error) => {
             running.stop().await;
@@ -54,7 +57,7 @@ pub async fn promote(
 }
 
 /// Asks the leader to make this manager a voter, or to change its address, and waits for the swarm's state. Fails if the leader cannot reach this manager at its advertised address.
-pub async fn enter(running: &RunningManager, managers: Managers) -> Result<(), JoinError> {
+pub async fn join_raft(running: &RunningManager, managers: Managers) -> Result<(), JoinError> {
     let client = NodeClient::new(running.credentials(managers));
     client
         .join(&running.advertise)
@@ -75,17 +78,17 @@ pub async fn demote(
     generation: u64,
     lock: Option<&UnlockKey>,
 ) -> Result<(), RunError> {
-    let facts = files::stored_facts(state_dir)?.ok_or(RunError::NotMember)?;
+    let facts = files::load_member_info(state_dir)?.ok_or(RunError::NotMember)?;
     if let Some(running) = running {
         let state = running.manager.state().borrow().clone();
         let known = state.cluster.as_ref().map(|cluster| cluster.generation);
         let identity = running.identity.clone();
         running.stop().await;
         if known.is_some_and(|known| known < generation) {
-            kept::keep(state_dir, &facts, &identity, lock, generation)?;
+            kept::retain(state_dir, &facts, &identity, lock, generation)?;
         }
     }
-    files::store_facts(state_dir, &Facts { raft_id: 0, ..facts })?;
+    files::store_member_info(state_dir, &MemberInfo { raft_id: 0, ..facts })?;
     remove_store(state_dir).await
 }
 

@@ -14,20 +14,20 @@ use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::{root, trust};
 
 use super::error::RunError;
-use super::files::{self, Facts};
+use super::files::{self, MemberInfo};
 use super::start::{self, ManagerConfig, RunningManager};
 use super::step::Step;
 use super::whole;
-use crate::ca::authority::{KeyRequest, certify, make_request};
+use crate::ca::authority::{SigningRequest, generate_csr, issue_node_certificate};
 use crate::ca::{Identity, UnlockKey};
 use crate::clock::Clock;
 use crate::manager::Manager;
 use crate::raft::seed::seed;
-use crate::raft::store::Store;
+use crate::raft::store::StoreOptions;
 use crate::rpc::client::greet::is_manager_at;
 
 /// The port to try for a node that is a worker in the backup, because it may have been promoted since.
-const USUAL_PORT: u16 = 2377;
+const DEFAULT_MANAGER_PORT: u16 = 2377;
 
 /// Starts the restored manager. Also returns the unlock key, if the swarm locks its managers. On an error, nothing of the swarm
 /// remains on this node. After a crash, the call can be repeated.
@@ -38,16 +38,16 @@ pub async fn restore(
     host: &Host,
     clock: Clock,
 ) -> Result<(RunningManager, Option<UnlockKey>), RunError> {
-    if files::stored_facts(state_dir)?.is_some() {
+    if files::load_member_info(state_dir)?.is_some() {
         return Err(RunError::AlreadyMember);
     }
-    if let Some(address) = living_manager(&backup.state, &clock).await {
-        return Err(RunError::StillRuns { address });
+    if let Some(address) = find_running_manager(&backup.state, &clock).await {
+        return Err(RunError::ManagerStillRunning { address });
     }
     let (state, identity) = new_state(backup, host, &clock)?;
     let unlock_key = state.cluster.as_ref().map_or("", |cluster| &cluster.unlock_key);
-    let lock = UnlockKey::stored(unlock_key).map_err(RunError::UnlockKey)?;
-    let facts = Facts::of_only_manager(identity.raft_id, listen, &host.manager_address);
+    let lock = UnlockKey::from_state(unlock_key).map_err(RunError::UnlockKey)?;
+    let facts = MemberInfo::for_sole_manager(identity.raft_id, listen, &host.manager_address);
     let config = ManagerConfig {
         newest_level: host.newest_level,
         clock,
@@ -62,38 +62,44 @@ pub async fn restore(
 }
 
 /// Returns the address of a node from the backup on which a manager of that swarm still responds.
-async fn living_manager(state: &ClusterState, clock: &Clock) -> Option<String> {
+async fn find_running_manager(state: &ClusterState, clock: &Clock) -> Option<String> {
     let root_pem = root::trusted(state.cluster.as_ref()?);
     let addresses = state.nodes.values().filter_map(|node| {
-        let usual = || Some(SocketAddr::new(node.address.parse().ok()?, USUAL_PORT));
+        let usual = || Some(SocketAddr::new(node.address.parse().ok()?, DEFAULT_MANAGER_PORT));
         node.manager_address.parse().ok().or_else(usual)
     });
     let root_pem = &root_pem;
-    let asked = addresses.map(|address: SocketAddr| async move {
+    let checks = addresses.map(|address: SocketAddr| async move {
         let address = address.to_string();
         is_manager_at(root_pem, clock, &address).await.then_some(address)
     });
-    let asked: Vec<_> = asked.collect();
-    join_all(asked).await.into_iter().flatten().next()
+    let checks: Vec<_> = checks.collect();
+    join_all(checks).await.into_iter().flatten().next()
 }
 
 fn new_state(backup: Backup, host: &Host, clock: &Clock) -> Result<(ClusterState, Identity), RunError> {
-    let (key_pem, csr_pem) = make_request()?;
-    let request = KeyRequest::read(&csr_pem)?;
+    let (key_pem, csr_pem) = generate_csr()?;
+    let request = SigningRequest::from_pem(&csr_pem)?;
     let node_id = backup.node_id.clone();
     let seen_key = rand::random::<[u8; 32]>().to_vec();
-    let state = take_over(backup, host, request.key(), seen_key, clock.now())?;
+    let state = take_over(backup, host, request.key_digest(), seen_key, clock.now())?;
     let (Some(cluster), Some(node)) = (&state.cluster, state.nodes.get(&node_id)) else {
         return Err(RunError::Certificate);
     };
-    let cert_pem = certify(cluster, node, trust::moment(&state), &request, clock.now_s())?;
+    let cert_pem = issue_node_certificate(
+        cluster,
+        node,
+        trust::log_position(&state),
+        &request,
+        clock.now_s(),
+    )?;
     let identity = Identity::from_pem(cert_pem, key_pem, root::trusted(cluster));
     Ok((state, identity.ok_or(RunError::Certificate)?))
 }
 
 async fn store_and_start(
     config: ManagerConfig,
-    facts: &Facts,
+    facts: &MemberInfo,
     state: ClusterState,
 ) -> Result<RunningManager, RunError> {
     let (state_dir, lock) = (&config.state_dir, &config.unlock);
@@ -106,16 +112,16 @@ async fn store_and_start(
         lock.clone(),
     )
     .await?;
-    let store = Store {
+    let store = StoreOptions {
         must_exist: true,
         unlock: lock.clone(),
-        ..Store::new(config.newest_level)
+        ..StoreOptions::new(config.newest_level)
     };
     let barrier = |manager: Manager| async move { manager.barrier().await };
     let finish = |_: &RunningManager| {
         config.identity.store(state_dir, lock.as_ref())?;
-        files::store_facts(state_dir, facts)?;
+        files::store_member_info(state_dir, facts)?;
         whole::finish(state_dir)
     };
-    start::start_alone(config.clone(), store, barrier, finish).await
+    start::start_sole_manager(config.clone(), store, barrier, finish).await
 }

@@ -14,37 +14,37 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::error::RunError;
-use super::files::{self, Facts};
+use super::files::{self, MemberInfo};
 use super::whole;
 use crate::ca::{Identity, UnlockKey};
 use crate::clock::Clock;
-use crate::leader::Lead;
-use crate::manager::{Manager, Parts};
-use crate::node_requests::Orders;
-use crate::raft::elect::elections;
+use crate::leader::LeaderRunner;
+use crate::manager::{LocalManager, Manager};
+use crate::node_requests::NodeRequests;
+use crate::raft::elect::run_elections;
 use crate::raft::group::Group;
 use crate::raft::health::Health;
-use crate::raft::meet::meet;
+use crate::raft::meet::run;
 use crate::raft::network::Peers;
 use crate::raft::propose::{ControlError, Proposer};
-use crate::raft::pulse::{self, Pulses};
-use crate::raft::recall::{keep_past, remember};
-use crate::raft::snapshots::snapshots;
-use crate::raft::store::Store;
-use crate::raft::time::keep_time;
+use crate::raft::pulse::{self, Heartbeats};
+use crate::raft::recall::{persist_high_water_mark, run_rollback_detection};
+use crate::raft::snapshots::run_snapshot_trigger;
+use crate::raft::store::StoreOptions;
+use crate::raft::time::run_clock_sync;
 use crate::raft::witness;
 use crate::rpc::channel::{Credentials, Dialer, Trust};
 use crate::rpc::gate::Gate;
-use crate::server::{Desk, Guard, bind, serve, serve_pulses};
+use crate::server::{Authorizer, ServerState, bind, serve, serve_heartbeats};
 
 /// How long the loops may take to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the Raft core to report its membership. A manager that never became a member reports none.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the only manager of a swarm may take to become leader. It first has to replay its log.
-const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Capacity of the queue of accepted connections that wait for the heartbeat thread.
-const PULSES: usize = 16;
+const HEARTBEAT_QUEUE_SIZE: usize = 16;
 
 /// The parameters for starting a manager.
 #[derive(Clone, Debug)]
@@ -60,13 +60,13 @@ pub struct ManagerConfig {
     /// The highest cluster version that this binary supports ([`skep_swarm::core::level`]).
     pub newest_level: u32,
     /// The latest list of managers that this node received. It decides whom to trust until the manager's own state is newer.
-    pub told: Roster,
+    pub initial_roster: Roster,
     pub clock: Clock,
 }
 
-impl Facts {
-    pub(super) fn of_only_manager(raft_id: u64, listen: SocketAddr, advertise: &str) -> Facts {
-        Facts {
+impl MemberInfo {
+    pub(super) fn for_sole_manager(raft_id: u64, listen: SocketAddr, advertise: &str) -> MemberInfo {
+        MemberInfo {
             raft_id,
             listen,
             advertise: advertise.to_string(),
@@ -88,8 +88,8 @@ impl Facts {
             identity,
             raft_id: self.raft_id,
             unlock,
-            newest_level: level::NEWEST,
-            told: Roster::default(),
+            newest_level: level::LATEST,
+            initial_roster: Roster::default(),
             clock: Clock::default(),
         }
     }
@@ -105,23 +105,23 @@ pub struct RunningManager {
     pub(super) group: Arc<Group>,
     pub(super) proposer: Arc<Proposer>,
     #[cfg(test)]
-    pub(super) lead: Arc<Lead>,
-    pub(super) renewed: watch::Sender<Identity>,
+    pub(super) lead: Arc<LeaderRunner>,
+    pub(super) identity_tx: watch::Sender<Identity>,
     pub(super) gate: Arc<Gate>,
     tasks: TaskTracker,
-    life: Life,
+    shutdown: ShutdownGuard,
 }
 
 /// Shuts down a manager that is dropped without [`RunningManager::stop`], to release its port and its store.
-struct Life {
+struct ShutdownGuard {
     group: Arc<Group>,
     gate: Arc<Gate>,
     stop: CancellationToken,
 }
 
-impl Drop for Life {
+impl Drop for ShutdownGuard {
     fn drop(&mut self) {
-        self.gate.shut();
+        self.gate.close();
         self.stop.cancel();
         // Without a runtime the Raft core is gone already.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -133,11 +133,11 @@ impl Drop for Life {
 
 /// Starts the manager on a node that is already a manager. Fails if a part of its store is missing, damaged or locked.
 pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
-    let store = Store {
+    let store = StoreOptions {
         newest_level: config.newest_level,
-        must_exist: whole::has_store(&config.state_dir)?,
+        must_exist: whole::store_must_exist(&config.state_dir)?,
         unlock: config.unlock.clone(),
-        alone_at: None,
+        force_new_cluster_addr: None,
     };
     let running = assemble(config, store).await?;
     let members = tokio::time::timeout(MEMBERS_TIMEOUT, running.group.known_membership());
@@ -148,15 +148,15 @@ pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
 }
 
 /// Starts the only manager of a swarm. Former managers may be back, so all connections stay closed until `first` has succeeded and `finish` has stored the outcome. `first` is retried while there is no leader. On an error, the manager is stopped.
-pub(super) async fn start_alone<T, F: Future<Output = Result<T, ControlError>>>(
+pub(super) async fn start_sole_manager<T, F: Future<Output = Result<T, ControlError>>>(
     config: ManagerConfig,
-    store: Store,
+    store: StoreOptions,
     first: impl Fn(Manager) -> F,
     finish: impl FnOnce(&RunningManager) -> Result<(), RunError>,
 ) -> Result<RunningManager, RunError> {
     let running = assemble(config, store).await?;
-    running.gate.shut();
-    let end = Instant::now() + LEAD_TIMEOUT;
+    running.gate.close();
+    let end = Instant::now() + LEADER_TIMEOUT;
     let finished = loop {
         match first(running.manager.clone()).await {
             Ok(_) => break finish(&running),
@@ -172,7 +172,7 @@ pub(super) async fn start_alone<T, F: Future<Output = Result<T, ControlError>>>(
     Ok(running)
 }
 
-pub(super) async fn assemble(config: ManagerConfig, store: Store) -> Result<RunningManager, RunError> {
+pub(super) async fn assemble(config: ManagerConfig, store: StoreOptions) -> Result<RunningManager, RunError> {
     let listener = bind(config.listen).await?;
     assemble_on(listener, config, store).await
 }
@@ -180,7 +180,7 @@ pub(super) async fn assemble(config: ManagerConfig, store: Store) -> Result<Runn
 pub(super) async fn assemble_on(
     listener: TcpListener,
     config: ManagerConfig,
-    store: Store,
+    store: StoreOptions,
 ) -> Result<RunningManager, RunError> {
     let identity = config.identity;
     let gate = Arc::new(Gate::default());
@@ -192,7 +192,7 @@ pub(super) async fn assemble_on(
         managers: watch::Sender::new(Managers::default()).subscribe(),
         clock: config.clock.clone(),
     };
-    let dialer = Dialer::new(Trust::Member(credentials), gate.clone()).of_manager_at(&config.advertise);
+    let dialer = Dialer::new(Trust::Member(credentials), gate.clone()).with_own_address(&config.advertise);
 
     let group = Group::open(
         &files::raft_dir(&config.state_dir),
@@ -204,33 +204,37 @@ pub(super) async fn assemble_on(
         store,
     )
     .await?;
-    let pulses = Arc::new(Pulses::new(group.clone()));
-    let proposer = Arc::new(Proposer::new(group.clone(), pulses.clone()));
-    witness::announce(&proposer);
+    let heartbeats = Arc::new(Heartbeats::new(group.clone()));
+    let proposer = Arc::new(Proposer::new(group.clone(), heartbeats.clone()));
+    witness::notify_observer(&proposer);
     let health = Arc::new(Health::new(group.clone()));
-    let orders = Arc::new(Orders::new(proposer.clone()));
-    let lead = Arc::new(Lead::new(proposer.clone(), pulses.clone()));
-    let desk = Arc::new(Desk {
+    let node_requests = Arc::new(NodeRequests::new(proposer.clone()));
+    let lead = Arc::new(LeaderRunner::new(proposer.clone(), heartbeats.clone()));
+    let server = Arc::new(ServerState {
         group: group.clone(),
-        pulses: pulses.clone(),
+        heartbeats: heartbeats.clone(),
         proposer: proposer.clone(),
-        orders: orders.clone(),
+        node_requests: node_requests.clone(),
         lead: lead.clone(),
-        guard: Arc::new(Guard::new(group.clone(), &identity.cluster_id, config.told)),
+        guard: Arc::new(Authorizer::new(
+            group.clone(),
+            &identity.cluster_id,
+            config.initial_roster,
+        )),
         gate: gate.clone(),
-        door: Arc::default(),
+        admission: Arc::default(),
     });
-    let manager = Arc::new(Parts {
+    let manager = Arc::new(LocalManager {
         group: group.clone(),
         proposer: proposer.clone(),
         health: health.clone(),
-        orders,
+        node_requests,
         dispatcher: lead.dispatcher.clone(),
         leader: group.leader(),
-        began: Instant::now(),
+        started_at: Instant::now(),
     });
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-    let life = Life {
+    let shutdown = ShutdownGuard {
         group: group.clone(),
         gate: gate.clone(),
         stop: stop.clone(),
@@ -242,29 +246,29 @@ pub(super) async fn assemble_on(
             stop.run_until_cancelled(work).await
         });
     };
-    let (for_pulses, accepted) = mpsc::channel(PULSES);
-    let serving = serve(listener, desk.clone(), current, for_pulses, stop.clone());
+    let (heartbeat_tx, accepted) = mpsc::channel(HEARTBEAT_QUEUE_SIZE);
+    let serving = serve(listener, server.clone(), current, heartbeat_tx, stop.clone());
     spawn(Box::pin(serving));
-    let beating = {
-        let (group, desk) = (group.clone(), desk.clone());
-        pulse::on_thread(stop.clone(), async move {
+    let heartbeat_thread = {
+        let (group, server) = (group.clone(), server.clone());
+        pulse::spawn_on_thread(stop.clone(), async move {
             tokio::join!(
-                desk.pulses.clone().beat(),
-                elections(group),
-                serve_pulses(desk, accepted)
+                server.heartbeats.clone().run(),
+                run_elections(group),
+                serve_heartbeats(server, accepted)
             );
         })
     };
-    tasks.spawn(beating.map_err(RunError::Thread)?);
-    spawn(Box::pin(desk.guard.clone().watch_access()));
+    tasks.spawn(heartbeat_thread.map_err(RunError::Thread)?);
+    spawn(Box::pin(server.guard.clone().watch_access()));
     spawn(Box::pin(group.clone().watch_leader()));
     spawn(Box::pin(health.watch()));
-    spawn(Box::pin(meet(group.clone())));
-    spawn(Box::pin(pulses.watch_core()));
+    spawn(Box::pin(run(group.clone())));
+    spawn(Box::pin(heartbeats.watch_core()));
     spawn(Box::pin(group.clone().watch_store()));
-    spawn(Box::pin(keep_time(group.clone())));
-    spawn(Box::pin(snapshots(group.clone())));
-    spawn(Box::pin(keep_past(group.clone())));
+    spawn(Box::pin(run_clock_sync(group.clone())));
+    spawn(Box::pin(run_snapshot_trigger(group.clone())));
+    spawn(Box::pin(run_rollback_detection(group.clone())));
     spawn(Box::pin(lead.clone().run()));
     tasks.close();
     Ok(RunningManager {
@@ -276,24 +280,24 @@ pub(super) async fn assemble_on(
         proposer,
         #[cfg(test)]
         lead,
-        renewed,
+        identity_tx: renewed,
         gate,
         tasks,
-        life,
+        shutdown,
     })
 }
 
 impl RunningManager {
     /// Uses a renewed certificate for the connections made from now on.
-    pub fn renewed(&self, identity: Identity) {
-        self.renewed.send_replace(identity);
-        self.group.peers().dial_anew();
+    pub fn set_identity(&self, identity: Identity) {
+        self.identity_tx.send_replace(identity);
+        self.group.peers().reset_channels();
     }
 
     /// Returns the credentials for this node's calls to the other managers.
     pub(super) fn credentials(&self, others: Managers) -> Credentials {
         Credentials {
-            identity: self.renewed.subscribe(),
+            identity: self.identity_tx.subscribe(),
             own_manager: None,
             managers: watch::Sender::new(others).subscribe(),
             clock: self.clock().clone(),
@@ -302,7 +306,7 @@ impl RunningManager {
 
     /// Returns this manager's clock.
     pub fn clock(&self) -> &Clock {
-        self.group.clock().own()
+        self.group.clock().local()
     }
 
     /// Whether this manager is a voter according to its own membership. False after a promotion, until the leader has added it.
@@ -317,19 +321,20 @@ impl RunningManager {
         let known = membership.get_node(&self.raft_id);
         // Check the state too. It gets a new address after the membership does, and the request may be interrupted in between.
         let state = self.manager.state().borrow().clone();
-        let told = state
+        let stored_address = state
             .nodes
             .get(&self.identity.node_id)
             .map(|node| &node.manager_address);
-        let is_outdated = told.is_some_and(|told| !told.is_empty() && *told != self.advertise);
+        let is_outdated = stored_address
+            .is_some_and(|stored_address| !stored_address.is_empty() && *stored_address != self.advertise);
         self.is_voter() && !is_outdated && known.is_some_and(|member| member.address == self.advertise)
     }
 
     /// Transfers leadership, stops the loops and closes the connections. The store closes when the last request in flight ends. This manager remains a member of its swarm.
     pub async fn stop(self) {
-        self.proposer.hand_over().await;
-        self.gate.shut();
-        self.life.stop.cancel();
+        self.proposer.transfer_leadership().await;
+        self.gate.close();
+        self.shutdown.stop.cancel();
         if tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait())
             .await
             .is_err()
@@ -337,6 +342,6 @@ impl RunningManager {
             tracing::warn!("the manager's loops did not end in time");
         }
         self.group.shut_down().await;
-        remember(&self.group).await;
+        persist_high_water_mark(&self.group).await;
     }
 }

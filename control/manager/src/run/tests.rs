@@ -18,15 +18,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::alone::force_new_cluster;
 use super::error::{JoinError, RunError};
-use super::files::{self, Facts, store_facts};
+use super::files::{self, MemberInfo, store_member_info};
 use super::init::{InitParams, init};
-use super::join::{JoinParams, Joined, join};
-use super::kept::{kept, take_back};
+use super::join::{JoinOutcome, JoinParams, join};
+use super::kept::{list_retained, restore_retained};
 use super::lock::relock;
-use super::promote::{demote, enter, promote};
+use super::promote::{demote, join_raft, promote};
 use super::start::{ManagerConfig, RunningManager, start};
-use super::whole::{self, stored};
-use crate::ca::authority::{Authority, KeyRequest, make_request};
+use super::whole::{self, load};
+use crate::ca::authority::{Authority, SigningRequest, generate_csr};
 use crate::ca::{Identity, UnlockKey, token};
 use crate::clock::Clock;
 use crate::raft::group::Group;
@@ -34,12 +34,12 @@ use crate::raft::log::LogError;
 use crate::raft::propose::ControlError;
 use crate::raft::store::GroupError;
 use crate::rpc::channel::Credentials;
-use crate::rpc::client::{NodeMessage, SessionConfig, SessionEvent, SessionHandle, session};
+use crate::rpc::client::{NodeMessage, SessionConfig, SessionEvent, SessionHandle, start_session};
 use crate::rpc::gate::Gate;
 use crate::rpc::wire::NodeStatus;
 
 /// The timeout of each wait, in simulated time.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Node {
     directory: TempDir,
@@ -50,7 +50,7 @@ struct Node {
 impl RunningManager {
     /// Cuts this manager off from everything, or connects it again.
     fn cut_off(&self, cut: bool) {
-        if cut { self.gate.shut() } else { self.gate.open() }
+        if cut { self.gate.close() } else { self.gate.open() }
     }
 
     fn group(&self) -> &Arc<Group> {
@@ -64,17 +64,17 @@ fn join_params() -> JoinParams {
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Active,
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         clock: Clock::default(),
     }
 }
 
-async fn first() -> Node {
-    first_at(level::NEWEST).await
+async fn first_manager() -> Node {
+    first_manager_at(level::LATEST).await
 }
 
 /// Starts the first manager of a swarm, with a version whose newest feature level is `newest_level`.
-async fn first_at(newest_level: u32) -> Node {
+async fn first_manager_at(newest_level: u32) -> Node {
     let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
     let params = InitParams {
         spec: ClusterSpec::default(),
@@ -104,7 +104,7 @@ impl Node {
         self.running.manager.state().borrow().cluster.clone().unwrap()
     }
 
-    async fn join_as(&self, token: &str) -> (TempDir, SocketAddr, Result<Joined, JoinError>) {
+    async fn join_as(&self, token: &str) -> (TempDir, SocketAddr, Result<JoinOutcome, JoinError>) {
         let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
         let remotes = [self.listen.to_string()];
         let joined = join(
@@ -131,7 +131,7 @@ impl Node {
 
     async fn leader(&self) -> crate::raft::group::Leader {
         let mut leader = self.running.manager.leader();
-        let found = timeout(PATIENCE, leader.wait_for(Option::is_some))
+        let found = timeout(TIMEOUT, leader.wait_for(Option::is_some))
             .await
             .unwrap()
             .unwrap()
@@ -140,7 +140,7 @@ impl Node {
     }
 
     fn leads(&self) -> bool {
-        self.running.group().leads()
+        self.running.group().is_leader()
     }
 
     fn term(&self) -> u64 {
@@ -173,8 +173,8 @@ fn network(name: &str) -> Change {
     })
 }
 
-async fn three() -> [Node; 3] {
-    let one = first().await;
+async fn three_managers() -> [Node; 3] {
+    let one = first_manager().await;
     let two = one.join_manager().await;
     let three = one.join_manager().await;
     [one, two, three]
@@ -183,7 +183,7 @@ async fn three() -> [Node; 3] {
 async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "{what}");
+        assert!(start.elapsed() < TIMEOUT, "{what}");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -196,7 +196,7 @@ async fn stop_all(nodes: impl IntoIterator<Item = Node>) {
 
 #[skep_sim_kernel::test]
 async fn a_single_manager_works_and_comes_back_from_disk() {
-    let node = first().await;
+    let node = first_manager().await;
     let cluster = node.cluster();
     assert_eq!(
         (
@@ -212,7 +212,7 @@ async fn a_single_manager_works_and_comes_back_from_disk() {
     let again = init(node.directory.path(), node.listen, "127.0.0.1:1", init_again()).await;
     assert!(matches!(again, Err(RunError::AlreadyMember)));
     node.running.stop().await;
-    let (facts, identity) = stored(node.directory.path(), None).unwrap().unwrap();
+    let (facts, identity) = load(node.directory.path(), None).unwrap().unwrap();
     let running = start_again(facts.manager_config(node.directory.path(), identity, None))
         .await
         .unwrap();
@@ -233,14 +233,14 @@ fn init_again() -> InitParams {
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Active,
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         clock: Clock::default(),
     }
 }
 
 #[skep_sim_kernel::test]
 async fn followers_forward_and_a_killed_leader_is_replaced() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     two.write("by-follower").await.unwrap();
     assert!(
         two.has("by-follower"),
@@ -260,7 +260,7 @@ async fn followers_forward_and_a_killed_leader_is_replaced() {
     assert!(matches!(refused, ControlError::Refused(_)), "{refused:?}");
     for raft_id in 1..=3 {
         until("all are reachable", || {
-            one.running.manager.reachable(raft_id) && two.running.manager.reachable(raft_id)
+            one.running.manager.is_reachable(raft_id) && two.running.manager.is_reachable(raft_id)
         })
         .await;
     }
@@ -272,7 +272,7 @@ async fn followers_forward_and_a_killed_leader_is_replaced() {
     until("the other follower has it", || three.has("after")).await;
     one.running.stop().await;
     until("the killed one is unreachable", || {
-        !two.running.manager.reachable(1) && !three.running.manager.reachable(1)
+        !two.running.manager.is_reachable(1) && !three.running.manager.is_reachable(1)
     })
     .await;
     stop_all([two, three]).await;
@@ -280,7 +280,7 @@ async fn followers_forward_and_a_killed_leader_is_replaced() {
 
 #[skep_sim_kernel::test]
 async fn a_leader_that_stops_hands_over_and_no_write_fails() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     let term = one.term();
     let stopping = tokio::spawn(one.running.stop());
     let (mut longest, mut number) = (Duration::ZERO, 0);
@@ -298,7 +298,7 @@ async fn a_leader_that_stops_hands_over_and_no_write_fails() {
 
 #[skep_sim_kernel::test]
 async fn a_manager_that_was_cut_off_does_not_topple_the_leader() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     let term = one.term();
     three.running.cut_off(true);
     until("it hears no leader", || {
@@ -320,14 +320,14 @@ async fn a_manager_that_was_cut_off_does_not_topple_the_leader() {
 
 #[skep_sim_kernel::test]
 async fn a_leader_that_was_cut_off_returns_as_follower() {
-    let [one, two, three] = three().await;
-    let reads = (0..100).map(|_| one.running.proposer.read_index_here());
+    let [one, two, three] = three_managers().await;
+    let reads = (0..100).map(|_| one.running.proposer.read_index_local());
     for index in futures_util::future::join_all(reads).await {
         assert!(index.unwrap().is_some());
     }
     one.running.cut_off(true);
     // By its own clock the leader still has its lease, as after a pause of its virtual machine.
-    assert_eq!(one.running.proposer.read_index_here().await.unwrap(), None);
+    assert_eq!(one.running.proposer.read_index_local().await.unwrap(), None);
     until("another leads", || two.leads() || three.leads()).await;
     until("it knows that it does not", || !one.leads()).await;
     two.write("after").await.unwrap();
@@ -345,7 +345,7 @@ async fn a_leader_that_was_cut_off_returns_as_follower() {
 
 #[skep_sim_kernel::test]
 async fn all_restart_from_disk() {
-    let nodes = three().await;
+    let nodes = three_managers().await;
     nodes[1].write("app").await.unwrap();
     let kept: Vec<(TempDir, u64)> = {
         let mut kept = Vec::new();
@@ -358,7 +358,7 @@ async fn all_restart_from_disk() {
     };
     let mut again = Vec::new();
     for (directory, raft_id) in &kept {
-        let (facts, identity) = stored(directory.path(), None).unwrap().unwrap();
+        let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
         assert_eq!(facts.raft_id, *raft_id);
         again.push(
             start(facts.manager_config(directory.path(), identity, None))
@@ -378,12 +378,12 @@ async fn all_restart_from_disk() {
 
 #[skep_sim_kernel::test]
 async fn tokens_and_fingerprints_are_checked() {
-    let node = first().await;
+    let node = first_manager().await;
     let cluster = node.cluster();
-    let other_secret = token::make(&cluster.root_ca_cert, [7; 16]);
+    let other_secret = token::generate(&cluster.root_ca_cert, [7; 16]);
     let (_, _, joined) = node.join_as(&other_secret).await;
     assert!(matches!(joined, Err(JoinError::InvalidToken)));
-    let other_root = token::make("another root", [7; 16]);
+    let other_root = token::generate("another root", [7; 16]);
     let (_, _, joined) = node.join_as(&other_root).await;
     let expected = hex::encode(token::root_digest("another root"));
     assert_eq!(
@@ -404,7 +404,7 @@ async fn tokens_and_fingerprints_are_checked() {
         (joined.identity.role, joined.identity.cluster_id.as_str()),
         (Role::Worker, cluster.id.as_str())
     );
-    let (facts, identity) = stored(directory.path(), None).unwrap().unwrap();
+    let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
     assert_eq!((facts.raft_id, identity), (0, joined.identity));
     stop_all([node]).await;
 }
@@ -422,25 +422,25 @@ fn credentials(identity: &Identity, managers: Vec<String>) -> Credentials {
 fn hello() -> NodeStatus {
     NodeStatus {
         address: "127.0.0.9".to_string(),
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         ..Default::default()
     }
 }
 
 fn open_session(identity: &Identity, managers: Vec<String>) -> SessionHandle {
-    session(SessionConfig {
+    start_session(SessionConfig {
         credentials: credentials(identity, managers),
         hello: hello(),
     })
 }
 
 async fn next(handle: &mut SessionHandle) -> SessionEvent {
-    timeout(PATIENCE, handle.events.recv()).await.unwrap().unwrap()
+    timeout(TIMEOUT, handle.events.recv()).await.unwrap().unwrap()
 }
 
 /// Has a deadline of its own, because a client that reconnects forever always has a next event.
-async fn next_assignments(handle: &mut SessionHandle) -> Assignments {
-    let end = tokio::time::Instant::now() + 4 * PATIENCE;
+async fn next_assignments(handle: &mut SessionHandle) -> AssignmentsMessage {
+    let end = tokio::time::Instant::now() + 4 * TIMEOUT;
     loop {
         assert!(tokio::time::Instant::now() < end, "no assignments arrive");
         if let SessionEvent::Assignments(assignments) = next(handle).await {
@@ -451,7 +451,7 @@ async fn next_assignments(handle: &mut SessionHandle) -> Assignments {
 
 #[skep_sim_kernel::test]
 async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     let (_directory, _, joined) = two.join_as(&one.cluster().worker_token).await;
     let joined = joined.unwrap();
     assert!(joined.managers.addresses.len() == 3 && joined.managers.roster.managers.len() == 3);
@@ -464,7 +464,7 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
         (complete.kind(), complete.applies_to),
         (AssignmentsKind::Complete, 0)
     );
-    let mut items = Items::default();
+    let mut items = Assignments::default();
     items.apply(&complete.changes);
     assert!(items.swarm.is_some());
     assert_eq!(items.peers.len(), 4);
@@ -519,12 +519,12 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
     let mut items = if complete.keeps_peers {
         items.kept_peers()
     } else {
-        Items::default()
+        Assignments::default()
     };
     items.apply(&complete.changes);
     assert_eq!(items.peers.len(), 4);
     let renewed = client.renew().await.unwrap();
-    client.prove(&renewed).await.unwrap();
+    client.verify_identity(&renewed).await.unwrap();
     assert_eq!(renewed.node_id, joined.identity.node_id);
     assert_ne!(renewed.cert_pem, joined.identity.cert_pem);
     stop_all([two, three]).await;

@@ -9,23 +9,25 @@ use std::path::{Path, PathBuf};
 use skep_common::{FileContext, chain, disk, if_found};
 
 use super::error::RunError;
-use super::files::{FACTS, Facts, RAFT, clear_raft, make_dir, raft_dir, remove, stored_facts};
+use super::files::{
+    MemberInfo, NODE_FILE, RAFT_DIR, clear_raft, load_member_info, make_dir, raft_dir, remove,
+};
 use super::step::Step;
-use crate::ca::identity::{CERT, ROOT, write_private};
+use crate::ca::identity::{CERT_FILE, ROOT_FILE, write_private};
 use crate::ca::{Identity, IdentityError, UnlockKey};
 use crate::raft::seal::{self, SealError};
-use crate::raft::store::{KEYS, LOG};
+use crate::raft::store::{KEY_FILE, LOG_FILE};
 
 /// Name of the marker file. It contains the name of the step in progress.
-pub const MARK: &str = "unfinished";
+pub const MARKER_FILE: &str = "unfinished";
 /// Name of the assignment cache file, which the agent writes.
-const LEDGER: &str = "ledger.pb";
+const ASSIGNMENT_CACHE_FILE: &str = "ledger.pb";
 /// If any of these files exists, the node has data of a swarm.
-const PARTS: [&str; 5] = [FACTS, CERT, ROOT, RAFT, LEDGER];
+const SWARM_FILES: [&str; 5] = [NODE_FILE, CERT_FILE, ROOT_FILE, RAFT_DIR, ASSIGNMENT_CACHE_FILE];
 
 /// Returns the step that was begun but not finished. An empty marker counts as a leave, because none of the remaining files is of use then.
-pub fn unfinished(state_dir: &Path) -> Result<Option<Step>, RunError> {
-    let path = state_dir.join(MARK);
+pub fn unfinished_step(state_dir: &Path) -> Result<Option<Step>, RunError> {
+    let path = state_dir.join(MARKER_FILE);
     let name = if_found(disk::read(&path)).on_file("read", &path)?;
     let step = |name: Vec<u8>| {
         Step::ALL
@@ -37,22 +39,22 @@ pub fn unfinished(state_dir: &Path) -> Result<Option<Step>, RunError> {
 
 /// Marks a step as begun, before it changes anything.
 pub fn begin(state_dir: &Path, step: Step) -> Result<(), RunError> {
-    write_private(&state_dir.join(MARK), step.name().as_bytes())?;
+    write_private(&state_dir.join(MARKER_FILE), step.name().as_bytes())?;
     Ok(())
 }
 
 /// Removes the marker, after the step has completed or has been undone.
 pub fn finish(state_dir: &Path) -> Result<(), RunError> {
-    remove(&state_dir.join(MARK))
+    remove(&state_dir.join(MARKER_FILE))
 }
 
 /// Whether the manager's store must already exist. If a join was interrupted before the store was created, the manager now creates it and asks to become a member.
-pub(super) fn has_store(state_dir: &Path) -> Result<bool, RunError> {
-    if unfinished(state_dir)?.is_none() {
+pub(super) fn store_must_exist(state_dir: &Path) -> Result<bool, RunError> {
+    if unfinished_step(state_dir)?.is_none() {
         return Ok(true);
     }
     let raft_dir = raft_dir(state_dir);
-    if disk::exists(&raft_dir.join(LOG)) {
+    if disk::exists(&raft_dir.join(LOG_FILE)) {
         finish(state_dir)?;
         return Ok(true);
     }
@@ -61,19 +63,19 @@ pub(super) fn has_store(state_dir: &Path) -> Result<bool, RunError> {
 }
 
 /// Returns the paths of the swarm files that exist.
-fn parts(state_dir: &Path) -> Vec<PathBuf> {
-    let paths = PARTS.iter().map(|name| state_dir.join(name));
+fn existing_files(state_dir: &Path) -> Vec<PathBuf> {
+    let paths = SWARM_FILES.iter().map(|name| state_dir.join(name));
     paths.filter(|path| disk::exists(path)).collect()
 }
 
 /// Fails if a step is unfinished or any swarm file exists. Call this when `node.json` is missing.
 pub(super) fn check_empty(state_dir: &Path) -> Result<(), RunError> {
-    if let Some(step) = unfinished(state_dir)? {
+    if let Some(step) = unfinished_step(state_dir)? {
         return Err(RunError::Unfinished { step });
     }
-    match parts(state_dir).first() {
+    match existing_files(state_dir).first() {
         Some(found) => Err(RunError::Missing {
-            missing: state_dir.join(FACTS),
+            missing: state_dir.join(NODE_FILE),
             found: found.clone(),
         }),
         None => Ok(()),
@@ -82,7 +84,7 @@ pub(super) fn check_empty(state_dir: &Path) -> Result<(), RunError> {
 
 /// Creates the directories for an init, a join or a restore. Removes the leftovers of such a step that a crash interrupted. Any other swarm files are an error.
 pub(super) fn prepare(state_dir: &Path, step: Step) -> Result<(), RunError> {
-    if stored_facts(state_dir)?.is_some() {
+    if load_member_info(state_dir)?.is_some() {
         return Err(RunError::AlreadyMember);
     }
     match check_empty(state_dir) {
@@ -100,20 +102,23 @@ pub(super) fn prepare(state_dir: &Path, step: Step) -> Result<(), RunError> {
 ///
 /// # Errors
 /// Fails if a swarm file is missing, damaged or locked, or if an init, join or leave was interrupted.
-pub fn stored(state_dir: &Path, unlock: Option<&UnlockKey>) -> Result<Option<(Facts, Identity)>, RunError> {
-    let Some(facts) = stored_facts(state_dir)? else {
+pub fn load(
+    state_dir: &Path,
+    unlock: Option<&UnlockKey>,
+) -> Result<Option<(MemberInfo, Identity)>, RunError> {
+    let Some(facts) = load_member_info(state_dir)? else {
         check_empty(state_dir)?;
         return Ok(None);
     };
-    let unfinished = unfinished(state_dir)?;
+    let unfinished = unfinished_step(state_dir)?;
     if let Some(step @ Step::Leave) = unfinished {
         return Err(RunError::Unfinished { step });
     }
-    for name in [CERT, ROOT] {
+    for name in [CERT_FILE, ROOT_FILE] {
         if !disk::exists(&state_dir.join(name)) {
             return Err(RunError::Missing {
                 missing: state_dir.join(name),
-                found: state_dir.join(FACTS),
+                found: state_dir.join(NODE_FILE),
             });
         }
     }
@@ -124,7 +129,7 @@ pub fn stored(state_dir: &Path, unlock: Option<&UnlockKey>) -> Result<Option<(Fa
     };
     // A worker does not need the keys that an interrupted demotion has left.
     if facts.raft_id != 0 {
-        check_keys(&raft_dir(state_dir).join(KEYS), unlock)?;
+        check_keys(&raft_dir(state_dir).join(KEY_FILE), unlock)?;
     }
     if unfinished.is_some() && facts.raft_id == 0 {
         finish(state_dir)?;
@@ -145,7 +150,7 @@ fn check_keys(keys: &Path, unlock: Option<&UnlockKey>) -> Result<(), RunError> {
 
 /// Removes the swarm files, and keeps all others. This is the last step of a leave, after the manager has stopped.
 pub fn clear(state_dir: &Path) -> Result<(), RunError> {
-    for name in [FACTS, CERT, ROOT] {
+    for name in [NODE_FILE, CERT_FILE, ROOT_FILE] {
         remove(&state_dir.join(name))?;
     }
     clear_raft(state_dir)?;

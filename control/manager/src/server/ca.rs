@@ -10,22 +10,22 @@ use skep_orchestrator::{root, trust};
 use tonic::{Request, Response, Status};
 
 use super::guard::Caller;
-use super::{Desk, joining};
-use crate::ca::authority::{AuthorityError, KeyRequest, certify};
-use crate::ca::invitation::{Invitation, awaited_node};
+use super::{ServerState, joining};
+use crate::ca::authority::{AuthorityError, SigningRequest, issue_node_certificate};
+use crate::ca::invitation::{TokenGrant, awaited_node};
 use crate::ca::token;
 use crate::raft::propose::ControlError;
 use crate::rpc::wire::ca_server::Ca;
 use crate::rpc::wire::*;
 
-fn signing(error: AuthorityError) -> Status {
+fn signing_status(error: AuthorityError) -> Status {
     match error {
         AuthorityError::Request(_) | AuthorityError::KeyType => Status::invalid_argument(error.to_string()),
         _ => Status::internal(error.to_string()),
     }
 }
 
-fn proposing(error: ControlError) -> Status {
+fn proposal_status(error: ControlError) -> Status {
     match error {
         ControlError::Refused(refused) => Status::failed_precondition(refused.message),
         error => Status::unavailable(error.to_string()),
@@ -36,7 +36,7 @@ fn unknown_swarm() -> Status {
     Status::unavailable("this manager does not know the swarm yet")
 }
 
-impl Desk {
+impl ServerState {
     fn cluster(&self) -> Result<std::sync::Arc<Cluster>, Status> {
         let state = self.group.state();
         let cluster = state.borrow().cluster.clone();
@@ -44,18 +44,19 @@ impl Desk {
     }
 
     /// Signs a certificate for the node, based on its record in `state`.
-    fn sign(&self, state: &ClusterState, request: &KeyRequest, node_id: &str) -> Result<String, Status> {
+    fn sign(&self, state: &ClusterState, request: &SigningRequest, node_id: &str) -> Result<String, Status> {
         let (Some(cluster), Some(node)) = (&state.cluster, state.nodes.get(node_id)) else {
             return Err(Status::unavailable("this manager does not know the node yet"));
         };
         let now = self.group.clock().now_s();
-        certify(cluster, node, trust::moment(state), request, now).map_err(signing)
+        issue_node_certificate(cluster, node, trust::log_position(state), request, now)
+            .map_err(signing_status)
     }
 
     /// Builds the response for a node that is already in the state. The certificate reflects the node's record there.
-    fn issued(
+    fn issue_response(
         &self,
-        key_request: &KeyRequest,
+        key_request: &SigningRequest,
         node_id: &str,
         raft_id: u64,
     ) -> Result<Response<IssueResponse>, Status> {
@@ -80,7 +81,7 @@ impl Desk {
 }
 
 #[tonic::async_trait]
-impl Ca for Desk {
+impl Ca for ServerState {
     async fn get_root(&self, _request: Request<()>) -> Result<Response<GetRootResponse>, Status> {
         let root_pem = self.cluster()?.root_ca_cert.clone();
         Ok(Response::new(GetRootResponse { root_pem }))
@@ -95,17 +96,18 @@ impl Ca for Desk {
             return Err(invalid());
         }
         // Catch up first, so that a lagging manager does not accept a token that has been rotated.
-        self.proposer.barrier().await.map_err(proposing)?;
+        self.proposer.barrier().await.map_err(proposal_status)?;
         let cluster = self.cluster()?;
-        let key_request = KeyRequest::read(&request.csr_pem).map_err(signing)?;
+        let key_request = SigningRequest::from_pem(&request.csr_pem).map_err(signing_status)?;
         let node_id = joining::node_id(&request.csr_pem);
-        if let Some((node_id, raft_id)) = self.created_before(&node_id, &key_request.key()) {
-            return self.issued(&key_request, &node_id, raft_id);
+        if let Some((node_id, raft_id)) = self.find_created_node(&node_id, &key_request.key_digest()) {
+            return self.issue_response(&key_request, &node_id, raft_id);
         }
         let state = self.group.state().borrow().clone();
         let (awaited_id, awaited_as) = awaited_node(&state, &request.token).unzip();
         let node_id = awaited_id.unwrap_or(node_id);
-        let Invitation { role, join_token } = self.invited(&cluster, &caller, &request.token, awaited_as)?;
+        let TokenGrant { role, join_token } =
+            self.check_token(&cluster, &caller, &request.token, awaited_as)?;
         let node = Node {
             id: node_id.clone(),
             spec: NodeSpec {
@@ -122,29 +124,29 @@ impl Ca for Desk {
             data_path_address: request.data_path_address,
             description: request.description,
             state: NodeState::Unknown as i32,
-            newest_level: request.newest_level,
-            key: key_request.key(),
+            max_level: request.newest_level,
+            key: key_request.key_digest(),
             // The node has already fetched this root certificate, to verify the token.
             trust_digest: root::digest(&cluster.root_ca_cert),
             issuer_digest: root::digest(root::signing(&cluster)),
             join_token,
-            awaited_as: awaited_as.map(i32::from),
+            imported_role: awaited_as.map(i32::from),
             ..Default::default()
         };
         let applied = self
             .proposer
             .propose(Change::CreateNode(CreateNode { node }))
             .await
-            .map_err(proposing)?;
-        self.issued(&key_request, &node_id, applied.raft_id)
+            .map_err(proposal_status)?;
+        self.issue_response(&key_request, &node_id, applied.raft_id)
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewResponse>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
         let Caller(names) = caller.ok_or_else(|| Status::unauthenticated("nobody asks for a certificate"))?;
-        let key_request = KeyRequest::read(&request.get_ref().csr_pem).map_err(signing)?;
+        let key_request = SigningRequest::from_pem(&request.get_ref().csr_pem).map_err(signing_status)?;
         // Catch up first, so that the certificate does not carry an outdated role.
-        self.proposer.barrier().await.map_err(proposing)?;
+        self.proposer.barrier().await.map_err(proposal_status)?;
         let state = self.group.state().borrow().clone();
         let cluster = state.cluster.as_ref().ok_or_else(unknown_swarm)?;
         let root_pem = root::trusted(cluster);
@@ -152,9 +154,9 @@ impl Ca for Desk {
         let cert_pem = self.sign(&state, &key_request, node_id)?;
         let report = ReportNode {
             id: node_id.clone(),
-            renewed: Some(Renewed {
-                key: key_request.key(),
-                former_key: names.key.clone(),
+            renewed: Some(RenewedKeys {
+                key: key_request.key_digest(),
+                previous_key: names.key.clone(),
             }),
             trust_digest: Some(root::digest(&root_pem)),
             issuer_digest: Some(root::digest(root::signing(cluster))),
@@ -163,7 +165,7 @@ impl Ca for Desk {
         self.proposer
             .propose(Change::ReportNode(report))
             .await
-            .map_err(proposing)?;
+            .map_err(proposal_status)?;
         Ok(Response::new(RenewResponse { cert_pem, root_pem }))
     }
 

@@ -6,14 +6,14 @@ use skep_model::*;
 use skep_orchestrator::state::By;
 use tonic::{Request, Response, Status};
 
-use super::Desk;
+use super::ServerState;
 use super::guard::caller;
-use crate::raft::catch_up::copied;
+use crate::raft::catch_up::learner_progress;
 use crate::raft::propose::ControlError;
 use crate::rpc::wire::control_server::Control;
 use crate::rpc::wire::*;
 
-fn status(error: ControlError) -> Status {
+fn to_status(error: ControlError) -> Status {
     match error {
         ControlError::Timeout(_) => Status::deadline_exceeded(error.to_string()),
         _ => Status::unavailable(error.to_string()),
@@ -21,30 +21,30 @@ fn status(error: ControlError) -> Status {
 }
 
 /// Returns a refusal if this version does not know the command. In the log, such a command would halt every manager that does not know it.
-fn unknown(command: &[u8]) -> Option<Applied> {
+fn refuse_unknown(command: &[u8]) -> Option<Applied> {
     let is_known = Command::decode(command).is_ok_and(|command| command.change.is_some());
-    let refused = || Refused {
+    let refused = || Rejection {
         code: Code::Unimplemented as i32,
         message:
             "the leader's version of Skep does not know this command: install the newer version there, too"
                 .to_string(),
     };
     (!is_known).then(|| Applied {
-        refused: Some(refused()),
+        rejection: Some(refused()),
         ..Default::default()
     })
 }
 
-impl Desk {
+impl ServerState {
     /// Commits a change on behalf of a node. A refusal by the state machine is a normal response, not an RPC error.
-    pub(super) async fn propose_for(&self, change: Change) -> Result<Response<ProposeResponse>, Status> {
+    pub(super) async fn propose_for_node(&self, change: Change) -> Result<Response<ProposeResponse>, Status> {
         let applied = match self.proposer.propose(change).await {
             Ok(applied) => applied,
             Err(ControlError::Refused(refused)) => Applied {
-                refused: Some(refused),
+                rejection: Some(refused),
                 ..Default::default()
             },
-            Err(error) => return Err(status(error)),
+            Err(error) => return Err(to_status(error)),
         };
         Ok(Response::new(ProposeResponse {
             applied: Some(applied),
@@ -53,41 +53,41 @@ impl Desk {
 }
 
 #[tonic::async_trait]
-impl Control for Desk {
+impl Control for ServerState {
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
         let command = request.into_inner().command;
-        let applied = match unknown(&command) {
+        let applied = match refuse_unknown(&command) {
             Some(applied) => Some(applied),
-            None => self.proposer.write_here(command).await.map_err(status)?,
+            None => self.proposer.write_local(command).await.map_err(to_status)?,
         };
         Ok(Response::new(ProposeResponse { applied }))
     }
 
     async fn read_index(&self, _request: Request<()>) -> Result<Response<ReadIndexResponse>, Status> {
-        let index = self.proposer.read_index_here().await.map_err(status)?;
+        let index = self.proposer.read_index_local().await.map_err(to_status)?;
         Ok(Response::new(ReadIndexResponse { index }))
     }
 
     async fn health(&self, request: Request<HealthRequest>) -> Result<Response<HealthResponse>, Status> {
         let mut reply = HealthResponse::default();
-        if self.group.leads() {
+        if self.group.is_leader() {
             let reachable = match request.into_inner().leaving {
-                Some(leaving) => self.pulses.present_for(leaving).await,
-                None => self.group.answering(),
+                Some(leaving) => self.heartbeats.reachable_for_removal(leaving).await,
+                None => self.group.reachable_members(),
             };
-            reply.is_leader = self.group.leads();
+            reply.is_leader = self.group.is_leader();
             reply.reachable = reachable.into_iter().collect();
-            reply.copied = copied(&self.group);
+            reply.copied = learner_progress(&self.group);
         }
-        reply.now = self.group.clock().own().now();
+        reply.now = self.group.clock().local().now();
         Ok(Response::new(reply))
     }
 
     async fn audit(&self, request: Request<AuditRequest>) -> Result<Response<AuditResponse>, Status> {
         let raft_id = caller(&request)?.raft_id;
         let hashes = request.into_inner().hashes;
-        let differs_at = if self.group.leads() {
-            self.lead.audit.hear(raft_id, hashes)
+        let differs_at = if self.group.is_leader() {
+            self.lead.audit.handle_hashes(raft_id, hashes)
         } else {
             None
         };
@@ -101,7 +101,7 @@ impl Control for Desk {
         let node_id = caller(&request)?.node_id;
         let mut create = request.into_inner();
         create.node_id = node_id;
-        self.propose_for(Change::CreateAttachment(create)).await
+        self.propose_for_node(Change::CreateAttachment(create)).await
     }
 
     async fn report_move(&self, request: Request<ReportMove>) -> Result<Response<ProposeResponse>, Status> {
@@ -112,11 +112,13 @@ impl Control for Desk {
         };
         // Only the source and the target of the move may add to the log.
         let state = self.group.state().borrow().clone();
-        let of = state.volume_moves.get(&report.id);
-        if !of.is_some_and(|of| of.from == report.node_id || of.to == report.node_id) {
+        let volume_move = state.volume_moves.get(&report.id);
+        if !volume_move
+            .is_some_and(|volume_move| volume_move.from == report.node_id || volume_move.to == report.node_id)
+        {
             return Err(Status::not_found("this node has no part in such a move"));
         }
-        self.propose_for(Change::ReportMove(report)).await
+        self.propose_for_node(Change::ReportMove(report)).await
     }
 
     async fn report_volume_job(
@@ -131,10 +133,10 @@ impl Control for Desk {
         // Only the node that runs an open job may add to the log.
         let state = self.group.state().borrow().clone();
         let job = state.volume_jobs.get(&report.id);
-        if !job.is_some_and(|job| job.is_open() && job.node_id == report.node_id) {
+        if !job.is_some_and(|job| job.is_active() && job.node_id == report.node_id) {
             return Err(Status::not_found("this node has no such job"));
         }
-        self.propose_for(Change::ReportVolumeJob(report)).await
+        self.propose_for_node(Change::ReportVolumeJob(report)).await
     }
 
     async fn report_volumes(
@@ -164,7 +166,7 @@ impl Control for Desk {
                 applied: Some(Applied::default()),
             }));
         }
-        self.propose_for(Change::ReportVolumes(report)).await
+        self.propose_for_node(Change::ReportVolumes(report)).await
     }
 
     async fn report_replication(
@@ -184,7 +186,7 @@ impl Control for Desk {
         {
             return Err(Status::not_found("this node has no part in such a copy"));
         }
-        self.propose_for(Change::ReportReplication(report)).await
+        self.propose_for_node(Change::ReportReplication(report)).await
     }
 
     async fn report_lease(&self, request: Request<ReportLease>) -> Result<Response<ProposeResponse>, Status> {
@@ -201,7 +203,7 @@ impl Control for Desk {
         {
             return Err(Status::not_found("this node has no part in such a lease"));
         }
-        self.propose_for(Change::ReportLease(report)).await
+        self.propose_for_node(Change::ReportLease(report)).await
     }
 
     async fn update_attachment(
@@ -211,6 +213,6 @@ impl Control for Desk {
         let node_id = caller(&request)?.node_id;
         let mut update = request.into_inner();
         update.node_id = node_id;
-        self.propose_for(Change::UpdateAttachment(update)).await
+        self.propose_for_node(Change::UpdateAttachment(update)).await
     }
 }

@@ -17,82 +17,85 @@ use tokio_util::sync::CancellationToken;
 use tonic::Extensions;
 use tonic::transport::server::Connected;
 
-use crate::rpc::core::joins::Joins;
-use crate::rpc::core::strangers::{Number, Source, Strangers, node_sources};
+use crate::rpc::core::joins::JoinLimiter;
+use crate::rpc::core::strangers::{ConnectionId, Source, UnauthenticatedConns, node_sources};
 
 /// Max bytes that an unauthenticated connection may send in total, so that it cannot exhaust memory. A join request takes a few kilobytes.
-pub const MAX_SENT: usize = 64 << 10;
+pub const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
 
-pub struct Door {
-    began: Instant,
+pub struct AdmissionControl {
+    started_at: Instant,
     inner: Mutex<Inner>,
 }
 
 #[derive(Default)]
 struct Inner {
-    strangers: Strangers<CancellationToken>,
-    joins: Joins,
+    unauthenticated: UnauthenticatedConns<CancellationToken>,
+    joins: JoinLimiter,
     /// The nodes' addresses according to the swarm's state.
     nodes: BTreeSet<Source>,
     /// The source of each node's latest authenticated connection. A NAT router may make it differ from the address in the state.
-    seen: BTreeMap<String, Source>,
+    last_sources: BTreeMap<String, Source>,
 }
 
-impl Default for Door {
-    fn default() -> Door {
-        Door {
-            began: Instant::now(),
+impl Default for AdmissionControl {
+    fn default() -> AdmissionControl {
+        AdmissionControl {
+            started_at: Instant::now(),
             inner: Mutex::default(),
         }
     }
 }
 
-impl Door {
+impl AdmissionControl {
     /// Registers a new connection, which is closed by cancelling `token`. If a limit is reached, this evicts an older connection or the new one.
-    pub fn enter(self: &Arc<Self>, address: IpAddr, token: &CancellationToken) -> Guest {
+    pub fn register(self: &Arc<Self>, address: IpAddr, token: &CancellationToken) -> ConnectionSlot {
         let source = Source::from(address);
         let mut inner = self.inner.lock();
-        let is_node = inner.nodes.contains(&source) || inner.seen.values().any(|seen| *seen == source);
-        let (number, closed) = inner.strangers.enter(source, is_node, token.clone());
+        let is_node =
+            inner.nodes.contains(&source) || inner.last_sources.values().any(|seen| *seen == source);
+        let (id, closed) = inner.unauthenticated.insert(source, is_node, token.clone());
         drop(inner);
         if let Some(closed) = closed {
             closed.cancel();
         }
-        Guest(Arc::new(GuestConnection {
-            door: self.clone(),
-            number,
+        ConnectionSlot(Arc::new(SlotInner {
+            admission: self.clone(),
+            id,
             source,
         }))
     }
 
     /// Records that the connection has authenticated as `node_id`, and frees its slot.
-    pub fn recognize(&self, guest: &Guest, node_id: &str) {
+    pub fn mark_authenticated(&self, slot: &ConnectionSlot, node_id: &str) {
         let mut inner = self.inner.lock();
-        inner.seen.insert(node_id.to_string(), guest.0.source);
-        inner.strangers.leave(guest.0.number);
+        inner.last_sources.insert(node_id.to_string(), slot.0.source);
+        inner.unauthenticated.remove(slot.0.id);
     }
 
     /// Updates the addresses of the swarm's nodes from the state.
-    pub fn learn(&self, state: &ClusterState) {
+    pub fn update_nodes(&self, state: &ClusterState) {
         let nodes = node_sources(state);
         let mut inner = self.inner.lock();
         inner.nodes = nodes;
-        inner.strangers.expect(state.nodes.len());
-        inner.seen.retain(|node_id, _| state.nodes.contains_key(node_id));
+        inner.unauthenticated.reserve_for_nodes(state.nodes.len());
+        inner
+            .last_sources
+            .retain(|node_id, _| state.nodes.contains_key(node_id));
     }
 
     /// Counts a join with a valid token against the rate limit, and protects the caller's connection from eviction.
     ///
     /// # Errors
     /// If too many nodes have joined recently, returns the time to wait.
-    pub fn join(&self, caller: &Extensions, token: &str) -> Result<(), Duration> {
-        let guest = caller.get::<Guest>();
+    pub fn admit_join(&self, caller: &Extensions, token: &str) -> Result<(), Duration> {
+        let slot = caller.get::<ConnectionSlot>();
         let mut inner = self.inner.lock();
         inner
             .joins
-            .count(guest.map(|guest| guest.0.source), token, self.began.elapsed())?;
-        if let Some(guest) = guest {
-            inner.strangers.joins(guest.0.number);
+            .try_acquire(slot.map(|slot| slot.0.source), token, self.started_at.elapsed())?;
+        if let Some(slot) = slot {
+            inner.unauthenticated.pin(slot.0.id);
         }
         Ok(())
     }
@@ -100,46 +103,46 @@ impl Door {
 
 /// The slot of an unauthenticated connection, as its calls see it. The slot is freed when the last clone is dropped.
 #[derive(Clone)]
-pub struct Guest(Arc<GuestConnection>);
+pub struct ConnectionSlot(Arc<SlotInner>);
 
-struct GuestConnection {
-    door: Arc<Door>,
-    number: Number,
+struct SlotInner {
+    admission: Arc<AdmissionControl>,
+    id: ConnectionId,
     source: Source,
 }
 
-impl Drop for GuestConnection {
+impl Drop for SlotInner {
     fn drop(&mut self) {
-        self.door.inner.lock().strangers.leave(self.number);
+        self.admission.inner.lock().unauthenticated.remove(self.id);
     }
 }
 
-/// The stream of an unauthenticated connection. It fails once the peer has sent more than [`MAX_SENT`] bytes.
-pub struct Limited<S> {
+/// The stream of an unauthenticated connection. It fails once the peer has sent more than [`MAX_UNAUTHENTICATED_BYTES`] bytes.
+pub struct LimitedStream<S> {
     stream: S,
-    guest: Guest,
-    left: usize,
+    slot: ConnectionSlot,
+    remaining: usize,
 }
 
-impl<S> Limited<S> {
-    pub fn new(stream: S, guest: Guest) -> Limited<S> {
-        Limited {
+impl<S> LimitedStream<S> {
+    pub fn new(stream: S, slot: ConnectionSlot) -> LimitedStream<S> {
+        LimitedStream {
             stream,
-            guest,
-            left: MAX_SENT,
+            slot,
+            remaining: MAX_UNAUTHENTICATED_BYTES,
         }
     }
 }
 
-impl<S> Connected for Limited<S> {
-    type ConnectInfo = Guest;
+impl<S> Connected for LimitedStream<S> {
+    type ConnectInfo = ConnectionSlot;
 
-    fn connect_info(&self) -> Guest {
-        self.guest.clone()
+    fn connect_info(&self) -> ConnectionSlot {
+        self.slot.clone()
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Limited<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -147,15 +150,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for Limited<S> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        match self.left.checked_sub(buffer.filled().len() - before) {
-            Some(left) => self.left = left,
+        match self.remaining.checked_sub(buffer.filled().len() - before) {
+            Some(left) => self.remaining = left,
             None => return Poll::Ready(Err(io::ErrorKind::QuotaExceeded.into())),
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Limited<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, Ready, ready};
 use parking_lot::Mutex;
-use skep_model::{CertNames, Roster, Subject};
+use skep_model::{CertClaims, Roster, Subject};
 use skep_orchestrator::trust::{Access, Denied, View};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -29,30 +29,30 @@ use crate::rpc::gate::Peer;
 include!(concat!(env!("OUT_DIR"), "/access.rs"));
 
 /// How long a connection stays open after its node has lost access, so that the response to a leave request can still arrive.
-const GRACE: Duration = Duration::from_secs(1);
+const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Minimum interval between two access checks of all connections.
-const LOOK: Duration = Duration::from_millis(100);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Max wait for a node change before checking anyway. The Raft membership can change without a change of the state.
-const RELOOK: Duration = Duration::from_secs(1);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Max time to produce a response, regardless of the caller's deadline.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The only method exempt from [`ANSWER_TIMEOUT`]. A snapshot's duration depends on its size and the link, and its sender sets the deadline.
-const SNAPSHOT: &str = "/skep.v1.Raft/InstallSnapshot";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The only method exempt from [`RESPONSE_TIMEOUT`]. A snapshot's duration depends on its size and the link, and its sender sets the deadline.
+const INSTALL_SNAPSHOT_PATH: &str = "/skep.v1.Raft/InstallSnapshot";
 
-/// Applies [`ANSWER_TIMEOUT`] to a response.
-fn in_time<E>(
+/// Applies [`RESPONSE_TIMEOUT`] to a response.
+fn with_response_timeout<E>(
     path: &str,
-    answer: impl Future<Output = Result<http::Response<Body>, E>> + Send + 'static,
+    response: impl Future<Output = Result<http::Response<Body>, E>> + Send + 'static,
 ) -> BoxFuture<'static, Result<http::Response<Body>, E>> {
-    if path == SNAPSHOT {
-        return Box::pin(answer);
+    if path == INSTALL_SNAPSHOT_PATH {
+        return Box::pin(response);
     }
     Box::pin(async {
-        let late = |_| Ok(Status::deadline_exceeded("the answer took too long").into_http());
-        tokio::time::timeout(ANSWER_TIMEOUT, answer)
+        let timed_out = |_| Ok(Status::deadline_exceeded("the answer took too long").into_http());
+        tokio::time::timeout(RESPONSE_TIMEOUT, response)
             .await
-            .unwrap_or_else(late)
+            .unwrap_or_else(timed_out)
     })
 }
 
@@ -65,7 +65,7 @@ pub struct Policy {
     pub max_message: usize,
 }
 
-fn policy_of(path: &str) -> Result<Policy, Status> {
+fn policy_for(path: &str) -> Result<Policy, Status> {
     let method = METHODS.iter().find(|(method, _)| *method == path);
     method
         .map(|(_, policy)| *policy)
@@ -74,12 +74,12 @@ fn policy_of(path: &str) -> Result<Policy, Status> {
 
 /// The caller's identity. It is in the extensions of every request that was authorized with a certificate.
 #[derive(Clone)]
-pub(super) struct Caller(pub Arc<CertNames>);
+pub(super) struct Caller(pub Arc<CertClaims>);
 
 /// Returns the subject of the caller's certificate.
 pub(super) fn caller<T>(request: &Request<T>) -> Result<Subject, Status> {
     let caller = request.extensions().get::<Caller>();
-    let caller = caller.ok_or_else(nobody)?;
+    let caller = caller.ok_or_else(unauthenticated)?;
     Ok(caller.0.subject.clone())
 }
 
@@ -88,44 +88,44 @@ pub(super) fn source<T>(request: &Request<T>) -> Option<IpAddr> {
     request.extensions().get::<Peer>()?.source
 }
 
-fn nobody() -> Status {
+fn unauthenticated() -> Status {
     Status::unauthenticated("this call needs a node certificate")
 }
 
 struct Connection {
-    names: Arc<CertNames>,
+    names: Arc<CertClaims>,
     level: Access,
     token: CancellationToken,
 }
 
 /// Authorizes calls and connections.
-pub struct Guard {
+pub struct Authorizer {
     group: Arc<Group>,
     cluster_id: String,
     /// The list of managers that this node received when it became a manager.
-    told: Roster,
+    initial_roster: Roster,
     /// Open connections of nodes.
     connections: Mutex<Vec<Connection>>,
     /// The budgets by node id. A budget outlives connections, so reconnecting does not refill it.
     budgets: Mutex<BTreeMap<String, Arc<Budget>>>,
 }
 
-impl Guard {
-    pub fn new(group: Arc<Group>, cluster_id: &str, told: Roster) -> Guard {
-        Guard {
+impl Authorizer {
+    pub fn new(group: Arc<Group>, cluster_id: &str, initial_roster: Roster) -> Authorizer {
+        Authorizer {
             group,
             cluster_id: cluster_id.to_string(),
-            told,
+            initial_roster,
             connections: Mutex::default(),
             budgets: Mutex::default(),
         }
     }
 
-    pub(super) fn is_of_this_swarm(&self, names: &CertNames) -> bool {
+    pub(super) fn is_of_this_swarm(&self, names: &CertClaims) -> bool {
         names.subject.cluster_id == self.cluster_id
     }
 
-    fn view<T>(&self, names: &CertNames, judge: impl FnOnce(&View<'_>) -> T) -> T {
+    fn with_view<T>(&self, names: &CertClaims, check: impl FnOnce(&View<'_>) -> T) -> T {
         let Subject { node_id, raft_id, .. } = &names.subject;
         let state = self.group.state().borrow().clone();
         let is_member = || {
@@ -134,32 +134,32 @@ impl Guard {
                 .get_node(raft_id)
                 .is_some_and(|m| m.node_id == *node_id)
         };
-        judge(&View {
+        check(&View {
             state: &state,
-            told: &self.told,
+            initial_roster: &self.initial_roster,
             is_member: *raft_id != 0 && is_member(),
             now: self.group.clock().now_s(),
         })
     }
 
     /// Checks that the certificate's holder currently has `access`.
-    pub(super) fn admit(&self, names: &CertNames, access: Access) -> Result<(), Denied> {
+    pub(super) fn admit(&self, names: &CertClaims, access: Access) -> Result<(), Denied> {
         if !self.is_of_this_swarm(names) {
             return Err(Denied::Removed);
         }
-        self.view(names, |view| view.admit(names, access))
+        self.with_view(names, |view| view.admit(names, access))
     }
 
-    fn level(&self, names: &CertNames) -> Option<Access> {
+    fn access_level(&self, names: &CertClaims) -> Option<Access> {
         if !self.is_of_this_swarm(names) {
             return None;
         }
-        self.view(names, |view| view.level(names))
+        self.with_view(names, |view| view.highest_access(names))
     }
 
     /// Tracks a connection, so that it is closed when its node loses access. Returns false if the node has no access at all.
-    pub(super) fn connected(&self, names: &Arc<CertNames>, token: &CancellationToken) -> bool {
-        let Some(level) = self.level(names) else {
+    pub(super) fn track_connection(&self, names: &Arc<CertClaims>, token: &CancellationToken) -> bool {
+        let Some(level) = self.access_level(names) else {
             return false;
         };
         self.connections.lock().push(Connection {
@@ -175,25 +175,25 @@ impl Guard {
         let mut state = self.group.state();
         loop {
             let nodes = state.borrow_and_update().nodes.clone();
-            self.look_at_connections();
+            self.check_connections();
             self.budgets
                 .lock()
                 .retain(|node_id, _| nodes.contains_key(node_id));
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(MIN_CHECK_INTERVAL).await;
             // Wait only for node changes. Task and service changes do not affect access, and are constant in a busy swarm.
             let changed = state.wait_for(|state| nodes.changes_to(&state.nodes).next().is_some());
-            if let Ok(Err(_)) = tokio::time::timeout(RELOOK, changed).await {
+            if let Ok(Err(_)) = tokio::time::timeout(MAX_CHECK_INTERVAL, changed).await {
                 return;
             }
         }
     }
 
-    fn look_at_connections(&self) {
+    fn check_connections(&self) {
         self.connections.lock().retain_mut(|connection| {
             if connection.token.is_cancelled() {
                 return false;
             }
-            match self.level(&connection.names) {
+            match self.access_level(&connection.names) {
                 // The level may have risen, if this manager's state has caught up with the certificate.
                 Some(level) if level >= connection.level => {
                     connection.level = level;
@@ -205,7 +205,7 @@ impl Guard {
             tracing::info!(node_id, "the node lost its place: closing a connection");
             let token = connection.token.clone();
             tokio::spawn(async move {
-                tokio::time::sleep(GRACE).await;
+                tokio::time::sleep(CLOSE_GRACE_PERIOD).await;
                 token.cancel();
             });
             false
@@ -230,9 +230,9 @@ impl Guard {
 
     /// Authorizes a request and limits its body. Methods for managers are not charged to a budget, because Raft must never wait.
     fn accept(&self, request: &mut http::Request<Body>) -> Result<Option<Arc<Call>>, Status> {
-        let policy = policy_of(request.uri().path())?;
+        let policy = policy_for(request.uri().path())?;
         let mut call = None;
-        if let Some(caller) = self.let_in(policy.access, request.extensions().get())? {
+        if let Some(caller) = self.authorize(policy.access, request.extensions().get())? {
             if policy.access < Access::Manager {
                 call = Some(self.budget(&caller.0.subject.node_id).open(policy.class)?);
             }
@@ -244,13 +244,15 @@ impl Guard {
     }
 
     /// Returns the caller's identity, or the reason why the call is denied.
-    fn let_in(&self, access: Access, peer: Option<&Peer>) -> Result<Option<Caller>, Status> {
+    fn authorize(&self, access: Access, peer: Option<&Peer>) -> Result<Option<Caller>, Status> {
         let Some(names) = peer.and_then(|peer| peer.names.clone()) else {
-            return (access == Access::Anyone).then_some(None).ok_or_else(nobody);
+            return (access == Access::Anyone)
+                .then_some(None)
+                .ok_or_else(unauthenticated);
         };
         // A caller with a certificate must still belong to the swarm, even for methods that are open to anyone.
         let access = match access {
-            Access::Anyone => Access::Leaver,
+            Access::Anyone => Access::LeavingNode,
             other => other,
         };
         match self.admit(&names, access) {
@@ -260,21 +262,23 @@ impl Guard {
     }
 }
 
-/// Returns the layer that puts [`Guarded`] in front of all services.
-pub(super) fn guarding(guard: Arc<Guard>) -> impl Layer<Routes, Service = Guarded<Routes>> + Clone {
-    layer_fn(move |inner| Guarded {
+/// Returns the layer that puts [`AuthorizationService`] in front of all services.
+pub(super) fn authorization_layer(
+    guard: Arc<Authorizer>,
+) -> impl Layer<Routes, Service = AuthorizationService<Routes>> + Clone {
+    layer_fn(move |inner| AuthorizationService {
         guard: guard.clone(),
         inner,
     })
 }
 
 #[derive(Clone)]
-pub(super) struct Guarded<S> {
-    guard: Arc<Guard>,
+pub(super) struct AuthorizationService<S> {
+    guard: Arc<Authorizer>,
     inner: S,
 }
 
-impl<S> Service<http::Request<Body>> for Guarded<S>
+impl<S> Service<http::Request<Body>> for AuthorizationService<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>>,
     S::Future: Send + 'static,
@@ -293,7 +297,7 @@ where
             Ok(call) => {
                 let uri = request.uri().clone();
                 let response = self.inner.call(request);
-                Either::Left(in_time(uri.path(), async move {
+                Either::Left(with_response_timeout(uri.path(), async move {
                     Ok(response.await?.map(|body| budget::hold_until_sent(body, call)))
                 }))
             }
@@ -310,11 +314,11 @@ mod tests {
     async fn only_a_snapshot_may_take_long() {
         for (path, _) in METHODS {
             let slow = async {
-                tokio::time::sleep(10 * ANSWER_TIMEOUT).await;
+                tokio::time::sleep(10 * RESPONSE_TIMEOUT).await;
                 Ok::<_, Status>(http::Response::new(Body::empty()))
             };
-            let answer = in_time(path, slow).await.unwrap();
-            let is_cut = Status::from_header_map(answer.headers()).is_some();
+            let response = with_response_timeout(path, slow).await.unwrap();
+            let is_cut = Status::from_header_map(response.headers()).is_some();
             assert_eq!(is_cut, !path.ends_with("/InstallSnapshot"), "{path}");
         }
     }

@@ -5,8 +5,8 @@ use skep_model::id::object_id;
 use skep_model::{Cluster, Role};
 use tonic::{Extensions, Status};
 
-use super::Desk;
-use crate::ca::invitation::{Invitation, invitation, token_digest};
+use super::ServerState;
+use crate::ca::invitation::{TokenGrant, token_digest, validate_token};
 use crate::ca::names::role_name;
 use crate::ca::token;
 
@@ -17,27 +17,27 @@ pub fn node_id(csr_pem: &str) -> String {
     object_id(bytes)
 }
 
-impl Desk {
+impl ServerState {
     /// Returns the role that the caller's token grants. `awaited_as` is set if the token belongs to an awaited node.
-    pub(super) fn invited(
+    pub(super) fn check_token(
         &self,
         cluster: &Cluster,
         caller: &Extensions,
         text: &str,
         awaited_as: Option<Role>,
-    ) -> Result<Invitation, Status> {
-        let awaited = awaited_as.map(|role| Invitation {
+    ) -> Result<TokenGrant, Status> {
+        let awaited = awaited_as.map(|role| TokenGrant {
             role,
             join_token: String::new(),
         });
         let invitation = awaited
-            .or_else(|| invitation(cluster, text, self.group.clock().now()))
+            .or_else(|| validate_token(cluster, text, self.group.clock().now()))
             .ok_or_else(|| Status::invalid_argument(token::InvalidToken.to_string()))?;
         let name = match invitation.join_token.as_str() {
             "" => role_name(invitation.role),
             id => id,
         };
-        let counted = self.door.join(caller, name);
+        let counted = self.admission.admit_join(caller, name);
         counted.map_err(|wait| {
             let seconds = wait.as_secs() + 1;
             Status::failed_precondition(format!(
@@ -48,10 +48,11 @@ impl Desk {
     }
 
     /// Returns the id and Raft id of a node that was created for this key but never received the response. Its retry does not use up the token again. An awaited node has an id other than `node_id`.
-    pub(super) fn created_before(&self, node_id: &str, key: &[u8]) -> Option<(String, u64)> {
+    pub(super) fn find_created_node(&self, node_id: &str, key: &[u8]) -> Option<(String, u64)> {
         let state = self.group.state().borrow().clone();
         let mut nodes = state.nodes.values();
-        let node = nodes.find(|node| (node.id == node_id || node.awaited_as.is_some()) && node.key == key)?;
+        let node =
+            nodes.find(|node| (node.id == node_id || node.imported_role.is_some()) && node.key == key)?;
         (!node.had_session).then(|| (node.id.clone(), node.raft_id))
     }
 }

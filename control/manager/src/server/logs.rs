@@ -9,23 +9,26 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::guard::caller;
-use super::{Desk, first_message};
+use super::{ServerState, first_message};
 use crate::node_requests::LogError;
 use crate::rpc::wire::logs_server::Logs;
 use crate::rpc::wire::*;
 
 /// Number of chunks buffered for a slow reader. The node's stream waits when the buffer is full.
-const PIECES: usize = 8;
+const CHUNK_QUEUE_SIZE: usize = 8;
 
 #[tonic::async_trait]
-impl Logs for Desk {
+impl Logs for ServerState {
     async fn forward(
         &self,
         request: Request<ForwardLogRequest>,
     ) -> Result<Response<ForwardResponse>, Status> {
         let ForwardLogRequest { node_id, request } = request.into_inner();
         let order = request.unwrap_or_default();
-        let ordered = self.lead.dispatcher.pass_on(&node_id, ManagerMessage::Log(order));
+        let ordered = self
+            .lead
+            .dispatcher
+            .forward_request(&node_id, ManagerMessage::Log(order));
         Ok(Response::new(ordered.await))
     }
 
@@ -36,42 +39,46 @@ impl Logs for Desk {
         request: Request<Streaming<LogChunk>>,
     ) -> Result<Response<Self::PublishStream>, Status> {
         let node_id = caller(&request)?.node_id;
-        let mut pieces = request.into_inner();
-        let first = first_message(&mut pieces, "a log begins with its order").await?;
-        let nobody = || Status::not_found("nobody waits for this log");
-        let waiting = self.orders.logs.take(&first.id, &node_id).ok_or_else(nobody)?;
-        let (reader, log) = mpsc::channel(PIECES);
-        waiting.send(log).map_err(|_| nobody())?;
-        let (open, answer) = mpsc::channel(1);
+        let mut chunks = request.into_inner();
+        let first = first_message(&mut chunks, "a log begins with its order").await?;
+        let not_found = || Status::not_found("nobody waits for this log");
+        let waiting = self
+            .node_requests
+            .logs
+            .take(&first.id, &node_id)
+            .ok_or_else(not_found)?;
+        let (reader, log) = mpsc::channel(CHUNK_QUEUE_SIZE);
+        waiting.send(log).map_err(|_| not_found())?;
+        let (open, response) = mpsc::channel(1);
         tokio::spawn(async move {
             tokio::select! {
-                () = hand_on(pieces, &reader, &node_id) => {}
+                () = forward_log(chunks, &reader, &node_id) => {}
                 () = reader.closed() => {}
                 () = open.closed() => {}
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(answer))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(response))))
     }
 }
 
 /// Forwards chunks to `reader` until the log ends or fails. A slow reader causes backpressure on the node.
-async fn hand_on(
-    mut pieces: Streaming<LogChunk>,
+async fn forward_log(
+    mut chunks: Streaming<LogChunk>,
     reader: &mpsc::Sender<Result<Vec<u8>, LogError>>,
     node_id: &str,
 ) {
     loop {
-        let piece = match pieces.message().await {
+        let chunk = match chunks.message().await {
             Ok(None) => return,
-            Ok(Some(piece)) if !piece.failure.is_empty() => Err(LogError::Unreadable(piece.failure)),
-            Ok(Some(piece)) => Ok(piece.data),
+            Ok(Some(chunk)) if !chunk.failure.is_empty() => Err(LogError::Unreadable(chunk.failure)),
+            Ok(Some(chunk)) => Ok(chunk.data),
             Err(status) => {
                 tracing::debug!(node_id, error = status.message(), "a log broke off");
-                Err(LogError::Broken(node_id.to_string()))
+                Err(LogError::Disconnected(node_id.to_string()))
             }
         };
-        let ends = piece.is_err();
-        if reader.send(piece).await.is_err() || ends {
+        let ends = chunk.is_err();
+        if reader.send(chunk).await.is_err() || ends {
             return;
         }
     }

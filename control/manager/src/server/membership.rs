@@ -1,12 +1,12 @@
 //! Receives the calls with which a manager joins Raft or a node leaves the swarm. Refuses a call to leave if the caller runs on a copy
 //! of another node's disk. Passes all other calls to `leader/{joins,members}.rs`, which have the rules, timeouts and error texts.
 
-use skep_model::{Code, Refused};
+use skep_model::{Code, Rejection};
 use tonic::{Request, Response, Status};
 
-use super::Desk;
+use super::ServerState;
 use super::guard::{caller, source};
-use crate::leader::joins::Joining;
+use crate::leader::joins::JoinStatus;
 use crate::leader::members::MemberError;
 use crate::rpc::wire::membership_server::Membership;
 use crate::rpc::wire::*;
@@ -22,9 +22,9 @@ fn reply(result: Result<MembershipResponse, MemberError>) -> Result<Response<Mem
     match result {
         Ok(reply) => Ok(Response::new(reply)),
         Err(MemberError::NotLeading) => Ok(Response::new(MembershipResponse::default())),
-        Err(error) if error.is_passing() => Err(Status::unavailable(error.to_string())),
+        Err(error) if error.is_transient() => Err(Status::unavailable(error.to_string())),
         Err(error) => Ok(Response::new(MembershipResponse {
-            refused: Some(Refused {
+            refused: Some(Rejection {
                 code: Code::FailedPrecondition as i32,
                 message: error.to_string(),
             }),
@@ -34,16 +34,16 @@ fn reply(result: Result<MembershipResponse, MemberError>) -> Result<Response<Mem
 }
 
 #[tonic::async_trait]
-impl Membership for Desk {
+impl Membership for ServerState {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<MembershipResponse>, Status> {
         let node_id = caller(&request)?.node_id;
         let address = request.into_inner().manager_address;
         let address = Some(address.as_str()).filter(|address| !address.is_empty());
         let joining = self.lead.joins.join(&node_id, address).await;
         reply(joining.map(|joining| MembershipResponse {
-            done: joining == Joining::Voter,
+            done: joining == JoinStatus::Voter,
             refused: None,
-            is_catching_up: joining == Joining::CatchingUp,
+            is_catching_up: joining == JoinStatus::CatchingUp,
         }))
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::{chain, next_connection};
-use skep_model::MAX_MESSAGE;
+use skep_model::MAX_MESSAGE_SIZE;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -22,13 +22,13 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use super::Desk;
-use super::door::{Guest, Limited, MAX_SENT};
-use super::guard::guarding;
+use super::ServerState;
+use super::door::{ConnectionSlot, LimitedStream, MAX_UNAUTHENTICATED_BYTES};
+use super::guard::authorization_layer;
 use crate::ca::Identity;
-use crate::rpc::channel::{PATIENCE, limit_unacknowledged};
+use crate::rpc::channel::{SESSION_TIMEOUT, set_user_timeout};
 use crate::rpc::gate::{Closable, Peer};
-use crate::rpc::tls::{self, PULSES, TlsError};
+use crate::rpc::tls::{self, HEARTBEAT_ALPN, TlsError};
 use crate::rpc::wire::ca_server::CaServer;
 use crate::rpc::wire::control_server::ControlServer;
 use crate::rpc::wire::dispatcher_server::DispatcherServer;
@@ -42,21 +42,21 @@ pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the host of a caller may take to acknowledge a ping.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Max lifetime of an unauthenticated connection. A join may wait this long for the leader.
-const STRANGER_LIFE: Duration = Duration::from_secs(30);
+const UNAUTHENTICATED_MAX_AGE: Duration = Duration::from_secs(30);
 /// Max message size on an unauthenticated connection, in bytes.
-const STRANGER_MESSAGE: usize = 32 << 10;
+const UNAUTHENTICATED_MAX_MESSAGE: usize = 32 << 10;
 /// Max concurrent calls on an unauthenticated connection. A joining node needs only one.
-const STRANGER_CALLS: u32 = 2;
-const STRANGER_HEADERS: u32 = 8 << 10;
+const UNAUTHENTICATED_MAX_STREAMS: u32 = 2;
+const UNAUTHENTICATED_MAX_HEADER_BYTES: u32 = 8 << 10;
 /// Max reset HTTP/2 streams that await cleanup on an unauthenticated connection.
-const STRANGER_RESETS: usize = 4;
+const UNAUTHENTICATED_MAX_RESETS: usize = 4;
 /// Minimum interval between refreshes of the list of node addresses.
-const LEARN: Duration = Duration::from_secs(1);
+const ADDRESS_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Capacity of each queue of accepted connections that wait for a server.
-const QUEUE: usize = 16;
+const ACCEPT_QUEUE_SIZE: usize = 16;
 /// How many times [`bind`] retries a port that is in use, and the delay before each retry.
 const BIND_RETRIES: u32 = 30;
-const BIND_PAUSE: Duration = Duration::from_millis(50);
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Debug, thiserror::Error)]
 #[error("listen on {address}")]
@@ -74,7 +74,7 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, ServerError> {
     loop {
         match TcpListener::bind(address).await {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && retries.next().is_some() => {
-                tokio::time::sleep(BIND_PAUSE).await;
+                tokio::time::sleep(BIND_RETRY_DELAY).await;
             }
             bound => return bound.map_err(|source| ServerError { address, source }),
         }
@@ -87,14 +87,14 @@ pub type Stream = Closable<TlsStream<TcpStream>>;
 #[derive(Clone)]
 struct Servers {
     nodes: mpsc::Sender<io::Result<Stream>>,
-    pulses: mpsc::Sender<Stream>,
-    strangers: mpsc::Sender<io::Result<Limited<Stream>>>,
+    heartbeats: mpsc::Sender<Stream>,
+    unauthenticated: mpsc::Sender<io::Result<LimitedStream<Stream>>>,
 }
 
 impl Servers {
     /// Passes an authenticated connection to the right server. Returns false if that server has stopped.
-    async fn take(&self, stream: Stream, is_manager: bool) -> bool {
-        if !is_for_pulses(&stream) {
+    async fn dispatch(&self, stream: Stream, is_manager: bool) -> bool {
+        if !is_heartbeat_connection(&stream) {
             return self.nodes.send(Ok(stream)).await.is_ok();
         }
         // Only managers may use the heartbeat thread.
@@ -102,31 +102,31 @@ impl Servers {
             tracing::debug!("closed a heartbeat connection from a non-manager");
             return true;
         }
-        self.pulses.send(stream).await.is_ok()
+        self.heartbeats.send(stream).await.is_ok()
     }
 }
 
-/// Serves until `stop` is cancelled. Heartbeat connections are accepted here, but served by [`super::serve_pulses`].
+/// Serves until `stop` is cancelled. Heartbeat connections are accepted here, but served by [`super::serve_heartbeats`].
 pub async fn serve(
     listener: TcpListener,
-    desk: Arc<Desk>,
+    server_state: Arc<ServerState>,
     identity: watch::Receiver<Identity>,
-    pulses: mpsc::Sender<Stream>,
+    heartbeats: mpsc::Sender<Stream>,
     stop: CancellationToken,
 ) {
-    let (nodes, from_nodes) = mpsc::channel(QUEUE);
-    let (strangers, from_strangers) = mpsc::channel(QUEUE);
+    let (nodes, from_nodes) = mpsc::channel(ACCEPT_QUEUE_SIZE);
+    let (unauthenticated, from_unauthenticated) = mpsc::channel(ACCEPT_QUEUE_SIZE);
     let servers = Servers {
         nodes,
-        pulses,
-        strangers,
+        heartbeats,
+        unauthenticated,
     };
-    let accepting = accept(listener, desk.clone(), identity, servers);
+    let accepting = accept(listener, server_state.clone(), identity, servers);
     let result = tokio::select! {
         () = stop.cancelled() => Ok(()),
         () = accepting => Ok(()),
-        result = serve_nodes(desk.clone(), from_nodes) => result,
-        result = serve_strangers(desk, from_strangers) => result,
+        result = serve_nodes(server_state.clone(), from_nodes) => result,
+        result = serve_unauthenticated(server_state, from_unauthenticated) => result,
     };
     if let Err(error) = result {
         tracing::error!(error = %chain(&error), "node RPC ended");
@@ -134,21 +134,21 @@ pub async fn serve(
 }
 
 async fn serve_nodes(
-    desk: Arc<Desk>,
+    server_state: Arc<ServerState>,
     incoming: mpsc::Receiver<io::Result<Stream>>,
 ) -> Result<(), tonic::transport::Error> {
     // The generated servers have these methods, but share no trait.
     macro_rules! service {
         ($server:ident) => {
-            $server::from_arc(desk.clone())
-                .max_decoding_message_size(MAX_MESSAGE)
-                .max_encoding_message_size(MAX_MESSAGE)
+            $server::from_arc(server_state.clone())
+                .max_decoding_message_size(MAX_MESSAGE_SIZE)
+                .max_encoding_message_size(MAX_MESSAGE_SIZE)
         };
     }
     Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(PATIENCE))
-        .layer(guarding(desk.guard.clone()))
+        .http2_keepalive_timeout(Some(SESSION_TIMEOUT))
+        .layer(authorization_layer(server_state.guard.clone()))
         .add_service(service!(RaftServer))
         .add_service(service!(ControlServer))
         .add_service(service!(CaServer))
@@ -160,25 +160,25 @@ async fn serve_nodes(
         .await
 }
 
-async fn serve_strangers(
-    desk: Arc<Desk>,
-    incoming: mpsc::Receiver<io::Result<Limited<Stream>>>,
+async fn serve_unauthenticated(
+    server_state: Arc<ServerState>,
+    incoming: mpsc::Receiver<io::Result<LimitedStream<Stream>>>,
 ) -> Result<(), tonic::transport::Error> {
-    let guard = guarding(desk.guard.clone());
-    let authority = CaServer::from_arc(desk).max_decoding_message_size(STRANGER_MESSAGE);
+    let guard = authorization_layer(server_state.guard.clone());
+    let authority = CaServer::from_arc(server_state).max_decoding_message_size(UNAUTHENTICATED_MAX_MESSAGE);
     let refuse = || async {
         let status = Status::unauthenticated("this call needs a node certificate");
         status.into_http::<Body>()
     };
     let only_authority = Routes::new(authority).into_axum_router().fallback(refuse);
     Server::builder()
-        .initial_stream_window_size(STRANGER_MESSAGE as u32)
-        .initial_connection_window_size(MAX_SENT as u32)
-        .max_concurrent_streams(STRANGER_CALLS)
-        .http2_max_header_list_size(STRANGER_HEADERS)
-        .http2_max_pending_accept_reset_streams(Some(STRANGER_RESETS))
-        .http2_max_local_error_reset_streams(Some(STRANGER_RESETS))
-        .max_connection_age(STRANGER_LIFE)
+        .initial_stream_window_size(UNAUTHENTICATED_MAX_MESSAGE as u32)
+        .initial_connection_window_size(MAX_UNAUTHENTICATED_BYTES as u32)
+        .max_concurrent_streams(UNAUTHENTICATED_MAX_STREAMS)
+        .http2_max_header_list_size(UNAUTHENTICATED_MAX_HEADER_BYTES)
+        .http2_max_pending_accept_reset_streams(Some(UNAUTHENTICATED_MAX_RESETS))
+        .http2_max_local_error_reset_streams(Some(UNAUTHENTICATED_MAX_RESETS))
+        .max_connection_age(UNAUTHENTICATED_MAX_AGE)
         .max_connection_age_grace(Duration::ZERO)
         .layer(guard)
         .add_routes(Routes::from(only_authority))
@@ -186,23 +186,25 @@ async fn serve_strangers(
         .await
 }
 
-/// Accepts connections. Each handshake runs in its own task, so none blocks this loop. [`super::door::Door`] limits their number.
+/// Accepts connections. Each handshake runs in its own task, so none blocks this loop. [`super::door::AdmissionControl`] limits their number.
 async fn accept(
     listener: TcpListener,
-    desk: Arc<Desk>,
+    server_state: Arc<ServerState>,
     mut identity: watch::Receiver<Identity>,
     servers: Servers,
 ) {
-    let mut state = desk.group.state();
+    let mut state = server_state.group.state();
     state.mark_changed();
-    let mut learned: Option<Instant> = None;
+    let mut refreshed_at: Option<Instant> = None;
     let mut acceptor = None;
     loop {
         let (stream, address) = next_connection(&listener).await;
-        if learned.is_none_or(|at| at.elapsed() >= LEARN) && state.has_changed().unwrap_or(false) {
-            learned = Some(Instant::now());
+        if refreshed_at.is_none_or(|at| at.elapsed() >= ADDRESS_REFRESH_INTERVAL)
+            && state.has_changed().unwrap_or(false)
+        {
+            refreshed_at = Some(Instant::now());
             let state = state.borrow_and_update().clone();
-            desk.door.learn(&state);
+            server_state.admission.update_nodes(&state);
         }
         if acceptor.is_none() || identity.has_changed().unwrap_or(false) {
             acceptor = acceptor_for(&identity.borrow_and_update()).or(acceptor);
@@ -210,12 +212,12 @@ async fn accept(
         let Some(acceptor) = acceptor.clone() else {
             continue;
         };
-        let token = desk.gate.token();
-        let guest = desk.door.enter(address.ip(), &token);
-        let (desk, servers) = (desk.clone(), servers.clone());
+        let token = server_state.gate.token();
+        let slot = server_state.admission.register(address.ip(), &token);
+        let (server_state, servers) = (server_state.clone(), servers.clone());
         tokio::spawn(async move {
-            let greeting = greet(stream, acceptor, &desk, guest, &token, servers);
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, token.run_until_cancelled(greeting)).await {
+            let handshaking = handshake(stream, acceptor, &server_state, slot, &token, servers);
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, token.run_until_cancelled(handshaking)).await {
                 Ok(Some(Ok(()))) => {}
                 Ok(Some(Err(error))) => {
                     tracing::debug!(%address, error = %chain(&error), "TLS handshake failed");
@@ -228,7 +230,7 @@ async fn accept(
 }
 
 fn acceptor_for(identity: &Identity) -> Option<TlsAcceptor> {
-    let config: Result<_, TlsError> = tls::server(identity);
+    let config: Result<_, TlsError> = tls::server_config(identity);
     match config {
         Ok(config) => Some(TlsAcceptor::from(Arc::new(config))),
         Err(error) => {
@@ -239,22 +241,22 @@ fn acceptor_for(identity: &Identity) -> Option<TlsAcceptor> {
 }
 
 /// How long a removed node's connection stays open, so that the node can learn why it is refused.
-const FAREWELL: Duration = Duration::from_secs(2);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Performs the TLS handshake, then passes the connection to a server according to its certificate.
-async fn greet(
+async fn handshake(
     stream: TcpStream,
     acceptor: TlsAcceptor,
-    desk: &Desk,
-    guest: Guest,
+    server_state: &ServerState,
+    slot: ConnectionSlot,
     token: &CancellationToken,
     servers: Servers,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    limit_unacknowledged(&stream, KEEPALIVE_TIMEOUT)?;
+    set_user_timeout(&stream, KEEPALIVE_TIMEOUT)?;
     let source = stream.peer_addr()?.ip().to_canonical();
     let stream = acceptor.accept(stream).await?;
-    let names = tls::names_of(stream.get_ref().1.peer_certificates()).map(Arc::new);
+    let names = tls::peer_names(stream.get_ref().1.peer_certificates()).map(Arc::new);
     let peer = Peer {
         names: names.clone(),
         source: Some(source),
@@ -262,39 +264,39 @@ async fn greet(
     let stream = Closable::new(stream, token.clone(), peer);
     let is_taken = match names {
         None => servers
-            .strangers
-            .send(Ok(Limited::new(stream, guest)))
+            .unauthenticated
+            .send(Ok(LimitedStream::new(stream, slot)))
             .await
             .is_ok(),
         Some(names) => {
             let node_id = &names.subject.node_id;
-            if desk.guard.has_max_connections(node_id) {
+            if server_state.guard.has_max_connections(node_id) {
                 return Err(io::Error::other(format!(
                     "node {node_id} has too many connections"
                 )));
             }
-            if !desk.guard.connected(&names, token) {
+            if !server_state.guard.track_connection(&names, token) {
                 tracing::info!(
                     node_id,
                     "refused a connection of a node that is none of the swarm"
                 );
-                if !desk.guard.is_of_this_swarm(&names) {
+                if !server_state.guard.is_of_this_swarm(&names) {
                     return Ok(());
                 }
                 // Keep the connection briefly, so that any call gets the reason for the refusal. It occupies an unauthenticated slot meanwhile.
                 let token = token.clone();
                 tokio::spawn(async move {
-                    tokio::time::sleep(FAREWELL).await;
+                    tokio::time::sleep(LINGER_TIMEOUT).await;
                     token.cancel();
-                    drop(guest);
+                    drop(slot);
                 });
-                return match servers.take(stream, false).await {
+                return match servers.dispatch(stream, false).await {
                     true => Ok(()),
                     false => Err(io::ErrorKind::ConnectionAborted.into()),
                 };
             }
-            desk.door.recognize(&guest, node_id);
-            servers.take(stream, names.subject.raft_id != 0).await
+            server_state.admission.mark_authenticated(&slot, node_id);
+            servers.dispatch(stream, names.subject.raft_id != 0).await
         }
     };
     if !is_taken {
@@ -304,8 +306,8 @@ async fn greet(
 }
 
 /// Whether the client negotiated the heartbeat protocol (ALPN).
-fn is_for_pulses(stream: &Stream) -> bool {
-    stream.get_ref().get_ref().1.alpn_protocol() == Some(PULSES)
+fn is_heartbeat_connection(stream: &Stream) -> bool {
+    stream.get_ref().get_ref().1.alpn_protocol() == Some(HEARTBEAT_ALPN)
 }
 
 #[cfg(test)]
@@ -317,7 +319,7 @@ mod tests {
         let address = skep_sim::free_address();
         let former = bind(address).await.unwrap();
         let (bound, ()) = tokio::join!(bind(address), async {
-            tokio::time::sleep(BIND_PAUSE).await;
+            tokio::time::sleep(BIND_RETRY_DELAY).await;
             drop(former);
         });
         bound.unwrap();

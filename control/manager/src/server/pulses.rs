@@ -11,19 +11,19 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 
-use super::Desk;
-use super::guard::guarding;
+use super::ServerState;
+use super::guard::authorization_layer;
 use super::port::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Stream};
 use crate::rpc::wire::raft_server::RaftServer;
 
 /// Serves until `accepted` is closed. Call this on the heartbeat thread.
-pub async fn serve_pulses(desk: Arc<Desk>, accepted: mpsc::Receiver<Stream>) {
-    let incoming = ReceiverStream::new(accepted).map(take_over);
+pub async fn serve_heartbeats(server: Arc<ServerState>, accepted: mpsc::Receiver<Stream>) {
+    let incoming = ReceiverStream::new(accepted).map(reregister);
     let serving = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .layer(guarding(desk.guard.clone()))
-        .add_service(RaftServer::from_arc(desk))
+        .layer(authorization_layer(server.guard.clone()))
+        .add_service(RaftServer::from_arc(server))
         .serve_with_incoming(incoming);
     if let Err(error) = serving.await {
         tracing::error!(error = %chain(&error), "the heartbeat server failed");
@@ -31,7 +31,7 @@ pub async fn serve_pulses(desk: Arc<Desk>, accepted: mpsc::Receiver<Stream>) {
 }
 
 /// Moves the socket from the runtime that accepted it to this thread's runtime.
-fn take_over(mut stream: Stream) -> io::Result<Stream> {
+fn reregister(mut stream: Stream) -> io::Result<Stream> {
     let socket = stream.get_mut().get_mut().0;
     let same = std::net::TcpStream::from(socket.as_fd().try_clone_to_owned()?);
     *socket = TcpStream::from_std(same)?;

@@ -6,21 +6,21 @@ use skep_model::Subject;
 use skep_orchestrator::trust::Access;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::Desk;
+use super::ServerState;
 use super::guard::{Caller, caller};
-use crate::raft::admit::{admit_snapshot, stopped};
+use crate::raft::admit::{admit_snapshot, stopped_status};
 use crate::raft::answer;
 use crate::raft::hand_over::take_over;
-use crate::raft::meet::met;
+use crate::raft::meet::handle_announcement;
 use crate::raft::types::*;
 use crate::rpc::wire::raft_server::Raft;
 use crate::rpc::wire::*;
 
 /// Max snapshot size in bytes. It exceeds any real state, and bounds the memory that a peer can make this manager use.
-const MAX_SNAPSHOT: usize = 1 << 30;
+const MAX_SNAPSHOT_SIZE: usize = 1 << 30;
 
 /// Checks that the sender named in a request matches the caller's certificate.
-fn speaks_as(caller: &Subject, raft_id: u64) -> Result<(), Status> {
+fn check_sender(caller: &Subject, raft_id: u64) -> Result<(), Status> {
     if caller.raft_id == raft_id {
         return Ok(());
     }
@@ -30,9 +30,9 @@ fn speaks_as(caller: &Subject, raft_id: u64) -> Result<(), Status> {
     )))
 }
 
-impl Desk {
+impl ServerState {
     /// Checks that the request is addressed to this member. A manager that was offline may still use an earlier Raft id of this node. This member lacks that member's log, so its response must not be counted for the old id.
-    fn is_meant(&self, to: u64) -> Result<(), Status> {
+    fn check_recipient(&self, to: u64) -> Result<(), Status> {
         let own = self.group.raft_id();
         if to == own {
             return Ok(());
@@ -44,23 +44,23 @@ impl Desk {
 }
 
 #[tonic::async_trait]
-impl Raft for Desk {
+impl Raft for ServerState {
     async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendResponse>, Status> {
-        speaks_as(
+        check_sender(
             &caller(&request)?,
             request.get_ref().vote.unwrap_or_default().leader,
         )?;
-        self.is_meant(request.get_ref().to)?;
+        self.check_recipient(request.get_ref().to)?;
         let reply = answer::append(&self.group, request.into_inner()).await?;
         Ok(Response::new(reply))
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
-        speaks_as(
+        check_sender(
             &caller(&request)?,
             request.get_ref().vote.unwrap_or_default().leader,
         )?;
-        self.is_meant(request.get_ref().to)?;
+        self.check_recipient(request.get_ref().to)?;
         let reply = answer::vote(&self.group, request.into_inner()).await?;
         Ok(Response::new(reply))
     }
@@ -79,12 +79,12 @@ impl Raft for Desk {
         let (Some(vote), Some(meta)) = (first.vote, first.meta) else {
             return Err(Status::invalid_argument("a snapshot stream without head"));
         };
-        speaks_as(&names.subject, vote.leader)?;
-        self.is_meant(first.to)?;
+        check_sender(&names.subject, vote.leader)?;
+        self.check_recipient(first.to)?;
         tracing::info!(from = names.subject.node_id, "receiving a snapshot");
         let mut data = first.data;
         while let Some(chunk) = chunks.message().await? {
-            if data.len() + chunk.data.len() > MAX_SNAPSHOT {
+            if data.len() + chunk.data.len() > MAX_SNAPSHOT_SIZE {
                 return Err(Status::resource_exhausted("the snapshot is too large"));
             }
             data.extend_from_slice(&chunk.data);
@@ -101,7 +101,7 @@ impl Raft for Desk {
     }
 
     async fn discover(&self, request: Request<PeerAddresses>) -> Result<Response<PeerAddresses>, Status> {
-        let reply = met(&self.group, &caller(&request)?, request.get_ref());
+        let reply = handle_announcement(&self.group, &caller(&request)?, request.get_ref());
         Ok(Response::new(reply))
     }
 
@@ -113,7 +113,7 @@ impl Raft for Desk {
                 "only the leader gives its place away",
             ));
         }
-        take_over(&self.group).await.map_err(stopped)?;
+        take_over(&self.group).await.map_err(stopped_status)?;
         Ok(Response::new(()))
     }
 
@@ -121,9 +121,12 @@ impl Raft for Desk {
         &self,
         request: Request<HeartbeatRequest>,
     ) -> Result<Response<HeartbeatResponse>, Status> {
-        speaks_as(&caller(&request)?, request.get_ref().leader)?;
-        self.is_meant(request.get_ref().to)?;
-        Ok(Response::new(answer::pulse(&self.group, request.into_inner())))
+        check_sender(&caller(&request)?, request.get_ref().leader)?;
+        self.check_recipient(request.get_ref().to)?;
+        Ok(Response::new(answer::heartbeat(
+            &self.group,
+            request.into_inner(),
+        )))
     }
 
     async fn pre_vote(&self, request: Request<PreVoteRequest>) -> Result<Response<PreVoteResponse>, Status> {

@@ -10,8 +10,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::budget::Budget;
 use super::guard::{caller, source};
-use super::{Desk, first_message};
-use crate::raft::recall::hear_node;
+use super::{ServerState, first_message};
+use crate::raft::recall::check_node_index;
 use crate::rpc::wire::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
 use crate::rpc::{contents, pieces};
@@ -25,27 +25,27 @@ async fn receive(
     budget: &Budget,
 ) -> Result<Option<AgentMessage>, Status> {
     while let Some(message) = messages.message().await? {
-        let Some(word) = message.message else { continue };
-        let cost = match &word {
+        let Some(payload) = message.message else { continue };
+        let cost = match &payload {
             AgentMessage::Status(_) => HELLO_COST,
             AgentMessage::Report(report) => report.decoded_overhead(),
             AgentMessage::Heartbeat(_) | AgentMessage::Applied(_) => 0,
         };
         budget.spend(cost).await;
-        return Ok(Some(word));
+        return Ok(Some(payload));
     }
     Ok(None)
 }
 
-fn say(word: ManagerMessage) -> ManagerToNode {
+fn wrap_message(word: ManagerMessage) -> ManagerToNode {
     ManagerToNode { message: Some(word) }
 }
 
-impl Desk {
+impl ServerState {
     fn redirect(&self) -> Redirect {
         let leader = self.group.leader().borrow().clone();
-        let moves = self.group.peers().dialer().moves();
-        let address = leader.map(|leader| moves.follow(&leader.node_id, &leader.address));
+        let overrides = self.group.peers().dialer().overrides();
+        let address = leader.map(|leader| overrides.resolve(&leader.node_id, &leader.address));
         Redirect {
             leader: address.unwrap_or_default(),
         }
@@ -53,7 +53,7 @@ impl Desk {
 }
 
 #[tonic::async_trait]
-impl Dispatcher for Desk {
+impl Dispatcher for ServerState {
     type SessionStream = Pin<Box<dyn Stream<Item = Result<ManagerToNode, Status>> + Send>>;
 
     async fn get_leader(&self, _: Request<()>) -> Result<Response<Redirect>, Status> {
@@ -65,44 +65,46 @@ impl Dispatcher for Desk {
         request: Request<Streaming<NodeToManager>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (node_id, source) = (caller(&request)?.node_id, source(&request));
-        let mut words = request.into_inner();
-        let first = first_message(&mut words, "a session begins with NodeStatus").await?;
+        let mut messages = request.into_inner();
+        let first = first_message(&mut messages, "a session begins with NodeStatus").await?;
         let Some(AgentMessage::Status(mut hello)) = first.message else {
             return Err(Status::invalid_argument("a session begins with NodeStatus"));
         };
-        level::admits(&self.group.state().borrow(), hello.newest_level)
+        level::check_node_version(&self.group.state().borrow(), hello.newest_level)
             .map_err(|refused| Status::failed_precondition(refused.message))?;
         let budget = self.guard.budget(&node_id);
         // A redirect is cheap, and nodes ask for many during an election.
-        if self.lead.dispatcher.since().is_some() {
+        if self.lead.dispatcher.leader_since().is_some() {
             budget.spend(HELLO_COST).await;
         }
         if let Some(seen) = &hello.seen {
-            hear_node(&self.proposer, &node_id, seen).await;
+            check_node_index(&self.proposer, &node_id, seen).await;
         }
         let held = hello.cached.take().unwrap_or_default();
         let opened = self.lead.dispatcher.open(&node_id, source, hello);
         let opened = opened.map_err(|copied| Status::already_exists(copied.to_string()))?;
         let Some(mut session) = opened else {
             let redirect = ManagerMessage::Redirect(self.redirect());
-            return Ok(Response::new(Box::pin(tokio_stream::once(Ok(say(redirect))))));
+            return Ok(Response::new(Box::pin(tokio_stream::once(Ok(wrap_message(
+                redirect,
+            ))))));
         };
         let lead = self.lead.clone();
         let id = session.id;
         tokio::spawn(async move {
-            if let Some(hello) = session.unheard {
+            if let Some(hello) = session.pending_status {
                 lead.dispatcher
-                    .hear(&node_id, id, AgentMessage::Status(hello))
+                    .handle_message(&node_id, id, AgentMessage::Status(hello))
                     .await;
             }
             // Ends with the node's stream, or with the session when the leader drops it.
             while let Some(next) = session
                 .ended
-                .run_until_cancelled(receive(&mut words, &budget))
+                .run_until_cancelled(receive(&mut messages, &budget))
                 .await
             {
                 match next {
-                    Ok(Some(word)) => lead.dispatcher.hear(&node_id, id, word).await,
+                    Ok(Some(message)) => lead.dispatcher.handle_message(&node_id, id, message).await,
                     Ok(None) => break,
                     Err(status) => {
                         tracing::info!(node_id, error = status.message(), "a node's session failed");
@@ -113,12 +115,17 @@ impl Dispatcher for Desk {
             lead.dispatcher.close(&node_id, id);
         });
         // The welcome must come first.
-        let welcome = tokio_stream::iter(session.words.recv().await);
-        let in_parts =
-            move |word| tokio_stream::iter(contents::split(word, &held).into_iter().flat_map(pieces::cut));
-        let parts = futures_util::StreamExt::flat_map(ReceiverStream::new(session.words), in_parts);
-        let later = parts.merge(ReceiverStream::new(session.orders));
-        let answers = welcome.chain(later).map(|word| Ok(say(word)));
-        Ok(Response::new(Box::pin(answers)))
+        let welcome = tokio_stream::iter(session.messages.recv().await);
+        let in_parts = move |message| {
+            tokio_stream::iter(
+                contents::split(message, &held)
+                    .into_iter()
+                    .flat_map(pieces::split),
+            )
+        };
+        let parts = futures_util::StreamExt::flat_map(ReceiverStream::new(session.messages), in_parts);
+        let later = parts.merge(ReceiverStream::new(session.requests));
+        let responses = welcome.chain(later).map(|message| Ok(wrap_message(message)));
+        Ok(Response::new(Box::pin(responses)))
     }
 }

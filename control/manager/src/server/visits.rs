@@ -14,16 +14,16 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::guard::caller;
-use super::{Desk, first_message};
-use crate::rpc::line::{End, PIECES, line};
+use super::{ServerState, first_message};
+use crate::rpc::line::{CHUNK_QUEUE_SIZE, Side, join_streams};
 use crate::rpc::wire::reverse_tunnel_server::ReverseTunnel;
 use crate::rpc::wire::*;
 
 /// Size of the relay's buffer in each direction, in bytes.
-const RELAYED: usize = 64 << 10;
+const RELAY_BUFFER_SIZE: usize = 64 << 10;
 
 #[tonic::async_trait]
-impl ReverseTunnel for Desk {
+impl ReverseTunnel for ServerState {
     async fn forward(
         &self,
         request: Request<ForwardTunnelRequest>,
@@ -33,7 +33,7 @@ impl ReverseTunnel for Desk {
         let ordered = self
             .lead
             .dispatcher
-            .pass_on(&node_id, ManagerMessage::Tunnel(order));
+            .forward_request(&node_id, ManagerMessage::Tunnel(order));
         Ok(Response::new(ordered.await))
     }
 
@@ -44,15 +44,19 @@ impl ReverseTunnel for Desk {
         request: Request<Streaming<TunnelChunk>>,
     ) -> Result<Response<Self::OpenStream>, Status> {
         let node_id = caller(&request)?.node_id;
-        let mut pieces = request.into_inner();
-        let first = first_message(&mut pieces, "a connection begins with its order").await?;
-        let nobody = || Status::not_found("nobody waits for this connection");
-        let waiting = self.orders.visits.take(&first.id, &node_id).ok_or_else(nobody)?;
-        let (sender, answers) = mpsc::channel(PIECES);
+        let mut chunks = request.into_inner();
+        let first = first_message(&mut chunks, "a connection begins with its order").await?;
+        let not_found = || Status::not_found("nobody waits for this connection");
+        let waiting = self
+            .node_requests
+            .tunnels
+            .take(&first.id, &node_id)
+            .ok_or_else(not_found)?;
+        let (sender, responses) = mpsc::channel(CHUNK_QUEUE_SIZE);
         waiting
-            .send(line(End::Called, pieces, sender))
-            .map_err(|_| nobody())?;
-        Ok(Response::new(Box::pin(ReceiverStream::new(answers).map(Ok))))
+            .send(join_streams(Side::Server, chunks, sender))
+            .map_err(|_| not_found())?;
+        Ok(Response::new(Box::pin(ReceiverStream::new(responses).map(Ok))))
     }
 
     type RelayStream = Self::OpenStream;
@@ -62,22 +66,22 @@ impl ReverseTunnel for Desk {
         request: Request<Streaming<TunnelChunk>>,
     ) -> Result<Response<Self::RelayStream>, Status> {
         let node_id = caller(&request)?.node_id;
-        let mut pieces = request.into_inner();
-        let move_id = first_message(&mut pieces, "a relay begins with its move")
+        let mut chunks = request.into_inner();
+        let move_id = first_message(&mut chunks, "a relay begins with its move")
             .await?
             .id;
         let state = self.group.state().borrow().clone();
-        let of = state
+        let volume_move = state
             .volume_moves
             .get(&move_id)
-            .filter(|of| of.phase().is_under_way());
-        let copy = state
+            .filter(|volume_move| volume_move.phase().is_in_progress());
+        let replication = state
             .volume_replications
             .get(&move_id)
-            .map(|copy| (&copy.from, &copy.to));
-        let ends = of
-            .map(|of| (&of.from, &of.to))
-            .or(copy)
+            .map(|replication| (&replication.from, &replication.to));
+        let ends = volume_move
+            .map(|volume_move| (&volume_move.from, &volume_move.to))
+            .or(replication)
             .filter(|(from, _)| **from == node_id);
         let (_, to) =
             ends.ok_or_else(|| Status::not_found("this node is not the source of such a move or copy"))?;
@@ -85,18 +89,19 @@ impl ReverseTunnel for Desk {
             move_id,
             ..TunnelRequest::default()
         };
-        let target = self.orders.open(to, order).await;
+        let target = self.node_requests.open(to, order).await;
         let target = target.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut target = target.ok_or_else(|| Status::unavailable("the target does not answer"))?;
-        let (sender, answers) = mpsc::channel(PIECES);
-        let mut source = line(End::Called, pieces, sender);
+        let (sender, responses) = mpsc::channel(CHUNK_QUEUE_SIZE);
+        let mut source = join_streams(Side::Server, chunks, sender);
         tokio::spawn(async move {
             if let Err(error) =
-                copy_bidirectional_with_sizes(&mut source, &mut target, RELAYED, RELAYED).await
+                copy_bidirectional_with_sizes(&mut source, &mut target, RELAY_BUFFER_SIZE, RELAY_BUFFER_SIZE)
+                    .await
             {
                 tracing::debug!(error = %chain(&error), "a relayed connection of a move broke");
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(answers).map(Ok))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(responses).map(Ok))))
     }
 }

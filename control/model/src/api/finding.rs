@@ -13,7 +13,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Severity::Warning => "warning",
             Severity::Error => "error",
@@ -45,7 +45,7 @@ pub fn health(findings: &[Finding]) -> &'static str {
 }
 
 impl Finding {
-    pub fn line(&self) -> String {
+    pub fn to_line(&self) -> String {
         match self.remedy.as_str() {
             "" => self.text.clone(),
             remedy => format!("{}: {remedy}", self.text),

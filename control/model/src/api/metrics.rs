@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::MetricsItem;
+use crate::MetricsAssignment;
 
 /// The body of `POST /skep/metrics`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -22,8 +22,8 @@ pub struct MetricsConfig {
     pub allowed: Vec<String>,
 }
 
-impl From<MetricsItem> for MetricsConfig {
-    fn from(item: MetricsItem) -> Self {
+impl From<MetricsAssignment> for MetricsConfig {
+    fn from(item: MetricsAssignment) -> Self {
         Self {
             allowed: item
                 .allowed

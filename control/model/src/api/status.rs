@@ -44,7 +44,7 @@ pub struct Count {
 }
 
 impl Count {
-    pub fn of<T>(all: impl IntoIterator<Item = T>, is_good: impl Fn(T) -> bool) -> Count {
+    pub fn tally<T>(all: impl IntoIterator<Item = T>, is_good: impl Fn(T) -> bool) -> Count {
         all.into_iter().fold(Count::default(), |count, one| Count {
             good: count.good + u64::from(is_good(one)),
             all: count.all + 1,

@@ -6,9 +6,9 @@ use prost::encoding::{WireType, decode_varint, encode_key, encode_varint};
 
 /// An encoded set with a single assignment. This is one protobuf map entry: the map's tag, a length, the key as field 1, and the assignment as field 2.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct EncodedItem(pub(super) Box<[u8]>);
+pub struct EncodedAssignment(pub(super) Box<[u8]>);
 
-impl EncodedItem {
+impl EncodedAssignment {
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
@@ -28,7 +28,7 @@ impl EncodedItem {
     }
 }
 
-/// Pre-encoded entries for the two sets in [`super::ItemChanges`].
+/// Pre-encoded entries for the two sets in [`super::AssignmentChanges`].
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct EncodedChanges {
     pub(super) put: Vec<u8>,
@@ -37,7 +37,7 @@ pub struct EncodedChanges {
 
 impl EncodedChanges {
     /// Adds the change from `old` to `new`, which must have the same key. `None` means that the assignment is absent.
-    pub fn add(&mut self, old: Option<&EncodedItem>, new: Option<&EncodedItem>) {
+    pub fn add(&mut self, old: Option<&EncodedAssignment>, new: Option<&EncodedAssignment>) {
         match (old, new) {
             (_, Some(item)) if old != new => self.put.extend_from_slice(&item.0),
             (Some(item), None) => {

@@ -6,21 +6,22 @@ use bytes::{Buf, BufMut};
 use prost::encoding::{self, DecodeContext, WireType};
 use prost::{DecodeError, Enumeration, Message};
 
-use super::encoded::{EncodedChanges, EncodedItem};
+use super::encoded::{EncodedAssignment, EncodedChanges};
 use super::{
-    AttachmentItem, CertificateItem, ChallengeItem, EndedItem, EndpointItem, ExposedItem, GatewayItem,
-    IngressAddressItem, NamedItem, NetworkItem, PeerItem, PublishedItem, ServiceItem, SwarmItem, TaskItem,
-    ZoneItem,
+    AttachmentAssignment, CertificateAssignment, ChallengeAssignment, EndedTaskAssignment,
+    EndpointAssignment, ExposedServiceAssignment, GatewayAssignment, IngressAddressAssignment,
+    NetworkAssignment, PeerAssignment, PublishedServiceAssignment, ServiceAssignment, ServiceDnsAssignment,
+    SwarmAssignment, TaskAssignment, ZoneAssignment,
 };
-use crate::payload::{PayloadItem, payload_key};
-use crate::volume_backup::{RepositoryItem, VolumeJobItem};
-use crate::volume_move::MoveItem;
-use crate::volume_record::{VolumeItem, VolumeScanItem};
-use crate::volume_replication::{LeaseItem, ReplicationItem};
+use crate::payload::{PayloadAssignment, payload_key};
+use crate::volume_backup::{RepositoryAssignment, VolumeJobAssignment};
+use crate::volume_move::MoveAssignment;
+use crate::volume_record::{VolumeAssignment, VolumeScanAssignment};
+use crate::volume_replication::{LeaseAssignment, ReplicationAssignment};
 
 /// One message of the assignment stream. If the node's set is not at index `applies_to`, the node starts a new stream.
 #[derive(Clone, PartialEq, Message)]
-pub struct Assignments {
+pub struct AssignmentsMessage {
     #[prost(enumeration = "AssignmentsKind", tag = "1")]
     pub kind: i32,
     /// Raft index of the set that the changes apply to; 0 for COMPLETE.
@@ -30,11 +31,11 @@ pub struct Assignments {
     #[prost(uint64, tag = "3")]
     pub results_in: u64,
     #[prost(message, required, tag = "4")]
-    pub changes: ItemChanges,
+    pub changes: AssignmentChanges,
     /// A digest of the peers in the resulting set. The node sends its last digest back when it opens a session.
     #[prost(bytes, tag = "5")]
     pub peers_digest: Vec<u8>,
-    /// Whether the changes of this COMPLETE message apply to [`Items::kept_peers`] instead of an empty set. The leader sets this if it recognized the node's digest.
+    /// Whether the changes of this COMPLETE message apply to [`Assignments::kept_peers`] instead of an empty set. The leader sets this if it recognized the node's digest.
     #[prost(bool, tag = "6")]
     pub keeps_peers: bool,
 }
@@ -47,19 +48,19 @@ pub enum AssignmentsKind {
 }
 
 /// An assignment of any kind.
-pub trait Item {
-    fn put_into(self, items: &mut Items);
+pub trait Assignment {
+    fn insert_into(self, items: &mut Assignments);
 }
 
-/// Defines [`Items`] from a list of kinds. Each line gives the field's name, the assignment type, the protobuf tag, and the key of an assignment.
+/// Defines [`Assignments`] from a list of kinds. Each line gives the field's name, the assignment type, the protobuf tag, and the key of an assignment.
 macro_rules! items {
     ($($(#[$doc:meta])* $kind:ident: $item:ty = $tag:tt, |$one:ident| $key:expr;)+) => {
         /// Everything that the managers send to a node: its tasks and attachments, the secrets and configs that its tasks use, the networks that it hosts, and the data that every node needs.
         #[derive(Clone, PartialEq, Message)]
-        pub struct Items {
+        pub struct Assignments {
             /// The swarm-wide settings. Absent until the node has received its first set.
             #[prost(message, optional, tag = "1")]
-            pub swarm: Option<SwarmItem>,
+            pub swarm: Option<SwarmAssignment>,
             $(
                 $(#[$doc])*
                 #[prost(btree_map = "string, message", tag = $tag)]
@@ -68,15 +69,15 @@ macro_rules! items {
         }
 
         $(
-            impl Item for $item {
-                fn put_into(self, items: &mut Items) {
+            impl Assignment for $item {
+                fn insert_into(self, items: &mut Assignments) {
                     let $one = &self;
                     items.$kind.insert($key, self);
                 }
             }
         )+
 
-        impl Items {
+        impl Assignments {
             pub fn len(&self) -> usize {
                 usize::from(self.swarm.is_some()) $(+ self.$kind.len())+
             }
@@ -86,15 +87,15 @@ macro_rules! items {
             }
 
             /// The changes that turn this set into `new`.
-            pub fn changes_to(&self, new: &Items) -> ItemChanges {
-                ItemChanges {
-                    put: Items {
+            pub fn changes_to(&self, new: &Assignments) -> AssignmentChanges {
+                AssignmentChanges {
+                    put: Assignments {
                         swarm: new.swarm.clone().filter(|_| new.swarm != self.swarm),
-                        $($kind: only(&new.$kind, |key, item| self.$kind.get(key) != Some(item)),)+
+                        $($kind: filter_entries(&new.$kind, |key, item| self.$kind.get(key) != Some(item)),)+
                     },
-                    removed: Items {
-                        swarm: self.swarm.clone().filter(|_| new.swarm.is_none()).map(|_| SwarmItem::default()),
-                        $($kind: only(&self.$kind, |key, _| !new.$kind.contains_key(key))
+                    removed: Assignments {
+                        swarm: self.swarm.clone().filter(|_| new.swarm.is_none()).map(|_| SwarmAssignment::default()),
+                        $($kind: filter_entries(&self.$kind, |key, _| !new.$kind.contains_key(key))
                             .into_keys()
                             .map(|key| (key, <$item>::default()))
                             .collect(),)+
@@ -103,9 +104,9 @@ macro_rules! items {
                 }
             }
 
-            /// Applies changes that were decoded, or made by [`Items::changes_to`].
-            pub fn apply(&mut self, changes: &ItemChanges) {
-                let ItemChanges { put, removed, encoded } = changes;
+            /// Applies changes that were decoded, or made by [`Assignments::changes_to`].
+            pub fn apply(&mut self, changes: &AssignmentChanges) {
+                let AssignmentChanges { put, removed, encoded } = changes;
                 assert_eq!(*encoded, EncodedChanges::default(), "only a sender has encoded items");
                 self.swarm = self.swarm.take().filter(|_| removed.swarm.is_none());
                 $(for key in removed.$kind.keys() {
@@ -115,9 +116,9 @@ macro_rules! items {
             }
         }
 
-        impl Extend<Items> for Items {
+        impl Extend<Assignments> for Assignments {
             /// If two assignments have the same key, the last one wins.
-            fn extend<T: IntoIterator<Item = Items>>(&mut self, others: T) {
+            fn extend<T: IntoIterator<Item = Assignments>>(&mut self, others: T) {
                 for other in others {
                     self.swarm = other.swarm.or(self.swarm.take());
                     $(self.$kind.extend(other.$kind);)+
@@ -129,62 +130,62 @@ macro_rules! items {
 
 items! {
     /// All nodes, this one included.
-    peers: PeerItem = "2", |peer| peer.node_id.clone();
+    peers: PeerAssignment = "2", |peer| peer.node_id.clone();
     /// All services with ports published through the mesh.
-    published: PublishedItem = "3", |service| service.service_id.clone();
-    ingress_addresses: IngressAddressItem = "4", |address| address.id.clone();
+    published: PublishedServiceAssignment = "3", |service| service.service_id.clone();
+    ingress_addresses: IngressAddressAssignment = "4", |address| address.id.clone();
     /// Networks that this node hosts.
-    networks: NetworkItem = "5", |network| network.network_id.clone();
+    networks: NetworkAssignment = "5", |network| network.network_id.clone();
     /// Services on a network that this node hosts.
-    services: ServiceItem = "6", |service| format!("{}/{}", service.network_id, service.service_id);
+    services: ServiceAssignment = "6", |service| format!("{}/{}", service.network_id, service.service_id);
     /// Tasks and attachments of all nodes on a network that this node hosts.
-    endpoints: EndpointItem = "7", |endpoint| format!("{}/{}", endpoint.network_id, endpoint.id);
+    endpoints: EndpointAssignment = "7", |endpoint| format!("{}/{}", endpoint.network_id, endpoint.id);
     /// This node's tasks that have not ended.
-    tasks: TaskItem = "8", |task| task.id.clone();
+    tasks: TaskAssignment = "8", |task| task.id.clone();
     /// This node's tasks that have ended and are still in the swarm's history.
-    ended: EndedItem = "9", |task| task.task_id.clone();
+    ended: EndedTaskAssignment = "9", |task| task.task_id.clone();
     /// This node's attachments.
-    attachments: AttachmentItem = "10", |attachment| attachment.id.clone();
+    attachments: AttachmentAssignment = "10", |attachment| attachment.id.clone();
     /// Secrets and configs that this node's tasks use.
-    payloads: PayloadItem = "11", |payload| payload_key(payload.kind(), &payload.id);
+    payloads: PayloadAssignment = "11", |payload| payload_key(payload.kind(), &payload.id);
     /// The swarm's gateway. Only nodes that run a gateway task get this field, `exposed`, `certificates` and `challenges`.
-    gateways: GatewayItem = "12", |gateway| gateway.service_id.clone();
+    gateways: GatewayAssignment = "12", |gateway| gateway.service_id.clone();
     /// Services with labels that the gateway reads.
-    exposed: ExposedItem = "13", |service| service.service_id.clone();
-    certificates: CertificateItem = "14", |certificate| certificate.id.clone();
-    challenges: ChallengeItem = "15", |challenge| challenge.id.clone();
+    exposed: ExposedServiceAssignment = "13", |service| service.service_id.clone();
+    certificates: CertificateAssignment = "14", |certificate| certificate.id.clone();
+    challenges: ChallengeAssignment = "15", |challenge| challenge.id.clone();
     /// DNS zones for clients outside of the swarm.
-    zones: ZoneItem = "16", |zone| zone.name.clone();
+    zones: ZoneAssignment = "16", |zone| zone.name.clone();
     /// Services that have names in the DNS zones. Empty while there is no zone.
-    named: NamedItem = "17", |service| service.service_id.clone();
+    named: ServiceDnsAssignment = "17", |service| service.service_id.clone();
     /// Moves of volumes from or to this node.
-    moves: MoveItem = "30", |of| of.id.clone();
+    moves: MoveAssignment = "30", |of| of.id.clone();
     /// The backups, restores and other volume jobs that this node should run now.
-    volume_jobs: VolumeJobItem = "31", |item| item.job.id.clone();
+    volume_jobs: VolumeJobAssignment = "31", |item| item.job.id.clone();
     /// The backup repository (at most one). A node gets it only while it has `volume_jobs` or a volume to restore, and never stores it.
-    repositories: RepositoryItem = "33", |repository| repository.location.clone();
+    repositories: RepositoryAssignment = "33", |repository| repository.location.clone();
     /// The volume replications in which this node is the source or the standby.
-    replications: ReplicationItem = "34", |replication| replication.id.clone();
+    replications: ReplicationAssignment = "34", |replication| replication.id.clone();
     /// The leases that this node holds or witnesses.
-    leases: LeaseItem = "35", |lease| lease.terms.id.clone();
+    leases: LeaseAssignment = "35", |lease| lease.terms.id.clone();
     /// The volumes on this node, by name.
-    volumes: VolumeItem = "36", |volume| volume.expected.name.clone();
+    volumes: VolumeAssignment = "36", |volume| volume.expected.name.clone();
     /// The pending request for a volume scan (at most one).
-    volume_scans: VolumeScanItem = "37", |scan| scan.index.to_string();
+    volume_scans: VolumeScanAssignment = "37", |scan| scan.index.to_string();
 }
 
 /// The changes that turn one set into another.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct ItemChanges {
+pub struct AssignmentChanges {
     /// The new and changed assignments (protobuf tag 1).
-    pub put: Items,
+    pub put: Assignments,
     /// The removed assignments (protobuf tag 2). Only the keys matter, and the values are empty.
-    pub removed: Items,
+    pub removed: Assignments,
     /// Additional pre-encoded entries for both sets. Only the sender uses this field. The receiver decodes them into `put` and `removed`.
     pub encoded: EncodedChanges,
 }
 
-impl ItemChanges {
+impl AssignmentChanges {
     pub fn is_empty(&self) -> bool {
         self.fields()
             .iter()
@@ -192,7 +193,7 @@ impl ItemChanges {
     }
 
     /// Returns the tag, the set and the pre-encoded bytes of both fields. An empty set is returned as `None`, because encoding a set makes prost build a default value of every kind.
-    fn fields(&self) -> [(u32, Option<&Items>, &[u8]); 2] {
+    fn fields(&self) -> [(u32, Option<&Assignments>, &[u8]); 2] {
         [
             (1, &self.put, &self.encoded.put),
             (2, &self.removed, &self.encoded.removed),
@@ -201,11 +202,14 @@ impl ItemChanges {
     }
 }
 
-impl Message for ItemChanges {
+impl Message for AssignmentChanges {
     fn encode_raw(&self, buf: &mut impl BufMut) {
         for (tag, items, more) in self.fields() {
             encoding::encode_key(tag, WireType::LengthDelimited, buf);
-            encoding::encode_varint((items.map_or(0, Items::encoded_len) + more.len()) as u64, buf);
+            encoding::encode_varint(
+                (items.map_or(0, Assignments::encoded_len) + more.len()) as u64,
+                buf,
+            );
             if let Some(items) = items {
                 items.encode_raw(buf);
             }
@@ -229,66 +233,66 @@ impl Message for ItemChanges {
 
     fn encoded_len(&self) -> usize {
         let lengths = self.fields().map(|(tag, items, more)| {
-            let len = items.map_or(0, Items::encoded_len) + more.len();
+            let len = items.map_or(0, Assignments::encoded_len) + more.len();
             encoding::key_len(tag) + encoding::encoded_len_varint(len as u64) + len
         });
         lengths.iter().sum()
     }
 
     fn clear(&mut self) {
-        *self = ItemChanges::default();
+        *self = AssignmentChanges::default();
     }
 }
 
-impl EncodedItem {
-    /// Encodes an assignment. Must not be used for [`SwarmItem`], which is not stored in a map.
-    pub fn of(item: impl Item) -> EncodedItem {
-        EncodedItem(Items::of(item).encode_to_vec().into())
+impl EncodedAssignment {
+    /// Encodes an assignment. Must not be used for [`SwarmAssignment`], which is not stored in a map.
+    pub fn new(item: impl Assignment) -> EncodedAssignment {
+        EncodedAssignment(Assignments::single(item).encode_to_vec().into())
     }
 }
 
-impl Item for SwarmItem {
-    fn put_into(self, items: &mut Items) {
+impl Assignment for SwarmAssignment {
+    fn insert_into(self, items: &mut Assignments) {
         items.swarm = Some(self);
     }
 }
 
-impl Items {
+impl Assignments {
     /// Creates a set with a single assignment.
-    pub fn of(item: impl Item) -> Items {
-        let mut items = Items::default();
+    pub fn single(item: impl Assignment) -> Assignments {
+        let mut items = Assignments::default();
         items.put(item);
         items
     }
 
     /// Returns a set with only the peers, without their WireGuard keys.
-    pub fn kept_peers(&self) -> Items {
+    pub fn kept_peers(&self) -> Assignments {
         let mut peers = self.peers.clone();
         peers.values_mut().for_each(|peer| peer.tunnel_keys.clear());
-        Items {
+        Assignments {
             peers,
-            ..Items::default()
+            ..Assignments::default()
         }
     }
 
     /// Inserts an assignment, replacing any with the same key.
-    pub fn put(&mut self, item: impl Item) {
-        item.put_into(self);
+    pub fn put(&mut self, item: impl Assignment) {
+        item.insert_into(self);
     }
 }
 
-impl FromIterator<Items> for Items {
-    fn from_iter<T: IntoIterator<Item = Items>>(parts: T) -> Items {
-        let mut items = Items::default();
+impl FromIterator<Assignments> for Assignments {
+    fn from_iter<T: IntoIterator<Item = Assignments>>(parts: T) -> Assignments {
+        let mut items = Assignments::default();
         items.extend(parts);
         items
     }
 }
 
-fn only<T: Clone>(
+fn filter_entries<T: Clone>(
     items: &BTreeMap<String, T>,
-    is_chosen: impl Fn(&String, &T) -> bool,
+    predicate: impl Fn(&String, &T) -> bool,
 ) -> BTreeMap<String, T> {
-    let chosen = items.iter().filter(|(key, item)| is_chosen(key, item));
+    let chosen = items.iter().filter(|(key, item)| predicate(key, item));
     chosen.map(|(key, item)| (key.clone(), item.clone())).collect()
 }

@@ -40,7 +40,7 @@ pub struct FileTarget {
 
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
-struct Named {
+struct ReferenceJson {
     #[serde(rename = "File", skip_serializing_if = "Option::is_none")]
     file: Option<FileTarget>,
     /// Present if the config is meant for the container runtime, not for the programs in the container.
@@ -60,25 +60,25 @@ struct Named {
 pub mod secrets {
     use serde::{Deserialize, Deserializer, Serializer};
 
-    use super::{Named, PayloadReference};
+    use super::{PayloadReference, ReferenceJson};
 
     pub fn serialize<S: Serializer>(list: &[PayloadReference], serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(list.iter().cloned().map(|reference| Named {
+        serializer.collect_seq(list.iter().cloned().map(|reference| ReferenceJson {
             file: reference.file,
             secret_id: reference.id,
             secret_name: reference.name,
-            ..Named::default()
+            ..ReferenceJson::default()
         }))
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Vec<PayloadReference>, D::Error> {
-        let list = Vec::<Named>::deserialize(deserializer)?;
-        let reference = |named: Named| PayloadReference {
-            id: named.secret_id,
-            name: named.secret_name,
-            file: named.file,
+        let list = Vec::<ReferenceJson>::deserialize(deserializer)?;
+        let reference = |json: ReferenceJson| PayloadReference {
+            id: json.secret_id,
+            name: json.secret_name,
+            file: json.file,
         };
         Ok(list.into_iter().map(reference).collect())
     }
@@ -89,14 +89,14 @@ pub mod configs {
     use serde::de::Error as _;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    use super::{Named, PayloadReference};
+    use super::{PayloadReference, ReferenceJson};
 
     pub fn serialize<S: Serializer>(list: &[PayloadReference], serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(list.iter().cloned().map(|reference| Named {
+        serializer.collect_seq(list.iter().cloned().map(|reference| ReferenceJson {
             file: reference.file,
             config_id: reference.id,
             config_name: reference.name,
-            ..Named::default()
+            ..ReferenceJson::default()
         }))
     }
 
@@ -104,14 +104,14 @@ pub mod configs {
     pub fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Vec<PayloadReference>, D::Error> {
-        let list = Vec::<Named>::deserialize(deserializer)?;
-        let reference = |named: Named| match (&named.file, &named.runtime) {
+        let list = Vec::<ReferenceJson>::deserialize(deserializer)?;
+        let reference = |json: ReferenceJson| match (&json.file, &json.runtime) {
             (None, None) => Err("either File or Runtime should be set"),
             (Some(_), Some(_)) => Err("cannot specify both File and Runtime"),
             _ => Ok(PayloadReference {
-                id: named.config_id,
-                name: named.config_name,
-                file: named.file,
+                id: json.config_id,
+                name: json.config_name,
+                file: json.file,
             }),
         };
         let list: Result<_, _> = list.into_iter().map(reference).collect();

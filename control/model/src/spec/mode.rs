@@ -47,16 +47,16 @@ pub struct GlobalJob {}
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Given {
+struct ModeInput {
     replicated: Option<ReplicatedMode>,
     global: Option<GlobalMode>,
-    replicated_job: Option<GivenJob>,
+    replicated_job: Option<ReplicatedJobInput>,
     global_job: Option<GlobalJob>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct GivenJob {
+struct ReplicatedJobInput {
     /// Defaults to 1.
     max_concurrent: Option<u64>,
     /// Defaults to `max_concurrent`.
@@ -64,7 +64,7 @@ struct GivenJob {
 }
 
 #[derive(Serialize)]
-enum Shown<'a> {
+enum ModeOutput<'a> {
     Replicated(&'a ReplicatedMode),
     Global(&'a GlobalMode),
     ReplicatedJob(&'a ReplicatedJob),
@@ -72,7 +72,7 @@ enum Shown<'a> {
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "it is the field's value")]
-pub fn absent() -> Option<ServiceMode> {
+pub fn default_mode() -> Option<ServiceMode> {
     Some(replicated(None))
 }
 
@@ -83,8 +83,8 @@ fn replicated(replicas: Option<u64>) -> ServiceMode {
 }
 
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<ServiceMode>, D::Error> {
-    let given = Given::deserialize(deserializer)?;
-    let job = |job: GivenJob| {
+    let input = ModeInput::deserialize(deserializer)?;
+    let job = |job: ReplicatedJobInput| {
         let max_concurrent = job.max_concurrent.unwrap_or(1);
         ServiceMode::ReplicatedJob(ReplicatedJob {
             max_concurrent,
@@ -92,14 +92,14 @@ pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
         })
     };
     let modes = [
-        given.replicated.map(|mode| replicated(mode.replicas)),
-        given.global.map(ServiceMode::Global),
-        given.replicated_job.map(job),
-        given.global_job.map(ServiceMode::GlobalJob),
+        input.replicated.map(|mode| replicated(mode.replicas)),
+        input.global.map(ServiceMode::Global),
+        input.replicated_job.map(job),
+        input.global_job.map(ServiceMode::GlobalJob),
     ];
     let mut modes = modes.into_iter().flatten();
     match (modes.next(), modes.next()) {
-        (None, _) => Ok(absent()),
+        (None, _) => Ok(default_mode()),
         (mode, None) => Ok(mode),
         _ => Err(D::Error::custom("must specify only one service mode")),
     }
@@ -107,12 +107,12 @@ pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
 
 pub fn serialize<S: Serializer>(mode: &Option<ServiceMode>, serializer: S) -> Result<S::Ok, S::Error> {
     let one = ReplicatedMode { replicas: Some(1) };
-    let shown = match mode {
-        None => Shown::Replicated(&one),
-        Some(ServiceMode::Replicated(mode)) => Shown::Replicated(mode),
-        Some(ServiceMode::Global(mode)) => Shown::Global(mode),
-        Some(ServiceMode::ReplicatedJob(job)) => Shown::ReplicatedJob(job),
-        Some(ServiceMode::GlobalJob(job)) => Shown::GlobalJob(job),
+    let output = match mode {
+        None => ModeOutput::Replicated(&one),
+        Some(ServiceMode::Replicated(mode)) => ModeOutput::Replicated(mode),
+        Some(ServiceMode::Global(mode)) => ModeOutput::Global(mode),
+        Some(ServiceMode::ReplicatedJob(job)) => ModeOutput::ReplicatedJob(job),
+        Some(ServiceMode::GlobalJob(job)) => ModeOutput::GlobalJob(job),
     };
-    shown.serialize(serializer)
+    output.serialize(serializer)
 }

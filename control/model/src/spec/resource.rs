@@ -22,7 +22,7 @@ pub struct GenericResource {
 /// Mirrors `GenericResource` in moby api/types/swarm/task.go.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Given {
+struct GenericResourceJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     named_resource_spec: Option<Resource<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,15 +42,15 @@ struct Resource<V: Default + PartialEq> {
     value: V,
 }
 
-impl From<GenericResource> for Given {
-    fn from(resource: GenericResource) -> Given {
+impl From<GenericResource> for GenericResourceJson {
+    fn from(resource: GenericResource) -> GenericResourceJson {
         let GenericResource { kind, name, amount } = resource;
         match name {
-            Some(value) => Given {
+            Some(value) => GenericResourceJson {
                 named_resource_spec: Some(Resource { kind, value }),
                 discrete_resource_spec: None,
             },
-            None => Given {
+            None => GenericResourceJson {
                 named_resource_spec: None,
                 discrete_resource_spec: Some(Resource { kind, value: amount }),
             },
@@ -58,12 +58,12 @@ impl From<GenericResource> for Given {
     }
 }
 
-impl TryFrom<Given> for GenericResource {
+impl TryFrom<GenericResourceJson> for GenericResource {
     type Error = &'static str;
 
     /// If both an amount and a name are present, the amount wins, as in moby daemon/cluster/convert/service.go.
-    fn try_from(given: Given) -> Result<GenericResource, &'static str> {
-        match (given.discrete_resource_spec, given.named_resource_spec) {
+    fn try_from(json: GenericResourceJson) -> Result<GenericResource, &'static str> {
+        match (json.discrete_resource_spec, json.named_resource_spec) {
             (Some(discrete), _) => Ok(GenericResource {
                 kind: discrete.kind,
                 name: None,

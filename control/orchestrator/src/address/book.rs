@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use skep_model::*;
 
-use super::{Family, is_host, number, numbered, subnets_of};
+use super::{Family, from_u128, is_host, subnets_of, to_u128};
 use crate::state::*;
 
 /// Why a requested address cannot be allocated.
@@ -30,16 +30,16 @@ pub struct Usage {
 }
 
 #[derive(Default)]
-struct Places {
+struct NetworkAddresses {
     used: BTreeSet<IpAddr>,
     /// Recently freed addresses, each with the end of its quarantine. Until then, it is reused only as a last resort.
-    rested: BTreeMap<IpAddr, Timestamp>,
+    quarantined: BTreeMap<IpAddr, Timestamp>,
     /// The quarantined addresses that are still free, sorted by the end of their quarantine.
     queue: BTreeSet<(Timestamp, IpAddr)>,
 }
 
-impl Places {
-    fn read(state: &ClusterState, now: Timestamp, network_id: &str) -> Places {
+impl NetworkAddresses {
+    fn read(state: &ClusterState, now: Timestamp, network_id: &str) -> NetworkAddresses {
         let configs = state
             .networks
             .get(network_id)
@@ -65,89 +65,89 @@ impl Places {
         let attached = attached
             .filter(|on| on.network_id == network_id)
             .flat_map(|on| &on.addresses);
-        let given = vips.chain(attached).map(|address| address.ip());
-        let mut places = Places {
-            used: own.filter_map(|text| ip_of(text)).chain(given).collect(),
-            ..Places::default()
+        let allocated = vips.chain(attached).map(|address| address.ip());
+        let mut addresses = NetworkAddresses {
+            used: own.filter_map(|text| parse_ip(text)).chain(allocated).collect(),
+            ..NetworkAddresses::default()
         };
         // Recently freed addresses are added last, because an address that has already been reused must count as in use.
-        for (address, rested) in state
-            .resting
-            .of(network_id)
-            .filter(|(_, rested)| rested.until > now)
+        for (address, entry) in state
+            .quarantined
+            .in_network(network_id)
+            .filter(|(_, entry)| entry.until > now)
         {
-            if rested.is_held() {
-                places.take(address.addr());
+            if entry.is_held() {
+                addresses.take(address.addr());
             } else {
-                places.rest(address.addr(), rested.until);
+                addresses.quarantine(address.addr(), entry.until);
             }
         }
-        places
+        addresses
     }
 
     /// Marks the address as used. Returns `false` if it was already in use.
     fn take(&mut self, address: IpAddr) -> bool {
-        if let Some(until) = self.rested.get(&address) {
+        if let Some(until) = self.quarantined.get(&address) {
             self.queue.remove(&(*until, address));
         }
         self.used.insert(address)
     }
 
-    fn give_back(&mut self, address: IpAddr) {
+    fn release(&mut self, address: IpAddr) {
         self.used.remove(&address);
-        if let Some(until) = self.rested.get(&address) {
+        if let Some(until) = self.quarantined.get(&address) {
             self.queue.insert((*until, address));
         }
     }
 
-    fn rest(&mut self, address: IpAddr, until: Timestamp) {
+    fn quarantine(&mut self, address: IpAddr, until: Timestamp) {
         if !self.used.contains(&address) {
-            self.rested.insert(address, until);
+            self.quarantined.insert(address, until);
             self.queue.insert((until, address));
         }
     }
 
     fn is_fresh(&self, address: &IpAddr) -> bool {
-        !self.used.contains(address) && !self.rested.contains_key(address)
+        !self.used.contains(address) && !self.quarantined.contains_key(address)
     }
 }
 
 /// Tracks the addresses in use while one command is applied.
-pub struct AddressBook {
+pub struct AddressAllocator {
     /// The state when the allocator was created.
     state: ClusterState,
     now: Timestamp,
-    places: BTreeMap<String, Places>,
+    networks: BTreeMap<String, NetworkAddresses>,
     /// For each subnet, the address at which the next search begins. All addresses below it are in use or quarantined. That stays true, because nothing is freed while the allocator exists.
     cursor: BTreeMap<(String, IpNet), u128>,
 }
 
-impl AddressBook {
-    pub fn new(state: &ClusterState, now: Timestamp) -> AddressBook {
-        AddressBook {
+impl AddressAllocator {
+    pub fn new(state: &ClusterState, now: Timestamp) -> AddressAllocator {
+        AddressAllocator {
             state: state.clone(),
             now,
-            places: BTreeMap::new(),
+            networks: BTreeMap::new(),
             cursor: BTreeMap::new(),
         }
     }
 
-    fn of(&mut self, network_id: &str) -> &mut Places {
-        let places = self.places.entry(network_id.to_string());
-        places.or_insert_with(|| Places::read(&self.state, self.now, network_id))
+    fn addresses_mut(&mut self, network_id: &str) -> &mut NetworkAddresses {
+        let entry = self.networks.entry(network_id.to_string());
+        entry.or_insert_with(|| NetworkAddresses::read(&self.state, self.now, network_id))
     }
 
     /// Allocates one address for each address family of the network. Allocates nothing if any family has no free address.
-    pub fn take(&mut self, network: &Network) -> Option<Vec<Address>> {
+    pub fn allocate(&mut self, network: &Network) -> Option<Vec<Address>> {
         let mut taken = Vec::new();
         for family in Family::ALL {
             if subnets_of(network, family).next().is_none() {
                 continue;
             }
-            match self.take_one(network, family) {
+            match self.allocate_one(network, family) {
                 Some(address) => taken.push(address),
                 None => {
-                    self.give_back(network, &taken);
+                    self.release(network, &taken);
                     return None;
                 }
             }
@@ -156,52 +156,53 @@ impl AddressBook {
     }
 
     /// Allocates one address. Tries the subnets in round-robin order, and takes the lowest address in a subnet that is neither in use nor quarantined. If only quarantined addresses are left, takes the one that has been free longest.
-    pub fn take_one(&mut self, network: &Network, family: Family) -> Option<Address> {
+    pub fn allocate_one(&mut self, network: &Network, family: Family) -> Option<Address> {
         let subnets: Vec<(IpNet, IpNet)> = subnets_of(network, family)
             .map(|(config, subnet)| (subnet, config.range.parse().unwrap_or(subnet)))
             .collect();
-        let places = self.places.entry(network.id.clone());
-        let places = places.or_insert_with(|| Places::read(&self.state, self.now, &network.id));
+        let addresses = self.networks.entry(network.id.clone());
+        let addresses =
+            addresses.or_insert_with(|| NetworkAddresses::read(&self.state, self.now, &network.id));
         // The number of allocated addresses determines which subnet is tried first, so no round-robin position is stored.
-        let turn = match subnets.len() {
+        let offset = match subnets.len() {
             1 => 0,
             _ => {
-                let resting = places.queue.iter().map(|(_, address)| address);
-                let all = places.used.iter().chain(resting);
-                all.filter(|a| Family::of(**a) == family).count()
+                let quarantined = addresses.queue.iter().map(|(_, address)| address);
+                let all = addresses.used.iter().chain(quarantined);
+                all.filter(|a| Family::from_ip(**a) == family).count()
             }
         };
-        for (subnet, pool) in (0..subnets.len()).map(|n| subnets[(turn + n) % subnets.len()]) {
+        for (subnet, pool) in (0..subnets.len()).map(|n| subnets[(offset + n) % subnets.len()]) {
             let key = (network.id.clone(), subnet);
-            let start = *self.cursor.get(&key).unwrap_or(&number(pool.network()));
-            let found = (start..=number(pool.broadcast()))
-                .filter_map(|at| numbered(family, at))
-                .find(|address| is_host(&subnet, *address) && places.is_fresh(address));
+            let start = *self.cursor.get(&key).unwrap_or(&to_u128(pool.network()));
+            let found = (start..=to_u128(pool.broadcast()))
+                .filter_map(|at| from_u128(family, at))
+                .find(|address| is_host(&subnet, *address) && addresses.is_fresh(address));
             if let Some(address) = found {
-                places.take(address);
-                self.cursor.insert(key, number(address));
+                addresses.take(address);
+                self.cursor.insert(key, to_u128(address));
                 return IpNet::new(address, subnet.prefix_len()).ok().map(Address::from);
             }
             self.cursor.insert(key, u128::MAX);
         }
-        let (address, subnet) = places.queue.iter().find_map(|(_, address)| {
+        let (address, subnet) = addresses.queue.iter().find_map(|(_, address)| {
             let mut subnets = subnets.iter();
             let home = subnets.find(|(subnet, pool)| pool.contains(address) && is_host(subnet, *address));
             Some((*address, home?.0))
         })?;
-        places.take(address);
+        addresses.take(address);
         IpNet::new(address, subnet.prefix_len()).ok().map(Address::from)
     }
 
-    fn give_back(&mut self, network: &Network, addresses: &[Address]) {
+    fn release(&mut self, network: &Network, addresses: &[Address]) {
         for address in addresses.iter().map(|a| a.ip()) {
-            self.of(&network.id).give_back(address);
+            self.addresses_mut(&network.id).release(address);
         }
     }
 
     pub fn usage(&mut self, network: &Network) -> Vec<Usage> {
-        let used = &self.of(&network.id).used;
-        let of = |config: &IpamConfig| {
+        let used = &self.addresses_mut(&network.id).used;
+        let subnet_usage = |config: &IpamConfig| {
             let subnet: IpNet = config.subnet.parse().ok()?;
             let range = config.range.parse().unwrap_or(subnet);
             let within = |net: &IpNet| used.iter().filter(|a| net.contains(*a)).count() as u64;
@@ -221,28 +222,28 @@ impl AddressBook {
                 free: size.saturating_sub(within(&range) + own(&range)),
             })
         };
-        network.ipam.iter().filter_map(of).collect()
+        network.ipam.iter().filter_map(subnet_usage).collect()
     }
 
     /// Allocates the address that a user requested.
-    pub fn take_wished(&mut self, network: &Network, address: IpAddr) -> Result<Address, Unavailable> {
-        let (_, subnet) = subnets_of(network, Family::of(address))
+    pub fn allocate_requested(&mut self, network: &Network, address: IpAddr) -> Result<Address, Unavailable> {
+        let (_, subnet) = subnets_of(network, Family::from_ip(address))
             .find(|(_, s)| is_host(s, address))
             .ok_or(Unavailable::Outside)?;
         let address = IpNet::new(address, subnet.prefix_len()).map_err(|_| Unavailable::Outside)?;
-        match self.of(&network.id).take(address.addr()) {
+        match self.addresses_mut(&network.id).take(address.addr()) {
             true => Ok(address.into()),
             false => Err(Unavailable::InUse),
         }
     }
 
     /// Whether each of the networks has a free address. This check allocates nothing.
-    pub fn has_room<'a>(&mut self, mut networks: impl Iterator<Item = &'a Network>) -> bool {
+    pub fn has_free_addresses<'a>(&mut self, mut networks: impl Iterator<Item = &'a Network>) -> bool {
         networks.all(|network| {
-            let Some(taken) = self.take(network) else {
+            let Some(taken) = self.allocate(network) else {
                 return false;
             };
-            self.give_back(network, &taken);
+            self.release(network, &taken);
             true
         })
     }

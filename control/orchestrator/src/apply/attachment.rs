@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{Answer, At};
-use crate::address::{self, AddressBook, Family, Unavailable};
+use super::entry::{ApplyContext, ApplyResult};
+use crate::address::{self, AddressAllocator, Family, Unavailable};
 use crate::network::sources;
-use crate::refusal::{blocked, duplicate, invalid, not_found, refuse};
-use crate::state::{ClusterState, Rested};
+use crate::refusal::{duplicate, failed_precondition, invalid, not_found, refuse};
+use crate::state::{ClusterState, Quarantine};
 
-pub fn create(state: &mut ClusterState, at: At, c: &CreateAttachment) -> Answer {
+pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) -> ApplyResult {
     if state.attachments.contains_key(&c.id) || state.tasks.contains_key(&c.id) {
         return Err(duplicate("attachment", &c.id));
     }
@@ -30,23 +30,23 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateAttachment) -> Answer 
         return Err(refuse(Code::PermissionDenied, message));
     }
     let sources = sources::check(state, c.sources.as_ref())?;
-    let mut book = AddressBook::new(state, at.now);
+    let mut book = AddressAllocator::new(state, at.now);
     let mut addresses = Vec::new();
-    let wishes = Family::ALL.into_iter().zip([&c.address, &c.address_v6]);
+    let requests = Family::ALL.into_iter().zip([&c.address, &c.address_v6]);
     // On a node-local network, the node's Engine gives out the address and handles `--ip`.
-    for (family, wish) in wishes.filter(|_| !network.spec.is_node_local()) {
-        if !wish.is_empty() {
-            addresses.push(wished(&mut book, &network, family, wish)?);
+    for (family, requested) in requests.filter(|_| !network.spec.is_node_local()) {
+        if !requested.is_empty() {
+            addresses.push(allocate_requested(&mut book, &network, family, requested)?);
         } else if address::subnets_of(&network, family).next().is_some() {
-            let free = book.take_one(&network, family);
-            let none = || blocked("could not find an available IP");
+            let free = book.allocate_one(&network, family);
+            let none = || failed_precondition("could not find an available IP");
             addresses.push(free.ok_or_else(none)?);
         }
     }
     let address = addresses.first().copied();
     let attachment = Attachment {
         id: c.id.clone(),
-        meta: at.created(),
+        meta: at.new_meta(),
         node_id: c.node_id.clone(),
         network: NetworkAttachment {
             network_id: network.id.clone(),
@@ -66,24 +66,32 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateAttachment) -> Answer 
     })
 }
 
-fn wished(book: &mut AddressBook, network: &Network, family: Family, text: &str) -> Result<Address, Refused> {
+fn allocate_requested(
+    book: &mut AddressAllocator,
+    network: &Network,
+    family: Family,
+    text: &str,
+) -> Result<Address, Rejection> {
     let name = &network.spec.name;
     let address: Option<IpAddr> = text.parse().ok();
-    let address = address.filter(|address| Family::of(*address) == family);
+    let address = address.filter(|address| Family::from_ip(*address) == family);
     let address = address.ok_or_else(|| {
         let kind = if family == Family::V4 { "IPv4" } else { "IPv6" };
         invalid(format!("invalid {kind} address: {text}"))
     })?;
-    book.take_wished(network, address).map_err(|why| match why {
-        Unavailable::Outside => invalid(format!(
-            "no configured subnet of network {name} contains the address {address}"
-        )),
-        Unavailable::InUse => blocked(format!("Address already in use: {address} on network {name}")),
-    })
+    book.allocate_requested(network, address)
+        .map_err(|reason| match reason {
+            Unavailable::Outside => invalid(format!(
+                "no configured subnet of network {name} contains the address {address}"
+            )),
+            Unavailable::InUse => {
+                failed_precondition(format!("Address already in use: {address} on network {name}"))
+            }
+        })
 }
 
 /// Stores the container's id and whether it has stopped, or removes the attachment. Removing twice is allowed, because nodes may retry.
-pub fn update(state: &mut ClusterState, at: At, c: &UpdateAttachment) -> Answer {
+pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateAttachment) -> ApplyResult {
     let Some(attachment) = state.attachments.get(&c.id).cloned() else {
         return if c.remove {
             Ok(Applied::default())
@@ -96,7 +104,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateAttachment) -> Answer 
         return Err(refuse(Code::PermissionDenied, message));
     }
     if c.remove {
-        free(state, &attachment, &Rested::free(at.now));
+        free(state, &attachment, &Quarantine::free(at.now));
         return Ok(Applied::default());
     }
     let mut updated = Attachment::clone(&attachment);
@@ -112,9 +120,9 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateAttachment) -> Answer 
 }
 
 /// Removes the attachment and frees its addresses. `quarantine` says how long their reuse is delayed.
-pub fn free(state: &mut ClusterState, attachment: &Attachment, rested: &Rested) {
+pub fn free(state: &mut ClusterState, attachment: &Attachment, quarantine: &Quarantine) {
     state.attachments.remove(&attachment.id);
     for address in &attachment.network.addresses {
-        state.rest(&attachment.network.network_id, *address, rested.clone());
+        state.quarantine(&attachment.network.network_id, *address, quarantine.clone());
     }
 }

@@ -5,26 +5,26 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{Answer, At, in_sequence};
+use super::entry::{ApplyContext, ApplyResult, check_version};
 use super::{cron, network};
 use crate::address::{FIRST_VNI, ingress_subnet};
 use crate::cron::swarm_labels;
 use crate::network::allow;
-use crate::refusal::blocked;
+use crate::refusal::failed_precondition;
 use crate::root;
 use crate::state::ClusterState;
 
 /// The name that the API shows for the ingress network.
-const INGRESS: &str = "ingress";
+const INGRESS_NETWORK_NAME: &str = "ingress";
 
 /// Stores the swarm, its first node and the ingress network. The node gets index 1, and also Raft id 1 if it is a manager.
-pub fn init(state: &mut ClusterState, at: At, c: &InitCluster) -> Answer {
+pub fn init(state: &mut ClusterState, at: ApplyContext, c: &InitCluster) -> ApplyResult {
     if state.cluster.is_some() {
-        return Err(blocked("the swarm is initialized already"));
+        return Err(failed_precondition("the swarm is initialized already"));
     }
     let mut next = state.clone();
     next.cluster = Some(Arc::new(Cluster {
-        meta: at.created(),
+        meta: at.new_meta(),
         ..c.cluster.clone()
     }));
     allow::check_swarm(&next, &c.cluster.spec)?;
@@ -32,10 +32,10 @@ pub fn init(state: &mut ClusterState, at: At, c: &InitCluster) -> Answer {
     // If the user specified address pools, the ingress subnet comes from the first pool.
     let subnet = match c.ingress_subnet.as_str() {
         "" if c.cluster.default_address_pools.is_empty() => ingress_subnet(&next),
-        asked => asked.to_string(),
+        requested => requested.to_string(),
     };
     let spec = NetworkSpec {
-        name: INGRESS.to_string(),
+        name: INGRESS_NETWORK_NAME.to_string(),
         ingress: true,
         ipam: Some(Ipam {
             configs: vec![IpamConfig {
@@ -53,17 +53,17 @@ pub fn init(state: &mut ClusterState, at: At, c: &InitCluster) -> Answer {
     Ok(applied)
 }
 
-pub fn update(state: &mut ClusterState, at: At, c: &UpdateCluster) -> Answer {
+pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateCluster) -> ApplyResult {
     if let Some(spec) = &c.spec {
         allow::check_swarm(state, spec)?;
         cron::check_swarm(state, &spec.labels)?;
     }
     let labels = swarm_labels(state);
     let Some(cluster) = &mut state.cluster else {
-        return Err(blocked("the swarm is not initialized"));
+        return Err(failed_precondition("the swarm is not initialized"));
     };
     if c.version != 0 {
-        in_sequence(&cluster.meta, cluster.meta.version, c.version)?;
+        check_version(&cluster.meta, cluster.meta.version, c.version)?;
     }
     let cluster = Arc::make_mut(cluster);
     if let Some(spec) = &c.spec {
@@ -89,23 +89,23 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateCluster) -> Answer {
     }
     at.touch(&mut cluster.meta);
     if cluster.spec.labels != labels {
-        cron::settle_all(state, at, &labels);
+        cron::sync_all_statuses(state, at, &labels);
     }
     Ok(Applied::default())
 }
 
 /// Replaces the old root certificate. From now on, join tokens refer to the new root, and nodes trust only that root.
-pub fn finish_rotation(state: &mut ClusterState, at: At, c: &FinishRootRotation) -> Answer {
+pub fn finish_rotation(state: &mut ClusterState, at: ApplyContext, c: &FinishRootRotation) -> ApplyResult {
     let Some(cluster) = &mut state.cluster else {
-        return Err(blocked("the swarm is not initialized"));
+        return Err(failed_precondition("the swarm is not initialized"));
     };
     let rotation = cluster.root_rotation.clone();
     let Some(rotation) = rotation.filter(|r| r.ca_cert == c.ca_cert) else {
-        return Err(blocked("no rotation to this root is under way"));
+        return Err(failed_precondition("no rotation to this root is under way"));
     };
     let issuer = root::digest(&rotation.ca_cert);
     if let Some(node) = state.nodes.values().find(|n| n.issuer_digest != issuer) {
-        return Err(blocked(format!(
+        return Err(failed_precondition(format!(
             "node {} has no certificate of the new root yet",
             node.id
         )));

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{Answer, At};
+use super::entry::{ApplyContext, ApplyResult};
 use super::{service, task};
 use crate::state::{ClusterState, has_ended};
 
 /// The service passes the same checks as a new service, and gets new virtual IPs.
-pub fn service(state: &mut ClusterState, at: At, c: &ImportService) -> Answer {
+pub fn service(state: &mut ClusterState, at: ApplyContext, c: &ImportService) -> ApplyResult {
     let old = &c.service;
     // The old swarm may have chosen published ports that the spec leaves open.
     let mut spec = old.spec.clone();
@@ -18,11 +18,11 @@ pub fn service(state: &mut ClusterState, at: At, c: &ImportService) -> Answer {
     }
     let id = old.id.clone();
     service::create(state, at, &CreateService { id, spec })?;
-    if let Some(mut made) = state.services.edit(&old.id) {
-        made.spec = old.spec.clone();
-        made.previous_spec.clone_from(&old.previous_spec);
-        made.import.clone_from(&old.import);
-        made.meta.created_at = old.meta.created_at;
+    if let Some(mut created) = state.services.edit(&old.id) {
+        created.spec = old.spec.clone();
+        created.previous_spec.clone_from(&old.previous_spec);
+        created.import.clone_from(&old.import);
+        created.meta.created_at = old.meta.created_at;
     }
     for ended in c.tasks.iter().filter(|task| has_ended(task)) {
         let task = Task {

@@ -10,31 +10,31 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use skep_model::*;
 
-use super::entry::{Answer, At};
+use super::entry::{ApplyContext, ApplyResult};
 use crate::address;
 use crate::network::allow;
-use crate::network::ingress::{self, ADDRESS_LABEL, Behind, MODE_LABEL, address_of, mode_of};
-use crate::refusal::{blocked, duplicate, invalid, not_found};
+use crate::network::ingress::{self, ADDRESS_LABEL, MODE_LABEL, ServiceIndex, address_of, mode_of};
+use crate::refusal::{duplicate, failed_precondition, invalid, not_found};
 use crate::state::{ClusterState, node_name};
 
 /// The limit exists because every node keeps a table of all ingress addresses, and must renew a lease for each address it holds.
 const MAX_ADDRESSES: usize = 256;
 
 /// Adds an ingress address. No node may hold the address until the leader's next plan ranks the nodes.
-pub fn create(state: &mut ClusterState, at: At, c: &CreateIngressAddress) -> Answer {
-    let address = checked(state, &c.spec)?;
+pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateIngressAddress) -> ApplyResult {
+    let address = validate_address(state, &c.spec)?;
     if c.id.is_empty() || state.ingress_addresses.contains_key(&c.id) {
         return Err(duplicate("ingress address", &c.id));
     }
     if state.ingress_addresses.len() >= MAX_ADDRESSES {
-        return Err(blocked(format!(
+        return Err(failed_precondition(format!(
             "the swarm has {MAX_ADDRESSES} ingress addresses, which is the limit"
         )));
     }
     state.last_ingress_index += 1;
     let record = IngressAddress {
         id: c.id.clone(),
-        meta: at.created(),
+        meta: at.new_meta(),
         spec: IngressAddressSpec {
             address: address.to_string(),
             ..c.spec.clone()
@@ -49,7 +49,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateIngressAddress) -> Ans
     })
 }
 
-fn checked(state: &ClusterState, spec: &IngressAddressSpec) -> Result<IpNet, Refused> {
+fn validate_address(state: &ClusterState, spec: &IngressAddressSpec) -> Result<IpNet, Rejection> {
     let text = &spec.address;
     let net: IpNet = text
         .parse()
@@ -58,7 +58,7 @@ fn checked(state: &ClusterState, spec: &IngressAddressSpec) -> Result<IpNet, Ref
     if state.ingress_address(address).is_some() {
         return Err(duplicate("ingress address", &address.to_string()));
     }
-    if let Some(node) = state.nodes.values().find(|n| has(n, address)) {
+    if let Some(node) = state.nodes.values().find(|n| has_address(n, address)) {
         let name = node_name(node);
         return Err(invalid(format!("{address} is the address of node {name}")));
     }
@@ -73,24 +73,24 @@ fn checked(state: &ClusterState, spec: &IngressAddressSpec) -> Result<IpNet, Ref
     Ok(net)
 }
 
-fn has(node: &Node, address: IpAddr) -> bool {
-    let of_node = [&node.address, &node.data_path_address];
-    of_node.iter().any(|text| text.parse() == Ok(address))
+fn has_address(node: &Node, address: IpAddr) -> bool {
+    let node_addresses = [&node.address, &node.data_path_address];
+    node_addresses.iter().any(|text| text.parse() == Ok(address))
 }
 
-pub fn remove(state: &mut ClusterState, c: &RemoveIngressAddress) -> Answer {
+pub fn remove(state: &mut ClusterState, c: &RemoveIngressAddress) -> ApplyResult {
     let address = find(state, &c.id)?;
-    let behind = Behind::read(state);
+    let behind = ServiceIndex::new(state);
     let users: Vec<&str> = behind
-        .named(&address)
+        .dedicated_services(&address)
         .iter()
         .map(|s| s.spec.name.as_str())
         .collect();
     if !users.is_empty() {
         let kind = if users.len() == 1 { "service" } else { "services" };
-        return Err(blocked(format!(
+        return Err(failed_precondition(format!(
             "ingress address {} is in use by {kind} {} (label {ADDRESS_LABEL})",
-            ingress::bare_text(&address),
+            ingress::format_ip(&address),
             users.join(", ")
         )));
     }
@@ -98,12 +98,12 @@ pub fn remove(state: &mut ClusterState, c: &RemoveIngressAddress) -> Answer {
     Ok(Applied::default())
 }
 
-fn find(state: &ClusterState, id: &str) -> Result<Arc<IngressAddress>, Refused> {
+fn find(state: &ClusterState, id: &str) -> Result<Arc<IngressAddress>, Rejection> {
     let found = state.ingress_addresses.get(id).cloned();
     found.ok_or_else(|| not_found("ingress address", id))
 }
 
-pub fn rank(state: &mut ClusterState, at: At, c: &RankIngressAddresses) -> Answer {
+pub fn rank(state: &mut ClusterState, at: ApplyContext, c: &RankIngressAddresses) -> ApplyResult {
     for rank in &c.ranks {
         let Some(record) = state.ingress_addresses.get_mut(&rank.id) else {
             continue;
@@ -124,16 +124,16 @@ pub fn rank(state: &mut ClusterState, at: At, c: &RankIngressAddresses) -> Answe
     Ok(Applied::default())
 }
 
-pub fn move_to(state: &mut ClusterState, at: At, c: &MoveIngressAddress) -> Answer {
+pub fn move_to(state: &mut ClusterState, at: ApplyContext, c: &MoveIngressAddress) -> ApplyResult {
     let record = find(state, &c.id)?;
     let node = state
         .nodes
         .get(&c.node_id)
         .ok_or_else(|| not_found("node", &c.node_id))?;
-    if let Some(reason) = ingress::refusal(state, &record, node) {
-        return Err(blocked(format!(
+    if let Some(reason) = ingress::refusal_reason(state, &record, node) {
+        return Err(failed_precondition(format!(
             "ingress address {} cannot move to node {}: {reason}",
-            ingress::bare_text(&record),
+            ingress::format_ip(&record),
             node_name(node)
         )));
     }
@@ -156,10 +156,10 @@ pub fn check_labels(
     state: &ClusterState,
     spec: &ServiceSpec,
     old: Option<&ServiceSpec>,
-) -> Result<(), Refused> {
+) -> Result<(), Rejection> {
     allow::check_service(state, spec)?;
-    let asked = address_of(spec).unwrap_or(None);
-    if let Some(address) = asked
+    let requested = address_of(spec).unwrap_or(None);
+    if let Some(address) = requested
         && state.ingress_address(address).is_none()
     {
         return Err(invalid(format!(
@@ -174,17 +174,17 @@ pub fn check_labels(
     Ok(())
 }
 
-fn check_dsr(state: &ClusterState) -> Result<(), Refused> {
+fn check_dsr(state: &ClusterState) -> Result<(), Rejection> {
     let ready = state.ready_nodes();
-    let told = ready.filter_map(|n| Some((n, n.description.as_ref()?)));
-    let Some((node, description)) = told.into_iter().find(|(_, d)| d.dsr() == Dsr::Dropped) else {
+    let described = ready.filter_map(|n| Some((n, n.description.as_ref()?)));
+    let Some((node, description)) = described.into_iter().find(|(_, d)| d.dsr() == Dsr::Dropped) else {
         return Ok(());
     };
     let detail = match description.dsr_text.as_str() {
         "" => String::new(),
         text => format!(": {text}"),
     };
-    Err(blocked(format!(
+    Err(failed_precondition(format!(
         "{MODE_LABEL}=dsr does not work in this swarm: the network drops packets with another node's source address (seen by node {}{detail}); use mesh",
         node_name(node)
     )))

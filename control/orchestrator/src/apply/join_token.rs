@@ -7,18 +7,18 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{Answer, At};
-use crate::refusal::{blocked, not_found};
+use super::entry::{ApplyContext, ApplyResult};
+use crate::refusal::{failed_precondition, not_found};
 use crate::state::ClusterState;
 
 /// The maximum number of join tokens that are valid at the same time.
-const MOST: usize = 1000;
+const MAX_JOIN_TOKENS: usize = 1000;
 
-pub fn create(state: &mut ClusterState, at: At, c: &CreateJoinToken) -> Answer {
+pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateJoinToken) -> ApplyResult {
     let tokens = valid_tokens(state, at)?;
-    if tokens.len() >= MOST {
-        return Err(blocked(format!(
-            "the swarm has {MOST} join tokens: remove some first (skep swarm token rm)"
+    if tokens.len() >= MAX_JOIN_TOKENS {
+        return Err(failed_precondition(format!(
+            "the swarm has {MAX_JOIN_TOKENS} join tokens: remove some first (skep swarm token rm)"
         )));
     }
     tokens.push(JoinToken {
@@ -28,7 +28,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateJoinToken) -> Answer {
     Ok(Applied::default())
 }
 
-pub fn remove(state: &mut ClusterState, at: At, c: &RemoveJoinToken) -> Answer {
+pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveJoinToken) -> ApplyResult {
     let tokens = valid_tokens(state, at)?;
     let before = tokens.len();
     tokens.retain(|token| token.id != c.id);
@@ -40,13 +40,13 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveJoinToken) -> Answer {
 
 /// Counts one use of the token with this id. Fails if the token has expired or is used up. Call this after all other checks of the
 /// joining node have passed.
-pub fn take(state: &mut ClusterState, at: At, id: &str) -> Result<(), Refused> {
+pub fn consume(state: &mut ClusterState, at: ApplyContext, id: &str) -> Result<(), Rejection> {
     if id.is_empty() {
         return Ok(());
     }
     let tokens = valid_tokens(state, at)?;
     let Some(token) = tokens.iter_mut().find(|token| token.id == id) else {
-        return Err(blocked(
+        return Err(failed_precondition(
             "the join token has expired or was used up: make another one with skep swarm token",
         ));
     };
@@ -58,9 +58,9 @@ pub fn take(state: &mut ClusterState, at: At, id: &str) -> Result<(), Refused> {
 
 /// Drops expired and used-up tokens, and returns the remaining tokens. The version of the swarm's record stays the same, so token
 /// changes never conflict with a user's update.
-fn valid_tokens(state: &mut ClusterState, at: At) -> Result<&mut Vec<JoinToken>, Refused> {
+fn valid_tokens(state: &mut ClusterState, at: ApplyContext) -> Result<&mut Vec<JoinToken>, Rejection> {
     let cluster = state.cluster.as_mut();
-    let cluster = cluster.ok_or_else(|| blocked("the swarm is not initialized"))?;
+    let cluster = cluster.ok_or_else(|| failed_precondition("the swarm is not initialized"))?;
     let tokens = &mut Arc::make_mut(cluster).join_tokens;
     tokens.retain(|token| token.is_valid(at.now));
     Ok(tokens)

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{Answer, At};
+use super::entry::{ApplyContext, ApplyResult};
 use crate::level;
-use crate::refusal::blocked;
+use crate::refusal::failed_precondition;
 use crate::state::ClusterState;
 
-pub fn raise(state: &mut ClusterState, at: At, c: &RaiseLevel) -> Answer {
+pub fn raise(state: &mut ClusterState, at: ApplyContext, c: &RaiseLevel) -> ApplyResult {
     if c.level <= state.level() {
         return Ok(Applied::default());
     }
-    let behind = level::behind(state, c.level);
+    let behind = level::outdated_nodes(state, c.level);
     if !behind.is_empty() {
-        return Err(blocked(format!(
+        return Err(failed_precondition(format!(
             "feature level {} needs a newer version of Skep on: {}",
             c.level,
             behind.join(", ")
@@ -27,16 +27,16 @@ pub fn raise(state: &mut ClusterState, at: At, c: &RaiseLevel) -> Answer {
         cluster.next_level_since = 0;
         at.touch(&mut cluster.meta);
     }
-    note(state, at);
+    track_next_level(state, at);
     Ok(Applied::default())
 }
 
 /// Records the time since which all nodes support the next level. Call this when a node joins, leaves or changes its version.
-pub fn note(state: &mut ClusterState, at: At) {
-    let is_known =
-        !state.nodes.is_empty() && state.nodes.values().all(|node| node.newest_level > state.level());
+pub fn track_next_level(state: &mut ClusterState, at: ApplyContext) {
+    let is_supported =
+        !state.nodes.is_empty() && state.nodes.values().all(|node| node.max_level > state.level());
     let Some(cluster) = &mut state.cluster else { return };
-    if is_known != (cluster.next_level_since != 0) {
-        Arc::make_mut(cluster).next_level_since = if is_known { at.now } else { 0 };
+    if is_supported != (cluster.next_level_since != 0) {
+        Arc::make_mut(cluster).next_level_since = if is_supported { at.now } else { 0 };
     }
 }

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use skep_model::*;
 
-use super::entry::{Answer, At};
+use super::entry::{ApplyContext, ApplyResult};
 use super::task;
 use crate::address::{self, Family};
 use crate::gateway::is_gateway_task;
-use crate::refusal::{blocked, duplicate, invalid, not_found, refuse};
+use crate::refusal::{duplicate, failed_precondition, invalid, not_found, refuse};
 use crate::state::*;
 
-pub fn create(state: &mut ClusterState, at: At, c: &CreateNetwork) -> Answer {
+pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNetwork) -> ApplyResult {
     let name = &c.spec.name;
     if state.networks.contains_key(&c.id) {
         return Err(duplicate("network", &c.id));
@@ -34,15 +34,18 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNetwork) -> Answer {
     let (ipam, vni) = if c.spec.is_node_local() {
         (Vec::new(), 0)
     } else {
-        state.taken = address::taken(state);
-        (subnets(state, at, &c.spec)?, vni(state, &c.spec)?)
+        state.subnet_cache = address::taken(state);
+        (
+            allocate_subnets(state, at, &c.spec)?,
+            allocate_vni(state, &c.spec)?,
+        )
     };
     for subnet in ipam.iter().filter_map(|config| config.subnet.parse().ok()) {
-        state.resting.remove(&(String::new(), subnet));
+        state.quarantined.remove(&(String::new(), subnet));
     }
     let network = Network {
         id: c.id.clone(),
-        meta: at.created(),
+        meta: at.new_meta(),
         spec: c.spec.clone(),
         vni,
         ipam,
@@ -52,18 +55,19 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNetwork) -> Answer {
 }
 
 /// Returns the VNI that the spec asks for, or else allocates the next free VNI.
-fn vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Refused> {
-    if let Some(vni) = asked_vni(spec)? {
+fn allocate_vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Rejection> {
+    if let Some(vni) = requested_vni(spec)? {
         return match state.networks.by(By::Vni, &vni.to_string()).next() {
             Some(other) => {
                 let name = &other.spec.name;
                 let text = format!("failed to obtain vxlan id {vni}: network {name} has it");
-                Err(blocked(text))
+                Err(failed_precondition(text))
             }
             None => Ok(vni),
         };
     }
-    let vni = address::next_vni(state).ok_or_else(|| blocked("no VNI is left for another network"))?;
+    let vni =
+        address::next_vni(state).ok_or_else(|| failed_precondition("no VNI is left for another network"))?;
     state.last_vni = vni;
     Ok(vni)
 }
@@ -72,11 +76,11 @@ fn vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Refused> {
 ///
 /// # Errors
 /// An entry of the list is not a valid VNI.
-pub fn asked_vni(spec: &NetworkSpec) -> Result<Option<u32>, Refused> {
+pub fn requested_vni(spec: &NetworkSpec) -> Result<Option<u32>, Rejection> {
     let Some(list) = spec.options.get(VNI_OPTION) else {
         return Ok(None);
     };
-    let one = |text: &str| match text.trim().parse() {
+    let parse_vni = |text: &str| match text.trim().parse() {
         Ok(vni) if address::VNIS.contains(&vni) => Ok(vni),
         _ => Err(invalid(format!(
             "invalid vxlan id value {text:?} passed: it must be from {} to {}",
@@ -84,7 +88,7 @@ pub fn asked_vni(spec: &NetworkSpec) -> Result<Option<u32>, Refused> {
             address::VNIS.end()
         ))),
     };
-    let all: Vec<u32> = list.split(',').map(one).collect::<Result<_, _>>()?;
+    let all: Vec<u32> = list.split(',').map(parse_vni).collect::<Result<_, _>>()?;
     Ok(all.first().copied())
 }
 
@@ -94,28 +98,36 @@ pub fn has_ipv6(spec: &NetworkSpec) -> bool {
 }
 
 /// Checks the requested subnets and gives them gateways. An address family without a requested subnet gets the next free subnet.
-fn subnets(state: &ClusterState, at: At, spec: &NetworkSpec) -> Result<Vec<IpamConfig>, Refused> {
+fn allocate_subnets(
+    state: &ClusterState,
+    at: ApplyContext,
+    spec: &NetworkSpec,
+) -> Result<Vec<IpamConfig>, Rejection> {
     let mut taken: Vec<IpamConfig> = Vec::new();
     for family in Family::ALL {
         if family == Family::V6 && !has_ipv6(spec) {
             continue;
         }
-        let theirs = spec.subnets().iter().filter(|c| family_of(c) == family);
+        let requested = spec.subnets().iter().filter(|c| family_of(c) == family);
         let none = IpamConfig::default();
-        let theirs = theirs.collect::<Vec<_>>();
-        let theirs = if theirs.is_empty() { vec![&none] } else { theirs };
-        let several = theirs.len() > 1;
-        for config in theirs {
+        let requested = requested.collect::<Vec<_>>();
+        let requested = if requested.is_empty() {
+            vec![&none]
+        } else {
+            requested
+        };
+        let several = requested.len() > 1;
+        for config in requested {
             let subnet = if config.subnet.is_empty() {
                 next_subnet(state, at, family, several)?
             } else {
-                asked_subnet(state, config, &taken)?
+                requested_subnet(state, config, &taken)?
             };
             taken.push(IpamConfig {
                 subnet: subnet.to_string(),
-                range: range(config, &subnet)?,
-                gateway: gateway(config, &subnet)?.to_string(),
-                reserved: reserved(config, &subnet)?,
+                range: parse_ip_range(config, &subnet)?,
+                gateway: resolve_gateway(config, &subnet)?.to_string(),
+                reserved: validate_aux_addresses(config, &subnet)?,
             });
         }
     }
@@ -126,7 +138,12 @@ fn family_of(config: &IpamConfig) -> Family {
     if config.is_ipv6() { Family::V6 } else { Family::V4 }
 }
 
-fn next_subnet(state: &ClusterState, at: At, family: Family, several: bool) -> Result<IpNet, Refused> {
+fn next_subnet(
+    state: &ClusterState,
+    at: ApplyContext,
+    family: Family,
+    several: bool,
+) -> Result<IpNet, Rejection> {
     if several {
         return Err(invalid("a network with several subnets must name each of them"));
     }
@@ -135,14 +152,18 @@ fn next_subnet(state: &ClusterState, at: At, family: Family, several: bool) -> R
             Family::V4 => "IPv4",
             Family::V6 => "IPv6",
         };
-        blocked(format!(
+        failed_precondition(format!(
                 "could not find an available, non-overlapping {kind} address pool among the defaults to assign to the network"
             ),
         )
     })
 }
 
-fn asked_subnet(state: &ClusterState, config: &IpamConfig, taken: &[IpamConfig]) -> Result<IpNet, Refused> {
+fn requested_subnet(
+    state: &ClusterState,
+    config: &IpamConfig,
+    taken: &[IpamConfig],
+) -> Result<IpNet, Rejection> {
     let subnet = match config.subnet.parse::<IpNet>() {
         Ok(subnet) => subnet.trunc(),
         Err(_) => return Err(invalid(format!("invalid subnet {}: not a CIDR", config.subnet))),
@@ -160,12 +181,12 @@ fn asked_subnet(state: &ClusterState, config: &IpamConfig, taken: &[IpamConfig])
             "invalid pool request: Pool overlaps with other one on this address space: {subnet} overlaps {other} of network {name}"
         )));
     }
-    if let Some((inside, node)) = address::underlay(state).find(|(a, _)| subnet.contains(a)) {
+    if let Some((inside, node)) = address::node_addresses(state).find(|(a, _)| subnet.contains(a)) {
         return Err(invalid(format!(
             "invalid pool request: {subnet} contains {inside}, the address of node {node}"
         )));
     }
-    if let Some(inside) = address::ingress(state).find(|a| subnet.contains(a)) {
+    if let Some(inside) = address::floating_ips(state).find(|a| subnet.contains(a)) {
         return Err(invalid(format!(
             "invalid pool request: {subnet} contains {inside}, an ingress address of the swarm"
         )));
@@ -173,7 +194,7 @@ fn asked_subnet(state: &ClusterState, config: &IpamConfig, taken: &[IpamConfig])
     Ok(subnet)
 }
 
-fn range(config: &IpamConfig, subnet: &IpNet) -> Result<String, Refused> {
+fn parse_ip_range(config: &IpamConfig, subnet: &IpNet) -> Result<String, Rejection> {
     if config.range.is_empty() {
         return Ok(String::new());
     }
@@ -186,12 +207,14 @@ fn range(config: &IpamConfig, subnet: &IpNet) -> Result<String, Refused> {
     }
 }
 
-fn gateway(config: &IpamConfig, subnet: &IpNet) -> Result<IpAddr, Refused> {
-    let wished = config.gateway.parse::<IpAddr>();
+fn resolve_gateway(config: &IpamConfig, subnet: &IpNet) -> Result<IpAddr, Rejection> {
+    let requested = config.gateway.parse::<IpAddr>();
     let gateway = if config.gateway.is_empty() {
         address::first_host(subnet)
     } else {
-        wished.ok().filter(|gateway| address::is_host(subnet, *gateway))
+        requested
+            .ok()
+            .filter(|gateway| address::is_host(subnet, *gateway))
     };
     gateway.ok_or_else(|| {
         invalid(format!(
@@ -201,7 +224,10 @@ fn gateway(config: &IpamConfig, subnet: &IpNet) -> Result<IpAddr, Refused> {
     })
 }
 
-fn reserved(config: &IpamConfig, subnet: &IpNet) -> Result<BTreeMap<String, String>, Refused> {
+fn validate_aux_addresses(
+    config: &IpamConfig,
+    subnet: &IpNet,
+) -> Result<BTreeMap<String, String>, Rejection> {
     for (name, text) in &config.reserved {
         if !text.parse::<IpAddr>().is_ok_and(|a| subnet.contains(&a)) {
             return Err(invalid(format!(
@@ -214,7 +240,7 @@ fn reserved(config: &IpamConfig, subnet: &IpNet) -> Result<BTreeMap<String, Stri
 
 /// Removes a network. Tasks that are shutting down do not block the removal, because `stack rm` does not wait for them (swarmkit
 /// manager/controlapi/network.go). The gateway does not block the removal either, because it joins networks automatically.
-pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNetwork) -> Answer {
+pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNetwork) -> ApplyResult {
     let network = state
         .networks
         .get(&c.id)
@@ -222,7 +248,7 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNetwork) -> Answer {
         .ok_or_else(|| not_found("network", &c.id))?;
     for service in state.services.values() {
         if network.spec.ingress && uses_ingress(&service.ports) {
-            return Err(blocked(format!(
+            return Err(failed_precondition(format!(
                 "ingress network cannot be removed because service {} depends on it",
                 service.id
             )));
@@ -244,19 +270,19 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNetwork) -> Answer {
     }
     task::disconnect_gateway(state, at, &c.id);
     state.networks.remove(&c.id);
-    state.resting.remove_network(&c.id);
+    state.quarantined.remove_network(&c.id);
     for subnet in network
         .ipam
         .iter()
         .filter_map(|config| config.subnet.parse().ok())
     {
         state
-            .resting
-            .insert((String::new(), subnet), Rested::free(at.now));
+            .quarantined
+            .insert((String::new(), subnet), Quarantine::free(at.now));
     }
     Ok(Applied::default())
 }
 
-fn in_use(network: &str, kind: &str, by: &str) -> Refused {
-    blocked(format!("network {network} is in use by {kind} {by}"))
+fn in_use(network: &str, kind: &str, by: &str) -> Rejection {
+    failed_precondition(format!("network {network} is in use by {kind} {by}"))
 }

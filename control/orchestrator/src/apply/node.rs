@@ -9,17 +9,17 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{Answer, At, in_sequence};
+use super::entry::{ApplyContext, ApplyResult, check_version};
 use super::{join_token, probe_key, retire, volume_records};
-use crate::newest::newest;
-use crate::refusal::{blocked, duplicate, invalid, not_found};
-use crate::state::{By, ClusterState, REST, Rested};
+use crate::newest::last_modified;
+use crate::refusal::{duplicate, failed_precondition, invalid, not_found};
+use crate::state::{By, ClusterState, QUARANTINE_PERIOD, Quarantine};
 use crate::volume::replication::failover;
 use crate::{awaited, level};
 
 /// Refuses a node whose data path uses an IP family that no other node uses, because it could not reach them.
-fn same_family(state: &ClusterState, node: &Node) -> Result<(), Refused> {
-    let data_path = |node: &Node| ip_of(&node.data_path_address).or_else(|| ip_of(&node.address));
+fn check_address_family(state: &ClusterState, node: &Node) -> Result<(), Rejection> {
+    let data_path = |node: &Node| parse_ip(&node.data_path_address).or_else(|| parse_ip(&node.address));
     let Some(address) = data_path(node) else {
         return Ok(());
     };
@@ -38,27 +38,28 @@ fn same_family(state: &ClusterState, node: &Node) -> Result<(), Refused> {
 }
 
 /// Adds a node. After a migration from Docker Swarm, a joining host can take over an old node's index, labels and availability.
-pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
+pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> ApplyResult {
     let former = state.nodes.get(&c.node.id).cloned();
-    let may_take = |former: &Node| c.node.awaited_as.is_some() && awaited::open_role(former).is_some();
+    let may_take =
+        |former: &Node| c.node.imported_role.is_some() && awaited::claimable_role(former).is_some();
     if former.as_ref().is_some_and(|former| !may_take(former)) {
         return Err(duplicate("node", &c.node.id));
     }
-    level::admits(state, c.node.newest_level)?;
+    level::check_node_version(state, c.node.max_level)?;
     for text in [&c.node.address, &c.node.data_path_address] {
-        let taken = ip_of(text).filter(|address| state.ingress_address(*address).is_some());
+        let taken = parse_ip(text).filter(|address| state.ingress_address(*address).is_some());
         if let Some(address) = taken {
             return Err(invalid(format!(
                 "{address} is an ingress address of the swarm: no node can have it as its own"
             )));
         }
     }
-    same_family(state, &c.node)?;
-    join_token::take(state, at, &c.node.join_token)?;
+    check_address_family(state, &c.node)?;
+    join_token::consume(state, at, &c.node.join_token)?;
     state.last_node_index += u32::from(former.is_none());
     let mut node = Node {
-        meta: at.created(),
-        asked_version: at.index,
+        meta: at.new_meta(),
+        user_version: at.index,
         index: state.last_node_index,
         raft_id: 0,
         ..c.node.clone()
@@ -82,13 +83,13 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
         ..Default::default()
     };
     state.nodes.insert(node.id.clone(), Arc::new(node));
-    super::level::note(state, at);
+    super::level::track_next_level(state, at);
     Ok(applied)
 }
 
 /// Updates a node's spec. A demoted manager keeps its `raft_id` until the leader has removed it from the Raft group. A promoted worker
 /// gets a Raft id immediately. It gets a manager address later, when it runs as a manager.
-pub fn update(state: &mut ClusterState, at: At, c: &UpdateNode) -> Answer {
+pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateNode) -> ApplyResult {
     let managers: BTreeSet<String> = state
         .nodes
         .values()
@@ -99,15 +100,20 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateNode) -> Answer {
         .nodes
         .get_mut(&c.id)
         .ok_or_else(|| not_found("node", &c.id))?;
-    in_sequence(&node.meta, node.asked_version, c.version)?;
+    check_version(&node.meta, node.user_version, c.version)?;
     let was = node.spec.role();
     let last_manager = managers.len() == 1 && managers.contains(&c.id);
     match (was, c.spec.role()) {
         (Role::Manager, Role::Worker) if last_manager => {
-            return Err(blocked("attempting to demote the last manager of the swarm"));
+            return Err(failed_precondition(
+                "attempting to demote the last manager of the swarm",
+            ));
         }
         (Role::Worker, Role::Manager) if node.raft_id != 0 => {
-            return Err(blocked(format!("node {} is still being demoted", c.id)));
+            return Err(failed_precondition(format!(
+                "node {} is still being demoted",
+                c.id
+            )));
         }
         (Role::Worker, Role::Manager) => {
             state.last_raft_id += 1;
@@ -118,24 +124,24 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateNode) -> Answer {
     let node = Arc::make_mut(node);
     node.spec = c.spec.clone();
     at.touch(&mut node.meta);
-    node.asked_version = at.index;
+    node.user_version = at.index;
     Ok(Applied::default())
 }
 
 /// Makes the named node the only manager. The other managers become workers, and renew their certificates if they come back. An old
 /// state may not list every manager. So the swarm also gets a new generation number, which invalidates the certificates of the
 /// unlisted managers too.
-pub fn force_new_cluster(state: &mut ClusterState, at: At, c: &ForceNewCluster) -> Answer {
+pub fn force_new_cluster(state: &mut ClusterState, at: ApplyContext, c: &ForceNewCluster) -> ApplyResult {
     if !state.nodes.contains_key(&c.node_id) {
         return Err(not_found("node", &c.node_id));
     }
-    let restored = Restored {
+    let restored = RestoreInfo {
         at: at.now,
-        newest: newest(state),
+        last_change_at: last_modified(state),
     };
     if let Some(cluster) = &mut state.cluster {
         let cluster = Arc::make_mut(cluster);
-        cluster.seen_key.clone_from(&c.seen_key);
+        cluster.commit_proof_key.clone_from(&c.commit_proof_key);
         cluster.restored = Some(restored);
         at.touch(&mut cluster.meta);
     }
@@ -157,42 +163,42 @@ pub fn force_new_cluster(state: &mut ClusterState, at: At, c: &ForceNewCluster) 
         // The new generation is based on the current time, so it also exceeds the generation of any newer state that was lost.
         let second = u64::try_from(at.now / 1_000_000_000).unwrap_or(0);
         let cluster = Arc::make_mut(cluster);
-        cluster.generation = second.max(cluster.generation.max(c.after) + 1);
+        cluster.generation = second.max(cluster.generation.max(c.after_generation) + 1);
     }
     Ok(Applied::default())
 }
 
-pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
+pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> ApplyResult {
     let record = state
         .nodes
         .get_mut(&c.id)
         .ok_or_else(|| not_found("node", &c.id))?;
     // Ignore a report that arrives after the node has left the swarm.
-    if record.has_left && !c.leaves && !c.demoted {
+    if record.has_left && !c.is_leaving && !c.demoted {
         return Ok(Applied::default());
     }
     let mut node = Node::clone(record);
-    node.has_left |= c.leaves;
-    if let Some(known) = c.state.and_then(|s| NodeState::try_from(s).ok()) {
-        if known != node.state() {
-            node.down_since = if known == NodeState::Down { at.now } else { 0 };
+    node.has_left |= c.is_leaving;
+    if let Some(previous) = c.state.and_then(|s| NodeState::try_from(s).ok()) {
+        if previous != node.state() {
+            node.down_since = if previous == NodeState::Down { at.now } else { 0 };
         }
-        node.state = known as i32;
+        node.state = previous as i32;
         // A node becomes ready only by opening a session with a manager.
-        node.had_session |= known == NodeState::Ready;
-        node.awaited_as = node.awaited_as.filter(|_| !node.had_session);
+        node.had_session |= previous == NodeState::Ready;
+        node.imported_role = node.imported_role.filter(|_| !node.had_session);
     }
     if let Some(description) = &c.description {
         node.description = Some(description.clone());
     }
-    for (field, told) in [
+    for (field, reported) in [
         (&mut node.message, &c.message),
         (&mut node.address, &c.address),
         (&mut node.data_path_address, &c.data_path_address),
         (&mut node.manager_address, &c.manager_address),
     ] {
-        if let Some(told) = told {
-            field.clone_from(told);
+        if let Some(reported) = reported {
+            field.clone_from(reported);
         }
     }
     if let Some(digest) = &c.trust_digest {
@@ -203,74 +209,81 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
     }
     if let Some(renewed) = &c.renewed {
         node.key.clone_from(&renewed.key);
-        node.former_key.clone_from(&renewed.former_key);
+        node.previous_key.clone_from(&renewed.previous_key);
     }
     if let Some(ahead) = c.clock_ahead_s {
         node.clock_ahead_s = ahead;
     }
-    if let Some(is_cut_off) = c.is_cut_off {
-        node.is_cut_off = is_cut_off;
+    if let Some(is_cut_off) = c.is_isolated {
+        node.is_isolated = is_cut_off;
     }
     if c.demoted && node.spec.role() == Role::Worker {
         node.raft_id = 0;
         node.manager_address = String::new();
     }
-    if let Some(newest) = c.newest_level {
-        node.newest_level = newest;
+    if let Some(newest) = c.max_level {
+        node.max_level = newest;
     }
     let had_session = node.had_session;
     let is_back = record.state() != NodeState::Ready && node.state() == NodeState::Ready;
     if node != **record {
         at.touch(&mut node.meta);
         *record = Arc::new(node);
-        super::level::note(state, at);
+        super::level::track_next_level(state, at);
     }
     if is_back {
         // A returning node stops all containers that are no longer assigned to it, so their addresses will soon be free.
-        state.resting.shorten(&c.id, at.now + REST);
+        state.quarantined.shorten(&c.id, at.now + QUARANTINE_PERIOD);
     }
-    if c.leaves && had_session {
-        probe_key::expose(state);
+    if c.is_leaving && had_session {
+        probe_key::mark_exposed(state);
     }
     Ok(Applied::default())
 }
 
 /// Removes the node and its attachments, and marks its tasks as orphaned (swarmkit manager/controlapi/node.go `orphanNodeTasks`).
-pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNode) -> Answer {
+pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNode) -> ApplyResult {
     let node = state.nodes.get(&c.id).ok_or_else(|| not_found("node", &c.id))?;
     // A node without a manager address is not a Raft member: it has left the swarm or never finished joining.
     if node.raft_id != 0 && !node.manager_address.is_empty() {
-        return Err(blocked(format!(
+        return Err(failed_precondition(format!(
             "node {} is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal",
             c.id
         )));
     }
     if !c.force && node.state() == NodeState::Ready {
-        return Err(blocked(format!("node {} is not down and can't be removed", c.id)));
+        return Err(failed_precondition(format!(
+            "node {} is not down and can't be removed",
+            c.id
+        )));
     }
     if let Some(reason) = failover::failed_removal_precondition(state, &c.id) {
-        return Err(blocked(reason));
+        return Err(failed_precondition(reason));
     }
     let node = node.clone();
     state.nodes.remove(&c.id);
-    volume_records::reports::node_removed(state, at, &node);
+    volume_records::reports::on_node_removed(state, at, &node);
     if node.had_session {
-        probe_key::expose(state);
+        probe_key::mark_exposed(state);
     }
     let orphans: Vec<String> = state.tasks.by(By::Node, &c.id).map(|t| t.id.clone()).collect();
     for id in orphans {
-        retire::orphan(
+        retire::mark_orphaned(
             state,
             at,
             &id,
             "Task belonged to a node that has been deleted",
-            at.now + REST,
+            at.now + QUARANTINE_PERIOD,
         );
     }
     let gone: Vec<Arc<Attachment>> = state.attachments.by(By::Node, &c.id).cloned().collect();
     for attachment in gone {
-        super::attachment::free(state, &attachment, &Rested::held(&c.id, at.now + REST));
+        super::attachment::free(
+            state,
+            &attachment,
+            &Quarantine::held(&c.id, at.now + QUARANTINE_PERIOD),
+        );
     }
-    super::level::note(state, at);
+    super::level::track_next_level(state, at);
     Ok(Applied::default())
 }

@@ -7,22 +7,22 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{Answer, At, in_sequence};
+use super::entry::{ApplyContext, ApplyResult, check_version};
 use crate::payload::references;
 use crate::refusal::{duplicate, invalid, not_found};
 use crate::state::ClusterState;
 
-pub fn create(state: &mut ClusterState, at: At, c: &CreatePayload) -> Answer {
+pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreatePayload) -> ApplyResult {
     let kind = c.kind();
     let name = &c.spec.name;
     let of_kind = state.payloads(kind);
     let is_taken = |p: &Arc<Payload>| p.spec.name.eq_ignore_ascii_case(name);
     if of_kind.contains_key(&c.id) || of_kind.values().any(is_taken) {
-        return Err(duplicate(kind.word(), name));
+        return Err(duplicate(kind.as_str(), name));
     }
     let payload = Payload {
         id: c.id.clone(),
-        meta: at.created(),
+        meta: at.new_meta(),
         spec: c.spec.clone(),
     };
     state.payloads_mut(kind).insert(c.id.clone(), Arc::new(payload));
@@ -30,16 +30,16 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreatePayload) -> Answer {
 }
 
 /// Updates the labels. Unchanged data is accepted, because every `docker stack deploy` resends all secrets and configs in full.
-pub fn update(state: &mut ClusterState, at: At, c: &UpdatePayload) -> Answer {
+pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdatePayload) -> ApplyResult {
     let kind = c.kind();
     let found = state.payloads_mut(kind).get_mut(&c.id);
-    let payload = found.ok_or_else(|| not_found(kind.word(), &c.id))?;
+    let payload = found.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
     let stored = &payload.spec;
     let is_same_data = c.spec.data.is_empty() || c.spec.data == stored.data;
     if c.spec.name != stored.name || !is_same_data {
         return Err(invalid("only updates to Labels are allowed"));
     }
-    in_sequence(&payload.meta, payload.meta.version, c.version)?;
+    check_version(&payload.meta, payload.meta.version, c.version)?;
     let payload = Arc::make_mut(payload);
     payload.spec.labels.clone_from(&c.spec.labels);
     at.touch(&mut payload.meta);
@@ -47,10 +47,10 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdatePayload) -> Answer {
 }
 
 /// Removes a secret or config unless a service uses it. Ignores tasks of removed services, so that `docker stack rm` succeeds at once.
-pub fn remove(state: &mut ClusterState, c: &RemovePayload) -> Answer {
+pub fn remove(state: &mut ClusterState, c: &RemovePayload) -> ApplyResult {
     let kind = c.kind();
     let payload = state.payloads(kind).get(&c.id);
-    let payload = payload.ok_or_else(|| not_found(kind.word(), &c.id))?;
+    let payload = payload.ok_or_else(|| not_found(kind.as_str(), &c.id))?;
     let uses = |spec: &ServiceSpec| references(&spec.task.container).any(|(k, r)| k == kind && r.id == c.id);
     let users: Vec<&str> = state
         .services
@@ -62,7 +62,7 @@ pub fn remove(state: &mut ClusterState, c: &RemovePayload) -> Answer {
         let services = if users.len() == 1 { "service" } else { "services" };
         return Err(invalid(format!(
             "{} '{}' is in use by the following {services}: {}",
-            kind.word(),
+            kind.as_str(),
             payload.spec.name,
             users.join(", ")
         )));

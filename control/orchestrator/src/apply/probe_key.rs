@@ -4,39 +4,47 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{Answer, At};
-use crate::refusal::blocked;
+use super::entry::{ApplyContext, ApplyResult};
+use crate::refusal::failed_precondition;
 use crate::state::ClusterState;
 
 /// Records that a departed node knows the probe keys. The leader generates the new key, because `apply` cannot use random numbers.
-pub fn expose(state: &mut ClusterState) {
+pub fn mark_exposed(state: &mut ClusterState) {
     if let Some(cluster) = &mut state.cluster {
         Arc::make_mut(cluster).is_probe_key_exposed = true;
     }
 }
 
-pub fn turn(state: &mut ClusterState, at: At, c: &TurnProbeKey) -> Answer {
-    let since = |cluster: &Arc<Cluster>| cluster.probe_key_change.as_ref().map_or(0, |change| change.since);
-    let cluster = state.cluster.as_mut().filter(|cluster| since(cluster) == c.done);
-    let cluster = cluster.ok_or_else(|| blocked("the probe keys have changed meanwhile"))?;
+pub fn rotate(state: &mut ClusterState, at: ApplyContext, c: &RotateProbeKey) -> ApplyResult {
+    let since = |cluster: &Arc<Cluster>| {
+        cluster
+            .probe_key_rotation
+            .as_ref()
+            .map_or(0, |change| change.since)
+    };
+    let cluster = state
+        .cluster
+        .as_mut()
+        .filter(|cluster| since(cluster) == c.finished_step);
+    let cluster = cluster.ok_or_else(|| failed_precondition("the probe keys have changed meanwhile"))?;
     let cluster = Arc::make_mut(cluster);
-    let change = cluster.probe_key_change.take();
-    let is_taken_over = change.as_ref().is_some_and(|change| change.is_taken_over);
-    cluster.probe_key_change = match change {
+    let change = cluster.probe_key_rotation.take();
+    let is_taken_over = change.as_ref().is_some_and(|change| change.is_new_key_active);
+    cluster.probe_key_rotation = match change {
         // No node signs with the old key any more.
         Some(_) if is_taken_over => None,
         // No node signs with the new key yet. A node that has left in the meantime may know the new key, so that key is replaced too.
         _ if cluster.is_probe_key_exposed => {
             cluster.is_probe_key_exposed = false;
-            Some(ProbeKeyChange {
-                other: c.key.clone(),
-                is_taken_over: false,
+            Some(ProbeKeyRotation {
+                secondary: c.key.clone(),
+                is_new_key_active: false,
                 since: at.index,
             })
         }
-        Some(new) => Some(ProbeKeyChange {
-            other: std::mem::replace(&mut cluster.probe_key, new.other),
-            is_taken_over: true,
+        Some(new) => Some(ProbeKeyRotation {
+            secondary: std::mem::replace(&mut cluster.probe_key, new.secondary),
+            is_new_key_active: true,
             since: at.index,
         }),
         None => None,

@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{Answer, At, in_sequence};
+use super::entry::{ApplyContext, ApplyResult, check_version};
 use super::{cron, ingress, retire};
-use crate::address::{self, AddressBook, Family};
-use crate::cron::{asked, swarm_labels};
+use crate::address::{self, AddressAllocator, Family};
+use crate::cron::{raw_schedule, swarm_labels};
 use crate::gateway::{self, bindings};
 use crate::network::ingress::{address_of, scope_of};
-use crate::network::ports::check_room;
+use crate::network::ports::check_port_limit;
 use crate::payload::check_references;
-use crate::refusal::{blocked, exists, invalid, not_found, refuse};
+use crate::refusal::{failed_precondition, invalid, name_conflict, not_found, refuse};
 use crate::state::*;
 
 /// The load-balancing table of a published service always has 2^12 rows. A node stores the table only if the node has room for it.
@@ -24,25 +24,25 @@ const ROWS_LOG2: u32 = 12;
 /// Selects 64-bit rendezvous hashing of the task id.
 const ROWS_ALGORITHM: u32 = 1;
 
-pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
+pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> ApplyResult {
     let is_second = gateway::is_gateway(&c.spec);
     if let Some(first) = gateway::gateway(state).filter(|_| is_second) {
-        return Err(exists("gateway", &first.spec.name));
+        return Err(name_conflict("gateway", &first.spec.name));
     }
     cron::check_service(state, &c.spec)?;
     check_networks(state, &c.spec)?;
     ingress::check_labels(state, &c.spec, None)?;
     check_port_conflicts(state, &c.spec, "")?;
-    check_room(state, &c.spec, "")?;
+    check_port_limit(state, &c.spec, "")?;
     check_references(state, &c.spec.task.container)?;
     let name = &c.spec.name;
     if state.service_named(name).is_some() || state.services.contains_key(&c.id) {
-        return Err(exists("service", name));
+        return Err(name_conflict("service", name));
     }
     let mut service = Service {
         id: c.id.clone(),
-        meta: at.created(),
-        asked_version: at.index,
+        meta: at.new_meta(),
+        user_version: at.index,
         spec: c.spec.clone(),
         previous_spec: None,
         ports: Vec::new(),
@@ -63,9 +63,9 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
         bound_names: Vec::new(),
         import: None,
     };
-    cron::settle(state, at, None, &mut service);
-    service.ports = ports(state, &service)?;
-    service.vips = vips(state, at, &service)?;
+    cron::sync_status(state, at, None, &mut service);
+    service.ports = allocate_ports(state, &service)?;
+    service.vips = allocate_vips(state, at, &service)?;
     state.services.insert(c.id.clone(), Arc::new(service));
     bindings::update(state, &c.id);
     if gateway::is_gateway(&c.spec) {
@@ -75,17 +75,17 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
 }
 
 /// Updates or rolls back a service. The checks run in the same order as in swarmkit (manager/controlapi/service.go UpdateService).
-pub fn update(state: &mut ClusterState, at: At, c: &UpdateService) -> Answer {
+pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateService) -> ApplyResult {
     let old = state
         .services
         .get(&c.id)
         .cloned()
         .ok_or_else(|| not_found("service", &c.id))?;
-    in_sequence(&old.meta, old.asked_version, c.version)?;
+    check_version(&old.meta, old.user_version, c.version)?;
     let spec = if c.rollback {
         old.previous_spec.clone().ok_or_else(|| {
             let message = format!("service {} does not have a previous spec", c.id);
-            blocked(message)
+            failed_precondition(message)
         })?
     } else {
         c.spec.clone()
@@ -116,20 +116,25 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateService) -> Answer {
         message: "manually requested rollback".to_string(),
     });
     at.touch(&mut service.meta);
-    service.asked_version = at.index;
-    rest_vips(state, at, &old, &service);
+    service.user_version = at.index;
+    quarantine_vips(state, at, &old, &service);
     state.services.insert(c.id.clone(), Arc::new(service));
     bindings::update(state, &c.id);
     Ok(Applied::default())
 }
 
 /// Checks a new spec, and returns a copy of the service with that spec. Allocates the ports and virtual IPs that the spec needs.
-fn with_spec(state: &ClusterState, at: At, old: &Service, spec: ServiceSpec) -> Result<Service, Refused> {
+fn with_spec(
+    state: &ClusterState,
+    at: ApplyContext,
+    old: &Service,
+    spec: ServiceSpec,
+) -> Result<Service, Rejection> {
     cron::check_service(state, &spec)?;
     check_networks(state, &spec)?;
     ingress::check_labels(state, &spec, Some(&old.spec))?;
     check_port_conflicts(state, &spec, &old.id)?;
-    check_room(state, &spec, &old.id)?;
+    check_port_limit(state, &spec, &old.id)?;
     check_references(state, &spec.task.container)?;
     let mut service = old.clone();
     if spec != old.spec {
@@ -137,30 +142,30 @@ fn with_spec(state: &ClusterState, at: At, old: &Service, spec: ServiceSpec) -> 
     }
     service.spec = spec;
     let swarm = swarm_labels(state);
-    cron::settle(state, at, asked(&swarm, &old.spec.labels), &mut service);
-    service.ports = ports(state, &service)?;
-    service.vips = vips(state, at, &service)?;
+    cron::sync_status(state, at, raw_schedule(&swarm, &old.spec.labels), &mut service);
+    service.ports = allocate_ports(state, &service)?;
+    service.vips = allocate_vips(state, at, &service)?;
     Ok(service)
 }
 
-fn rest_vips(state: &mut ClusterState, at: At, old: &Service, new: &Service) {
+fn quarantine_vips(state: &mut ClusterState, at: ApplyContext, old: &Service, new: &Service) {
     for gone in old.vips.iter().filter(|v| !new.vips.contains(v)) {
-        state.rest(&gone.network_id, gone.address, Rested::free(at.now));
+        state.quarantine(&gone.network_id, gone.address, Quarantine::free(at.now));
     }
 }
 
 /// Rolls the service back to its previous spec. The result has the update status of `next`. The failed spec is dropped, so nobody can
 /// roll back to it. If the rollback is impossible, for example because a network was removed, the update is paused.
-pub(super) fn turned_back(state: &mut ClusterState, at: At, old: &Service, next: Service) -> Service {
+pub(super) fn roll_back(state: &mut ClusterState, at: ApplyContext, old: &Service, next: Service) -> Service {
     let spec = old.previous_spec.clone();
-    let spec = spec.ok_or_else(|| blocked("no previous spec is available"));
+    let spec = spec.ok_or_else(|| failed_precondition("no previous spec is available"));
     match spec.and_then(|spec| with_spec(state, at, &next, spec)) {
         Ok(mut service) => {
             service.previous_spec = None;
             // A client that read the service before the rollback must read it again, so that it cannot save the failed spec.
-            service.asked_version = at.index;
+            service.user_version = at.index;
             service.update_progress = None;
-            rest_vips(state, at, old, &service);
+            quarantine_vips(state, at, old, &service);
             service
         }
         Err(refused) => {
@@ -178,7 +183,7 @@ pub(super) fn turned_back(state: &mut ClusterState, at: At, old: &Service, next:
 }
 
 /// Removes the service and marks its tasks for removal. The planner deletes each task after the task has ended.
-pub fn remove(state: &mut ClusterState, at: At, c: &RemoveService) -> Answer {
+pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveService) -> ApplyResult {
     let service = state
         .services
         .remove(&c.id)
@@ -187,11 +192,11 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveService) -> Answer {
         save_gateway(state, Some(&service.spec));
     }
     for vip in &service.vips {
-        state.rest(&vip.network_id, vip.address, Rested::free(at.now));
+        state.quarantine(&vip.network_id, vip.address, Quarantine::free(at.now));
     }
     let tasks: Vec<String> = state.tasks.by(By::Service, &c.id).map(|t| t.id.clone()).collect();
     for id in tasks {
-        retire::desire(state, at, &id, TaskState::Remove);
+        retire::raise_desired_state(state, at, &id, TaskState::Remove);
     }
     Ok(Applied::default())
 }
@@ -203,13 +208,13 @@ fn save_gateway(state: &mut ClusterState, spec: Option<&ServiceSpec>) {
     }
 }
 
-fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refused> {
-    let asked = networks_of(spec).iter();
-    for asked in asked.filter(|n| predefined_name(&n.target).is_none()) {
+fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
+    let requested = networks_of(spec).iter();
+    for requested in requested.filter(|n| predefined_name(&n.target).is_none()) {
         let network = state
             .networks
-            .get(&asked.target)
-            .ok_or_else(|| not_found("network", &asked.target))?;
+            .get(&requested.target)
+            .ok_or_else(|| not_found("network", &requested.target))?;
         if network.spec.ingress {
             let name = &network.spec.name;
             return Err(invalid(format!(
@@ -217,9 +222,9 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refuse
             )));
         }
     }
-    let asked: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
-    if uses_ingress(asked) && state.ingress().is_none() {
-        return Err(blocked(
+    let requested: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
+    if uses_ingress(requested) && state.ingress().is_none() {
+        return Err(failed_precondition(
             "service needs ingress network, but no ingress network is present",
         ));
     }
@@ -229,22 +234,22 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refuse
 /// Refuses ports that another service publishes. Two services may share a mesh port if their ingress addresses differ. Services
 /// without an ingress address count as having the same address. Services may always share a host-mode port, because their tasks can
 /// run on different nodes (swarmkit manager/controlapi/service.go `checkPortConflicts`).
-fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) -> Result<(), Refused> {
-    let asked: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
-    let asked = asked.iter().filter(|p| p.published_port != 0);
-    let asked: BTreeMap<(i32, u32), &PortConfig> =
-        asked.map(|p| ((p.protocol, p.published_port), p)).collect();
-    if asked.is_empty() {
+fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) -> Result<(), Rejection> {
+    let requested: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
+    let requested = requested.iter().filter(|p| p.published_port != 0);
+    let requested: BTreeMap<(i32, u32), &PortConfig> =
+        requested.map(|p| ((p.protocol, p.published_port), p)).collect();
+    if requested.is_empty() {
         return Ok(());
     }
     let scope = address_of(spec).unwrap_or(None);
     for service in state.services.values().filter(|s| s.id != own_id) {
-        let apart = scope_of(service) != scope;
+        let has_other_scope = scope_of(service) != scope;
         for theirs in &service.ports {
-            let same = asked.get(&(theirs.protocol, theirs.published_port));
+            let same = requested.get(&(theirs.protocol, theirs.published_port));
             let clash = same.filter(|p| match (p.publish_mode(), theirs.publish_mode()) {
                 (PublishMode::Host, PublishMode::Host) => false,
-                (PublishMode::Ingress, PublishMode::Ingress) => !apart,
+                (PublishMode::Ingress, PublishMode::Ingress) => !has_other_scope,
                 _ => true,
             });
             let Some(port) = clash else { continue };
@@ -262,34 +267,33 @@ fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) 
 }
 
 /// Returns the spec's ports. A mesh port without a published number keeps its earlier number or gets a free dynamic port.
-fn ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Refused> {
-    let asked: &[PortConfig] = service.spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
-    if asked.iter().all(|p| p.published_port != 0) {
-        return Ok(asked.to_vec());
+fn allocate_ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Rejection> {
+    let requested: &[PortConfig] = service.spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
+    if requested.iter().all(|p| p.published_port != 0) {
+        return Ok(requested.to_vec());
     }
     let mut used = address::used_ports(state, service);
     used.extend(
-        asked
+        requested
             .iter()
             .filter(|p| p.published_port != 0)
             .map(|p| (p.protocol, p.published_port)),
     );
     let mut ports: Vec<PortConfig> = Vec::new();
-    for port in asked {
+    for port in requested {
         let mut port = port.clone();
         if port.published_port == 0 && port.publish_mode() == PublishMode::Ingress {
-            let open = |known: &PortConfig| PortConfig {
+            let open = |existing: &PortConfig| PortConfig {
                 published_port: 0,
-                ..known.clone()
+                ..existing.clone()
             };
-            let kept = service
-                .ports
-                .iter()
-                .find(|known| open(known) == port && used.insert((known.protocol, known.published_port)));
+            let kept = service.ports.iter().find(|existing| {
+                open(existing) == port && used.insert((existing.protocol, existing.published_port))
+            });
             port.published_port = match kept {
-                Some(known) => known.published_port,
+                Some(existing) => existing.published_port,
                 None => address::take_port(&mut used, port.protocol)
-                    .ok_or_else(|| blocked("no dynamic port is left to publish"))?,
+                    .ok_or_else(|| failed_precondition("no dynamic port is left to publish"))?,
             };
         }
         ports.push(port);
@@ -298,31 +302,39 @@ fn ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Ref
 }
 
 /// Returns one virtual IP per address family and network, if the service is in VIP mode. The service keeps its existing virtual IPs.
-fn vips(state: &ClusterState, at: At, service: &Service) -> Result<Vec<VirtualIp>, Refused> {
+fn allocate_vips(
+    state: &ClusterState,
+    at: ApplyContext,
+    service: &Service,
+) -> Result<Vec<VirtualIp>, Rejection> {
     if !is_vip_mode(service.spec.endpoint.as_ref()) {
         return Ok(Vec::new());
     }
     let ingress = state.ingress().filter(|_| uses_ingress(&service.ports));
-    let asked = networks_of(&service.spec).iter().map(|n| n.target.as_str());
-    let asked = asked.filter(|id| !state.is_node_local(id));
-    let wanted: Vec<&str> = ingress.map(|n| n.id.as_str()).into_iter().chain(asked).collect();
-    let known: BTreeSet<&str> = service.vips.iter().map(|v| v.network_id.as_str()).collect();
+    let requested = networks_of(&service.spec).iter().map(|n| n.target.as_str());
+    let requested = requested.filter(|id| !state.is_node_local(id));
+    let wanted: Vec<&str> = ingress
+        .map(|n| n.id.as_str())
+        .into_iter()
+        .chain(requested)
+        .collect();
+    let allocated: BTreeSet<&str> = service.vips.iter().map(|v| v.network_id.as_str()).collect();
     let mut book = None;
     let mut vips = Vec::new();
     for id in wanted {
-        if known.contains(id) {
+        if allocated.contains(id) {
             vips.extend(service.vips.iter().filter(|v| v.network_id == id).cloned());
             continue;
         }
-        let book = book.get_or_insert_with(|| AddressBook::new(state, at.now));
+        let book = book.get_or_insert_with(|| AddressAllocator::new(state, at.now));
         let network = state.networks.get(id);
         // Skep does not use the virtual IP on the ingress network. The address exists only because some tools expect it.
         let addresses = network.and_then(|n| match n.spec.ingress {
-            true => Some(vec![book.take_one(n, Family::V4)?]),
-            false => book.take(n),
+            true => Some(vec![book.allocate_one(n, Family::V4)?]),
+            false => book.allocate(n),
         });
-        let addresses =
-            addresses.ok_or_else(|| blocked("could not find an available IP while allocating VIP"))?;
+        let addresses = addresses
+            .ok_or_else(|| failed_precondition("could not find an available IP while allocating VIP"))?;
         vips.extend(addresses.into_iter().map(|address| VirtualIp {
             network_id: id.to_string(),
             address,

@@ -4,21 +4,23 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{Answer, At};
-use super::volume_records::generation::{ensure, issue, issue_from_backup, update};
-use crate::refusal::{blocked, invalid, not_found};
+use super::entry::{ApplyContext, ApplyResult};
+use super::volume_records::generation::{
+    ensure_records, start_generation, start_generation_from_backup, update,
+};
+use crate::refusal::{failed_precondition, invalid, not_found};
 use crate::state::ClusterState;
-use crate::volume::backups::due::{busy, not_in_place};
+use crate::volume::backups::due::{busy_reason, invalid_data_reason};
 use crate::volume::local;
 
 /// The number of finished jobs that the state keeps for `skep volume jobs`.
-const HISTORY: usize = 100;
-const NO_REPOSITORY: &str = "the swarm has no backup repository: set one with 'skep volume repository'";
+const HISTORY_LIMIT: usize = 100;
+const ERR_NO_REPOSITORY: &str = "the swarm has no backup repository: set one with 'skep volume repository'";
 
-pub fn set_repository(state: &mut ClusterState, at: At, c: &SetBackupRepository) -> Answer {
+pub fn set_repository(state: &mut ClusterState, at: ApplyContext, c: &SetBackupRepository) -> ApplyResult {
     let is_same = |old: &Arc<BackupRepository>| {
         c.repository.as_ref().is_some_and(|new| {
-            let (old, new) = (&old.item, &new.item);
+            let (old, new) = (&old.config, &new.config);
             (&old.location, &old.master_key) == (&new.location, &new.master_key)
         })
     };
@@ -56,20 +58,20 @@ fn forget_backups(record: &mut VolumeRecord) {
     }
 }
 
-pub fn set_password(state: &mut ClusterState, c: &SetBackupPassword) -> Answer {
+pub fn set_password(state: &mut ClusterState, c: &SetBackupPassword) -> ApplyResult {
     let repository = state
         .backup_repository
         .as_mut()
-        .ok_or_else(|| blocked(NO_REPOSITORY))?;
+        .ok_or_else(|| failed_precondition(ERR_NO_REPOSITORY))?;
     Arc::make_mut(repository)
         .unconfirmed_password
         .clone_from(&c.unconfirmed);
     Ok(Applied::default())
 }
 
-pub fn start(state: &mut ClusterState, at: At, requested: &VolumeJob) -> Answer {
+pub fn start(state: &mut ClusterState, at: ApplyContext, requested: &VolumeJob) -> ApplyResult {
     match &requested.recovery_point {
-        None if state.backup_repository.is_none() => return Err(blocked(NO_REPOSITORY)),
+        None if state.backup_repository.is_none() => return Err(failed_precondition(ERR_NO_REPOSITORY)),
         None => {}
         Some(recovery_point) => {
             let replication = state
@@ -94,26 +96,28 @@ pub fn start(state: &mut ClusterState, at: At, requested: &VolumeJob) -> Answer 
     if state.volume_jobs.contains_key(&requested.id) || requested.volumes.is_empty() != is_prune {
         return Err(invalid("a job needs a new id, and volumes unless it prunes"));
     }
-    if let Some(reason) = busy(state, &requested.node_id, &requested.volumes) {
-        return Err(blocked(reason));
+    if let Some(reason) = busy_reason(state, &requested.node_id, &requested.volumes) {
+        return Err(failed_precondition(reason));
     }
     let is_backup = requested.kind() == VolumeJobKind::Backup;
-    if let Some(reason) = not_in_place(state, &requested.node_id, &requested.volumes).filter(|_| is_backup) {
-        return Err(blocked(reason));
+    if let Some(reason) =
+        invalid_data_reason(state, &requested.node_id, &requested.volumes).filter(|_| is_backup)
+    {
+        return Err(failed_precondition(reason));
     }
     let last = state.volume_jobs.values().map(|job| job.number).max();
     let mut finished: Vec<_> = state
         .volume_jobs
         .values()
-        .filter(|job| !job.is_open())
+        .filter(|job| !job.is_active())
         .cloned()
         .collect();
     finished.sort_by_key(|job| std::cmp::Reverse(job.number));
-    for old in finished.into_iter().skip(HISTORY) {
+    for old in finished.into_iter().skip(HISTORY_LIMIT) {
         state.volume_jobs.remove(&old.id);
     }
     if requested.kind() != VolumeJobKind::Test {
-        ensure(state, at, &requested.node_id, &requested.volumes);
+        ensure_records(state, at, &requested.node_id, &requested.volumes);
     }
     let job = VolumeJob {
         number: last.unwrap_or(0) + 1,
@@ -126,14 +130,14 @@ pub fn start(state: &mut ClusterState, at: At, requested: &VolumeJob) -> Answer 
     Ok(Applied::default())
 }
 
-pub fn cancel(state: &mut ClusterState, at: At, c: &CancelVolumeJob) -> Answer {
+pub fn cancel(state: &mut ClusterState, at: ApplyContext, c: &CancelVolumeJob) -> ApplyResult {
     let job = state
         .volume_jobs
         .get(&c.id)
         .ok_or_else(|| not_found("job", &c.id))?;
     if job.phase() == VolumeJobPhase::Swapping && state.nodes.contains_key(&job.node_id) {
         let node = state.name_of_node(&job.node_id);
-        return Err(blocked(format!(
+        return Err(failed_precondition(format!(
             "it is too late: {node} may have swapped the data"
         )));
     }
@@ -142,19 +146,19 @@ pub fn cancel(state: &mut ClusterState, at: At, c: &CancelVolumeJob) -> Answer {
 }
 
 /// Fails all open jobs. A manager that was restored from old data must not repeat a volume restore that finished long ago.
-pub fn abandon(state: &mut ClusterState, at: At) {
+pub fn abandon(state: &mut ClusterState, at: ApplyContext) {
     fail_all(state, at, VolumeJobPhase::Swapping, "the swarm was restored");
 }
 
 /// Fails the jobs that are in `phase` or an earlier phase.
-fn fail_all(state: &mut ClusterState, at: At, phase: VolumeJobPhase, reason: &str) {
+fn fail_all(state: &mut ClusterState, at: ApplyContext, phase: VolumeJobPhase, reason: &str) {
     let jobs = state.volume_jobs.values().filter(|job| job.phase() <= phase);
     for id in jobs.map(|job| job.id.clone()).collect::<Vec<_>>() {
         fail(state, at, &id, reason);
     }
 }
 
-fn fail(state: &mut ClusterState, at: At, id: &str, reason: &str) {
+fn fail(state: &mut ClusterState, at: ApplyContext, id: &str, reason: &str) {
     let status = VolumeJobStatus {
         error: reason.to_string(),
         ..VolumeJobStatus::default()
@@ -163,7 +167,7 @@ fn fail(state: &mut ClusterState, at: At, id: &str, reason: &str) {
 }
 
 /// Stores a node's report on a job. Reports may be duplicated or late, so a report of an earlier phase is ignored.
-pub fn report(state: &mut ClusterState, at: At, c: &ReportVolumeJob) -> Answer {
+pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumeJob) -> ApplyResult {
     let is_valid = |job: &Arc<VolumeJob>| {
         let may_swap = job.kind() == VolumeJobKind::Restore;
         job.node_id == c.node_id
@@ -176,13 +180,19 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportVolumeJob) -> Answer {
     Ok(Applied::default())
 }
 
-fn advance(state: &mut ClusterState, at: At, id: &str, phase: VolumeJobPhase, status: VolumeJobStatus) {
-    let Some(job) = state.volume_jobs.get_mut(id).filter(|job| job.is_open()) else {
+fn advance(
+    state: &mut ClusterState,
+    at: ApplyContext,
+    id: &str,
+    phase: VolumeJobPhase,
+    status: VolumeJobStatus,
+) {
+    let Some(job) = state.volume_jobs.get_mut(id).filter(|job| job.is_active()) else {
         return;
     };
     let job = Arc::make_mut(job);
     (job.phase, job.status) = (phase as i32, status);
-    if job.is_open() {
+    if job.is_active() {
         return;
     }
     let job = job.clone();
@@ -195,16 +205,16 @@ fn advance(state: &mut ClusterState, at: At, id: &str, phase: VolumeJobPhase, st
             continue;
         };
         match (job.kind(), phase) {
-            (VolumeJobKind::Backup, _) => update(state, &id, |record| note_backup(record, at, &job)),
+            (VolumeJobKind::Backup, _) => update(state, &id, |record| record_backup(record, at, &job)),
             (VolumeJobKind::Restore, VolumeJobPhase::Done) => {
-                update(state, &id, |record| note_restore(record, at, &job));
+                update(state, &id, |record| record_restore(record, at, &job));
             }
             _ => {}
         }
     }
 }
 
-fn note_backup(record: &mut VolumeRecord, at: At, job: &VolumeJob) {
+fn record_backup(record: &mut VolumeRecord, at: ApplyContext, job: &VolumeJob) {
     // The job has backed up data that no longer belongs to the volume.
     if record.since > job.created_at || record.state() == VolumeState::External {
         return;
@@ -225,14 +235,14 @@ fn note_backup(record: &mut VolumeRecord, at: At, job: &VolumeJob) {
     record.is_established = true;
 }
 
-fn note_restore(record: &mut VolumeRecord, at: At, job: &VolumeJob) {
+fn record_restore(record: &mut VolumeRecord, at: ApplyContext, job: &VolumeJob) {
     if job.recovery_point.is_some() {
-        return issue(record, at, VolumeSource::Existing);
+        return start_generation(record, at, VolumeSource::Existing);
     }
     let backup = BackupRef {
         id: job.backup.clone(),
         at: job.backup_at,
         ..BackupRef::default()
     };
-    issue_from_backup(record, at, VolumeSource::Existing, &backup);
+    start_generation_from_backup(record, at, VolumeSource::Existing, &backup);
 }

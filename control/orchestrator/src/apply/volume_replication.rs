@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{Answer, At};
+use super::entry::{ApplyContext, ApplyResult};
 use super::moves;
-use super::volume_records::generation::ensure;
+use super::volume_records::generation::ensure_records;
 use crate::state::ClusterState;
 use crate::volume::local;
 use crate::volume::replication::{failover, policy};
@@ -16,10 +16,10 @@ use crate::volume::replication::{failover, policy};
 const MAX_RECOVERY_POINTS: usize = 1500;
 
 /// Sets the swarm's replication interval. An interval of 0 expires all replications that no label requests.
-pub fn set_interval(state: &mut ClusterState, at: At, c: &SetReplicationInterval) -> Answer {
-    state.replication_interval = c.every;
-    if c.every == 0 {
-        let groups = policy::all(state);
+pub fn set_interval(state: &mut ClusterState, at: ApplyContext, c: &SetReplicationInterval) -> ApplyResult {
+    state.replication_interval = c.interval;
+    if c.interval == 0 {
+        let groups = policy::all_groups(state);
         let requested = groups.iter().filter(|group| group.settings.is_ok());
         let needed: BTreeSet<String> = requested
             .flat_map(|group| group.replications(state))
@@ -36,13 +36,13 @@ pub fn set_interval(state: &mut ClusterState, at: At, c: &SetReplicationInterval
     Ok(Applied::default())
 }
 
-pub fn plan(state: &mut ClusterState, at: At, c: &PlanReplication) -> Answer {
+pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanReplication) -> ApplyResult {
     for requested in &c.put {
-        put(state, at, requested);
+        put_replication(state, at, requested);
     }
     for id in &c.removed {
         let is_needed = |replication: &Arc<VolumeReplication>| {
-            failover::under_way(state, &replication.from, &replication.volumes).is_some()
+            failover::in_progress(state, &replication.from, &replication.volumes).is_some()
         };
         if !state.volume_replications.get(id).is_some_and(is_needed) {
             state.volume_replications.remove(id);
@@ -53,14 +53,15 @@ pub fn plan(state: &mut ClusterState, at: At, c: &PlanReplication) -> Answer {
     }
     for id in &c.removed_leases {
         let is_needed = |lease: &Arc<VolumeLease>| {
-            let mut failovers = failover::of_volumes(state, &lease.node_id, &lease.terms.volumes);
-            state.nodes.contains_key(&lease.node_id) && failovers.any(|of| of.involves(&lease.node_id))
+            let mut failovers = failover::for_volumes(state, &lease.node_id, &lease.terms.volumes);
+            state.nodes.contains_key(&lease.node_id)
+                && failovers.any(|volume_move| volume_move.involves(&lease.node_id))
         };
         if !state.volume_leases.get(id).is_some_and(is_needed) {
             state.volume_leases.remove(id);
         }
     }
-    for requested in &c.automatic {
+    for requested in &c.failovers {
         let is_free = |volume: &String| {
             let mut leases = state.volume_leases.values();
             leases.any(|lease| {
@@ -83,11 +84,11 @@ pub fn plan(state: &mut ClusterState, at: At, c: &PlanReplication) -> Answer {
     Ok(Applied::default())
 }
 
-fn put(state: &mut ClusterState, at: At, requested: &VolumeReplication) {
-    let known = state
+fn put_replication(state: &mut ClusterState, at: ApplyContext, requested: &VolumeReplication) {
+    let existing = state
         .volume_replications
         .get(&requested.id)
-        .map(|known| VolumeReplication::clone(known));
+        .map(|existing| VolumeReplication::clone(existing));
     let new = || VolumeReplication {
         id: requested.id.clone(),
         volumes: requested.volumes.clone(),
@@ -99,34 +100,34 @@ fn put(state: &mut ClusterState, at: At, requested: &VolumeReplication) {
     // A move may have removed the replication after the leader made its plan.
     let has_left = |name: &String| {
         local::record(state, &requested.from, name).is_none()
-            && local::named(state, name).any(|record| record.left.contains(&requested.from))
+            && local::named(state, name).any(|record| record.previous_nodes.contains(&requested.from))
     };
-    if known.is_none() {
+    if existing.is_none() {
         if requested.volumes.iter().any(has_left) {
             return;
         }
-        ensure(state, at, &requested.from, &requested.volumes);
+        ensure_records(state, at, &requested.from, &requested.volumes);
     }
     let replication = VolumeReplication {
-        every: requested.every,
+        interval: requested.interval,
         max_pause: requested.max_pause,
         expires_at: requested.expires_at,
         is_forbidden: requested.is_forbidden,
-        ..known.unwrap_or_else(new)
+        ..existing.unwrap_or_else(new)
     };
     state
         .volume_replications
         .insert(requested.id.clone(), Arc::new(replication));
 }
 
-fn put_lease(state: &mut ClusterState, at: At, requested: &VolumeLease) {
-    let known = state.volume_leases.get(&requested.terms.id);
-    let is_next = known.map_or(requested.terms.epoch == 1, |known| {
-        !known.is_lost && known.terms.epoch + 1 == requested.terms.epoch
+fn put_lease(state: &mut ClusterState, at: ApplyContext, requested: &VolumeLease) {
+    let existing = state.volume_leases.get(&requested.terms.id);
+    let is_next = existing.map_or(requested.terms.epoch == 1, |existing| {
+        !existing.is_lost && existing.terms.epoch + 1 == requested.terms.epoch
     });
     let is_taken =
-        |lease: &VolumeLease| failover::under_way(state, &lease.node_id, &lease.terms.volumes).is_some();
-    if is_next && !is_taken(requested) && !known.is_some_and(|known| is_taken(known)) {
+        |lease: &VolumeLease| failover::in_progress(state, &lease.node_id, &lease.terms.volumes).is_some();
+    if is_next && !is_taken(requested) && !existing.is_some_and(|existing| is_taken(existing)) {
         let lease = VolumeLease {
             since: at.now,
             is_armed: false,
@@ -141,7 +142,7 @@ fn put_lease(state: &mut ClusterState, at: At, requested: &VolumeLease) {
     }
 }
 
-pub fn report(state: &mut ClusterState, at: At, c: &ReportReplication) -> Answer {
+pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportReplication) -> ApplyResult {
     let Some(replication) = state.volume_replications.get_mut(&c.id).map(Arc::make_mut) else {
         return Ok(Applied::default());
     };
@@ -154,18 +155,18 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportReplication) -> Answer
         // A standby with a future timestamp would never count as stale, and would displace all other standbys.
         let newest = c.status.at.clamp(0, at.now.max(0));
         if replication.is_complete() && newest > replication.standby.at {
-            replication.real_interval = newest - replication.standby.at;
+            replication.actual_interval = newest - replication.standby.at;
         }
         replication.standby = ReplicationStatus {
             at: newest,
             ..c.status.clone()
         };
-        note_recovery_points(replication);
+        update_recovery_points(replication);
     }
     Ok(Applied::default())
 }
 
-fn note_recovery_points(replication: &mut VolumeReplication) {
+fn update_recovery_points(replication: &mut VolumeReplication) {
     let (oldest, newest, is_complete) = (
         replication.standby.oldest_at,
         replication.standby.changed_at,
@@ -192,12 +193,12 @@ fn note_recovery_points(replication: &mut VolumeReplication) {
 }
 
 /// Stores a report from the lease's node or from a witness. A report for another epoch is ignored.
-pub fn report_lease(state: &mut ClusterState, at: At, c: &ReportLease) -> Answer {
+pub fn report_lease(state: &mut ClusterState, at: ApplyContext, c: &ReportLease) -> ApplyResult {
     if c.is_expiring {
         // Without the lease, no standby takes over, and the node thaws its tasks. The leader then offers a new lease.
         let may_end = |lease: &Arc<VolumeLease>| {
-            let is_free =
-                !lease.is_lost && failover::under_way(state, &lease.node_id, &lease.terms.volumes).is_none();
+            let is_free = !lease.is_lost
+                && failover::in_progress(state, &lease.node_id, &lease.terms.volumes).is_none();
             is_free && (&lease.node_id, lease.terms.epoch) == (&c.node_id, c.epoch)
         };
         if state.volume_leases.get(&c.id).is_some_and(may_end) {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use skep_model::*;
 
 use super::peers::{Peer, Peers};
-use super::stale::Stale;
-use super::view::{NetworkPart, NodePart, View};
+use super::stale::StaleSet;
+use super::view::{NetworkAssignments, NodeAssignments, View};
 use crate::shared_map::SharedMap;
 use crate::state::*;
 use crate::volume::local::is_live;
@@ -19,30 +19,30 @@ use crate::{assign, gateway, payload};
 pub struct Catalog {
     state: ClusterState,
     /// Incremented by every update. A view is current if no later revision has changed anything for its node.
-    edition: u64,
+    revision: u64,
     /// The last revision that changed something for all nodes.
-    changed_in: u64,
+    mod_revision: u64,
     released: BTreeSet<String>,
     /// The Raft index of each withdrawal, by task id.
     withdrawn: BTreeMap<String, u64>,
-    swarm: SwarmItem,
+    swarm: SwarmAssignment,
     peers: Peers,
     /// The peers in the first state that the catalog saw. The previous leader has probably sent these to the nodes.
-    first_peers: Option<Peers>,
-    published: Records<EncodedItem>,
-    common: Arc<Items>,
+    initial_peers: Option<Peers>,
+    published: Records<EncodedAssignment>,
+    common: Arc<Assignments>,
     /// Empty while no node runs the gateway.
-    gateway: Arc<Items>,
-    networks: Records<NetworkPart>,
-    hosts: SharedMap<String, Host>,
+    gateway: Arc<Assignments>,
+    networks: Records<NetworkAssignments>,
+    hosts: SharedMap<String, NodeEntry>,
 }
 
 /// The catalog's state for one node.
 #[derive(Clone, Default)]
-struct Host {
+struct NodeEntry {
     /// The last revision that changed something for this node.
-    changed_in: u64,
-    part: NodePart,
+    mod_revision: u64,
+    assignments: NodeAssignments,
     /// The number of the node's live tasks and attachments on each network, by the network's id.
     networks: BTreeMap<String, usize>,
     runs_gateway: bool,
@@ -50,8 +50,8 @@ struct Host {
 
 /// What an update has changed so far.
 #[derive(Default)]
-struct Touched {
-    everybody: bool,
+struct DirtySet {
+    all_nodes: bool,
     /// The nodes that host these networks need an update.
     networks: BTreeSet<String>,
     /// These nodes may have other networks, secrets, configs or attachments now.
@@ -73,7 +73,7 @@ fn set<T: PartialEq>(items: &mut Records<T>, id: &str, item: Option<T>) -> bool 
 }
 
 /// Replaces the shared assignments if they differ. Returns whether they did.
-fn replace(shared: &mut Arc<Items>, items: Items) -> bool {
+fn replace(shared: &mut Arc<Assignments>, items: Assignments) -> bool {
     let differs = **shared != items;
     if differs {
         *shared = Arc::new(items);
@@ -82,38 +82,39 @@ fn replace(shared: &mut Arc<Items>, items: Items) -> bool {
 }
 
 /// Whether two versions of a task make their node need the same networks, secrets and configs. Most changes only change the status.
-fn needs_the_same(old: &Task, new: &Task) -> bool {
+fn has_same_dependencies(old: &Task, new: &Task) -> bool {
     (&old.node_id, is_live(old), &old.networks) == (&new.node_id, is_live(new), &new.networks)
         && old.spec == new.spec
 }
 
-fn peer(node: &Node) -> Peer {
-    let item = assign::peer(node);
+fn encode_peer(node: &Node) -> Peer {
+    let item = assign::peer_assignment(node);
     Peer {
-        without_keys: EncodedItem::of(assign::with_keys(&item, false)),
-        with_keys: EncodedItem::of(item),
+        without_keys: EncodedAssignment::new(assign::with_keys(&item, false)),
+        with_keys: EncodedAssignment::new(item),
     }
 }
 
 impl Catalog {
     /// Brings all assignments up to date with this state.
-    pub fn follow(&mut self, state: &ClusterState) {
+    pub fn sync(&mut self, state: &ClusterState) {
         let old = std::mem::replace(&mut self.state, state.clone());
-        self.update(&old, state, &Stale::between(&old, state));
-        self.first_peers.get_or_insert_with(|| self.peers.clone());
+        self.update(&old, state, &StaleSet::between(&old, state));
+        self.initial_peers.get_or_insert_with(|| self.peers.clone());
         let has_gateway = self.hosts.values().any(|host| host.runs_gateway);
         let gateway = if has_gateway {
-            gateway::items(state)
+            gateway::assignments(state)
         } else {
-            Items::default()
+            Assignments::default()
         };
-        if replace(&mut self.gateway, gateway) | replace(&mut self.common, assign::common_items(state)) {
-            self.changed_in = self.edition;
+        if replace(&mut self.gateway, gateway) | replace(&mut self.common, assign::common_assignments(state))
+        {
+            self.mod_revision = self.revision;
         }
     }
 
     /// Sets the ids of the stopping tasks to which no node sends new connections.
-    pub fn release(&mut self, released: &BTreeSet<String>) {
+    pub fn set_released(&mut self, released: &BTreeSet<String>) {
         let (state, before) = (
             self.state.clone(),
             std::mem::replace(&mut self.released, released.clone()),
@@ -122,9 +123,9 @@ impl Catalog {
         self.update(
             &state,
             &state,
-            &Stale {
+            &StaleSet {
                 tasks,
-                ..Stale::default()
+                ..StaleSet::default()
             },
         );
     }
@@ -137,19 +138,19 @@ impl Catalog {
     /// Whether the node's assignments are still those in `view`. May return false even if they are.
     pub fn is_current(&self, node_id: &str, view: &View) -> bool {
         let host = self.hosts.get(node_id);
-        host.is_some_and(|host| view.edition >= self.changed_in.max(host.changed_in))
+        host.is_some_and(|host| view.revision >= self.mod_revision.max(host.mod_revision))
             && view.volumes == self.volumes(node_id)
     }
 
     /// The node's assignments, equal to the result of [`assign::assign`].
     pub fn view(&self, node_id: &str) -> View {
-        let known = self.state.nodes.get(node_id).zip(self.hosts.get(node_id));
-        let Some((node, host)) = known.filter(|_| self.state.cluster.is_some()) else {
+        let entry = self.state.nodes.get(node_id).zip(self.hosts.get(node_id));
+        let Some((node, host)) = entry.filter(|_| self.state.cluster.is_some()) else {
             return View::default();
         };
         View {
-            edition: self.edition,
-            swarm: Some(assign::own_swarm(self.swarm.clone(), node)),
+            revision: self.revision,
+            swarm: Some(assign::with_node_fields(self.swarm.clone(), node)),
             peers: self.peers.clone(),
             published: self.published.clone(),
             networks: host
@@ -157,38 +158,40 @@ impl Catalog {
                 .keys()
                 .filter_map(|id| self.networks.get(id).cloned())
                 .collect(),
-            own: host.part.clone(),
+            own: host.assignments.clone(),
             common: self.common.clone(),
             gateway: host.runs_gateway.then(|| self.gateway.clone()),
             volumes: self.volumes(node_id),
         }
     }
 
-    /// The view of [`Items::kept_peers`] for a node that sends this digest. `None` if the catalog does not know these peers.
-    pub fn kept_peers(&self, digest: &[u8]) -> Option<View> {
-        let mut known = [&self.peers].into_iter().chain(&self.first_peers);
+    /// The view of [`Assignments::kept_peers`] for a node that sends this digest. `None` if the catalog does not know these peers.
+    pub fn cached_peers(&self, digest: &[u8]) -> Option<View> {
+        let mut candidates = [&self.peers].into_iter().chain(&self.initial_peers);
         Some(View {
-            peers: known.find(|peers| peers.digest() == digest)?.clone(),
+            peers: candidates.find(|peers| peers.digest() == digest)?.clone(),
             ..View::default()
         })
     }
 
-    fn volumes(&self, node_id: &str) -> Option<Arc<Items>> {
-        let items = assign::volume_items(&self.state, node_id);
+    fn volumes(&self, node_id: &str) -> Option<Arc<Assignments>> {
+        let items = assign::volume_assignments(&self.state, node_id);
         (!items.is_empty()).then(|| Arc::new(items))
     }
 
-    fn update(&mut self, old: &ClusterState, new: &ClusterState, stale: &Stale) {
-        self.edition += 1;
-        let mut touched = Touched::default();
+    fn update(&mut self, old: &ClusterState, new: &ClusterState, stale: &StaleSet) {
+        self.revision += 1;
+        let mut touched = DirtySet::default();
         touched.hosts.extend(stale.hosts.iter().map(|id| id.to_string()));
         if let Some(cluster) = new.cluster.as_ref().filter(|_| stale.swarm) {
-            let swarm = assign::swarm(new, cluster);
-            touched.everybody |= self.swarm != swarm;
+            let swarm = assign::swarm_assignment(new, cluster);
+            touched.all_nodes |= self.swarm != swarm;
             self.swarm = swarm;
         }
         for id in &stale.peers {
-            touched.everybody |= self.peers.set(id, new.nodes.get(*id).map(|node| peer(node)));
+            touched.all_nodes |= self
+                .peers
+                .set(id, new.nodes.get(*id).map(|node| encode_peer(node)));
             touched.hosts.insert(id.to_string());
         }
         for id in &stale.networks {
@@ -209,7 +212,7 @@ impl Catalog {
             let endpoint = new
                 .attachments
                 .get(*id)
-                .and_then(|one| assign::endpoint(new, one));
+                .and_then(|one| assign::attachment_endpoint(new, one));
             self.put_endpoints(
                 id,
                 versions.clone().map(|one| &one.network),
@@ -222,8 +225,8 @@ impl Catalog {
             let item = new
                 .services
                 .get(id)
-                .and_then(|service| assign::published(new, service));
-            touched.everybody |= set(&mut self.published, id, item.map(EncodedItem::of));
+                .and_then(|service| assign::published_assignment(new, service));
+            touched.all_nodes |= set(&mut self.published, id, item.map(EncodedAssignment::new));
         }
         for id in &touched.hosts {
             self.update_host(new, id, &mut touched.networks);
@@ -231,58 +234,60 @@ impl Catalog {
         let networks = touched.networks.iter().filter_map(|id| self.networks.get(id));
         for id in networks.flat_map(|network| network.hosts.keys()) {
             if let Some(host) = self.hosts.get_mut(id) {
-                host.changed_in = self.edition;
+                host.mod_revision = self.revision;
             }
         }
-        if touched.everybody {
-            self.changed_in = self.edition;
+        if touched.all_nodes {
+            self.mod_revision = self.revision;
         }
     }
 
-    fn update_network(&mut self, new: &ClusterState, id: &str, touched: &mut Touched) {
+    fn update_network(&mut self, new: &ClusterState, id: &str, touched: &mut DirtySet) {
         let Some(network) = new.networks.get(id) else {
             self.networks.remove(id);
             return;
         };
-        let item = assign::network_item(new, network);
+        let item = assign::network_assignment(new, network);
         let mut part = Arc::unwrap_or_clone(self.networks.remove(id).unwrap_or_default());
         (part.id, part.is_encrypted) = (id.to_string(), item.encrypted);
-        part.item = EncodedItem::of(item);
+        part.item = EncodedAssignment::new(item);
         self.networks.insert(id.to_string(), Arc::new(part));
         touched.networks.insert(id.to_string());
     }
 
-    fn update_service(&mut self, old: &ClusterState, new: &ClusterState, id: &str, touched: &mut Touched) {
-        let items: Vec<ServiceItem> = new
+    fn update_service(&mut self, old: &ClusterState, new: &ClusterState, id: &str, touched: &mut DirtySet) {
+        let items: Vec<ServiceAssignment> = new
             .services
             .get(id)
             .into_iter()
-            .flat_map(|one| assign::services(new, one))
+            .flat_map(|one| assign::service_assignments(new, one))
             .collect();
         let versions = old.services.get(id).into_iter().chain(new.services.get(id));
-        for asked in versions.flat_map(|service| networks_of(&service.spec)) {
+        for requested in versions.flat_map(|service| networks_of(&service.spec)) {
             let item = items
                 .iter()
-                .rfind(|item| item.network_id == asked.target)
+                .rfind(|item| item.network_id == requested.target)
                 .cloned();
-            if let Some(network) = self.networks.get_mut(&asked.target)
+            if let Some(network) = self.networks.get_mut(&requested.target)
                 && set(
                     &mut Arc::make_mut(network).services,
                     id,
-                    item.map(EncodedItem::of),
+                    item.map(EncodedAssignment::new),
                 )
             {
-                touched.networks.insert(asked.target.clone());
+                touched.networks.insert(requested.target.clone());
             }
         }
         touched.services.insert(id.to_string());
     }
 
-    fn update_task(&mut self, old: &ClusterState, new: &ClusterState, id: &str, touched: &mut Touched) {
+    fn update_task(&mut self, old: &ClusterState, new: &ClusterState, id: &str, touched: &mut DirtySet) {
         let task = new.tasks.get(id);
         let before = old.tasks.get(id);
         let versions = before.into_iter().chain(task);
-        let endpoints = task.map(|task| assign::endpoints(new, task)).unwrap_or_default();
+        let endpoints = task
+            .map(|task| assign::task_endpoints(new, task))
+            .unwrap_or_default();
         self.put_endpoints(
             id,
             versions.clone().flat_map(|task| &task.networks),
@@ -294,17 +299,17 @@ impl Catalog {
             .extend(versions.clone().map(|task| task.service_id.clone()));
         let is_similar = before
             .zip(task)
-            .is_some_and(|(old, new)| Arc::ptr_eq(old, new) || needs_the_same(old, new));
+            .is_some_and(|(old, new)| Arc::ptr_eq(old, new) || has_same_dependencies(old, new));
         let node_ids: BTreeSet<&String> = versions.map(|task| &task.node_id).collect();
         for node_id in node_ids.into_iter().filter(|id| new.nodes.contains_key(*id)) {
             let task = task.filter(|task| task.node_id == *node_id);
-            let item = task.and_then(|task| assign::task(new, task, &self.released));
-            let ended = task.and_then(|task| assign::ended(task));
+            let item = task.and_then(|task| assign::task_assignment(new, task, &self.released));
+            let ended = task.and_then(|task| assign::ended_task_assignment(task));
             let host = self.hosts.get_or_default(node_id);
-            if set(&mut host.part.tasks, id, item.map(EncodedItem::of))
-                | set(&mut host.part.ended, id, ended.map(EncodedItem::of))
+            if set(&mut host.assignments.tasks, id, item.map(EncodedAssignment::new))
+                | set(&mut host.assignments.ended, id, ended.map(EncodedAssignment::new))
             {
-                host.changed_in = self.edition;
+                host.mod_revision = self.revision;
             }
         }
         if !is_similar {
@@ -327,18 +332,18 @@ impl Catalog {
         &mut self,
         id: &str,
         networks: impl Iterator<Item = &'a NetworkAttachment>,
-        items: &[EndpointItem],
-        touched: &mut Touched,
+        items: &[EndpointAssignment],
+        touched: &mut DirtySet,
     ) {
         for network_id in BTreeSet::from_iter(networks.map(|on| &on.network_id)) {
             let item = items.iter().rfind(|item| item.network_id == *network_id);
-            let item = item.cloned().map(EncodedItem::of);
+            let item = item.cloned().map(EncodedAssignment::new);
             // Avoid a needless write: it would clone the network's assignments, and each of its nodes would then have to compare them.
-            let known = self
+            let current = self
                 .networks
                 .get(network_id)
                 .and_then(|network| network.endpoints.get(id));
-            if known.map(Arc::as_ref) != item.as_ref()
+            if current.map(Arc::as_ref) != item.as_ref()
                 && let Some(network) = self.networks.get_mut(network_id)
             {
                 set(&mut Arc::make_mut(network).endpoints, id, item);
@@ -348,7 +353,7 @@ impl Catalog {
     }
 
     /// Adds a task to the network counts of its node (`delta` is 1), or removes it (-1). If the task needs more than networks, [`Catalog::update_host`] does the work instead.
-    fn count_task(&mut self, task: &Task, step: isize, touched: &mut Touched) {
+    fn count_task(&mut self, task: &Task, delta: isize, touched: &mut DirtySet) {
         let Some(host) = self.hosts.get_mut(&task.node_id).filter(|_| is_live(task)) else {
             return;
         };
@@ -359,7 +364,7 @@ impl Catalog {
             return;
         }
         for id in task.networks.iter().map(|on| &on.network_id) {
-            let users = host.networks.remove(id).unwrap_or(0).saturating_add_signed(step);
+            let users = host.networks.remove(id).unwrap_or(0).saturating_add_signed(delta);
             host.networks.extend((users > 0).then(|| (id.clone(), users)));
             set_host(
                 &mut self.networks,
@@ -376,7 +381,7 @@ impl Catalog {
         let exists = new.nodes.contains_key(id);
         let mut host = self.hosts.remove(id).unwrap_or_default();
         let mut hosted = BTreeMap::new();
-        for on in assign::attached(new, id).filter(|_| exists) {
+        for on in assign::network_attachments(new, id).filter(|_| exists) {
             *hosted.entry(on.network_id.clone()).or_default() += 1;
         }
         for network_id in hosted.keys().chain(host.networks.keys()) {
@@ -389,10 +394,10 @@ impl Catalog {
             );
         }
         if exists {
-            replace(&mut host.part.needs, assign::needs(new, id));
+            replace(&mut host.assignments.dependencies, assign::dependencies(new, id));
             host.networks = hosted;
             host.runs_gateway = assign::live_tasks(new, id).any(assign::runs_gateway);
-            host.changed_in = self.edition;
+            host.mod_revision = self.revision;
             self.hosts.insert(id.to_string(), host);
         }
     }
@@ -400,7 +405,7 @@ impl Catalog {
 
 /// Records whether a node hosts the network `id`. Adds the network to `touched` if its nodes need other WireGuard keys now.
 fn set_host(
-    networks: &mut Records<NetworkPart>,
+    networks: &mut Records<NetworkAssignments>,
     id: &str,
     node_id: &str,
     hosts: bool,

@@ -10,7 +10,7 @@ use crate::template::{TemplateValues, expand};
 const MAX_NAME_LEN: usize = 253;
 
 /// Returns the task's DNS names. Reverse lookups return the first name.
-pub fn of_task(state: &ClusterState, task: &Task) -> Vec<String> {
+pub fn task_dns_names(state: &ClusterState, task: &Task) -> Vec<String> {
     let container = task.status.container.as_ref();
     let short_id = container.and_then(|container| container.container_id.get(..12));
     let mut names = vec![task_name(task)];

@@ -11,8 +11,8 @@ use crate::state::Records;
 /// A node's peer assignment, encoded with and without its WireGuard keys.
 #[derive(PartialEq)]
 pub struct Peer {
-    pub(super) with_keys: EncodedItem,
-    pub(super) without_keys: EncodedItem,
+    pub(super) with_keys: EncodedAssignment,
+    pub(super) without_keys: EncodedAssignment,
 }
 
 impl Peer {

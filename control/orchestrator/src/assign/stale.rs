@@ -7,7 +7,7 @@ use crate::state::*;
 
 /// The ids of the objects whose assignments must be rebuilt.
 #[derive(Default)]
-pub struct Stale<'a> {
+pub struct StaleSet<'a> {
     pub swarm: bool,
     pub peers: BTreeSet<&'a String>,
     pub networks: BTreeSet<&'a String>,
@@ -22,9 +22,9 @@ fn changed<'a, T>(old: &'a Records<T>, new: &'a Records<T>) -> BTreeSet<&'a Stri
     old.changes_to(new).map(|(id, ..)| id).collect()
 }
 
-impl<'a> Stale<'a> {
-    pub fn between(old: &'a ClusterState, new: &'a ClusterState) -> Stale<'a> {
-        let mut stale = Stale {
+impl<'a> StaleSet<'a> {
+    pub fn between(old: &'a ClusterState, new: &'a ClusterState) -> StaleSet<'a> {
+        let mut stale = StaleSet {
             swarm: false,
             peers: changed(&old.nodes, &new.nodes),
             networks: changed(&old.networks, &new.networks),
@@ -52,7 +52,9 @@ impl<'a> Stale<'a> {
                 .extend(new.services.by(By::Network, id).map(|service| &service.id));
         }
         let moves = old.volume_moves.values().chain(new.volume_moves.values());
-        let moves = moves.filter(|of| old.volume_moves.get(&of.id) != new.volume_moves.get(&of.id));
+        let moves = moves.filter(|volume_move| {
+            old.volume_moves.get(&volume_move.id) != new.volume_moves.get(&volume_move.id)
+        });
         let payloads = changed(&old.secrets, &new.secrets)
             .into_iter()
             .chain(changed(&old.configs, &new.configs));
@@ -63,7 +65,7 @@ impl<'a> Stale<'a> {
             .chain(stale.networks.iter().map(|id| (By::Network, *id)))
             .chain(respecified.map(|id| (By::Service, *id)))
             .chain(payloads.map(|id| (By::Payload, id)))
-            .chain(moves.map(|of| (By::Node, &of.from)));
+            .chain(moves.map(|volume_move| (By::Node, &volume_move.from)));
         for (by, id) in keys {
             // The assignment of an ended task depends only on the task and on its node.
             let tasks = new

@@ -10,19 +10,19 @@ use crate::state::Records;
 
 /// The assignments of one network, for the nodes that host it.
 #[derive(Clone, Default)]
-pub(super) struct NetworkPart {
+pub(super) struct NetworkAssignments {
     pub id: String,
     pub is_encrypted: bool,
-    pub item: EncodedItem,
+    pub item: EncodedAssignment,
     /// Keyed by service id.
-    pub services: Records<EncodedItem>,
+    pub services: Records<EncodedAssignment>,
     /// Keyed by the id of the task or attachment.
-    pub endpoints: Records<EncodedItem>,
+    pub endpoints: Records<EncodedAssignment>,
     /// The ids of the nodes that host the network.
     pub hosts: Records<()>,
 }
 
-impl NetworkPart {
+impl NetworkAssignments {
     /// The nodes that need each other's WireGuard keys for this network.
     fn partners(&self) -> Option<&Records<()>> {
         self.is_encrypted.then_some(&self.hosts)
@@ -31,41 +31,41 @@ impl NetworkPart {
 
 /// The assignments that only one node receives.
 #[derive(Clone, Default)]
-pub(super) struct NodePart {
-    pub tasks: Records<EncodedItem>,
-    pub ended: Records<EncodedItem>,
-    /// See [`super::needs`].
-    pub needs: Arc<Items>,
+pub(super) struct NodeAssignments {
+    pub tasks: Records<EncodedAssignment>,
+    pub ended: Records<EncodedAssignment>,
+    /// See [`super::dependencies`].
+    pub dependencies: Arc<Assignments>,
 }
 
 /// A snapshot of one node's assignments. The default view is empty.
 #[derive(Default)]
 pub struct View {
     /// The catalog revision from which this view was built.
-    pub(super) edition: u64,
-    pub(super) swarm: Option<SwarmItem>,
+    pub(super) revision: u64,
+    pub(super) swarm: Option<SwarmAssignment>,
     pub(super) peers: Peers,
-    pub(super) published: Records<EncodedItem>,
+    pub(super) published: Records<EncodedAssignment>,
     /// Ordered by id.
-    pub(super) networks: Vec<Arc<NetworkPart>>,
-    pub(super) own: NodePart,
-    pub(super) common: Arc<Items>,
-    pub(super) gateway: Option<Arc<Items>>,
-    pub(super) volumes: Option<Arc<Items>>,
+    pub(super) networks: Vec<Arc<NetworkAssignments>>,
+    pub(super) own: NodeAssignments,
+    pub(super) common: Arc<Assignments>,
+    pub(super) gateway: Option<Arc<Assignments>>,
+    pub(super) volumes: Option<Arc<Assignments>>,
 }
 
 impl View {
     /// The changes that turn this view into `new`, which must be a later view of the same node. The result is only for sending, because most of its assignments are already encoded.
-    pub fn changes_to(&self, new: &View) -> ItemChanges {
-        let mut changes = ItemChanges::default();
+    pub fn changes_to(&self, new: &View) -> AssignmentChanges {
+        let mut changes = AssignmentChanges::default();
         changes.put.swarm = new.swarm.clone().filter(|_| new.swarm != self.swarm);
-        changes.removed.swarm = (self.swarm.is_some() && new.swarm.is_none()).then(SwarmItem::default);
+        changes.removed.swarm = (self.swarm.is_some() && new.swarm.is_none()).then(SwarmAssignment::default);
         let encoded = &mut changes.encoded;
         add_encoded(encoded, &self.published, &new.published);
         add_encoded(encoded, &self.own.tasks, &new.own.tasks);
         add_encoded(encoded, &self.own.ended, &new.own.ended);
         let mut partners = BTreeSet::new();
-        let (absent, nobody) = (NetworkPart::default(), Records::default());
+        let (absent, nobody) = (NetworkAssignments::default(), Records::default());
         for (old, new) in changed_networks(&self.networks, &new.networks) {
             encoded.add(old.map(|part| &part.item), new.map(|part| &part.item));
             let (old, new) = (old.unwrap_or(&absent), new.unwrap_or(&absent));
@@ -80,7 +80,7 @@ impl View {
         if self.is_mesh_encrypted() != new.is_mesh_encrypted() {
             partners.extend(self.peers.keys());
         }
-        let (shown_before, shown_now) = (self.shown(), new.shown());
+        let (select_old, select_new) = (self.peer_selector(), new.peer_selector());
         let changed = self
             .peers
             .changes_to(&new.peers)
@@ -90,14 +90,18 @@ impl View {
             .map(|id| (*id, self.peers.get(*id), new.peers.get(*id)));
         for (id, before, now) in changed.chain(partners) {
             encoded.add(
-                before.map(|peer| shown_before(id, peer)),
-                now.map(|peer| shown_now(id, peer)),
+                before.map(|peer| select_old(id, peer)),
+                now.map(|peer| select_new(id, peer)),
             );
         }
-        add(&mut changes, Some(&self.own.needs), Some(&new.own.needs));
-        add(&mut changes, Some(&self.common), Some(&new.common));
-        add(&mut changes, self.gateway.as_ref(), new.gateway.as_ref());
-        add(&mut changes, self.volumes.as_ref(), new.volumes.as_ref());
+        add_changes(
+            &mut changes,
+            Some(&self.own.dependencies),
+            Some(&new.own.dependencies),
+        );
+        add_changes(&mut changes, Some(&self.common), Some(&new.common));
+        add_changes(&mut changes, self.gateway.as_ref(), new.gateway.as_ref());
+        add_changes(&mut changes, self.volumes.as_ref(), new.volumes.as_ref());
         changes
     }
 
@@ -111,7 +115,7 @@ impl View {
     }
 
     /// Returns a function that selects the form of a peer that this view's node receives: with or without keys.
-    fn shown<'a>(&'a self) -> impl Fn(&str, &'a Peer) -> &'a EncodedItem {
+    fn peer_selector<'a>(&'a self) -> impl Fn(&str, &'a Peer) -> &'a EncodedAssignment {
         let partners: Vec<_> = self
             .networks
             .iter()
@@ -127,16 +131,24 @@ impl View {
     }
 }
 
-fn add_encoded(changes: &mut EncodedChanges, old: &Records<EncodedItem>, new: &Records<EncodedItem>) {
+fn add_encoded(
+    changes: &mut EncodedChanges,
+    old: &Records<EncodedAssignment>,
+    new: &Records<EncodedAssignment>,
+) {
     for (_, old, new) in old.changes_to(new) {
         changes.add(old.map(Arc::as_ref), new.map(Arc::as_ref));
     }
 }
 
 /// Adds the changes between two sets of assignments, unless both are the same allocation.
-fn add(changes: &mut ItemChanges, old: Option<&Arc<Items>>, new: Option<&Arc<Items>>) {
+fn add_changes(
+    changes: &mut AssignmentChanges,
+    old: Option<&Arc<Assignments>>,
+    new: Option<&Arc<Assignments>>,
+) {
     if old.map(Arc::as_ptr) != new.map(Arc::as_ptr) {
-        let none = Items::default();
+        let none = Assignments::default();
         let more = old
             .map_or(&none, Arc::as_ref)
             .changes_to(new.map_or(&none, Arc::as_ref));
@@ -147,9 +159,9 @@ fn add(changes: &mut ItemChanges, old: Option<&Arc<Items>>, new: Option<&Arc<Ite
 
 /// Returns the old and new assignments of each network that differs. Both lists must be ordered by id.
 fn changed_networks<'a>(
-    mut old: &'a [Arc<NetworkPart>],
-    mut new: &'a [Arc<NetworkPart>],
-) -> Vec<(Option<&'a NetworkPart>, Option<&'a NetworkPart>)> {
+    mut old: &'a [Arc<NetworkAssignments>],
+    mut new: &'a [Arc<NetworkAssignments>],
+) -> Vec<(Option<&'a NetworkAssignments>, Option<&'a NetworkAssignments>)> {
     let mut changed = Vec::new();
     loop {
         let (takes_old, takes_new) = match (old.first(), new.first()) {

@@ -11,11 +11,11 @@ use crate::constraint;
 use crate::refusal::invalid;
 
 /// The maximum length of a network interface's name, without the final zero byte (IFNAMSIZ, linux/if.h).
-const MAX_INTERFACE: usize = 15;
+const MAX_INTERFACE_NAME_LEN: usize = 15;
 
-pub fn spec(spec: &IngressAddressSpec) -> Result<(), Refused> {
-    address(&spec.address)?;
-    interface(&spec.interface)?;
+pub fn validate_spec(spec: &IngressAddressSpec) -> Result<(), Rejection> {
+    validate_address(&spec.address)?;
+    validate_interface(&spec.interface)?;
     for text in &spec.constraints {
         constraint::parse_known(text)
             .map_err(|reason| invalid(format!("invalid constraint '{text}': {reason}")))?;
@@ -24,7 +24,7 @@ pub fn spec(spec: &IngressAddressSpec) -> Result<(), Refused> {
 }
 
 /// Checks that an ingress address is a valid host address in its subnet.
-fn address(text: &str) -> Result<(), Refused> {
+fn validate_address(text: &str) -> Result<(), Rejection> {
     let no_cidr = || {
         invalid(format!(
             "invalid ingress address '{text}': expected an address with its prefix length, such as 192.168.50.100/24"
@@ -32,7 +32,7 @@ fn address(text: &str) -> Result<(), Refused> {
     };
     let net = match text.parse::<IpNet>() {
         Ok(IpNet::V4(net)) => net,
-        Ok(IpNet::V6(net)) => return address_v6(net),
+        Ok(IpNet::V6(net)) => return validate_address_v6(net),
         Err(_) => return Err(no_cidr()),
     };
     let address = net.addr();
@@ -66,7 +66,7 @@ fn address(text: &str) -> Result<(), Refused> {
     Ok(())
 }
 
-fn address_v6(net: Ipv6Net) -> Result<(), Refused> {
+fn validate_address_v6(net: Ipv6Net) -> Result<(), Rejection> {
     let reason = if !is_routable(&net.addr().into()) {
         "it must be a global (2000::/3) or unique local (fc00::/7) address"
     } else if net.prefix_len() < 32 {
@@ -79,9 +79,9 @@ fn address_v6(net: Ipv6Net) -> Result<(), Refused> {
     Err(invalid(format!("invalid ingress address {net}: {reason}")))
 }
 
-fn interface(name: &str) -> Result<(), Refused> {
-    let odd = |c: char| c.is_whitespace() || c == '/' || c == ':' || c.is_control();
-    if name.len() > MAX_INTERFACE || name.contains(odd) || name == "." || name == ".." {
+fn validate_interface(name: &str) -> Result<(), Rejection> {
+    let is_forbidden = |c: char| c.is_whitespace() || c == '/' || c == ':' || c.is_control();
+    if name.len() > MAX_INTERFACE_NAME_LEN || name.contains(is_forbidden) || name == "." || name == ".." {
         return Err(invalid(format!("'{name}' cannot be the name of an interface")));
     }
     Ok(())

@@ -6,7 +6,7 @@
 use ipnet::IpNet;
 use skep_model::*;
 
-use crate::apply::network::{asked_vni, has_ipv6};
+use crate::apply::network::{has_ipv6, requested_vni};
 use crate::refusal::invalid;
 use crate::{address, validate};
 
@@ -14,7 +14,7 @@ use crate::{address, validate};
 const MIN_MTU: u32 = 68 + 50;
 const MIN_MTU_V6: u32 = 1280 + 50;
 
-pub fn spec(spec: &NetworkSpec) -> Result<(), Refused> {
+pub fn validate_spec(spec: &NetworkSpec) -> Result<(), Rejection> {
     validate::name(&spec.name)?;
     if spec.ingress && spec.attachable {
         return Err(invalid("ingress network cannot be attachable"));
@@ -31,13 +31,13 @@ pub fn spec(spec: &NetworkSpec) -> Result<(), Refused> {
             false => Ok(()),
         };
     }
-    options(spec)?;
+    validate_options(spec)?;
     let mut named = spec.subnets().iter().filter(|config| !config.subnet.is_empty());
-    named.try_for_each(|config| subnet(&config.subnet))
+    named.try_for_each(|config| validate_subnet(&config.subnet))
 }
 
-fn options(spec: &NetworkSpec) -> Result<(), Refused> {
-    asked_vni(spec)?;
+fn validate_options(spec: &NetworkSpec) -> Result<(), Rejection> {
+    requested_vni(spec)?;
     let smallest = if has_ipv6(spec) { MIN_MTU_V6 } else { MIN_MTU };
     match spec.options.get(MTU_OPTION) {
         Some(text) if !text.parse().is_ok_and(|mtu: u32| mtu == 0 || mtu >= smallest) => {
@@ -47,7 +47,7 @@ fn options(spec: &NetworkSpec) -> Result<(), Refused> {
     }
 }
 
-fn subnet(text: &str) -> Result<(), Refused> {
+fn validate_subnet(text: &str) -> Result<(), Rejection> {
     let subnet = match text.parse::<IpNet>() {
         Ok(subnet) => subnet.trunc(),
         Err(_) => return Err(invalid(format!("invalid subnet {text}: not a CIDR"))),

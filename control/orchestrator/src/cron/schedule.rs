@@ -14,26 +14,26 @@ use skep_model::duration;
 use skep_model::*;
 
 /// An arbitrary start time for checking whether a schedule is ever due. Any time works, because the calendar repeats itself.
-const SOME_TIME: Timestamp = 1_767_225_600 * SECOND;
+const REFERENCE_TIME: Timestamp = 1_767_225_600 * SECOND;
 
 /// The time zones that are built into this program. The node's own database is not used, because all managers must agree.
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
 #[derive(Clone, Debug)]
 pub struct Schedule {
-    times: Times,
+    recurrence: Recurrence,
     zone: TimeZone,
 }
 
 #[derive(Clone, Debug)]
-enum Times {
+enum Recurrence {
     Fields(Box<Cron>),
     Every(Nanos),
 }
 
 /// The scheduled times that are due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Due {
+pub struct DueTimes {
     pub newest: Timestamp,
     /// The first and last due time before `newest`, or `None` if only `newest` is due.
     pub earlier: Option<(Timestamp, Timestamp)>,
@@ -53,10 +53,10 @@ impl Schedule {
             None => (zone, text),
         };
         let schedule = Schedule {
-            times: times(text)?,
+            recurrence: parse_recurrence(text)?,
             zone: find_zone(zone)?,
         };
-        if schedule.next(SOME_TIME, SOME_TIME).is_none() {
+        if schedule.next(REFERENCE_TIME, REFERENCE_TIME).is_none() {
             return Err("there is no such day".to_string());
         }
         Ok(schedule)
@@ -64,13 +64,13 @@ impl Schedule {
 
     /// Returns the first scheduled time later than `after`. An `@every` schedule counts from `decided`, the last handled time.
     pub fn next(&self, decided: Timestamp, after: Timestamp) -> Option<Timestamp> {
-        match &self.times {
-            Times::Every(period) => {
+        match &self.recurrence {
+            Recurrence::Every(period) => {
                 let from = decided - decided.rem_euclid(SECOND);
                 let periods = (after - from).div_euclid(*period) + 1;
                 periods.max(1).checked_mul(*period)?.checked_add(from)
             }
-            Times::Fields(cron) => {
+            Recurrence::Fields(cron) => {
                 let next = cron.find_next_occurrence(&self.local(after)?, false).ok()?;
                 Timestamp::try_from(next.timestamp().as_nanosecond()).ok()
             }
@@ -78,16 +78,16 @@ impl Schedule {
     }
 
     /// Returns the scheduled times that are later than `decided` and not later than `now`.
-    pub fn due(&self, decided: Timestamp, now: Timestamp) -> Option<Due> {
+    pub fn due(&self, decided: Timestamp, now: Timestamp) -> Option<DueTimes> {
         let first = self.next(decided, decided).filter(|tick| *tick <= now)?;
-        let newest = self.newest(decided, now);
-        let earlier = (first < newest).then(|| (first, self.newest(decided, newest - 1)));
-        Some(Due { newest, earlier })
+        let newest = self.last_due(decided, now);
+        let earlier = (first < newest).then(|| (first, self.last_due(decided, newest - 1)));
+        Some(DueTimes { newest, earlier })
     }
 
     /// Returns the last scheduled time between `decided` and `until`, or `decided` if there is no such time. Uses a binary search,
     /// because a schedule may have been due millions of times.
-    fn newest(&self, decided: Timestamp, until: Timestamp) -> Timestamp {
+    fn last_due(&self, decided: Timestamp, until: Timestamp) -> Timestamp {
         let next = |after| self.next(decided, after).filter(|tick| *tick <= until);
         let (mut low, mut high) = (decided, until);
         while high - low > SECOND {
@@ -102,7 +102,7 @@ impl Schedule {
     }
 
     /// Formats a time in the schedule's time zone.
-    pub fn text(&self, at: Timestamp) -> String {
+    pub fn format_time(&self, at: Timestamp) -> String {
         let local = self.local(at);
         local.map_or_else(String::new, |local| {
             local.strftime("%Y-%m-%d %H:%M:%S %:z").to_string()
@@ -115,13 +115,13 @@ impl Schedule {
     }
 }
 
-fn times(text: &str) -> Result<Times, String> {
+fn parse_recurrence(text: &str) -> Result<Recurrence, String> {
     if let Some(period) = text.strip_prefix("@every ") {
         let period =
             duration::parse(period.trim()).ok_or("after @every a duration such as 1h30m is expected")?;
         return match period - period % SECOND {
             0 => Err("the shortest time between two runs is a second".to_string()),
-            period => Ok(Times::Every(period)),
+            period => Ok(Recurrence::Every(period)),
         };
     }
     let parser = CronParser::builder()
@@ -132,7 +132,7 @@ fn times(text: &str) -> Result<Times, String> {
         .fixed_time_rule(FixedTimeRule::NoWildcard)
         .build();
     let cron = parser.parse(text).map_err(|error| error.to_string())?;
-    Ok(Times::Fields(Box::new(cron)))
+    Ok(Recurrence::Fields(Box::new(cron)))
 }
 
 /// # Errors

@@ -6,7 +6,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp as Moment, ZonedDateTime};
 use proptest::prelude::*;
 
-use super::schedule::{Due, Schedule, find_zone};
+use super::schedule::{DueTimes, Schedule, find_zone};
 use super::*;
 
 const MINUTE: Nanos = 60 * SECOND;
@@ -130,7 +130,7 @@ fn schedules_of_swarm_cronjob_are_read() {
 fn a_long_rest_is_looked_through_quickly() {
     let schedule = Schedule::parse("* * * * * *", "").unwrap();
     let (since, now) = (at("2020-01-01T00:00:00Z"), at("2027-01-01T00:00:00Z") + 5);
-    let due = Due {
+    let due = DueTimes {
         newest: now - 5,
         earlier: Some((since + SECOND, now - 5 - SECOND)),
     };
@@ -142,7 +142,7 @@ fn a_long_rest_is_looked_through_quickly() {
 
 #[test]
 fn what_is_wrong_with_labels_is_said() {
-    let said = |pairs: &[(&str, &str)]| {
+    let output = |pairs: &[(&str, &str)]| {
         let pairs = pairs
             .iter()
             .map(|(key, value)| (format!("skep.cron.{key}"), value.to_string()));
@@ -158,14 +158,14 @@ fn what_is_wrong_with_labels_is_said() {
         ("CRON_TZ=Mars/Base 0 0 * * *", "Mars/Base"),
         ("", "skep.cron.schedule="),
     ] {
-        let text = said(&[("schedule", schedule)]);
+        let text = output(&[("schedule", schedule)]);
         assert!(text.contains(part), "{schedule}: {text}");
     }
     let daily = ("schedule", "@daily");
-    assert!(said(&[daily, ("timezone", "Berlin")]).contains("Europe/Berlin"));
-    assert!(said(&[daily, ("concurrency", "maybe")]).ends_with("expected forbid, allow or replace"));
-    assert!(said(&[daily, ("deadline", "soon")]).ends_with("a duration such as 10m"));
-    assert!(said(&[daily, ("history", "0")]).ends_with("from 1 to 200"));
+    assert!(output(&[daily, ("timezone", "Berlin")]).contains("Europe/Berlin"));
+    assert!(output(&[daily, ("concurrency", "maybe")]).ends_with("expected forbid, allow or replace"));
+    assert!(output(&[daily, ("deadline", "soon")]).ends_with("a duration such as 10m"));
+    assert!(output(&[daily, ("history", "0")]).ends_with("from 1 to 200"));
 }
 
 #[test]

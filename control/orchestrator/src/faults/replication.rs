@@ -3,21 +3,21 @@
 use skep_model::api::finding::Finding;
 use skep_model::*;
 
-use crate::duration::age;
+use crate::duration::format_age;
 use crate::state::ClusterState;
 use crate::volume::replication::labels::{self, FAILOVER, NODES};
-use crate::volume::replication::policy::{self, ConsistencyGroup, Settings, is_too_old, trouble};
+use crate::volume::replication::policy::{self, ConsistencyGroup, Settings, is_too_old, stall_reason};
 use crate::volume::replication::{failover, lease};
 
 /// Problems with an initial sync or a new lease are reported only after this time.
-const GRACE: Nanos = 120 * SECOND;
+const GRACE_PERIOD: Nanos = 120 * SECOND;
 /// Data that a failover has left behind is reported for this long.
-const REMINDER: Nanos = 7 * 24 * 3600 * SECOND;
+const RETAINED_NOTICE_PERIOD: Nanos = 7 * 24 * 3600 * SECOND;
 
 /// Returns the findings, each with the object that it concerns. `now` is in nanoseconds.
 pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
     let mut found = Vec::new();
-    for group in policy::all(state) {
+    for group in policy::all_groups(state) {
         let object = format!(
             "{}/{}",
             state.name_of_node(group.node_id),
@@ -26,11 +26,11 @@ pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
         let findings = match &group.settings {
             Ok(settings) if state.may_run(group.node_id) => {
                 vec![
-                    standby_is_old(state, &group, now),
+                    standby_is_stale(state, &group, now),
                     lease_is_missing(state, &group, settings, now),
                 ]
             }
-            Ok(_) => vec![data_is_away(state, &group, now)],
+            Ok(_) => vec![data_node_is_down(state, &group, now)],
             Err(left_out) => vec![label_has_no_effect(state, &group, &left_out.reason)],
         };
         found.extend(
@@ -40,8 +40,13 @@ pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
                 .map(|finding| (object.clone(), finding)),
         );
     }
-    for (name, of) in failover::left_behind(state).filter(|(_, of)| now - of.meta.updated_at < REMINDER) {
-        let (from, to) = (state.name_of_node(&of.from), state.name_of_node(&of.to));
+    for (name, volume_move) in failover::retained_data(state)
+        .filter(|(_, volume_move)| now - volume_move.meta.updated_at < RETAINED_NOTICE_PERIOD)
+    {
+        let (from, to) = (
+            state.name_of_node(&volume_move.from),
+            state.name_of_node(&volume_move.to),
+        );
         let text = format!(
             "{from} has kept {name}. That data may have writes that the copy on {to} lacked when it took over"
         );
@@ -63,7 +68,7 @@ fn subject(state: &ClusterState, group: &ConsistencyGroup) -> String {
     )
 }
 
-fn standby_is_old(state: &ClusterState, group: &ConsistencyGroup, now: Timestamp) -> Option<Finding> {
+fn standby_is_stale(state: &ClusterState, group: &ConsistencyGroup, now: Timestamp) -> Option<Finding> {
     let subject = subject(state, group);
     let others = || state.ready_nodes().filter(|node| node.id != group.node_id);
     let text = match group.best_standby(state) {
@@ -73,15 +78,15 @@ fn standby_is_old(state: &ClusterState, group: &ConsistencyGroup, now: Timestamp
         }
         None => format!("{subject} has no copy, because no other node is ready"),
         // An initial sync may take hours.
-        Some(replication) if !replication.is_complete() && now - replication.created_at > GRACE => {
-            format!("{subject} has no copy yet: {}", trouble(state, replication)?)
+        Some(replication) if !replication.is_complete() && now - replication.created_at > GRACE_PERIOD => {
+            format!("{subject} has no copy yet: {}", stall_reason(state, replication)?)
         }
         Some(replication) if replication.is_complete() && is_too_old(replication, now) => {
-            let reason = trouble(state, replication)
+            let reason = stall_reason(state, replication)
                 .unwrap_or_else(|| "sending the changes takes that long".to_string());
             format!(
                 "the copy of {subject} is {} old: {reason}",
-                age(now.saturating_sub(replication.standby.at) / SECOND)
+                format_age(now.saturating_sub(replication.standby.at) / SECOND)
             )
         }
         Some(_) => return None,
@@ -99,7 +104,7 @@ fn lease_is_missing(
     settings: &Settings,
     now: Timestamp,
 ) -> Option<Finding> {
-    settings.failover?;
+    settings.failover_timeout?;
     let standby = group
         .best_standby(state)
         .and_then(|replication| state.nodes.get(&replication.to));
@@ -108,7 +113,7 @@ fn lease_is_missing(
             "that takes three nodes".to_string(),
             "add a node, or fail over by hand",
         ),
-        Some(lease) if !lease.is_armed && now - lease.since > GRACE => {
+        Some(lease) if !lease.is_armed && now - lease.since > GRACE_PERIOD => {
             let names: Vec<&str> = lease.witnesses.iter().map(|id| state.name_of_node(id)).collect();
             (
                 format!("its witnesses {} do not answer", names.join(", ")),
@@ -130,7 +135,7 @@ fn label_has_no_effect(state: &ClusterState, group: &ConsistencyGroup, reason: &
         .tasks()
         .iter()
         .filter_map(|task| state.services.get(&task.service_id));
-    services.find(|service| labels::failover(&service.spec).is_some())?;
+    services.find(|service| labels::failover_timeout(&service.spec).is_some())?;
     let text = format!(
         "{} cannot fail over, because it has no copy: {reason}",
         subject(state, group)
@@ -142,9 +147,9 @@ fn label_has_no_effect(state: &ClusterState, group: &ConsistencyGroup, reason: &
     ))
 }
 
-fn data_is_away(state: &ClusterState, group: &ConsistencyGroup, now: Timestamp) -> Option<Finding> {
+fn data_node_is_down(state: &ClusterState, group: &ConsistencyGroup, now: Timestamp) -> Option<Finding> {
     let replication = *failover::complete_standbys(state, group.node_id, &group.volumes).first()?;
-    if failover::under_way(state, group.node_id, &group.volumes).is_some() {
+    if failover::in_progress(state, group.node_id, &group.volumes).is_some() {
         return None;
     }
     let (volumes, from, to) = (
@@ -152,23 +157,25 @@ fn data_is_away(state: &ClusterState, group: &ConsistencyGroup, now: Timestamp) 
         state.name_of_node(group.node_id),
         state.name_of_node(&replication.to),
     );
-    let old = age(now.saturating_sub(replication.standby.at) / SECOND);
+    let old = format_age(now.saturating_sub(replication.standby.at) / SECOND);
     let mut text = format!("{from} is down, and has {volumes}. {to} has a copy that is {old} old");
     match (
         failover::propose(state, group.node_id, &group.volumes),
         group.lease(state),
     ) {
         (Err(reason), _) => text += &format!(", but it cannot take over: {reason}"),
-        (Ok(of), Some(lease)) if lease.is_revoked() && lease::loses_too_much(state, lease, &of) => {
+        (Ok(proposal), Some(lease))
+            if lease.is_revoked() && lease::loses_too_much(state, lease, &proposal) =>
+        {
             text += ". That copy is too old to take over by itself";
         }
         (_, Some(lease)) if lease.is_armed => {
-            let wait = age(lease.terms.after / SECOND);
+            let wait = format_age(lease.terms.after / SECOND);
             text +=
                 &format!(". It takes over by itself when most witnesses have not heard {from} for {wait}");
         }
         _ => {}
     }
-    let remedy = failover::way_out(state, group.node_id);
+    let remedy = failover::recovery_advice(state, group.node_id);
     Some(Finding::error("volume-failover", text, remedy))
 }

@@ -8,13 +8,13 @@ use skep_model::*;
 use super::*;
 use crate::overview::overview;
 
-fn texts(state: &ClusterState, facts: &Facts) -> Vec<String> {
+fn texts(state: &ClusterState, facts: &Observations) -> Vec<String> {
     let faults = find(state, facts).into_iter();
     faults.map(|fault| fault.finding.text).collect()
 }
 
-fn said(state: &ClusterState) -> Vec<String> {
-    texts(state, &Facts::default())
+fn fault_texts(state: &ClusterState) -> Vec<String> {
+    texts(state, &Observations::default())
 }
 
 fn service(replicas: u64, update: Option<&str>) -> Service {
@@ -59,7 +59,7 @@ fn with(service: Service, tasks: impl IntoIterator<Item = Task>) -> ClusterState
 fn the_last_run_that_failed_is_named() {
     let run = |state: RunState| Run {
         state: state as i32,
-        text: "it was full".to_string(),
+        message: "it was full".to_string(),
         ..Run::default()
     };
     let told = |states: &[RunState], schedule: &str| {
@@ -67,12 +67,12 @@ fn the_last_run_that_failed_is_named() {
         let labels = &mut service.spec.labels;
         labels.insert("skep.cron.schedule".to_string(), schedule.to_string());
         service.cron = Some(CronStatus {
-            decided: 0,
+            last_handled: 0,
             runs: states.iter().map(|state| run(*state)).collect(),
         });
         let mut state = ClusterState::default();
         state.services.insert("s".to_string(), Arc::new(service));
-        said(&state).concat()
+        fault_texts(&state).concat()
     };
     let failed = [
         RunState::Complete,
@@ -88,12 +88,18 @@ fn the_last_run_that_failed_is_named() {
 #[test]
 fn a_service_says_why_its_tasks_do_not_run() {
     let state = with(service(1, None), []);
-    assert_eq!(said(&state), ["service web runs 0 of 1 tasks: still starting"]);
+    assert_eq!(
+        fault_texts(&state),
+        ["service web runs 0 of 1 tasks: still starting"]
+    );
     let state = with(
         service(1, None),
         [task("t", TaskState::Rejected, "No such image: x")],
     );
-    assert_eq!(said(&state), ["service web runs 0 of 1 tasks: No such image: x"]);
+    assert_eq!(
+        fault_texts(&state),
+        ["service web runs 0 of 1 tasks: No such image: x"]
+    );
     assert_eq!(
         overview(&state, &BTreeSet::new()).services,
         Count { good: 0, all: 1 }
@@ -116,7 +122,7 @@ fn a_completed_one_shot_service_is_healthy_and_a_failed_one_is_not() {
         };
         let state = with(service, [task]);
         (
-            said(&state).len(),
+            fault_texts(&state).len(),
             overview(&state, &BTreeSet::new()).services.good,
         )
     };
@@ -135,7 +141,7 @@ fn an_update_that_did_not_succeed_is_told_though_all_tasks_run() {
             desired_state: TaskState::Shutdown as i32,
             ..task("t", TaskState::Failed, "task: non-zero exit (3)")
         };
-        said(&with(service, [failed])).concat()
+        fault_texts(&with(service, [failed])).concat()
     };
     for (update, by_hand, text) in [
         ("paused", true, "is paused"),
@@ -159,7 +165,7 @@ fn an_update_that_goes_on_takes_steps() {
             spec_version: if number < replaced { 7 } else { 1 },
             ..task(&number.to_string(), TaskState::Starting, "")
         });
-        find(&with(service, tasks), &Facts::default())[0].step
+        find(&with(service, tasks), &Observations::default())[0].progress
     };
     assert_ne!(step("updating", 1), step("updating", 2));
     assert_eq!(step("completed", 1), step("completed", 2));
@@ -179,7 +185,7 @@ fn node(number: u64, state: NodeState) -> Node {
     }
 }
 
-fn of_nodes(nodes: impl IntoIterator<Item = Node>) -> ClusterState {
+fn with_nodes(nodes: impl IntoIterator<Item = Node>) -> ClusterState {
     let nodes = nodes.into_iter().map(|node| (node.id.clone(), Arc::new(node)));
     ClusterState {
         nodes: nodes.collect(),
@@ -187,16 +193,16 @@ fn of_nodes(nodes: impl IntoIterator<Item = Node>) -> ClusterState {
     }
 }
 
-fn answering(count: u64) -> Facts {
-    Facts {
-        answering: (1..=count).collect(),
-        ..Facts::default()
+fn answering(count: u64) -> Observations {
+    Observations {
+        reachable_managers: (1..=count).collect(),
+        ..Observations::default()
     }
 }
 
 /// Builds a swarm of `count` managers. The first `living` managers are ready, and the others are down.
 fn managed(count: u64, living: u64) -> ClusterState {
-    of_nodes((1..=count).map(|number| match number <= living {
+    with_nodes((1..=count).map(|number| match number <= living {
         true => node(number, NodeState::Ready),
         false => node(number, NodeState::Down),
     }))
@@ -212,7 +218,10 @@ fn a_dead_manager_is_named_and_counted() {
             "2 of 3 managers answer, and changes need 2. Silent: n3"
         ]
     );
-    let (seen, two) = (overview(&state, &facts.answering), Count { good: 2, all: 3 });
+    let (seen, two) = (
+        overview(&state, &facts.reachable_managers),
+        Count { good: 2, all: 3 },
+    );
     assert_eq!((seen.nodes, seen.managers), (two, two));
 }
 
@@ -220,7 +229,7 @@ fn a_dead_manager_is_named_and_counted() {
 fn silent_managers_are_minor_while_one_more_may_fail() {
     let is_minor = |count, living| {
         let found = find(&managed(count, living), &answering(living));
-        Some(found.iter().find(|fault| fault.is("managers", ""))?.is_minor)
+        Some(found.iter().find(|fault| fault.matches("managers", ""))?.is_minor)
     };
     assert_eq!(is_minor(5, 4), Some(true));
     assert_eq!((is_minor(5, 3), is_minor(3, 2)), (Some(false), Some(false)));
@@ -235,7 +244,7 @@ fn the_message_of_a_node_counts_until_the_node_is_down() {
             has_left,
             ..node(1, state)
         };
-        texts(&of_nodes([node]), &answering(1)).concat()
+        texts(&with_nodes([node]), &answering(1)).concat()
     };
     assert_eq!(told(NodeState::Unknown, false), "node n1 says: its disk is full");
     assert_eq!(told(NodeState::Down, false), "node n1 is down");
@@ -244,14 +253,14 @@ fn the_message_of_a_node_counts_until_the_node_is_down() {
 
 #[test]
 fn a_disk_that_is_nearly_full_is_named() {
-    let disk = |size: u64, available: u64| DiskMeasure {
+    let disk = |size: u64, available: u64| DiskUsageStats {
         size: size << 30,
         available: available << 30,
     };
-    let told = |docker: DiskMeasure| {
+    let told = |docker: DiskUsageStats| {
         let own = [("/var/lib/skep", disk(4, 2)), ("/var/lib/docker", docker)];
         let own = own.map(|(folder, disk)| (folder.to_string(), disk));
-        let facts = Facts {
+        let facts = Observations {
             disks: BTreeMap::from([("id1".to_string(), own.into())]),
             ..answering(1)
         };
@@ -274,7 +283,7 @@ fn a_level_that_rises_by_itself_is_announced_two_days_before() {
         ..Default::default()
     };
     let node = Node {
-        newest_level: 4,
+        max_level: 4,
         ..Node::default()
     };
     let state = ClusterState {
@@ -285,9 +294,9 @@ fn a_level_that_rises_by_itself_is_announced_two_days_before() {
     let at = |state: &ClusterState, now| {
         texts(
             state,
-            &Facts {
+            &Observations {
                 now,
-                ..Facts::default()
+                ..Observations::default()
             },
         )
         .concat()

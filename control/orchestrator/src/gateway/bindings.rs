@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use skep_model::RouteNameKind::{Host, LoadBalancer, Middleware};
 use skep_model::*;
 
-use super::hosts::{hostname_of, named, readings, stack_of};
-use super::{is_exposed, is_gateway, is_strict, lends_middlewares};
+use super::hosts::{hostname_of, hosts_in_labels, name_splits, stack_of};
+use super::{exports_middlewares, is_exposed, is_gateway, is_strict};
 use crate::state::{By, ClusterState, networks_of};
 
 /// The max length of a DNS name, with its final dot. Each dot in a name adds a key to the index.
-const MAX_HOST_NAME: usize = 254;
+const MAX_HOST_NAME_LEN: usize = 254;
 
 /// Updates the bindings after the service `id` was created or got a new spec.
 pub fn update(state: &mut ClusterState, id: &str) {
@@ -94,14 +94,14 @@ fn provides(state: &ClusterState, owner: &Service, user: &Service, name: &RouteN
         // `auth@file` means the gateway's middleware.
         Middleware if is_gateway(&owner.spec) => !matches!(provider, "" | "swarm" | "docker") && is_defined(),
         _ if !is_same_stack(owner, user) => false,
-        Middleware => is_defined() && lends_middlewares(&owner.spec.labels, is_strict(state)),
+        Middleware => is_defined() && exports_middlewares(&owner.spec.labels, is_strict(state)),
         LoadBalancer => is_defined() && is_exposed(&owner.spec.labels, is_strict(state)),
         Host => has_host_name(state, &owner.spec, &user.spec, &name.name),
     }
 }
 
 fn has_host_name(state: &ClusterState, owner: &ServiceSpec, user: &ServiceSpec, host: &str) -> bool {
-    readings(host).into_iter().any(|(bare, network_name)| {
+    name_splits(host).into_iter().any(|(bare, network_name)| {
         let is_full_name = owner.name.eq_ignore_ascii_case(bare);
         networks_of(owner).iter().any(|attached| {
             let network = state.networks.get(&attached.target);
@@ -128,7 +128,10 @@ fn is_same_stack(left: &Service, right: &Service) -> bool {
 /// The defined names that a reference may mean.
 fn keys(name: &RouteName) -> Vec<&str> {
     match name.kind() {
-        Host => readings(&name.name).into_iter().map(|(bare, _)| bare).collect(),
+        Host => name_splits(&name.name)
+            .into_iter()
+            .map(|(bare, _)| bare)
+            .collect(),
         Middleware | LoadBalancer => vec![split_provider(&name.name).0],
     }
 }
@@ -163,7 +166,7 @@ fn references(spec: &ServiceSpec) -> Vec<RouteName> {
         kind: kind.into(),
         name: name.trim().to_lowercase(),
     };
-    let hosts = named(&spec.labels).filter(|host| host.len() <= MAX_HOST_NAME);
+    let hosts = hosts_in_labels(&spec.labels).filter(|host| host.len() <= MAX_HOST_NAME_LEN);
     let mut all: Vec<RouteName> = hosts.map(|host| reference(Host, &host)).collect();
     for (key, value) in &spec.labels {
         let kind = match split_key(&key.to_lowercase()) {

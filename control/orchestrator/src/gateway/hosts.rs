@@ -14,15 +14,15 @@ use skep_model::*;
 
 use crate::state::{ClusterState, networks_of};
 
-const STACK: &str = "com.docker.stack.namespace";
+const STACK_LABEL: &str = "com.docker.stack.namespace";
 /// Labels with this suffix contain a URL that the gateway sends requests to.
-const ADDRESS: &str = ".forwardauth.address";
+const AUTH_ADDRESS_SUFFIX: &str = ".forwardauth.address";
 /// The error for an ambiguous name lists at most this many services.
-const SHOWN: usize = 4;
+const MAX_LISTED_SERVICES: usize = 4;
 
 /// The name of the service's stack. Empty if the service is in no stack.
 pub fn stack_of(spec: &ServiceSpec) -> &str {
-    spec.labels.get(STACK).map_or("", String::as_str)
+    spec.labels.get(STACK_LABEL).map_or("", String::as_str)
 }
 
 /// The service's `hostname:`, which counts as an alias on all its networks. `None` if it is unset or a template.
@@ -32,7 +32,7 @@ pub(super) fn hostname_of(spec: &ServiceSpec) -> Option<&String> {
 }
 
 /// An index of the names of all services, aliases and containers on overlay networks.
-pub struct Directory<'a> {
+pub struct HostIndex<'a> {
     state: &'a ClusterState,
     /// The ids of the networks that the gateway has joined or will join for a route.
     joined: BTreeSet<&'a str>,
@@ -44,22 +44,22 @@ pub struct Directory<'a> {
 
 /// The services and containers that share a name on one network, keyed by stack name. The key is empty for plain containers and for
 /// services without a stack.
-type ByStack<'a> = BTreeMap<&'a str, Vec<Bearer<'a>>>;
+type ByStack<'a> = BTreeMap<&'a str, Vec<NameOwner<'a>>>;
 
 /// A service or plain container that a host name can refer to.
 #[derive(Clone, Copy)]
-struct Bearer<'a> {
+struct NameOwner<'a> {
     /// The id of the service, or the id of the plain container's network attachment.
     id: &'a str,
     name: &'a str,
 }
 
 /// One way to split a host name: the name itself, and an optional network name that follows after a dot.
-type Reading<'n> = (&'n str, Option<&'n str>);
+type NameSplit<'n> = (&'n str, Option<&'n str>);
 
-impl<'a> Directory<'a> {
-    pub fn new(state: &'a ClusterState, joined: BTreeSet<&'a str>) -> Directory<'a> {
-        Directory {
+impl<'a> HostIndex<'a> {
+    pub fn new(state: &'a ClusterState, joined: BTreeSet<&'a str>) -> HostIndex<'a> {
+        HostIndex {
             state,
             joined,
             names: OnceCell::new(),
@@ -68,29 +68,29 @@ impl<'a> Directory<'a> {
     }
 
     /// Resolves the host names in a service's labels. Omits a name if external DNS must resolve it.
-    pub fn of_service(&self, service: &'a Service) -> BTreeMap<String, HostItem> {
+    pub fn resolve_for_service(&self, service: &'a Service) -> BTreeMap<String, HostResolution> {
         let spec = &service.spec;
-        let hosts = named(&spec.labels).filter_map(|name| {
+        let hosts = hosts_in_labels(&spec.labels).filter_map(|name| {
             let networks = networks_of(spec).iter().map(|network| network.target.as_str());
             let (networks, stack): (Vec<&str>, _) = (networks.collect(), stack_of(spec));
             let host = self
                 .find(&name, networks.clone(), Some(stack))
-                .or_else(|| self.bound(&name, &networks, service))
-                .or_else(|| self.in_full(&name, &networks, stack))
-                .or_else(|| self.by_alias(&name, networks))
-                .or_else(|| self.elsewhere(&name, &spec.name))?;
+                .or_else(|| self.find_bound(&name, &networks, service))
+                .or_else(|| self.find_by_full_name(&name, &networks, stack))
+                .or_else(|| self.find_by_alias(&name, networks))
+                .or_else(|| self.find_on_other_networks(&name, &spec.name))?;
             Some((name, host))
         });
         hosts.collect()
     }
 
     /// Resolves host names in the gateway's own labels. The gateway is in no stack, so aliases are looked up on all joined networks.
-    pub fn of_gateway(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
-        let hosts = named(&spec.labels).filter_map(|name| {
+    pub fn resolve_for_gateway(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostResolution> {
+        let hosts = hosts_in_labels(&spec.labels).filter_map(|name| {
             let host = self
-                .in_full(&name, &[], "")
-                .or_else(|| self.by_alias(&name, self.joined.iter().copied().collect()))
-                .or_else(|| self.elsewhere(&name, &spec.name))?;
+                .find_by_full_name(&name, &[], "")
+                .or_else(|| self.find_by_alias(&name, self.joined.iter().copied().collect()))
+                .or_else(|| self.find_on_other_networks(&name, &spec.name))?;
             Some((name, host))
         });
         hosts.collect()
@@ -101,14 +101,14 @@ impl<'a> Directory<'a> {
     /// The found service may be on any network. In two cases, however, it must be on one of the `own` networks:
     /// - The name has the form `NAME.NETWORK`, which could also be a host outside of the swarm.
     /// - The labelled service is in a stack, but the found service is not. The name could then mean a future service of that stack.
-    fn in_full(&self, name: &str, own: &[&str], stack: &str) -> Option<HostItem> {
+    fn find_by_full_name(&self, name: &str, own: &[&str], stack: &str) -> Option<HostResolution> {
         let services = self.services.get_or_init(|| {
             let services = self.state.services.values();
             services
                 .map(|service| (service.spec.name.to_ascii_lowercase(), &**service))
                 .collect()
         });
-        readings(name).into_iter().find_map(|(bare, network)| {
+        name_splits(name).into_iter().find_map(|(bare, network)| {
             let service = services.get(bare)?;
             let is_anywhere = network.is_none() && (stack.is_empty() || !stack_of(&service.spec).is_empty());
             let theirs = networks_of(&service.spec)
@@ -116,20 +116,20 @@ impl<'a> Directory<'a> {
                 .map(|network| network.target.as_str());
             let usable = theirs.filter(|id| {
                 !self.state.is_node_local(id)
-                    && self.is_called(id, network)
+                    && self.network_has_name(id, network)
                     && (is_anywhere || own.contains(id))
             });
-            Some(HostItem {
+            Some(HostResolution {
                 network_id: usable.min_by_key(|id| !self.joined.contains(id))?.to_string(),
                 ids: vec![service.id.clone()],
-                meant: service.spec.name.clone(),
-                obstacle: String::new(),
+                display_names: service.spec.name.clone(),
+                error: String::new(),
             })
         })
     }
 
     /// Resolves a name that is bound to the stack of `service` but is not on its networks. Returns `None` if the name is not bound.
-    fn bound(&self, name: &str, own: &[&str], service: &Service) -> Option<HostItem> {
+    fn find_bound(&self, name: &str, own: &[&str], service: &Service) -> Option<HostResolution> {
         let mut bound = service.bound_names.iter();
         bound.find(|bound| bound.kind() == RouteNameKind::Host && bound.name == name)?;
         let stack = stack_of(&service.spec);
@@ -140,75 +140,80 @@ impl<'a> Directory<'a> {
                 .is_some_and(|found| stack_of(&found.spec) == stack)
         };
         let found = self
-            .in_full(name, own, stack)
+            .find_by_full_name(name, own, stack)
             .filter(|host| host.ids.iter().all(is_in_stack));
-        Some(found.unwrap_or_else(|| unusable(format!(
+        Some(found.unwrap_or_else(|| unresolvable(format!(
             "the name `{name}` meant a service of the same stack, which is gone. Deploy it again, or write the full name of another service"
         ))))
     }
 
     /// Looks up a name as an alias in any stack. Names with a dot never match.
-    fn by_alias(&self, name: &str, networks: Vec<&'a str>) -> Option<HostItem> {
+    fn find_by_alias(&self, name: &str, networks: Vec<&'a str>) -> Option<HostResolution> {
         let is_short = !name.strip_prefix("tasks.").unwrap_or(name).contains('.');
         is_short.then(|| self.find(name, networks, None))?
     }
 
     /// Looks up a name on these networks. Searches only `stack`, or all stacks if `stack` is `None`.
-    fn find(&self, name: &str, mut networks: Vec<&'a str>, stack: Option<&str>) -> Option<HostItem> {
+    fn find(&self, name: &str, mut networks: Vec<&'a str>, stack: Option<&str>) -> Option<HostResolution> {
         // Prefer networks that the gateway has already joined, so that it does not join others needlessly.
         networks.sort_by_key(|id| !self.joined.contains(id));
-        let groups = readings(name).into_iter().find_map(|(bare, network)| {
-            let known = self.names().get(bare)?;
-            let meant = networks.iter().filter(|id| self.is_called(id, network));
-            let mut groups: Vec<(&str, &Vec<Bearer<'_>>)> = Vec::new();
-            for (id, stacks) in meant.filter_map(|id| Some((*id, known.get(id)?))) {
+        let groups = name_splits(name).into_iter().find_map(|(bare, network)| {
+            let by_network = self.names().get(bare)?;
+            let matching = networks.iter().filter(|id| self.network_has_name(id, network));
+            let mut groups: Vec<(&str, &Vec<NameOwner<'_>>)> = Vec::new();
+            for (id, stacks) in matching.filter_map(|id| Some((*id, by_network.get(id)?))) {
                 match stack {
-                    Some(stack) => groups.extend(stacks.get(stack).map(|bearers| (id, bearers))),
-                    None => groups.extend(stacks.values().take(SHOWN).map(|bearers| (id, bearers))),
+                    Some(stack) => groups.extend(stacks.get(stack).map(|owners| (id, owners))),
+                    None => groups.extend(
+                        stacks
+                            .values()
+                            .take(MAX_LISTED_SERVICES)
+                            .map(|owners| (id, owners)),
+                    ),
                 }
             }
             (!groups.is_empty()).then_some(groups)
         })?;
-        let bearers = groups.iter().flat_map(|(_, bearers)| bearers.iter());
-        let all: BTreeSet<&str> = bearers.map(|bearer| bearer.name).collect();
+        let owners = groups.iter().flat_map(|(_, owners)| owners.iter());
+        let all: BTreeSet<&str> = owners.map(|owner| owner.name).collect();
         let all = Vec::from_iter(all);
         // As in DNS, several services of one stack can share an alias on a network. The alias then resolves to all of them.
         Some(
-            match groups.iter().find(|(_, bearers)| bearers.len() >= all.len()) {
-                Some((network_id, bearers)) => HostItem {
+            match groups.iter().find(|(_, owners)| owners.len() >= all.len()) {
+                Some((network_id, owners)) => HostResolution {
                     network_id: network_id.to_string(),
-                    ids: bearers.iter().map(|bearer| bearer.id.to_string()).collect(),
-                    meant: all.join(", "),
-                    obstacle: String::new(),
+                    ids: owners.iter().map(|owner| owner.id.to_string()).collect(),
+                    display_names: all.join(", "),
+                    error: String::new(),
                 },
-                None => unusable(format!(
+                None => unresolvable(format!(
                     "the name `{name}` is ambiguous: it can mean {}. Write the full name of the service",
-                    all[..all.len().min(SHOWN)].join(" or ")
+                    all[..all.len().min(MAX_LISTED_SERVICES)].join(" or ")
                 )),
             },
         )
     }
 
     /// Returns an error entry if the name exists only on networks that the service `requester` may not use. The gateway must not resolve such a name. A name with a dot is left to external DNS, unless the name exists on a network that the gateway has joined.
-    fn elsewhere(&self, name: &str, asker: &str) -> Option<HostItem> {
-        readings(name).into_iter().find_map(|(bare, network)| {
+    fn find_on_other_networks(&self, name: &str, requester: &str) -> Option<HostResolution> {
+        name_splits(name).into_iter().find_map(|(bare, network)| {
             let mut known = self.names().get(bare)?.iter();
             let (id, stacks) = known
-                .find(|(id, _)| self.is_called(id, network) && (!name.contains('.') || self.joined.contains(*id)))?;
-            let bearer = stacks.values().flatten().next()?.name;
+                .find(|(id, _)| self.network_has_name(id, network) && (!name.contains('.') || self.joined.contains(*id)))?;
+            let owner = stacks.values().flatten().next()?.name;
             let network = &self.state.networks.get(*id)?.spec.name;
             if name.contains('.') {
-                return Some(unusable(format!(
-                    "the name `{name}` is ambiguous: it can be one outside of the swarm, or mean {bearer} on network {network}. Write the full name of the service, or take the alias away"
+                return Some(unresolvable(format!(
+                    "the name `{name}` is ambiguous: it can be one outside of the swarm, or mean {owner} on network {network}. Write the full name of the service, or take the alias away"
                 )));
             }
-            Some(unusable(format!(
-                "no network of service {asker} has the name `{name}`; it means {bearer} only on network {network}"
+            Some(unresolvable(format!(
+                "no network of service {requester} has the name `{name}`; it means {owner} only on network {network}"
             )))
         })
     }
 
-    fn is_called(&self, network_id: &str, name: Option<&str>) -> bool {
+    fn network_has_name(&self, network_id: &str, name: Option<&str>) -> bool {
         name.is_none_or(|name| {
             let network = self.state.networks.get(network_id);
             network.is_some_and(|network| network.spec.name.eq_ignore_ascii_case(name))
@@ -222,19 +227,19 @@ impl<'a> Directory<'a> {
 
 fn all_names<'a>(state: &'a ClusterState) -> BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>> {
     let mut all: BTreeMap<String, BTreeMap<&str, ByStack<'_>>> = BTreeMap::new();
-    let mut add = |name: &str, network_id: &'a str, stack: &'a str, bearer: Bearer<'a>| {
+    let mut add = |name: &str, network_id: &'a str, stack: &'a str, owner: NameOwner<'a>| {
         if state.is_node_local(network_id) {
             return;
         }
         let networks = all.entry(name.to_ascii_lowercase()).or_default();
-        let bearers = networks.entry(network_id).or_default().entry(stack).or_default();
-        if bearers.last().is_none_or(|last| last.id != bearer.id) {
-            bearers.push(bearer);
+        let owners = networks.entry(network_id).or_default().entry(stack).or_default();
+        if owners.last().is_none_or(|last| last.id != owner.id) {
+            owners.push(owner);
         }
     };
     for service in state.services.values() {
         let spec = &service.spec;
-        let bearer = Bearer {
+        let owner = NameOwner {
             id: &service.id,
             name: &spec.name,
         };
@@ -243,33 +248,33 @@ fn all_names<'a>(state: &'a ClusterState) -> BTreeMap<String, BTreeMap<&'a str, 
                 .chain(&network.aliases)
                 .chain(hostname_of(spec))
             {
-                add(name, &network.target, stack_of(spec), bearer);
+                add(name, &network.target, stack_of(spec), owner);
             }
         }
     }
     for attachment in state.attachments.values() {
         for name in &attachment.names {
-            let bearer = Bearer {
+            let owner = NameOwner {
                 id: &attachment.id,
                 name: &attachment.names[0],
             };
-            add(name, &attachment.network.network_id, "", bearer);
+            add(name, &attachment.network.network_id, "", owner);
         }
     }
     all
 }
 
 /// Extracts the host names from these labels, in lower case. The gateway uses the same URL parser.
-pub(super) fn named(labels: &Labels) -> impl Iterator<Item = String> {
+pub(super) fn hosts_in_labels(labels: &Labels) -> impl Iterator<Item = String> {
     let addresses = labels.iter().filter(|(key, _)| {
-        let end = key.get(key.len().saturating_sub(ADDRESS.len())..);
-        end.is_some_and(|end| end.eq_ignore_ascii_case(ADDRESS))
+        let end = key.get(key.len().saturating_sub(AUTH_ADDRESS_SUFFIX.len())..);
+        end.is_some_and(|end| end.eq_ignore_ascii_case(AUTH_ADDRESS_SUFFIX))
     });
     addresses.filter_map(|(_, url)| Some(url.trim().parse::<Uri>().ok()?.host()?.to_ascii_lowercase()))
 }
 
 /// Lists all ways to split a name, in the order of `dns/src/core/answer.rs`. The whole name is first, then each split from the right.
-pub(super) fn readings(name: &str) -> Vec<Reading<'_>> {
+pub(super) fn name_splits(name: &str) -> Vec<NameSplit<'_>> {
     let name = name.strip_suffix('.').unwrap_or(name);
     let split = name
         .rmatch_indices('.')
@@ -282,9 +287,9 @@ pub(super) fn readings(name: &str) -> Vec<Reading<'_>> {
     all
 }
 
-fn unusable(obstacle: String) -> HostItem {
-    HostItem {
-        obstacle,
-        ..HostItem::default()
+fn unresolvable(obstacle: String) -> HostResolution {
+    HostResolution {
+        error: obstacle,
+        ..HostResolution::default()
     }
 }

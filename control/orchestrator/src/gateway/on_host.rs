@@ -8,21 +8,22 @@ use crate::network::ingress::scope_of;
 use crate::state::{ClusterState, networks_of};
 
 /// Docker's host network and its driver both have this name.
-const HOST: &str = "host";
+const HOST_NETWORK: &str = "host";
 
 pub fn is_on_host(state: &ClusterState, spec: &ServiceSpec) -> bool {
     networks_of(spec)
         .iter()
-        .any(|asked| is_host(state, &asked.target))
+        .any(|attachment| is_host(state, &attachment.target))
 }
 
 fn is_host(state: &ClusterState, network_id: &str) -> bool {
     let network = state.networks.get(network_id);
-    predefined_name(network_id) == Some(HOST) || network.is_some_and(|network| network.spec.driver == HOST)
+    predefined_name(network_id) == Some(HOST_NETWORK)
+        || network.is_some_and(|network| network.spec.driver == HOST_NETWORK)
 }
 
 /// The address of a task on the network `host`. `None` if the task predates the service's move to `host`, or its node has no address.
-pub fn task(state: &ClusterState, task: &Task) -> Option<HostTask> {
+pub fn host_task(state: &ClusterState, task: &Task) -> Option<HostTask> {
     task.networks
         .iter()
         .find(|network| is_host(state, &network.network_id))?;
@@ -30,7 +31,7 @@ pub fn task(state: &ClusterState, task: &Task) -> Option<HostTask> {
     Some(HostTask {
         task_id: task.id.clone(),
         node_index: node.index,
-        address: ip_of(&node.address)?.into(),
+        address: parse_ip(&node.address)?.into(),
     })
 }
 
@@ -51,7 +52,7 @@ pub fn mesh_ports(state: &ClusterState) -> BTreeMap<u32, &str> {
 }
 
 /// Returns an error text if the routing mesh already uses the service's port. Requests to that port would reach the wrong service.
-pub fn obstacle(spec: &ServiceSpec, mesh_ports: &BTreeMap<u32, &str>) -> Option<String> {
+pub fn port_conflict(spec: &ServiceSpec, mesh_ports: &BTreeMap<u32, &str>) -> Option<String> {
     let ports = spec.labels.iter().filter(|(key, _)| {
         let key = key.to_ascii_lowercase();
         key == "skep.http.port" || key.ends_with(".loadbalancer.server.port")

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 use skep_model::duration;
-use skep_model::{Nanos, ip_of};
+use skep_model::{Nanos, parse_ip};
 
 use crate::constraint;
 use crate::cron::schedule::{Schedule, find_zone};
@@ -42,8 +42,8 @@ impl Type {
             Type::Bool => text.parse::<bool>().is_ok(),
             Type::Number(min, max) => text.parse().is_ok_and(|number| (min..=max).contains(&number)),
             Type::Duration(..) | Type::AnyDuration => self.duration(text).is_some(),
-            Type::Address => ip_of(text).is_some(),
-            Type::Addresses => text.split(',').all(|word| word.trim().parse::<IpAddr>().is_ok()),
+            Type::Address => parse_ip(text).is_some(),
+            Type::Addresses => text.split(',').all(|part| part.trim().parse::<IpAddr>().is_ok()),
             Type::Networks => return parse_networks(text).map(drop),
             Type::Constraints => return constraint::parse_list(text).map(drop),
             Type::Schedule => return Schedule::parse(text, "").map(drop),
@@ -93,7 +93,7 @@ impl Type {
 
 /// Parses networks and addresses that are separated by commas. The error names the invalid network.
 pub fn parse_networks(text: &str) -> Result<Vec<IpNet>, String> {
-    let networks = text.split(',').map(|word| network(word.trim()));
+    let networks = text.split(',').map(|part| parse_network(part.trim()));
     let mut networks = networks.collect::<Result<Vec<IpNet>, String>>()?;
     networks.sort_unstable();
     networks.dedup();
@@ -106,20 +106,20 @@ pub fn parse_networks(text: &str) -> Result<Vec<IpNet>, String> {
     Ok(networks)
 }
 
-fn network(word: &str) -> Result<IpNet, String> {
-    let network = match word.parse::<IpAddr>() {
+fn parse_network(text: &str) -> Result<IpNet, String> {
+    let network = match text.parse::<IpAddr>() {
         Ok(address) => IpNet::from(address),
-        Err(_) => word.parse().map_err(|_| {
-            format!("'{word}' is no network: expected a list such as 10.0.0.0/8,192.168.1.7,fd00::/8")
+        Err(_) => text.parse().map_err(|_| {
+            format!("'{text}' is no network: expected a list such as 10.0.0.0/8,192.168.1.7,fd00::/8")
         })?,
     };
     if network.trunc() != network {
         let (meant, address) = (network.trunc(), network.addr());
-        return Err(format!("'{word}' is no network: write {meant} or {address}"));
+        return Err(format!("'{text}' is no network: write {meant} or {address}"));
     }
     match network.addr() {
         IpAddr::V6(address) if is_mapped(address) => Err(format!(
-            "'{word}' is an IPv4 address in IPv6 form: write it as IPv4"
+            "'{text}' is an IPv4 address in IPv6 form: write it as IPv4"
         )),
         _ => Ok(network),
     }

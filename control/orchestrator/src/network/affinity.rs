@@ -9,7 +9,7 @@ use crate::gateway;
 /// A service label whose value is `client` or `none`.
 pub const LABEL: &str = "skep.ingress.affinity";
 /// This label on the gateway service lists the proxies in front of the gateway.
-const PROXIES: &str = "skep.gateway.trusted-ips";
+const TRUSTED_IPS_LABEL: &str = "skep.gateway.trusted-ips";
 
 fn parse(text: &str) -> Option<bool> {
     match text {
@@ -22,11 +22,11 @@ fn parse(text: &str) -> Option<bool> {
 /// All clients behind a proxy share the proxy's address. Affinity would send them all to one gateway task and might overload it.
 fn is_behind_a_proxy(spec: &ServiceSpec) -> bool {
     let mut labels = spec.labels.iter();
-    labels.any(|(key, value)| key.eq_ignore_ascii_case(PROXIES) && !value.trim().is_empty())
+    labels.any(|(key, value)| key.eq_ignore_ascii_case(TRUSTED_IPS_LABEL) && !value.trim().is_empty())
 }
 
 /// Whether the client's address alone selects the task.
 pub fn is_by_client(spec: &ServiceSpec) -> bool {
-    let asked = spec.labels.get(LABEL).and_then(|text| parse(text));
-    asked.unwrap_or_else(|| gateway::is_gateway(spec) && !is_behind_a_proxy(spec))
+    let requested = spec.labels.get(LABEL).and_then(|text| parse(text));
+    requested.unwrap_or_else(|| gateway::is_gateway(spec) && !is_behind_a_proxy(spec))
 }

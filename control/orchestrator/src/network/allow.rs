@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use skep_model::*;
 
 use crate::labels;
-use crate::refusal::{blocked, invalid, refuse};
+use crate::refusal::{failed_precondition, invalid, refuse};
 use crate::state::{ClusterState, uses_ingress};
 
 /// This label can be set on a service or on the swarm.
@@ -16,10 +16,10 @@ pub const KEEP_LABEL: &str = "skep.ingress.allow.keep";
 /// The value of [`LABEL`] that lets everybody connect.
 pub const ALL: &str = "all";
 /// The maximum number of networks in all labels together. The data plane has room for twice as many.
-const MAX: usize = 65_536;
+const MAX_NETWORKS: usize = 65_536;
 /// The limit on this product: (networks in the default list) × (services that use the list). The product matters because nodes get one
 /// copy of the list per service. At this limit, the message to a node is 20 MB. The maximum message size is 64 MB.
-const MAX_OF_DEFAULTS: usize = 1_000_000;
+const MAX_DEFAULT_ENTRIES: usize = 1_000_000;
 
 /// Parses the networks in a label. An empty list means that everybody may connect. The error names the invalid network.
 pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
@@ -30,20 +30,20 @@ pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
 }
 
 /// Copies the allow list from a service's `old` labels to the `new` labels of an update, if [`KEEP_LABEL`] is set. An update that sets either label explicitly is left unchanged.
-pub fn keep(old: &Labels, new: &mut Labels) {
+pub fn carry_over(old: &Labels, new: &mut Labels) {
     let keys = [LABEL, KEEP_LABEL];
-    let is_asked = labels::flag(old, KEEP_LABEL) == Some(true) && old.contains_key(LABEL);
-    if is_asked && !keys.iter().any(|key| new.contains_key(*key)) {
+    let should_keep = labels::flag(old, KEEP_LABEL) == Some(true) && old.contains_key(LABEL);
+    if should_keep && !keys.iter().any(|key| new.contains_key(*key)) {
         let kept = old.iter().filter(|(key, _)| keys.contains(&key.as_str()));
         new.extend(kept.map(|(key, value)| (key.clone(), value.clone())));
     }
 }
 
-pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refused> {
+pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
     let networks = check(state, &spec.labels, Some(&spec.name))?;
-    let known = state.service_named(&spec.name);
-    if uses_default(spec) && !known.is_some_and(|known| uses_default(&known.spec)) {
-        check_defaults(state, default(state).len(), 1)?;
+    let existing = state.service_named(&spec.name);
+    if uses_default(spec) && !existing.is_some_and(|existing| uses_default(&existing.spec)) {
+        check_defaults(state, default_networks(state).len(), 1)?;
     }
     let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     match ports.find(|port| port.protocol() == Protocol::Sctp) {
@@ -58,9 +58,9 @@ pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Ref
     }
 }
 
-pub fn check_swarm(state: &ClusterState, spec: &ClusterSpec) -> Result<(), Refused> {
+pub fn check_swarm(state: &ClusterState, spec: &ClusterSpec) -> Result<(), Rejection> {
     let networks = check(state, &spec.labels, None)?.len();
-    if networks > default(state).len() {
+    if networks > default_networks(state).len() {
         check_defaults(state, networks, 0)?;
     }
     Ok(())
@@ -72,22 +72,22 @@ fn uses_default(spec: &ServiceSpec) -> bool {
 }
 
 /// Checks that the default list fits into a node's message. `networks` is the list's length. `added` is the number of new services.
-fn check_defaults(state: &ClusterState, networks: usize, more: usize) -> Result<(), Refused> {
+fn check_defaults(state: &ClusterState, networks: usize, added: usize) -> Result<(), Rejection> {
     if networks == 0 {
         return Ok(());
     }
-    let services = more + state.services.values().filter(|s| uses_default(&s.spec)).count();
-    if networks * services <= MAX_OF_DEFAULTS {
+    let services = added + state.services.values().filter(|s| uses_default(&s.spec)).count();
+    if networks * services <= MAX_DEFAULT_ENTRIES {
         return Ok(());
     }
-    let most = MAX_OF_DEFAULTS / services;
-    Err(blocked(format!(
-        "the default of 'skep ingress allow' would have {networks} networks for {services} services, the limit is {most} networks: name fewer, or give services the label {LABEL}"
+    let max_networks = MAX_DEFAULT_ENTRIES / services;
+    Err(failed_precondition(format!(
+        "the default of 'skep ingress allow' would have {networks} networks for {services} services, the limit is {max_networks} networks: name fewer, or give services the label {LABEL}"
     )))
 }
 
 /// Checks the allow label and returns its networks. `service` is the name of the labelled service, or `None` for the swarm's label.
-fn check(state: &ClusterState, labels: &Labels, service: Option<&str>) -> Result<Vec<IpNet>, Refused> {
+fn check(state: &ClusterState, labels: &Labels, service: Option<&str>) -> Result<Vec<IpNet>, Rejection> {
     let Some(text) = labels.get(LABEL) else {
         return Ok(Vec::new());
     };
@@ -98,65 +98,65 @@ fn check(state: &ClusterState, labels: &Labels, service: Option<&str>) -> Result
     }
     let others = state.services.values().map(|service| &service.spec);
     let others = others.filter(|spec| Some(spec.name.as_str()) != service);
-    let others = others.filter_map(|spec| limit(&spec.labels)?.ok());
-    let of_swarm = service.map_or(0, |_| default(state).len());
-    let count = networks.len() + of_swarm + others.map(|networks| networks.len()).sum::<usize>();
-    if count > MAX {
-        return Err(blocked(format!(
-            "the labels {LABEL} of the swarm would name {count} networks, the limit is {MAX}"
+    let others = others.filter_map(|spec| parse_label(&spec.labels)?.ok());
+    let default_count = service.map_or(0, |_| default_networks(state).len());
+    let count = networks.len() + default_count + others.map(|networks| networks.len()).sum::<usize>();
+    if count > MAX_NETWORKS {
+        return Err(failed_precondition(format!(
+            "the labels {LABEL} of the swarm would name {count} networks, the limit is {MAX_NETWORKS}"
         )));
     }
     Ok(networks)
 }
 
 /// Parses the value of [`LABEL`]. Returns `None` if the label is absent.
-fn limit(labels: &Labels) -> Option<Result<Vec<IpNet>, String>> {
+fn parse_label(labels: &Labels) -> Option<Result<Vec<IpNet>, String>> {
     labels.get(LABEL).map(|text| parse(text))
 }
 
 /// The client networks that may connect to a service that has no allow label. An empty list means that everybody may connect.
-pub fn default(state: &ClusterState) -> Vec<IpNet> {
+pub fn default_networks(state: &ClusterState) -> Vec<IpNet> {
     let cluster = state.cluster.as_ref();
-    let limit = cluster.and_then(|cluster| limit(&cluster.spec.labels));
+    let limit = cluster.and_then(|cluster| parse_label(&cluster.spec.labels));
     limit.and_then(Result::ok).unwrap_or_default()
 }
 
 /// A service whose own allow label overrides the swarm's default.
-pub struct Own<'a> {
+pub struct ServiceAllowList<'a> {
     pub service: &'a str,
     /// An empty list means that everybody may connect.
     pub networks: Vec<IpNet>,
 }
 
 /// Lists all services that have their own allow label, sorted by name.
-pub fn own(state: &ClusterState) -> Vec<Own<'_>> {
+pub fn service_overrides(state: &ClusterState) -> Vec<ServiceAllowList<'_>> {
     let services = state.services.values().filter_map(|service| {
-        Some(Own {
+        Some(ServiceAllowList {
             service: &service.spec.name,
             // `apply` stores no invalid label.
-            networks: limit(&service.spec.labels)?.ok()?,
+            networks: parse_label(&service.spec.labels)?.ok()?,
         })
     });
-    let mut services: Vec<Own> = services.collect();
+    let mut services: Vec<ServiceAllowList> = services.collect();
     services.sort_by_key(|own| own.service);
     services
 }
 
 /// Looks up who may connect to each service. Caches the swarm's default list, so that the list is parsed only once.
-pub struct Limits {
+pub struct AllowLists {
     default: Vec<Address>,
 }
 
-impl Limits {
-    pub fn read(state: &ClusterState) -> Self {
+impl AllowLists {
+    pub fn from_state(state: &ClusterState) -> Self {
         Self {
-            default: addresses(default(state)),
+            default: addresses(default_networks(state)),
         }
     }
 
     /// The client networks that may connect to a service with these labels. An empty list means that everybody may connect.
-    pub fn of(&self, labels: &Labels) -> Vec<Address> {
-        match limit(labels) {
+    pub fn for_labels(&self, labels: &Labels) -> Vec<Address> {
+        match parse_label(labels) {
             Some(Ok(networks)) => addresses(networks),
             _ => self.default.clone(),
         }
@@ -195,7 +195,7 @@ mod tests {
                 .collect()
         };
         let after = |old: &Labels, mut new: Labels| {
-            keep(old, &mut new);
+            carry_over(old, &mut new);
             new
         };
         let kept = labels(&[(LABEL, "all"), (KEEP_LABEL, "true")]);

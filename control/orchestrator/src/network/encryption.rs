@@ -8,7 +8,7 @@ use skep_model::*;
 use crate::state::*;
 
 /// This driver option encrypts an overlay network. As in Swarm, its value is ignored (libnetwork drivers/overlay/ov_network.go).
-pub const OPTION: &str = "encrypted";
+pub const ENCRYPTED_OPTION: &str = "encrypted";
 /// A swarm label that encrypts every network and the routing mesh.
 pub const LABEL: &str = "skep.network.encrypt";
 /// The only valid value of [`LABEL`].
@@ -21,7 +21,7 @@ pub fn allows_public(state: &ClusterState) -> bool {
     cluster.is_some_and(|c| c.spec.labels.contains_key(ALLOW_PUBLIC_LABEL))
 }
 
-pub fn is_always(state: &ClusterState) -> bool {
+pub fn is_always_encrypted(state: &ClusterState) -> bool {
     let cluster = state.cluster.as_ref();
     cluster.is_some_and(|c| c.spec.labels.contains_key(LABEL))
 }
@@ -31,10 +31,10 @@ pub fn is_encrypted(state: &ClusterState, network: &Network) -> bool {
     if network.spec.is_node_local() {
         return false;
     }
-    is_always(state) || network.spec.options.contains_key(OPTION)
+    is_always_encrypted(state) || network.spec.options.contains_key(ENCRYPTED_OPTION)
 }
 
-pub fn plain_networks(state: &ClusterState) -> Vec<&str> {
+pub fn unencrypted_networks(state: &ClusterState) -> Vec<&str> {
     let networks = state.networks.values().map(|network| &**network);
     let plain = networks.filter(|network| !is_encrypted(state, network));
     let mut names: Vec<&str> = plain.map(|n| n.spec.name.as_str()).collect();
@@ -49,15 +49,15 @@ pub fn is_mesh_encrypted(state: &ClusterState) -> bool {
 }
 
 /// The nodes that share an encrypted network with a given node.
-pub enum Partners<'a> {
+pub enum EncryptionPeers<'a> {
     /// The routing mesh is encrypted, and every node takes part in the mesh.
     All,
-    These(BTreeSet<&'a str>),
+    Nodes(BTreeSet<&'a str>),
 }
 
-impl<'a> Partners<'a> {
+impl<'a> EncryptionPeers<'a> {
     /// Finds the nodes that share an encrypted network with a given node. `hosted` holds the networks of that node.
-    pub fn of(state: &'a ClusterState, hosted: &BTreeMap<&str, &Network>) -> Self {
+    pub fn new(state: &'a ClusterState, hosted: &BTreeMap<&str, &Network>) -> Self {
         if is_mesh_encrypted(state) {
             return Self::All;
         }
@@ -68,7 +68,7 @@ impl<'a> Partners<'a> {
             .collect();
         let mut nodes = BTreeSet::new();
         if encrypted.is_empty() {
-            return Self::These(nodes);
+            return Self::Nodes(nodes);
         }
         let is_shared = |network: &NetworkAttachment| encrypted.contains(network.network_id.as_str());
         for task in state.tasks.values() {
@@ -78,13 +78,13 @@ impl<'a> Partners<'a> {
         }
         let attachments = state.attachments.values().filter(|a| is_shared(&a.network));
         nodes.extend(attachments.map(|a| a.node_id.as_str()));
-        Self::These(nodes)
+        Self::Nodes(nodes)
     }
 
-    pub fn contain(&self, node_id: &str) -> bool {
+    pub fn contains(&self, node_id: &str) -> bool {
         match self {
             Self::All => true,
-            Self::These(nodes) => nodes.contains(node_id),
+            Self::Nodes(nodes) => nodes.contains(node_id),
         }
     }
 }

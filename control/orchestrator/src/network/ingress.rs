@@ -10,7 +10,7 @@ use skep_model::*;
 use crate::constraint;
 use crate::state::*;
 
-/// A service label that selects how packets to published ports travel: `mesh` (the default), `dsr` or `local`.
+/// A service label that selects how packets to published ports travel: `mesh` (the default), `dsr` or `local_services`.
 pub const MODE_LABEL: &str = "skep.ingress.mode";
 /// This service label restricts the service's published ports to one ingress address. Without the label, the ports answer on every
 /// node's own addresses and on every ingress address that appears in no service's label.
@@ -22,7 +22,7 @@ pub const MAX_OWNERS: usize = 8;
 /// Parses the service's mode label. If the label is invalid, the error is the label's value.
 pub fn mode_of(spec: &ServiceSpec) -> Result<IngressMode, &str> {
     match spec.labels.get(MODE_LABEL) {
-        Some(word) => IngressMode::parse(word).ok_or(word),
+        Some(value) => IngressMode::parse(value).ok_or(value),
         None => Ok(IngressMode::Mesh),
     }
 }
@@ -32,12 +32,12 @@ pub fn address_of(spec: &ServiceSpec) -> Result<Option<IpAddr>, &str> {
     let Some(text) = spec.labels.get(ADDRESS_LABEL) else {
         return Ok(None);
     };
-    ip_of(text).map(Some).ok_or(text)
+    parse_ip(text).map(Some).ok_or(text)
 }
 
 /// Formats the ingress address without its prefix length.
-pub fn bare_text(address: &IngressAddress) -> String {
-    ip_of(&address.spec.address).map_or_else(|| address.spec.address.clone(), |a| a.to_string())
+pub fn format_ip(address: &IngressAddress) -> String {
+    parse_ip(&address.spec.address).map_or_else(|| address.spec.address.clone(), |a| a.to_string())
 }
 
 /// Returns the ingress address in the service's label, or `None` for the shared addresses. Ports conflict only on the same address.
@@ -49,7 +49,7 @@ impl ClusterState {
     pub fn ingress_address(&self, address: IpAddr) -> Option<&std::sync::Arc<IngressAddress>> {
         self.ingress_addresses
             .values()
-            .find(|a| ip_of(&a.spec.address) == Some(address))
+            .find(|a| parse_ip(&a.spec.address) == Some(address))
     }
 }
 
@@ -58,61 +58,61 @@ fn is_local(service: &Service) -> bool {
 }
 
 /// An index of the services that answer on each ingress address.
-pub struct Behind<'a> {
+pub struct ServiceIndex<'a> {
     by_address: BTreeMap<IpAddr, Vec<&'a Service>>,
     /// Services that publish ports through the mesh and name no ingress address.
     shared: Vec<&'a Service>,
-    /// Maps the id of each service in mode `local` to the nodes where a task of that service accepts new connections.
+    /// Maps the id of each service in mode `local_services` to the nodes where a task of that service accepts new connections.
     nodes: BTreeMap<&'a str, BTreeSet<&'a str>>,
 }
 
-impl<'a> Behind<'a> {
-    pub fn read(state: &'a ClusterState) -> Behind<'a> {
-        let mut behind = Behind {
+impl<'a> ServiceIndex<'a> {
+    pub fn new(state: &'a ClusterState) -> ServiceIndex<'a> {
+        let mut index = ServiceIndex {
             by_address: BTreeMap::new(),
             shared: Vec::new(),
             nodes: BTreeMap::new(),
         };
         for service in state.services.values().map(|s| &**s) {
             match scope_of(service) {
-                Some(address) => behind.by_address.entry(address).or_default().push(service),
-                None if uses_ingress(&service.ports) => behind.shared.push(service),
+                Some(address) => index.by_address.entry(address).or_default().push(service),
+                None if uses_ingress(&service.ports) => index.shared.push(service),
                 None => {}
             }
             if is_local(service) {
                 let nodes = serving(state, &service.id).map(|task| task.node_id.as_str());
-                behind.nodes.insert(&service.id, nodes.collect());
+                index.nodes.insert(&service.id, nodes.collect());
             }
         }
-        behind
+        index
     }
 
     /// The services that have this ingress address in their label. If there are any, no other service answers on the address.
-    pub fn named(&self, address: &IngressAddress) -> &[&'a Service] {
-        let services = ip_of(&address.spec.address).and_then(|a| self.by_address.get(&a));
+    pub fn dedicated_services(&self, address: &IngressAddress) -> &[&'a Service] {
+        let services = parse_ip(&address.spec.address).and_then(|a| self.by_address.get(&a));
         services.map_or(&[], Vec::as_slice)
     }
 
     fn is_dedicated(&self, address: &IngressAddress) -> bool {
-        !self.named(address).is_empty()
+        !self.dedicated_services(address).is_empty()
     }
 
-    fn of(&self, address: &IngressAddress) -> &[&'a Service] {
-        match self.named(address) {
+    fn services_on(&self, address: &IngressAddress) -> &[&'a Service] {
+        match self.dedicated_services(address) {
             [] => &self.shared,
             named => named,
         }
     }
 
-    /// The services that answer on this address in mode `local`. In that mode, the node that receives a connection must also serve it.
-    fn local(&self, address: &IngressAddress) -> impl Iterator<Item = &'a Service> {
-        let services = self.of(address).iter().copied();
+    /// The services that answer on this address in mode `local_services`. In that mode, the node that receives a connection must also serve it.
+    fn local_services(&self, address: &IngressAddress) -> impl Iterator<Item = &'a Service> {
+        let services = self.services_on(address).iter().copied();
         services.filter(|s| is_local(s))
     }
 
-    /// Whether moving the address to another node breaks connections. This is the case if a service uses the address in mode `local`.
-    pub fn ends_with_a_move(&self, address: &IngressAddress) -> bool {
-        self.local(address).next().is_some()
+    /// Whether moving the address to another node breaks connections. This is the case if a service uses the address in mode `local_services`.
+    pub fn move_breaks_connections(&self, address: &IngressAddress) -> bool {
+        self.local_services(address).next().is_some()
     }
 
     fn runs(&self, node: &Node, service: &Service) -> bool {
@@ -120,58 +120,74 @@ impl<'a> Behind<'a> {
         nodes.is_some_and(|nodes| nodes.contains(node.id.as_str()))
     }
 
-    /// Whether only services in mode `local` answer on the address.
+    /// Whether only services in mode `local_services` answer on the address.
     fn is_local_only(&self, address: &IngressAddress) -> bool {
-        let answering = self.named(address).iter().filter(|s| uses_ingress(&s.ports));
-        self.is_dedicated(address) && answering.count() == self.local(address).count()
+        let answering = self
+            .dedicated_services(address)
+            .iter()
+            .filter(|s| uses_ingress(&s.ports));
+        self.is_dedicated(address) && answering.count() == self.local_services(address).count()
     }
 }
 
 /// The nodes that may hold an address.
 pub struct Candidates<'a> {
     /// The nodes that may be the first choice for holding the address.
-    pub first: Vec<&'a Node>,
+    pub preferred: Vec<&'a Node>,
     /// The nodes that may appear anywhere in the address's failover order. Includes the preferred nodes.
     pub all: Vec<&'a Node>,
 }
 
 /// Finds the nodes that may hold the address. They must be ready and active, and must meet the address's constraints. Some services
-/// may use the address in mode `local`. The nodes that run the highest number of these services are the first choice. If all of the
-/// address's services are in mode `local`, only first-choice nodes are candidates. If no node runs any of the `local` services, all
+/// may use the address in mode `local_services`. The nodes that run the highest number of these services are the first choice. If all of the
+/// address's services are in mode `local_services`, only first-choice nodes are candidates. If no node runs any of the `local_services` services, all
 /// nodes rank equally.
 ///
 /// If the managers cannot reach any suitable node, the address's current owners remain candidates, because they may still be working.
-pub fn candidates<'a>(state: &'a ClusterState, behind: &Behind, address: &IngressAddress) -> Candidates<'a> {
-    let known = |n: &&Node| address.owners.contains(&n.index);
+pub fn candidates<'a>(
+    state: &'a ClusterState,
+    index: &ServiceIndex,
+    address: &IngressAddress,
+) -> Candidates<'a> {
+    let is_owner = |n: &&Node| address.owners.contains(&n.index);
     let nodes = || state.nodes.values().map(|n| &**n);
-    let mut all: Vec<&Node> = nodes().filter(|n| unfit(address, n).is_none()).collect();
+    let mut all: Vec<&Node> = nodes()
+        .filter(|n| ineligible_reason(address, n).is_none())
+        .collect();
     if all.is_empty() {
-        let silent = |n: &&Node| unwilling(address, n).is_none();
-        all = nodes().filter(known).filter(silent).collect();
+        let is_allowed = |n: &&Node| exclusion_reason(address, n).is_none();
+        all = nodes().filter(is_owner).filter(is_allowed).collect();
     }
-    let runs_of = |n: &Node| behind.local(address).filter(|s| behind.runs(n, s)).count();
-    let most = all.iter().map(|n| runs_of(n)).max().unwrap_or(0);
-    let first: Vec<&Node> = all.iter().copied().filter(|n| runs_of(n) == most).collect();
-    if most > 0 && behind.is_local_only(address) {
+    let runs_of = |n: &Node| index.local_services(address).filter(|s| index.runs(n, s)).count();
+    let max_services = all.iter().map(|n| runs_of(n)).max().unwrap_or(0);
+    let first: Vec<&Node> = all
+        .iter()
+        .copied()
+        .filter(|n| runs_of(n) == max_services)
+        .collect();
+    if max_services > 0 && index.is_local_only(address) {
         all.clone_from(&first);
     }
-    Candidates { first, all }
+    Candidates {
+        preferred: first,
+        all,
+    }
 }
 
 /// Explains why the node may not be the first choice for holding the address. Returns `None` if the node is eligible.
-pub fn refusal(state: &ClusterState, address: &IngressAddress, node: &Node) -> Option<String> {
-    let behind = Behind::read(state);
-    let unfit = unfit(address, node);
+pub fn refusal_reason(state: &ClusterState, address: &IngressAddress, node: &Node) -> Option<String> {
+    let index = ServiceIndex::new(state);
+    let unfit = ineligible_reason(address, node);
     if unfit.is_some() {
         return unfit;
     }
-    let first = candidates(state, &behind, address).first;
+    let first = candidates(state, &index, address).preferred;
     if first.iter().any(|n| n.id == node.id) {
         return None;
     }
-    let missing: Vec<&str> = behind
-        .local(address)
-        .filter(|s| !behind.runs(node, s))
+    let missing: Vec<&str> = index
+        .local_services(address)
+        .filter(|s| !index.runs(node, s))
         .map(|s| s.spec.name.as_str())
         .collect();
     let services = missing.join(", ");
@@ -180,7 +196,7 @@ pub fn refusal(state: &ClusterState, address: &IngressAddress, node: &Node) -> O
     ))
 }
 
-fn unfit(address: &IngressAddress, node: &Node) -> Option<String> {
+fn ineligible_reason(address: &IngressAddress, node: &Node) -> Option<String> {
     if node.state() != NodeState::Ready {
         let state = match node.state() {
             NodeState::Down => "down",
@@ -189,11 +205,11 @@ fn unfit(address: &IngressAddress, node: &Node) -> Option<String> {
         };
         return Some(format!("it is not ready (its state is {state})"));
     }
-    unwilling(address, node)
+    exclusion_reason(address, node)
 }
 
 /// Explains why the node is ruled out by its availability or by the address's constraints. Does not check whether the node is ready.
-fn unwilling(address: &IngressAddress, node: &Node) -> Option<String> {
+fn exclusion_reason(address: &IngressAddress, node: &Node) -> Option<String> {
     match node.spec.availability() {
         Availability::Active => {}
         Availability::Pause => return Some("its availability is pause".to_string()),

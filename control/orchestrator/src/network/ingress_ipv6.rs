@@ -23,7 +23,7 @@ pub const fn derive(address: Ipv4Addr) -> Ipv6Addr {
 }
 
 /// Whether services without the label accept IPv6 clients.
-pub fn default(state: &ClusterState) -> bool {
+pub fn is_enabled_by_default(state: &ClusterState) -> bool {
     let cluster = state.cluster.as_ref();
     let label = cluster.and_then(|cluster| labels::flag(&cluster.spec.labels, LABEL));
     label.unwrap_or_else(|| {
@@ -37,7 +37,7 @@ pub fn default(state: &ClusterState) -> bool {
 pub fn is_enabled(state: &ClusterState, service: &Service) -> bool {
     match super::ingress::scope_of(service) {
         Some(address) => address.is_ipv6(),
-        None => labels::flag(&service.spec.labels, LABEL).unwrap_or_else(|| default(state)),
+        None => labels::flag(&service.spec.labels, LABEL).unwrap_or_else(|| is_enabled_by_default(state)),
     }
 }
 

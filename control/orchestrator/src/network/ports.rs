@@ -3,13 +3,13 @@
 
 use skep_model::*;
 
-use crate::refusal::blocked;
+use crate::refusal::failed_precondition;
 use crate::state::ClusterState;
 
 /// The maximum number of published ports per protocol. The eBPF maps have room for this many (`MAX_PUBLISHED` in
 /// `ebpf/common/src/tables.rs`). The limit has a second reason. Each node reserves every published port, but needs free source ports
 /// for its own connections. A node has 28,232 source ports (`net.ipv4.ip_local_port_range`).
-const MAX: usize = 20_000;
+const MAX_PUBLISHED_PORTS: usize = 20_000;
 
 fn count(ports: &[PortConfig], protocol: Protocol) -> usize {
     let in_mesh = ports.iter().filter(|p| p.publish_mode() == PublishMode::Ingress);
@@ -17,25 +17,25 @@ fn count(ports: &[PortConfig], protocol: Protocol) -> usize {
 }
 
 /// Checks that the spec's published ports fit within the swarm's limit. `id` identifies the service, which need not exist yet.
-pub fn check_room(state: &ClusterState, spec: &ServiceSpec, id: &str) -> Result<(), Refused> {
+pub fn check_port_limit(state: &ClusterState, spec: &ServiceSpec, id: &str) -> Result<(), Rejection> {
     let Some(endpoint) = &spec.endpoint else {
         return Ok(());
     };
     for (protocol, name) in [(Protocol::Tcp, "TCP"), (Protocol::Udp, "UDP")] {
-        let asked = count(&endpoint.ports, protocol);
+        let requested = count(&endpoint.ports, protocol);
         let had = state
             .services
             .get(id)
             .map_or(0, |own| count(&own.ports, protocol));
         // Most updates add no port, and need no scan of all services.
-        if asked <= had {
+        if requested <= had {
             continue;
         }
         let others = state.services.values().filter(|service| service.id != id);
         let taken: usize = others.map(|service| count(&service.ports, protocol)).sum();
-        if taken + asked > MAX {
-            return Err(blocked(format!(
-                "no room for {asked} published {name} ports: the limit of the swarm is {MAX}, and other services have {taken}. Publish fewer ports, or use mode=host"
+        if taken + requested > MAX_PUBLISHED_PORTS {
+            return Err(failed_precondition(format!(
+                "no room for {requested} published {name} ports: the limit of the swarm is {MAX_PUBLISHED_PORTS}, and other services have {taken}. Publish fewer ports, or use mode=host"
             )));
         }
     }

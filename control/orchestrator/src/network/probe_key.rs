@@ -13,14 +13,14 @@ use skep_model::*;
 
 use crate::state::ClusterState;
 
-/// Returns the [`TurnProbeKey::done`] value for the next step of the key rotation. Returns `None` if no step is needed, or if some node is still behind. `applied` maps the id of each connected node to the Raft index that the node has applied.
-pub fn next(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
+/// Returns the [`RotateProbeKey::finished_step`] value for the next step of the key rotation. Returns `None` if no step is needed, or if some node is still behind. `applied` maps the id of each connected node to the Raft index that the node has applied.
+pub fn next_step(state: &ClusterState, applied: &BTreeMap<String, u64>) -> Option<u64> {
     let cluster = state.cluster.as_ref()?;
-    match &cluster.probe_key_change {
+    match &cluster.probe_key_rotation {
         None => cluster.is_probe_key_exposed.then_some(0),
         // Another node left before anybody signed with the new key. That node may know the new key, so the rotation starts again.
-        Some(change) if cluster.is_probe_key_exposed && !change.is_taken_over => Some(change.since),
-        Some(change) => late(state, tables, change.since)
+        Some(change) if cluster.is_probe_key_exposed && !change.is_new_key_active => Some(change.since),
+        Some(change) => lagging_nodes(state, applied, change.since)
             .next()
             .is_none()
             .then_some(change.since),
@@ -28,15 +28,15 @@ pub fn next(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64>
 }
 
 /// The nodes that have not yet applied the step at Raft index `since`.
-pub fn late<'a>(
+pub fn lagging_nodes<'a>(
     state: &'a ClusterState,
-    tables: &'a BTreeMap<String, u64>,
+    applied: &'a BTreeMap<String, u64>,
     since: u64,
 ) -> impl Iterator<Item = &'a str> {
     let nodes = state
         .nodes
         .values()
-        .filter(move |node| match tables.get(&node.id) {
+        .filter(move |node| match applied.get(&node.id) {
             Some(at) => *at < since,
             // A node that has never connected to a manager has no key, so the rotation does not wait for it.
             None => node.had_session && node.state() != NodeState::Down,

@@ -15,7 +15,7 @@ pub const LABEL: &str = "skep.network.sources";
 /// The data plane has room for this many networks per endpoint.
 pub const MAX_NETWORKS: usize = 16;
 /// "This network", loopback, link-local (with the resolver), and multicast and above (RFC 6890).
-const RESERVED: [Ipv4Net; 4] = [
+const RESERVED_RANGES: [Ipv4Net; 4] = [
     Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 8),
     Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8),
     Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 0, 0), 16),
@@ -35,7 +35,7 @@ fn parse(text: &str) -> Result<Vec<Address>, String> {
         if network.addr().is_ipv6() {
             return Err(format!("{network} is not an IPv4 network"));
         }
-        if let Some(reserved) = RESERVED
+        if let Some(reserved) = RESERVED_RANGES
             .into_iter()
             .find(|reserved| overlaps(*network, (*reserved).into()))
         {
@@ -46,7 +46,7 @@ fn parse(text: &str) -> Result<Vec<Address>, String> {
 }
 
 /// The networks that a task routes for. A missing or invalid label allows none.
-pub fn of_task(state: &ClusterState, task: &Task) -> Vec<Address> {
+pub fn task_sources(state: &ClusterState, task: &Task) -> Vec<Address> {
     let service = state.services.get(&task.service_id);
     let labels = service.map_or(&task.service.labels, |service| &service.spec.labels);
     labels
@@ -59,7 +59,7 @@ pub fn of_task(state: &ClusterState, task: &Task) -> Vec<Address> {
 ///
 /// # Errors
 /// The value is invalid, or would let a container impersonate a node or another container.
-pub fn check(state: &ClusterState, text: Option<&String>) -> Result<Vec<Address>, Refused> {
+pub fn check(state: &ClusterState, text: Option<&String>) -> Result<Vec<Address>, Rejection> {
     let Some(text) = text else { return Ok(Vec::new()) };
     let refuse = |reason: String| invalid(format!("label {LABEL}: {reason}"));
     let sources = parse(text).map_err(refuse)?;
@@ -76,7 +76,7 @@ pub fn check_service(
     state: &ClusterState,
     spec: &ServiceSpec,
     old: Option<&ServiceSpec>,
-) -> Result<(), Refused> {
+) -> Result<(), Rejection> {
     let previous = old.and_then(|old| old.labels.get(LABEL));
     check(
         state,
@@ -95,7 +95,7 @@ fn owner(state: &ClusterState, source: IpNet) -> Option<String> {
     {
         return Some(format!("a subnet of network {}", network.spec.name));
     }
-    let contains = |address: &str| ip_of(address).is_some_and(|address| source.contains(&address));
+    let contains = |address: &str| parse_ip(address).is_some_and(|address| source.contains(&address));
     let node = state
         .nodes
         .values()

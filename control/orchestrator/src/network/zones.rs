@@ -20,12 +20,12 @@ pub const LABEL: &str = "skep.dns.zones";
 pub const ADDRESS_LABEL: &str = "skep.dns.address";
 /// The ports of DNS and of DNS over TLS (RFC 7858).
 pub const PORTS: [u32; 2] = [53, 853];
-const MOST: usize = 8;
-const STACK: &str = "com.docker.stack.namespace";
+const MAX_ZONES: usize = 8;
+const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// A node's report on where it serves DNS for the zones, and where it cannot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answering {
+pub struct ZoneServerStatus {
     /// The addresses on which the node now answers for the zones.
     pub addresses: Vec<IpAddr>,
     /// The reasons why the node cannot answer on other addresses, such as "port 53/udp of 192.0.2.1 is taken by dnsmasq (pid 812)".
@@ -72,13 +72,15 @@ pub fn zones(state: &ClusterState) -> BTreeSet<String> {
 ///
 /// # Errors
 /// The name is invalid, the zone already exists, or there are too many zones.
-pub fn with(zones: &BTreeSet<String>, text: &str) -> Result<String, String> {
+pub fn add_zone(zones: &BTreeSet<String>, text: &str) -> Result<String, String> {
     let name = parse(text)?;
     if zones.contains(&name) {
         return Err(format!("the swarm answers for zone {name} already"));
     }
-    if zones.len() >= MOST {
-        return Err(format!("the swarm has {MOST} zones, and there can be no more"));
+    if zones.len() >= MAX_ZONES {
+        return Err(format!(
+            "the swarm has {MAX_ZONES} zones, and there can be no more"
+        ));
     }
     let names = zones.iter().chain([&name]).map(String::as_str);
     Ok(names.collect::<Vec<_>>().join(","))
@@ -88,7 +90,7 @@ pub fn with(zones: &BTreeSet<String>, text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// There is no such zone.
-pub fn without(zones: &BTreeSet<String>, text: &str) -> Result<Option<String>, String> {
+pub fn remove_zone(zones: &BTreeSet<String>, text: &str) -> Result<Option<String>, String> {
     let name = parse(text)?;
     if !zones.contains(&name) {
         return Err(format!("the swarm has no zone {name}"));
@@ -99,33 +101,34 @@ pub fn without(zones: &BTreeSet<String>, text: &str) -> Result<Option<String>, S
 }
 
 /// Returns an error text if a service already publishes a DNS port. In that case no zone can be added.
-pub fn rival(state: &ClusterState) -> Option<String> {
+pub fn port_conflict_for_zone(state: &ClusterState) -> Option<String> {
     let mut services = state.services.values();
     services.find_map(|service| {
-        let (name, port) = (&service.spec.name, taken(&service.spec)?);
+        let (name, port) = (&service.spec.name, conflicting_port(&service.spec)?);
         Some(format!(
-            "port {port} belongs to service {name}, so the nodes cannot answer for a zone there. {APART}"
+            "port {port} belongs to service {name}, so the nodes cannot answer for a zone there. {PORT_CONFLICT_ADVICE}"
         ))
     })
 }
 
 /// Returns an error text if the service would publish a DNS port that the swarm's zones already use.
-pub fn refusal(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
-    let port = taken(spec)?;
+pub fn port_conflict_for_service(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
+    let port = conflicting_port(spec)?;
     let zones = zones(state).into_iter().collect::<Vec<_>>();
     let zones = Some(zones.join(", ")).filter(|zones| !zones.is_empty())?;
     Some(format!(
-        "port {port} is not free: the nodes answer there for the DNS zone {zones}. {APART}"
+        "port {port} is not free: the nodes answer there for the DNS zone {zones}. {PORT_CONFLICT_ADVICE}"
     ))
 }
 
-const APART: &str = "Give the service an ingress address of its own (label skep.ingress.address)";
+const PORT_CONFLICT_ADVICE: &str =
+    "Give the service an ingress address of its own (label skep.ingress.address)";
 
 /// Finds a DNS port that the service would publish on the same addresses where nodes answer for zones.
-fn taken(spec: &ServiceSpec) -> Option<u32> {
-    let is_apart = address_of(spec).is_ok_and(|address| address.is_some());
+fn conflicting_port(spec: &ServiceSpec) -> Option<u32> {
+    let has_floating_ip = address_of(spec).is_ok_and(|address| address.is_some());
     let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
-    let ports = ports.filter(|port| port.publish_mode() == PublishMode::Host || !is_apart);
+    let ports = ports.filter(|port| port.publish_mode() == PublishMode::Host || !has_floating_ip);
     let ports = ports.filter(|port| port.protocol() != Protocol::Sctp);
     ports
         .map(|port| port.published_port)
@@ -137,34 +140,34 @@ pub fn client_addresses(labels: &Labels) -> Vec<Address> {
     let text = labels.get(ADDRESS_LABEL).map_or("", String::as_str);
     let addresses = text
         .split(',')
-        .filter_map(|word| word.trim().parse::<IpAddr>().ok());
+        .filter_map(|address| address.trim().parse::<IpAddr>().ok());
     addresses.map(Address::from).collect()
 }
 
 /// Builds the zone and service data that every node receives. The result is empty if the swarm has no zone.
-pub fn items(state: &ClusterState) -> Items {
-    let mut items = Items::default();
+pub fn assignments(state: &ClusterState) -> Assignments {
+    let mut items = Assignments::default();
     let zones = zones(state);
     if zones.is_empty() {
         return items;
     }
     for name in zones {
-        items.put(ZoneItem { name });
+        items.put(ZoneAssignment { name });
     }
     let is_strict = is_strict(state);
     for service in state.services.values() {
-        let labels = routes(&service.spec, is_strict);
+        let labels = route_labels(&service.spec, is_strict);
         if service.ports.is_empty() && labels.is_empty() {
             continue;
         }
         let hosted =
             |port: &&PortConfig| port.publish_mode() == PublishMode::Host && port.published_port != 0;
         let host_ports = service.ports.iter().filter(hosted);
-        items.put(NamedItem {
+        items.put(ServiceDnsAssignment {
             service_id: service.id.clone(),
-            names: names(&service.spec),
+            names: dns_names(&service.spec),
             host_ports: host_ports.cloned().collect(),
-            nodes: nodes(state, service),
+            nodes: serving_node_indexes(state, service),
             is_gateway: is_gateway(&service.spec),
             labels,
         });
@@ -173,14 +176,14 @@ pub fn items(state: &ClusterState) -> Items {
 }
 
 /// The sorted indexes of the nodes on which a task of the service accepts new connections.
-fn nodes(state: &ClusterState, service: &Service) -> Vec<u32> {
+fn serving_node_indexes(state: &ClusterState, service: &Service) -> Vec<u32> {
     let nodes = serving(state, &service.id).filter_map(|task| state.nodes.get(&task.node_id));
     Vec::from_iter(BTreeSet::from_iter(nodes.map(|node| node.index)))
 }
 
 /// Returns the service's DNS names. A service in a stack also gets the name `SERVICE.STACK`, because many programs reject underscores.
-fn names(spec: &ServiceSpec) -> Vec<String> {
-    let stack = spec.labels.get(STACK);
+fn dns_names(spec: &ServiceSpec) -> Vec<String> {
+    let stack = spec.labels.get(STACK_LABEL);
     let short = stack.and_then(|stack| {
         let service = spec.name.strip_prefix(stack.as_str())?.strip_prefix('_')?;
         Some(format!("{service}.{stack}"))
@@ -190,7 +193,7 @@ fn names(spec: &ServiceSpec) -> Vec<String> {
 
 /// Returns the labels that determine the gateway's host names. These are a service's routes, or the settings of the gateway itself.
 /// Middleware labels are left out, because they may hold passwords and do not affect names.
-fn routes(spec: &ServiceSpec, is_strict: bool) -> Labels {
+fn route_labels(spec: &ServiceSpec, is_strict: bool) -> Labels {
     let is_read = |key: &str| {
         let key = key.to_ascii_lowercase();
         let has_routes = key.starts_with("skep.http.") || key.starts_with("traefik.");
@@ -229,12 +232,12 @@ mod tests {
     #[test]
     fn zones_come_and_go() {
         let one = BTreeSet::from(["a.lan".to_string()]);
-        assert_eq!(with(&one, "B.lan"), Ok("a.lan,b.lan".to_string()));
-        assert!(with(&one, "A.lan.").unwrap_err().contains("already"));
-        assert_eq!(without(&one, "a.LAN"), Ok(None));
-        assert!(without(&one, "b.lan").unwrap_err().contains("no zone b.lan"));
-        let many: BTreeSet<String> = (0..MOST).map(|n| format!("z{n}.lan")).collect();
-        assert!(with(&many, "c.lan").unwrap_err().contains("no more"));
+        assert_eq!(add_zone(&one, "B.lan"), Ok("a.lan,b.lan".to_string()));
+        assert!(add_zone(&one, "A.lan.").unwrap_err().contains("already"));
+        assert_eq!(remove_zone(&one, "a.LAN"), Ok(None));
+        assert!(remove_zone(&one, "b.lan").unwrap_err().contains("no zone b.lan"));
+        let many: BTreeSet<String> = (0..MAX_ZONES).map(|n| format!("z{n}.lan")).collect();
+        assert!(add_zone(&many, "c.lan").unwrap_err().contains("no more"));
     }
 
     #[test]
@@ -251,10 +254,10 @@ mod tests {
             endpoint: Some(endpoint),
             ..ServiceSpec::default()
         };
-        assert_eq!(taken(&spec), Some(53));
+        assert_eq!(conflicting_port(&spec), Some(53));
         let label = super::super::ingress::ADDRESS_LABEL.to_string();
         spec.labels.insert(label, "192.0.2.1".to_string());
-        assert_eq!(taken(&spec), None);
+        assert_eq!(conflicting_port(&spec), None);
     }
 
     #[test]
@@ -263,7 +266,7 @@ mod tests {
             name: "my_shop_web".to_string(),
             ..ServiceSpec::default()
         };
-        spec.labels.insert(STACK.to_string(), "my_shop".to_string());
-        assert_eq!(names(&spec), ["my_shop_web", "web.my_shop"]);
+        spec.labels.insert(STACK_LABEL.to_string(), "my_shop".to_string());
+        assert_eq!(dns_names(&spec), ["my_shop_web", "web.my_shop"]);
     }
 }

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::*;
 
 use super::round::Round;
-use crate::address::AddressBook;
-use crate::gateway::{gateway, is_inhabited, routed};
+use crate::address::AddressAllocator;
+use crate::gateway::{gateway, is_network_in_use, required_networks};
 use crate::state::*;
 
 pub fn connect(round: &mut Round<'_, '_>) {
@@ -20,9 +20,9 @@ pub fn connect(round: &mut Round<'_, '_>) {
         .map(|task| &**task)
         .filter(|task| is_wanted(task) && holds_addresses(task))
         .collect();
-    let routed = routed(state);
+    let routed = required_networks(state);
     let is_kept = |id: &str| {
-        state.networks.get(id).is_some_and(|network| network.spec.ingress) || is_inhabited(state, id)
+        state.networks.get(id).is_some_and(|network| network.spec.ingress) || is_network_in_use(state, id)
     };
     let mut kept = BTreeMap::new();
     let mut book = None;
@@ -32,16 +32,16 @@ pub fn connect(round: &mut Round<'_, '_>) {
         let missing = routed.difference(&present);
         // Skip a network that has no free address. Otherwise every round would plan the same step.
         let joined = missing.filter(|id| {
-            let book = book.get_or_insert_with(|| AddressBook::new(state, round.now));
+            let book = book.get_or_insert_with(|| AddressAllocator::new(state, round.now));
             let network = state.networks.get(**id);
-            network.is_some_and(|network| book.take(network).is_some())
+            network.is_some_and(|network| book.allocate(network).is_some())
         });
         let joined: Vec<String> = joined.map(ToString::to_string).collect();
         let left = own.filter(|id| !*kept.entry(*id).or_insert_with(|| is_kept(id)));
         let left: Vec<String> = left.map(str::to_string).collect();
         if !joined.is_empty() || !left.is_empty() {
             let id = task.id.clone();
-            round.step(TaskAction::Connect(ConnectTask { id, joined, left }));
+            round.add_step(TaskAction::Connect(ConnectTask { id, joined, left }));
         }
     }
 }

@@ -9,18 +9,18 @@ use std::collections::BTreeMap;
 
 use skep_model::*;
 
-use crate::network::ingress::{Behind, Candidates, MAX_OWNERS, candidates};
+use crate::network::ingress::{Candidates, MAX_OWNERS, ServiceIndex, candidates};
 use crate::state::ClusterState;
 
 /// The maximum number of observers per address. Observers are the nodes that grant the lease on an address.
 const MAX_OBSERVERS: usize = 7;
 
 /// An ingress address whose failover order is being computed.
-struct Ranked<'a> {
+struct Ranking<'a> {
     address: &'a IngressAddress,
     candidates: Candidates<'a>,
     /// If set, the address is not moved for balance. Either a user chose the address's node, or a move would break connections.
-    is_settled: bool,
+    is_sticky: bool,
     owners: Vec<u32>,
 }
 
@@ -29,14 +29,14 @@ pub fn rank(state: &ClusterState) -> Vec<IngressRank> {
     if state.ingress_addresses.is_empty() {
         return Vec::new();
     }
-    let behind = Behind::read(state);
-    let mut ranked: Vec<Ranked> = state
+    let index = ServiceIndex::new(state);
+    let mut ranked: Vec<Ranking> = state
         .ingress_addresses
         .values()
-        .map(|address| Ranked {
+        .map(|address| Ranking {
             address,
-            candidates: candidates(state, &behind, address),
-            is_settled: address.moved_to != 0 || behind.ends_with_a_move(address),
+            candidates: candidates(state, &index, address),
+            is_sticky: address.moved_to != 0 || index.move_breaks_connections(address),
             owners: Vec::new(),
         })
         .collect();
@@ -44,41 +44,41 @@ pub fn rank(state: &ClusterState) -> Vec<IngressRank> {
     let firsts = spread(&ranked);
     let mut seconds: BTreeMap<(u32, u32), usize> = BTreeMap::new();
     for (ranked, first) in ranked.iter_mut().zip(&firsts) {
-        ranked.keep(*first);
+        ranked.keep_owners(*first);
         if let [first, second, ..] = ranked.owners.as_slice() {
             *seconds.entry((*first, *second)).or_default() += 1;
         }
     }
     for ranked in &mut ranked {
-        ranked.fill(&mut seconds);
+        ranked.append_candidates(&mut seconds);
     }
     let ranks = ranked.into_iter().map(|r| IngressRank {
         id: r.address.id.clone(),
         epoch: r.address.epoch,
-        observers: observers(state, &r.address.observers),
+        observers: select_observers(state, &r.address.observers),
         owners: r.owners,
     });
     ranks.filter(|r| differs(state, r)).collect()
 }
 
 fn differs(state: &ClusterState, rank: &IngressRank) -> bool {
-    let known = state.ingress_addresses.get(&rank.id);
-    known.is_some_and(|a| a.owners != rank.owners || a.observers != rank.observers)
+    let stored = state.ingress_addresses.get(&rank.id);
+    stored.is_some_and(|a| a.owners != rank.owners || a.observers != rank.observers)
 }
 
 /// Chooses the first-ranked node for each address, so that the addresses are spread evenly.
-fn spread(ranked: &[Ranked]) -> Vec<Option<u32>> {
+fn spread(ranked: &[Ranking]) -> Vec<Option<u32>> {
     let mut load: BTreeMap<u32, usize> = BTreeMap::new();
     for node in ranked.iter().flat_map(|r| &r.candidates.all) {
         load.insert(node.index, 0);
     }
-    let mut firsts: Vec<Option<u32>> = ranked.iter().map(|r| r.heir()).collect();
+    let mut firsts: Vec<Option<u32>> = ranked.iter().map(|r| r.current_primary()).collect();
     for first in firsts.iter().flatten() {
         *load.entry(*first).or_default() += 1;
     }
     for (ranked, first) in ranked.iter().zip(&mut firsts) {
         if first.is_none() {
-            let chosen = ranked.least(&load);
+            let chosen = ranked.least_loaded(&load);
             *first = chosen;
             if let Some(chosen) = chosen {
                 *load.entry(chosen).or_default() += 1;
@@ -91,18 +91,19 @@ fn spread(ranked: &[Ranked]) -> Vec<Option<u32>> {
 
 /// Balances the addresses. An address moves if an eligible node has at least two fewer addresses than the current node. Prefers an
 /// address that moves anyway, then the newest address. Each move narrows the gap between two nodes, so the loop ends.
-fn even_out(ranked: &[Ranked], firsts: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
+fn even_out(ranked: &[Ranking], firsts: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
     loop {
-        let of = |node: u32| load.get(&node).copied().unwrap_or(0);
+        let load_of = |node: u32| load.get(&node).copied().unwrap_or(0);
         let moves = ranked.iter().zip(firsts.iter()).enumerate();
         let moves =
-            moves.filter(|(_, (r, first))| !(r.is_settled && r.address.owners.first() == first.as_ref()));
+            moves.filter(|(_, (r, first))| !(r.is_sticky && r.address.owners.first() == first.as_ref()));
         let moves = moves.filter_map(|(nth, (r, first))| {
-            let (from, to) = ((*first)?, r.least(load)?);
-            (of(from) >= of(to) + 2).then_some((nth, from, to))
+            let (from, to) = ((*first)?, r.least_loaded(load)?);
+            (load_of(from) >= load_of(to) + 2).then_some((nth, from, to))
         });
         let moves_anyway = |nth: usize| ranked[nth].address.owners.first() != firsts[nth].as_ref();
-        let best = moves.max_by_key(|(nth, from, to)| (of(*from) - of(*to), moves_anyway(*nth), *nth));
+        let best =
+            moves.max_by_key(|(nth, from, to)| (load_of(*from) - load_of(*to), moves_anyway(*nth), *nth));
         let Some((nth, from, to)) = best else {
             return;
         };
@@ -112,9 +113,9 @@ fn even_out(ranked: &[Ranked], firsts: &mut [Option<u32>], load: &mut BTreeMap<u
     }
 }
 
-impl Ranked<'_> {
+impl Ranking<'_> {
     fn may_be_first(&self, node: u32) -> bool {
-        self.candidates.first.iter().any(|n| n.index == node)
+        self.candidates.preferred.iter().any(|n| n.index == node)
     }
 
     fn may_own(&self, node: u32) -> bool {
@@ -122,20 +123,20 @@ impl Ranked<'_> {
     }
 
     /// Returns the highest-ranked node that is still eligible to be first. Under the current ranking, that node holds the address.
-    fn heir(&self) -> Option<u32> {
+    fn current_primary(&self) -> Option<u32> {
         let mut owners = self.address.owners.iter().copied();
         owners.find(|owner| self.may_be_first(*owner))
     }
 
-    fn least(&self, load: &BTreeMap<u32, usize>) -> Option<u32> {
-        let nodes = self.candidates.first.iter().map(|n| n.index);
+    fn least_loaded(&self, load: &BTreeMap<u32, usize>) -> Option<u32> {
+        let nodes = self.candidates.preferred.iter().map(|n| n.index);
         nodes.min_by_key(|node| (load.get(node).copied().unwrap_or(0), *node))
     }
 
     /// Starts the new ranking with `first`, and appends the old owners in order. Owners that may be first come before the others.
-    fn keep(&mut self, first: Option<u32>) {
-        let known = self.address.owners.iter().copied();
-        let (may, others): (Vec<u32>, Vec<u32>) = known
+    fn keep_owners(&mut self, first: Option<u32>) {
+        let previous = self.address.owners.iter().copied();
+        let (may, others): (Vec<u32>, Vec<u32>) = previous
             .filter(|owner| Some(*owner) != first && self.may_own(*owner))
             .partition(|owner| self.may_be_first(*owner));
         self.owners = first.into_iter().chain(may).chain(others).collect();
@@ -143,7 +144,7 @@ impl Ranked<'_> {
 
     /// Appends the remaining candidates to the ranking. Nodes eligible for first place precede the others. The second node takes over
     /// when the first node dies. So addresses with the same first node get different second nodes, if possible.
-    fn fill(&mut self, seconds: &mut BTreeMap<(u32, u32), usize>) {
+    fn append_candidates(&mut self, seconds: &mut BTreeMap<(u32, u32), usize>) {
         let Some(first) = self.owners.first().copied() else {
             return;
         };
@@ -170,20 +171,20 @@ impl Ranked<'_> {
 ///
 /// Ready observers stay. Unreachable observers are removed only if a majority of the current observers is ready. Without that
 /// majority, this manager may itself be cut off, and the unreachable observers may have granted the lease to another node.
-fn observers(state: &ClusterState, known: &[u32]) -> Vec<u32> {
+fn select_observers(state: &ClusterState, current: &[u32]) -> Vec<u32> {
     let mut nodes: Vec<(u32, bool)> = state
         .nodes
         .values()
         .map(|n| (n.index, n.state() == NodeState::Ready))
         .collect();
     nodes.sort_unstable();
-    let is_known = |(node, _): &(u32, bool)| known.contains(node);
+    let is_known = |(node, _): &(u32, bool)| current.contains(node);
     let (present, others): (Vec<_>, Vec<_>) = nodes.into_iter().partition(is_known);
-    let (alive, silent): (Vec<_>, Vec<_>) = present.into_iter().partition(|(_, ready)| *ready);
-    let kept = if alive.len() > silent.len() {
+    let (alive, unreachable): (Vec<_>, Vec<_>) = present.into_iter().partition(|(_, ready)| *ready);
+    let kept = if alive.len() > unreachable.len() {
         Vec::new()
     } else {
-        silent
+        unreachable
     };
     let new = others.into_iter().filter(|(_, ready)| *ready);
     let mut observers: Vec<u32> = alive

@@ -19,26 +19,32 @@ use super::round::Round;
 use super::slot;
 use crate::state::*;
 use crate::volume::local;
-use crate::volume::moves::Users;
+use crate::volume::moves::VolumeUsers;
 use crate::volume::records::decision::{Decision, decide};
-use crate::volume::records::group::Group;
+use crate::volume::records::group::VolumeGroup;
 use crate::volume::records::lookup;
 use crate::volume::replication::failover::has_source;
 
 pub fn advance(round: &mut Round) {
     let state = round.state;
-    for of in state.volume_moves.values().filter(|of| !of.phase().is_decided()) {
-        let (phase, error) = match failure(state, of) {
+    for volume_move in state
+        .volume_moves
+        .values()
+        .filter(|volume_move| !volume_move.phase().is_decided())
+    {
+        let (phase, error) = match failure_reason(state, volume_move) {
             Some(error) => (Some(MovePhase::Failed), error),
-            None => (next(state, of), String::new()),
+            None => (next_phase(state, volume_move), String::new()),
         };
         match phase {
-            Some(phase) => round.step(TaskAction::Move(AdvanceMove {
-                id: of.id.clone(),
+            Some(phase) => round.add_step(TaskAction::Move(AdvanceMove {
+                id: volume_move.id.clone(),
                 phase: phase as i32,
                 error,
             })),
-            None if of.phase() == MovePhase::Stopping => stop_tasks(round, &of.from, &of.volumes),
+            None if volume_move.phase() == MovePhase::Stopping => {
+                stop_tasks(round, &volume_move.from, &volume_move.volumes)
+            }
             None => {}
         }
     }
@@ -47,7 +53,7 @@ pub fn advance(round: &mut Round) {
     }
     for record in state.volumes.marked(By::Moved) {
         for node_id in record
-            .left
+            .previous_nodes
             .iter()
             .filter(|id| lookup::has_stray_task(state, record, id))
         {
@@ -58,34 +64,41 @@ pub fn advance(round: &mut Round) {
     let is_waiting = |task: &Task| is_wanted(task) && task.status.state() < TaskState::Running;
     for record in state.volumes.marked(By::Unavailable) {
         if lookup::live_tasks(state, record).any(is_waiting)
-            && matches!(decide(&Group::of_volume(state, record)), Decision::Recover(_))
+            && matches!(
+                decide(&VolumeGroup::for_volume(state, record)),
+                Decision::Recover(_)
+            )
         {
-            round.step(TaskAction::RecoverVolume(record.id.clone()));
+            round.add_step(TaskAction::RecoverVolume(record.id.clone()));
         }
     }
 }
 
-fn next(state: &ClusterState, of: &VolumeMove) -> Option<MovePhase> {
-    let mut writers = local::writers(state, of);
-    let (is_over, next) = match of.phase() {
-        MovePhase::Waiting => (has_turn(state, of), MovePhase::Copying),
+fn next_phase(state: &ClusterState, volume_move: &VolumeMove) -> Option<MovePhase> {
+    let mut writers = local::writers(state, volume_move);
+    let (is_over, next) = match volume_move.phase() {
+        MovePhase::Waiting => (is_first_in_queue(state, volume_move), MovePhase::Copying),
         MovePhase::Copying => {
-            let has_caught_up = of.source.is_ready && of.target.is_ready && state.is_ready(&of.to);
+            let has_caught_up =
+                volume_move.source.is_ready && volume_move.target.is_ready && state.is_ready(&volume_move.to);
             // A job would lose its work if it were stopped.
             let is_over = has_caught_up && writers.all(|task| task.job_iteration.is_none());
             (is_over, MovePhase::Stopping)
         }
         MovePhase::Stopping => (writers.next().is_none(), MovePhase::Sending),
-        MovePhase::Sending => (of.target.is_complete && state.is_ready(&of.to), MovePhase::Moved),
+        MovePhase::Sending => (
+            volume_move.target.is_complete && state.is_ready(&volume_move.to),
+            MovePhase::Moved,
+        ),
         MovePhase::Moved | MovePhase::Failed => return None,
     };
     is_over.then_some(next)
 }
 
 /// Whether this move is first in its source's queue. A source sends one move at a time, so that each final pass has the disk and the network to itself.
-fn has_turn(state: &ClusterState, of: &VolumeMove) -> bool {
+fn is_first_in_queue(state: &ClusterState, volume_move: &VolumeMove) -> bool {
     let all = state.volume_moves.values();
-    let open = all.filter(|other| other.from == of.from && !other.phase().is_decided());
+    let open = all.filter(|other| other.from == volume_move.from && !other.phase().is_decided());
     let first = open.min_by_key(|other| {
         (
             other.phase() == MovePhase::Waiting,
@@ -93,36 +106,47 @@ fn has_turn(state: &ClusterState, of: &VolumeMove) -> bool {
             &other.volumes,
         )
     });
-    first.is_some_and(|first| first.id == of.id)
+    first.is_some_and(|first| first.id == volume_move.id)
 }
 
 /// Why the move cannot succeed any more.
-fn failure(state: &ClusterState, of: &VolumeMove) -> Option<String> {
-    for (id, status) in [(&of.to, &of.target), (&of.from, &of.source)] {
+fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<String> {
+    for (id, status) in [
+        (&volume_move.to, &volume_move.target),
+        (&volume_move.from, &volume_move.source),
+    ] {
         let name = state.name_of_node(id);
         if !status.error.is_empty() {
             return Some(format!("{name}: {}", status.error));
         }
         // Once the target has everything, the move no longer needs the source.
-        let is_needed = *id == of.to || !of.target.is_complete && of.recovery_point.is_none();
+        let is_needed =
+            *id == volume_move.to || !volume_move.target.is_complete && volume_move.recovery_point.is_none();
         if is_needed && !state.may_run(id) {
             return Some(format!("{name} is down"));
         }
     }
-    if of.recovery_point.is_some() && state.is_ready(&of.from) && has_source(state, &of.from, &of.volumes) {
+    if volume_move.recovery_point.is_some()
+        && state.is_ready(&volume_move.from)
+        && has_source(state, &volume_move.from, &volume_move.volumes)
+    {
         return Some(format!(
             "{} is back, and has newer data than the copy",
-            state.name_of_node(&of.from)
+            state.name_of_node(&volume_move.from)
         ));
     }
-    if of.phase() == MovePhase::Waiting && !has_turn(state, of) {
+    if volume_move.phase() == MovePhase::Waiting && !is_first_in_queue(state, volume_move) {
         return None;
     }
-    let group = Users::on(state, &of.from).group(&of.volumes);
-    if let Some(added) = group.volumes.iter().find(|volume| !of.volumes.contains(volume)) {
+    let group = VolumeUsers::on_node(state, &volume_move.from).group(&volume_move.volumes);
+    if let Some(added) = group
+        .volumes
+        .iter()
+        .find(|volume| !volume_move.volumes.contains(volume))
+    {
         return Some(format!("a service has changed, and now also needs {added}"));
     }
-    let to = state.nodes.get(&of.to)?;
+    let to = state.nodes.get(&volume_move.to)?;
     group
         .failed_precondition()
         .or_else(|| group.unschedulable_reason(to, &[]))
@@ -140,15 +164,15 @@ fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [Strin
         };
         let tasks = state.tasks.values().map(|other| &**other);
         let slot: Vec<&Task> = tasks
-            .filter(|other| other.service_id == task.service_id && place_of(other) == place_of(task))
+            .filter(|other| other.service_id == task.service_id && slot_key_of(other) == slot_key_of(task))
             .collect();
-        round.desire(task, TaskState::Shutdown);
+        round.set_desired_state(task, TaskState::Shutdown);
         // A slot has two wanted tasks during an update with `start-first`. The slot needs only one new task.
         let has_successor = |other: &&Task| {
             is_wanted(other) && other.id != task.id && !round.touched.contains(other.id.as_str())
         };
         if !slot.iter().any(has_successor) {
-            round.create(slot::new_task(service, place_of(task), true));
+            round.create(slot::new_task(service, slot_key_of(task), true));
         }
     }
 }

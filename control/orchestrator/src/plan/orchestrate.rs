@@ -11,19 +11,19 @@ use skep_model::*;
 use super::round::{Round, Slots};
 use super::slot::remove;
 
-pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) {
+pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) {
     if let Some(status) = &service.cron {
-        return cron::service(round, service, status, slots);
+        return cron::reconcile(round, service, status, slots);
     }
     match &service.spec.mode {
-        Some(ServiceMode::Global(_)) => global::service(round, service, slots),
+        Some(ServiceMode::Global(_)) => global::reconcile(round, service, slots),
         Some(ServiceMode::ReplicatedJob(job)) => {
-            jobs::replicated(round, service, job, slots, &jobs::Part::newest(service));
+            jobs::reconcile_replicated(round, service, job, slots, &jobs::JobRun::newest(service));
         }
         Some(ServiceMode::GlobalJob(_)) => {
-            jobs::global(round, service, slots, &jobs::Part::newest(service));
+            jobs::reconcile_global(round, service, slots, &jobs::JobRun::newest(service));
         }
-        Some(ServiceMode::Replicated(_)) | None => replicated::service(round, service, slots),
+        Some(ServiceMode::Replicated(_)) | None => replicated::reconcile(round, service, slots),
     }
 }
 

@@ -5,46 +5,48 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::round::{MAX_ROUND, Plan};
+use super::round::{MAX_STEPS_PER_ROUND, Plan};
 use super::schedule::loads::Loads;
 use crate::state::{By, ClusterState};
 
 /// The last state that was planned completely, and the services that had work in that state.
 #[derive(Clone, Debug, Default)]
-pub struct Rest {
+pub struct SkipCache {
     state: Option<Arc<ClusterState>>,
     busy: BTreeSet<String>,
     /// The time at which each service must be planned again, even if the state does not change.
-    wakes: BTreeMap<String, Timestamp>,
+    wakeups: BTreeMap<String, Timestamp>,
     pub(super) loads: Loads,
 }
 
-/// The services that need planning because something has changed since the state in [`Rest`].
-pub enum News<'a> {
+/// The services that need planning because something has changed since the state in [`SkipCache`].
+pub enum DirtyServices<'a> {
     /// The change affects all services.
-    Everywhere,
-    Of(BTreeSet<&'a str>),
+    All,
+    Only(BTreeSet<&'a str>),
 }
 
-impl Rest {
-    /// Computes the node loads for the state that is planned next. Without this call, both the plan and [`Rest::begin`] compute them.
+impl SkipCache {
+    /// Computes the node loads for the state that is planned next. Without this call, both the plan and [`SkipCache::begin`] compute them.
     pub fn prepare(&mut self, state: &ClusterState) {
-        self.loads = self.loads.after(state);
+        self.loads = self.loads.updated(state);
     }
 
     /// Records that `plan` was made from `state`. Services without a step in the plan are skipped from now on. Skipping cannot wait for an empty plan, because a busy swarm never has one.
-    pub fn begin(&mut self, state: Arc<ClusterState>, plan: &Plan) {
-        self.loads = self.loads.after(&state);
+    pub fn record(&mut self, state: Arc<ClusterState>, plan: &Plan) {
+        self.loads = self.loads.updated(&state);
         let actions = || plan.steps.iter().filter_map(|step| step.action.as_ref());
         // A plan of this length may have been cut short.
-        if plan.steps.len() >= MAX_ROUND || actions().any(|action| self.needs_recount(&state, action)) {
+        if plan.steps.len() >= MAX_STEPS_PER_ROUND
+            || actions().any(|action| self.needs_recount(&state, action))
+        {
             return;
         }
         self.busy = actions()
             .filter_map(|action| service_of(&state, action))
             .cloned()
             .collect();
-        self.wakes.clone_from(&plan.wakes);
+        self.wakeups.clone_from(&plan.wakeups);
         self.state = Some(state);
     }
 
@@ -57,7 +59,7 @@ impl Rest {
         };
         match action {
             TaskAction::Evict(_) => true,
-            TaskAction::Desire(step) if step.desired_state <= TaskState::Complete as i32 => {
+            TaskAction::SetDesiredState(step) if step.desired_state <= TaskState::Complete as i32 => {
                 let task = state.tasks.get(&step.id);
                 task.and_then(|task| state.nodes.get(&task.node_id))
                     .is_some_and(has_changed)
@@ -67,9 +69,12 @@ impl Rest {
     }
 
     /// The wake-up times of the services that are not in `dirty`.
-    pub(super) fn waking<'a>(&'a self, news: &News<'a>) -> impl Iterator<Item = (&'a str, Timestamp)> {
-        let all = self.wakes.iter().map(|(id, at)| (id.as_str(), *at));
-        all.filter(|(id, _)| !news.has(id))
+    pub(super) fn pending_wakeups<'a>(
+        &'a self,
+        dirty: &DirtyServices<'a>,
+    ) -> impl Iterator<Item = (&'a str, Timestamp)> {
+        let all = self.wakeups.iter().map(|(id, at)| (id.as_str(), *at));
+        all.filter(|(id, _)| !dirty.contains(id))
     }
 
     pub(super) fn have_nodes_changed(&self, state: &ClusterState) -> bool {
@@ -78,14 +83,14 @@ impl Rest {
             .is_none_or(|before| before.nodes.changes_to(&state.nodes).next().is_some())
     }
 
-    pub(super) fn news<'a>(&'a self, state: &'a ClusterState, now: Timestamp) -> News<'a> {
+    pub(super) fn dirty_services<'a>(&'a self, state: &'a ClusterState, now: Timestamp) -> DirtyServices<'a> {
         let Some(before) = &self.state else {
-            return News::Everywhere;
+            return DirtyServices::All;
         };
-        if !is_same_ground(before, state) {
-            return News::Everywhere;
+        if !has_same_settings(before, state) {
+            return DirtyServices::All;
         }
-        let due = self.wakes.iter().filter(|(_, at)| **at <= now);
+        let due = self.wakeups.iter().filter(|(_, at)| **at <= now);
         let mut services: BTreeSet<&str> = due.map(|(id, _)| id.as_str()).collect();
         services.extend(self.busy.iter().map(String::as_str));
         services.extend(
@@ -118,31 +123,31 @@ impl Rest {
                 .marked(By::Rebalanced)
                 .map(|service| service.id.as_str()),
         );
-        News::Of(services)
+        DirtyServices::Only(services)
     }
 }
 
-impl News<'_> {
-    pub fn has(&self, service_id: &str) -> bool {
+impl DirtyServices<'_> {
+    pub fn contains(&self, service_id: &str) -> bool {
         match self {
-            News::Everywhere => true,
-            News::Of(services) => services.contains(service_id),
+            DirtyServices::All => true,
+            DirtyServices::Only(services) => services.contains(service_id),
         }
     }
 
     /// The services that need planning and still exist, ordered by id.
     pub fn services<'a>(&self, state: &'a ClusterState) -> Vec<&'a Arc<Service>> {
         match self {
-            News::Everywhere => state.services.values().collect(),
-            News::Of(ids) => ids.iter().filter_map(|id| state.services.get(*id)).collect(),
+            DirtyServices::All => state.services.values().collect(),
+            DirtyServices::Only(ids) => ids.iter().filter_map(|id| state.services.get(*id)).collect(),
         }
     }
 
     /// The tasks of the services that need planning.
     pub fn tasks<'a>(&self, state: &'a ClusterState) -> Vec<&'a Arc<Task>> {
         match self {
-            News::Everywhere => state.tasks.values().collect(),
-            News::Of(ids) => ids
+            DirtyServices::All => state.tasks.values().collect(),
+            DirtyServices::Only(ids) => ids
                 .iter()
                 .flat_map(|id| state.tasks.by(By::Service, id))
                 .collect(),
@@ -150,12 +155,12 @@ impl News<'_> {
     }
 
     /// Whether all services must be planned, for example because the swarm's settings have changed.
-    pub fn is_everywhere(&self) -> bool {
-        matches!(self, News::Everywhere)
+    pub fn is_all(&self) -> bool {
+        matches!(self, DirtyServices::All)
     }
 }
 
-fn is_same_ground(before: &ClusterState, now: &ClusterState) -> bool {
+fn has_same_settings(before: &ClusterState, now: &ClusterState) -> bool {
     let cluster = match (&before.cluster, &now.cluster) {
         (Some(before), Some(now)) => Arc::ptr_eq(before, now),
         (before, now) => before.is_none() && now.is_none(),
@@ -171,7 +176,7 @@ fn service_of<'a>(state: &'a ClusterState, action: &'a TaskAction) -> Option<&'a
         TaskAction::Create(step) => Some(&step.service_id),
         TaskAction::UpdateStatus(step) => Some(&step.service_id),
         TaskAction::Run(step) => Some(&step.service_id),
-        TaskAction::Desire(DesireTask { id, .. })
+        TaskAction::SetDesiredState(SetDesiredState { id, .. })
         | TaskAction::Delete(id)
         | TaskAction::Orphan(id)
         | TaskAction::Evict(id) => Some(&state.tasks.get(id)?.service_id),

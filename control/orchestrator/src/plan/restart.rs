@@ -12,7 +12,7 @@ use crate::state::*;
 
 /// The reason why a task must be replaced although its desired state says that it should run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Leaving {
+pub enum ReplaceReason {
     /// The task failed, completed or was rejected. The restart delay applies.
     Ended,
     /// The task's node is down, drained or gone. The restart delay does not apply.
@@ -22,11 +22,11 @@ pub enum Leaving {
 }
 
 /// Returns the reason why the task must be replaced, or `None` if the task can stay.
-pub fn leaving(round: &Round, task: &Task) -> Option<Leaving> {
+pub fn replace_reason(round: &Round, task: &Task) -> Option<ReplaceReason> {
     if !task.node_id.is_empty() && is_lost(round.node(task)) {
-        return Some(Leaving::NodeLost);
+        return Some(ReplaceReason::NodeLost);
     }
-    (has_ended(task) || is_evicted(task)).then_some(Leaving::Ended)
+    (has_ended(task) || is_evicted(task)).then_some(ReplaceReason::Ended)
 }
 
 /// Whether the node is down, drained or removed, so that its tasks have to leave.
@@ -38,7 +38,7 @@ pub fn is_lost(node: Option<&Node>) -> bool {
 ///
 /// The limit on attempts applies only to tasks that ended by themselves. It does not apply if the node was drained, down or removed.
 /// Attempts are counted from the slot's history, separately for each version of the spec and each run of a job.
-pub fn is_restarted(task: &Task, slot: &[&Task]) -> bool {
+pub fn should_restart(task: &Task, slot: &[&Task]) -> bool {
     let policy = task.spec.restart.as_ref();
     let completed = task.status.state == TaskState::Complete as i32;
     match policy.map_or(RestartCondition::Any, RestartPolicy::condition) {
@@ -73,18 +73,18 @@ fn is_counted(task: &Task) -> bool {
 }
 
 /// The earliest time at which the task's replacement may start, or 0 if it may start at once.
-pub fn start_not_before(round: &Round, task: &Task, leaving: Leaving) -> Timestamp {
+pub fn start_not_before(round: &Round, task: &Task, reason: ReplaceReason) -> Timestamp {
     let delay = task.spec.restart.as_ref().and_then(|p| p.delay);
-    match (leaving, delay.unwrap_or(RESTART_DELAY)) {
-        (Leaving::NodeLost | Leaving::Outdated, _) | (Leaving::Ended, 0) => 0,
-        (Leaving::Ended, delay) => round.now.saturating_add(delay),
+    match (reason, delay.unwrap_or(RESTART_DELAY)) {
+        (ReplaceReason::NodeLost | ReplaceReason::Outdated, _) | (ReplaceReason::Ended, 0) => 0,
+        (ReplaceReason::Ended, delay) => round.now.saturating_add(delay),
     }
 }
 
 /// Whether the task ended while it was still waiting for its own restart delay, for example because its image is missing. Its
 /// replacement is created only after that delay. Otherwise the slot would be retried without any pause.
-pub fn is_delayed(round: &Round, task: &Task, leaving: Leaving) -> bool {
-    leaving == Leaving::Ended
+pub fn is_delayed(round: &Round, task: &Task, reason: ReplaceReason) -> bool {
+    reason == ReplaceReason::Ended
         && task.desired_state == TaskState::Ready as i32
         && task.start_not_before > round.now
 }
@@ -112,7 +112,7 @@ pub fn start_waiting<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
                 } else {
                     TaskState::Running
                 };
-                round.desire(task, goal);
+                round.set_desired_state(task, goal);
             }
         }
     }

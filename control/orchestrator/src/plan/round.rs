@@ -7,9 +7,9 @@ use skep_model::*;
 use crate::state::*;
 
 /// The maximum number of steps in one Raft log entry.
-const MAX_STEPS: usize = 2048;
+const MAX_STEPS_PER_ENTRY: usize = 2048;
 /// The maximum number of steps in one round. A longer plan would go stale while it is being committed.
-pub const MAX_ROUND: usize = 8 * MAX_STEPS;
+pub const MAX_STEPS_PER_ROUND: usize = 8 * MAX_STEPS_PER_ENTRY;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
@@ -20,7 +20,7 @@ pub struct Plan {
     /// or when the address of a lost task becomes free.
     pub wake_at: Option<Timestamp>,
     /// The time at which each service must be planned again. Services that need no wake-up are absent.
-    pub(super) wakes: BTreeMap<String, Timestamp>,
+    pub(super) wakeups: BTreeMap<String, Timestamp>,
 }
 
 impl Plan {
@@ -32,7 +32,7 @@ impl Plan {
                 ranks: self.ranks.clone(),
             })
         });
-        let steps = self.steps.chunks(MAX_STEPS).map(|steps| {
+        let steps = self.steps.chunks(MAX_STEPS_PER_ENTRY).map(|steps| {
             Change::PlanTasks(PlanTasks {
                 steps: steps.to_vec(),
             })
@@ -42,10 +42,10 @@ impl Plan {
 }
 
 /// The tasks in each slot of a service (on each node, for a global service), oldest first.
-pub type Slots<'a> = BTreeMap<Place<'a>, Vec<&'a Task>>;
+pub type Slots<'a> = BTreeMap<SlotKey<'a>, Vec<&'a Task>>;
 
-pub fn tasks_at<'s, 'a>(slots: &'s Slots<'a>, place: Place<'a>) -> &'s [&'a Task] {
-    slots.get(&place).map_or(&[], Vec::as_slice)
+pub fn tasks_at<'s, 'a>(slots: &'s Slots<'a>, key: SlotKey<'a>) -> &'s [&'a Task] {
+    slots.get(&key).map_or(&[], Vec::as_slice)
 }
 
 /// All tasks, grouped by service id and then by slot or node.
@@ -73,14 +73,14 @@ pub struct Round<'a, 'n> {
 }
 
 impl<'a> Round<'a, '_> {
-    pub fn step(&mut self, action: TaskAction) {
+    pub fn add_step(&mut self, action: TaskAction) {
         self.plan.steps.push(TaskStep { action: Some(action) });
     }
 
-    pub fn desire(&mut self, task: &'a Task, desired: TaskState) {
+    pub fn set_desired_state(&mut self, task: &'a Task, desired: TaskState) {
         if task.desired_state < desired as i32 {
             self.touched.insert(&task.id);
-            self.step(TaskAction::Desire(DesireTask {
+            self.add_step(TaskAction::SetDesiredState(SetDesiredState {
                 id: task.id.clone(),
                 desired_state: desired as i32,
             }));
@@ -91,7 +91,7 @@ impl<'a> Round<'a, '_> {
     pub fn create(&mut self, task: CreateTask) {
         let id = (self.new_id)();
         let job_iteration = self.job_iteration;
-        self.step(TaskAction::Create(CreateTask {
+        self.add_step(TaskAction::Create(CreateTask {
             id,
             job_iteration,
             ..task
@@ -99,11 +99,11 @@ impl<'a> Round<'a, '_> {
     }
 
     pub fn wake_at(&mut self, when: Timestamp) {
-        let soonest = self.plan.wake_at.map_or(when, |known| known.min(when));
+        let soonest = self.plan.wake_at.map_or(when, |existing| existing.min(when));
         self.plan.wake_at = Some(soonest);
         if !self.service_id.is_empty() {
-            let known = self.plan.wakes.entry(self.service_id.to_string());
-            known.and_modify(|at| *at = when.min(*at)).or_insert(when);
+            let existing = self.plan.wakeups.entry(self.service_id.to_string());
+            existing.and_modify(|at| *at = when.min(*at)).or_insert(when);
         }
     }
 

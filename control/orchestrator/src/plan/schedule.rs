@@ -1,6 +1,6 @@
 //! Finds a node for every pending task. `schedule/ask.rs` decides which nodes can take the task ("no suitable node").
 //! `schedule/tree.rs` picks one of those nodes. `schedule/room.rs` counts the resources that a node has left.
-//! In the common case, `obvious_nodes` first narrows the choice to the least loaded nodes, which `schedule/loads.rs` keeps in order.
+//! In the common case, `fast_path_nodes` first narrows the choice to the least loaded nodes, which `schedule/loads.rs` keeps in order.
 //!
 //! In Swarm: swarmkit manager/scheduler.
 
@@ -14,21 +14,21 @@ use std::collections::BTreeMap;
 
 use skep_model::*;
 
-use super::round::{MAX_ROUND, Round};
-use crate::failures::FailureMemory;
+use super::round::{MAX_STEPS_PER_ROUND, Round};
+use crate::failures::FailureTracker;
 use crate::imported;
 use crate::state::{By, ClusterState, is_wanted};
 use crate::volume::local;
 use crate::volume::records::lookup;
-use ask::{Ask, Filter};
+use ask::{Filter, TaskFilters};
 use loads::Loads;
-use room::Room;
-use tree::{NodeRank, Tree};
+use room::NodeInfo;
+use tree::{DecisionTree, NodeRank};
 
 pub(super) fn schedule<'a>(
     round: &mut Round<'a, '_>,
     waiting: &[&'a Task],
-    failures: &FailureMemory,
+    failures: &FailureTracker,
     loads: &Loads,
 ) {
     let is_pending = |task: &&Task| task.status.state == TaskState::Pending as i32;
@@ -42,25 +42,26 @@ pub(super) fn schedule<'a>(
     // Imported tasks that are pinned go first, so that other tasks do not take the resources of their nodes.
     let is_free = |task: &Task| imported::pinned_node(round.state, task).is_none();
     pending.sort_by_cached_key(|t| (is_free(t), t.meta.created_at, &t.service_id, t.slot, &t.id));
-    let mut loads = loads.after(round.state);
+    let mut loads = loads.updated(round.state);
     let failures = failures.by_version(round.now);
     for tasks in groups(round.state, pending) {
-        if round.plan.steps.len() >= MAX_ROUND {
+        if round.plan.steps.len() >= MAX_STEPS_PER_ROUND {
             return;
         }
-        let ask = Ask::new(round.state, tasks[0], &failures);
-        if let Some(reason) = ask.blocked() {
+        let filters = TaskFilters::new(round.state, tasks[0], &failures);
+        if let Some(reason) = filters.blocked_reason() {
             tasks
                 .iter()
                 .for_each(|task| explain(round, task, reason.to_string()));
             continue;
         }
-        let (pinned, free): (Vec<&Task>, Vec<&Task>) = tasks.into_iter().partition(|t| ask.pin(t).is_some());
+        let (pinned, free): (Vec<&Task>, Vec<&Task>) =
+            tasks.into_iter().partition(|t| filters.pinned_node(t).is_some());
         for task in pinned {
-            pinned_task(round, &ask, &mut loads, task);
+            schedule_pinned(round, &filters, &mut loads, task);
         }
         if !free.is_empty() {
-            free_tasks(round, &ask, &mut loads, &free);
+            schedule_unpinned(round, &filters, &mut loads, &free);
         }
     }
 }
@@ -71,10 +72,12 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
     let mut groups: Vec<Vec<&Task>> = Vec::new();
     let mut numbers = BTreeMap::new();
     for task in pending {
-        let records = lookup::of_task(state, task).into_iter().map(|record| &record.id);
+        let records = lookup::task_records(state, task)
+            .into_iter()
+            .map(|record| &record.id);
         let data = (
             &task.volume_node,
-            local::of_task(state, task),
+            local::task_volumes(state, task),
             Vec::from_iter(records),
         );
         let number: usize = *numbers
@@ -94,45 +97,60 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
 }
 
 /// Fast path: tries to find nodes for `count` tasks without scanning all nodes. A node with no tasks and no failures of the service outranks all others, but only until it gets a task. So the least loaded of these nodes get one task each.
-fn obvious_nodes<'a>(
+fn fast_path_nodes<'a>(
     state: &'a ClusterState,
-    ask: &Ask,
+    filters: &TaskFilters,
     loads: &Loads,
     count: usize,
-) -> Option<Vec<Room<'a>>> {
-    if ask.packed || ask.has_preferences() || count > state.nodes.len() {
+) -> Option<Vec<NodeInfo<'a>>> {
+    if filters.packed || filters.has_preferences() || count > state.nodes.len() {
         return None;
     }
-    let is_best = |room: &Room| {
-        ask.fits(room).is_ok() && ask.penalty(room.node) == 0 && room.of_service(ask.service_id) == 0
+    let is_best = |info: &NodeInfo| {
+        filters.fits(info).is_ok()
+            && filters.penalty(info.node) == 0
+            && info.service_tasks(filters.service_id) == 0
     };
-    let rooms: Vec<Room> = loads.emptiest_first(state).filter(is_best).take(count).collect();
-    (rooms.len() == count).then_some(rooms)
+    let infos: Vec<NodeInfo> = loads
+        .least_loaded_first(state)
+        .filter(is_best)
+        .take(count)
+        .collect();
+    (infos.len() == count).then_some(infos)
 }
 
 /// Assigns each task in turn to the best node. The nodes are sorted only once, because an assignment changes only one node's rank.
-fn free_tasks<'a>(round: &mut Round<'a, '_>, ask: &Ask, loads: &mut Loads, tasks: &[&'a Task]) {
-    let obvious = obvious_nodes(round.state, ask, loads, tasks.len());
-    let mut rooms = obvious.unwrap_or_else(|| loads.rooms(round.state));
+fn schedule_unpinned<'a>(
+    round: &mut Round<'a, '_>,
+    filters: &TaskFilters,
+    loads: &mut Loads,
+    tasks: &[&'a Task],
+) {
+    let shortlist = fast_path_nodes(round.state, filters, loads, tasks.len());
+    let mut infos = shortlist.unwrap_or_else(|| loads.node_infos(round.state));
     let mut failed: BTreeMap<Filter, usize> = BTreeMap::new();
-    let mut tree = Tree::default();
-    for (number, room) in rooms.iter().enumerate() {
-        let fits = ask.fits(room);
+    let mut tree = DecisionTree::default();
+    for (number, info) in infos.iter().enumerate() {
+        let fits = filters.fits(info);
         if let Err(filter) = fits {
             *failed.entry(filter).or_default() += 1;
         }
-        let rank = fits.is_ok().then(|| rank(ask, room, number));
-        tree.add(&ask.branches(room.node), room.of_service(ask.service_id), rank);
+        let rank = fits.is_ok().then(|| rank(filters, info, number));
+        tree.add(
+            &filters.branches(info.node),
+            info.service_tasks(filters.service_id),
+            rank,
+        );
     }
-    tree.order();
+    tree.sort();
     for task in tasks {
-        if round.plan.steps.len() >= MAX_ROUND {
+        if round.plan.steps.len() >= MAX_STEPS_PER_ROUND {
             return;
         }
         let placed = tree.place(&mut |number| {
-            assign(round, ask, loads, &mut rooms[number], task);
-            match ask.has_room(&rooms[number]) {
-                Ok(()) => Some(rank(ask, &rooms[number], number)),
+            assign(round, filters, loads, &mut infos[number], task);
+            match filters.check_capacity(&infos[number]) {
+                Ok(()) => Some(rank(filters, &infos[number], number)),
                 Err(filter) => {
                     *failed.entry(filter).or_default() += 1;
                     None
@@ -140,22 +158,22 @@ fn free_tasks<'a>(round: &mut Round<'a, '_>, ask: &Ask, loads: &mut Loads, tasks
             }
         });
         if !placed {
-            let nodes = rooms.iter().map(|room| room.node);
+            let nodes = infos.iter().map(|info| info.node);
             explain(round, task, ask::explain(&failed, nodes));
         }
     }
 }
 
 /// Schedules a task that can run on only one node.
-fn pinned_task<'a>(round: &mut Round<'a, '_>, ask: &Ask, loads: &mut Loads, task: &'a Task) {
-    let pin = ask.pin(task).unwrap_or("");
-    let Some(mut room) = loads.room(round.state, pin) else {
+fn schedule_pinned<'a>(round: &mut Round<'a, '_>, filters: &TaskFilters, loads: &mut Loads, task: &'a Task) {
+    let pin = filters.pinned_node(task).unwrap_or("");
+    let Some(mut info) = loads.node_info(round.state, pin) else {
         return;
     };
-    if let Some(text) = ask.bar(pin) {
+    if let Some(text) = filters.exclusion_reason(pin) {
         return explain(round, task, text.to_string());
     }
-    match ask.fits(&room) {
+    match filters.fits(&info) {
         Ok(()) if would_share_data(round.state, task, pin) => {
             explain(
                 round,
@@ -163,14 +181,14 @@ fn pinned_task<'a>(round: &mut Round<'a, '_>, ask: &Ask, loads: &mut Loads, task
                 "waiting for the old task to stop, because both use the same volume".to_string(),
             );
         }
-        Ok(()) => assign(round, ask, loads, &mut room, task),
+        Ok(()) => assign(round, filters, loads, &mut info, task),
         Err(filter) => {
             let mut failed = BTreeMap::from([(filter, 1)]);
             let others = round.state.nodes.len() - 1;
             if others > 0 && !task.preassigned {
                 failed.insert(Filter::Volume, others);
             }
-            explain(round, task, ask::explain(&failed, [room.node]));
+            explain(round, task, ask::explain(&failed, [info.node]));
         }
     }
 }
@@ -185,23 +203,29 @@ fn would_share_data(state: &ClusterState, task: &Task, node_id: &str) -> bool {
     starts_at_once && !task.preassigned && state.tasks.by(By::LiveOn, node_id).any(|old| is_predecessor(old))
 }
 
-fn rank(ask: &Ask, room: &Room, number: usize) -> NodeRank {
+fn rank(filters: &TaskFilters, info: &NodeInfo, number: usize) -> NodeRank {
     NodeRank {
-        penalty: ask.penalty(room.node),
-        empty: if ask.packed { room.empty() } else { 0 },
-        of_service: room.of_service(ask.service_id),
-        tasks: room.tasks,
-        number,
+        penalty: filters.penalty(info.node),
+        free_share: if filters.packed { info.free_share() } else { 0 },
+        service_tasks: info.service_tasks(filters.service_id),
+        tasks: info.tasks,
+        index: number,
     }
 }
 
-fn assign<'a>(round: &mut Round<'a, '_>, ask: &Ask, loads: &mut Loads, room: &mut Room<'a>, task: &'a Task) {
-    let generic = room.generic.choose(ask.generic);
-    room.add(task, &generic);
-    loads.put(room);
-    round.step(TaskAction::Assign(AssignTask {
+fn assign<'a>(
+    round: &mut Round<'a, '_>,
+    filters: &TaskFilters,
+    loads: &mut Loads,
+    info: &mut NodeInfo<'a>,
+    task: &'a Task,
+) {
+    let generic = info.generic.choose(filters.generic);
+    info.add(task, &generic);
+    loads.put(info);
+    round.add_step(TaskAction::Assign(AssignTask {
         id: task.id.clone(),
-        node_id: room.node.id.clone(),
+        node_id: info.node.id.clone(),
         generic,
     }));
 }
@@ -209,6 +233,6 @@ fn assign<'a>(round: &mut Round<'a, '_>, ask: &Ask, loads: &mut Loads, room: &mu
 fn explain(round: &mut Round, task: &Task, err: String) {
     if err != task.status.err {
         let id = task.id.clone();
-        round.step(TaskAction::Explain(ExplainTask { id, err }));
+        round.add_step(TaskAction::Explain(ExplainTask { id, err }));
     }
 }

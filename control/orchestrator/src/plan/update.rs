@@ -20,18 +20,18 @@ use skep_model::*;
 
 use super::restart;
 use super::round::{Round, Slots, tasks_at};
-use super::slot::{self, Fate};
+use super::slot::{self, SlotState};
 use crate::dirty::is_up_to_date;
 use crate::rollout;
 use crate::state::*;
 
 /// If `--update-delay` is at least as long as `--update-monitor`, the last new task is monitored for the delay plus this margin.
-const AFTER_DELAY: Nanos = 1_000_000_000;
+const MONITOR_MARGIN: Nanos = 1_000_000_000;
 
 /// With `start-first`, the update waits at most this long for an old task to end before it replaces the next task. The update waits
 /// because the tables of published ports have room for only one draining task. A second draining task would lose its recent
 /// connections.
-const DRAINING: Nanos = 5_000_000_000;
+const MAX_DRAIN_WAIT: Nanos = 5_000_000_000;
 
 /// The state of a service's update during one planning round. The planner builds this struct even if no update is under way.
 pub struct Update<'a> {
@@ -40,70 +40,73 @@ pub struct Update<'a> {
     /// The number that identifies the update, or 0 if the update has not begun.
     number: u64,
     /// The number of slots (nodes, for a global service) that needed a new task when the update began.
-    places: u64,
+    total_slots: u64,
     /// The tasks that were created as part of this update.
-    made: Vec<&'a Task>,
+    new_tasks: Vec<&'a Task>,
     /// The current tasks of the slots that still need a new task. Slots without a running task come first, because replacing them
     /// causes no downtime.
-    open: Vec<&'a Task>,
+    outdated: Vec<&'a Task>,
     /// New tasks that have not run yet.
     waiting: Vec<&'a Task>,
     /// With `start-first`, the old tasks that were replaced and have not ended yet.
     draining: Vec<&'a Task>,
     /// The number of slots whose task is being replaced now. These slots count against `--update-parallelism`.
-    under_way: usize,
+    in_flight: usize,
     /// The ids of the outdated tasks that are replaced in this round.
-    taken: BTreeSet<&'a str>,
+    batch: BTreeSet<&'a str>,
 }
 
 impl<'a> Update<'a> {
     /// Reads the update's progress from the service and its tasks. `states` lists the slots or nodes that take part in the update.
-    pub fn read(
+    pub fn new(
         round: &Round<'a, '_>,
         service: &'a Service,
         slots: &Slots<'a>,
-        fates: &BTreeMap<Place<'a>, Fate<'a>>,
+        states: &BTreeMap<SlotKey<'a>, SlotState<'a>>,
     ) -> Update<'a> {
         let progress = service.update_progress.unwrap_or_default();
         let mut update = Update {
             service,
             config: rollout::config(service),
             number: progress.number,
-            places: progress.slots,
-            made: Vec::new(),
-            open: Vec::new(),
+            total_slots: progress.slots,
+            new_tasks: Vec::new(),
+            outdated: Vec::new(),
             waiting: Vec::new(),
             draining: Vec::new(),
-            under_way: 0,
-            taken: BTreeSet::new(),
+            in_flight: 0,
+            batch: BTreeSet::new(),
         };
-        if !update.may_go_on() {
+        if !update.may_proceed() {
             return update;
         }
         let tasks = slots.values().flatten().copied();
-        update.made = tasks.clone().filter(|t| update.is_new(t)).collect();
+        update.new_tasks = tasks.clone().filter(|t| update.is_new(t)).collect();
         if update.config.order() == UpdateOrder::StartFirst {
             let ends = |task: &&Task| task.withdrawn_at != 0 && !has_ended(task);
             update.draining = tasks.filter(ends).collect();
         }
-        for (place, fate) in fates {
-            let Some(task) = fate.task() else { continue };
-            let slot = tasks_at(slots, *place);
+        for (key, state) in states {
+            let Some(task) = state.task() else { continue };
+            let slot = tasks_at(slots, *key);
             if update.is_due(round, slot, task) {
-                update.open.push(task);
-            } else if matches!(fate, Fate::Kept(_) | Fate::Replaced(..)) && is_awaited(slot, task) {
+                update.outdated.push(task);
+            } else if matches!(state, SlotState::Kept(_) | SlotState::Replaced(..)) && is_awaited(slot, task)
+            {
                 update.waiting.push(task);
             }
         }
         // Even if a slot's current task is not running yet, an older task in the slot may still be serving.
-        let is_served = |place| tasks_at(slots, place).iter().any(|t| slot::serves(round, t));
-        update.open.sort_by_key(|t| (is_served(place_of(t)), place_of(t)));
+        let is_served = |key| tasks_at(slots, key).iter().any(|t| slot::serves(round, t));
+        update
+            .outdated
+            .sort_by_key(|t| (is_served(slot_key_of(t)), slot_key_of(t)));
         update
     }
 
     /// Whether an update may make progress. A paused update resumes only when the spec changes again. A completed update does not
     /// retry the slots that it gave up.
-    fn may_go_on(&self) -> bool {
+    fn may_proceed(&self) -> bool {
         let state = self.service.update_status.as_ref().map_or("", |s| &s.state);
         matches!(state, "" | "updating" | "rollback_started")
     }
@@ -115,7 +118,7 @@ impl<'a> Update<'a> {
     /// Whether this update still has to create a task in the slot. That includes a slot that lost its new task within the monitor
     /// time. `task` is the slot's current task, or the slot's newest task if the slot is vacant.
     pub fn is_due(&self, round: &Round, slot: &[&Task], task: &Task) -> bool {
-        if !self.may_go_on() {
+        if !self.may_proceed() {
             return false;
         }
         match slot.iter().rfind(|t| self.is_new(t)) {
@@ -129,8 +132,8 @@ impl<'a> Update<'a> {
 
     /// Whether a task of this update had to stop before its monitor time was over, although the task had not failed.
     fn is_lost(&self, round: &Round, new: &Task) -> bool {
-        let left_at = match restart::leaving(round, new) {
-            _ if !is_wanted(new) => new.left_at,
+        let left_at = match restart::replace_reason(round, new) {
+            _ if !is_wanted(new) => new.stop_requested_at,
             Some(_) => round.now,
             None => return false,
         };
@@ -141,96 +144,96 @@ impl<'a> Update<'a> {
     /// Begins an update if the service needs one. Returns true if the update has failed and is now paused or rolled back. In that case
     /// the service has changed, so its tasks are planned in the next round. Call this before creating any task, so that new tasks
     /// count as part of the update.
-    pub fn stops(&mut self, round: &mut Round<'a, '_>) -> bool {
-        if !self.may_go_on() || self.number == 0 && self.open.is_empty() {
+    pub fn begin_or_abort(&mut self, round: &mut Round<'a, '_>) -> bool {
+        if !self.may_proceed() || self.number == 0 && self.outdated.is_empty() {
             return false;
         }
         if self.number == 0 {
-            self.places = self.open.len() as u64;
-            outcome::begin(round, self.service, self.places);
+            self.total_slots = self.outdated.len() as u64;
+            outcome::begin(round, self.service, self.total_slots);
         }
-        let failed = outcome::failed(&self.config, &self.made, self.places);
+        let failed = outcome::failed(&self.config, &self.new_tasks, self.total_slots);
         if outcome::stop(round, self.service, failed, &self.waiting) {
             return true;
         }
-        let waiting = self.waiting.iter().map(|task| place_of(task));
-        let mut places: BTreeSet<Place> = waiting.collect();
-        places.extend(self.resting(round));
-        places.extend(self.draining(round));
-        self.under_way = places.len();
+        let waiting = self.waiting.iter().map(|task| slot_key_of(task));
+        let mut busy_slots: BTreeSet<SlotKey> = waiting.collect();
+        busy_slots.extend(self.delayed_slots(round));
+        busy_slots.extend(self.draining_slots(round));
+        self.in_flight = busy_slots.len();
         let parallelism = match usize::try_from(self.config.parallelism) {
             Ok(0) | Err(_) => usize::MAX,
             Ok(number) => number,
         };
-        let free = parallelism.saturating_sub(self.under_way);
-        self.taken = self.open.iter().take(free).map(|t| t.id.as_str()).collect();
+        let free = parallelism.saturating_sub(self.in_flight);
+        self.batch = self.outdated.iter().take(free).map(|t| t.id.as_str()).collect();
         false
     }
 
     /// Returns the slots in which `--update-delay` has not passed yet. The delay begins when the slot's new task first runs or fails.
-    fn resting(&self, round: &mut Round) -> Vec<Place<'a>> {
-        let mut resting = Vec::new();
-        for task in &self.made {
-            let until = came_up(task).saturating_add(self.config.delay);
-            if came_up(task) != 0 && until > round.now {
+    fn delayed_slots(&self, round: &mut Round) -> Vec<SlotKey<'a>> {
+        let mut delayed = Vec::new();
+        for task in &self.new_tasks {
+            let until = settled_at(task).saturating_add(self.config.delay);
+            if settled_at(task) != 0 && until > round.now {
                 round.wake_at(until);
-                resting.push(place_of(task));
+                delayed.push(slot_key_of(task));
             }
         }
-        resting
+        delayed
     }
 
     /// Returns the slots whose old task is still draining its connections.
-    fn draining(&self, round: &mut Round) -> Vec<Place<'a>> {
-        let patience = rollout::drain(&self.service.spec).min(DRAINING);
+    fn draining_slots(&self, round: &mut Round) -> Vec<SlotKey<'a>> {
+        let timeout = rollout::drain(&self.service.spec).min(MAX_DRAIN_WAIT);
         let mut draining = Vec::new();
         for task in &self.draining {
-            let until = task.left_at.saturating_add(patience);
+            let until = task.stop_requested_at.saturating_add(timeout);
             if until > round.now {
                 round.wake_at(until);
-                draining.push(place_of(task));
+                draining.push(slot_key_of(task));
             }
         }
         draining
     }
 
     /// Creates a task in a vacant slot. If the update has not replaced this slot yet, the update monitors the created task.
-    pub fn fill(&self, round: &mut Round, slot: &[&Task], place: Place) {
+    pub fn fill(&self, round: &mut Round, slot: &[&Task], key: SlotKey) {
         let by_update = slot.last().is_some_and(|last| self.is_due(round, slot, last));
-        slot::fill(round, self.service, slot, place, by_update);
+        slot::fill(round, self.service, slot, key, by_update);
     }
 
     /// Whether [`Update::go_on`] replaces the task.
-    pub fn takes(&self, task: &Task) -> bool {
-        self.taken.contains(task.id.as_str())
+    pub fn is_in_batch(&self, task: &Task) -> bool {
+        self.batch.contains(task.id.as_str())
     }
 
     /// Replaces the next batch of tasks. Marks the update as complete when nothing is left to do.
-    pub fn go_on(&self, round: &mut Round<'a, '_>, slots: &Slots<'a>) {
-        if !self.may_go_on() {
+    pub fn advance(&self, round: &mut Round<'a, '_>, slots: &Slots<'a>) {
+        if !self.may_proceed() {
             return;
         }
-        for task in self.open.iter().filter(|t| self.takes(t)) {
-            let slot = tasks_at(slots, place_of(task));
+        for task in self.outdated.iter().filter(|t| self.is_in_batch(t)) {
+            let slot = tasks_at(slots, slot_key_of(task));
             match self.config.order() {
                 UpdateOrder::StartFirst => order::start_first(round, self.service, slot, task),
                 UpdateOrder::StopFirst => order::stop_first(round, self.service, slot, task),
             }
         }
         let has_begun = self.number != 0 || outcome::is_rollback(self.service);
-        if has_begun && self.open.is_empty() && self.under_way == 0 && self.is_over(round) {
+        if has_begun && self.outdated.is_empty() && self.in_flight == 0 && self.is_over(round) {
             outcome::complete(round, self.service);
         }
     }
 
     /// Whether the update's last new task has been monitored for long enough.
     fn is_over(&self, round: &mut Round) -> bool {
-        let Some(last) = self.made.iter().map(|t| came_up(t)).max() else {
+        let Some(last) = self.new_tasks.iter().map(|t| settled_at(t)).max() else {
             return true;
         };
         let monitor = rollout::monitor(&self.config);
         let watched = if self.config.delay >= monitor {
-            self.config.delay.saturating_add(AFTER_DELAY)
+            self.config.delay.saturating_add(MONITOR_MARGIN)
         } else {
             monitor
         };
@@ -246,12 +249,12 @@ impl<'a> Update<'a> {
 /// too. Also true if an updated task was lost with its node, and `task` replaces that task.
 fn is_awaited(slot: &[&Task], task: &Task) -> bool {
     let newest = slot.iter().rfind(|t| t.update != 0);
-    came_up(task) == 0 && newest.is_some_and(|t| came_up(t) == 0)
+    settled_at(task) == 0 && newest.is_some_and(|t| settled_at(t) == 0)
 }
 
 /// The time at which the task first ran. If the task failed without running, this is the time of the failure. From the returned time
 /// on, the update counts the task's slot as replaced. Returns 0 if the task has neither run nor failed.
-fn came_up(task: &Task) -> Timestamp {
+fn settled_at(task: &Task) -> Timestamp {
     if task.ran_at != 0 {
         task.ran_at
     } else {

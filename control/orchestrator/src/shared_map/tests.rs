@@ -35,7 +35,7 @@ proptest! {
             }
             prop_assert!(map.iter().eq(&model) && copy.iter().eq(&before));
             prop_assert_eq!((map.len(), map.get(&count)), (model.len(), model.get(&count)));
-            prop_assert!(map.after(|key| *key < first).eq(model.range(first..)));
+            prop_assert!(map.iter_from(|key| *key < first).eq(model.range(first..)));
             let keys: BTreeSet<&u16> = before.keys().chain(model.keys()).collect();
             let pairs = keys.into_iter().map(|key| (key, before.get(key), model.get(key)));
             prop_assert!(copy.changes_to(&map).eq(pairs.filter(|(_, old, new)| old != new)));

@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 
 /// A branch with more links is split. A write copies one branch for each level, so narrow branches make writes cheap.
-const WIDTH: usize = 16;
+const MAX_CHILDREN: usize = 16;
 
 /// The leading bytes of a key, as integers.
 pub type Prefix = (u64, u64);
@@ -62,7 +62,7 @@ impl<K, V> Link<K, V> {
     }
 
     /// The children of a branch. An entry has none.
-    pub fn below(&self) -> &[Link<K, V>] {
+    pub fn children(&self) -> &[Link<K, V>] {
         match &*self.node {
             Node::Entry(..) => &[],
             Node::Branch(links) => links,
@@ -103,7 +103,7 @@ pub fn insert<K: Ord + Clone, V: Clone>(
         return None;
     };
     let old = insert(below, entry);
-    let upper = (below.len() > WIDTH).then(|| below.split_off(WIDTH / 2));
+    let upper = (below.len() > MAX_CHILDREN).then(|| below.split_off(MAX_CHILDREN / 2));
     links[near].last = below[below.len() - 1].last;
     if let Some(upper) = upper {
         links.insert(near + 1, Link::branch(upper));
@@ -128,9 +128,9 @@ where
         None => drop(links.remove(at)),
     }
     if let Some([left, right]) = links.get(at..at + 2)
-        && left.below().len() + right.below().len() <= WIDTH / 2
+        && left.children().len() + right.children().len() <= MAX_CHILDREN / 2
     {
-        links[at] = Link::branch([left.below(), right.below()].concat());
+        links[at] = Link::branch([left.children(), right.children()].concat());
         links.remove(at + 1);
     }
     entry

@@ -24,10 +24,10 @@ const FUNCTIONS: [&str; 19] = [
     "and", "or", "not", "len", "index", "slice", "print", "println", "printf", "html", "js", "urlquery",
     "eq", "ne", "lt", "le", "gt", "ge", "join",
 ];
-const OF_PAYLOADS: [&str; 3] = ["secret", "config", "env"];
+const PAYLOAD_FUNCTIONS: [&str; 3] = ["secret", "config", "env"];
 
 pub fn is_known(name: &str, is_payload: bool) -> bool {
-    FUNCTIONS.contains(&name) || (is_payload && OF_PAYLOADS.contains(&name))
+    FUNCTIONS.contains(&name) || (is_payload && PAYLOAD_FUNCTIONS.contains(&name))
 }
 
 /// # Errors
@@ -49,13 +49,13 @@ pub fn call(
         ("index", _) => index(&arguments).map_err(called)?,
         ("slice", _) => slice(&arguments).map_err(called)?,
         ("print", _) => Value::Text(print(&arguments)),
-        ("println", _) => Value::Text(format!("{}\n", words(&arguments).join(" "))),
+        ("println", _) => Value::Text(format!("{}\n", print_each(&arguments).join(" "))),
         ("printf", _) => Value::Text(printf(&arguments).map_err(called)?),
         ("html", _) => Value::Text(escape(&print(&arguments), html)),
         ("js", _) => Value::Text(escape(&print(&arguments), js)),
         ("urlquery", _) => Value::Text(url_query(&print(&arguments))),
         ("join", _) => {
-            let texts = texts(name, &arguments)?;
+            let texts = string_args(name, &arguments)?;
             let (separator, texts) = texts.split_first().ok_or_else(|| called("no separator".into()))?;
             if separator.len().saturating_mul(texts.len()) > MAX_OUTPUT {
                 return Err(called("the text is too large".into()));
@@ -63,7 +63,7 @@ pub fn call(
             Value::Text(texts.join(separator))
         }
         ("secret" | "config" | "env", Some(functions)) => {
-            let texts = texts(name, &arguments)?;
+            let texts = string_args(name, &arguments)?;
             let [text] = texts.as_slice() else {
                 let count = texts.len();
                 return Err(format!("wrong number of args for {name}: want 1 got {count}"));
@@ -79,11 +79,11 @@ pub fn call(
     Ok(value)
 }
 
-fn words(values: &[Value]) -> Vec<String> {
+fn print_each(values: &[Value]) -> Vec<String> {
     values.iter().map(Value::print).collect()
 }
 
-fn texts<'a>(name: &str, values: &'a [Value]) -> Result<Vec<&'a str>, String> {
+fn string_args<'a>(name: &str, values: &'a [Value]) -> Result<Vec<&'a str>, String> {
     let text = |value: &'a Value| match value {
         Value::Text(text) => Ok(text.as_str()),
         other => Err(format!(
@@ -138,14 +138,14 @@ fn slice(arguments: &[Value]) -> Result<Value, String> {
     if rest.len() > range.len() {
         return Err("cannot 3-index slice a string".to_string());
     }
-    for (place, value) in range.iter_mut().zip(rest) {
+    for (bound, value) in range.iter_mut().zip(rest) {
         let Value::Number(number) = value else {
             return Err(format!(
                 "cannot index slice/array with type {}",
                 value.type_name()
             ));
         };
-        *place = usize::try_from(*number).map_err(|_| format!("index out of range: {number}"))?;
+        *bound = usize::try_from(*number).map_err(|_| format!("index out of range: {number}"))?;
     }
     let [from, to] = range;
     let part = text.get(from..to);
@@ -277,7 +277,7 @@ fn digits(characters: &mut Peekable<Chars>) -> String {
 fn formatted(verb: char, value: &Value, precision: Option<&str>) -> String {
     match (verb, value) {
         ('s' | 'v', Value::Text(text)) => match precision {
-            Some(most) => text.chars().take(most.parse().unwrap_or(0)).collect(),
+            Some(max_chars) => text.chars().take(max_chars.parse().unwrap_or(0)).collect(),
             None => text.clone(),
         },
         ('q', Value::Text(text)) => format!("{text:?}"),

@@ -1,7 +1,7 @@
 //! Splits a template into plain text and actions (`{{...}}`), and splits each action into tokens. Reports invalid characters, numbers and quotes, with errors such as "unclosed action".
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Piece {
+pub enum Segment {
     Text(String),
     /// The position of the action's first token, and all tokens of the action.
     Action(usize, Vec<Token>),
@@ -10,13 +10,13 @@ pub enum Piece {
 /// A token of an action, with its position in the text.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Token {
-    pub word: Word,
+    pub kind: TokenKind,
     pub from: usize,
     pub to: usize,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Word {
+pub enum TokenKind {
     /// The dot (`.`), which stands for the current value.
     Dot,
     /// A field access such as `.Name`.
@@ -29,7 +29,7 @@ pub enum Word {
     Number(i64),
     /// An operator or punctuation: `:=`, `=`, `
     /// `, `,`, `(` or `)`.
-    Sign(&'static str),
+    Punct(&'static str),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +40,7 @@ pub struct TemplateError {
     pub(super) reason: String,
 }
 
-pub fn fail(text: &str, at: usize, reason: impl Into<String>) -> TemplateError {
+pub fn syntax_error(text: &str, at: usize, reason: impl Into<String>) -> TemplateError {
     let line = text[..at].matches('\n').count() + 1;
     TemplateError {
         place: format!("{line}: "),
@@ -49,8 +49,8 @@ pub fn fail(text: &str, at: usize, reason: impl Into<String>) -> TemplateError {
 }
 
 /// Splits the text into segments, and drops comments. `{{- ` trims white space before an action, and ` -}}` trims white space after it.
-pub fn pieces(text: &str) -> Result<Vec<Piece>, TemplateError> {
-    let mut pieces = Vec::new();
+pub fn tokenize(text: &str) -> Result<Vec<Segment>, TemplateError> {
+    let mut segments = Vec::new();
     let mut at = 0;
     let mut trims = false;
     while let Some(found) = text[at..].find("{{") {
@@ -65,15 +65,15 @@ pub fn pieces(text: &str) -> Result<Vec<Piece>, TemplateError> {
             inner += 1;
         }
         if !plain.is_empty() {
-            pieces.push(Piece::Text(plain.to_string()));
+            segments.push(Segment::Text(plain.to_string()));
         }
         let mut lexer = Lexer { text, at: inner };
         if text[inner..].trim_start().starts_with("/*") {
             lexer.skip_space();
             lexer.skip_comment(start)?;
         } else {
-            let (first, words) = lexer.words(start)?;
-            pieces.push(Piece::Action(first, words));
+            let (first, tokens) = lexer.tokens(start)?;
+            segments.push(Segment::Action(first, tokens));
         }
         trims = lexer.end(start)?;
         at = lexer.at;
@@ -84,9 +84,9 @@ pub fn pieces(text: &str) -> Result<Vec<Piece>, TemplateError> {
         &text[at..]
     };
     if !rest.is_empty() {
-        pieces.push(Piece::Text(rest.to_string()));
+        segments.push(Segment::Text(rest.to_string()));
     }
-    Ok(pieces)
+    Ok(segments)
 }
 
 struct Lexer<'a> {
@@ -105,13 +105,13 @@ impl<'a> Lexer<'a> {
 
     fn skip_comment(&mut self, start: usize) -> Result<(), TemplateError> {
         let end = self.rest().find("*/");
-        let end = end.ok_or_else(|| fail(self.text, start, "unclosed comment"))?;
+        let end = end.ok_or_else(|| syntax_error(self.text, start, "unclosed comment"))?;
         self.at += end + 2;
         Ok(())
     }
 
     /// Whether the action ends here, apart from white space.
-    fn ends(&self) -> bool {
+    fn is_at_end(&self) -> bool {
         let rest = self.rest();
         let trimmed = rest.trim_start();
         trimmed.starts_with("}}") || (trimmed.len() < rest.len() && trimmed.starts_with("-}}"))
@@ -119,8 +119,12 @@ impl<'a> Lexer<'a> {
 
     /// Reads the closing braces. Returns true for ` -}}`, which removes the white space that follows.
     fn end(&mut self, start: usize) -> Result<bool, TemplateError> {
-        if !self.ends() {
-            return Err(fail(self.text, start, "comment ends before closing delimiter"));
+        if !self.is_at_end() {
+            return Err(syntax_error(
+                self.text,
+                start,
+                "comment ends before closing delimiter",
+            ));
         }
         self.skip_space();
         let trims = self.rest().starts_with('-');
@@ -128,59 +132,60 @@ impl<'a> Lexer<'a> {
         Ok(trims)
     }
 
-    fn words(&mut self, start: usize) -> Result<(usize, Vec<Token>), TemplateError> {
-        let mut words = Vec::new();
-        while !self.ends() {
+    fn tokens(&mut self, start: usize) -> Result<(usize, Vec<Token>), TemplateError> {
+        let mut tokens = Vec::new();
+        while !self.is_at_end() {
             self.skip_space();
             let from = self.at;
             let Some(first) = self.rest().chars().next() else {
-                return Err(fail(self.text, start, "unclosed action"));
+                return Err(syntax_error(self.text, start, "unclosed action"));
             };
-            let word = self.word(first)?;
-            words.push(Token {
-                word,
+            let word = self.token_kind(first)?;
+            tokens.push(Token {
+                kind: word,
                 from,
                 to: self.at,
             });
         }
         // The white space before `-}}` belongs to that delimiter, so it is not skipped here.
-        Ok((words.first().map_or(self.at, |word| word.from), words))
+        Ok((tokens.first().map_or(self.at, |word| word.from), tokens))
     }
 
-    fn word(&mut self, first: char) -> Result<Word, TemplateError> {
+    fn token_kind(&mut self, first: char) -> Result<TokenKind, TemplateError> {
         let from = self.at;
         match first {
             '"' | '\'' => self.quoted(first),
             '`' => {
                 let end = self.rest()[1..].find('`');
-                let end = end.ok_or_else(|| fail(self.text, from, "unterminated raw quoted string"))?;
+                let end =
+                    end.ok_or_else(|| syntax_error(self.text, from, "unterminated raw quoted string"))?;
                 self.at += end + 2;
-                Ok(Word::Text(self.text[from + 1..self.at - 1].to_string()))
+                Ok(TokenKind::Text(self.text[from + 1..self.at - 1].to_string()))
             }
             '.' | '$' => {
                 self.at += 1;
                 let name = self.name();
                 Ok(match (first, name.is_empty()) {
-                    ('.', true) => Word::Dot,
-                    ('.', false) => Word::Field(name),
-                    _ => Word::Variable(format!("${name}")),
+                    ('.', true) => TokenKind::Dot,
+                    ('.', false) => TokenKind::Field(name),
+                    _ => TokenKind::Variable(format!("${name}")),
                 })
             }
             '0'..='9' | '+' | '-' => self.number(),
-            c if c.is_alphabetic() || c == '_' => Ok(Word::Name(self.name())),
+            c if c.is_alphabetic() || c == '_' => Ok(TokenKind::Name(self.name())),
             _ => {
                 let signs = [":=", "=", "|", ",", "(", ")"];
                 let sign = signs.into_iter().find(|sign| self.rest().starts_with(sign));
                 let sign = sign.ok_or_else(|| {
                     let code = u32::from(first);
-                    fail(
+                    syntax_error(
                         self.text,
                         from,
                         format!("unexpected unrecognized character in action: U+{code:04X} {first:?}"),
                     )
                 })?;
                 self.at += sign.len();
-                Ok(Word::Sign(sign))
+                Ok(TokenKind::Punct(sign))
             }
         }
     }
@@ -193,7 +198,7 @@ impl<'a> Lexer<'a> {
         name.to_string()
     }
 
-    fn number(&mut self) -> Result<Word, TemplateError> {
+    fn number(&mut self) -> Result<TokenKind, TemplateError> {
         let from = self.at;
         self.at += 1;
         let rest = self.rest();
@@ -205,12 +210,17 @@ impl<'a> Lexer<'a> {
             Some(hex) => i64::from_str_radix(hex, 16),
             None => digits.parse(),
         };
-        let value = value.map_err(|_| fail(self.text, from, format!("bad number syntax: {text:?}")))?;
-        Ok(Word::Number(if text.starts_with('-') { -value } else { value }))
+        let value =
+            value.map_err(|_| syntax_error(self.text, from, format!("bad number syntax: {text:?}")))?;
+        Ok(TokenKind::Number(if text.starts_with('-') {
+            -value
+        } else {
+            value
+        }))
     }
 
     /// Reads a quoted string or a character constant. A character constant becomes a number.
-    fn quoted(&mut self, quote: char) -> Result<Word, TemplateError> {
+    fn quoted(&mut self, quote: char) -> Result<TokenKind, TemplateError> {
         let from = self.at;
         let mut text = String::new();
         let mut characters = self.rest().char_indices().skip(1);
@@ -221,10 +231,10 @@ impl<'a> Lexer<'a> {
                     self.at += offset + 1;
                     return match (quote, text.chars().next()) {
                         ('\'', Some(c)) if text.chars().count() == 1 => {
-                            Ok(Word::Number(i64::from(u32::from(c))))
+                            Ok(TokenKind::Number(i64::from(u32::from(c))))
                         }
-                        ('\'', _) => Err(fail(self.text, from, "malformed character constant")),
-                        _ => Ok(Word::Text(text)),
+                        ('\'', _) => Err(syntax_error(self.text, from, "malformed character constant")),
+                        _ => Ok(TokenKind::Text(text)),
                     };
                 }
                 '\\' => match characters.next() {
@@ -232,7 +242,7 @@ impl<'a> Lexer<'a> {
                     Some((_, 't')) => '\t',
                     Some((_, 'r')) => '\r',
                     Some((_, c @ ('\\' | '"' | '\''))) => c,
-                    _ => return Err(fail(self.text, from, "invalid syntax")),
+                    _ => return Err(syntax_error(self.text, from, "invalid syntax")),
                 },
                 c => c,
             };
@@ -243,6 +253,6 @@ impl<'a> Lexer<'a> {
         } else {
             "character constant"
         };
-        Err(fail(self.text, from, format!("unterminated {kind}")))
+        Err(syntax_error(self.text, from, format!("unterminated {kind}")))
     }
 }

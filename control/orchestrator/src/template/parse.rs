@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::functions;
-use super::lex::{Piece, TemplateError, Token, Word, fail, pieces};
+use super::lex::{Segment, TemplateError, Token, TokenKind, syntax_error, tokenize};
 
 /// The maximum nesting depth. Handwritten templates stay far below it.
 const MAX_DEPTH: usize = 100;
@@ -44,7 +44,7 @@ pub struct Command {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Operand {
-    pub base: Base,
+    pub base: Term,
     pub fields: Vec<String>,
     /// The byte range of the operand in the template's text.
     pub source: Range<usize>,
@@ -53,7 +53,7 @@ pub struct Operand {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Base {
+pub enum Term {
     Dot,
     Variable(String),
     Function(String),
@@ -67,70 +67,74 @@ pub fn parse(text: &str, is_payload: bool) -> Result<Vec<Node>, TemplateError> {
     let mut parser = Parser {
         text,
         is_payload,
-        pieces: pieces(text)?.into_iter(),
+        pieces: tokenize(text)?.into_iter(),
         variables: vec!["$".to_string()],
         depth: 0,
     };
     let (nodes, end) = parser.list()?;
     match end {
         None => Ok(nodes),
-        Some((at, word, _)) => Err(fail(text, at, format!("unexpected {{{{{word}}}}}"))),
+        Some((at, keyword, _)) => Err(syntax_error(text, at, format!("unexpected {{{{{keyword}}}}}"))),
     }
 }
 
 /// The action that ended a list of nodes: its position, its keyword (`end` or `else`), and the tokens after the keyword.
-type End = Option<(usize, String, Vec<Token>)>;
+type Terminator = Option<(usize, String, Vec<Token>)>;
 
 struct Parser<'a> {
     text: &'a str,
     is_payload: bool,
-    pieces: std::vec::IntoIter<Piece>,
+    pieces: std::vec::IntoIter<Segment>,
     variables: Vec<String>,
     depth: usize,
 }
 
 impl Parser<'_> {
-    fn deeper(&mut self, at: usize) -> Result<(), TemplateError> {
+    fn descend(&mut self, at: usize) -> Result<(), TemplateError> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
-            return Err(fail(self.text, at, "max expression depth exceeded"));
+            return Err(syntax_error(self.text, at, "max expression depth exceeded"));
         }
         Ok(())
     }
 
-    fn list(&mut self) -> Result<(Vec<Node>, End), TemplateError> {
+    fn list(&mut self) -> Result<(Vec<Node>, Terminator), TemplateError> {
         let mut nodes = Vec::new();
         while let Some(piece) = self.pieces.next() {
-            let (at, mut words) = match piece {
-                Piece::Text(text) => {
+            let (at, mut tokens) = match piece {
+                Segment::Text(text) => {
                     nodes.push(Node::Text(text));
                     continue;
                 }
-                Piece::Action(at, words) => (at, words),
+                Segment::Action(at, tokens) => (at, tokens),
             };
-            let keyword = match words.first().map(|token| &token.word) {
-                Some(Word::Name(name)) => name.clone(),
+            let keyword = match tokens.first().map(|token| &token.kind) {
+                Some(TokenKind::Name(name)) => name.clone(),
                 _ => String::new(),
             };
             match keyword.as_str() {
-                "end" | "else" => return Ok((nodes, Some((at, keyword, words.split_off(1))))),
-                "if" | "with" | "range" => nodes.push(self.block(at, &keyword, &words[1..])?),
+                "end" | "else" => return Ok((nodes, Some((at, keyword, tokens.split_off(1))))),
+                "if" | "with" | "range" => nodes.push(self.block(at, &keyword, &tokens[1..])?),
                 "define" | "template" | "block" | "break" | "continue" => {
-                    return Err(fail(self.text, at, format!("{{{{{keyword}}}}} is not supported")));
+                    return Err(syntax_error(
+                        self.text,
+                        at,
+                        format!("{{{{{keyword}}}}} is not supported"),
+                    ));
                 }
-                _ => nodes.push(Node::Print(self.pipeline(at, &words)?)),
+                _ => nodes.push(Node::Print(self.pipeline(at, &tokens)?)),
             }
         }
         Ok((nodes, None))
     }
 
-    fn block(&mut self, at: usize, keyword: &str, words: &[Token]) -> Result<Node, TemplateError> {
-        self.deeper(at)?;
-        let known = self.variables.len();
-        let pipeline = self.pipeline(at, words)?;
+    fn block(&mut self, at: usize, keyword: &str, tokens: &[Token]) -> Result<Node, TemplateError> {
+        self.descend(at)?;
+        let outer_len = self.variables.len();
+        let pipeline = self.pipeline(at, tokens)?;
         let (body, end) = self.list()?;
-        let otherwise = self.otherwise(keyword, end)?;
-        self.variables.truncate(known);
+        let otherwise = self.else_branch(keyword, end)?;
+        self.variables.truncate(outer_len);
         self.depth -= 1;
         Ok(match keyword {
             "range" => Node::Range {
@@ -148,29 +152,29 @@ impl Parser<'_> {
     }
 
     /// Parses the `else` branch up to `{{end}}`. `{{else if}}` starts a nested block that shares the same `{{end}}`.
-    fn otherwise(&mut self, keyword: &str, end: End) -> Result<Vec<Node>, TemplateError> {
-        let Some((at, word, words)) = end else {
-            return Err(fail(self.text, self.text.len(), "unexpected EOF"));
+    fn else_branch(&mut self, keyword: &str, end: Terminator) -> Result<Vec<Node>, TemplateError> {
+        let Some((at, word, tokens)) = end else {
+            return Err(syntax_error(self.text, self.text.len(), "unexpected EOF"));
         };
         if word == "end" {
             return Ok(Vec::new());
         }
-        match words.first().map(|token| &token.word) {
+        match tokens.first().map(|token| &token.kind) {
             None => match self.list()? {
                 (nodes, Some((_, word, _))) if word == "end" => Ok(nodes),
-                (_, Some((at, ..))) => Err(fail(self.text, at, "expected end; found {{else}}")),
-                (_, None) => Err(fail(self.text, self.text.len(), "unexpected EOF")),
+                (_, Some((at, ..))) => Err(syntax_error(self.text, at, "expected end; found {{else}}")),
+                (_, None) => Err(syntax_error(self.text, self.text.len(), "unexpected EOF")),
             },
-            Some(Word::Name(next)) if next == keyword && keyword != "range" => {
-                Ok(vec![self.block(at, keyword, &words[1..])?])
+            Some(TokenKind::Name(next)) if next == keyword && keyword != "range" => {
+                Ok(vec![self.block(at, keyword, &tokens[1..])?])
             }
-            Some(_) => Err(fail(self.text, at, "unexpected words in else")),
+            Some(_) => Err(syntax_error(self.text, at, "unexpected words in else")),
         }
     }
 
-    fn pipeline(&mut self, at: usize, words: &[Token]) -> Result<Pipeline, TemplateError> {
-        let mut rest = words;
-        let pipeline = self.pipeline_of(at, &mut rest)?;
+    fn pipeline(&mut self, at: usize, tokens: &[Token]) -> Result<Pipeline, TemplateError> {
+        let mut rest = tokens;
+        let pipeline = self.pipeline_prefix(at, &mut rest)?;
         match rest.first() {
             None => Ok(pipeline),
             Some(token) => Err(self.unexpected(token)),
@@ -179,16 +183,16 @@ impl Parser<'_> {
 
     fn unexpected(&self, token: &Token) -> TemplateError {
         let word = &self.text[token.from..token.to];
-        fail(self.text, token.from, format!("unexpected {word:?} in command"))
+        syntax_error(self.text, token.from, format!("unexpected {word:?} in command"))
     }
 
     /// Parses a pipeline up to a closing parenthesis or the end of the action.
-    fn pipeline_of(&mut self, at: usize, words: &mut &[Token]) -> Result<Pipeline, TemplateError> {
-        let (variables, declares) = self.assigned(words)?;
-        let mut commands = vec![self.command(at, words)?];
-        while let Some(Word::Sign("|")) = words.first().map(|token| &token.word) {
-            *words = &words[1..];
-            commands.push(self.command(at, words)?);
+    fn pipeline_prefix(&mut self, at: usize, tokens: &mut &[Token]) -> Result<Pipeline, TemplateError> {
+        let (variables, declares) = self.assignment(tokens)?;
+        let mut commands = vec![self.command(at, tokens)?];
+        while let Some(TokenKind::Punct("|")) = tokens.first().map(|token| &token.kind) {
+            *tokens = &tokens[1..];
+            commands.push(self.command(at, tokens)?);
         }
         // Declare the variable only after parsing its value, because the value must not refer to the variable.
         if declares {
@@ -202,106 +206,106 @@ impl Parser<'_> {
     }
 
     /// Parses the start of an assignment: `$x :=`, `$x =` or `$k, $v :=`.
-    fn assigned(&mut self, words: &mut &[Token]) -> Result<(Vec<String>, bool), TemplateError> {
-        let word = |index: usize| words.get(index).map(|token| &token.word);
+    fn assignment(&mut self, tokens: &mut &[Token]) -> Result<(Vec<String>, bool), TemplateError> {
+        let word = |index: usize| tokens.get(index).map(|token| &token.kind);
         let (names, sign) = match (word(0), word(1), word(2), word(3)) {
-            (Some(Word::Variable(one)), Some(Word::Sign(sign @ (":=" | "="))), ..) => {
+            (Some(TokenKind::Variable(one)), Some(TokenKind::Punct(sign @ (":=" | "="))), ..) => {
                 (vec![one.clone()], *sign)
             }
             (
-                Some(Word::Variable(key)),
-                Some(Word::Sign(",")),
-                Some(Word::Variable(value)),
-                Some(Word::Sign(sign @ (":=" | "="))),
+                Some(TokenKind::Variable(key)),
+                Some(TokenKind::Punct(",")),
+                Some(TokenKind::Variable(value)),
+                Some(TokenKind::Punct(sign @ (":=" | "="))),
             ) => (vec![key.clone(), value.clone()], *sign),
             _ => return Ok((Vec::new(), false)),
         };
         if sign == "="
             && let Some(name) = names.iter().find(|name| !self.variables.contains(name))
         {
-            return Err(fail(
+            return Err(syntax_error(
                 self.text,
-                words[0].from,
+                tokens[0].from,
                 format!("undefined variable {name:?}"),
             ));
         }
-        *words = &words[names.len() * 2..];
+        *tokens = &tokens[names.len() * 2..];
         Ok((names, sign == ":="))
     }
 
-    fn command(&mut self, at: usize, words: &mut &[Token]) -> Result<Command, TemplateError> {
+    fn command(&mut self, at: usize, tokens: &mut &[Token]) -> Result<Command, TemplateError> {
         let mut operands: Vec<Operand> = Vec::new();
-        while let Some(token) = words.first() {
-            if matches!(token.word, Word::Sign("|" | ")")) {
+        while let Some(token) = tokens.first() {
+            if matches!(token.kind, TokenKind::Punct("|" | ")")) {
                 break;
             }
-            operands.push(self.operand(words)?);
+            operands.push(self.operand(tokens)?);
         }
         let Some(first) = operands.first() else {
-            return Err(fail(self.text, at, "missing value for command"));
+            return Err(syntax_error(self.text, at, "missing value for command"));
         };
-        let is_called = matches!(first.base, Base::Function(_));
+        let is_called = matches!(first.base, Term::Function(_));
         if operands.len() > 1 && !is_called {
             let word = &self.text[first.source.clone()];
             let text = format!("can't give argument to non-function {word}");
-            return Err(fail(self.text, first.at, text));
+            return Err(syntax_error(self.text, first.at, text));
         }
         Ok(Command { operands })
     }
 
-    fn operand(&mut self, words: &mut &[Token]) -> Result<Operand, TemplateError> {
-        let token = words[0].clone();
-        *words = &words[1..];
+    fn operand(&mut self, tokens: &mut &[Token]) -> Result<Operand, TemplateError> {
+        let token = tokens[0].clone();
+        *tokens = &tokens[1..];
         let mut operand = Operand {
-            base: Base::Dot,
+            base: Term::Dot,
             fields: Vec::new(),
             source: token.from..token.to,
             at: token.from,
         };
-        operand.base = match token.word.clone() {
-            Word::Dot => Base::Dot,
-            Word::Field(name) => {
+        operand.base = match token.kind.clone() {
+            TokenKind::Dot => Term::Dot,
+            TokenKind::Field(name) => {
                 operand.fields.push(name);
-                Base::Dot
+                Term::Dot
             }
-            Word::Variable(name) if self.variables.contains(&name) => Base::Variable(name),
-            Word::Variable(name) => {
-                return Err(fail(
+            TokenKind::Variable(name) if self.variables.contains(&name) => Term::Variable(name),
+            TokenKind::Variable(name) => {
+                return Err(syntax_error(
                     self.text,
                     token.from,
                     format!("undefined variable {name:?}"),
                 ));
             }
-            Word::Text(text) => Base::Text(text),
-            Word::Number(number) => Base::Number(number),
-            Word::Name(name) if name == "true" || name == "false" => Base::Bool(name == "true"),
-            Word::Name(name) if functions::is_known(&name, self.is_payload) => Base::Function(name),
-            Word::Name(name) => {
-                return Err(fail(
+            TokenKind::Text(text) => Term::Text(text),
+            TokenKind::Number(number) => Term::Number(number),
+            TokenKind::Name(name) if name == "true" || name == "false" => Term::Bool(name == "true"),
+            TokenKind::Name(name) if functions::is_known(&name, self.is_payload) => Term::Function(name),
+            TokenKind::Name(name) => {
+                return Err(syntax_error(
                     self.text,
                     token.from,
                     format!("function {name:?} not defined"),
                 ));
             }
-            Word::Sign("(") => {
-                self.deeper(token.from)?;
-                let inner = self.pipeline_of(token.from, words)?;
+            TokenKind::Punct("(") => {
+                self.descend(token.from)?;
+                let inner = self.pipeline_prefix(token.from, tokens)?;
                 self.depth -= 1;
-                let Some((close, rest)) = words.split_first() else {
-                    return Err(fail(self.text, token.from, "unclosed left paren"));
+                let Some((close, rest)) = tokens.split_first() else {
+                    return Err(syntax_error(self.text, token.from, "unclosed left paren"));
                 };
                 operand.source.end = close.to;
-                *words = rest;
-                Base::Pipeline(Box::new(inner))
+                *tokens = rest;
+                Term::Pipeline(Box::new(inner))
             }
-            Word::Sign(_) => return Err(self.unexpected(&token)),
+            TokenKind::Punct(_) => return Err(self.unexpected(&token)),
         };
         let mut is_first = true;
         while let Some(Token {
-            word: Word::Field(name),
+            kind: TokenKind::Field(name),
             from,
             to,
-        }) = words.first()
+        }) = tokens.first()
             && *from == operand.source.end
         {
             operand.fields.push(name.clone());
@@ -309,7 +313,7 @@ impl Parser<'_> {
             if std::mem::take(&mut is_first) {
                 operand.at = *from;
             }
-            *words = &words[1..];
+            *tokens = &tokens[1..];
         }
         Ok(operand)
     }

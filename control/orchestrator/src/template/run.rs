@@ -3,7 +3,7 @@
 
 use super::functions::{PayloadFunctions, call};
 use super::lex::TemplateError;
-use super::parse::{Base, Command, Node, Operand, Pipeline};
+use super::parse::{Command, Node, Operand, Pipeline, Term};
 use super::value::{MAX_OUTPUT, Value};
 
 /// The maximum number of syntax tree nodes that one expansion visits. The limit is needed because managers expand user-supplied templates.
@@ -17,7 +17,7 @@ pub fn run(
     root: Value,
     functions: Option<&dyn PayloadFunctions>,
 ) -> Result<String, TemplateError> {
-    let mut run = Run {
+    let mut run = Executor {
         text,
         functions,
         variables: vec![("$".to_string(), root.clone())],
@@ -29,7 +29,7 @@ pub fn run(
     Ok(run.out)
 }
 
-struct Run<'a> {
+struct Executor<'a> {
     text: &'a str,
     functions: Option<&'a dyn PayloadFunctions>,
     variables: Vec<(String, Value)>,
@@ -38,7 +38,7 @@ struct Run<'a> {
     copied: usize,
 }
 
-impl Run<'_> {
+impl Executor<'_> {
     /// Builds an error with its position. Lines count from 1 and columns from 0, as in Go's `ErrorContext`.
     fn fail(&self, at: usize, source: &std::ops::Range<usize>, reason: impl Into<String>) -> TemplateError {
         let before = &self.text[..at];
@@ -52,7 +52,7 @@ impl Run<'_> {
     }
 
     fn list(&mut self, nodes: &[Node], dot: &Value) -> Result<(), TemplateError> {
-        let known = self.variables.len();
+        let outer_len = self.variables.len();
         for node in nodes {
             self.steps += 1;
             if self.steps > MAX_STEPS || self.out.len() > MAX_OUTPUT {
@@ -60,7 +60,7 @@ impl Run<'_> {
             }
             self.node(node, dot)?;
         }
-        self.variables.truncate(known);
+        self.variables.truncate(outer_len);
         Ok(())
     }
 
@@ -79,7 +79,7 @@ impl Run<'_> {
                 then,
                 otherwise,
             } => {
-                let known = self.variables.len();
+                let outer_len = self.variables.len();
                 let value = self.pipeline(pipeline, dot)?;
                 if !value.is_true() {
                     self.list(otherwise, dot)?;
@@ -88,7 +88,7 @@ impl Run<'_> {
                 } else {
                     self.list(then, dot)?;
                 }
-                self.variables.truncate(known);
+                self.variables.truncate(outer_len);
             }
             Node::Range {
                 pipeline,
@@ -107,10 +107,10 @@ impl Run<'_> {
         otherwise: &[Node],
         dot: &Value,
     ) -> Result<(), TemplateError> {
-        let known = self.variables.len();
+        let outer_len = self.variables.len();
         let commands = self.commands(&pipeline.commands, dot)?;
         let Value::Map(map) = commands else {
-            let source = source_of(&pipeline.commands);
+            let source = source_range(&pipeline.commands);
             let text = format!("range can't iterate over {}", commands.print());
             return Err(self.fail(source.start, &source, text));
         };
@@ -128,7 +128,7 @@ impl Run<'_> {
                 _ => {}
             }
             self.list(body, &value)?;
-            self.variables.truncate(known);
+            self.variables.truncate(outer_len);
         }
         Ok(())
     }
@@ -166,7 +166,7 @@ impl Run<'_> {
         piped: Option<Value>,
     ) -> Result<Value, TemplateError> {
         let first = &command.operands[0];
-        let Base::Function(name) = &first.base else {
+        let Term::Function(name) = &first.base else {
             if piped.is_some() {
                 let word = &self.text[first.source.clone()];
                 let text = format!("can't give argument to non-function {word}");
@@ -174,7 +174,7 @@ impl Run<'_> {
             }
             return self.operand(first, dot);
         };
-        let source = source_of(std::slice::from_ref(command));
+        let source = source_range(std::slice::from_ref(command));
         let mut arguments = Vec::new();
         let mut size = piped.as_ref().map_or(0, Value::size);
         for operand in &command.operands[1..] {
@@ -184,13 +184,13 @@ impl Run<'_> {
                 return Err(self.fail(source.start, &source, "the arguments are too large"));
             }
             // `and` and `or` evaluate no more arguments than they need.
-            let decides = match name.as_str() {
+            let short_circuits = match name.as_str() {
                 "and" => !value.is_true(),
                 "or" => value.is_true(),
                 _ => false,
             };
             arguments.push(value);
-            if decides {
+            if short_circuits {
                 break;
             }
         }
@@ -202,8 +202,8 @@ impl Run<'_> {
 
     fn operand(&mut self, operand: &Operand, dot: &Value) -> Result<Value, TemplateError> {
         let value = match &operand.base {
-            Base::Dot => return self.fields(operand, dot),
-            Base::Variable(name) => {
+            Term::Dot => return self.fields(operand, dot),
+            Term::Variable(name) => {
                 let known = self.variables.iter().rev().find(|(known, _)| known == name);
                 let known = known.ok_or_else(|| {
                     self.fail(operand.at, &operand.source, format!("undefined variable: {name}"))
@@ -211,21 +211,21 @@ impl Run<'_> {
                 let value = known?.1.clone();
                 return self.fields(operand, &value);
             }
-            Base::Function(name) => {
+            Term::Function(name) => {
                 let value = call(name, Vec::new(), self.functions);
                 value.map_err(|reason| self.fail(operand.at, &operand.source, reason))?
             }
-            Base::Text(text) => Value::Text(text.clone()),
-            Base::Number(number) => Value::Number(*number),
-            Base::Bool(on) => Value::Bool(*on),
-            Base::Pipeline(inner) => self.pipeline(inner, dot)?,
+            Term::Text(text) => Value::Text(text.clone()),
+            Term::Number(number) => Value::Number(*number),
+            Term::Bool(on) => Value::Bool(*on),
+            Term::Pipeline(inner) => self.pipeline(inner, dot)?,
         };
         self.fields(operand, &value)
     }
 
     /// Resolves the operand's fields, and counts the result against the size limits. Every operand and every function result passes through here.
     fn fields(&mut self, operand: &Operand, value: &Value) -> Result<Value, TemplateError> {
-        let value = self.follow(operand, value)?;
+        let value = self.resolve_fields(operand, value)?;
         self.copied += value.size();
         if self.copied > MAX_COPIED || value.size() > MAX_OUTPUT {
             return Err(self.fail(operand.at, &operand.source, "the values are too large"));
@@ -233,7 +233,7 @@ impl Run<'_> {
         Ok(value)
     }
 
-    fn follow(&self, operand: &Operand, value: &Value) -> Result<Value, TemplateError> {
+    fn resolve_fields(&self, operand: &Operand, value: &Value) -> Result<Value, TemplateError> {
         let fail = |reason: String| self.fail(operand.at, &operand.source, reason);
         let no_field =
             |name: &str, of: &Value| fail(format!("can't evaluate field {name} in type {}", of.type_name()));
@@ -262,7 +262,7 @@ impl Run<'_> {
 }
 
 /// The byte range that the commands cover in the template's text.
-fn source_of(commands: &[Command]) -> std::ops::Range<usize> {
+fn source_range(commands: &[Command]) -> std::ops::Range<usize> {
     let operands = || commands.iter().flat_map(|command| &command.operands);
     let start = operands().next().map_or(0, |operand| operand.source.start);
     start..operands().last().map_or(start, |operand| operand.source.end)

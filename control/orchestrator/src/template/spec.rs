@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use skep_model::{ContainerSpec, Mount, ServiceSpec};
 
-use super::lex::fail;
+use super::lex::syntax_error;
 use super::value::MAX_OUTPUT;
 use super::{TemplateError, TemplateValues, expand};
 
@@ -60,7 +60,7 @@ impl Expander<'_> {
         self.growth += expanded.len().saturating_sub(text.len());
         match self.growth {
             0..=MAX_OUTPUT => Ok(expanded),
-            _ => Err(fail(
+            _ => Err(syntax_error(
                 text,
                 0,
                 "the templates of the service are too large together",
@@ -93,7 +93,7 @@ fn expand_map(
 }
 
 /// Expands the service's container spec with placeholder values for the node and the task, so that the spec can be validated. This follows swarmkit manager/controlapi/service.go `validateContainerSpec`, with one difference. Skep passes in the service's labels, while Swarm omits them and therefore rejects templates that use labels.
-pub fn on_some_node(spec: &ServiceSpec) -> Result<ContainerSpec, ExpandError> {
+pub fn expand_with_placeholders(spec: &ServiceSpec) -> Result<ContainerSpec, ExpandError> {
     let values = TemplateValues {
         service_id: "serviceid",
         service_name: "servicename",

@@ -59,7 +59,7 @@ fn a_small_template_cannot_take_much_memory() {
     let mut service = skep_model::ServiceSpec::default();
     service.task.container.env = vec![format!("A={large}{{{{$a}}}}"); 10_000];
     assert!(
-        spec::on_some_node(&service)
+        spec::expand_with_placeholders(&service)
             .unwrap_err()
             .to_string()
             .ends_with("too large together")
@@ -194,11 +194,11 @@ fn errors_of_specs_say_where_they_are() {
         "{{no template in a name}}".into(),
     ];
     container.hostname = "{{.Service.Name}}-{{.Task.Slot}}".into();
-    let container = spec::on_some_node(&spec).unwrap();
+    let container = spec::expand_with_placeholders(&spec).unwrap();
     assert_eq!(container.env[0], "Z=a");
     assert_eq!(container.hostname, "servicename-1");
     spec.task.container.env.push("B={{.X}}".into());
-    let error = spec::on_some_node(&spec).unwrap_err().to_string();
+    let error = spec::expand_with_placeholders(&spec).unwrap_err().to_string();
     assert_eq!(
         error,
         "expanding env failed: expanding env \"B={{.X}}\": template: expansion:1:2: executing \"expansion\" at <.X>: can't evaluate field X in type *template.Context"

@@ -6,7 +6,7 @@ use skep_model::*;
 
 use super::world::*;
 use crate::assign::assign;
-use crate::network::allow::{LABEL, own};
+use crate::network::allow::{LABEL, service_overrides};
 
 pub fn limited(name: &str, published: u32, mode: PublishMode, text: Option<&str>) -> ServiceSpec {
     let mut spec = service_spec(name, 1);
@@ -45,15 +45,15 @@ pub fn set_default(text: &str) -> Change {
 }
 
 /// Applies the change. The error is the reason of a refusal.
-pub fn ask(world: &mut World, change: Change) -> Result<(), String> {
-    match world.apply(change).refused {
+pub fn try_apply(world: &mut World, change: Change) -> Result<(), String> {
+    match world.apply(change).rejection {
         Some(refused) => Err(refused.message),
         None => Ok(()),
     }
 }
 
 /// Returns the client networks that may connect to the service, as node `n1` receives them.
-fn told(world: &World, service: &str) -> String {
+fn allowed_clients(world: &World, service: &str) -> String {
     let items = assign(&world.state, "n1", &BTreeSet::new());
     items.published[service]
         .allowed
@@ -74,11 +74,11 @@ fn an_update_with_an_invalid_label_is_refused() {
     let mut world = swarm();
     let mesh = PublishMode::Ingress;
     let new = create(limited("web", 80, mesh, Some("10.0.0.0/8")));
-    assert_eq!(ask(&mut world, new), Ok(()));
-    assert_eq!(own(&world.state).len(), 1);
-    assert_eq!(told(&world, "web"), "10.0.0.0/8");
+    assert_eq!(try_apply(&mut world, new), Ok(()));
+    assert_eq!(service_overrides(&world.state).len(), 1);
+    assert_eq!(allowed_clients(&world, "web"), "10.0.0.0/8");
     let odd = update(&world, limited("web", 80, mesh, Some("odd")));
-    let error = ask(&mut world, odd).unwrap_err();
+    let error = try_apply(&mut world, odd).unwrap_err();
     assert!(
         error.starts_with("invalid label skep.ingress.allow=odd: 'odd'"),
         "{error}"
@@ -94,15 +94,18 @@ fn a_services_own_label_comes_before_the_default() {
         ("own", 81, Some("fd00::/8,192.168.1.7")),
         ("plain", 82, None),
     ] {
-        assert_eq!(ask(&mut world, create(limited(name, port, mesh, label))), Ok(()));
+        assert_eq!(
+            try_apply(&mut world, create(limited(name, port, mesh, label))),
+            Ok(())
+        );
     }
-    assert_eq!(told(&world, "plain"), "");
-    assert_eq!(ask(&mut world, set_default("10.0.0.0/8")), Ok(()));
-    let all = ["free", "own", "plain"].map(|name| told(&world, name));
+    assert_eq!(allowed_clients(&world, "plain"), "");
+    assert_eq!(try_apply(&mut world, set_default("10.0.0.0/8")), Ok(()));
+    let all = ["free", "own", "plain"].map(|name| allowed_clients(&world, name));
     assert_eq!(all, ["", "192.168.1.7/32,fd00::/8", "10.0.0.0/8"]);
-    let error = ask(&mut world, set_default("lan")).unwrap_err();
+    let error = try_apply(&mut world, set_default("lan")).unwrap_err();
     assert!(error.contains("skep.ingress.allow=lan"), "{error}");
-    assert_eq!(told(&world, "plain"), "10.0.0.0/8");
+    assert_eq!(allowed_clients(&world, "plain"), "10.0.0.0/8");
 }
 
 #[test]
@@ -110,7 +113,7 @@ fn ports_of_the_host_are_limited_with_their_task() {
     let mut world = swarm();
     let host = PublishMode::Host;
     let spec = limited("db", 5432, host, Some("10.0.0.0/8"));
-    assert_eq!(ask(&mut world, create(spec.clone())), Ok(()));
+    assert_eq!(try_apply(&mut world, create(spec.clone())), Ok(()));
     world.settle();
     let allowed = |world: &World| -> Vec<String> {
         let items = assign(&world.state, "n1", &BTreeSet::new());
@@ -123,7 +126,7 @@ fn ports_of_the_host_are_limited_with_their_task() {
     assert_eq!(allowed(&world), ["10.0.0.0/8"]);
     let mut spec = spec;
     spec.endpoint.get_or_insert_default().ports[0].protocol = Protocol::Sctp as i32;
-    let error = ask(&mut world, create(spec)).unwrap_err();
+    let error = try_apply(&mut world, create(spec)).unwrap_err();
     assert!(error.contains("80/sctp"), "{error}");
 }
 
@@ -137,12 +140,12 @@ fn too_many_networks_are_refused() {
     for n in 0..64 {
         let name = format!("s{n}");
         let spec = limited(&name, 1000 + n, PublishMode::Ingress, Some(&many(n)));
-        assert_eq!(ask(&mut world, create(spec)), Ok(()), "{name}");
+        assert_eq!(try_apply(&mut world, create(spec)), Ok(()), "{name}");
     }
-    let error = ask(&mut world, set_default("10.0.0.0/8")).unwrap_err();
+    let error = try_apply(&mut world, set_default("10.0.0.0/8")).unwrap_err();
     assert!(error.contains("65537 networks, the limit is 65536"), "{error}");
     // A service can replace its allow list with another list of the same size, because the swarm's total does not grow.
     let other = limited("s1", 1001, PublishMode::Ingress, Some(&many(100)));
     let other = update(&world, other);
-    assert_eq!(ask(&mut world, other), Ok(()));
+    assert_eq!(try_apply(&mut world, other), Ok(()));
 }

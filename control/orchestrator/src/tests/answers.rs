@@ -7,7 +7,7 @@ use crate::snapshot::{decode, encode};
 
 const PROPOSER: u64 = 1 << 40;
 
-fn create(world: &World, name: &str, ticket: Ticket) -> Command {
+fn create(world: &World, name: &str, ticket: RequestId) -> Command {
     let spec = NetworkSpec {
         name: name.into(),
         ..Default::default()
@@ -18,15 +18,15 @@ fn create(world: &World, name: &str, ticket: Ticket) -> Command {
             id: name.into(),
             spec,
         })),
-        ticket: Some(ticket),
+        request_id: Some(ticket),
     }
 }
 
-fn ticket(number: u64, first_waiting: u64) -> Ticket {
-    Ticket {
+fn ticket(number: u64, first_waiting: u64) -> RequestId {
+    RequestId {
         proposer: PROPOSER,
         number,
-        first_waiting,
+        first_pending: first_waiting,
     }
 }
 
@@ -37,12 +37,12 @@ fn a_command_is_applied_once_and_answered_twice() {
     let another = create(&world, "app", ticket(2, 1));
     let index = world.state.index;
     let first = world.state.apply(index + 1, &again);
-    assert_eq!(first.refused, None);
+    assert_eq!(first.rejection, None);
     // A leader that was restored from a snapshot gives the same response.
     world.state = decode(&encode(&world.state)).unwrap();
     assert_eq!(world.state.apply(index + 2, &again), first);
     assert_eq!(world.state.index, index + 2);
-    let refused = world.state.apply(index + 3, &another).refused;
+    let refused = world.state.apply(index + 3, &another).rejection;
     assert_eq!(refused.unwrap().code(), Code::AlreadyExists);
 }
 
@@ -55,10 +55,10 @@ fn an_answer_is_kept_as_long_as_its_proposer_waits() {
     // Another proposer sends thousands of commands, and its clock is years ahead.
     for number in 2..5000 {
         index += 1;
-        let ticket = Ticket {
+        let ticket = RequestId {
             proposer: 1,
             number,
-            first_waiting: number,
+            first_pending: number,
         };
         let mut other = create(&world, "slow", ticket);
         other.now += i64::MAX / 8;
@@ -70,9 +70,9 @@ fn an_answer_is_kept_as_long_as_its_proposer_waits() {
         .state
         .apply(index + 2, &create(&world, "next", ticket(5000, 5000)));
     let remove = Change::RemoveNetwork(RemoveNetwork { id: "slow".into() });
-    assert_eq!(world.apply(remove).refused, None);
+    assert_eq!(world.apply(remove).rejection, None);
     let late = world.state.apply(world.state.index + 1, &slow);
-    assert_eq!(late.refused.unwrap().code(), Code::Unavailable);
+    assert_eq!(late.rejection.unwrap().code(), Code::Unavailable);
     assert!(
         !world.state.networks.contains_key("slow"),
         "a late copy is not applied again"
@@ -87,14 +87,14 @@ fn an_answer_is_kept_as_long_as_its_proposer_waits() {
 fn the_proposer_that_was_silent_longest_is_forgotten() {
     let mut world = World::new();
     for proposer in 1..1000 {
-        let ticket = Ticket {
+        let ticket = RequestId {
             proposer,
             number: 1,
-            first_waiting: 1,
+            first_pending: 1,
         };
         let command = create(&world, "app", ticket);
         world.state.apply(world.state.index + 1, &command);
     }
-    let known = world.state.answers.records().len();
+    let known = world.state.responses.records().len();
     assert!((100..1000).contains(&known), "{known}");
 }

@@ -259,7 +259,7 @@ fn update_bytes() {
         order: UpdateOrder::StartFirst as i32,
     };
     spec.update = Some(config);
-    spec.rollback = Some(UpdateConfig::standard());
+    spec.rollback = Some(UpdateConfig::swarm_default());
     spec.task.container.healthcheck = Some(HealthConfig {
         test: vec!["CMD".into(), "true".into()],
         interval: 1_000_000,
@@ -282,7 +282,7 @@ fn update_bytes() {
         rollback: false,
     }));
     world.plan();
-    world.obey();
+    world.run_nodes();
     world.report("web.1", TaskState::Failed);
     world.plan();
     let bytes = encode(&world.state);
@@ -338,7 +338,8 @@ fn cron_bytes() {
     world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
     let start = world.log.len();
     let mut spec = service_spec("dump", 0);
-    spec.labels.insert(cron::SCHEDULE.into(), "@every 60s".into());
+    spec.labels
+        .insert(cron::SCHEDULE_LABEL.into(), "@every 60s".into());
     world.apply(Change::CreateService(CreateService {
         id: "dump".into(),
         spec,
@@ -389,7 +390,7 @@ fn item_bytes() {
     assert!(items[0].peers["n1"].tunnel_keys.len() == 1 && items[1].networks["app"].encrypted);
     let lines = items.map(|items| {
         let bytes = items.encode_to_vec();
-        assert_eq!(Items::decode(bytes.as_slice()).unwrap(), items);
+        assert_eq!(Assignments::decode(bytes.as_slice()).unwrap(), items);
         hex(&bytes)
     });
     insta::assert_snapshot!(lines.join("\n\n"));

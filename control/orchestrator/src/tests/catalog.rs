@@ -14,32 +14,37 @@ use crate::network::encryption;
 use crate::state::ClusterState;
 
 /// Returns the changes as a node decodes them from the network.
-pub fn received(changes: &ItemChanges) -> ItemChanges {
+pub fn received(changes: &AssignmentChanges) -> AssignmentChanges {
     let bytes = changes.encode_to_vec();
     assert_eq!(bytes.len(), changes.encoded_len());
-    ItemChanges::decode(&bytes[..]).unwrap()
+    AssignmentChanges::decode(&bytes[..]).unwrap()
 }
 
 /// A catalog, and the assignments that each node has received from it.
 #[derive(Default)]
 pub struct Followers {
     catalog: Catalog,
-    nodes: BTreeMap<String, (View, Items)>,
+    nodes: BTreeMap<String, (View, Assignments)>,
 }
 
 impl Followers {
     /// Sends a node its changes as the leader does, and returns the node's assignments. Also checks that nothing needless was sent.
-    pub fn tell(&mut self, state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Items {
-        self.catalog.follow(state);
-        self.catalog.release(released);
+    pub fn sync_node(
+        &mut self,
+        state: &ClusterState,
+        node_id: &str,
+        released: &BTreeSet<String>,
+    ) -> Assignments {
+        self.catalog.sync(state);
+        self.catalog.set_released(released);
         let withdrawn = state.tasks.values().filter(|task| is_withdrawn(task));
         assert!(self.catalog.withdrawn().keys().eq(withdrawn.map(|task| &task.id)));
         let (view, items) = self.nodes.entry(node_id.to_string()).or_default();
-        let mut changes = ItemChanges::default();
+        let mut changes = AssignmentChanges::default();
         if !self.catalog.is_current(node_id, view) {
             let next = self.catalog.view(node_id);
             changes = received(&view.changes_to(&next));
-            if let Some(kept) = self.catalog.kept_peers(&view.peers_digest()) {
+            if let Some(kept) = self.catalog.cached_peers(&view.peers_digest()) {
                 let mut resumed = items.kept_peers();
                 resumed.apply(&received(&kept.changes_to(&next)));
                 assert_eq!(
@@ -75,7 +80,8 @@ fn items_follow_the_other_objects_that_they_depend_on() {
         name: "app".into(),
         ..NetworkSpec::default()
     };
-    spec.options.insert(encryption::OPTION.into(), String::new());
+    spec.options
+        .insert(encryption::ENCRYPTED_OPTION.into(), String::new());
     world.apply(Change::CreateNetwork(CreateNetwork {
         id: "app".into(),
         spec,
@@ -117,10 +123,10 @@ fn items_follow_the_other_objects_that_they_depend_on() {
         &|state| drop(state.tasks.remove("other")),
     ];
     let mut followers = Followers::default();
-    let mut items = followers.tell(&state, "n1", &BTreeSet::new());
+    let mut items = followers.sync_node(&state, "n1", &BTreeSet::new());
     for (number, step) in steps.into_iter().enumerate() {
         step(&mut state);
-        let before = std::mem::replace(&mut items, followers.tell(&state, "n1", &BTreeSet::new()));
+        let before = std::mem::replace(&mut items, followers.sync_node(&state, "n1", &BTreeSet::new()));
         assert_ne!(before, items, "step {number}");
     }
 }

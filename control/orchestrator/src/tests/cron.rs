@@ -4,14 +4,14 @@ use proptest::prelude::*;
 use skep_model::*;
 
 use super::world::*;
-use crate::cron::{ADOPTS, SCHEDULE};
-use crate::plan::{Plan, Rest};
+use crate::cron::{SCHEDULE_LABEL, SWARM_CRONJOB_LABEL};
+use crate::plan::{Plan, SkipCache};
 
-const DEATHS: usize = 100;
+const LEADER_FAILURES: usize = 100;
 
 /// A leader dies just as a run is due. This says what happens to the leader's last plan.
 #[derive(Clone, Copy, Debug)]
-enum Fate {
+enum PlanOutcome {
     Lost,
     /// The plan is committed before the next leader plans.
     Committed,
@@ -21,10 +21,15 @@ enum Fate {
     Torn,
 }
 
-fn fates() -> impl Strategy<Value = Vec<(Fate, i64)>> {
-    let fate = prop::sample::select(vec![Fate::Lost, Fate::Committed, Fate::Late, Fate::Torn]);
+fn plan_outcomes() -> impl Strategy<Value = Vec<(PlanOutcome, i64)>> {
+    let fate = prop::sample::select(vec![
+        PlanOutcome::Lost,
+        PlanOutcome::Committed,
+        PlanOutcome::Late,
+        PlanOutcome::Torn,
+    ]);
     // The managers' clocks differ by a few seconds.
-    prop::collection::vec((fate, -3i64..=3), DEATHS)
+    prop::collection::vec((fate, -3i64..=3), LEADER_FAILURES)
 }
 
 fn commit(world: &mut World, plan: &Plan, entries: usize) {
@@ -34,17 +39,17 @@ fn commit(world: &mut World, plan: &Plan, entries: usize) {
 }
 
 /// Kills the leader. `ahead` is the offset of the next leader's clock, in seconds.
-fn die(world: &mut World, fate: Fate, ahead: i64) {
+fn kill_leader(world: &mut World, fate: PlanOutcome, ahead: i64) {
     let old = world.next_plan();
     match fate {
-        Fate::Committed => commit(world, &old, usize::MAX),
-        Fate::Torn => commit(world, &old, 1),
-        Fate::Lost | Fate::Late => {}
+        PlanOutcome::Committed => commit(world, &old, usize::MAX),
+        PlanOutcome::Torn => commit(world, &old, 1),
+        PlanOutcome::Lost | PlanOutcome::Late => {}
     }
-    world.rest = Rest::default();
+    world.rest = SkipCache::default();
     world.now += ahead * SECOND;
     let new = world.next_plan();
-    if matches!(fate, Fate::Late) {
+    if matches!(fate, PlanOutcome::Late) {
         commit(world, &old, usize::MAX);
     }
     commit(world, &new, usize::MAX);
@@ -55,27 +60,27 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 8, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_tick_has_one_run_though_a_hundred_leaders_die(fates in fates()) {
+    fn every_tick_has_one_run_though_a_hundred_leaders_die(fates in plan_outcomes()) {
         let mut world = World::new();
         world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
         let mut spec = service_spec("job", 0);
-        spec.labels.insert(SCHEDULE.to_string(), "* * * * *".to_string());
+        spec.labels.insert(SCHEDULE_LABEL.to_string(), "* * * * *".to_string());
         spec.labels.insert("skep.cron.history".to_string(), "200".to_string());
         world.apply(Change::CreateService(CreateService { id: "job".into(), spec }));
         let first = world.settle().expect("it has a next run");
         let mut started = 0;
         for (number, (fate, ahead)) in fates.into_iter().enumerate() {
             world.now = first + i64::try_from(number).unwrap() * 60 * SECOND;
-            die(&mut world, fate, ahead);
+            kill_leader(&mut world, fate, ahead);
             world.settle();
             started += world.state.tasks.values().filter(|task| task.status.state == TaskState::Running as i32).count();
             world.report("job.1", TaskState::Complete);
             world.settle();
         }
-        prop_assert_eq!(started, DEATHS);
+        prop_assert_eq!(started, LEADER_FAILURES);
         let runs = &world.state.services["job"].cron.as_ref().unwrap().runs;
         let ticks: Vec<Timestamp> = runs.iter().map(|run| run.tick).collect();
-        let expected: Vec<Timestamp> = (0..DEATHS).map(|n| first + i64::try_from(n).unwrap() * 60 * SECOND).collect();
+        let expected: Vec<Timestamp> = (0..LEADER_FAILURES).map(|n| first + i64::try_from(n).unwrap() * 60 * SECOND).collect();
         prop_assert_eq!(ticks, expected);
         prop_assert!(runs.iter().all(|run| run.state() == RunState::Complete));
     }
@@ -93,19 +98,20 @@ fn jobs_are_started_by_the_swarm_or_by_swarm_cronjob() {
         })
     };
     let mut spec = ClusterSpec::default();
-    spec.labels.insert(ADOPTS.to_string(), "on".to_string());
+    spec.labels
+        .insert(SWARM_CRONJOB_LABEL.to_string(), "on".to_string());
     let switch = Change::UpdateCluster(UpdateCluster {
         spec: Some(spec),
         ..Default::default()
     });
-    assert_eq!(world.apply(create()).refused, None);
-    let refused = world.apply(switch.clone()).refused.unwrap();
+    assert_eq!(world.apply(create()).rejection, None);
+    let refused = world.apply(switch.clone()).rejection.unwrap();
     assert!(
         refused.message.contains("docker service rm cronjob"),
         "{refused:?}"
     );
     world.apply(Change::RemoveService(RemoveService { id: "cronjob".into() }));
-    assert_eq!(world.apply(switch).refused, None);
-    let refused = world.apply(create()).refused.unwrap();
+    assert_eq!(world.apply(switch).rejection, None);
+    let refused = world.apply(create()).rejection.unwrap();
     assert!(refused.message.contains("skep cron off"), "{refused:?}");
 }

@@ -6,7 +6,7 @@ use skep_model::*;
 
 use super::world::*;
 use crate::assign::assign;
-use crate::network::encryption::{LABEL, OPTION, plain_networks};
+use crate::network::encryption::{ENCRYPTED_OPTION, LABEL, unencrypted_networks};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -36,11 +36,12 @@ fn make_network(world: &mut World, id: &str, encrypted: bool) {
         ..Default::default()
     };
     if encrypted {
-        spec.options.insert(OPTION.to_string(), "false".to_string());
+        spec.options
+            .insert(ENCRYPTED_OPTION.to_string(), "false".to_string());
     }
     let id = id.to_string();
     let applied = world.apply(Change::CreateNetwork(CreateNetwork { id, spec }));
-    assert_eq!(applied.refused, None);
+    assert_eq!(applied.rejection, None);
 }
 
 /// Starts one task on each of the given nodes.
@@ -117,23 +118,23 @@ fn a_swarm_that_always_encrypts_does_so_everywhere_and_for_as_long() {
             .expect("its network")
             .encrypted
     };
-    let refused = encrypt(&mut world, Some("sometimes")).refused.unwrap().message;
+    let refused = encrypt(&mut world, Some("sometimes")).rejection.unwrap().message;
     assert_eq!(
         refused,
         "invalid label skep.network.encrypt=sometimes: expected always"
     );
     assert_eq!(partners(&world, "n1"), [""; 0]);
-    assert_eq!(plain_networks(&world.state), ["ingress", "plain"]);
+    assert_eq!(unencrypted_networks(&world.state), ["ingress", "plain"]);
     assert!(!is_encrypted(&world));
 
-    assert_eq!(encrypt(&mut world, Some("always")).refused, None);
+    assert_eq!(encrypt(&mut world, Some("always")).rejection, None);
     // Any node may receive packets of the routing mesh, so n1 gets the keys of all nodes.
     assert_eq!(partners(&world, "n1"), ["n2", "n3"]);
-    assert_eq!(plain_networks(&world.state), [""; 0]);
+    assert_eq!(unencrypted_networks(&world.state), [""; 0]);
     assert!(is_encrypted(&world));
 
     encrypt(&mut world, None);
     assert_eq!(partners(&world, "n1"), [""; 0]);
-    assert_eq!(plain_networks(&world.state), ["ingress", "plain"]);
+    assert_eq!(unencrypted_networks(&world.state), ["ingress", "plain"]);
     assert!(!is_encrypted(&world));
 }

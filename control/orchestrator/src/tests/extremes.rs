@@ -27,14 +27,14 @@ fn world() -> World {
     assert_eq!(
         world
             .apply(Change::CreateNode(CreateNode { node: node("n1") }))
-            .refused,
+            .rejection,
         None
     );
     world
 }
 
 fn refusal(change: &Change) -> String {
-    check::change(change).unwrap_err().message
+    check::validate_change(change).unwrap_err().message
 }
 
 #[test]
@@ -98,7 +98,10 @@ fn a_node_that_claims_the_end_of_ipv6_does_not_keep_a_network_from_its_subnet() 
 
 #[test]
 fn a_service_cannot_want_more_than_managers_can_hold() {
-    assert_eq!(check::change(&create(service_spec("web", MAX_TASKS))), Ok(()));
+    assert_eq!(
+        check::validate_change(&create(service_spec("web", MAX_TASKS))),
+        Ok(())
+    );
     assert_eq!(
         refusal(&create(service_spec("web", MAX_TASKS + 1))),
         "the service asks for 100001 tasks at a time, and the limit is 100000"
@@ -115,7 +118,10 @@ fn a_service_cannot_want_more_than_managers_can_hold() {
         })),
         ..service_spec("job", 0)
     };
-    assert!(check::change(&create(job(10))).is_ok() && check::change(&create(job(1 << 40))).is_err());
+    assert!(
+        check::validate_change(&create(job(10))).is_ok()
+            && check::validate_change(&create(job(1 << 40))).is_err()
+    );
     let mut large = service_spec("web", 1000);
     large.task.container.args = vec!["a".repeat(1 << 20)];
     assert!(refusal(&create(large)).ends_with("allows 255"));
@@ -135,7 +141,7 @@ fn a_worker_cannot_write_much_to_the_log() {
     };
     assert!(refusal(&Change::CreateAttachment(attachment)).contains("too large"));
     let reports = ReportTasks {
-        node_id: "a".repeat(MAX_MESSAGE - 20),
+        node_id: "a".repeat(MAX_MESSAGE_SIZE - 20),
         reports: Vec::new(),
     };
     assert!(refusal(&Change::ReportTasks(reports)).contains("too large"));
@@ -148,7 +154,7 @@ fn a_worker_cannot_write_much_to_the_log() {
         }),
         ..Default::default()
     };
-    size::clip_status(&mut status);
+    size::truncate_status(&mut status);
     assert_eq!((status.state(), &status.container), (TaskState::Failed, &None));
     assert!(status.err.len() <= 16 << 10 && status.err.ends_with("é [...]"));
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use crate::gateway::{IMAGE, STRICT, bindings, routed, routes};
+use crate::gateway::{IMAGE, STRICT_LABEL, bindings, required_networks, routes};
 use crate::state::ClusterState;
 use crate::table::Edit;
 
@@ -17,7 +17,7 @@ fn swarm() -> ClusterState {
         cluster: Some(Arc::default()),
         ..ClusterState::default()
     };
-    add(&mut state, "gate", &[], &[(STRICT, "false")])
+    add(&mut state, "gate", &[], &[(STRICT_LABEL, "false")])
         .spec
         .task
         .container
@@ -61,7 +61,7 @@ fn add<'a>(
 }
 
 /// Gives a service a `forwardAuth` middleware that calls `host`. Returns what `host` resolves to.
-fn ask(state: &mut ClusterState, service: &str, host: &str) -> String {
+fn resolve_auth_host(state: &mut ClusterState, service: &str, host: &str) -> String {
     let key = "traefik.http.middlewares.auth.forwardAuth.address";
     state
         .services
@@ -76,8 +76,8 @@ fn ask(state: &mut ClusterState, service: &str, host: &str) -> String {
         None => &items.gateways[service].hosts,
     };
     match hosts.get(&host.to_lowercase()) {
-        Some(host) if host.obstacle.is_empty() => format!("{} on {}", host.ids.join(","), host.network_id),
-        Some(host) => host.obstacle.clone(),
+        Some(host) if host.error.is_empty() => format!("{} on {}", host.ids.join(","), host.network_id),
+        Some(host) => host.error.clone(),
         None => "outside".into(),
     }
 }
@@ -92,15 +92,25 @@ fn a_name_belongs_to_the_networks_and_the_stack_of_its_label() {
     add(state, "c_web", &["public"], &[ROUTER]);
     add(state, "d_web", &["d_back"], &[ROUTER]);
     for form in ["Auth", "tasks.auth", "auth.public", "a_auth", "auth."] {
-        assert_eq!(ask(state, "a_web", form), "a_auth on public", "{form}");
+        assert_eq!(
+            resolve_auth_host(state, "a_web", form),
+            "a_auth on public",
+            "{form}"
+        );
     }
-    assert_eq!(ask(state, "c_web", "auth"), "a_auth on public");
-    assert_eq!(ask(state, "b_web", "auth"), "b_auth on b_back");
-    assert_eq!(Vec::from_iter(routed(state)), ["b_back", "d_back", "public"]);
-    assert!(ask(state, "d_web", "auth").starts_with("no network of service d_web has the name `auth`"));
+    assert_eq!(resolve_auth_host(state, "c_web", "auth"), "a_auth on public");
+    assert_eq!(resolve_auth_host(state, "b_web", "auth"), "b_auth on b_back");
+    assert_eq!(
+        Vec::from_iter(required_networks(state)),
+        ["b_back", "d_back", "public"]
+    );
+    assert!(
+        resolve_auth_host(state, "d_web", "auth")
+            .starts_with("no network of service d_web has the name `auth`")
+    );
     add(state, "e_auth", &["public"], &[]);
-    assert!(ask(state, "c_web", "auth").contains("is ambiguous: it can mean a_auth or e_auth"));
-    assert_eq!(ask(state, "a_web", "auth"), "a_auth on public");
+    assert!(resolve_auth_host(state, "c_web", "auth").contains("is ambiguous: it can mean a_auth or e_auth"));
+    assert_eq!(resolve_auth_host(state, "a_web", "auth"), "a_auth on public");
 }
 
 #[test]
@@ -109,11 +119,11 @@ fn no_other_stack_captures_a_name_outside_of_the_swarm() {
     add(state, "a_web", &["a_back"], &[ROUTER]);
     add(state, "b_login.example.com", &["b_back"], &[]);
     for name in ["login.example.com", "192.0.2.1", "nas"] {
-        assert_eq!(ask(state, "a_web", name), "outside");
+        assert_eq!(resolve_auth_host(state, "a_web", name), "outside");
     }
     // `b_web` has a route, so the gateway joins `b_back`. The name now also resolves to a service there.
     add(state, "b_web", &["b_back"], &[ROUTER]);
-    assert!(ask(state, "a_web", "login.example.com").contains("is ambiguous"));
+    assert!(resolve_auth_host(state, "a_web", "login.example.com").contains("is ambiguous"));
     // Another stack cannot hijack the name by sharing a network with the caller, or by naming a network after the domain.
     add(state, "b_sso.example.com", &["a_back"], &[ROUTER]);
     add(state, "b_id", &["example.com"], &[ROUTER]);
@@ -125,12 +135,12 @@ fn no_other_stack_captures_a_name_outside_of_the_swarm() {
             "id.example.com",
             "idp.example.com",
         ] {
-            let meant = ask(state, asker, name);
+            let meant = resolve_auth_host(state, asker, name);
             assert!(meant.contains("outside of the swarm"), "{asker}: {meant}");
         }
     }
     assert_eq!(
-        ask(state, "b_web", "login.example.com"),
+        resolve_auth_host(state, "b_web", "login.example.com"),
         "b_login.example.com on b_back"
     );
 }
@@ -140,23 +150,29 @@ fn the_full_name_of_a_service_means_that_service() {
     let state = &mut swarm();
     add(state, "a_web", &["public"], &[("traefik.enable", "true")]);
     add(state, "sso_auth", &["sso_back"], &[]);
-    assert_eq!(ask(state, "a_web", "sso_auth"), "sso_auth on sso_back");
-    assert!(routed(state).contains("sso_back"));
+    assert_eq!(
+        resolve_auth_host(state, "a_web", "sso_auth"),
+        "sso_auth on sso_back"
+    );
+    assert!(required_networks(state).contains("sso_back"));
     // A service of stack `b` has the alias `sso_auth`, which is also the full name of another service.
     add(state, "b_sso_auth", &["public"], &[]);
     for asker in ["a_web", "gate"] {
-        assert_eq!(ask(state, asker, "tasks.sso_auth"), "sso_auth on sso_back");
+        assert_eq!(
+            resolve_auth_host(state, asker, "tasks.sso_auth"),
+            "sso_auth on sso_back"
+        );
     }
     add(state, "sso_auth", &["public"], &[]);
     for name in ["sso_auth", "sso_auth.public"] {
-        assert_eq!(ask(state, "a_web", name), "sso_auth on public");
+        assert_eq!(resolve_auth_host(state, "a_web", name), "sso_auth on public");
     }
     // `auth` must not resolve to a service outside the stack, because the stack's own `auth` may be deployed a moment later.
     add(state, "auth", &["other"], &[]);
     add(state, "c_web", &["c_back"], &[ROUTER]);
-    assert!(ask(state, "c_web", "auth").starts_with("no network of service c_web"));
+    assert!(resolve_auth_host(state, "c_web", "auth").starts_with("no network of service c_web"));
     add(state, "c_auth", &["c_back"], &[]);
-    assert_eq!(ask(state, "c_web", "auth"), "c_auth on c_back");
+    assert_eq!(resolve_auth_host(state, "c_web", "auth"), "c_auth on c_back");
 }
 
 #[test]
@@ -164,11 +180,11 @@ fn the_gateway_s_own_labels_name_any_service_in_full() {
     let state = &mut swarm();
     add(state, "a_auth", &["a_back"], &[ROUTER]);
     add(state, "b_auth", &["b_back"], &[]);
-    assert_eq!(ask(state, "gate", "auth"), "a_auth on a_back");
-    assert_eq!(ask(state, "gate", "b_auth"), "b_auth on b_back");
-    assert!(routed(state).contains("b_back"));
+    assert_eq!(resolve_auth_host(state, "gate", "auth"), "a_auth on a_back");
+    assert_eq!(resolve_auth_host(state, "gate", "b_auth"), "b_auth on b_back");
+    assert!(required_networks(state).contains("b_back"));
     add(state, "b_web", &["b_back"], &[ROUTER]);
-    assert!(ask(state, "gate", "auth").contains("is ambiguous"));
+    assert!(resolve_auth_host(state, "gate", "auth").contains("is ambiguous"));
 }
 
 #[test]
@@ -182,8 +198,8 @@ fn a_router_is_enough_only_where_the_gateway_says_so() {
             &[ROUTER, ("traefik.enable", "false")],
         );
         add(&mut state, "c", &["enabled"], &[("traefik.enable", "1")]);
-        let is_told = routes(&state).gateways["gate"].labels.contains_key(STRICT);
-        (Vec::from_iter(routed(&state)).join(" "), is_told)
+        let is_told = routes(&state).gateways["gate"].labels.contains_key(STRICT_LABEL);
+        (Vec::from_iter(required_networks(&state)).join(" "), is_told)
     };
     assert_eq!(networks(swarm()), ("enabled implied".into(), true));
     let mut unlabelled = swarm();
@@ -195,7 +211,7 @@ fn a_router_is_enough_only_where_the_gateway_says_so() {
 fn a_route_to_the_host_never_leads_into_the_mesh() {
     let state = &mut swarm();
     add(state, "plex", &[HOST], &[("skep.http.port", "80")]);
-    let obstacle = |state: &ClusterState| routes(state).exposed["plex"].on_host.clone().unwrap().obstacle;
+    let obstacle = |state: &ClusterState| routes(state).exposed["plex"].on_host.clone().unwrap().error;
     assert_eq!(obstacle(state), "");
     state.services.edit("gate").unwrap().ports = vec![PortConfig {
         published_port: 80,
@@ -211,17 +227,20 @@ fn a_host_name_stays_bound_to_its_stack() {
         add(state, "b_auth", &["public"], &[]);
         let deploy = |state: &mut ClusterState, name: &str, host: &str| {
             add(state, name, &["public"], &[ROUTER]);
-            ask(state, name, host);
+            resolve_auth_host(state, name, host);
             bindings::update(state, name);
-            ask(state, name, host)
+            resolve_auth_host(state, name, host)
         };
         deploy(state, "a_web", host);
         for _ in 0..2 {
             add(state, "a_auth", &["public"], &[]);
             bindings::update(state, "a_auth");
-            assert_eq!(ask(state, "a_web", host), "a_auth on public");
+            assert_eq!(resolve_auth_host(state, "a_web", host), "a_auth on public");
             state.services.remove("a_auth");
-            assert!(ask(state, "a_web", host).contains("which is gone"), "{host}");
+            assert!(
+                resolve_auth_host(state, "a_web", host).contains("which is gone"),
+                "{host}"
+            );
         }
         assert!(deploy(state, "a_new", host).contains("which is gone"), "{host}");
         assert_eq!(deploy(state, "a_web", "b_auth"), "b_auth on public");

@@ -28,7 +28,7 @@ struct Leader {
 
 impl Leader {
     /// Each stack has a network and a service.
-    fn of(nodes: usize, stacks: usize) -> Leader {
+    fn new(nodes: usize, stacks: usize) -> Leader {
         let mut leader = Leader {
             world: World::new(),
             catalog: Catalog::default(),
@@ -58,7 +58,7 @@ impl Leader {
 
     fn apply(&mut self, change: Change) {
         assert_eq!(
-            self.count("apply", |leader| leader.world.apply(change)).refused,
+            self.count("apply", |leader| leader.world.apply(change)).rejection,
             None
         );
     }
@@ -74,7 +74,7 @@ impl Leader {
                     id: name.into(),
                     spec
                 }))
-                .refused,
+                .rejection,
             None
         );
     }
@@ -106,13 +106,13 @@ impl Leader {
             format!("t{next_id:06}")
         };
         let plan = plan(state, *now, &mut new_id, failures, rest);
-        rest.begin(Arc::new(state.clone()), &plan);
+        rest.record(Arc::new(state.clone()), &plan);
         plan.changes()
     }
 
     /// Returns the reports of the nodes.
     fn dispatch(&mut self) -> Vec<Change> {
-        self.catalog.follow(&self.world.state);
+        self.catalog.sync(&self.world.state);
         let mut changes = Vec::new();
         for node_id in self.world.state.nodes.keys() {
             let view = self.views.entry(node_id.clone()).or_default();
@@ -176,7 +176,7 @@ impl Leader {
 #[test]
 fn the_work_for_one_service_does_not_grow_with_the_other_services() {
     let work = |stacks: usize| {
-        let mut leader = Leader::of(NODES, stacks);
+        let mut leader = Leader::new(NODES, stacks);
         for number in 0..NODES {
             leader
                 .world
@@ -187,10 +187,10 @@ fn the_work_for_one_service_does_not_grow_with_the_other_services() {
         }
         let World { state, now, .. } = &mut leader.world;
         for task in state.tasks.clone().values() {
-            state.rest(
+            state.quarantine(
                 &task.networks[0].network_id,
                 task.networks[0].addresses[0],
-                Rested::free(*now),
+                Quarantine::free(*now),
             );
         }
         leader.settle();
@@ -205,7 +205,7 @@ fn the_work_for_one_service_does_not_grow_with_the_other_services() {
 
 #[test]
 fn a_service_rests_although_the_plans_for_other_services_never_end() {
-    let mut leader = Leader::of(NODES, 0);
+    let mut leader = Leader::new(NODES, 0);
     for number in 0..300 {
         let id = format!("idle{number}");
         leader.apply(Change::CreateService(CreateService {
@@ -227,11 +227,11 @@ fn a_service_rests_although_the_plans_for_other_services_never_end() {
 
 #[test]
 fn counting_the_tasks_of_all_services_reads_each_task_once() {
-    let mut leader = Leader::of(NODES, 30);
+    let mut leader = Leader::new(NODES, 30);
     leader.count("count", |leader| overview::services(&leader.world.state).len());
     for counted in overview::services(&leader.world.state) {
         assert_eq!(
-            overview::ServiceStatus::of(&leader.world.state, counted.service),
+            overview::ServiceStatus::new(&leader.world.state, counted.service),
             counted.status
         );
     }
@@ -240,7 +240,7 @@ fn counting_the_tasks_of_all_services_reads_each_task_once() {
 
 #[test]
 fn the_tasks_of_a_service_share_their_spec_also_after_a_snapshot() {
-    let state = Leader::of(NODES, 3).world.state;
+    let state = Leader::new(NODES, 3).world.state;
     let restored = snapshot::decode(&snapshot::encode(&state)).unwrap();
     for state in [state, restored] {
         let places = state
@@ -253,13 +253,14 @@ fn the_tasks_of_a_service_share_their_spec_also_after_a_snapshot() {
 
 #[test]
 fn planning_one_service_does_not_read_all_nodes() {
-    let [small, large] = [NODES, 20 * NODES].map(|nodes| Leader::of(nodes, 0).work_for_one_service()["plan"]);
+    let [small, large] =
+        [NODES, 20 * NODES].map(|nodes| Leader::new(nodes, 0).work_for_one_service()["plan"]);
     assert!(large < small * 5 / 4, "{small} and {large}");
 }
 
 #[test]
 fn a_new_node_does_not_make_the_planners_read_the_tasks_of_other_nodes() {
-    let mut leader = Leader::of(NODES, 30);
+    let mut leader = Leader::new(NODES, 30);
     leader.apply(Change::CreateNode(CreateNode { node: node("new") }));
     leader.settle();
     assert!(leader.work["plan"] < 30 * REPLICAS / 4, "{:?}", leader.work);
@@ -267,19 +268,19 @@ fn a_new_node_does_not_make_the_planners_read_the_tasks_of_other_nodes() {
 
 #[test]
 fn the_gateway_and_ingress_addresses_read_no_tasks_of_other_services() {
-    let mut leader = Leader::of(NODES, 30);
+    let mut leader = Leader::new(NODES, 30);
     leader.count("read", |leader| {
         let state = &leader.world.state;
-        assert!(gateway::routed(state).is_empty() && gateway::items(state).is_empty());
-        assert!(gateway::is_inhabited(state, "s0"));
-        ingress::Behind::read(state);
+        assert!(gateway::required_networks(state).is_empty() && gateway::assignments(state).is_empty());
+        assert!(gateway::is_network_in_use(state, "s0"));
+        ingress::ServiceIndex::new(state);
     });
     assert!(leader.work["read"] < 30 * REPLICAS, "{:?}", leader.work);
 }
 
 #[test]
 fn a_new_network_does_not_read_all_nodes_and_networks() {
-    let mut leader = Leader::of(200, 0);
+    let mut leader = Leader::new(200, 0);
     (0..200).for_each(|number| leader.create_network(&format!("s{number}")));
     leader.count("create", |leader| leader.create_network("z"));
     assert!(leader.work["create"] < 50, "{:?}", leader.work);

@@ -31,7 +31,7 @@ fn add(world: &mut World, n: usize) {
             ..Default::default()
         },
     }));
-    assert_eq!(applied.refused, None);
+    assert_eq!(applied.rejection, None);
 }
 
 fn set_state(world: &mut World, id: &str, state: NodeState) {
@@ -47,7 +47,7 @@ fn name(world: &World, index: u32) -> String {
     node.map(|n| n.id.clone()).expect("an owner that is no node")
 }
 
-fn firsts(world: &World) -> BTreeMap<String, String> {
+fn preferred_nodes(world: &World) -> BTreeMap<String, String> {
     let first = |a: &IngressAddress| Some((a.id.clone(), name(world, *a.owners.first()?)));
     world
         .state
@@ -59,7 +59,7 @@ fn firsts(world: &World) -> BTreeMap<String, String> {
 
 /// Counts the ingress addresses on each of `nodes`, and returns the highest and the lowest count.
 fn extremes(world: &World, nodes: &[String]) -> (usize, usize) {
-    let firsts = firsts(world);
+    let firsts = preferred_nodes(world);
     let count = |node: &String| firsts.values().filter(|first| *first == node).count();
     let counts: Vec<usize> = nodes.iter().map(count).collect();
     let (most, least) = (counts.iter().max(), counts.iter().min());
@@ -90,11 +90,11 @@ proptest! {
         let mut world = swarm(nodes, addresses);
         for (index, up) in falls {
             let id = format!("n{:02}", index.index(nodes));
-            let before = firsts(&world);
+            let before = preferred_nodes(&world);
             set_state(&mut world, &id, if up { NodeState::Ready } else { NodeState::Down });
             world.plan();
             let living = living(&world);
-            let after = firsts(&world);
+            let after = preferred_nodes(&world);
             if living.is_empty() {
                 prop_assert_eq!(before, after, "with nobody in reach, something moved");
                 continue;
@@ -131,7 +131,7 @@ proptest! {
         set_state(&mut world, &dead, NodeState::Down);
         world.plan();
         if even {
-            prop_assert_eq!(firsts(&world), heirs);
+            prop_assert_eq!(preferred_nodes(&world), heirs);
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use skep_model::*;
 
 use super::world::*;
-use crate::newcomers::{PATIENCE, overdue};
+use crate::newcomers::{FIRST_SESSION_TIMEOUT, overdue};
 
 fn create_token(world: &mut World, id: &str, expires_at: Timestamp, uses_left: Option<u32>) -> Applied {
     world.apply(Change::CreateJoinToken(CreateJoinToken {
@@ -28,8 +28,8 @@ fn joins(world: &mut World, id: &str, token: &str) -> bool {
     };
     let before = world.state.last_node_index;
     let applied = world.apply(Change::CreateNode(CreateNode { node }));
-    assert_eq!(applied.refused.is_none(), world.state.last_node_index > before);
-    applied.refused.is_none()
+    assert_eq!(applied.rejection.is_none(), world.state.last_node_index > before);
+    applied.rejection.is_none()
 }
 
 #[test]
@@ -62,8 +62,8 @@ fn a_token_ends_at_its_time_or_when_it_is_removed() {
     assert!(!joins(&mut world, "n2", "short"));
     assert!(joins(&mut world, "n3", "long"));
     let remove = |id: &str| Change::RemoveJoinToken(RemoveJoinToken { id: id.into() });
-    assert!(world.apply(remove("long")).refused.is_none());
-    assert!(world.apply(remove("long")).refused.is_some());
+    assert!(world.apply(remove("long")).rejection.is_none());
+    assert!(world.apply(remove("long")).rejection.is_some());
     assert!(!joins(&mut world, "n4", "long"));
 }
 
@@ -88,7 +88,7 @@ fn a_new_root_ends_all_tokens() {
         ca_cert: "new".into(),
         ..Default::default()
     };
-    assert_eq!(world.apply(Change::FinishRootRotation(finish)).refused, None);
+    assert_eq!(world.apply(Change::FinishRootRotation(finish)).rejection, None);
     assert!(!joins(&mut world, "n1", "t"), "it names the old root");
 }
 
@@ -107,12 +107,12 @@ fn nodes_that_never_came_are_removed_after_an_hour_whoever_leads() {
     }
     report(&mut world, "real", NodeState::Ready);
     // The one-hour timeout does not start at the join, because the manager that admitted the node may have a different clock.
-    world.now += 5 * PATIENCE;
+    world.now += 5 * FIRST_SESSION_TIMEOUT;
     assert_eq!(overdue(&world.state, &BTreeSet::new(), world.now).count(), 0);
     for id in ["fake", "real"] {
         report(&mut world, id, NodeState::Down);
     }
-    world.now += PATIENCE - SECOND;
+    world.now += FIRST_SESSION_TIMEOUT - SECOND;
     assert_eq!(overdue(&world.state, &BTreeSet::new(), world.now).count(), 0);
     // A second leader also reports the node as down. This does not restart the one-hour timeout.
     report(&mut world, "fake", NodeState::Down);
@@ -136,7 +136,7 @@ fn a_manager_in_raft_stays_whatever_its_agent_does() {
         state: Some(NodeState::Down as i32),
         ..Default::default()
     }));
-    world.now += PATIENCE;
+    world.now += FIRST_SESSION_TIMEOUT;
     let overdue = |members: &[u64]| {
         let members = members.iter().copied().collect();
         overdue(&world.state, &members, world.now).count()
@@ -153,7 +153,7 @@ fn a_swarm_has_one_address_family_between_its_nodes() {
             data_path_address: data_path.into(),
             ..node(id)
         };
-        world.apply(Change::CreateNode(CreateNode { node })).refused
+        world.apply(Change::CreateNode(CreateNode { node })).rejection
     };
     assert_eq!(join("n1", "2001:db8::1", ""), None);
     assert!(

@@ -63,7 +63,7 @@ type Disk = BTreeMap<String, u64>;
 
 #[derive(Default)]
 struct Host {
-    items: Items,
+    items: Assignments,
     /// The volumes of each running container, by task id.
     running: BTreeMap<String, Vec<String>>,
     ended: BTreeSet<String>,
@@ -72,7 +72,7 @@ struct Host {
     received: BTreeMap<String, Disk>,
 }
 
-struct Trial {
+struct Simulation {
     world: World,
     hosts: BTreeMap<&'static str, Host>,
     /// All writes that were ever made.
@@ -96,22 +96,25 @@ fn spec_of(number: usize) -> ServiceSpec {
     spec
 }
 
-impl Trial {
-    fn new() -> Trial {
+impl Simulation {
+    fn new() -> Simulation {
         let mut world = World::new();
         for id in NODES {
             let node = Node { ..node(id) };
-            assert_eq!(world.apply(Change::CreateNode(CreateNode { node })).refused, None);
+            assert_eq!(
+                world.apply(Change::CreateNode(CreateNode { node })).rejection,
+                None
+            );
         }
         let hosts = NODES.map(|id| (id, Host::default())).into();
-        let mut trial = Trial {
+        let mut trial = Simulation {
             world,
             hosts,
             truth: Disk::new(),
             started: 0,
         };
-        (0..SERVICES.len()).for_each(|number| trial.befall(&Event::CreateAgain(number)));
-        (0..4).for_each(|_| trial.befall(&Event::Turn));
+        (0..SERVICES.len()).for_each(|number| trial.apply_event(&Event::CreateAgain(number)));
+        (0..4).for_each(|_| trial.apply_event(&Event::Turn));
         assert_eq!(trial.truth.len(), 3);
         trial
     }
@@ -120,7 +123,7 @@ impl Trial {
         self.hosts.get_mut(id).unwrap()
     }
 
-    fn befall(&mut self, event: &Event) {
+    fn apply_event(&mut self, event: &Event) {
         self.world.now += SECOND;
         match *event {
             Event::Plan => {
@@ -137,8 +140,8 @@ impl Trial {
             Event::Turn => {
                 self.world.plan();
                 for id in NODES {
-                    self.befall(&Event::Tell(id));
-                    self.befall(&Event::Act(id));
+                    self.apply_event(&Event::Tell(id));
+                    self.apply_event(&Event::Act(id));
                 }
             }
             Event::Down(id) => self.world.set_state(id, NodeState::Down),
@@ -179,7 +182,7 @@ impl Trial {
                 } else {
                     UpdateOrder::StopFirst
                 };
-                spec.update.get_or_insert_with(UpdateConfig::standard).order = order as i32;
+                spec.update.get_or_insert_with(UpdateConfig::swarm_default).order = order as i32;
             }),
             Event::Scale(number, replicas) => {
                 self.update(number, |spec| spec.mode = service_spec("", replicas).mode)
@@ -198,7 +201,7 @@ impl Trial {
                 assert_eq!(
                     self.world
                         .apply(Change::CreateService(CreateService { id, spec }))
-                        .refused,
+                        .rejection,
                     None
                 );
             }
@@ -251,7 +254,7 @@ impl Trial {
         for task in items.tasks.values() {
             let host = self.host(id);
             let state = match task.desired_state {
-                _ if task.is_leaving() => TaskState::Shutdown,
+                _ if task.should_stop() => TaskState::Shutdown,
                 _ if host.ended.contains(&task.id) => TaskState::Failed,
                 desired if desired == TaskState::Ready as i32 => TaskState::Ready,
                 _ => TaskState::Running,
@@ -276,7 +279,7 @@ impl Trial {
         }
     }
 
-    fn send(&mut self, id: &str, item: &MoveItem) {
+    fn send(&mut self, id: &str, item: &MoveAssignment) {
         let host = self.host(id);
         let is_used = host
             .running
@@ -295,7 +298,7 @@ impl Trial {
                     .items
                     .moves
                     .get(&item.id)
-                    .is_some_and(|item| item.phase().is_under_way())
+                    .is_some_and(|item| item.phase().is_in_progress())
                 {
                     target.received.entry(item.id.clone()).or_insert(copy);
                 }
@@ -308,7 +311,7 @@ impl Trial {
         }
     }
 
-    fn receive(&mut self, id: &str, item: &MoveItem) {
+    fn receive(&mut self, id: &str, item: &MoveAssignment) {
         let host = self.host(id);
         match (item.phase(), host.received.get_mut(&item.id)) {
             (MovePhase::Sending, Some(copy)) => {
@@ -344,9 +347,9 @@ impl Trial {
 
     /// With all nodes back, every move ends and every service runs.
     fn heal(&mut self) {
-        NODES.into_iter().for_each(|id| self.befall(&Event::Up(id)));
-        (0..SERVICES.len()).for_each(|number| self.befall(&Event::Scale(number, 1)));
-        (0..30).for_each(|_| self.befall(&Event::Turn));
+        NODES.into_iter().for_each(|id| self.apply_event(&Event::Up(id)));
+        (0..SERVICES.len()).for_each(|number| self.apply_event(&Event::Scale(number, 1)));
+        (0..30).for_each(|_| self.apply_event(&Event::Turn));
         let state = &self.world.state;
         for of in state.volume_moves.values() {
             assert!(
@@ -371,8 +374,8 @@ proptest! {
 
     #[test]
     fn containers_write_only_to_the_valid_copy(events in prop::collection::vec(event(), 0..100)) {
-        let mut trial = Trial::new();
-        events.iter().for_each(|event| trial.befall(event));
+        let mut trial = Simulation::new();
+        events.iter().for_each(|event| trial.apply_event(event));
         trial.heal();
     }
 }
@@ -380,8 +383,8 @@ proptest! {
 /// Shows that the simulated nodes can finish a move at all.
 #[test]
 fn a_move_without_faults_succeeds() {
-    let mut trial = Trial::new();
-    trial.befall(&Event::Start("a", "n2"));
+    let mut trial = Simulation::new();
+    trial.apply_event(&Event::Start("a", "n2"));
     trial.heal();
     assert_eq!(trial.world.state.volume_moves["m0"].phase(), MovePhase::Moved);
     assert_eq!(
@@ -393,7 +396,7 @@ fn a_move_without_faults_succeeds() {
 
 #[test]
 fn a_task_that_has_never_had_a_node_follows_all_of_its_volumes() {
-    let mut trial = Trial::new();
+    let mut trial = Simulation::new();
     for event in [
         Event::Drain("n1"),
         Event::CreateAgain(0),
@@ -401,9 +404,9 @@ fn a_task_that_has_never_had_a_node_follows_all_of_its_volumes() {
         Event::Turn,
         Event::Start("a", "n2"),
     ] {
-        trial.befall(&event);
+        trial.apply_event(&event);
     }
-    (0..10).for_each(|_| trial.befall(&Event::Turn));
+    (0..10).for_each(|_| trial.apply_event(&Event::Turn));
     assert_eq!(trial.world.state.volume_moves["m0"].volumes, ["a", "b"]);
     assert_eq!(trial.hosts["n2"].running.len(), 2);
 }

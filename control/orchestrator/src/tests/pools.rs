@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use skep_model::*;
 
 use super::world::*;
-use crate::state::{ClusterState, REST};
+use crate::state::{ClusterState, QUARANTINE_PERIOD};
 
 fn subnets(state: &ClusterState) -> Vec<Ipv4Net> {
     let configs = state.networks.values().flat_map(|n| &n.ipam);
@@ -16,14 +16,14 @@ fn create(world: &mut World, id: String) -> bool {
     let mut spec = NetworkSpec::default();
     spec.name.clone_from(&id);
     let change = Change::CreateNetwork(CreateNetwork { id, spec });
-    world.apply(change).refused.is_none()
+    world.apply(change).rejection.is_none()
 }
 
 proptest! {
     #[test]
     fn pools_are_used_up_and_filled_again(bits in 24u32..28, more in 0u32..3, removed in any::<prop::sample::Index>()) {
         let pools = ["172.20.4.0", "10.9.0.0"].map(|start| format!("{start}/{bits}"));
-        let mut world = World::of(Cluster {
+        let mut world = World::with_cluster(Cluster {
             default_address_pools: pools.to_vec(),
             subnet_size: bits + more,
             ..Default::default()
@@ -44,8 +44,8 @@ proptest! {
         let id = format!("n{}", removed.index(room));
         let freed = world.state.networks[&id].ipam[0].subnet.clone();
         let removed = world.apply(Change::RemoveNetwork(RemoveNetwork { id }));
-        prop_assert!(removed.refused.is_none());
-        world.now += REST;
+        prop_assert!(removed.rejection.is_none());
+        world.now += QUARANTINE_PERIOD;
         prop_assert!(create(&mut world, "again".to_string()));
         prop_assert_eq!(&world.state.networks["again"].ipam[0].subnet, &freed);
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use prost::Message;
 use skep_model::*;
 
-use super::allow::{ask, create, limited, set_default, swarm, update};
+use super::allow::{create, limited, set_default, swarm, try_apply, update};
 use super::world::*;
 use crate::assign::assign;
 use crate::gateway;
@@ -27,16 +27,16 @@ fn range(name: &str, protocol: Protocol, numbers: Range<u32>) -> ServiceSpec {
 
 fn change(world: &mut World, spec: ServiceSpec) -> Result<(), String> {
     let change = update(world, spec);
-    ask(world, change)
+    try_apply(world, change)
 }
 
 #[test]
 fn ports_are_refused_where_no_room_is_left() {
     let mut world = swarm();
     let udp = |name, numbers| range(name, Protocol::Udp, numbers);
-    ask(&mut world, create(udp("one", 10_000..20_000))).unwrap();
-    ask(&mut world, create(udp("two", 20_000..30_000))).unwrap();
-    let error = ask(&mut world, create(udp("three", 53..54))).unwrap_err();
+    try_apply(&mut world, create(udp("one", 10_000..20_000))).unwrap();
+    try_apply(&mut world, create(udp("two", 20_000..30_000))).unwrap();
+    let error = try_apply(&mut world, create(udp("three", 53..54))).unwrap_err();
     assert!(
         error.contains("limit of the swarm is 20000, and other services have 20000"),
         "{error}"
@@ -49,14 +49,14 @@ fn ports_are_refused_where_no_room_is_left() {
         "{error}"
     );
     change(&mut world, udp("one", 40_000..50_000)).unwrap();
-    ask(&mut world, create(range("tcp", Protocol::Tcp, 10_000..20_000))).unwrap();
+    try_apply(&mut world, create(range("tcp", Protocol::Tcp, 10_000..20_000))).unwrap();
 }
 
 #[test]
 fn ten_thousand_services_fit_into_a_message() {
     let mut world = swarm();
     let one = |name: &str, port| limited(name, port, PublishMode::Ingress, None);
-    ask(&mut world, create(one("first", 1))).unwrap();
+    try_apply(&mut world, create(one("first", 1))).unwrap();
     // Insert copies of the service directly into the state. `apply` would be slow, because it scans all services for each new one.
     let first = Service::clone(&world.state.services["first"]);
     for port in 2..10_000 {
@@ -68,19 +68,19 @@ fn ten_thousand_services_fit_into_a_message() {
         let networks: Vec<String> = (0..count).map(|n| format!("2001:db8:{n}::/48")).collect();
         set_default(&networks.join(","))
     };
-    let error = ask(&mut world, default(101)).unwrap_err();
+    let error = try_apply(&mut world, default(101)).unwrap_err();
     assert!(
         error.contains("for 9999 services, the limit is 100 networks"),
         "{error}"
     );
-    ask(&mut world, default(100)).unwrap();
-    ask(&mut world, create(one("last", 10_000))).unwrap();
-    let error = ask(&mut world, create(one("more", 10_001))).unwrap_err();
+    try_apply(&mut world, default(100)).unwrap();
+    try_apply(&mut world, create(one("last", 10_000))).unwrap();
+    let error = try_apply(&mut world, create(one("more", 10_001))).unwrap_err();
     assert!(error.contains("for 10001 services"), "{error}");
     let items = assign(&world.state, "n1", &BTreeSet::new());
     assert_eq!(items.published.len(), 10_000);
     let bytes: usize = items.published.values().map(Message::encoded_len).sum();
-    assert!(bytes < MAX_MESSAGE / 2, "{bytes}");
+    assert!(bytes < MAX_MESSAGE_SIZE / 2, "{bytes}");
 }
 
 #[test]
@@ -97,10 +97,10 @@ fn the_gateway_keeps_a_client_at_one_task() {
     };
     let by_client = |world: &World| {
         let items = assign(&world.state, "n1", &BTreeSet::new());
-        ["gateway", "web"].map(|name| items.published[name].by_client)
+        ["gateway", "web"].map(|name| items.published[name].client_affinity)
     };
-    ask(&mut world, create(spec("gateway", 80, None))).unwrap();
-    ask(&mut world, create(spec("web", 81, Some("none")))).unwrap();
+    try_apply(&mut world, create(spec("gateway", 80, None))).unwrap();
+    try_apply(&mut world, create(spec("web", 81, Some("none")))).unwrap();
     assert_eq!(by_client(&world), [true, false]);
     for (affinity, is_by_client) in [(None, false), (Some("client"), true)] {
         let mut behind = spec("gateway", 80, affinity);

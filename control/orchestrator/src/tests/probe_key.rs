@@ -6,25 +6,25 @@ use skep_model::*;
 
 use super::world::*;
 use crate::assign::assign;
-use crate::network::probe_key::next;
+use crate::network::probe_key::next_step;
 
 /// A simulated leader. `tables` maps each connected node to the Raft index that the node has applied.
-struct Turning {
+struct KeyRotation {
     world: World,
     tables: BTreeMap<String, u64>,
     keys: u8,
 }
 
-impl Turning {
-    fn new() -> Turning {
-        let mut world = World::of(Cluster {
+impl KeyRotation {
+    fn new() -> KeyRotation {
+        let mut world = World::with_cluster(Cluster {
             probe_key: vec![0; 32],
             ..Default::default()
         });
         for id in ["n1", "n2", "n3"] {
             world.apply(Change::CreateNode(CreateNode { node: node(id) }));
         }
-        let mut turning = Turning {
+        let mut turning = KeyRotation {
             world,
             tables: BTreeMap::new(),
             keys: 0,
@@ -39,7 +39,7 @@ impl Turning {
         self.world.apply(Change::ReportNode(ReportNode {
             id: id.into(),
             state: Some(state as i32),
-            leaves: left,
+            is_leaving: left,
             ..Default::default()
         }));
     }
@@ -58,74 +58,77 @@ impl Turning {
     }
 
     /// Lets the leader take the next step of the key rotation, if a step is due. Returns whether the leader took a step.
-    fn look(&mut self) -> bool {
-        let Some(done) = next(&self.world.state, &self.tables) else {
+    fn step(&mut self) -> bool {
+        let Some(done) = next_step(&self.world.state, &self.tables) else {
             return false;
         };
         self.keys += 1;
         let key = vec![self.keys; 32];
-        let applied = self.world.apply(Change::TurnProbeKey(TurnProbeKey { done, key }));
-        assert_eq!(applied.refused, None);
+        let applied = self.world.apply(Change::RotateProbeKey(RotateProbeKey {
+            finished_step: done,
+            key,
+        }));
+        assert_eq!(applied.rejection, None);
         true
     }
 
     /// The first byte of the signing key, and the first byte of the other key that nodes accept.
-    fn told(&self) -> (u8, Option<u8>) {
+    fn assigned_keys(&self) -> (u8, Option<u8>) {
         let items = assign(&self.world.state, "m1", &Default::default());
         let swarm = items.swarm.expect("the swarm");
-        (swarm.probe_key[0], swarm.other_probe_key.first().copied())
+        (swarm.probe_key[0], swarm.secondary_probe_key.first().copied())
     }
 }
 
 #[test]
 fn a_key_that_a_removed_node_knows_is_replaced_step_by_step() {
-    let mut swarm = Turning::new();
-    assert!(!swarm.look(), "all who know it are nodes");
+    let mut swarm = KeyRotation::new();
+    assert!(!swarm.step(), "all who know it are nodes");
     swarm.acknowledge(&["m1", "n1", "n2", "n3"]);
     swarm.remove("n3");
-    assert!(swarm.look());
+    assert!(swarm.step());
     assert_eq!(
-        swarm.told(),
+        swarm.assigned_keys(),
         (0, Some(1)),
         "known to all before anybody signs with it"
     );
     swarm.acknowledge(&["m1", "n1"]);
-    assert!(!swarm.look(), "n2 would not hear who signs with it");
+    assert!(!swarm.step(), "n2 would not hear who signs with it");
     swarm.acknowledge(&["n2"]);
-    assert!(swarm.look());
-    assert_eq!(swarm.told(), (1, Some(0)));
+    assert!(swarm.step());
+    assert_eq!(swarm.assigned_keys(), (1, Some(0)));
     swarm.acknowledge(&["m1", "n2"]);
-    assert!(!swarm.look(), "n1 signs with the old one");
+    assert!(!swarm.step(), "n1 signs with the old one");
     // n1 dies. The rotation stops waiting for n1 once n1 is marked as down.
     swarm.tables.remove("n1");
-    assert!(!swarm.look());
+    assert!(!swarm.step());
     swarm.report("n1", NodeState::Down, false);
-    assert!(swarm.look());
-    assert_eq!(swarm.told(), (1, None));
+    assert!(swarm.step());
+    assert_eq!(swarm.assigned_keys(), (1, None));
     swarm.acknowledge(&["m1", "n2"]);
-    assert!(!swarm.look());
+    assert!(!swarm.step());
 }
 
 #[test]
 fn a_node_that_leaves_during_a_change_knows_no_key_in_the_end() {
-    let mut swarm = Turning::new();
+    let mut swarm = KeyRotation::new();
     swarm.report("n3", NodeState::Down, true);
-    assert!(swarm.look());
-    assert_eq!(swarm.told(), (0, Some(1)));
+    assert!(swarm.step());
+    assert_eq!(swarm.assigned_keys(), (0, Some(1)));
     // No node signs with the new key yet, so a third key replaces it.
     swarm.remove("n2");
-    assert!(swarm.look());
-    assert_eq!(swarm.told(), (0, Some(2)));
+    assert!(swarm.step());
+    assert_eq!(swarm.assigned_keys(), (0, Some(2)));
     swarm.acknowledge(&["m1", "n1"]);
-    assert!(swarm.look());
-    assert_eq!(swarm.told(), (2, Some(0)));
+    assert!(swarm.step());
+    assert_eq!(swarm.assigned_keys(), (2, Some(0)));
     // The new key is already in use, so this rotation finishes before the next rotation begins.
     swarm.remove("n1");
-    assert!(!swarm.look());
+    assert!(!swarm.step());
     swarm.acknowledge(&["m1"]);
     let mut told = Vec::new();
-    while swarm.look() {
-        told.push(swarm.told());
+    while swarm.step() {
+        told.push(swarm.assigned_keys());
         swarm.acknowledge(&["m1"]);
     }
     assert_eq!(told, [(2, None), (2, Some(5)), (5, Some(2)), (5, None)]);
@@ -133,37 +136,37 @@ fn a_node_that_leaves_during_a_change_knows_no_key_in_the_end() {
 
 #[test]
 fn who_was_never_in_session_knows_no_key() {
-    let mut swarm = Turning::new();
+    let mut swarm = KeyRotation::new();
     for id in ["new", "fake"] {
         let mut node = node(id);
         node.state = NodeState::Unknown as i32;
         swarm.world.apply(Change::CreateNode(CreateNode { node }));
     }
     swarm.remove("fake");
-    assert!(!swarm.look());
+    assert!(!swarm.step());
     swarm.remove("n3");
-    assert!(swarm.look());
+    assert!(swarm.step());
     swarm.acknowledge(&["m1", "n1", "n2"]);
-    assert!(swarm.look(), "it is not waited for");
+    assert!(swarm.step(), "it is not waited for");
     // The new node connects in the middle of the key rotation.
     swarm.report("new", NodeState::Ready, false);
     swarm.acknowledge(&["m1", "n1", "n2"]);
-    assert!(!swarm.look());
+    assert!(!swarm.step());
     swarm.acknowledge(&["new"]);
-    assert!(swarm.look());
-    assert_eq!(swarm.told(), (1, None));
+    assert!(swarm.step());
+    assert_eq!(swarm.assigned_keys(), (1, None));
 }
 
 #[test]
 fn a_step_that_another_leader_took_is_not_taken_twice() {
-    let mut swarm = Turning::new();
+    let mut swarm = KeyRotation::new();
     swarm.remove("n3");
-    assert!(swarm.look());
-    let late = TurnProbeKey {
-        done: 0,
+    assert!(swarm.step());
+    let late = RotateProbeKey {
+        finished_step: 0,
         key: vec![9; 32],
     };
-    let applied = swarm.world.apply(Change::TurnProbeKey(late));
-    assert!(applied.refused.is_some());
-    assert_eq!(swarm.told(), (0, Some(1)));
+    let applied = swarm.world.apply(Change::RotateProbeKey(late));
+    assert!(applied.rejection.is_some());
+    assert_eq!(swarm.assigned_keys(), (0, Some(1)));
 }

@@ -14,7 +14,7 @@ use crate::assign::is_withdrawn;
 use crate::network::encryption;
 use crate::snapshot::{decode, encode};
 use crate::state::*;
-use events::{NODES, befall, events, update_config};
+use events::{NODES, apply_event, events, update_config};
 use invariants::*;
 
 /// Gives the nodes WireGuard keys and encrypts the network `app`. At some steps, encrypts the whole swarm or stops doing so.
@@ -42,9 +42,9 @@ fn encrypt(state: &mut ClusterState, step: usize) {
             .unwrap()
             .spec
             .options
-            .insert(encryption::OPTION.into(), String::new());
+            .insert(encryption::ENCRYPTED_OPTION.into(), String::new());
     }
-    if encryption::is_always(state) != (step % 30 < 4) {
+    if encryption::is_always_encrypted(state) != (step % 30 < 4) {
         let labels = &mut Arc::make_mut(state.cluster.as_mut().unwrap()).spec.labels;
         if labels.remove(encryption::LABEL).is_none() {
             labels.insert(encryption::LABEL.into(), encryption::ALWAYS.into());
@@ -60,7 +60,7 @@ proptest! {
         let mut world = World::new();
         for event in &events {
             let before = world.state.clone();
-            befall(&mut world, event);
+            apply_event(&mut world, event);
             assert_allocation(&world.state);
             assert_slots(&world.state);
             for (before, after) in world.history(&before) {
@@ -80,7 +80,7 @@ proptest! {
         let mut world = World::new();
         for event in &events {
             let before = world.state.clone();
-            befall(&mut world, event);
+            apply_event(&mut world, event);
             for (id, task) in &world.state.tasks {
                 if let Some(known) = before.tasks.get(id) {
                     prop_assert!(known.status.state <= task.status.state);
@@ -93,7 +93,7 @@ proptest! {
     #[test]
     fn replay_and_snapshots_agree(events in events(), cut in any::<prop::sample::Index>()) {
         let mut world = World::new();
-        events.iter().for_each(|event| befall(&mut world, event));
+        events.iter().for_each(|event| apply_event(&mut world, event));
         let cut = cut.index(world.log.len());
         let mut whole = ClusterState::default();
         let mut restored = ClusterState::default();
@@ -113,10 +113,10 @@ proptest! {
     #[test]
     fn swarms_come_to_rest(events in events()) {
         let mut world = World::new();
-        events.iter().for_each(|event| befall(&mut world, event));
+        events.iter().for_each(|event| apply_event(&mut world, event));
         for _ in 0..MAX_ROUNDS {
             match world.settle() {
-                Some(wake_at) if wake_at < world.now + LOST_REST / 2 => world.now = wake_at,
+                Some(wake_at) if wake_at < world.now + LOST_QUARANTINE_PERIOD / 2 => world.now = wake_at,
                 _ => break,
             }
         }
@@ -132,13 +132,13 @@ proptest! {
     fn increments_fold_to_the_whole(events in events(), seed in 0..60_usize) {
         let (mut world, mut followers) = (World::new(), Followers::default());
         for (step, event) in (seed..).zip(&events) {
-            befall(&mut world, event);
+            apply_event(&mut world, event);
             encrypt(&mut world.state, step);
             let released = world.state.tasks.keys().skip(step % 3).step_by(2).cloned().collect();
             // A node that is slow misses some states.
             for (pace, node_id) in (1..).zip(NODES) {
                 if step % pace == 0 {
-                    followers.tell(&world.state, node_id, &released);
+                    followers.sync_node(&world.state, node_id, &released);
                 }
             }
         }
@@ -192,7 +192,7 @@ proptest! {
             } else {
                 prop_assert!(running + at_once >= replicas && wanted <= replicas);
             }
-            if !world.obey() && !planned {
+            if !world.run_nodes() && !planned {
                 match wake_at {
                     Some(at) => world.now = at,
                     None => break,

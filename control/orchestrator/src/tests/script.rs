@@ -53,22 +53,24 @@ pub fn run(script: &str) -> String {
         if line.starts_with('#') {
             continue;
         }
-        for answer in answer(&mut world, line).lines() {
+        for answer in run_line(&mut world, line).lines() {
             transcript.push_str(&format!("    {answer}\n"));
         }
     }
     transcript
 }
 
-fn answer(world: &mut World, line: &str) -> String {
+fn run_line(world: &mut World, line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();
     match words.as_slice() {
         ["node", verb, name, options @ ..] => node_command(world, verb, name, options),
         ["network", "add", name, options @ ..] => {
             let change = create_network(name, options);
-            said(world, change)
+            apply_and_describe(world, change)
         }
-        ["network", "rm", id] => said(world, Change::RemoveNetwork(RemoveNetwork { id: id.to_string() })),
+        ["network", "rm", id] => {
+            apply_and_describe(world, Change::RemoveNetwork(RemoveNetwork { id: id.to_string() }))
+        }
         ["service", "run", name, rest @ ..] => {
             let word = rest.first().unwrap_or(&"forbid");
             let run = RunService {
@@ -76,7 +78,7 @@ fn answer(world: &mut World, line: &str) -> String {
                 concurrency: Concurrency::parse(word).expect("concurrency") as i32,
                 ..Default::default()
             };
-            said(world, Change::RunService(run))
+            apply_and_describe(world, Change::RunService(run))
         }
         ["swarm", "label", label] => {
             let (key, value) = label.split_once('=').expect("KEY=VALUE");
@@ -88,7 +90,7 @@ fn answer(world: &mut World, line: &str) -> String {
                     .collect(),
                 ..Default::default()
             };
-            said(
+            apply_and_describe(
                 world,
                 Change::UpdateCluster(UpdateCluster {
                     spec: Some(spec),
@@ -107,7 +109,7 @@ fn answer(world: &mut World, line: &str) -> String {
                 address_v6: rest.get(1).unwrap_or(&"").to_string(),
                 ..Default::default()
             };
-            said(world, Change::CreateAttachment(change))
+            apply_and_describe(world, Change::CreateAttachment(change))
         }
         ["detach", id, node] => {
             let change = UpdateAttachment {
@@ -117,7 +119,7 @@ fn answer(world: &mut World, line: &str) -> String {
                 remove: true,
                 ..Default::default()
             };
-            said(world, Change::UpdateAttachment(change))
+            apply_and_describe(world, Change::UpdateAttachment(change))
         }
         ["ingress", verb, words @ ..] => ingress_command(world, verb, words),
         [kind @ ("secret" | "config"), verb, name, rest @ ..] => {
@@ -129,7 +131,7 @@ fn answer(world: &mut World, line: &str) -> String {
             payload_command(world, kind, verb, name, rest.first().unwrap_or(&""))
         }
         ["task", name, "unhealthy"] => {
-            world.fall_ill(name);
+            world.report_unhealthy(name);
             String::new()
         }
         ["task", name, state] => {
@@ -144,13 +146,12 @@ fn answer(world: &mut World, line: &str) -> String {
         ["plan"] => wake(world.plan(), world.now),
         ["step"] => step(world),
         ["obey"] => {
-            world.obey();
+            world.run_nodes();
             String::new()
         }
         ["settle"] => wake(world.settle(), world.now),
-        ["move", words @ ..] => {
-            moves::change(world, words).map_or_else(|reason| reason, |change| said(world, change))
-        }
+        ["move", words @ ..] => moves::change(world, words)
+            .map_or_else(|reason| reason, |change| apply_and_describe(world, change)),
         ["show", "moves"] => moves::show(world),
         ["show", what @ ..] => show(world, what),
         ["explain", name] => explained(world, name),
@@ -164,7 +165,7 @@ fn explained(world: &World, name: &str) -> String {
         Some(service) => explain::service(&world.state, service, world.now),
         None => {
             let mut tasks = world.state.tasks.values().collect::<Vec<_>>().into_iter().rev();
-            let task = tasks.find(|task| place_name(task) == name).expect("no such task");
+            let task = tasks.find(|task| slot_name(task) == name).expect("no such task");
             vec![explain::task(&world.state, task, world.now)]
         }
     };
@@ -205,9 +206,9 @@ fn wake(when: Option<Timestamp>, now: Timestamp) -> String {
         .unwrap_or_default()
 }
 
-fn said(world: &mut World, change: Change) -> String {
+fn apply_and_describe(world: &mut World, change: Change) -> String {
     let applied = world.apply(change);
-    match applied.refused {
+    match applied.rejection {
         Some(refused) => format!("{:?}: {}", refused.code(), refused.message),
         None => applied
             .address
@@ -263,7 +264,7 @@ fn describe(action: &TaskAction) -> String {
             state_name(c.desired_state)
         ),
         TaskAction::Assign(a) => format!("assign {} to {}\n", a.id, a.node_id),
-        TaskAction::Desire(d) => format!("desire {} {}\n", d.id, state_name(d.desired_state)),
+        TaskAction::SetDesiredState(d) => format!("desire {} {}\n", d.id, state_name(d.desired_state)),
         TaskAction::Explain(e) => format!("explain {}: {}\n", e.id, e.err),
         TaskAction::Delete(id) => format!("delete {id}\n"),
         TaskAction::UpdateStatus(s) => {
@@ -278,15 +279,15 @@ fn describe(action: &TaskAction) -> String {
         TaskAction::Orphan(id) => format!("orphan {id}\n"),
         TaskAction::Evict(id) => format!("evict {id}\n"),
         TaskAction::RecoverVolume(id) => format!("recover volume {id}\n"),
-        TaskAction::Move(m) => format!("move {}: {} {}\n", m.id, m.phase().word(), m.error),
+        TaskAction::Move(m) => format!("move {}: {} {}\n", m.id, m.phase().as_str(), m.error),
         TaskAction::Run(r) => {
-            let word = r.state().word();
+            let word = r.state().as_str();
             format!(
                 "run {} #{} tick {}: {word} {}\n",
                 r.service_id,
                 r.iteration,
                 r.tick / SECOND,
-                r.text
+                r.message
             )
         }
     }
@@ -345,7 +346,7 @@ fn node_command(world: &mut World, verb: &str, name: &str, words: &[&str]) -> St
         "unknown" => report(NodeState::Unknown),
         "cut-off" | "reached" => Change::ReportNode(ReportNode {
             id: id.clone(),
-            is_cut_off: Some(verb == "cut-off"),
+            is_isolated: Some(verb == "cut-off"),
             ..Default::default()
         }),
         "left" => Change::ReportNode(ReportNode {
@@ -401,7 +402,7 @@ fn node_command(world: &mut World, verb: &str, name: &str, words: &[&str]) -> St
         }
         _ => panic!("unknown command: node {verb}"),
     };
-    said(world, change)
+    apply_and_describe(world, change)
 }
 
 fn create_network(name: &str, words: &[&str]) -> Change {
@@ -470,7 +471,7 @@ fn service_command(world: &mut World, verb: &str, name: &str, words: &[&str]) ->
         "rm" => Change::RemoveService(RemoveService { id }),
         _ => panic!("unknown verb {verb}"),
     };
-    said(world, change)
+    apply_and_describe(world, change)
 }
 
 /// Runs a `secret` or `config` command of the script. The object's name also serves as its id.
@@ -509,7 +510,7 @@ fn payload_command(world: &mut World, kind: PayloadKind, verb: &str, name: &str,
             id,
         }),
     };
-    said(world, change)
+    apply_and_describe(world, change)
 }
 
 /// Runs an `ingress` command of the script. The address without its prefix length serves as the id.
@@ -537,5 +538,5 @@ fn ingress_command(world: &mut World, verb: &str, words: &[&str]) -> String {
         }),
         _ => panic!("unknown command: ingress {verb} {words:?}"),
     };
-    said(world, change)
+    apply_and_describe(world, change)
 }

@@ -27,7 +27,7 @@ fn only_users_are_in_each_other_s_way() {
             version: seen.meta.version,
             spec,
         }));
-        applied.refused.map(|refused| refused.message)
+        applied.rejection.map(|refused| refused.message)
     };
     assert_eq!(update(Availability::Drain), None);
     let refused = update(Availability::Active);
@@ -48,7 +48,9 @@ fn a_service_that_was_rolled_back_meanwhile_cannot_be_saved() {
         })
     };
     assert_eq!(
-        world.apply(save(world.state.services[&id].meta.version)).refused,
+        world
+            .apply(save(world.state.services[&id].meta.version))
+            .rejection,
         None
     );
     let seen = world.state.services[&id].meta.version;
@@ -60,6 +62,6 @@ fn a_service_that_was_rolled_back_meanwhile_cannot_be_saved() {
     let steps = vec![TaskStep { action }];
     world.apply(Change::PlanTasks(PlanTasks { steps }));
     assert_eq!(world.state.services[&id].spec, service_spec("web", 1));
-    let refused = world.apply(save(seen)).refused.map(|refused| refused.message);
+    let refused = world.apply(save(seen)).rejection.map(|refused| refused.message);
     assert_eq!(refused.as_deref(), Some("update out of sequence"));
 }

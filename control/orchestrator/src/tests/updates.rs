@@ -10,7 +10,7 @@ use skep_model::*;
 
 use super::world::*;
 use crate::state::*;
-use trial::{Trial, trial};
+use trial::{Scenario, any_scenario};
 
 /// Lists all service modes. Each mode is set up to give exactly one task in a swarm with one active node.
 fn modes() -> Vec<ServiceMode> {
@@ -28,7 +28,7 @@ fn modes() -> Vec<ServiceMode> {
 
 proptest! {
     #[test]
-    fn an_update_keeps_its_rules(trial in trial()) {
+    fn an_update_keeps_its_rules(trial in any_scenario()) {
         trial.run();
     }
 
@@ -82,24 +82,24 @@ proptest! {
 /// The first new task runs well. The second takes longer than the monitor time to start, and then fails. The update must pause.
 #[test]
 fn the_last_place_is_watched_as_long_as_it_starts() {
-    let mut trial = Trial::plain(2);
-    trial.courses = vec![trial::Course::runs(), trial::Course::FailsAfter(9)];
+    let mut trial = Scenario::plain(2);
+    trial.courses = vec![trial::TaskBehaviour::runs(), trial::TaskBehaviour::FailsAfter(9)];
     assert_eq!(trial.run(), "paused");
 }
 
 #[test]
 fn a_single_replica_can_fail_an_update() {
     for course in [
-        trial::Course::Rejected,
-        trial::Course::FailsAfter(9),
-        trial::Course::ends(0),
+        trial::TaskBehaviour::Rejected,
+        trial::TaskBehaviour::FailsAfter(9),
+        trial::TaskBehaviour::ends(0),
     ] {
-        let mut trial = Trial::plain(1);
+        let mut trial = Scenario::plain(1);
         trial.courses = vec![course];
         assert_eq!(trial.run(), "paused");
         // The rollback's task has the old spec, and runs well.
         trial.update.failure_action = FailureAction::Rollback as i32;
-        trial.courses.push(trial::Course::runs());
+        trial.courses.push(trial::TaskBehaviour::runs());
         assert_eq!(trial.run(), "rollback_completed");
     }
 }

@@ -7,7 +7,7 @@ use skep_model::VolumeJobPhase::{Done, Failed, Swapping, Working};
 use skep_model::*;
 
 use super::world::{World, node, service_spec};
-use crate::faults::{Facts, find};
+use crate::faults::{Observations, find};
 use crate::snapshot;
 use crate::volume::backups::policy::Policy;
 use crate::volume::backups::{due, labels};
@@ -15,7 +15,7 @@ use crate::volume::backups::{due, labels};
 const DAY: Nanos = 24 * 3600 * SECOND;
 
 pub fn accept(world: &mut World, change: Change) {
-    assert_eq!(world.apply(change).refused, None);
+    assert_eq!(world.apply(change).rejection, None);
 }
 
 /// The node `n1`, and a repository.
@@ -23,10 +23,10 @@ pub fn world() -> World {
     let mut world = World::new();
     add_node(&mut world, "n1");
     let repository = BackupRepository {
-        item: RepositoryItem {
+        config: RepositoryAssignment {
             location: "/backups".to_string(),
             master_key: "secret".to_string(),
-            ..RepositoryItem::default()
+            ..RepositoryAssignment::default()
         },
         schedule: "@every 24h".to_string(),
         ..BackupRepository::default()
@@ -96,11 +96,11 @@ pub fn report(world: &mut World, id: &str, phase: VolumeJobPhase) {
     accept(world, Change::ReportVolumeJob(report));
 }
 
-pub fn items(world: &World, node_id: &str) -> Items {
+pub fn items(world: &World, node_id: &str) -> Assignments {
     world
         .followers
         .borrow_mut()
-        .tell(&world.state, node_id, &BTreeSet::new())
+        .sync_node(&world.state, node_id, &BTreeSet::new())
 }
 
 /// Starts the job `r`, which restores `data` on `n1`.
@@ -120,9 +120,9 @@ fn may_swap(world: &World) -> bool {
 }
 
 pub fn faults(world: &World) -> Vec<String> {
-    let facts = Facts {
+    let facts = Observations {
         now: world.now / SECOND,
-        ..Facts::default()
+        ..Observations::default()
     };
     let all = find(&world.state, &facts).into_iter().map(|fault| fault.finding);
     all.filter(|finding| finding.id.starts_with("volume-"))
@@ -140,7 +140,7 @@ fn backups_follow_their_schedule_and_are_tried_again() {
         faults(&world),
         ["the last backup of data, log on n1 failed: no room. There is no backup yet"]
     );
-    world.now += due::RETRY;
+    world.now += due::RETRY_DELAY;
     assert_eq!(tick(&mut world), both());
     report(&mut world, "j2", Done);
     assert_eq!((tick(&mut world), faults(&world)), (vec![], vec![]));
@@ -161,7 +161,7 @@ fn a_backup_that_nobody_makes_is_a_fault() {
     let mut world = with_database();
     tick(&mut world);
     report(&mut world, "j1", Done);
-    world.now += DAY + due::GRACE - 60 * SECOND;
+    world.now += DAY + due::GRACE_PERIOD - 60 * SECOND;
     assert_eq!(faults(&world), [""; 0]);
     world.now += 120 * SECOND;
     assert_eq!(
@@ -193,7 +193,7 @@ fn a_removal_of_old_backups_gives_way_to_a_backup_that_has_waited() {
     assert_eq!(tick(&mut world), [(Prune, String::new())]);
     world.now += DAY;
     tick(&mut world);
-    world.now += due::MAX_WAIT - 60 * SECOND;
+    world.now += due::MAX_WAIT_FOR_PRUNE - 60 * SECOND;
     tick(&mut world);
     assert!(items(&world, "n1").volume_jobs.keys().eq(["j2"]));
     world.now += 60 * SECOND;
@@ -231,7 +231,7 @@ fn clusters_and_caches_are_left_out_with_a_reason() {
     });
     world.settle();
     assert_eq!(tick(&mut world), [(Backup, "own".to_string())]);
-    let left_out = Policy::of(&world.state, "n1").left_out;
+    let left_out = Policy::for_node(&world.state, "n1").excluded;
     assert!(
         left_out["members"].contains("service store is a cluster"),
         "{left_out:?}"
@@ -266,7 +266,7 @@ fn a_restore_swaps_data_only_while_no_task_runs() {
     assert!(
         world
             .apply(Change::CancelVolumeJob(CancelVolumeJob { id, reason }))
-            .refused
+            .rejection
             .is_some()
     );
     world.set_state("n1", NodeState::Down);

@@ -67,7 +67,7 @@ impl Model {
         if !self.has_rule {
             self.world.state.volumes.clear();
         }
-        applied.refused.is_none()
+        applied.rejection.is_none()
     }
 
     /// The host joins as a new node.

@@ -7,7 +7,7 @@ use super::world::World;
 use crate::state::is_wanted;
 use crate::volume::local;
 use crate::volume::records::choice::{self, Choice};
-use crate::volume::records::node::{OnDisk, Step, step};
+use crate::volume::records::node::{DiskState, Step, step};
 
 /// `db` has run with `data` and `log` on `n1`, and both are in the backup `b1`. `n2` is empty.
 fn saved() -> World {
@@ -58,13 +58,13 @@ fn sources(world: &World, node_id: &str) -> Vec<VolumeSource> {
     items(world, node_id)
         .volumes
         .values()
-        .map(VolumeItem::source)
+        .map(VolumeAssignment::source)
         .collect()
 }
 
-fn choose(world: &mut World, name: &str, choice: Choice) -> Option<Refused> {
+fn choose(world: &mut World, name: &str, choice: Choice) -> Option<Rejection> {
     let change = choice::change(&world.state, &record(world, name), choice, "id".to_string());
-    world.apply(change.unwrap()).refused
+    world.apply(change.unwrap()).rejection
 }
 
 fn remove_node(world: &mut World, id: &str) {
@@ -228,14 +228,14 @@ fn a_node_uses_only_data_with_the_expected_marker() {
         backup_number,
         ..VolumeMarker::default()
     };
-    let with = |marker| OnDisk {
+    let with = |marker| DiskState {
         is_external: false,
         exists: true,
         has_data: true,
         marker,
     };
     let disks = [
-        OnDisk::default(),
+        DiskState::default(),
         with(None),
         with(Some(marker("other", 9, 9))),
         with(Some(marker("id", 5, 2))),
@@ -246,11 +246,11 @@ fn a_node_uses_only_data_with_the_expected_marker() {
         with(Some(marker("id", 6, 2))),
     ];
     let steps = |source: VolumeSource| {
-        let item = VolumeItem {
+        let item = VolumeAssignment {
             expected: marker("id", 5, 2),
             source: source as i32,
             resumes: 4,
-            ..VolumeItem::default()
+            ..VolumeAssignment::default()
         };
         let word = |disk| match step(&item, disk) {
             Step::Wait(_) => "Wait".to_string(),

@@ -8,7 +8,7 @@ use skep_model::*;
 use super::volume_backups::{accept, add_node, create};
 use super::world::World;
 use crate::assign::assign;
-use crate::faults::{Facts, find};
+use crate::faults::{Observations, find};
 use crate::snapshot;
 use crate::state::is_wanted;
 use crate::volume::replication::{failover, labels, plan, policy};
@@ -33,7 +33,7 @@ fn world(change: impl FnOnce(&mut ServiceSpec)) -> World {
 fn set_interval(world: &mut World, every: Nanos) {
     accept(
         world,
-        Change::SetReplicationInterval(SetReplicationInterval { every }),
+        Change::SetReplicationInterval(SetReplicationInterval { interval: every }),
     );
     lead(world);
 }
@@ -87,9 +87,9 @@ fn copies(world: &World) -> Vec<String> {
 }
 
 fn faults(world: &World) -> String {
-    let facts = Facts {
+    let facts = Observations {
         now: world.now / SECOND,
-        ..Facts::default()
+        ..Observations::default()
     };
     let found = find(&world.state, &facts)
         .into_iter()
@@ -120,7 +120,7 @@ fn report_move(world: &mut World, node_id: &str, status: MoveStatus) {
     world.settle();
 }
 
-fn place(world: &World) -> &str {
+fn task_node(world: &World) -> &str {
     &world
         .state
         .tasks
@@ -168,7 +168,7 @@ fn linked_volumes_have_one_copy_and_only_its_two_nodes_know() {
 fn clusters_caches_and_labelled_services_are_left_out_with_a_reason() {
     let reason = |world: World| {
         assert_eq!(copies(&world), Vec::<String>::new());
-        policy::on(&world.state, "n1")[0].why_no_standby()
+        policy::groups_on_node(&world.state, "n1")[0].no_standby_reason()
     };
     assert!(
         reason(world(|spec| spec.task.container.image = "etcd:3".into())).contains("copies its own data")
@@ -249,7 +249,7 @@ fn a_restarted_standby_keeps_its_recovery_points_and_their_list_is_bounded() {
         before.recovery_points[0],
         before.recovery_points[1499],
         before.recovery_points.len(),
-        before.real_interval,
+        before.actual_interval,
     );
     assert_eq!(ends, (before.created_at, before.standby.at, 1500, 10 * SECOND));
 }
@@ -270,7 +270,7 @@ fn a_fail_over_starts_the_task_on_the_copy_and_names_what_the_source_kept() {
         "{}",
         faults(&world)
     );
-    let first = find(&world.state, &Facts::default()).remove(0).finding;
+    let first = find(&world.state, &Observations::default()).remove(0).finding;
     let first = format!("{first:?}");
     assert!(
         first.contains("Its data is on n1, which is down") && first.contains("failover --from n1"),
@@ -283,7 +283,7 @@ fn a_fail_over_starts_the_task_on_the_copy_and_names_what_the_source_kept() {
     assert!(
         world
             .apply(removal)
-            .refused
+            .rejection
             .unwrap()
             .message
             .contains("skep volume failover")
@@ -291,7 +291,7 @@ fn a_fail_over_starts_the_task_on_the_copy_and_names_what_the_source_kept() {
 
     fail_over(&mut world);
     world.settle();
-    assert_eq!(place(&world), "", "the copy is not unpacked yet");
+    assert_eq!(task_node(&world), "", "the copy is not unpacked yet");
     assert!(
         assign(&world.state, "n2", &BTreeSet::new())
             .replications
@@ -308,7 +308,7 @@ fn a_fail_over_starts_the_task_on_the_copy_and_names_what_the_source_kept() {
     );
     lead(&mut world);
     assert_eq!(
-        (place(&world), copies(&world)),
+        (task_node(&world), copies(&world)),
         ("n2", vec!["data,log n2>n3".to_string()])
     );
 
@@ -318,7 +318,7 @@ fn a_fail_over_starts_the_task_on_the_copy_and_names_what_the_source_kept() {
         "n1",
         MoveStatus {
             is_done: true,
-            kept: vec!["data.newer".into()],
+            retained: vec!["data.newer".into()],
             ..MoveStatus::default()
         },
     );
@@ -334,7 +334,7 @@ fn a_fail_over_starts_the_task_on_the_copy_and_names_what_the_source_kept() {
             volume: "data.newer".into(),
         }),
     );
-    assert_eq!((faults(&world).as_str(), place(&world)), ("", "n2"));
+    assert_eq!((faults(&world).as_str(), task_node(&world)), ("", "n2"));
 }
 
 #[test]
@@ -347,7 +347,7 @@ fn a_source_that_is_back_before_the_decision_keeps_its_task_and_its_copy() {
     world.settle();
     lead(&mut world);
     assert!(world.state.volume_moves["m"].error.contains("n1 is back"));
-    assert_eq!((place(&world), copies(&world).len()), ("n1", 1));
+    assert_eq!((task_node(&world), copies(&world).len()), ("n1", 1));
 }
 
 #[test]
@@ -526,7 +526,7 @@ fn a_dead_source_is_not_removed_while_its_standby_reboots() {
         id: "n1".into(),
         force: true,
     });
-    let error = world.apply(removal.clone()).refused.unwrap().message;
+    let error = world.apply(removal.clone()).rejection.unwrap().message;
     assert!(
         error.contains("Start n2") && error.contains("replication=off"),
         "{error}"

@@ -10,8 +10,8 @@ use skep_model::*;
 use super::catalog::Followers;
 use crate::assign::assign;
 use crate::check;
-use crate::failures::FailureMemory;
-use crate::plan::{Plan, Rest, plan};
+use crate::failures::FailureTracker;
+use crate::plan::{Plan, SkipCache, plan};
 use crate::state::*;
 
 /// A test fails if the planners have not settled after this many rounds.
@@ -21,8 +21,8 @@ pub const MAX_ROUNDS: usize = 60;
 pub struct World {
     pub state: ClusterState,
     pub now: Timestamp,
-    pub failures: FailureMemory,
-    pub rest: Rest,
+    pub failures: FailureTracker,
+    pub rest: SkipCache,
     pub next_id: u32,
     pub followers: Rc<RefCell<Followers>>,
     /// All commands that were applied, so that tests can replay them.
@@ -32,16 +32,16 @@ pub struct World {
 impl World {
     /// A swarm with one manager, `m1`. The manager is drained, so that tasks run only on the nodes that a script adds.
     pub fn new() -> World {
-        World::of(Cluster::default())
+        World::with_cluster(Cluster::default())
     }
 
     /// Like [`World::new`], but with the given cluster record.
-    pub fn of(cluster: Cluster) -> World {
+    pub fn with_cluster(cluster: Cluster) -> World {
         let mut world = World {
             state: ClusterState::default(),
             now: 1_000 * SECOND,
-            failures: FailureMemory::default(),
-            rest: Rest::default(),
+            failures: FailureTracker::default(),
+            rest: SkipCache::default(),
             next_id: 0,
             followers: Rc::default(),
             log: Vec::new(),
@@ -61,15 +61,15 @@ impl World {
             ingress_subnet: String::new(),
         };
         let applied = world.apply(Change::InitCluster(init.into()));
-        assert_eq!(applied.refused, None);
+        assert_eq!(applied.rejection, None);
         world
     }
 
     /// Checks and applies a change, as a manager does.
     pub fn apply(&mut self, change: Change) -> Applied {
-        if let Err(refused) = check::change(&change) {
+        if let Err(refused) = check::validate_change(&change) {
             return Applied {
-                refused: Some(refused),
+                rejection: Some(refused),
                 ..Default::default()
             };
         }
@@ -77,10 +77,10 @@ impl World {
         let command = Command {
             now: self.now,
             change: Some(change),
-            ticket: Some(Ticket {
+            request_id: Some(RequestId {
                 proposer: 1,
                 number: index,
-                first_waiting: index,
+                first_pending: index,
             }),
         };
         let applied = self.state.apply(index, &command);
@@ -101,19 +101,19 @@ impl World {
             .collect()
     }
 
-    /// Returns the leader's next plan. Also checks that the plan is the same whether or not idle services are skipped ([`Rest`]).
+    /// Returns the leader's next plan. Also checks that the plan is the same whether or not idle services are skipped ([`SkipCache`]).
     pub fn next_plan(&mut self) -> Plan {
         self.failures.observe(&self.state, self.now);
         let (plan, next_id) = self.plan_after(&self.rest);
-        let (whole, _) = self.plan_after(&Rest::default());
+        let (whole, _) = self.plan_after(&SkipCache::default());
         assert_eq!(plan, whole);
         self.next_id = next_id;
-        self.rest.begin(Arc::new(self.state.clone()), &plan);
+        self.rest.record(Arc::new(self.state.clone()), &plan);
         whole
     }
 
     /// Returns the plan and the number of the last id that was generated.
-    fn plan_after(&self, rest: &Rest) -> (Plan, u32) {
+    fn plan_after(&self, rest: &SkipCache) -> (Plan, u32) {
         let mut next = self.next_id;
         let mut new_id = || {
             next += 1;
@@ -140,7 +140,7 @@ impl World {
     }
 
     /// Lets each reachable node move its tasks toward their desired states in one pass. Returns whether any node reported a change.
-    pub fn obey(&mut self) -> bool {
+    pub fn run_nodes(&mut self) -> bool {
         let nodes: Vec<String> = self.state.nodes.keys().cloned().collect();
         let mut acted = false;
         for node_id in &nodes {
@@ -164,14 +164,17 @@ impl World {
     }
 
     /// Returns a node's assignments. For some states, also checks that the leader's catalog agrees. Checking all states takes too long.
-    pub fn items(&self, node_id: &str, released: &BTreeSet<String>) -> Items {
+    pub fn items(&self, node_id: &str, released: &BTreeSet<String>) -> Assignments {
         match self.state.index % 8 {
-            0 => self.followers.borrow_mut().tell(&self.state, node_id, released),
+            0 => self
+                .followers
+                .borrow_mut()
+                .sync_node(&self.state, node_id, released),
             _ => assign(&self.state, node_id, released),
         }
     }
 
-    pub fn next_report(&self, task: &TaskItem) -> Option<TaskReport> {
+    pub fn next_report(&self, task: &TaskAssignment) -> Option<TaskReport> {
         let goal = match TaskState::try_from(task.desired_state).ok()? {
             TaskState::Ready => TaskState::Ready,
             TaskState::Running | TaskState::Complete => TaskState::Running,
@@ -192,21 +195,21 @@ impl World {
     pub fn settle(&mut self) -> Option<Timestamp> {
         for _ in 0..MAX_ROUNDS {
             let wake_at = self.plan();
-            if !self.obey() {
+            if !self.run_nodes() {
                 return wake_at;
             }
         }
         panic!("the swarm does not come to rest");
     }
 
-    /// Finds a task by its id or by a [`place_name`] such as `web.1`. If several tasks match, returns the newest assigned task.
+    /// Finds a task by its id or by a [`slot_name`] such as `web.1`. If several tasks match, returns the newest assigned task.
     pub fn task(&self, name: &str) -> Option<&Task> {
         if let Some(task) = self.state.tasks.get(name) {
             return Some(task);
         }
         let tasks = self.state.tasks.values().map(|t| &**t);
         tasks
-            .filter(|t| place_name(t) == name && is_assigned(t))
+            .filter(|t| slot_name(t) == name && is_assigned(t))
             .max_by_key(|t| (t.meta.created_at, &t.id))
     }
 
@@ -231,7 +234,7 @@ impl World {
     }
 
     /// Reports that a running task has failed its health check.
-    pub fn fall_ill(&mut self, name: &str) -> Applied {
+    pub fn report_unhealthy(&mut self, name: &str) -> Applied {
         self.report_as(name, TaskState::Running, true)
     }
 
@@ -247,10 +250,10 @@ impl World {
 }
 
 /// Names a task by its slot or node, as `service.slot` or `service.node`.
-pub fn place_name(task: &Task) -> String {
-    match place_of(task) {
-        Place::Slot(slot) => format!("{}.{slot}", task.service.name),
-        Place::Node(id) => format!("{}.{id}", task.service.name),
+pub fn slot_name(task: &Task) -> String {
+    match slot_key_of(task) {
+        SlotKey::Slot(slot) => format!("{}.{slot}", task.service.name),
+        SlotKey::Node(id) => format!("{}.{id}", task.service.name),
     }
 }
 

@@ -8,8 +8,8 @@ use super::*;
 
 const NOW: i64 = 1_800_000_000;
 
-fn names(node_id: &str, raft_id: u64, since: (u64, u64), not_after: i64) -> CertNames {
-    CertNames {
+fn names(node_id: &str, raft_id: u64, since: (u64, u64), not_after: i64) -> CertClaims {
+    CertClaims {
         subject: Subject {
             node_id: node_id.into(),
             cluster_id: "c".into(),
@@ -22,8 +22,8 @@ fn names(node_id: &str, raft_id: u64, since: (u64, u64), not_after: i64) -> Cert
     }
 }
 
-fn at((generation, index): (u64, u64)) -> Moment {
-    Moment { generation, index }
+fn at((generation, index): (u64, u64)) -> LogPosition {
+    LogPosition { generation, index }
 }
 
 fn node(id: &str, raft_id: u64, role: Role) -> Node {
@@ -31,7 +31,7 @@ fn node(id: &str, raft_id: u64, role: Role) -> Node {
         id: id.into(),
         raft_id,
         key: b"last".to_vec(),
-        former_key: b"former".to_vec(),
+        previous_key: b"former".to_vec(),
         ..Node::default()
     };
     node.spec.role = role as i32;
@@ -52,10 +52,10 @@ fn state(nodes: impl IntoIterator<Item = Node>) -> ClusterState {
     }
 }
 
-fn admit(state: &ClusterState, names: &CertNames, access: Access) -> Result<(), Denied> {
+fn admit(state: &ClusterState, names: &CertClaims, access: Access) -> Result<(), Denied> {
     let view = View {
         state,
-        told: &Roster::default(),
+        initial_roster: &Roster::default(),
         is_member: false,
         now: NOW,
     };
@@ -65,10 +65,10 @@ fn admit(state: &ClusterState, names: &CertNames, access: Access) -> Result<(), 
 #[test]
 fn a_manager_is_one_by_the_state() {
     let state = state([node("n", 4, Role::Manager)]);
-    let as_member = |names: CertNames| admit(&state, &names, Access::Member);
+    let as_member = |names: CertClaims| admit(&state, &names, Access::Member);
     assert_eq!(as_member(names("n", 4, (2, 50), NOW)), Ok(()));
-    assert_eq!(as_member(names("n", 3, (2, 50), NOW)), Err(Denied::NoManager));
-    assert_eq!(as_member(names("n", 0, (2, 50), NOW)), Err(Denied::NoManager));
+    assert_eq!(as_member(names("n", 3, (2, 50), NOW)), Err(Denied::NotManager));
+    assert_eq!(as_member(names("n", 0, (2, 50), NOW)), Err(Denied::NotManager));
     assert_eq!(as_member(names("gone", 4, (2, 50), NOW)), Err(Denied::Removed));
     // A certificate from an earlier generation is older than the state, even if its index is higher.
     assert_eq!(as_member(names("gone", 4, (1, 900), NOW)), Err(Denied::Removed));
@@ -81,13 +81,16 @@ fn one_that_lags_behind_believes_newer_managers_while_their_certificates_last() 
         let names = |not_after| names(id, 9, (2, 101), not_after);
         assert_eq!(admit(&state, &names(NOW), Access::Member), Ok(()));
         let ended = admit(&state, &names(NOW - 1), Access::Member);
-        assert!(matches!(ended, Err(Denied::Ended { .. })), "{ended:?}");
+        assert!(matches!(ended, Err(Denied::Expired { .. })), "{ended:?}");
         // Only `Access::Member` makes an exception for newer certificates.
-        assert_eq!(admit(&state, &names(NOW), Access::Manager), Err(Denied::Early));
+        assert_eq!(
+            admit(&state, &names(NOW), Access::Manager),
+            Err(Denied::NotYetKnown)
+        );
     }
     let worker = names("new", 0, (2, 101), NOW);
-    assert_eq!(admit(&state, &worker, Access::Member), Err(Denied::Early));
-    assert_eq!(admit(&state, &worker, Access::Node), Err(Denied::Early));
+    assert_eq!(admit(&state, &worker, Access::Member), Err(Denied::NotYetKnown));
+    assert_eq!(admit(&state, &worker, Access::Node), Err(Denied::NotYetKnown));
 }
 
 #[test]
@@ -101,14 +104,14 @@ fn a_new_manager_goes_by_what_it_was_told() {
     };
     let view = View {
         state: &ClusterState::default(),
-        told: &told,
+        initial_roster: &told,
         is_member: false,
         now: NOW,
     };
     let leader = names("leader", 1, (1, 0), 0);
     assert_eq!(view.admit(&leader, Access::Member), Ok(()));
     let former = names("former", 2, (2, 99), NOW);
-    assert_eq!(view.admit(&former, Access::Member), Err(Denied::NoManager));
+    assert_eq!(view.admit(&former, Access::Member), Err(Denied::NotManager));
     let next = names("next", 3, (2, 101), NOW);
     assert_eq!(view.admit(&next, Access::Member), Ok(()));
 }
@@ -118,16 +121,16 @@ fn who_is_on_the_way_out_is_a_manager_until_it_is_out_of_raft() {
     let mut leaver = node("leaver", 4, Role::Manager);
     leaver.has_left = true;
     let state = state([leaver, node("demoted", 5, Role::Worker)]);
-    for (id, raft_id, level) in [("leaver", 4, Access::Leaver), ("demoted", 5, Access::Node)] {
+    for (id, raft_id, level) in [("leaver", 4, Access::LeavingNode), ("demoted", 5, Access::Node)] {
         let names = names(id, raft_id, (2, 50), NOW);
         let at_level = |is_member| {
             let view = View {
                 state: &state,
-                told: &Roster::default(),
+                initial_roster: &Roster::default(),
                 is_member,
                 now: NOW,
             };
-            view.level(&names)
+            view.highest_access(&names)
         };
         assert_eq!(
             (at_level(true), at_level(false)),
@@ -139,7 +142,7 @@ fn who_is_on_the_way_out_is_a_manager_until_it_is_out_of_raft() {
 #[test]
 fn the_last_certificate_counts_after_its_end() {
     let state = state([node("n", 4, Role::Manager)]);
-    let with_key = |key: &[u8], not_after| CertNames {
+    let with_key = |key: &[u8], not_after| CertClaims {
         key: key.to_vec(),
         ..names("n", 4, (2, 50), not_after)
     };
@@ -154,7 +157,7 @@ fn the_last_certificate_counts_after_its_end() {
         );
     }
     // This certificate was issued in a state that is newer than the local state.
-    let newer = CertNames {
+    let newer = CertClaims {
         key: b"newer".to_vec(),
         ..names("n", 4, (2, 101), 1)
     };
@@ -163,7 +166,7 @@ fn the_last_certificate_counts_after_its_end() {
 
 #[test]
 fn a_reason_names_dates() {
-    let ended = Denied::Ended {
+    let ended = Denied::Expired {
         not_after: 0,
         now: 86_400,
     };
@@ -188,6 +191,6 @@ proptest! {
             prop_assert_eq!(admit(&state, &names, access).is_ok(), is_manager);
         }
         prop_assert_eq!(admit(&state, &names, Access::Node).is_ok(), !has_left);
-        prop_assert!(admit(&state, &names, Access::Leaver).is_ok());
+        prop_assert!(admit(&state, &names, Access::LeavingNode).is_ok());
     }
 }

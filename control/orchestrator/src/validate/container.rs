@@ -10,10 +10,10 @@ use skep_model::*;
 use crate::refusal::invalid;
 
 /// The shortest duration that the Engine accepts in a health check, in nanoseconds.
-const MIN_HEALTH_TIME: Nanos = 1_000_000;
+const MIN_HEALTH_DURATION: Nanos = 1_000_000;
 
 /// Checks a container spec whose templates are already expanded.
-pub fn check(spec: &ContainerSpec) -> Result<(), Refused> {
+pub fn check(spec: &ContainerSpec) -> Result<(), Rejection> {
     if spec.image.is_empty() {
         return Err(invalid("ContainerSpec: image reference must be provided"));
     }
@@ -36,7 +36,7 @@ pub fn check(spec: &ContainerSpec) -> Result<(), Refused> {
 }
 
 /// Follows swarmkit manager/controlapi/service.go `validateHealthCheck`.
-fn health(config: &HealthConfig) -> Result<(), Refused> {
+fn health(config: &HealthConfig) -> Result<(), Rejection> {
     let times = [
         ("Interval", config.interval),
         ("Timeout", config.timeout),
@@ -44,7 +44,7 @@ fn health(config: &HealthConfig) -> Result<(), Refused> {
         ("StartInterval", config.start_interval),
     ];
     for (name, time) in times {
-        if time != 0 && time < MIN_HEALTH_TIME {
+        if time != 0 && time < MIN_HEALTH_DURATION {
             return Err(invalid(format!(
                 "ContainerSpec: {name} in HealthConfig cannot be less than 1ms"
             )));

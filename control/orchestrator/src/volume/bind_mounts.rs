@@ -6,17 +6,17 @@ use skep_model::*;
 pub const LABEL: &str = "skep.volume.folders";
 
 /// The top-level directories of the operating system (Filesystem Hierarchy Standard 3.0, and package managers).
-const SYSTEM: [&str; 19] = [
+const SYSTEM_DIRS: [&str; 19] = [
     "bin", "boot", "dev", "efi", "etc", "lib", "lib32", "lib64", "libx32", "nix", "ostree", "proc", "root",
     "run", "sbin", "snap", "sys", "usr", "var",
 ];
-/// Directories of system programs outside of [`SYSTEM`].
-const PROGRAMS: [&str; 3] = ["/opt/bin", "/opt/cni", "/opt/containerd"];
-/// The directories inside [`SYSTEM`] that hold only user data.
-const EXCEPTIONS: [&str; 2] = ["/var/data", "/var/www"];
+/// Directories of system programs outside of [`SYSTEM_DIRS`].
+const PROGRAM_DIRS: [&str; 3] = ["/opt/bin", "/opt/cni", "/opt/containerd"];
+/// The directories inside [`SYSTEM_DIRS`] that hold only user data.
+const USER_DATA_DIRS: [&str; 2] = ["/var/data", "/var/www"];
 
 /// The directories that the label names, without a trailing slash.
-pub fn named(labels: &Labels) -> impl Iterator<Item = &str> {
+pub fn from_labels(labels: &Labels) -> impl Iterator<Item = &str> {
     let list = labels.get(LABEL).into_iter().flat_map(|list| list.split(','));
     list.map(str::trim)
         .filter(|path| !path.is_empty())
@@ -24,18 +24,18 @@ pub fn named(labels: &Labels) -> impl Iterator<Item = &str> {
 }
 
 /// Whether a volume name refers to a directory. The names of Docker volumes contain no slash.
-pub fn is_folder(volume: &str) -> bool {
+pub fn is_dir(volume: &str) -> bool {
     volume.starts_with('/')
 }
 
 /// Whether `path` is `dir` or lies inside it.
-pub fn is_within(path: &str, folder: &str) -> bool {
-    let rest = path.strip_prefix(folder);
+pub fn is_within(path: &str, dir: &str) -> bool {
+    let rest = path.strip_prefix(dir);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// The sources of the task's bind mounts.
-pub fn bound(task: &TaskSpec) -> impl Iterator<Item = &str> {
+pub fn bind_sources(task: &TaskSpec) -> impl Iterator<Item = &str> {
     let mounts = task.container.mounts.iter();
     let binds = mounts.filter(|mount| mount.kind() == MountKind::Bind);
     binds.map(|mount| mount.source.as_str())
@@ -47,7 +47,7 @@ pub fn bound(task: &TaskSpec) -> impl Iterator<Item = &str> {
 /// The path is not allowed. The message tells the user why.
 pub fn check_path(path: &str) -> Result<(), String> {
     let parts: Vec<&str> = path.split('/').skip(1).collect();
-    if !is_folder(path) || path.contains("{{") || parts.iter().any(|part| part.is_empty()) {
+    if !is_dir(path) || path.contains("{{") || parts.iter().any(|part| part.is_empty()) {
         return Err(format!("{path:?} is not a plain absolute path below /"));
     }
     // This also refuses `..`, and directories such as `.ssh`.
@@ -55,7 +55,7 @@ pub fn check_path(path: &str) -> Result<(), String> {
         return Err(format!("{path} has a part that begins with a dot"));
     }
     let is_in = |folders: &[&str]| folders.iter().any(|folder| is_within(path, folder));
-    if SYSTEM.contains(&parts[0]) && !is_in(&EXCEPTIONS) || is_in(&PROGRAMS) {
+    if SYSTEM_DIRS.contains(&parts[0]) && !is_in(&USER_DATA_DIRS) || is_in(&PROGRAM_DIRS) {
         return Err(format!(
             "{path} belongs to the system: keep the data below /srv, or in a named volume"
         ));
@@ -71,14 +71,16 @@ pub fn check_path(path: &str) -> Result<(), String> {
 
 /// Checks the label. The error is a message for the user.
 pub fn check_label(spec: &ServiceSpec) -> Result<(), String> {
-    for folder in named(&spec.labels) {
+    for folder in from_labels(&spec.labels) {
         check_path(folder).map_err(|reason| format!("label {LABEL}: {reason}"))?;
-        if !bound(&spec.task).any(|source| is_within(source, folder)) {
+        if !bind_sources(&spec.task).any(|source| is_within(source, folder)) {
             return Err(format!(
                 "label {LABEL}: the service has no bind mount of {folder}"
             ));
         }
-        if let Some(outer) = named(&spec.labels).find(|outer| *outer != folder && is_within(folder, outer)) {
+        if let Some(outer) =
+            from_labels(&spec.labels).find(|outer| *outer != folder && is_within(folder, outer))
+        {
             return Err(format!(
                 "label {LABEL}: {folder} lies inside {outer}; name only {outer}"
             ));

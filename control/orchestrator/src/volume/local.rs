@@ -16,59 +16,59 @@ fn labels_of<'a>(state: &'a ClusterState, task: &'a Task) -> &'a Labels {
 }
 
 /// Returns the labelled directories that the task mounts.
-pub fn folders_of<'a>(state: &'a ClusterState, task: &'a Task) -> impl Iterator<Item = &'a str> {
+pub fn labelled_dirs<'a>(state: &'a ClusterState, task: &'a Task) -> impl Iterator<Item = &'a str> {
     let is_bound =
-        |folder: &str| bind_mounts::bound(&task.spec).any(|source| bind_mounts::is_within(source, folder));
-    bind_mounts::named(labels_of(state, task)).filter(move |folder| is_bound(folder))
+        |dir: &str| bind_mounts::bind_sources(&task.spec).any(|source| bind_mounts::is_within(source, dir));
+    bind_mounts::from_labels(labels_of(state, task)).filter(move |dir| is_bound(dir))
 }
 
 /// The task's mounts of named local volumes. Their sources may be templates.
-pub fn mounts_of(task: &Task) -> impl Iterator<Item = &Mount> {
+pub fn local_mounts(task: &Task) -> impl Iterator<Item = &Mount> {
     let mounts = task.spec.container.mounts.iter();
     mounts.filter(|mount| placement::is_local_volume(mount))
 }
 
 /// Returns the names of the task's local volumes and labelled directories, with templates expanded.
-pub fn of_task(state: &ClusterState, task: &Task) -> BTreeSet<String> {
-    let named = mounts_of(task).map(|mount| expanded(state, task, &mount.source));
-    named.chain(folders_of(state, task).map(str::to_string)).collect()
+pub fn task_volumes(state: &ClusterState, task: &Task) -> BTreeSet<String> {
+    let named = local_mounts(task).map(|mount| expanded(state, task, &mount.source));
+    named
+        .chain(labelled_dirs(state, task).map(str::to_string))
+        .collect()
 }
 
-/// The volumes from [`of_task`] that the task may write to.
+/// The volumes from [`task_volumes`] that the task may write to.
 pub fn written_by(state: &ClusterState, task: &Task) -> BTreeSet<String> {
-    let named = mounts_of(task).filter(|mount| !mount.read_only);
-    let is_written = |folder: &&str| {
+    let named = local_mounts(task).filter(|mount| !mount.read_only);
+    let is_written = |dir: &&str| {
         let mut mounts = task.spec.container.mounts.iter();
-        mounts.any(|mount| !mount.read_only && bind_mounts::is_within(&mount.source, folder))
+        mounts.any(|mount| !mount.read_only && bind_mounts::is_within(&mount.source, dir))
     };
-    let folders = folders_of(state, task).filter(is_written).map(str::to_string);
+    let dirs = labelled_dirs(state, task).filter(is_written).map(str::to_string);
     named
         .map(|mount| expanded(state, task, &mount.source))
-        .chain(folders)
+        .chain(dirs)
         .collect()
 }
 
 /// Whether the task uses one of these volumes, on whichever node.
 /// A bind mount counts even without the label, because a deployment may remove the label in the middle of a move.
 pub fn uses(state: &ClusterState, task: &Task, volumes: &[String]) -> bool {
-    let is_moved = |source: &str| {
-        volumes
-            .iter()
-            .any(|folder| bind_mounts::is_within(source, folder))
-    };
-    of_task(state, task).iter().any(|volume| volumes.contains(volume))
-        || bind_mounts::bound(&task.spec).any(is_moved)
+    let is_moved = |source: &str| volumes.iter().any(|dir| bind_mounts::is_within(source, dir));
+    task_volumes(state, task)
+        .iter()
+        .any(|volume| volumes.contains(volume))
+        || bind_mounts::bind_sources(&task.spec).any(is_moved)
 }
 
 /// Whether the volume's name depends on the node, or differs for each new task.
-pub fn varies(mount: &Mount) -> bool {
+pub fn has_variable_name(mount: &Mount) -> bool {
     let mut parts = [".Node", ".Task.ID", ".Task.Name"].into_iter();
     mount.source.contains("{{") && parts.any(|part| mount.source.contains(part))
 }
 
 /// Whether each new task gets a different volume.
 pub fn is_named_after_task(mount: &Mount) -> bool {
-    varies(mount)
+    has_variable_name(mount)
         && [".Task.ID", ".Task.Name"]
             .iter()
             .any(|part| mount.source.contains(part))
@@ -107,8 +107,10 @@ pub fn only_node<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Node> {
 
 /// Whether the task may only run on the node that has its data. A task that only reads its volumes leaves no data behind. Such a task is tied to a node only if it has the affinity label, or if it shares a recorded volume.
 pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
-    let writes = || mounts_of(task).any(|mount| !mount.read_only) || folders_of(state, task).next().is_some();
-    let shares = || used_by(state, &user_of(task)).any(|record| of_task(state, task).contains(&record.name));
+    let writes =
+        || local_mounts(task).any(|mount| !mount.read_only) || labelled_dirs(state, task).next().is_some();
+    let shares =
+        || used_by(state, &user_of(task)).any(|record| task_volumes(state, task).contains(&record.name));
     let is_requested = service.spec.labels.contains_key(placement::AFFINITY_LABEL);
     placement::stays_with_data(service) && (is_requested || writes() || shares())
 }
@@ -116,7 +118,7 @@ pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
 /// Whether the node may report that the task's data is stored elsewhere. This is needed because an `external` volume on NFS or with a plugin looks local in the spec. It does not apply if the service has the affinity label or labelled directories.
 pub fn may_be_elsewhere(state: &ClusterState, task: &Task) -> bool {
     !labels_of(state, task).contains_key(placement::AFFINITY_LABEL)
-        && folders_of(state, task).next().is_none()
+        && labelled_dirs(state, task).next().is_none()
 }
 
 /// The source of a mount, with its templates expanded.
@@ -167,8 +169,8 @@ pub fn is_live(task: &Task) -> bool {
 }
 
 /// Returns the tasks that may still write to the data on the move's source node.
-pub fn writers<'a>(state: &'a ClusterState, of: &'a VolumeMove) -> impl Iterator<Item = &'a Task> {
-    live_users(state, &of.from, &of.volumes)
+pub fn writers<'a>(state: &'a ClusterState, volume_move: &'a VolumeMove) -> impl Iterator<Item = &'a Task> {
+    live_users(state, &volume_move.from, &volume_move.volumes)
 }
 
 /// The tasks whose containers may use one of these volumes on the node.
@@ -184,7 +186,7 @@ pub fn live_users<'a>(
 /// Describes the backup, restore or restore test that is running on one of these volumes on the node, if any.
 pub fn open_job(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
     state.volume_jobs.values().find_map(|job| {
-        let (volume, kind) = (job.shares(node_id, volumes)?, job.kind().word());
+        let (volume, kind) = (job.first_shared_volume(node_id, volumes)?, job.kind().as_str());
         Some(format!(
             "a {kind} of {volume} is under way: wait for it ('skep volume jobs'), or end it ('skep volume cancel {volume}')"
         ))
@@ -200,72 +202,84 @@ pub fn swaps(state: &ClusterState) -> impl Iterator<Item = &VolumeJob> {
 /// Whether a move is stopping the task.
 pub fn is_stopped_by_move(state: &ClusterState, task: &Task) -> bool {
     let mut moves = state.volume_moves.values();
-    moves.any(|of| {
-        of.phase() == MovePhase::Stopping && of.from == task.node_id && uses(state, task, &of.volumes)
+    moves.any(|volume_move| {
+        volume_move.phase() == MovePhase::Stopping
+            && volume_move.from == task.node_id
+            && uses(state, task, &volume_move.volumes)
     })
 }
 
 /// Returns the task's volumes whose names no other task of its service uses.
-pub fn unique_of(state: &ClusterState, task: &Task) -> BTreeSet<String> {
+pub fn exclusive_volumes(state: &ClusterState, task: &Task) -> BTreeSet<String> {
     let Some(service) = state.services.get(&task.service_id).filter(|_| !task.preassigned) else {
         return BTreeSet::new();
     };
     let is_alone = replicas_of(&service.spec) <= 1;
-    let own =
-        mounts_of(task).filter(|mount| !varies(mount) && (is_alone || mount.source.contains(".Task.Slot")));
+    let own = local_mounts(task)
+        .filter(|mount| !has_variable_name(mount) && (is_alone || mount.source.contains(".Task.Slot")));
     let named = own.map(|mount| expanded(state, task, &mount.source));
     named
-        .chain(folders_of(state, task).filter(|_| is_alone).map(str::to_string))
+        .chain(
+            labelled_dirs(state, task)
+                .filter(|_| is_alone)
+                .map(str::to_string),
+        )
         .collect()
 }
 
 /// A node that must not run a task, and why.
-pub struct Bar {
+pub struct NodeExclusion {
     pub node_id: String,
     /// The user-facing reason.
-    pub text: String,
+    pub reason: String,
 }
 
 /// Returns the nodes on which the task would find partial or stale data.
 ///
 /// Both nodes of a move are excluded from the moment its tasks stop until its outcome is decided. After that, the node with the invalid copy stays excluded until it reports that the copy is out of the way. A node is also excluded while a restore swaps the task's data there.
-pub fn bars(state: &ClusterState, task: &Task) -> Vec<Bar> {
-    let mut bars = Vec::new();
-    let mut bar = |node_id: &String, text: String| {
+pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
+    let mut exclusions = Vec::new();
+    let mut exclude = |node_id: &String, text: String| {
         let node_id = node_id.clone();
-        bars.push(Bar { node_id, text });
+        exclusions.push(NodeExclusion {
+            node_id,
+            reason: text,
+        });
     };
-    for of in state.volume_moves.values() {
-        let (source, target) = match of.phase() {
+    for volume_move in state.volume_moves.values() {
+        let (source, target) = match volume_move.phase() {
             MovePhase::Waiting => (false, false),
             MovePhase::Copying => (false, true),
             MovePhase::Stopping | MovePhase::Sending => (true, true),
-            MovePhase::Moved => (!of.source.is_done, false),
-            MovePhase::Failed => (false, !of.target.is_done),
+            MovePhase::Moved => (!volume_move.source.is_done, false),
+            MovePhase::Failed => (false, !volume_move.target.is_done),
         };
-        if !(source || target) || !uses(state, task, &of.volumes) {
+        if !(source || target) || !uses(state, task, &volume_move.volumes) {
             continue;
         }
-        let (from, to) = (state.name_of_node(&of.from), state.name_of_node(&of.to));
+        let (from, to) = (
+            state.name_of_node(&volume_move.from),
+            state.name_of_node(&volume_move.to),
+        );
         let text = format!(
             "waiting for the move of {} from {from} to {to}",
-            of.volumes.join(", ")
+            volume_move.volumes.join(", ")
         );
-        for (node_id, _) in [(&of.from, source), (&of.to, target)]
+        for (node_id, _) in [(&volume_move.from, source), (&volume_move.to, target)]
             .iter()
             .filter(|(_, is)| *is)
         {
-            bar(node_id, text.clone());
+            exclude(node_id, text.clone());
         }
     }
     for job in swaps(state).filter(|job| uses(state, task, &job.volumes)) {
         let (volumes, node) = (job.volumes.join(", "), state.name_of_node(&job.node_id));
-        bar(
+        exclude(
             &job.node_id,
             format!("waiting for the restore of {volumes} on {node}"),
         );
     }
-    bars
+    exclusions
 }
 
 /// Whether the task may run on the node with its data although that node does not meet all `constraints`. This requires the label `skep.volume.unpin`, and every unmet constraint must be one that names a single node.

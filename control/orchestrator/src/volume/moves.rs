@@ -8,38 +8,38 @@ use skep_model::*;
 use super::records::lookup;
 use super::{bind_mounts, local};
 use crate::constraint;
-use crate::failures::FailureMemory;
+use crate::failures::FailureTracker;
 use crate::placement::{self, AFFINITY_LABEL, UNPIN_LABEL};
-use crate::plan::schedule::ask::{Ask, Filter};
+use crate::plan::schedule::ask::{Filter, TaskFilters};
 use crate::plan::schedule::{room, why};
 use crate::state::*;
 
 /// A task whose data is on a certain node.
 #[derive(Clone)]
-struct User {
+struct VolumeUser {
     task: Arc<Task>,
     volumes: BTreeSet<String>,
 }
 
 /// The tasks whose data is on one node: those that are live there, and the newest task of each slot that waits or has finished.
-pub struct Users<'a> {
+pub struct VolumeUsers<'a> {
     state: &'a ClusterState,
     node_id: &'a str,
-    users: Vec<User>,
+    users: Vec<VolumeUser>,
 }
 
 /// Volumes on one node that can only move together, because tasks link them.
-pub struct Group<'a> {
+pub struct MoveGroup<'a> {
     state: &'a ClusterState,
     node_id: &'a str,
     pub volumes: BTreeSet<String>,
     tasks: Vec<Arc<Task>>,
     /// The tasks that mount one of the group's directories without naming it in their label.
-    strangers: Vec<Arc<Task>>,
+    undeclared_users: Vec<Arc<Task>>,
 }
 
-impl<'a> Users<'a> {
-    pub fn on(state: &'a ClusterState, node_id: &'a str) -> Users<'a> {
+impl<'a> VolumeUsers<'a> {
+    pub fn on_node(state: &'a ClusterState, node_id: &'a str) -> VolumeUsers<'a> {
         let mut newest: BTreeMap<(&str, u64), &Arc<Task>> = BTreeMap::new();
         let mut tasks = Vec::new();
         for task in state
@@ -47,14 +47,14 @@ impl<'a> Users<'a> {
             .values()
             .filter(|t| !t.spec.container.mounts.is_empty())
         {
-            let waits_here = task.preassigned && takes_place(task) && !has_ended(task);
+            let waits_here = task.preassigned && occupies_slot(task) && !has_ended(task);
             if task.node_id == node_id && (local::is_live(task) || waits_here) {
                 tasks.push(task.clone());
             }
             if !task.preassigned && task.desired_state < TaskState::Remove as i32 {
-                let known = newest.entry((&task.service_id, task.slot)).or_insert(task);
-                if (task.meta.created_at, &task.id) > (known.meta.created_at, &known.id) {
-                    *known = task;
+                let current = newest.entry((&task.service_id, task.slot)).or_insert(task);
+                if (task.meta.created_at, &task.id) > (current.meta.created_at, &current.id) {
+                    *current = task;
                 }
             }
         }
@@ -70,13 +70,13 @@ impl<'a> Users<'a> {
             .services
             .values()
             .filter(|s| !active.contains(s.id.as_str()));
-        tasks.extend(idle.filter_map(|service| stand_in(state, service, node_id)));
-        let user = |task: Arc<Task>| User {
+        tasks.extend(idle.filter_map(|service| placeholder_task(state, service, node_id)));
+        let user = |task: Arc<Task>| VolumeUser {
             volumes: volumes_on(state, &task, node_id),
             task,
         };
         let users = tasks.into_iter().map(user).collect();
-        Users {
+        VolumeUsers {
             state,
             node_id,
             users,
@@ -98,13 +98,13 @@ impl<'a> Users<'a> {
     }
 
     /// The labelled directories that services use on the node. Includes those of services without tasks, whose data could be on this node.
-    pub fn folders(&self) -> BTreeSet<&str> {
+    pub fn dirs(&self) -> BTreeSet<&str> {
         let all = self
             .users
             .iter()
             .flat_map(|user| &user.volumes)
             .map(String::as_str);
-        all.filter(|volume| bind_mounts::is_folder(volume)).collect()
+        all.filter(|volume| bind_mounts::is_dir(volume)).collect()
     }
 
     /// The names of the services that use this volume on the node.
@@ -114,7 +114,7 @@ impl<'a> Users<'a> {
     }
 
     /// Everything that moves with these volumes.
-    pub fn group(&self, seeds: &[String]) -> Group<'a> {
+    pub fn group(&self, seeds: &[String]) -> MoveGroup<'a> {
         let mut volumes: BTreeSet<String> = seeds.iter().cloned().collect();
         let (mut tasks, mut rest) = (Vec::new(), self.users.iter().collect::<Vec<_>>());
         while let Some(at) = rest.iter().position(|user| !user.volumes.is_disjoint(&volumes)) {
@@ -122,21 +122,21 @@ impl<'a> Users<'a> {
             volumes.extend(user.volumes.iter().cloned());
             tasks.push(user.task.clone());
         }
-        let touches = |user: &&User, folder: &String| {
-            let mut inside = bind_mounts::bound(&user.task.spec);
+        let touches = |user: &&VolumeUser, folder: &String| {
+            let mut inside = bind_mounts::bind_sources(&user.task.spec);
             let is_inside = inside.any(|source| bind_mounts::is_within(source, folder));
             let is_around = user.volumes.iter().any(|own| bind_mounts::is_within(folder, own));
             (is_inside || is_around) && !user.volumes.contains(folder)
         };
-        let folders = || volumes.iter().filter(|volume| bind_mounts::is_folder(volume));
-        let strangers = self
+        let folders = || volumes.iter().filter(|volume| bind_mounts::is_dir(volume));
+        let undeclared_users = self
             .users
             .iter()
             .filter(|user| folders().any(|folder| touches(user, folder)));
-        Group {
+        MoveGroup {
             state: self.state,
             node_id: self.node_id,
-            strangers: strangers.map(|user| user.task.clone()).collect(),
+            undeclared_users: undeclared_users.map(|user| user.task.clone()).collect(),
             volumes,
             tasks,
         }
@@ -146,9 +146,9 @@ impl<'a> Users<'a> {
 /// The task's volumes on the node. A waiting task may have volumes on several nodes, and a move must be able
 /// to bring them together.
 fn volumes_on(state: &ClusterState, task: &Task, node_id: &str) -> BTreeSet<String> {
-    let mut names = local::of_task(state, task);
+    let mut names = local::task_volumes(state, task);
     if !local::is_live(task) {
-        for record in lookup::own(state, task) {
+        for record in lookup::slot_volumes(state, task) {
             if record.node_id != node_id && lookup::is_pinned(state, record) {
                 names.remove(&record.name);
             }
@@ -158,17 +158,17 @@ fn volumes_on(state: &ClusterState, task: &Task, node_id: &str) -> BTreeSet<Stri
 }
 
 /// Returns a placeholder task, without an id, for a service that is scaled to 0 or has never run. Its data could be on any node, but its volumes still belong together.
-fn stand_in(state: &ClusterState, service: &Service, node_id: &str) -> Option<Arc<Task>> {
+fn placeholder_task(state: &ClusterState, service: &Service, node_id: &str) -> Option<Arc<Task>> {
     if mode_of(&service.spec).starts_with("global") || !placement::stays_with_data(service) {
         return None;
     }
     let task = lookup::placeholder(service, 1);
-    let mut records = lookup::of_task(state, &task).into_iter();
+    let mut records = lookup::task_records(state, &task).into_iter();
     let is_elsewhere = records.any(|record| record.node_id != node_id && lookup::is_pinned(state, record));
     (!is_elsewhere).then(|| Arc::new(task))
 }
 
-impl Group<'_> {
+impl MoveGroup<'_> {
     /// The group's tasks. A task without an id is a placeholder for a service that has no task.
     pub fn tasks(&self) -> &[Arc<Task>] {
         &self.tasks
@@ -190,18 +190,22 @@ impl Group<'_> {
 
     /// Why these volumes cannot move to any node.
     pub fn failed_precondition(&self) -> Option<String> {
-        if let Some(task) = self.strangers.first() {
+        if let Some(task) = self.undeclared_users.first() {
             let (name, label) = (&task.service.name, bind_mounts::LABEL);
             return Some(format!(
                 "service {name} mounts the same files, but its label {label} does not name the same folder"
             ));
         }
-        if let Some(reason) = self.volumes.iter().find_map(|volume| self.has_left(volume)) {
+        if let Some(reason) = self
+            .volumes
+            .iter()
+            .find_map(|volume| self.moved_away_reason(volume))
+        {
             return Some(reason);
         }
         // A directory that was moved before had the label at that time. Its services may be gone now.
         let is_unnamed = |volume: &&String| {
-            bind_mounts::is_folder(volume) && local::record(self.state, self.node_id, volume).is_none()
+            bind_mounts::is_dir(volume) && local::record(self.state, self.node_id, volume).is_none()
         };
         if let Some(folder) = self
             .volumes
@@ -230,7 +234,7 @@ impl Group<'_> {
                 Some(format!(
                     "service {name} has the label {AFFINITY_LABEL}=false, so it does not follow its data"
                 ))
-            } else if local::mounts_of(task).any(local::varies) {
+            } else if local::local_mounts(task).any(local::has_variable_name) {
                 Some(format!("service {name} names a volume after its node or task"))
             } else {
                 None
@@ -238,12 +242,13 @@ impl Group<'_> {
         })
     }
 
-    fn has_left(&self, volume: &str) -> Option<String> {
+    fn moved_away_reason(&self, volume: &str) -> Option<String> {
         if local::record(self.state, self.node_id, volume).is_some() {
             return None;
         }
         let mut records = local::named(self.state, volume);
-        if let Some(moved) = records.find(|record| record.left.iter().any(|id| id == self.node_id)) {
+        if let Some(moved) = records.find(|record| record.previous_nodes.iter().any(|id| id == self.node_id))
+        {
             return Some(format!("{volume} has moved to {}", moved.hostname));
         }
         // A move would replace the valid data with this leftover.
@@ -260,20 +265,20 @@ impl Group<'_> {
     /// Why this node cannot take the volumes and their tasks. `earlier` are other groups that will move to the same node.
     ///
     /// A node that has not reported to a new leader yet is not refused. The planner waits for such a node.
-    pub fn unschedulable_reason(&self, to: &Node, earlier: &[&Group]) -> Option<String> {
+    pub fn unschedulable_reason(&self, to: &Node, earlier: &[&MoveGroup]) -> Option<String> {
         let (state, name) = (self.state, node_name(to));
         if to.id == self.node_id {
             return Some(format!("the data is on {name} already"));
         }
         let (users, names) = (
-            Users::on(state, &to.id),
+            VolumeUsers::on_node(state, &to.id),
             Vec::from_iter(self.volumes.iter().cloned()),
         );
         let there = users.group(&names);
-        let mut there = there.tasks.iter().chain(&there.strangers);
+        let mut there = there.tasks.iter().chain(&there.undeclared_users);
         // A task that waits there for one of these volumes has no data of that name.
         let is_waiting = |task: &Task| {
-            let own = lookup::own(state, task);
+            let own = lookup::slot_volumes(state, task);
             !local::is_live(task) && own.iter().any(|record| record.node_id == self.node_id)
         };
         if let Some(task) = there.find(|task| !task.id.is_empty() && !is_waiting(task)) {
@@ -284,19 +289,19 @@ impl Group<'_> {
         }
         let before: Vec<Task> = earlier.iter().flat_map(|group| group.successors(to)).collect();
         let own = self.successors(to);
-        let mut room = room::Room::of(state, &to.id)?;
-        before.iter().for_each(|task| room.add(task, &[]));
-        let is_silent = to.state() == NodeState::Unknown && to.message.is_empty();
-        let is_silent = is_silent && to.spec.availability() == Availability::Active;
-        let memory = FailureMemory::default();
+        let mut capacity = room::NodeInfo::new(state, &to.id)?;
+        before.iter().for_each(|task| capacity.add(task, &[]));
+        let has_not_reported = to.state() == NodeState::Unknown && to.message.is_empty();
+        let has_not_reported = has_not_reported && to.spec.availability() == Availability::Active;
+        let memory = FailureTracker::default();
         let failures = memory.by_version(0);
         for task in &own {
-            let ask = Ask::new(state, task, &failures);
+            let requirements = TaskFilters::new(state, task, &failures);
             let counts =
-                |filter: &Filter| *filter != Filter::Move && (*filter != Filter::Ready || !is_silent);
-            let lack = ask.lacks(&room).find(counts);
+                |filter: &Filter| *filter != Filter::Move && (*filter != Filter::Ready || !has_not_reported);
+            let lack = requirements.failed_filters(&capacity).find(counts);
             if let Some(filter) = lack {
-                let reason = why::why(state, task, &room, filter).text;
+                let reason = why::explain_filter(state, task, &capacity, filter).text;
                 let hint = unpin_hint(task, to).filter(|_| filter == Filter::Constraint);
                 let hint = hint.unwrap_or_default();
                 return Some(format!(
@@ -304,7 +309,7 @@ impl Group<'_> {
                     task.service.name
                 ));
             }
-            room.add(task, &[]);
+            capacity.add(task, &[]);
         }
         None
     }
@@ -341,45 +346,53 @@ fn unpin_hint(task: &Task, to: &Node) -> Option<String> {
 }
 
 /// Builds the node's move assignments. The source gets none for a failed move, or for a failover that is not decided yet.
-pub fn items(state: &ClusterState, node_id: &str) -> Vec<MoveItem> {
-    let item = |of: &VolumeMove| {
-        let is_source = of.from == node_id;
+pub fn assignments(state: &ClusterState, node_id: &str) -> Vec<MoveAssignment> {
+    let item = |volume_move: &VolumeMove| {
+        let is_source = volume_move.from == node_id;
         let (own, peer_id) = if is_source {
-            (&of.source, &of.to)
+            (&volume_move.source, &volume_move.to)
         } else {
-            (&of.target, &of.from)
+            (&volume_move.target, &volume_move.from)
         };
-        if !is_source && of.to != node_id || own.is_done || of.phase() == MovePhase::Waiting {
+        if !is_source && volume_move.to != node_id || own.is_done || volume_move.phase() == MovePhase::Waiting
+        {
             return None;
         }
-        if is_source && of.recovery_point.is_some() && !of.phase().is_decided() {
+        if is_source && volume_move.recovery_point.is_some() && !volume_move.phase().is_decided() {
             return None;
         }
-        let mut item = MoveItem {
-            replication_id: of.recovery_point.as_ref().map(|copy| copy.replication_id.clone()),
-            id: of.id.clone(),
-            phase: of.phase,
+        let mut item = MoveAssignment {
+            replication_id: volume_move
+                .recovery_point
+                .as_ref()
+                .map(|copy| copy.replication_id.clone()),
+            id: volume_move.id.clone(),
+            phase: volume_move.phase,
             is_source,
-            volumes: of.volumes.clone(),
-            created_at: of.meta.created_at,
+            volumes: volume_move.volumes.clone(),
+            created_at: volume_move.meta.created_at,
             peer: state
                 .nodes
                 .get(peer_id)
                 .map(|node| peer(node))
                 .unwrap_or_default(),
-            target: of.target.clone(),
-            ..MoveItem::default()
+            target: volume_move.target.clone(),
+            ..MoveAssignment::default()
         };
-        if !is_source && of.phase().is_under_way() {
-            add_needs(state, of, &mut item);
+        if !is_source && volume_move.phase().is_in_progress() {
+            add_prerequisites(state, volume_move, &mut item);
         }
         Some(item)
     };
-    state.volume_moves.values().filter_map(|of| item(of)).collect()
+    state
+        .volume_moves
+        .values()
+        .filter_map(|volume_move| item(volume_move))
+        .collect()
 }
 
 pub fn peer(node: &Node) -> MovePeer {
-    let keys = [&node.key, &node.former_key].into_iter();
+    let keys = [&node.key, &node.previous_key].into_iter();
     MovePeer {
         node_id: node.id.clone(),
         name: node_name(node).to_string(),
@@ -389,8 +402,8 @@ pub fn peer(node: &Node) -> MovePeer {
 }
 
 /// Adds the images and bind-mount paths that the tasks need on the target.
-fn add_needs(state: &ClusterState, of: &VolumeMove, item: &mut MoveItem) {
-    let group = Users::on(state, &of.from).group(&of.volumes);
+fn add_prerequisites(state: &ClusterState, volume_move: &VolumeMove, item: &mut MoveAssignment) {
+    let group = VolumeUsers::on_node(state, &volume_move.from).group(&volume_move.volumes);
     let (mut images, mut paths) = (BTreeSet::new(), BTreeSet::new());
     for service in group
         .tasks
@@ -405,13 +418,14 @@ fn add_needs(state: &ClusterState, of: &VolumeMove, item: &mut MoveItem) {
         let binds = container.mounts.iter();
         let binds = binds.filter(|mount| mount.kind() == MountKind::Bind && !mount.bind.create_mountpoint);
         let moves = |source: &str| {
-            of.volumes
+            volume_move
+                .volumes
                 .iter()
                 .any(|folder| bind_mounts::is_within(source, folder))
         };
         let fixed = binds.filter(|mount| !mount.source.contains("{{") && !moves(&mount.source));
         paths.extend(fixed.map(|mount| mount.source.clone()));
-        let inside = bind_mounts::bound(&service.spec.task).filter(|source| moves(source));
+        let inside = bind_mounts::bind_sources(&service.spec.task).filter(|source| moves(source));
         paths.extend(inside.map(str::to_string));
     }
     item.images = images.into_iter().collect();

@@ -55,11 +55,11 @@ fn table() -> Table {
     }
 }
 
-fn ask(from: &str, name: &str, kind: Kind) -> Answer {
-    answer(
+fn resolve(from: &str, name: &str, kind: QueryKind) -> LookupResult {
+    lookup(
         &table(),
         ip(from),
-        &Question::Name {
+        &TableQuery::Name {
             name: name.into(),
             kind,
         },
@@ -67,64 +67,97 @@ fn ask(from: &str, name: &str, kind: Kind) -> Answer {
     )
 }
 
-fn addresses(texts: &[&str]) -> Answer {
-    Answer::Addresses(texts.iter().map(|text| ip(text)).collect())
+fn addresses(texts: &[&str]) -> LookupResult {
+    LookupResult::Addresses(texts.iter().map(|text| ip(text)).collect())
 }
 
 #[test]
 fn the_first_network_of_the_client_wins() {
-    assert_eq!(ask("10.0.1.3", "WEB", Kind::A), addresses(&["10.0.1.2"]));
-    assert_eq!(ask("10.0.2.7", "web", Kind::A), addresses(&["10.0.2.2"]));
+    assert_eq!(resolve("10.0.1.3", "WEB", QueryKind::A), addresses(&["10.0.1.2"]));
+    assert_eq!(resolve("10.0.2.7", "web", QueryKind::A), addresses(&["10.0.2.2"]));
 }
 
 #[test]
 fn a_network_may_be_named_and_may_have_dots() {
-    assert_eq!(ask("10.0.1.3", "web.App", Kind::A), addresses(&["10.0.1.2"]));
-    assert_eq!(ask("10.0.1.3", "web.back.end", Kind::A), addresses(&["10.0.2.2"]));
-    assert_eq!(ask("10.0.1.3", "web.end", Kind::A), Answer::Forward);
-    assert_eq!(ask("10.0.2.7", "web.app", Kind::A), Answer::NxDomain);
+    assert_eq!(
+        resolve("10.0.1.3", "web.App", QueryKind::A),
+        addresses(&["10.0.1.2"])
+    );
+    assert_eq!(
+        resolve("10.0.1.3", "web.back.end", QueryKind::A),
+        addresses(&["10.0.2.2"])
+    );
+    assert_eq!(
+        resolve("10.0.1.3", "web.end", QueryKind::A),
+        LookupResult::Forward
+    );
+    assert_eq!(
+        resolve("10.0.2.7", "web.app", QueryKind::A),
+        LookupResult::NxDomain
+    );
 }
 
 #[test]
 fn another_networks_names_are_invisible() {
-    assert_eq!(ask("10.0.2.7", "tasks.web", Kind::A), Answer::NxDomain);
-    assert_eq!(ask("10.0.1.3", "db", Kind::A), addresses(&["10.0.2.3"]));
+    assert_eq!(
+        resolve("10.0.2.7", "tasks.web", QueryKind::A),
+        LookupResult::NxDomain
+    );
+    assert_eq!(resolve("10.0.1.3", "db", QueryKind::A), addresses(&["10.0.2.3"]));
 }
 
 #[test]
 fn a_known_name_without_the_family_is_no_data() {
-    assert_eq!(ask("10.0.1.3", "web", Kind::Aaaa), Answer::NoData);
-    assert_eq!(ask("10.0.1.3", "both", Kind::Aaaa), addresses(&["fd00::9"]));
-    assert_eq!(ask("10.0.1.3", "idle", Kind::A), Answer::NoData);
-    assert_eq!(ask("10.0.1.3", "web", Kind::Mx), Answer::NoData);
+    assert_eq!(resolve("10.0.1.3", "web", QueryKind::Aaaa), LookupResult::NoData);
+    assert_eq!(
+        resolve("10.0.1.3", "both", QueryKind::Aaaa),
+        addresses(&["fd00::9"])
+    );
+    assert_eq!(resolve("10.0.1.3", "idle", QueryKind::A), LookupResult::NoData);
+    assert_eq!(resolve("10.0.1.3", "web", QueryKind::Mx), LookupResult::NoData);
 }
 
 #[test]
 fn other_record_types_of_a_known_name_are_forwarded_except_on_internal_networks() {
-    assert_eq!(ask("10.0.1.3", "web", Kind::Other), Answer::Forward);
-    assert_eq!(ask("10.0.2.7", "web", Kind::Other), Answer::NoData);
+    assert_eq!(
+        resolve("10.0.1.3", "web", QueryKind::Other),
+        LookupResult::Forward
+    );
+    assert_eq!(resolve("10.0.2.7", "web", QueryKind::Other), LookupResult::NoData);
 }
 
 #[test]
 fn strangers_are_refused_and_only_outward_clients_forward() {
-    assert_eq!(ask("10.9.9.9", "web", Kind::A), Answer::Refused);
-    assert_eq!(ask("10.0.1.3", "example.com", Kind::A), Answer::Forward);
-    assert_eq!(ask("10.0.2.7", "example.com", Kind::A), Answer::NxDomain);
+    assert_eq!(resolve("10.9.9.9", "web", QueryKind::A), LookupResult::Refused);
+    assert_eq!(
+        resolve("10.0.1.3", "example.com", QueryKind::A),
+        LookupResult::Forward
+    );
+    assert_eq!(
+        resolve("10.0.2.7", "example.com", QueryKind::A),
+        LookupResult::NxDomain
+    );
 }
 
 #[test]
 fn an_ipv4_mapped_client_is_the_ipv4_client() {
-    assert_eq!(ask("::ffff:10.0.1.3", "web", Kind::A), addresses(&["10.0.1.2"]));
+    assert_eq!(
+        resolve("::ffff:10.0.1.3", "web", QueryKind::A),
+        addresses(&["10.0.1.2"])
+    );
 }
 
 #[test]
 fn an_address_has_its_name_in_the_clients_networks_only() {
-    let question = Question::Reverse(ip("10.0.1.3"));
+    let query = TableQuery::Reverse(ip("10.0.1.3"));
     assert_eq!(
-        answer(&table(), ip("10.0.1.3"), &question, 0),
-        Answer::Name("web.1.abc.app".into())
+        lookup(&table(), ip("10.0.1.3"), &query, 0),
+        LookupResult::Name("web.1.abc.app".into())
     );
-    assert_eq!(answer(&table(), ip("10.0.2.7"), &question, 0), Answer::NxDomain);
+    assert_eq!(
+        lookup(&table(), ip("10.0.2.7"), &query, 0),
+        LookupResult::NxDomain
+    );
 }
 
 #[test]
@@ -132,11 +165,11 @@ fn every_task_comes_first_about_equally_often() {
     let mut first: BTreeMap<IpAddr, usize> = BTreeMap::new();
     // Uses only even rotation counters, because a resolver that always queries A and AAAA together sees no others.
     for turn in (0..4000).step_by(2) {
-        let question = Question::Name {
+        let query = TableQuery::Name {
             name: "tasks.web".into(),
-            kind: Kind::A,
+            kind: QueryKind::A,
         };
-        let Answer::Addresses(all) = answer(&table(), ip("10.0.1.3"), &question, turn) else {
+        let LookupResult::Addresses(all) = lookup(&table(), ip("10.0.1.3"), &query, turn) else {
             panic!("no addresses");
         };
         assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 4);
@@ -184,13 +217,13 @@ fn any_table() -> impl Strategy<Value = Table> {
         .prop_map(|(clients, networks)| Table { clients, networks })
 }
 
-fn any_kind() -> impl Strategy<Value = Kind> {
+fn any_kind() -> impl Strategy<Value = QueryKind> {
     prop_oneof![
-        Just(Kind::A),
-        Just(Kind::Aaaa),
-        Just(Kind::Any),
-        Just(Kind::Mx),
-        Just(Kind::Other)
+        Just(QueryKind::A),
+        Just(QueryKind::Aaaa),
+        Just(QueryKind::Any),
+        Just(QueryKind::Mx),
+        Just(QueryKind::Other)
     ]
 }
 
@@ -200,10 +233,10 @@ proptest! {
         table in any_table(), name in "[abn](\\.[abn]){0,3}", kind in any_kind(), last in 0u8..6, turn: u64,
     ) {
         let from = IpAddr::from(Ipv4Addr::new(10, 0, 0, last));
-        let got = answer(&table, from, &Question::Name { name: name.clone(), kind }, turn);
+        let got = lookup(&table, from, &TableQuery::Name { name: name.clone(), kind }, turn);
         match (table.clients.get(&from), got) {
-            (None, got) => prop_assert_eq!(got, Answer::Refused),
-            (Some(client), Answer::Addresses(got)) => {
+            (None, got) => prop_assert_eq!(got, LookupResult::Refused),
+            (Some(client), LookupResult::Addresses(got)) => {
                 prop_assert!(!got.is_empty());
                 let visible: BTreeSet<IpAddr> = client.networks.iter()
                     .filter_map(|id| table.networks.get(id))
@@ -213,11 +246,11 @@ proptest! {
                     }))
                     .flatten().copied().collect();
                 prop_assert!(got.iter().all(|address| visible.contains(address)));
-                prop_assert!(got.iter().all(|address| fits(kind, address)));
+                prop_assert!(got.iter().all(|address| matches_kind(kind, address)));
             }
-            (Some(client), Answer::Forward) => prop_assert!(!client.internal_only),
-            (Some(client), Answer::NxDomain) => prop_assert!(client.internal_only),
-            (Some(_), got) => prop_assert_eq!(got, Answer::NoData),
+            (Some(client), LookupResult::Forward) => prop_assert!(!client.internal_only),
+            (Some(client), LookupResult::NxDomain) => prop_assert!(client.internal_only),
+            (Some(_), got) => prop_assert_eq!(got, LookupResult::NoData),
         }
     }
 
@@ -226,15 +259,15 @@ proptest! {
         table in any_table(), name in "[abn](\\.[abn]){0,3}", kind in any_kind(), last in 0u8..6, turn: u64,
     ) {
         let from = IpAddr::from(Ipv4Addr::new(10, 0, 0, last));
-        let upper = Question::Name { name: name.to_uppercase(), kind };
-        let lower = Question::Name { name, kind };
-        prop_assert_eq!(answer(&table, from, &upper, turn), answer(&table, from, &lower, turn));
+        let upper = TableQuery::Name { name: name.to_uppercase(), kind };
+        let lower = TableQuery::Name { name, kind };
+        prop_assert_eq!(lookup(&table, from, &upper, turn), lookup(&table, from, &lower, turn));
     }
 
     #[test]
     fn any_name_at_all_is_answered(table in any_table(), name in ".*", kind in any_kind(), turn: u64) {
         for client in table.clients.keys() {
-            answer(&table, *client, &Question::Name { name: name.clone(), kind }, turn);
+            lookup(&table, *client, &TableQuery::Name { name: name.clone(), kind }, turn);
         }
     }
 }

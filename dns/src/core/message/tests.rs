@@ -42,20 +42,20 @@ fn query(name: &str, kind: RecordType, payload: Option<u16>) -> Message {
     message
 }
 
-fn reply(step: Step) -> Message {
+fn reply(step: Action) -> Message {
     match step {
-        Step::Reply(bytes) => Message::from_vec(&bytes).unwrap(),
+        Action::Reply(bytes) => Message::from_vec(&bytes).unwrap(),
         other => panic!("no reply but {other:?}"),
     }
 }
 
-fn ask(table: &Table, message: &Message, transport: Transport) -> Message {
+fn exchange(table: &Table, message: &Message, transport: Transport) -> Message {
     reply(respond(table, CLIENT, &message.to_vec().unwrap(), transport, 0))
 }
 
 #[test]
 fn an_address_comes_with_its_question_and_a_short_ttl() {
-    let message = ask(&table(1), &query("WeB.", RecordType::A, None), Transport::Udp);
+    let message = exchange(&table(1), &query("WeB.", RecordType::A, None), Transport::Udp);
     assert_eq!(message.metadata.id, 4711);
     assert_eq!(message.queries[0].name().to_ascii(), "WeB.");
     assert_eq!(message.answers.len(), 1);
@@ -67,7 +67,7 @@ fn an_address_comes_with_its_question_and_a_short_ttl() {
 #[test]
 fn other_types_of_a_known_name_are_empty_but_no_error() {
     for kind in [RecordType::AAAA, RecordType::MX] {
-        let message = ask(&table(1), &query("web.", kind, Some(4096)), Transport::Udp);
+        let message = exchange(&table(1), &query("web.", kind, Some(4096)), Transport::Udp);
         assert_eq!(message.metadata.response_code, ResponseCode::NoError);
         assert!(message.answers.is_empty() && message.edns.is_some());
     }
@@ -75,7 +75,7 @@ fn other_types_of_a_known_name_are_empty_but_no_error() {
 
 #[test]
 fn a_pointer_names_the_network() {
-    let message = ask(
+    let message = exchange(
         &table(1),
         &query("1.0.0.10.in-addr.arpa.", RecordType::PTR, None),
         Transport::Udp,
@@ -96,7 +96,7 @@ fn a_large_answer_is_cut_to_the_clients_limit() {
         (Some(4096), 1232),
     ] {
         let request = query("web.", RecordType::A, payload).to_vec().unwrap();
-        let Step::Reply(bytes) = respond(&table, CLIENT, &request, Transport::Udp, 0) else {
+        let Action::Reply(bytes) = respond(&table, CLIENT, &request, Transport::Udp, 0) else {
             panic!("no reply");
         };
         assert!(bytes.len() <= limit, "{} > {limit}", bytes.len());
@@ -110,7 +110,7 @@ fn a_large_answer_is_cut_to_the_clients_limit() {
         );
         assert_eq!(message.edns.is_some(), payload.is_some());
     }
-    let message = ask(&table, &query("web.", RecordType::A, None), Transport::Tcp);
+    let message = exchange(&table, &query("web.", RecordType::A, None), Transport::Tcp);
     assert!(!message.metadata.truncation);
     assert_eq!(message.answers.len(), 200);
 }
@@ -121,27 +121,27 @@ fn what_is_not_a_plain_query_gets_its_code() {
     let mut update = query("web.", RecordType::A, None);
     update.metadata.op_code = OpCode::Notify;
     assert_eq!(
-        ask(&table, &update, Transport::Udp).metadata.response_code,
+        exchange(&table, &update, Transport::Udp).metadata.response_code,
         ResponseCode::NotImp
     );
 
     let mut chaos = query("version.bind.", RecordType::TXT, None);
     chaos.queries[0].set_query_class(DNSClass::CH);
     assert_eq!(
-        ask(&table, &chaos, Transport::Udp).metadata.response_code,
+        exchange(&table, &chaos, Transport::Udp).metadata.response_code,
         ResponseCode::Refused
     );
 
     let mut future = query("web.", RecordType::A, Some(1232));
     future.edns.as_mut().unwrap().set_version(1);
     // Code 16 is also BADSIG in a signed message, and the parser uses that name.
-    let code = u16::from(ask(&table, &future, Transport::Udp).metadata.response_code);
+    let code = u16::from(exchange(&table, &future, Transport::Udp).metadata.response_code);
     assert_eq!(code, u16::from(ResponseCode::BADVERS));
 
     let mut two = query("web.", RecordType::A, None);
     two.add_query(two.queries[0].clone());
     assert_eq!(
-        ask(&table, &two, Transport::Udp).metadata.response_code,
+        exchange(&table, &two, Transport::Udp).metadata.response_code,
         ResponseCode::FormErr
     );
 
@@ -151,7 +151,7 @@ fn what_is_not_a_plain_query_gets_its_code() {
         .unwrap();
     assert!(matches!(
         respond(&table, CLIENT, &response, Transport::Udp, 0),
-        Step::Ignore
+        Action::Ignore
     ));
 }
 
@@ -184,7 +184,7 @@ fn a_compression_loop_is_malformed() {
 #[test]
 fn a_relayed_answer_keeps_the_clients_case_and_id() {
     let request = query("Example.COM.", RecordType::A, Some(1232)).to_vec().unwrap();
-    let Step::Forward(request) = respond(&table(1), CLIENT, &request, Transport::Udp, 0) else {
+    let Action::Forward(request) = respond(&table(1), CLIENT, &request, Transport::Udp, 0) else {
         panic!("not forwarded");
     };
     let mut upstream = request
@@ -229,17 +229,17 @@ proptest! {
     ) {
         let transport = if udp { Transport::Udp } else { Transport::Tcp };
         match respond(&table(120), CLIENT, &bytes, transport, turn) {
-            Step::Ignore => prop_assert!(bytes.len() < HEADER_LEN || bytes[2] & 0x80 != 0),
-            Step::Reply(reply) => {
+            Action::Ignore => prop_assert!(bytes.len() < HEADER_LEN || bytes[2] & 0x80 != 0),
+            Action::Reply(reply) => {
                 prop_assert_eq!(&reply[..2], &bytes[..2]);
                 prop_assert!(reply[2] & 0x80 != 0, "a reply is marked as one");
                 prop_assert!(!udp || reply.len() <= usize::from(UDP_PAYLOAD));
                 prop_assert!(Message::from_vec(&reply).is_ok());
             }
-            Step::Forward(request) => {
+            Action::Forward(request) => {
                 let question = request.for_upstream(1, request.query().name().clone());
                 prop_assert!(question.to_vec().is_ok());
-                let failure = request.refuse(ResponseCode::ServFail);
+                let failure = request.empty_reply(ResponseCode::ServFail);
                 prop_assert_eq!(&failure[..2], &bytes[..2]);
             }
         }

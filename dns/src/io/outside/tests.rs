@@ -14,7 +14,7 @@ use crate::zones::{Entry, Zones};
 const ZONE: &str = "swarm.example.lan";
 const CLIENT: [u8; 4] = [127, 0, 9, 1];
 
-fn answers() -> Arc<Answers> {
+fn answers() -> Arc<Responder> {
     let mut zones = Zones::default();
     zones.add_zone(ZONE);
     let entry = Entry {
@@ -22,7 +22,7 @@ fn answers() -> Arc<Answers> {
         ..Entry::default()
     };
     zones.add(ZONE, "web", entry);
-    Arc::new(Answers::new(watch::channel(Arc::new(catalog::build(zones))).1))
+    Arc::new(Responder::new(watch::channel(Arc::new(catalog::build(zones))).1))
 }
 
 fn question() -> Vec<u8> {
@@ -32,23 +32,23 @@ fn question() -> Vec<u8> {
     message.to_vec().unwrap()
 }
 
-fn is_the_answer(reply: &[u8]) -> bool {
+fn is_expected_response(reply: &[u8]) -> bool {
     let Message {
         metadata, answers, ..
     } = Message::from_vec(reply).unwrap();
     answers.len() == 1 && metadata.authoritative && !metadata.recursion_available
 }
 
-async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> bool {
+async fn query_succeeds(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> bool {
     write_reply(stream, &question()).await.unwrap();
-    is_the_answer(&read_query(stream).await.unwrap())
+    is_expected_response(&read_query(stream).await.unwrap())
 }
 
 /// Sends a datagram `count` times, and returns the responses.
-async fn flood(answers: &Answers, client: SocketAddr, datagram: &[u8], count: usize) -> Vec<Vec<u8>> {
+async fn flood(answers: &Responder, client: SocketAddr, datagram: &[u8], count: usize) -> Vec<Vec<u8>> {
     let mut responses = Vec::new();
     for _ in 0..count {
-        responses.extend(answers.to_datagram(client, datagram).await);
+        responses.extend(answers.reply_udp(client, datagram).await);
     }
     responses
 }
@@ -88,21 +88,21 @@ async fn idle_connections_from_a_whole_network_keep_nobody_out() {
     let answers = answers();
     let _server = sockets.serve(&answers, config).unwrap();
     let mut early = connect(CLIENT, tcp).await;
-    assert!(ask(&mut early).await);
+    assert!(query_succeeds(&mut early).await);
     // Most permits are taken without a socket, to stay within the usual limit of open files.
     let flooder = |n: usize| [127, 0, 1, (n % 250) as u8 + 1];
-    let take = |n| answers.places.take(flooder(n).into());
-    let taken: Vec<Place> = (0..CONNECTIONS.in_all).map(take).collect();
+    let take = |n| answers.slots.acquire(flooder(n).into());
+    let taken: Vec<FairPermit> = (0..CONNECTION_LIMITS.max_total).map(take).collect();
     let mut idle = Vec::new();
     for n in 0..40 {
         idle.push(connect(flooder(n), [tcp, tls][n % 2]).await);
     }
-    assert!(ask(&mut connect(CLIENT, tcp).await).await);
+    assert!(query_succeeds(&mut connect(CLIENT, tcp).await).await);
     let name = ServerName::try_from(ZONE).unwrap();
     let late = connector.connect(name, connect(CLIENT, tls).await).await;
-    assert!(ask(&mut late.unwrap()).await);
-    assert!(ask(&mut early).await);
-    assert!(taken.iter().filter(|place| place.is_lost()).count() >= idle.len());
+    assert!(query_succeeds(&mut late.unwrap()).await);
+    assert!(query_succeeds(&mut early).await);
+    assert!(taken.iter().filter(|place| place.is_evicted()).count() >= idle.len());
 }
 
 #[tokio::test(start_paused = true)]
@@ -111,40 +111,40 @@ async fn a_client_is_answered_by_tcp_however_many_datagrams_bear_its_address() {
     let client = SocketAddr::from((CLIENT, 4000));
     let question = question();
     let replies = flood(&answers, client, &question, 1200).await.into_iter();
-    let (whole, short): (Vec<_>, Vec<_>) = replies.partition(|reply| is_the_answer(reply));
+    let (whole, short): (Vec<_>, Vec<_>) = replies.partition(|reply| is_expected_response(reply));
     assert_eq!((whole.len(), short.len()), (1000, 100));
     assert!(Message::from_vec(&short[0]).unwrap().metadata.truncation);
     assert!(short[0].len() <= question.len());
     let (ours, mut theirs) = tokio::io::duplex(4096);
     let connection = Connection {
-        answers: &answers,
+        responder: &answers,
         client: client.ip(),
-        place: &answers.places.take(client.ip()),
+        slot: &answers.slots.acquire(client.ip()),
     };
     let start = Instant::now();
     let asking = async {
         for _ in 0..1200 {
-            assert!(ask(&mut theirs).await);
+            assert!(query_succeeds(&mut theirs).await);
         }
     };
     tokio::select! {
-        ended = connection.answer(ours) => panic!("{ended:?}"),
-        () = asking => assert!(start.elapsed() >= THROTTLE, "the client was not slowed down"),
+        ended = connection.serve_queries(ours) => panic!("{ended:?}"),
+        () = asking => assert!(start.elapsed() >= THROTTLE_DELAY, "the client was not slowed down"),
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_datagram_starts_a_loop_or_escapes_the_quota() {
     let answers = answers();
-    let from = async |port: u16, bytes: &[u8]| answers.to_datagram((CLIENT, port).into(), bytes).await;
+    let from = async |port: u16, bytes: &[u8]| answers.reply_udp((CLIENT, port).into(), bytes).await;
     let error = from(4000, &[0; 12]).await.unwrap();
-    assert!(says_malformed(&error));
+    assert!(is_format_error(&error));
     assert_eq!(from(4000, &error).await, None, "a reply is answered");
     assert_eq!(
         from(19, b"0123456789:;<=>?@ABCDEFG").await,
         None,
         "chargen is answered"
     );
-    assert!(is_the_answer(&from(53, &question()).await.unwrap()));
+    assert!(is_expected_response(&from(53, &question()).await.unwrap()));
     assert!(flood(&answers, (CLIENT, 4000).into(), &[0; 12], 3000).await.len() < 1000);
 }

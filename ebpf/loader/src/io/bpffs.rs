@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
-use skep_common::{FileContext, FileError, or_empty};
+use skep_common::{FileContext, FileError, default_if_not_found};
 
 /// Creates `directory`, and mounts a bpffs on it unless it is already inside one.
 pub fn prepare(directory: &Path) -> Result<(), FileError> {
@@ -32,7 +32,7 @@ pub fn list(directory: &Path) -> Result<Vec<String>, FileError> {
         let name = |entry: fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
         entries.map(|entry| entry.map(name)).collect()
     });
-    or_empty(names).on_file("list pin directory", directory)
+    default_if_not_found(names).on_file("list pin directory", directory)
 }
 
 /// Lists the pin directories of all layouts. Their names are `v` plus the layout's number.
@@ -61,12 +61,12 @@ pub fn version(directory: &Path) -> Option<u32> {
 
 /// Removes a pin; one that is gone already is fine.
 pub fn remove(path: &Path) -> Result<(), FileError> {
-    or_empty(fs::remove_file(path)).on_file("remove pin", path)
+    default_if_not_found(fs::remove_file(path)).on_file("remove pin", path)
 }
 
 /// Removes a directory without pins in it; one that is gone already is fine.
 pub fn remove_directory(path: &Path) -> Result<(), FileError> {
-    or_empty(fs::remove_dir(path)).on_file("remove pin", path)
+    default_if_not_found(fs::remove_dir(path)).on_file("remove pin", path)
 }
 
 /// Removes a directory with all its pins and filter records. Continues after errors and returns them.

@@ -26,8 +26,8 @@ fn task_of(mut stream: &TcpStream) -> u8 {
 fn connect(lab: &Lab) -> Vec<(TcpStream, u8)> {
     let one = |number: u16| {
         let to = (node_address(1 + u32::from(number % 2)), 8080 + number / 2 % 2);
-        let stream = TcpStream::connect_timeout(&to.into(), PATIENCE).expect("connect");
-        stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        let stream = TcpStream::connect_timeout(&to.into(), IO_TIMEOUT).expect("connect");
+        stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
         let task = task_of(&stream);
         (stream, task)
     };
@@ -109,8 +109,8 @@ fn a_node_with_an_older_table_resets_no_connection() {
         lab.sync_one(usize::from(entry));
         let to = (node_address(1 + u32::from(entry)), 8080);
         let to_new_task = || loop {
-            let stream = TcpStream::connect_timeout(&to.into(), PATIENCE).expect("connect");
-            stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+            let stream = TcpStream::connect_timeout(&to.into(), IO_TIMEOUT).expect("connect");
+            stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
             if task_of(&stream) == new {
                 break stream;
             }

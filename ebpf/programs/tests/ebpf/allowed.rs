@@ -16,7 +16,7 @@ use crate::peers::*;
 const OTHER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 101);
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 200);
 /// A blocked client gets no response within this time, and its packet is dropped with the right reason.
-const SILENCE: Duration = Duration::from_millis(300);
+const DROP_TIMEOUT: Duration = Duration::from_millis(300);
 
 fn networks(texts: &[&str]) -> Arc<[ipnet::IpNet]> {
     texts
@@ -41,17 +41,17 @@ fn lab(allowed: &[&str]) -> Lab {
 }
 
 /// Makes the client use the address `source` for packets to `to`.
-fn call_from(lab: &Lab, source: Ipv4Addr, to: Ipv4Addr) {
+fn set_client_source(lab: &Lab, source: Ipv4Addr, to: Ipv4Addr) {
     lab.client
         .ip(&format!("route replace {to}/32 dev eth0 src {source}"));
 }
 
-fn is_answered_by_silence(lab: &mut Lab, node: usize, to: impl Into<IpAddr>, port: u16) {
+fn assert_dropped(lab: &mut Lab, node: usize, to: impl Into<IpAddr>, port: u16) {
     let before = lab.nodes[node].drops(DropReason::NotAllowed);
     let to = SocketAddr::new(to.into(), port);
     let error = lab
         .client
-        .run(|| TcpStream::connect_timeout(&to, SILENCE))
+        .run(|| TcpStream::connect_timeout(&to, DROP_TIMEOUT))
         .expect_err("not allowed");
     assert_eq!(error.kind(), ErrorKind::TimedOut, "{to}: {error}");
     assert!(lab.nodes[node].drops(DropReason::NotAllowed) > before, "{to}");
@@ -73,22 +73,22 @@ fn clients_are_let_in_by_their_own_address_on_every_node() {
     for node in [0, 1] {
         let to = node_address(node as u32 + 1);
         for source in [CLIENT, OTHER] {
-            call_from(&lab, source, to);
-            let said = ask(&lab.client, to, 8080).expect("allowed");
-            assert_eq!(said, format!("task {source}"));
+            set_client_source(&lab, source, to);
+            let output = fetch(&lab.client, to, 8080).expect("allowed");
+            assert_eq!(output, format!("task {source}"));
         }
     }
     lab.tables.published[0].allowed = networks(&["192.0.2.100/32"]);
     lab.sync();
     for node in [0, 1] {
         let to = node_address(node as u32 + 1);
-        is_answered_by_silence(&mut lab, node, to, 8080);
-        call_from(&lab, CLIENT, to);
-        ask(&lab.client, to, 8080).expect("allowed");
+        assert_dropped(&mut lab, node, to, 8080);
+        set_client_source(&lab, CLIENT, to);
+        fetch(&lab.client, to, 8080).expect("allowed");
         // Nodes and their containers are always allowed.
         let other = node_address(2 - node as u32);
-        let said = ask(&lab.nodes[node].space, other, 8080).expect("a node");
-        assert_eq!(said, format!("task {to}"));
+        let output = fetch(&lab.nodes[node].space, other, 8080).expect("a node");
+        assert_eq!(output, format!("task {to}"));
     }
     assert_eq!(stored(&lab), 1, "the set before is gone");
     // A restarted agent finds the existing set.
@@ -98,20 +98,20 @@ fn clients_are_let_in_by_their_own_address_on_every_node() {
     lab.tables.published[0].allowed = networks(&[]);
     lab.sync();
     assert_eq!(stored(&lab), 0);
-    call_from(&lab, OTHER, node_address(1));
-    ask(&lab.client, node_address(1), 8080).expect("everybody may");
+    set_client_source(&lab, OTHER, node_address(1));
+    fetch(&lab.client, node_address(1), 8080).expect("everybody may");
 }
 
 #[test]
 fn an_ingress_address_is_no_way_around() {
     let mut lab = lab(&["192.0.2.100/32"]);
-    lab.ingress(ADDRESS, false);
+    lab.add_floating_ip(ADDRESS, false);
     lab.sync();
     lab.hold(ADDRESS, 1, Duration::from_secs(60));
     lab.announce(ADDRESS, 1);
-    ask(&lab.client, ADDRESS, 8080).expect("allowed");
-    call_from(&lab, OTHER, ADDRESS);
-    is_answered_by_silence(&mut lab, 1, ADDRESS, 8080);
+    fetch(&lab.client, ADDRESS, 8080).expect("allowed");
+    set_client_source(&lab, OTHER, ADDRESS);
+    assert_dropped(&mut lab, 1, ADDRESS, 8080);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn an_open_connection_ends_when_its_client_is_allowed_no_more() {
         .expect("connect");
     let (mut served, _) = listener.accept().expect("accept");
     for end in [&client, &served] {
-        end.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        end.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
     }
     client.write_all(b"x").expect("send");
     served.read_exact(&mut [0]).expect("receive");
@@ -149,19 +149,19 @@ fn an_open_connection_ends_when_its_client_is_allowed_no_more() {
 #[test]
 fn address_families_are_limited_apart() {
     let mut lab = lab(&["::/0"]);
-    lab.speak_ipv6();
+    lab.enable_ipv6();
     lab.network(INGRESS, "fd00:ff::/64", true);
     let task = "fd00:ff::a".parse().expect("an address");
-    lab.give_ipv6(0, 0, task);
+    lab.add_ipv6_address(0, 0, task);
     let space = &lab.containers[0].space;
     space.ip("-6 route add default via fd00:ff::1 dev eth0");
     let mut v6 = lab.tables.published[0].clone();
     Arc::make_mut(&mut v6.tasks)[0].address = task.into();
     lab.tables.published_v6 = vec![v6];
     lab.sync();
-    let said = ask(&lab.client, node_address_v6(2), 8080).expect("every IPv6 client");
-    assert_eq!(said, format!("task {CLIENT_V6}"));
-    is_answered_by_silence(&mut lab, 1, node_address(2), 8080);
+    let output = fetch(&lab.client, node_address_v6(2), 8080).expect("every IPv6 client");
+    assert_eq!(output, format!("task {CLIENT_V6}"));
+    assert_dropped(&mut lab, 1, node_address(2), 8080);
     for entry in lab
         .tables
         .published
@@ -171,8 +171,8 @@ fn address_families_are_limited_apart() {
         entry.allowed = networks(&["0.0.0.0/0", "2001:db8:1::/48"]);
     }
     lab.sync();
-    ask(&lab.client, node_address(2), 8080).expect("every IPv4 client");
-    is_answered_by_silence(&mut lab, 1, node_address_v6(2), 8080);
+    fetch(&lab.client, node_address(2), 8080).expect("every IPv4 client");
+    assert_dropped(&mut lab, 1, node_address_v6(2), 8080);
 }
 
 /// Another program serves this port. Skep only enforces the allow list.
@@ -187,12 +187,12 @@ fn a_port_of_the_host_is_limited_and_stays_the_stacks() {
     });
     lab.sync();
     let to = node_address(1);
-    let said = ask(&lab.client, to, 8090).expect("allowed");
-    assert_eq!(said, format!("host {CLIENT}"));
-    let said = ask(&lab.nodes[0].space, Ipv4Addr::LOCALHOST, 8090).expect("the node itself");
-    assert_eq!(said, "host 127.0.0.1");
-    call_from(&lab, OTHER, to);
-    is_answered_by_silence(&mut lab, 0, to, 8090);
+    let output = fetch(&lab.client, to, 8090).expect("allowed");
+    assert_eq!(output, format!("host {CLIENT}"));
+    let output = fetch(&lab.nodes[0].space, Ipv4Addr::LOCALHOST, 8090).expect("the node itself");
+    assert_eq!(output, "host 127.0.0.1");
+    set_client_source(&lab, OTHER, to);
+    assert_dropped(&mut lab, 0, to, 8090);
     // Skep does not reserve the port, so other programs can bind it.
     let node = &lab.nodes[1].space;
     node.run(|| TcpListener::bind("0.0.0.0:8090"))

@@ -10,10 +10,10 @@ use skep_ebpf_loader::*;
 use crate::lab::{CLIENT, Lab, node_address, uplink_mac};
 use crate::packets::{ACK, Frame, ICMP, SYN, TCP, UDP};
 use crate::peers::*;
-use crate::space::Space;
+use crate::space::NetNs;
 
 /// A network that only the first node has.
-const ALONE: u32 = 4098;
+const FIRST_NODE_VNI: u32 = 4098;
 const OWN: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 10);
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
 /// The address of the node's bridge for other containers.
@@ -22,11 +22,11 @@ const VXLAN_PORT: u16 = 4789;
 
 /// Containers 0 and 1 on the first node, 2 on the second; the task of port 8080 is container 1.
 fn lab() -> Lab {
-    let mut lab = Lab::beside_a_peer();
+    let mut lab = Lab::with_passive_peer();
     lab.network(APP, "10.0.1.0/24", false);
-    lab.network(ALONE, "10.0.2.0/24", false);
+    lab.network(FIRST_NODE_VNI, "10.0.2.0/24", false);
     lab.network(INGRESS, "10.255.0.0/24", true);
-    lab.container(0, &[(APP, app(10)), (ALONE, OWN)]);
+    lab.container(0, &[(APP, app(10)), (FIRST_NODE_VNI, OWN)]);
     lab.container(0, &[(APP, app(11)), (INGRESS, ingress(11))]);
     lab.container(1, &[(APP, app(12))]);
     lab.tables.other_addresses = vec![IpAddr::V4(BRIDGE)];
@@ -81,7 +81,7 @@ fn run(lab: &mut Lab, program: Program, bytes: &[u8]) -> Verdict {
 }
 
 /// Asserts that the packet is dropped for `reason`, and that the drop is counted.
-fn counted(lab: &mut Lab, program: Program, bytes: &[u8], reason: DropReason, what: &str) {
+fn assert_dropped(lab: &mut Lab, program: Program, bytes: &[u8], reason: DropReason, what: &str) {
     let before = lab.nodes[0].drops(reason);
     assert_eq!(run(lab, program, bytes), Verdict::Drop(reason), "{what}");
     assert_eq!(lab.nodes[0].drops(reason), before + 1, "{what}");
@@ -93,7 +93,7 @@ fn addresses_that_no_packet_between_hosts_has() {
     for address in [[127, 0, 0, 1], [0, 0, 0, 0], [0, 1, 2, 3]].map(Ipv4Addr::from) {
         let frame = from_container(address, UDP, 53);
         let what = format!("to {address}");
-        counted(
+        assert_dropped(
             &mut lab,
             Program::Container,
             &frame.bytes(),
@@ -105,7 +105,7 @@ fn addresses_that_no_packet_between_hosts_has() {
     for address in sources.map(Ipv4Addr::from) {
         let frame = from_client(address);
         let what = format!("from {address}");
-        counted(
+        assert_dropped(
             &mut lab,
             Program::Uplink,
             &frame.bytes(),
@@ -118,7 +118,7 @@ fn addresses_that_no_packet_between_hosts_has() {
     lab.anycast = Some(loopback);
     lab.sync();
     let bytes = from_client(loopback).bytes();
-    counted(
+    assert_dropped(
         &mut lab,
         Program::Uplink,
         &bytes,
@@ -139,7 +139,7 @@ fn packets_from_an_address_to_itself() {
         source_port: 80,
         ..from_container(app(10), TCP, 80)
     };
-    counted(
+    assert_dropped(
         &mut lab,
         Program::Container,
         &own.bytes(),
@@ -147,7 +147,7 @@ fn packets_from_an_address_to_itself() {
         "container",
     );
     let client = from_client(node_address(1));
-    counted(
+    assert_dropped(
         &mut lab,
         Program::Uplink,
         &client.bytes(),
@@ -175,7 +175,7 @@ fn fragments_that_change_the_header_of_the_first_one() {
         assert!(matches!(first, Verdict::Redirect { .. }), "{first:?}");
         for offset in [8, 16] {
             let bytes = fragment(&frame, offset, true);
-            counted(
+            assert_dropped(
                 &mut lab,
                 program,
                 &bytes,
@@ -190,7 +190,7 @@ fn fragments_that_change_the_header_of_the_first_one() {
     let frame = from_container(app(12), UDP, 80);
     let what = "longer than 64 kB";
     let bytes = fragment(&frame, 65_528, false);
-    counted(&mut lab, Program::Container, &bytes, DropReason::Malformed, what);
+    assert_dropped(&mut lab, Program::Container, &bytes, DropReason::Malformed, what);
 }
 
 /// A sender reuses each of its 65,536 IP identification values.
@@ -226,7 +226,7 @@ fn sources_of_others() {
             ..honest.clone()
         };
         let what = format!("{source} with {source_mac:x?}");
-        counted(&mut lab, Program::Container, &frame.bytes(), reason, &what);
+        assert_dropped(&mut lab, Program::Container, &frame.bytes(), reason, &what);
     }
 }
 
@@ -255,7 +255,7 @@ fn claims_to_other_addresses() {
     ] {
         let bytes = arp(request, sender_mac, sender, app(12));
         let what = format!("{sender} is at {sender_mac:x?}");
-        counted(
+        assert_dropped(
             &mut lab,
             Program::Container,
             &bytes,
@@ -265,7 +265,7 @@ fn claims_to_other_addresses() {
     }
     // A container's gratuitous ARP for its own address has no effect on others.
     let bytes = arp(true, own, app(10), app(10));
-    counted(
+    assert_dropped(
         &mut lab,
         Program::Container,
         &bytes,
@@ -287,7 +287,7 @@ fn containers_at_the_control_ports_of_nodes() {
     for (to, protocol, port) in cases {
         let bytes = from_container(to, protocol, port).bytes();
         let what = format!("{to}:{port}");
-        counted(
+        assert_dropped(
             &mut lab,
             Program::Container,
             &bytes,
@@ -315,7 +315,7 @@ fn containers_at_the_control_ports_of_nodes() {
 }
 
 /// Sends a frame to the first node's VXLAN device as any process may.
-fn inject(space: &Space, vni: u32, frame: &[u8]) {
+fn inject(space: &NetNs, vni: u32, frame: &[u8]) {
     let [_, a, b, c] = vni.to_be_bytes();
     let packet = [&[8, 0, 0, 0, a, b, c, 0], frame].concat();
     space.run(|| {
@@ -327,7 +327,7 @@ fn inject(space: &Space, vni: u32, frame: &[u8]) {
 }
 
 /// Injects the frame, and asserts that it is dropped for `reason`.
-fn injected(lab: &mut Lab, peer: bool, vni: u32, frame: &Frame, reason: DropReason) {
+fn assert_injection_dropped(lab: &mut Lab, peer: bool, vni: u32, frame: &Frame, reason: DropReason) {
     let before = lab.nodes[0].with(|d| d.counters()).expect("counters");
     let drops = lab.nodes[0].drops(reason);
     let from = if peer { &lab.nodes[1].space } else { &lab.client };
@@ -358,7 +358,7 @@ fn frames_put_into_networks_by_those_who_have_no_part_in_them() {
     };
     // A frame that a peer may send, but from an address that belongs to no node.
     let good = inner(app(12), app(10));
-    injected(&mut lab, false, APP, &good, DropReason::UnknownPeer);
+    assert_injection_dropped(&mut lab, false, APP, &good, DropReason::UnknownPeer);
     let before = lab.nodes[0].with(|d| d.counters()).expect("counters").redirected;
     inject(&lab.nodes[1].space, APP, &good.bytes());
     for _ in 0..100 {
@@ -371,15 +371,15 @@ fn frames_put_into_networks_by_those_who_have_no_part_in_them() {
     assert!(after > before, "an honest peer");
     // A swarm node that is not on the network sends with its own container's address, and with an unassigned address.
     for source in [app(12), Ipv4Addr::new(10, 0, 2, 77)] {
-        injected(
+        assert_injection_dropped(
             &mut lab,
             true,
-            ALONE,
+            FIRST_NODE_VNI,
             &inner(source, OWN),
             DropReason::PeerSpoofed,
         );
     }
-    injected(&mut lab, true, 5000, &good, DropReason::UnknownNetwork);
+    assert_injection_dropped(&mut lab, true, 5000, &good, DropReason::UnknownNetwork);
     // ICMP errors come from routers with unknown addresses, so the embedded packet decides.
     let about = Frame {
         source_port: 80,
@@ -393,7 +393,7 @@ fn frames_put_into_networks_by_those_who_have_no_part_in_them() {
         payload: about.bytes()[14..].to_vec(),
         ..inner(OUTSIDE, OWN)
     };
-    injected(&mut lab, true, ALONE, &error, DropReason::PeerSpoofed);
+    assert_injection_dropped(&mut lab, true, FIRST_NODE_VNI, &error, DropReason::PeerSpoofed);
 }
 
 #[test]
@@ -407,13 +407,13 @@ fn mesh_packets_that_no_entry_node_makes() {
         ..from_container(node_address(2), TCP, 8080)
     };
     let loopback = Ipv4Addr::LOCALHOST;
-    injected(&mut lab, true, 1, &inner(loopback, 1, 1, 2), DropReason::Martian);
+    assert_injection_dropped(&mut lab, true, 1, &inner(loopback, 1, 1, 2), DropReason::Martian);
     // Mesh packets with another node's identity, with more hops than there are ranks, and with an invalid kind.
-    injected(&mut lab, true, 1, &inner(CLIENT, 1, 1, 1), DropReason::MeshLoop);
-    injected(&mut lab, true, 2, &inner(CLIENT, 1, 9, 2), DropReason::MeshLoop);
-    injected(&mut lab, true, 1, &inner(CLIENT, 7, 1, 2), DropReason::Malformed);
+    assert_injection_dropped(&mut lab, true, 1, &inner(CLIENT, 1, 1, 1), DropReason::MeshLoop);
+    assert_injection_dropped(&mut lab, true, 2, &inner(CLIENT, 1, 9, 2), DropReason::MeshLoop);
+    assert_injection_dropped(&mut lab, true, 1, &inner(CLIENT, 7, 1, 2), DropReason::Malformed);
     // A reply from an address that is not this node's.
-    injected(
+    assert_injection_dropped(
         &mut lab,
         true,
         1,
@@ -437,9 +437,9 @@ fn the_nodes_routes_lead_nobody_into_a_network() {
     let own_mac = mac(OWN).map(|byte| format!("{byte:02x}")).join(":");
     node.ip(&format!("neigh replace {OWN} lladdr {own_mac} dev {veth}"));
     serve(&lab.containers[0].space, 80, "secret");
-    assert!(ask(node, OWN, 80).is_ok(), "the node itself gets there");
-    refused_at_once(&lab.containers[1].space, OWN, 80);
+    assert!(fetch(node, OWN, 80).is_ok(), "the node itself gets there");
+    assert_refused(&lab.containers[1].space, OWN, 80);
     lab.client.ip(&format!("route add {OWN} via {}", node_address(1)));
-    assert!(ask(&lab.client, OWN, 80).is_err(), "a neighbour of the node");
+    assert!(fetch(&lab.client, OWN, 80).is_err(), "a neighbour of the node");
     assert!(lab.nodes[0].drops(DropReason::OtherNetwork) > 1);
 }

@@ -83,7 +83,7 @@ pub fn client_frame(destination: Ipv4Addr, protocol: u8, port: u16) -> Frame {
 fn any(_: &Frame) {}
 
 pub fn lab() -> Lab {
-    let mut lab = Lab::beside_a_peer();
+    let mut lab = Lab::with_passive_peer();
     lab.network(APP, "10.0.1.0/24", false);
     lab.network(INSIDE, "10.0.2.0/24", false);
     lab.network(INGRESS, "10.255.0.0/24", true);

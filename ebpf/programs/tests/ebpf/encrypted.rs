@@ -22,32 +22,32 @@ fn application() -> Lab {
 }
 
 /// Asserts that a connection gets neither a response nor a reset.
-fn is_silent(lab: &Lab) {
-    let error = ask(&lab.containers[0].space, app(11), 80).expect_err("no way");
+fn assert_unreachable(lab: &Lab) {
+    let error = fetch(&lab.containers[0].space, app(11), 80).expect_err("no way");
     assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
 }
 
-fn works(lab: &Lab) {
-    let said = ask(&lab.containers[0].space, app(11), 80).expect("through the tunnel");
-    assert_eq!(said, "task 10.0.1.10");
+fn assert_reachable(lab: &Lab) {
+    let output = fetch(&lab.containers[0].space, app(11), 80).expect("through the tunnel");
+    assert_eq!(output, "task 10.0.1.10");
 }
 
 #[test]
 fn packets_of_an_encrypted_network_know_one_way() {
     let mut lab = application();
-    works(&lab);
+    assert_reachable(&lab);
     lab.cut_tunnel(1, true);
-    is_silent(&lab);
+    assert_unreachable(&lab);
     lab.cut_tunnel(1, false);
-    works(&lab);
+    assert_reachable(&lab);
     // Without the peer's key, the node has no tunnel destination.
     let tunnel = std::mem::take(&mut lab.tables.nodes[1].tunnel);
     lab.sync_one(0);
-    is_silent(&lab);
+    assert_unreachable(&lab);
     assert!(lab.nodes[0].drops(DropReason::NoTunnel) > 0);
     lab.tables.nodes[1].tunnel = tunnel;
     lab.sync_one(0);
-    works(&lab);
+    assert_reachable(&lab);
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn clear_text_is_taken_for_no_encrypted_network_nor_the_other_way_round() {
         lab.tables.networks[0].encrypted = !sender_encrypts;
         lab.sync_one(1);
         let before = lab.nodes[1].drops(DropReason::WrongWay);
-        is_silent(&lab);
+        assert_unreachable(&lab);
         assert!(lab.nodes[1].drops(DropReason::WrongWay) > before);
     }
 }
@@ -93,9 +93,9 @@ fn published_ports_take_the_tunnel_where_the_mesh_is_encrypted() {
     lab.sync();
     serve(&lab.containers[0].space, 80, "task");
     let entry = lab.nodes[0].address;
-    let said = ask(&lab.client, entry, 8080).expect("through the tunnel and back");
-    assert_eq!(said, "task 192.0.2.100");
+    let output = fetch(&lab.client, entry, 8080).expect("through the tunnel and back");
+    assert_eq!(output, "task 192.0.2.100");
     lab.cut_tunnel(0, true);
-    let error = ask(&lab.client, entry, 8080).expect_err("no way");
+    let error = fetch(&lab.client, entry, 8080).expect_err("no way");
     assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
 }

@@ -69,15 +69,15 @@ struct Packets {
 }
 
 /// The cost of one run of a program.
-struct Price {
+struct Cost {
     ns: f64,
     /// `None` if this machine has no instruction counter.
     instructions: Option<f64>,
 }
 
-impl Price {
+impl Cost {
     /// Measures `repeat` runs, and returns the cost of one.
-    fn of(repeat: u32, run: impl FnOnce() -> Duration) -> Self {
+    fn measure(repeat: u32, run: impl FnOnce() -> Duration) -> Self {
         let mut counter = Builder::new(Hardware::INSTRUCTIONS).include_kernel().build().ok();
         if let Some(counter) = &mut counter {
             counter.enable().expect("a counter starts");
@@ -90,7 +90,7 @@ impl Price {
         }
     }
 
-    fn beyond(&self, other: &Self) -> Self {
+    fn minus(&self, other: &Self) -> Self {
         let both = self.instructions.zip(other.instructions);
         Self {
             ns: self.ns - other.ns,
@@ -142,7 +142,7 @@ impl Bench {
     }
 
     /// Returns the mean cost of `repeat` runs of a program, over a range of ports.
-    fn run(&mut self, program: &'static str, packets: &Packets, ports: (u16, u16), repeat: u32) -> Price {
+    fn run(&mut self, program: &'static str, packets: &Packets, ports: (u16, u16), repeat: u32) -> Cost {
         let bytes = packets.frame.bytes();
         let mut headers = [0_u8; 64];
         headers[..54].copy_from_slice(&bytes[..54]);
@@ -174,11 +174,11 @@ impl Bench {
         // Interface indexes refer to the caller's namespace.
         lab.nodes[0]
             .space
-            .run(|| Price::of(repeat, || program.test_run(options).expect("a test run").duration))
+            .run(|| Cost::measure(repeat, || program.test_run(options).expect("a test run").duration))
     }
 
     /// Also checks that every packet is forwarded. Otherwise, another code path would be measured.
-    fn sent(&mut self, packets: &Packets, ports: (u16, u16), repeat: u32) -> Price {
+    fn sent(&mut self, packets: &Packets, ports: (u16, u16), repeat: u32) -> Cost {
         let counted = |bench: &mut Self| bench.lab.nodes[0].with(|d| d.counters()).expect("counters");
         let before = counted(self);
         let price = self.run(packets.program.name(), packets, ports, repeat);
@@ -194,14 +194,14 @@ impl Bench {
     }
 
     /// What a packet costs in the program itself.
-    fn cost(&mut self, packets: &Packets) -> Price {
+    fn cost(&mut self, packets: &Packets) -> Cost {
         let own = self.run("nothing", packets, PORTS, size(RUNS, SMOKE_RUNS));
         let all = self.sent(packets, PORTS, size(RUNS, SMOKE_RUNS));
-        all.beyond(&own)
+        all.minus(&own)
     }
 
     /// Establishes a flow from every client port: the client calls a service, the task replies, and the client sends once more.
-    fn establish(&mut self, call: &Packets, answer: &Packets) {
+    fn establish(&mut self, call: &Packets, response: &Packets) {
         let open = Packets {
             frame: Frame {
                 flags: SYN,
@@ -212,7 +212,7 @@ impl Bench {
         for first in (PORTS.0..=PORTS.1).step_by(usize::from(OPENED)) {
             let last = first.saturating_add(OPENED - 1).min(PORTS.1);
             let count = u32::from(last - first) + 1;
-            for packets in [&open, answer, call] {
+            for packets in [&open, response, call] {
                 self.sent(packets, (first, last), count);
             }
         }
@@ -222,7 +222,7 @@ impl Bench {
 /// Completes one handshake for the client of the published ports, from a port that is not measured. Tens of thousands of new flows count as a flood, in which unknown clients must send their first packet twice.
 fn introduce(bench: &mut Bench, open: &Packets) {
     const PORT: u16 = PORTS.1 + 1;
-    let answer = accept(&bench.lab, 80);
+    let response = accept(&bench.lab, 80);
     let finish = Packets {
         frame: Frame {
             flags: ACK,
@@ -230,7 +230,7 @@ fn introduce(bench: &mut Bench, open: &Packets) {
         },
         ..*open
     };
-    for packets in [open, &answer, &finish] {
+    for packets in [open, &response, &finish] {
         bench.sent(packets, (PORT, PORT), 1);
     }
 }
@@ -382,7 +382,7 @@ fn kinds(lab: &Lab) -> Vec<Packets> {
 }
 
 /// Returns the replies of the tasks behind the two VIPs.
-fn answers(lab: &Lab) -> [Packets; 2] {
+fn vip_replies(lab: &Lab) -> [Packets; 2] {
     let answer = |task, program, ifindex, from_node| Packets {
         name: "answer",
         program,
@@ -408,7 +408,7 @@ fn what_a_packet_costs() {
     let services = SERVICES.into_iter().take(size(SERVICES.len(), 1));
     let mut benches: Vec<Bench> = services.map(Bench::new).collect();
     for bench in &mut benches {
-        let (kinds, answers) = (kinds(&bench.lab), answers(&bench.lab));
+        let (kinds, answers) = (kinds(&bench.lab), vip_replies(&bench.lab));
         bench.establish(&kinds[2], &answers[0]);
         bench.establish(&kinds[3], &answers[1]);
         introduce(bench, &kinds[6]);
@@ -417,7 +417,7 @@ fn what_a_packet_costs() {
     for round in 0..size(ROUNDS, 1) {
         for (bench, services) in benches.iter_mut().zip(SERVICES) {
             for packets in kinds(&bench.lab) {
-                let Price { ns, instructions } = bench.cost(&packets);
+                let Cost { ns, instructions } = bench.cost(&packets);
                 let instructions = instructions.map_or("null".to_string(), |count| format!("{count:.1}"));
                 println!(
                     "{{\"round\":{round},\"services\":{services},\"program\":\"{}\",\"packets\":\"{}\",\"ns\":{ns:.1},\"instructions\":{instructions}}}",
@@ -435,7 +435,7 @@ const WATCHED: u32 = 100_000;
 #[ignore = "a measurement of a minute: `cargo xtask bench net` reads it"]
 fn what_watching_costs() {
     let mut bench = Bench::new(SERVICES[0]);
-    let (kinds, answers) = (kinds(&bench.lab), answers(&bench.lab));
+    let (kinds, answers) = (kinds(&bench.lab), vip_replies(&bench.lab));
     bench.establish(&kinds[2], &answers[0]);
     bench.establish(&kinds[3], &answers[1]);
     introduce(&mut bench, &kinds[6]);

@@ -11,26 +11,26 @@ use skep_ebpf_loader::*;
 use crate::lab::{Lab, node_address, node_address_v6, uplink_mac};
 use crate::packets::{ACK, FIN, Frame, RST, SYN, TCP, UDP};
 use crate::peers::*;
-use crate::pressure::{PORT, Pair, all_live};
+use crate::pressure::{PORT, Pair, assert_all_alive};
 
 const LIMIT: u32 = 256;
 /// More flows than any table of half-open flows holds.
-const MASS: u32 = 4096;
+const FLOOD_FLOWS: u32 = 4096;
 const TASK_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xff, 0, 0, 0, 0, 0, 10);
 const VIP: u8 = 2;
 /// The sequence number of the task's SYN.
-const FIRST: u32 = 0x1234_5678;
+const TASK_ISN: u32 = 0x1234_5678;
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// One node: a task behind a VIP and behind a port that is published for both protocols and families, and a client container.
 fn lab(flows: u32) -> Lab {
     let mut lab = Lab::with_flows(flows);
-    lab.speak_ipv6();
+    lab.enable_ipv6();
     lab.network(APP, "10.0.1.0/24", false);
     lab.network(INGRESS, "10.255.0.0/24", true);
     lab.network(INGRESS, "fd00:ff::/64", true);
     let task = lab.container(0, &[(INGRESS, ingress(10)), (APP, app(10))]);
-    lab.give_ipv6(task, 0, TASK_V6);
+    lab.add_ipv6_address(task, 0, TASK_V6);
     lab.containers[task]
         .space
         .ip("-6 route add default via fd00:ff::1");
@@ -141,7 +141,7 @@ impl Forger<'_> {
     fn begin(&mut self, client: SocketAddr) {
         let syn = Kind::Tcp(SYN, 0, 0);
         assert!(self.client(client, syn) || self.client(client, syn), "{client}");
-        assert!(self.task(client, Kind::Tcp(SYN | ACK, FIRST, 1)), "{client}");
+        assert!(self.task(client, Kind::Tcp(SYN | ACK, TASK_ISN, 1)), "{client}");
     }
 
     /// Runs the garbage collection as if `later` had passed. Returns the number of established flows.
@@ -181,7 +181,7 @@ fn node(is_v6: bool) -> SocketAddr {
 }
 
 /// Returns the address of a forged client. Every second one is IPv6.
-fn stranger(number: u32) -> SocketAddr {
+fn forged_client(number: u32) -> SocketAddr {
     if number.is_multiple_of(2) {
         (Ipv4Addr::from(0xc612_0000 + number), 2000).into()
     } else {
@@ -194,10 +194,10 @@ fn connect(lab: &Lab, listener: &TcpListener) -> Vec<Pair> {
     let pair = |is_v6| {
         let stream = lab
             .client
-            .run(|| TcpStream::connect_timeout(&node(is_v6), PATIENCE));
+            .run(|| TcpStream::connect_timeout(&node(is_v6), IO_TIMEOUT));
         let pair = (stream.expect("connect"), listener.accept().expect("accept").0);
         for end in [&pair.0, &pair.1] {
-            end.set_read_timeout(Some(PATIENCE)).expect("timeout");
+            end.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
         }
         pair
     };
@@ -211,18 +211,18 @@ fn forged_packets_fill_no_table_and_end_no_connection() {
     let listener = listener.expect("listen");
     real_resets_end_flows(&mut lab, &listener);
     let mut pairs = connect(&lab, &listener);
-    all_live(&mut pairs);
+    assert_all_alive(&mut pairs);
     forged_ends_count_for_nothing(&mut lab, &mut pairs);
     forge(&mut lab, forged_handshakes_establish_nothing);
     forge(&mut lab, datagrams_push_out_no_connection);
-    all_live(&mut pairs);
+    assert_all_alive(&mut pairs);
     forge(&mut lab, floods_evict_no_handshake_of_another_kind);
-    all_live(&mut pairs);
+    assert_all_alive(&mut pairs);
 }
 
 fn real_resets_end_flows(lab: &mut Lab, listener: &TcpListener) {
     let mut pairs = connect(lab, listener);
-    all_live(&mut pairs);
+    assert_all_alive(&mut pairs);
     assert_eq!(forge(lab, |forger| forger.collect(Duration::ZERO)), 2);
     for (mut stream, mut served) in pairs {
         // This is far from the sequence number of the handshake.
@@ -255,7 +255,7 @@ fn forged_ends_count_for_nothing(lab: &mut Lab, pairs: &mut [Pair]) {
         }
         assert_eq!(forger.collect(2 * HOUR), 2);
     });
-    all_live(pairs);
+    assert_all_alive(pairs);
     assert_eq!(
         forge(lab, |forger| forger.collect(23 * HOUR)),
         2,
@@ -265,16 +265,16 @@ fn forged_ends_count_for_nothing(lab: &mut Lab, pairs: &mut [Pair]) {
 
 fn forged_handshakes_establish_nothing(forger: &mut Forger<'_>) {
     let before = forger.collect(Duration::ZERO);
-    for client in (0..LIMIT).map(stranger) {
+    for client in (0..LIMIT).map(forged_client) {
         forger.begin(client);
-        for (flags, acknowledged) in [(0, FIRST + 1), (FIN, FIRST + 1), (ACK, FIRST), (ACK, 0)] {
+        for (flags, acknowledged) in [(0, TASK_ISN + 1), (FIN, TASK_ISN + 1), (ACK, TASK_ISN), (ACK, 0)] {
             forger.client(client, Kind::Tcp(flags, 1, acknowledged));
         }
     }
     assert_eq!(forger.collect(Duration::ZERO), before);
-    for client in [0, 1].map(stranger) {
-        forger.client(client, Kind::Tcp(ACK, 1, FIRST + 1));
-        forger.client(client, Kind::Tcp(FIN | ACK, 1, FIRST + 1));
+    for client in [0, 1].map(forged_client) {
+        forger.client(client, Kind::Tcp(ACK, 1, TASK_ISN + 1));
+        forger.client(client, Kind::Tcp(FIN | ACK, 1, TASK_ISN + 1));
     }
     assert_eq!(forger.collect(Duration::from_secs(60)), before + 2);
     assert_eq!(forger.collect(HOUR / 6), before, "one side has closed them");
@@ -282,7 +282,7 @@ fn forged_handshakes_establish_nothing(forger: &mut Forger<'_>) {
 
 fn datagrams_push_out_no_connection(forger: &mut Forger<'_>) {
     for round in 0..4 {
-        for client in (round * LIMIT..(round + 1) * LIMIT).map(stranger) {
+        for client in (round * LIMIT..(round + 1) * LIMIT).map(forged_client) {
             assert!(forger.client(client, Kind::Udp) && forger.task(client, Kind::Udp));
             assert!(forger.client(client, Kind::Udp), "also in a full table");
         }
@@ -292,17 +292,17 @@ fn datagrams_push_out_no_connection(forger: &mut Forger<'_>) {
 }
 
 fn floods_evict_no_handshake_of_another_kind(forger: &mut Forger<'_>) {
-    let last = Kind::Tcp(ACK, 1, FIRST + 1);
-    let clients = [MASS, MASS + 1].map(stranger);
+    let last = Kind::Tcp(ACK, 1, TASK_ISN + 1);
+    let clients = [FLOOD_FLOWS, FLOOD_FLOWS + 1].map(forged_client);
     assert!(forger.container(Kind::Tcp(SYN, 0, 0)));
     for client in clients {
         forger.begin(client);
     }
-    for client in (0..MASS).map(stranger) {
+    for client in (0..FLOOD_FLOWS).map(forged_client) {
         assert!(forger.client(client, Kind::Udp));
     }
     assert!(clients.into_iter().all(|client| forger.client(client, last)));
-    for client in (0..MASS).map(stranger) {
+    for client in (0..FLOOD_FLOWS).map(forged_client) {
         forger.begin(client);
     }
     assert!(forger.container(last));

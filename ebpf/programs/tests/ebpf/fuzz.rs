@@ -13,7 +13,7 @@ use crate::cases::{CLOSED, FAR, HERE, NEIGHBOUR, TASK, lab};
 use crate::lab::{CLIENT, node_address, uplink_mac};
 use crate::packets::{ACK, Frame, ICMP, SYN, TCP, UDP};
 use crate::peers::APP;
-use crate::space::Space;
+use crate::space::NetNs;
 
 const ETHERNET: usize = 14;
 /// Where the VXLAN header and the inner IP header begin in an input.
@@ -101,7 +101,7 @@ fn start() -> Run {
     let lab = lab();
     let locals = lab.containers.iter().flat_map(|container| &container.endpoints);
     let locals = Vec::from_iter(locals.filter_map(|one| Some((one.local?.ifindex, one.vni, one.address))));
-    Space::enter(&lab.nodes[0].space.name);
+    NetNs::enter(&lab.nodes[0].space.name);
     Box::new(move |input| {
         // The kernel takes no test packet without a whole IP header, and none that is longer than a page.
         let mut bytes = [&uplink_mac(1)[..], &uplink_mac(2), &[8, 0], input].concat();

@@ -21,7 +21,7 @@ fn lab() -> Lab {
         let task = lab.container(node, &[(INGRESS, ingress(at))]);
         serve(&lab.containers[task].space, 80, &format!("task{at}"));
     }
-    lab.ingress(ADDRESS, false);
+    lab.add_floating_ip(ADDRESS, false);
     lab.tables.published = vec![port(8080, 80, &[(10, 1), (11, 2)]), port(9090, 90, &[(10, 1)])];
     for node in &lab.nodes {
         node.space
@@ -52,13 +52,13 @@ fn connect(lab: &Lab, to: Ipv4Addr) -> (TcpStream, TcpStream) {
         .expect("connect");
     let (served, _) = listener.accept().expect("accept");
     for end in [&stream, &served] {
-        end.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        end.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
     }
     (stream, served)
 }
 
 fn send(from: &mut TcpStream, to: &mut TcpStream, text: &[u8]) {
-    from.set_write_timeout(Some(PATIENCE)).expect("timeout");
+    from.set_write_timeout(Some(IO_TIMEOUT)).expect("timeout");
     // More than the buffers of both ends hold.
     std::thread::scope(|scope| {
         scope.spawn(|| from.write_all(text).expect("send"));
@@ -75,8 +75,8 @@ fn the_address_answers_where_it_is_held_and_nowhere_else() {
         lab.hold(ADDRESS, node, LEASE);
         // The client resolves the address by ARP.
         lab.client.ip("neigh flush dev eth0");
-        let said = ask(&lab.client, ADDRESS, 8080).expect("held");
-        assert!(said.ends_with(&format!(" {CLIENT}")), "{said}");
+        let output = fetch(&lab.client, ADDRESS, 8080).expect("held");
+        assert!(output.ends_with(&format!(" {CLIENT}")), "{output}");
         assert!(ping(&lab.client, ADDRESS));
     }
     // The agent is stopped: its lease expires, and no other node has one.
@@ -94,17 +94,17 @@ fn the_stack_of_the_holder_has_the_other_ports() {
         .ip(&format!("address add {ADDRESS}/24 dev eth0 noprefixroute"));
     serve(&lab.nodes[2].space, 22, "sshd");
     assert!(
-        ask(&lab.client, ADDRESS, 22)
+        fetch(&lab.client, ADDRESS, 22)
             .expect("on the holder")
             .starts_with("sshd")
     );
-    refused_at_once(&lab.client, ADDRESS, 23);
+    assert_refused(&lab.client, ADDRESS, 23);
     // This packet goes to a passive node whose stack still has the address. Only the active node responds to ARP.
     lab.hold(ADDRESS, 0, LEASE);
     lab.announce(ADDRESS, 2);
-    refused_at_once(&lab.client, ADDRESS, 22);
+    assert_refused(&lab.client, ADDRESS, 22);
     lab.client.ip("neigh flush dev eth0");
-    refused_at_once(&lab.client, ADDRESS, 22);
+    assert_refused(&lab.client, ADDRESS, 22);
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn flows_of_a_dead_task_end_with_a_reset() {
     assert_eq!(retransmitted(&client), before, "the first segment got no reset");
     // New connections go to a live task.
     for _ in 0..8 {
-        let said = ask(&lab.client, ADDRESS, 8080).expect("published");
-        assert!(said.starts_with("task11"), "{said}");
+        let output = fetch(&lab.client, ADDRESS, 8080).expect("published");
+        assert!(output.starts_with("task11"), "{output}");
     }
 }

@@ -30,8 +30,8 @@ fn lab() -> Lab {
     }));
     lab.network(INGRESS, "10.255.0.0/24", true);
     lab.container(0, &[(INGRESS, ingress(10))]);
-    lab.ingress(SHARED, false);
-    lab.ingress(DEDICATED, true);
+    lab.add_floating_ip(SHARED, false);
+    lab.add_floating_ip(DEDICATED, true);
     let (here, there) = ([(ingress(10), 1)], [(ingress(12), 2)]);
     lab.tables.published = vec![
         published(8080, here),
@@ -130,7 +130,7 @@ fn tunnel(lab: &Lab, node: u32) -> Verdict {
     }
 }
 
-fn holder(lab: &mut Lab, node: Option<u32>, until: Option<Duration>) {
+fn set_active_node(lab: &mut Lab, node: Option<u32>, until: Option<Duration>) {
     let now = Datapath::monotonic_ns().expect("a clock");
     let until = until.map(|lease| now + lease.as_nanos() as u64);
     let mut liveness = lab.nodes[0].liveness();
@@ -151,7 +151,7 @@ fn arp_is_answered_by_the_holder_while_its_lease_lasts() {
         (Some(1), Some(LEASE), true),
         (Some(1), Some(Duration::ZERO), false),
     ] {
-        holder(&mut lab, node, until);
+        set_active_node(&mut lab, node, until);
         let outcome = run(&mut lab, Program::Uplink, &asked);
         if held {
             assert_eq!(outcome.verdict, out(3, lab.nodes[0].uplink));
@@ -191,7 +191,7 @@ fn every_node_takes_packets_to_it_at_any_time() {
     let veth = lab.containers[0].endpoints[0].local.expect("local").ifindex;
     let uplink_ifindex = lab.nodes[0].uplink;
     for (node, until) in [(None, None), (Some(2), None), (Some(1), Some(LEASE))] {
-        holder(&mut lab, node, until);
+        set_active_node(&mut lab, node, until);
         let outcome = uplink(&mut lab, &client(SHARED, TCP, 8080));
         assert_eq!(outcome.verdict, out(1, veth));
         let echo = uplink(&mut lab, &client(SHARED, ICMP, 0));
@@ -223,7 +223,7 @@ fn what_is_not_published_is_the_holders_stacks() {
         // The address stays on the interface for a while.
         (Some(1), Some(Duration::ZERO), true),
     ] {
-        holder(&mut lab, node, until);
+        set_active_node(&mut lab, node, until);
         for frame in &frames {
             let outcome = uplink(&mut lab, frame);
             if passes {
@@ -231,12 +231,12 @@ fn what_is_not_published_is_the_holders_stacks() {
                 continue;
             }
             assert_eq!(outcome.verdict, Verdict::Drop(DropReason::NotHeld));
-            let answer = Frame::read(&outcome.bytes);
-            assert_eq!((answer.source, answer.destination), (SHARED, CLIENT));
+            let response = Frame::read(&outcome.bytes);
+            assert_eq!((response.source, response.destination), (SHARED, CLIENT));
             match frame.protocol {
-                TCP => assert_eq!(answer.flags, RST | ACK),
+                TCP => assert_eq!(response.flags, RST | ACK),
                 _ => assert_eq!(
-                    (answer.protocol, answer.source_port, answer.destination_port),
+                    (response.protocol, response.source_port, response.destination_port),
                     (ICMP, 3, 3)
                 ),
             }
@@ -286,7 +286,7 @@ fn replies_leave_through_whoever_holds_the_address_now() {
     let uplink_ifindex = lab.nodes[0].uplink;
     let here = out(2, uplink_ifindex);
     let mut seen = |node, until| {
-        holder(&mut lab, node, until);
+        set_active_node(&mut lab, node, until);
         let outcome = run(&mut lab, Program::Container, &answer);
         assert_eq!(Frame::read(&outcome.bytes).source, SHARED);
         outcome.verdict
@@ -305,7 +305,7 @@ fn replies_leave_through_whoever_holds_the_address_now() {
         tunnel(&lab, 3)
     );
     // The active node is in no table.
-    holder(&mut lab, Some(9), None);
+    set_active_node(&mut lab, Some(9), None);
     assert_eq!(run(&mut lab, Program::Container, &answer).verdict, here);
 }
 
@@ -313,10 +313,10 @@ fn replies_leave_through_whoever_holds_the_address_now() {
 fn replies_follow_the_client_when_nobody_says_who_holds() {
     let mut lab = lab();
     uplink(&mut lab, &client(SHARED, TCP, 8080));
-    holder(&mut lab, Some(2), None);
-    let answer = reply(40_000).bytes();
+    set_active_node(&mut lab, Some(2), None);
+    let response = reply(40_000).bytes();
     assert_eq!(
-        run(&mut lab, Program::Container, &answer).verdict,
+        run(&mut lab, Program::Container, &response).verdict,
         tunnel(&lab, 2)
     );
     // The agent has been down since the kernel's clock began.
@@ -334,14 +334,14 @@ fn replies_follow_the_client_when_nobody_says_who_holds() {
         )
         .expect("write");
     }
-    let outcome = run(&mut lab, Program::Container, &answer);
+    let outcome = run(&mut lab, Program::Container, &response);
     assert_eq!(outcome.verdict, out(2, lab.nodes[0].uplink));
 }
 
 #[test]
 fn replies_of_other_addresses_go_back_where_the_client_came_in() {
     let mut lab = lab();
-    holder(&mut lab, Some(2), None);
+    set_active_node(&mut lab, Some(2), None);
     uplink(&mut lab, &client(node_address(1), TCP, 8080));
     let outcome = run(&mut lab, Program::Container, &reply(40_000).bytes());
     assert_eq!(outcome.verdict, out(2, lab.nodes[0].uplink));
@@ -350,7 +350,7 @@ fn replies_of_other_addresses_go_back_where_the_client_came_in() {
 #[test]
 fn direct_replies_leave_by_the_route() {
     let mut lab = lab();
-    holder(&mut lab, Some(2), None);
+    set_active_node(&mut lab, Some(2), None);
     lab.nodes[0]
         .space
         .run(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"))

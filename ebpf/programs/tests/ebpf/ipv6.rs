@@ -11,7 +11,7 @@ use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT_V6, Lab, node_address_v6};
 use crate::peers::*;
-use crate::space::Space;
+use crate::space::NetNs;
 
 fn app_v6(last: u16) -> Ipv6Addr {
     Ipv6Addr::new(0xfd00, 1, 0, 0, 0, 0, 0, last)
@@ -28,7 +28,7 @@ fn application() -> Lab {
     lab.network(APP, "fd00:1::/64", false);
     for (last, node) in [(10, 0), (11, 0), (12, 1)] {
         let container = lab.container(node, &[(APP, app(last))]);
-        lab.give_ipv6(container, 0, app_v6(u16::from(last)));
+        lab.add_ipv6_address(container, 0, app_v6(u16::from(last)));
     }
     for (last, backends) in [(2, vec![app_v6(11).into(), app_v6(12).into()]), (3, vec![])] {
         lab.tables.services.push(ServiceEntry {
@@ -42,7 +42,7 @@ fn application() -> Lab {
 }
 
 /// A server that sends every datagram back.
-fn echo(space: &Space, port: u16) {
+fn echo(space: &NetNs, port: u16) {
     let socket = space.run(|| UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port)));
     let socket = socket.expect("bind");
     std::thread::spawn(move || {
@@ -55,7 +55,7 @@ fn echo(space: &Space, port: u16) {
     });
 }
 
-fn exchange(space: &Space, to: Ipv6Addr, port: u16, length: usize) -> std::io::Result<usize> {
+fn exchange(space: &NetNs, to: Ipv6Addr, port: u16, length: usize) -> std::io::Result<usize> {
     space.run(|| {
         let socket = UdpSocket::bind("[::]:0")?;
         socket.set_read_timeout(Some(Duration::from_secs(1)))?;
@@ -66,7 +66,7 @@ fn exchange(space: &Space, to: Ipv6Addr, port: u16, length: usize) -> std::io::R
 }
 
 /// A raw socket for ICMPv6; the kernel fills in checksums.
-fn raw(space: &Space) -> UdpSocket {
+fn raw(space: &NetNs) -> UdpSocket {
     let socket = space.run(|| {
         socket(
             AddressFamily::Inet6,
@@ -78,7 +78,7 @@ fn raw(space: &Space) -> UdpSocket {
     UdpSocket::from(socket.expect("raw socket"))
 }
 
-fn ping_v6(space: &Space, to: Ipv6Addr) -> bool {
+fn ping_v6(space: &NetNs, to: Ipv6Addr) -> bool {
     let socket = raw(space);
     socket
         .set_read_timeout(Some(Duration::from_secs(1)))
@@ -100,19 +100,19 @@ fn containers_reach_each_other() {
     let mut lab = application();
     for at in [1, 2] {
         serve(&lab.containers[at].space, 80, &format!("task{at}"));
-        count(&lab.containers[at].space, 90);
+        serve_byte_count(&lab.containers[at].space, 90);
     }
     let client = &lab.containers[0].space;
     for (at, last) in [(1, 11), (2, 12)] {
-        let said = ask(client, app_v6(last), 80).expect("the task");
-        assert_eq!(said, format!("task{at} fd00:1::a"));
+        let output = fetch(client, app_v6(last), 80).expect("the task");
+        assert_eq!(output, format!("task{at} fd00:1::a"));
         // IPv4 keeps working.
-        let said = ask(client, app(last as u8), 80).expect("the task by IPv4");
-        assert_eq!(said, format!("task{at} 10.0.1.10"));
-        push(client, app_v6(last), 90).expect("much data");
+        let output = fetch(client, app(last as u8), 80).expect("the task by IPv4");
+        assert_eq!(output, format!("task{at} 10.0.1.10"));
+        upload(client, app_v6(last), 90).expect("much data");
         assert!(ping_v6(client, app_v6(last)));
     }
-    assert!(ask(client, app_v6(99), 80).is_err(), "nobody has that address");
+    assert!(fetch(client, app_v6(99), 80).is_err(), "nobody has that address");
     let drops = lab.nodes[0].drops(DropReason::NeighbourUnknown);
     assert!(drops > 0, "the question for it was dropped under its name");
     for node in &mut lab.nodes {
@@ -141,26 +141,26 @@ fn a_vip_reaches_all_tasks_and_answers_for_none() {
     let lab = application();
     for at in [1, 2] {
         serve(&lab.containers[at].space, 80, &format!("task{at}"));
-        count(&lab.containers[at].space, 90);
+        serve_byte_count(&lab.containers[at].space, 90);
     }
     let client = &lab.containers[0].space;
-    let said: Vec<String> = (0..24)
-        .map(|_| ask(client, app_v6(2), 80).expect("VIP"))
+    let output: Vec<String> = (0..24)
+        .map(|_| fetch(client, app_v6(2), 80).expect("VIP"))
         .collect();
-    assert!(said.iter().all(|s| s.ends_with(" fd00:1::a")), "{said:?}");
+    assert!(output.iter().all(|s| s.ends_with(" fd00:1::a")), "{output:?}");
     for task in ["task1", "task2"] {
-        assert!(said.iter().any(|s| s.starts_with(task)), "{said:?}");
+        assert!(output.iter().any(|s| s.starts_with(task)), "{output:?}");
     }
     for _ in 0..4 {
-        push(client, app_v6(2), 90).expect("much data");
+        upload(client, app_v6(2), 90).expect("much data");
     }
     assert!(ping_v6(client, app_v6(2)), "the VIP answers echo requests");
     // If nothing listens on the port, the task's own rejection is translated back.
-    refused_at_once(client, app_v6(2), 81);
-    refused_at_once(client, app_v6(3), 80);
+    assert_refused(client, app_v6(2), 81);
+    assert_refused(client, app_v6(3), 80);
     // A task that calls itself.
-    let said = (0..24).map(|_| ask(&lab.containers[1].space, app_v6(2), 80).expect("VIP"));
-    assert!(said.into_iter().any(|s| s == "task1 fd00:1::2"));
+    let output = (0..24).map(|_| fetch(&lab.containers[1].space, app_v6(2), 80).expect("VIP"));
+    assert!(output.into_iter().any(|s| s == "task1 fd00:1::2"));
 }
 
 #[test]
@@ -189,10 +189,10 @@ fn a_sender_is_told_what_fits() {
             .ip(&format!("link set v{}x0 mtu 1500", at + 1));
     }
     for at in [1, 2] {
-        count(&lab.containers[at].space, 90);
+        serve_byte_count(&lab.containers[at].space, 90);
     }
     for last in [12, 2, 2, 2, 2] {
-        push(&lab.containers[0].space, app_v6(last), 90).expect("much data");
+        upload(&lab.containers[0].space, app_v6(last), 90).expect("much data");
     }
     assert!(lab.nodes[0].drops(DropReason::TooBig) > 0);
 }
@@ -210,7 +210,7 @@ fn who_claims_to_be_a_router_or_somebody_else_is_silenced() {
     let mut claim = vec![136, 0, 0, 0, 0x20, 0, 0, 0];
     claim.extend(app_v6(11).octets());
     claim.extend([2, 1, 2, 0x42, 10, 0, 1, 10]);
-    hops(&socket, 255);
+    set_hop_limit(&socket, 255);
     for message in [&advertisement[..], &redirect, &claim] {
         socket.send_to(message, neighbour).expect("send");
     }
@@ -223,7 +223,7 @@ fn who_claims_to_be_a_router_or_somebody_else_is_silenced() {
     assert!(lab.nodes[0].drops(DropReason::SpoofedNeighbour) >= 2);
 }
 
-fn hops(socket: &UdpSocket, limit: libc::c_int) {
+fn set_hop_limit(socket: &UdpSocket, limit: libc::c_int) {
     use std::os::fd::AsRawFd;
     // SAFETY: setsockopt reads one int.
     let result = unsafe {
@@ -241,13 +241,13 @@ fn hops(socket: &UdpSocket, limit: libc::c_int) {
 /// Three nodes; tasks on the first two, port 8080 on all.
 fn mesh() -> Lab {
     let mut lab = Lab::new(3);
-    lab.speak_ipv6();
+    lab.enable_ipv6();
     lab.network(APP, "10.0.1.0/24", false);
     lab.network(INGRESS, "10.255.0.0/24", true);
     lab.network(INGRESS, "fd00:ff::/64", true);
     for (last, node) in [(10, 0), (11, 1)] {
         let task = lab.container(node, &[(APP, app(last)), (INGRESS, ingress(last))]);
-        lab.give_ipv6(task, 1, ingress_v6(u16::from(last)));
+        lab.add_ipv6_address(task, 1, ingress_v6(u16::from(last)));
         let space = &lab.containers[task].space;
         space.ip("-6 route add default via fd00:ff::1 dev eth1");
         serve(space, 80, &format!("task{last}"));
@@ -280,17 +280,17 @@ fn a_published_port_answers_on_every_node_with_the_client_kept() {
     let lab = mesh();
     for node in 1..=3 {
         let address = node_address_v6(node);
-        let said: Vec<String> = (0..16)
-            .map(|_| ask(&lab.client, address, 8080).expect("published"))
+        let output: Vec<String> = (0..16)
+            .map(|_| fetch(&lab.client, address, 8080).expect("published"))
             .collect();
         assert!(
-            said.iter().all(|s| s.ends_with(&format!(" {CLIENT_V6}"))),
-            "{said:?}"
+            output.iter().all(|s| s.ends_with(&format!(" {CLIENT_V6}"))),
+            "{output:?}"
         );
         for task in ["task10", "task11"] {
-            assert!(said.iter().any(|s| s.starts_with(task)), "{said:?}");
+            assert!(output.iter().any(|s| s.starts_with(task)), "{output:?}");
         }
-        refused_at_once(&lab.client, address, 8081);
+        assert_refused(&lab.client, address, 8081);
         for length in [5, 5, 3000, 3000] {
             // The first large datagram may only teach the client the path MTU, because IPv6 routers do not fragment.
             let echoed = exchange(&lab.client, address, 5353, length);

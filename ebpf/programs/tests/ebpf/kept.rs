@@ -8,7 +8,7 @@ use crate::lab::{Lab, Node};
 use crate::peers::{APP, app};
 
 fn lab(hook: Hook) -> Lab {
-    let mut lab = Lab::at(1, hook);
+    let mut lab = Lab::with_hook(1, hook);
     lab.network(APP, "10.0.1.0/24", false);
     lab.container(0, &[(APP, app(10))]);
     lab.sync();

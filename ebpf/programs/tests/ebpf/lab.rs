@@ -12,7 +12,7 @@ use aya::programs::{ProgramInfo, loaded_programs};
 use skep_ebpf_loader::*;
 
 use crate::leftovers;
-use crate::space::Space;
+use crate::space::NetNs;
 
 pub const MESH: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
@@ -21,7 +21,7 @@ static NEXT: AtomicU32 = AtomicU32::new(0);
 
 /// A node with its data plane.
 pub struct Node {
-    pub space: Space,
+    pub space: NetNs,
     pub index: u32,
     pub address: Ipv4Addr,
     pub config: DatapathConfig,
@@ -31,7 +31,7 @@ pub struct Node {
     pub build: Build,
     /// The namespace of its socket for encrypted networks, if it has one.
     #[expect(dead_code, reason = "the namespace ends with it")]
-    tunnel: Option<Space>,
+    tunnel: Option<NetNs>,
 }
 
 impl Node {
@@ -100,7 +100,7 @@ impl Drop for Node {
 
 /// A container with one interface per address.
 pub struct Container {
-    pub space: Space,
+    pub space: NetNs,
     pub endpoints: Vec<EndpointEntry>,
 }
 
@@ -108,14 +108,14 @@ pub struct Container {
 pub struct Lab {
     prefix: String,
     pub nodes: Vec<Node>,
-    pub client: Space,
+    pub client: NetNs,
     pub containers: Vec<Container>,
     pub tables: Tables,
     /// An address that each node has on `lo`.
     pub anycast: Option<Ipv4Addr>,
     /// Nodes and client have IPv6 addresses, too.
     has_ipv6: bool,
-    wire: Space,
+    wire: NetNs,
     hook: Hook,
     max_flows: u32,
     tunnelled: bool,
@@ -130,16 +130,16 @@ pub const CLIENT_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x10
 impl Lab {
     /// `count` nodes 192.0.2.1 and up, and a client beside them.
     pub fn new(count: u32) -> Self {
-        Self::at(count, kernel_hook())
+        Self::with_hook(count, kernel_hook())
     }
 
     /// Like [`Self::new`], with the programs attached at this kind of hook.
-    pub fn at(count: u32, hook: Hook) -> Self {
+    pub fn with_hook(count: u32, hook: Hook) -> Self {
         Self::build(count, count, hook, 8192, false)
     }
 
     /// Two nodes, of which only the first has programs. That is enough for tests that hand packets to the programs one by one.
-    pub fn beside_a_peer() -> Self {
+    pub fn with_passive_peer() -> Self {
         Self::build(2, 1, kernel_hook(), 8192, false)
     }
 
@@ -162,12 +162,12 @@ impl Lab {
             std::process::id(),
             NEXT.fetch_add(1, Ordering::Relaxed)
         );
-        let wire = Space::new(format!("{prefix}-w"));
+        let wire = NetNs::new(format!("{prefix}-w"));
         // A snooping bridge sends IGMP reports at random times, which the nodes would count.
         wire.ip("link add br0 type bridge mcast_snooping 0");
         wire.ip("link set br0 up");
-        wire.run(leave_frames_alone);
-        let client = Space::new(format!("{prefix}-c"));
+        wire.run(disable_bridge_netfilter);
+        let client = NetNs::new(format!("{prefix}-c"));
         let mut lab = Self {
             prefix,
             nodes: Vec::new(),
@@ -201,7 +201,7 @@ impl Lab {
     }
 
     fn node(&self, index: u32) -> Node {
-        let space = Space::new(format!("{}-n{index}", self.prefix));
+        let space = NetNs::new(format!("{}-n{index}", self.prefix));
         let address = node_address(index);
         plug(&self.wire, &space, &format!("p{index}"), address);
         space.ip(&format!("link set eth0 address {}", mac(uplink_mac(index))));
@@ -246,8 +246,8 @@ impl Lab {
     }
 
     /// Creates the VXLAN device whose socket is in a separate namespace. That namespace has one interface, on the same switch.
-    fn tunnel(&self, space: &Space, index: u32) -> Space {
-        let inside = Space::new(format!("{}-x{index}", self.prefix));
+    fn tunnel(&self, space: &NetNs, index: u32) -> NetNs {
+        let inside = NetNs::new(format!("{}-x{index}", self.prefix));
         plug(&self.wire, &inside, &format!("x{index}"), tunnel_address(index));
         inside.ip("link add skep-vxe type vxlan external nolearning dstport 4789");
         inside.ip(&format!("link set skep-vxe netns {}", space.name));
@@ -275,7 +275,7 @@ impl Lab {
     pub fn container(&mut self, node: usize, addresses: &[(u32, Ipv4Addr)]) -> usize {
         let number = self.next_container;
         self.next_container += 1;
-        let space = Space::new(format!("{}-t{number}", self.prefix));
+        let space = NetNs::new(format!("{}-t{number}", self.prefix));
         let host = &self.nodes[node].space;
         let mut endpoints = Vec::new();
         for (at, (vni, address)) in addresses.iter().enumerate() {
@@ -308,18 +308,18 @@ impl Lab {
     }
 
     /// Puts the nodes and the client on one IPv6 network.
-    pub fn speak_ipv6(&mut self) {
+    pub fn enable_ipv6(&mut self) {
         self.has_ipv6 = true;
-        self.client.give_ipv6("eth0", CLIENT_V6);
+        self.client.add_ipv6_address("eth0", CLIENT_V6);
         for node in &self.nodes {
-            node.space.give_ipv6("eth0", node_address_v6(node.index));
+            node.space.add_ipv6_address("eth0", node_address_v6(node.index));
         }
     }
 
     /// An IPv6 address for a container, on the interface with this number.
-    pub fn give_ipv6(&mut self, container: usize, at: usize, address: Ipv6Addr) {
+    pub fn add_ipv6_address(&mut self, container: usize, at: usize, address: Ipv6Addr) {
         let container = &mut self.containers[container];
-        container.space.give_ipv6(&format!("eth{at}"), address);
+        container.space.add_ipv6_address(&format!("eth{at}"), address);
         let endpoint = EndpointEntry {
             address: IpAddr::V6(address),
             ..container.endpoints[at].clone()
@@ -377,7 +377,7 @@ impl Lab {
     }
 
     /// Adds a floating IP that any node can hold.
-    pub fn ingress(&mut self, address: Ipv4Addr, dedicated: bool) {
+    pub fn add_floating_ip(&mut self, address: Ipv4Addr, dedicated: bool) {
         self.tables.ingress.push(IngressEntry {
             address: IpAddr::V4(address),
             ifindex: 0,
@@ -433,7 +433,7 @@ impl Lab {
 }
 
 /// Disables bridge netfilter, which is on where Docker has loaded br_netfilter. A real cable has no firewall.
-fn leave_frames_alone() {
+fn disable_bridge_netfilter() {
     let settings = std::fs::read_dir("/proc/sys/net/bridge").into_iter().flatten();
     for setting in settings.flatten() {
         if setting
@@ -446,7 +446,7 @@ fn leave_frames_alone() {
     }
 }
 
-fn plug(wire: &Space, space: &Space, port: &str, address: Ipv4Addr) {
+fn plug(wire: &NetNs, space: &NetNs, port: &str, address: Ipv4Addr) {
     wire.ip(&format!(
         "link add {port} type veth peer name eth0 netns {}",
         space.name

@@ -14,12 +14,12 @@ pub fn sweep() {
         // nextest starts several processes at once.
         let lock = std::fs::File::open("/run").expect("open /run");
         lock.lock().expect("lock /run");
-        for name in of_the_dead("/run/netns") {
+        for name in orphaned_entries("/run/netns") {
             println!("removing namespace {name} of a dead run");
             let removed = Command::new("ip").args(["netns", "del", &name]).status();
             assert!(removed.is_ok_and(|status| status.success()), "{name} stays");
         }
-        for name in of_the_dead("/run") {
+        for name in orphaned_entries("/run") {
             println!("removing /run/{name} of a dead run");
             let path = Path::new("/run").join(name);
             // The process may have died before the mount, or after the unmount.
@@ -29,7 +29,7 @@ pub fn sweep() {
     });
 }
 
-fn of_the_dead(directory: &str) -> Vec<String> {
+fn orphaned_entries(directory: &str) -> Vec<String> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     let is_dead = |name: &String| {

@@ -14,7 +14,7 @@ use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node};
 use crate::peers::published;
-use crate::space::Space;
+use crate::space::NetNs;
 
 const VNI: u32 = 4097;
 
@@ -23,7 +23,7 @@ fn address(last: u8) -> Ipv4Addr {
 }
 
 fn lab(hook: Hook) -> Lab {
-    let mut lab = Lab::at(1, hook);
+    let mut lab = Lab::with_hook(1, hook);
     lab.network(VNI, "10.0.1.0/24", true);
     lab.container(0, &[(VNI, address(3))]);
     lab.container(0, &[(VNI, address(4))]);
@@ -57,7 +57,7 @@ fn read<K: aya::Pod + Ord, V: aya::Pod>(node: &Node, name: &str) -> BTreeMap<K, 
 }
 
 /// Counts our programs on an interface's ingress, as another tool sees them.
-fn seen_by_others(space: &Space, interface: &str, hook: Hook) -> usize {
+fn attached_count(space: &NetNs, interface: &str, hook: Hook) -> usize {
     match hook {
         Hook::Tcx => {
             let (_, programs) = space
@@ -80,16 +80,16 @@ fn seen_by_others(space: &Space, interface: &str, hook: Hook) -> usize {
 }
 
 /// Waits until `count` of our programs are attached. The kernel releases an unpinned link in a work queue.
-fn ends_with(space: &Space, interface: &str, hook: Hook, count: usize) {
+fn wait_for_attached_count(space: &NetNs, interface: &str, hook: Hook, count: usize) {
     for _ in 0..100 {
-        if seen_by_others(space, interface, hook) == count {
+        if attached_count(space, interface, hook) == count {
             return;
         }
         std::thread::sleep(Duration::from_millis(20));
     }
     panic!(
         "{interface} has {} programs, not {count}",
-        seen_by_others(space, interface, hook)
+        attached_count(space, interface, hook)
     );
 }
 
@@ -101,7 +101,7 @@ fn vip(node: &Node) -> Option<EndpointValue> {
     read::<EndpointKey, EndpointValue>(node, "ENDPOINTS").remove(&key)
 }
 
-fn whole_life(hook: Hook) {
+fn full_lifecycle(hook: Hook) {
     let mut lab = lab(hook);
     let veth = lab.containers[0].endpoints[0].local.expect("local").ifindex;
     let report = lab.sync().remove(0);
@@ -110,7 +110,7 @@ fn whole_life(hook: Hook) {
         attached.contains(&veth) && attached.contains(&lab.nodes[0].uplink),
         "{report:?}"
     );
-    assert_eq!(seen_by_others(&lab.nodes[0].space, "v1x0", hook), 1);
+    assert_eq!(attached_count(&lab.nodes[0].space, "v1x0", hook), 1);
     assert_eq!(
         vip(&lab.nodes[0]).map(|v| (v.kind, v.backends)),
         Some((ENDPOINT_VIP, 2))
@@ -146,7 +146,7 @@ fn whole_life(hook: Hook) {
     node.space.run(|| datapath.close(true)).expect("close");
     assert!(!pin_dir(node).exists());
     for interface in ["v2x0", "eth0", "skep1", "skep-vxlan"] {
-        ends_with(&node.space, interface, hook, 0);
+        wait_for_attached_count(&node.space, interface, hook, 0);
     }
 }
 
@@ -168,9 +168,9 @@ fn carries_traffic(lab: &Lab) {
             "the client's own address"
         );
         served.write_all(b"here").expect("send");
-        let mut said = [0; 4];
-        stream.read_exact(&mut said).expect("receive");
-        assert_eq!(&said, b"here");
+        let mut output = [0; 4];
+        stream.read_exact(&mut output).expect("receive");
+        assert_eq!(&output, b"here");
     }
 }
 
@@ -180,7 +180,7 @@ fn take_over(lab: &mut Lab, hook: Hook, veth: u32) {
     assert_eq!(before.len(), 1);
     drop(lab.nodes[0].datapath.take());
     assert_eq!(
-        seen_by_others(&lab.nodes[0].space, "v2x0", hook),
+        attached_count(&lab.nodes[0].space, "v2x0", hook),
         1,
         "it goes on forwarding"
     );
@@ -189,9 +189,9 @@ fn take_over(lab: &mut Lab, hook: Hook, veth: u32) {
         "link add foreign index {veth} type veth peer name other"
     ));
     lab.nodes[0].open();
-    assert_eq!(seen_by_others(&lab.nodes[0].space, "foreign", hook), 0);
+    assert_eq!(attached_count(&lab.nodes[0].space, "foreign", hook), 0);
     assert_eq!(
-        seen_by_others(&lab.nodes[0].space, "v2x0", hook),
+        attached_count(&lab.nodes[0].space, "v2x0", hook),
         1,
         "replaced, not doubled"
     );
@@ -222,25 +222,25 @@ fn another_layout(lab: &mut Lab, hook: Hook) {
     lab.nodes[0].open();
     assert!(older.exists());
     assert_eq!(
-        seen_by_others(&lab.nodes[0].space, "skep-vxlan", hook),
+        attached_count(&lab.nodes[0].space, "skep-vxlan", hook),
         1,
         "the old one still"
     );
     lab.sync();
     assert!(!older.exists());
     for interface in ["v2x0", "eth0", "skep1", "skep-vxlan"] {
-        ends_with(&lab.nodes[0].space, interface, hook, 1);
+        wait_for_attached_count(&lab.nodes[0].space, interface, hook, 1);
     }
 }
 
 #[test]
 fn a_whole_life_with_tcx() {
-    whole_life(Hook::Tcx);
+    full_lifecycle(Hook::Tcx);
 }
 
 #[test]
 fn a_whole_life_with_clsact() {
-    whole_life(Hook::Clsact);
+    full_lifecycle(Hook::Clsact);
 }
 
 #[test]

@@ -20,9 +20,9 @@ const SHOT: i32 = 2;
 const REDIRECT: i32 = 7;
 
 /// A seeded random number generator.
-struct Chance(u64);
+struct SeededRng(u64);
 
-impl Chance {
+impl SeededRng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mix(self.0)
@@ -36,7 +36,7 @@ impl Chance {
         self.below(count) == 0
     }
 
-    fn of<T: Copy>(&mut self, values: &[T]) -> T {
+    fn pick<T: Copy>(&mut self, values: &[T]) -> T {
         values[self.below(values.len())]
     }
 }
@@ -75,11 +75,11 @@ struct Entry {
     usual: Option<Ipv4Addr>,
 }
 
-fn frame(chance: &mut Chance, entry: &Entry) -> Vec<u8> {
-    let protocol = chance.of(&[TCP, TCP, TCP, UDP, UDP, ICMP, 47]);
+fn frame(rng: &mut SeededRng, entry: &Entry) -> Vec<u8> {
+    let protocol = rng.pick(&[TCP, TCP, TCP, UDP, UDP, ICMP, 47]);
     let destination = match entry.usual {
-        Some(usual) if !chance.one_in(4) => usual,
-        _ => chance.of(&ADDRESSES),
+        Some(usual) if !rng.one_in(4) => usual,
+        _ => rng.pick(&ADDRESSES),
     };
     let mut frame = Frame {
         source_mac: entry.source_mac,
@@ -87,22 +87,22 @@ fn frame(chance: &mut Chance, entry: &Entry) -> Vec<u8> {
         protocol,
         source: entry.source,
         destination,
-        source_port: chance.of(&PORTS),
-        destination_port: chance.of(&PORTS),
-        flags: chance.of(&[2, 2, 16, 18, 17, 4, 0, 255]),
-        dont_fragment: chance.one_in(2),
-        payload: vec![0; chance.of(&[0, 0, 1, 1, 8, 8, 20, 40, 1400, 1440, 1500])],
+        source_port: rng.pick(&PORTS),
+        destination_port: rng.pick(&PORTS),
+        flags: rng.pick(&[2, 2, 16, 18, 17, 4, 0, 255]),
+        dont_fragment: rng.one_in(2),
+        payload: vec![0; rng.pick(&[0, 0, 1, 1, 8, 8, 20, 40, 1400, 1440, 1500])],
     };
     if protocol == ICMP {
-        frame.source_port = chance.of(&[8, 0, 3, 3, 3, 11, 12, 5]);
-        frame.destination_port = chance.of(&[0, 3, 4]);
+        frame.source_port = rng.pick(&[8, 0, 3, 3, 3, 11, 12, 5]);
+        frame.destination_port = rng.pick(&[0, 3, 4]);
         // The error is about a packet that came from there.
         let cause = Frame {
-            protocol: chance.of(&[TCP, UDP, ICMP]),
+            protocol: rng.pick(&[TCP, UDP, ICMP]),
             source: frame.destination,
             destination: frame.source,
-            source_port: chance.of(&PORTS),
-            destination_port: chance.of(&PORTS),
+            source_port: rng.pick(&PORTS),
+            destination_port: rng.pick(&PORTS),
             payload: Vec::new(),
             ..frame.clone()
         };
@@ -110,32 +110,32 @@ fn frame(chance: &mut Chance, entry: &Entry) -> Vec<u8> {
     }
     let mut bytes = frame.bytes();
     // Defects are combined.
-    for _ in 0..chance.of(&[0, 1, 1, 2]) {
-        spoil(chance, &mut bytes);
+    for _ in 0..rng.pick(&[0, 1, 1, 2]) {
+        corrupt(rng, &mut bytes);
     }
     bytes
 }
 
 /// Half of the packets stay as they are.
-fn spoil(chance: &mut Chance, bytes: &mut Vec<u8>) {
-    match chance.below(12) {
+fn corrupt(rng: &mut SeededRng, bytes: &mut Vec<u8>) {
+    match rng.below(12) {
         // A fragment of some kind.
         0 | 1 => {
-            let field = chance.of(&[0x2000, 0x2000, 1, 2, 3, 0x2001, 0x2003, 0x1fff, 0x3fff, 100]);
+            let field = rng.pick(&[0x2000, 0x2000, 1, 2, 3, 0x2001, 0x2003, 0x1fff, 0x3fff, 100]);
             bytes[20..22].copy_from_slice(&u16::to_be_bytes(field));
-            bytes[18..20].copy_from_slice(&u16::to_be_bytes(chance.of(&[1, 2, 3])));
+            bytes[18..20].copy_from_slice(&u16::to_be_bytes(rng.pick(&[1, 2, 3])));
         }
         // Headers of any length, lengths of any size.
-        2 => bytes[14] = chance.next() as u8,
-        3 => bytes[16..18].copy_from_slice(&(chance.next() as u16).to_be_bytes()),
+        2 => bytes[14] = rng.next() as u8,
+        3 => bytes[16..18].copy_from_slice(&(rng.next() as u16).to_be_bytes()),
         4 => {
-            for _ in 0..1 + chance.below(4) {
-                let at = chance.below(bytes.len().min(80));
-                bytes[at] = chance.next() as u8;
+            for _ in 0..1 + rng.below(4) {
+                let at = rng.below(bytes.len().min(80));
+                bytes[at] = rng.next() as u8;
             }
         }
         // The kernel takes no test packet without a whole IP header.
-        5 => bytes.truncate(34 + chance.below(bytes.len() - 33)),
+        5 => bytes.truncate(34 + rng.below(bytes.len() - 33)),
         _ => {}
     }
     // The same holds for the IPv6 header, if the frame claims to have one.
@@ -213,16 +213,16 @@ fn decide(seed: u64, each: u64) -> HashMap<Kind, u64> {
         usual: Some(MESH),
     }];
     let programs: [&[Entry]; 3] = [&containers, &uplink, &host];
-    let mut chance = Chance(seed);
+    let mut rng = SeededRng(seed);
     let mut seen: HashMap<Kind, u64> = HashMap::new();
     let before = lab.nodes[0].with(|d| d.counters()).expect("counters");
     lab.nodes[0].with(|datapath| {
         for number in 0..each {
             // The programs alternate, so that flows see both directions.
             for entries in programs {
-                let entry = &entries[chance.below(entries.len())];
-                let bytes = frame(&mut chance, entry);
-                let segment_size = if chance.one_in(8) { chance.of(&[500, 1398, 1460]) } else { 0 };
+                let entry = &entries[rng.below(entries.len())];
+                let bytes = frame(&mut rng, entry);
+                let segment_size = if rng.one_in(8) { rng.pick(&[500, 1398, 1460]) } else { 0 };
                 let outcome = run(datapath, entry, &bytes, segment_size);
                 let allowed = allowed(&mut reference, entry, &bytes, segment_size);
                 assert!(

@@ -24,7 +24,7 @@ const SOURCE: u16 = 40_000;
 
 /// One node with programs, which knows of others.
 fn lab() -> Lab {
-    let mut lab = Lab::beside_a_peer();
+    let mut lab = Lab::with_passive_peer();
     let peer = lab.tables.nodes[1].clone();
     lab.tables.nodes.extend((3..2 + NODES).map(|index| NodeEntry {
         index,

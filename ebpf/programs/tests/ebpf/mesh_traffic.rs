@@ -22,7 +22,7 @@ fn mesh() -> Lab {
 }
 
 fn mesh_at(hook: Hook) -> Lab {
-    let mut lab = Lab::at(3, hook);
+    let mut lab = Lab::with_hook(3, hook);
     lab.network(APP, "10.0.1.0/24", false);
     lab.network(INGRESS, "10.255.0.0/24", true);
     for (at, node) in [(10, 0), (11, 1)] {
@@ -43,16 +43,16 @@ fn mesh_at(hook: Hook) -> Lab {
 fn a_published_port_answers_on_every_node_with_the_client_kept() {
     let mut lab = mesh();
     for node in 1..=3 {
-        let said: Vec<String> = (0..16)
-            .map(|_| ask(&lab.client, node_address(node), 8080).expect("published"))
+        let output: Vec<String> = (0..16)
+            .map(|_| fetch(&lab.client, node_address(node), 8080).expect("published"))
             .collect();
         assert!(
-            said.iter().all(|s| s.ends_with(&format!(" {CLIENT}"))),
-            "{said:?}"
+            output.iter().all(|s| s.ends_with(&format!(" {CLIENT}"))),
+            "{output:?}"
         );
-        assert!(said.iter().any(|s| s.starts_with("task10")), "{said:?}");
-        assert!(said.iter().any(|s| s.starts_with("task11")), "{said:?}");
-        refused_at_once(&lab.client, node_address(node), 8081);
+        assert!(output.iter().any(|s| s.starts_with("task10")), "{output:?}");
+        assert!(output.iter().any(|s| s.starts_with("task11")), "{output:?}");
+        assert_refused(&lab.client, node_address(node), 8081);
     }
     // The third node has no task of the ingress network, and so does not know it.
     for node in &mut lab.nodes {
@@ -71,8 +71,8 @@ fn clients_with_an_address_of_the_tasks_subnets_are_answered() {
             node.space.ip(&format!("route add {source}/32 via {CLIENT}"));
             lab.client
                 .ip(&format!("route replace {to}/32 dev eth0 src {source}"));
-            let said = ask(&lab.client, to, 8080).expect("published");
-            assert!(said.ends_with(&format!(" {source}")), "{said}");
+            let output = fetch(&lab.client, to, 8080).expect("published");
+            assert!(output.ends_with(&format!(" {source}")), "{output}");
         }
     }
 }
@@ -83,10 +83,10 @@ fn the_nodes_own_sockets_reach_published_ports() {
     for at in 0..3 {
         let node = &lab.nodes[at];
         for _ in 0..8 {
-            let said = ask(&node.space, MESH, 8080).expect("published");
-            assert!(said.ends_with(&format!(" {}", node.address)), "{said}");
+            let output = fetch(&node.space, MESH, 8080).expect("published");
+            assert!(output.ends_with(&format!(" {}", node.address)), "{output}");
         }
-        refused_at_once(&node.space, MESH, 8081);
+        assert_refused(&node.space, MESH, 8081);
     }
 }
 
@@ -113,8 +113,8 @@ fn a_dead_node_is_passed_over_and_flows_survive_a_new_agent() {
         lab.nodes[at].liveness().mark(2, false).expect("mark");
     }
     for _ in 0..16 {
-        let said = ask(&lab.client, node_address(3), 8080).expect("published");
-        assert!(said.starts_with("task10"), "{said}");
+        let output = fetch(&lab.client, node_address(3), 8080).expect("published");
+        assert!(output.starts_with("task10"), "{output}");
     }
     // A new agent takes over: programs are replaced, but maps and flows stay. An agent of another version ran here before.
     for node in &mut lab.nodes {
@@ -139,7 +139,7 @@ fn a_dead_node_is_passed_over_and_flows_survive_a_new_agent() {
 fn much_data_goes_through_published_ports() {
     let mut lab = mesh();
     for at in [0, 1] {
-        count(&lab.containers[at].space, 90);
+        serve_byte_count(&lab.containers[at].space, 90);
     }
     lab.tables.published.push(PublishedEntry {
         published_port: 9090,
@@ -149,7 +149,7 @@ fn much_data_goes_through_published_ports() {
     lab.sync();
     for node in 1..=3 {
         for _ in 0..4 {
-            push(&lab.client, node_address(node), 9090).expect("published");
+            upload(&lab.client, node_address(node), 9090).expect("published");
         }
     }
 }
@@ -175,7 +175,7 @@ fn a_flow_older_than_the_table_finds_its_task() {
             .client
             .run(|| TcpStream::connect((node_address(entry), 9090)))
             .expect("connect");
-        stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
         stream
     };
     let mut streams: Vec<(TcpStream, TcpStream)> = (0..12)
@@ -297,8 +297,8 @@ fn filters_of_older_kernels_do_the_same() {
     let mut lab = mesh_at(Hook::Clsact);
     let all_answer = |lab: &Lab| {
         for node in 1..=3 {
-            let said = ask(&lab.client, node_address(node), 8080).expect("published");
-            assert!(said.ends_with(&format!(" {CLIENT}")), "{said}");
+            let output = fetch(&lab.client, node_address(node), 8080).expect("published");
+            assert!(output.ends_with(&format!(" {CLIENT}")), "{output}");
         }
     };
     all_answer(&lab);
@@ -321,5 +321,5 @@ fn filters_of_older_kernels_do_the_same() {
     let node = &mut lab.nodes[0];
     let datapath = node.datapath.take().expect("open");
     node.space.run(|| datapath.close(true)).expect("close");
-    refused_at_once(&lab.client, node_address(1), 8080);
+    assert_refused(&lab.client, node_address(1), 8080);
 }

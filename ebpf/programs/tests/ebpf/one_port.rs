@@ -41,7 +41,7 @@ fn publish(lab: &mut Lab, tasks: u8) {
 }
 
 /// Starts a server that sends the client address that it sees, and then echoes lines. Each datagram gets that address as its reply.
-fn echo(space: &crate::space::Space) {
+fn echo(space: &crate::space::NetNs) {
     let (listener, socket) = space.run(|| {
         let any = (Ipv4Addr::UNSPECIFIED, 80);
         (
@@ -87,9 +87,9 @@ impl Session {
         let stream = connect_from(&lab.client, port, node_address(node), PORT)
             .unwrap_or_else(|error| panic!("from {port} to node {node}: {error}"));
         let mut stream = BufReader::new(stream);
-        let mut said = String::new();
-        stream.read_line(&mut said).expect("greeted");
-        let seen = said.trim().parse().expect("an address");
+        let mut output = String::new();
+        stream.read_line(&mut output).expect("greeted");
+        let seen = output.trim().parse().expect("an address");
         Self {
             stream,
             port,
@@ -98,16 +98,16 @@ impl Session {
         }
     }
 
-    fn goes_on(&mut self, when: &str) {
+    fn assert_alive(&mut self, when: &str) {
         let line = format!("{} {}\n", self.port, self.node);
-        let mut said = String::new();
+        let mut output = String::new();
         let told = self
             .stream
             .get_mut()
             .write_all(line.as_bytes())
-            .and_then(|()| self.stream.read_line(&mut said));
+            .and_then(|()| self.stream.read_line(&mut output));
         assert_eq!(
-            said, line,
+            output, line,
             "from {} to node {}, {when}: {told:?}",
             self.port, self.node
         );
@@ -122,7 +122,7 @@ fn connections_from_one_port_to_several_nodes_are_several_to_the_task() {
         .map(|(port, node)| Session::open(&lab, port, node))
         .collect();
     let all_go_on = |sessions: &mut Vec<Session>, when: &str| {
-        sessions.iter_mut().for_each(|session| session.goes_on(when));
+        sessions.iter_mut().for_each(|session| session.assert_alive(when));
     };
     all_go_on(&mut sessions, "opened");
     let mut seen: Vec<SocketAddr> = sessions.iter().map(|session| session.seen).collect();
@@ -183,7 +183,7 @@ fn a_port_that_was_used_towards_another_node_just_now_connects_at_once() {
 fn datagrams_from_one_port_to_several_nodes_are_answered_by_each() {
     let lab = lab();
     let socket = lab.client.run(|| UdpSocket::bind("0.0.0.0:40000")).expect("bind");
-    socket.set_read_timeout(Some(PATIENCE)).expect("timeout");
+    socket.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
     let mut seen = Vec::new();
     for payload in [5, 5, 1900] {
         for node in NODES {
@@ -209,7 +209,7 @@ fn refusals_reach_the_socket_whose_port_the_task_does_not_see() {
     let socket = lab.client.run(|| UdpSocket::bind("0.0.0.0:40001")).expect("bind");
     for node in NODES {
         let error = lab.client.run(|| {
-            socket.set_read_timeout(Some(PATIENCE))?;
+            socket.set_read_timeout(Some(IO_TIMEOUT))?;
             socket.connect((node_address(node), PORT + 1))?;
             socket.send(b"x")?;
             socket.recv(&mut [0; 1])

@@ -39,17 +39,17 @@ fn containers_reach_each_other_and_only_their_network() {
         serve(&lab.containers[at].space, 80, &format!("task{at}"));
     }
     assert_eq!(
-        ask(&lab.containers[0].space, app(11), 80).expect("same node"),
+        fetch(&lab.containers[0].space, app(11), 80).expect("same node"),
         "task1 10.0.1.10"
     );
     assert_eq!(
-        ask(&lab.containers[0].space, app(12), 80).expect("other node"),
+        fetch(&lab.containers[0].space, app(12), 80).expect("other node"),
         "task2 10.0.1.10"
     );
     lab.network(4098, "10.0.2.0/24", false);
     let stranger = lab.container(0, &[(4098, Ipv4Addr::new(10, 0, 2, 10))]);
     lab.sync();
-    assert!(ask(&lab.containers[stranger].space, app(11), 80).is_err());
+    assert!(fetch(&lab.containers[stranger].space, app(11), 80).is_err());
 }
 
 /// The second subnet's containers have the first one's gateway, as the driver gives it to them.
@@ -79,16 +79,16 @@ fn subnets_of_a_network_reach_each_other() {
     }
     for from in &lab.containers {
         for address in [app(10), app(12), other(10), other(11), other(2), app(2)] {
-            let said = ask(&from.space, address, 80);
+            let output = fetch(&from.space, address, 80);
             assert!(
-                said.is_ok(),
-                "{} to {address}: {said:?}",
+                output.is_ok(),
+                "{} to {address}: {output:?}",
                 from.endpoints[0].address
             );
         }
     }
     // An unassigned address of the subnet is not routed to the outside either.
-    assert!(ask(&lab.containers[0].space, other(99), 80).is_err());
+    assert!(fetch(&lab.containers[0].space, other(99), 80).is_err());
 }
 
 #[test]
@@ -98,17 +98,17 @@ fn a_vip_reaches_all_tasks_and_answers_for_none() {
         serve(&lab.containers[at].space, 80, &format!("task{at}"));
     }
     let client = &lab.containers[0].space;
-    let said: Vec<String> = (0..24).map(|_| ask(client, app(2), 80).expect("VIP")).collect();
-    assert!(said.iter().all(|s| s.ends_with(" 10.0.1.10")), "{said:?}");
+    let output: Vec<String> = (0..24).map(|_| fetch(client, app(2), 80).expect("VIP")).collect();
+    assert!(output.iter().all(|s| s.ends_with(" 10.0.1.10")), "{output:?}");
     assert!(
-        said.iter().any(|s| s.starts_with("task1")) && said.iter().any(|s| s.starts_with("task2")),
-        "{said:?}"
+        output.iter().any(|s| s.starts_with("task1")) && output.iter().any(|s| s.starts_with("task2")),
+        "{output:?}"
     );
     assert!(ping(client, app(2)), "the VIP answers echo requests");
     assert!(ping(client, app(12)), "so does a task on another node");
     // If nothing listens on the port, the task's own rejection is translated back.
-    refused_at_once(client, app(2), 81);
-    refused_at_once(client, app(3), 80);
+    assert_refused(client, app(2), 81);
+    assert_refused(client, app(3), 80);
     assert!(lab.nodes[0].drops(DropReason::NoBackend) > 0);
     let counters = lab.nodes[0].with(|d| d.counters()).expect("counters");
     assert_eq!(
@@ -174,7 +174,7 @@ fn a_task_reaches_itself_by_its_own_vip() {
     lab.sync();
     serve(&lab.containers[task].space, 80, "me");
     assert_eq!(
-        ask(&lab.containers[task].space, app(2), 80).expect("hairpin"),
+        fetch(&lab.containers[task].space, app(2), 80).expect("hairpin"),
         "me 10.0.1.2"
     );
 }
@@ -186,7 +186,7 @@ fn a_client_calls_a_task_itself_from_the_port_it_called_the_vip_from() {
     for at in [1, 2] {
         serve(&lab.containers[at].space, 80, &format!("task{at}"));
     }
-    let from = |port: u16, to: Ipv4Addr| ask_from(&lab.containers[0].space, port, to, 80);
+    let from = |port: u16, to: Ipv4Addr| fetch_from(&lab.containers[0].space, port, to, 80);
     for port in 40_000..40_008 {
         assert!(from(port, app(2)).expect("VIP").starts_with("task"));
         for to in [11, 12] {
@@ -228,7 +228,7 @@ fn a_withdrawn_task_keeps_its_flow() {
     lab.tables.services[0].backends.clear();
     lab.sync();
     exchange(b"after");
-    refused_at_once(&lab.containers[0].space, app(2), 80);
+    assert_refused(&lab.containers[0].space, app(2), 80);
 }
 
 #[test]
@@ -243,18 +243,18 @@ fn a_flow_to_a_task_of_a_dead_node_ends_with_a_reset() {
     let client = &lab.containers[0].space;
     let mut stream = client.run(|| TcpStream::connect("10.0.1.2:80")).expect("connect");
     let (_served, _) = listener.accept().expect("accept");
-    stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+    stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
     lab.nodes[0].liveness().mark(2, false).expect("mark");
     stream.write_all(b"x").expect("a socket takes a byte");
     let error = stream.read(&mut [0; 1]).expect_err("the task is gone");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
     assert!(lab.nodes[0].drops(DropReason::DeadNode) > 0);
-    refused_at_once(&lab.containers[0].space, app(2), 80);
+    assert_refused(&lab.containers[0].space, app(2), 80);
     // The node answers again.
     lab.nodes[0].liveness().mark(2, true).expect("mark");
     serve(&lab.containers[2].space, 81, "task2");
     assert!(
-        ask(&lab.containers[0].space, app(2), 81)
+        fetch(&lab.containers[0].space, app(2), 81)
             .expect("back")
             .starts_with("task2")
     );
@@ -272,7 +272,7 @@ fn a_spoofing_container_is_silenced_and_counted() {
     });
     assert!(result.is_ok());
     space.ip("link set eth0 address 02:42:0a:00:01:0b");
-    assert!(ask(&lab.containers[0].space, app(11), 80).is_err());
+    assert!(fetch(&lab.containers[0].space, app(11), 80).is_err());
     assert!(lab.nodes[0].drops(DropReason::SpoofedAddress) + lab.nodes[0].drops(DropReason::SpoofedArp) > 0);
     assert!(lab.nodes[0].drops(DropReason::SpoofedMac) + lab.nodes[0].drops(DropReason::SpoofedArp) > 1);
 }
@@ -281,26 +281,26 @@ fn a_spoofing_container_is_silenced_and_counted() {
 fn much_data_arrives_whatever_the_containers_think_of_the_mtu() {
     let lab = application();
     for at in [1, 2] {
-        count(&lab.containers[at].space, 80);
+        serve_byte_count(&lab.containers[at].space, 80);
     }
     // A container that was given a larger MTU than the tunnel carries is told the right one.
     lab.containers[0].space.ip("link set eth0 mtu 1500");
     lab.nodes[0].space.ip("link set v1x0 mtu 1500");
     let client = &lab.containers[0].space;
-    push(client, app(11), 80).expect("same node");
-    push(client, app(12), 80).expect("other node");
+    upload(client, app(11), 80).expect("same node");
+    upload(client, app(12), 80).expect("other node");
     for _ in 0..4 {
-        push(client, app(2), 80).expect("VIP");
+        upload(client, app(2), 80).expect("VIP");
     }
 }
 
 #[test]
 fn much_data_arrives_where_network_cards_cut_nothing() {
     let lab = application();
-    count(&lab.containers[2].space, 80);
+    serve_byte_count(&lab.containers[2].space, 80);
     // This is smaller than any GSO packet, so the kernel segments these packets itself, after our encapsulation.
     lab.nodes[0].space.ip("link set eth0 gso_max_size 2048");
-    push(&lab.containers[0].space, app(12), 80).expect("other node");
+    upload(&lab.containers[0].space, app(12), 80).expect("other node");
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub struct Frame {
     pub payload: Vec<u8>,
 }
 
-fn ones(bytes: &[u8]) -> u32 {
+fn ones_complement_sum(bytes: &[u8]) -> u32 {
     bytes
         .chunks(2)
         .map(|c| u32::from(u16::from_be_bytes([c[0], c.get(1).copied().unwrap_or(0)])))
@@ -46,7 +46,7 @@ pub fn icmp_error(code: u8, mtu: u16, cause: &[u8]) -> Vec<u8> {
     let mut message = vec![3, code, 0, 0, 0, 0, 0, 0];
     message[6..8].copy_from_slice(&mtu.to_be_bytes());
     message.extend_from_slice(cause);
-    let checksum = !folded(ones(&message));
+    let checksum = !folded(ones_complement_sum(&message));
     message[2..4].copy_from_slice(&checksum.to_be_bytes());
     message
 }
@@ -81,14 +81,14 @@ impl Frame {
             UDP => 6,
             _ => 2,
         };
-        let checksum = !folded(ones(&l4) + self.pseudo(length));
+        let checksum = !folded(ones_complement_sum(&l4) + self.pseudo(length));
         l4[field..field + 2].copy_from_slice(&checksum.to_be_bytes());
         let mut ip = vec![0x45, 0, 0, 0, 0x12, 0x34, 0, 0, 64, self.protocol, 0, 0];
         ip[2..4].copy_from_slice(&(20 + length).to_be_bytes());
         ip[6] = if self.dont_fragment { 0x40 } else { 0 };
         ip.extend_from_slice(&self.source.octets());
         ip.extend_from_slice(&self.destination.octets());
-        let checksum = !folded(ones(&ip));
+        let checksum = !folded(ones_complement_sum(&ip));
         ip[10..12].copy_from_slice(&checksum.to_be_bytes());
         let mut frame = [self.destination_mac, self.source_mac].concat();
         frame.extend_from_slice(&[8, 0]);
@@ -101,8 +101,8 @@ impl Frame {
         if self.protocol == ICMP {
             return 0;
         }
-        ones(&self.source.octets())
-            + ones(&self.destination.octets())
+        ones_complement_sum(&self.source.octets())
+            + ones_complement_sum(&self.destination.octets())
             + u32::from(self.protocol)
             + u32::from(length)
     }
@@ -117,7 +117,7 @@ impl Frame {
             ip.len(),
             "IP length"
         );
-        assert_eq!(folded(ones(&ip[..20])), 0xffff, "IP checksum");
+        assert_eq!(folded(ones_complement_sum(&ip[..20])), 0xffff, "IP checksum");
         let l4 = &ip[20..];
         let protocol = ip[9];
         let header = if protocol == TCP { 20 } else { 8 };
@@ -140,7 +140,7 @@ impl Frame {
             payload: l4[header..].to_vec(),
         };
         assert_eq!(
-            folded(ones(l4) + frame.pseudo(l4.len() as u16)),
+            folded(ones_complement_sum(l4) + frame.pseudo(l4.len() as u16)),
             0xffff,
             "transport checksum"
         );

@@ -25,16 +25,16 @@ fn a_passed_connection_stays_with_the_stack_when_the_mesh_takes_its_port() {
     listener.set_nonblocking(true).expect("set");
     // The server has the connection as soon as the last packet of the handshake has arrived.
     let accepted = (0..300).find_map(|_| {
-        std::thread::sleep(PATIENCE / 300);
+        std::thread::sleep(IO_TIMEOUT / 300);
         listener.accept().ok()
     });
     let (mut served, _) = accepted.expect("the stack gets the connection");
-    served.set_read_timeout(Some(PATIENCE)).expect("set");
+    served.set_read_timeout(Some(IO_TIMEOUT)).expect("set");
 
     lab.tables.published[0].flags = WAS_PASSED;
     lab.sync();
-    let said = ask_from(&lab.client, 40_001, to, 8080).expect("a new connection");
-    assert_eq!(said, format!("task {CLIENT}"));
+    let output = fetch_from(&lab.client, 40_001, to, 8080).expect("a new connection");
+    assert_eq!(output, format!("task {CLIENT}"));
     client.write_all(b"2").expect("send");
     let mut received = [0; 2];
     served

@@ -12,7 +12,7 @@ use skep_ebpf_loader::*;
 use crate::lab::{CLIENT, Lab, OUTER_HEADERS, node_address};
 use crate::packets::{Frame, UDP, icmp_error};
 use crate::peers::*;
-use crate::space::Space;
+use crate::space::NetNs;
 
 const PORT: u16 = 5353;
 
@@ -60,7 +60,7 @@ fn path_mtu(socket: &UdpSocket) -> i32 {
 }
 
 /// Waits briefly for the path MTU to change from `before`, and returns it.
-fn learned(socket: &UdpSocket, before: i32) -> i32 {
+fn wait_for_path_mtu(socket: &UdpSocket, before: i32) -> i32 {
     for _ in 0..50 {
         if path_mtu(socket) != before {
             break;
@@ -71,12 +71,12 @@ fn learned(socket: &UdpSocket, before: i32) -> i32 {
 }
 
 /// Returns the path MTU that a sender learns if it sends 1500 bytes, its own interface's MTU.
-fn told(space: &Space, to: Ipv4Addr, port: u16) -> i32 {
-    told_at(space, to, port, 1500)
+fn discovered_mtu(space: &NetNs, to: Ipv4Addr, port: u16) -> i32 {
+    discovered_mtu_from(space, to, port, 1500)
 }
 
 /// The same, for a sender whose interface has the MTU `own`.
-fn told_at(space: &Space, to: Ipv4Addr, port: u16, own: i32) -> i32 {
+fn discovered_mtu_from(space: &NetNs, to: Ipv4Addr, port: u16, own: i32) -> i32 {
     space.run(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("bind");
         set_dont_fragment(&socket);
@@ -85,7 +85,7 @@ fn told_at(space: &Space, to: Ipv4Addr, port: u16, own: i32) -> i32 {
         socket
             .send(&vec![0; own as usize - 28])
             .expect("the network refuses it, not the socket");
-        learned(&socket, own)
+        wait_for_path_mtu(&socket, own)
     })
 }
 
@@ -93,27 +93,27 @@ fn told_at(space: &Space, to: Ipv4Addr, port: u16, own: i32) -> i32 {
 fn senders_are_told_what_fits() {
     let mut lab = lab();
     let container = &lab.containers[0].space;
-    assert_eq!(told(container, app(11), 53), 1450, "to a container");
-    assert_eq!(told(container, app(2), 53), 1450, "to a service");
+    assert_eq!(discovered_mtu(container, app(11), 53), 1450, "to a container");
+    assert_eq!(discovered_mtu(container, app(2), 53), 1450, "to a service");
     assert_eq!(
-        told(&lab.client, node_address(2), PORT),
+        discovered_mtu(&lab.client, node_address(2), PORT),
         1450,
         "to a published port"
     );
     assert_eq!(
-        told(&lab.client, node_address(3), PORT),
+        discovered_mtu(&lab.client, node_address(3), PORT),
         1450,
         "by a node without tasks"
     );
     assert_eq!(
-        told(&lab.client, node_address(1), PORT),
+        discovered_mtu(&lab.client, node_address(1), PORT),
         1500,
         "where nothing is in the way"
     );
     // The other node's underlay has a smaller MTU.
     lab.tables.nodes[1].mtu = 1230;
     lab.sync();
-    assert_eq!(told(&lab.containers[0].space, app(12), 53), 1230);
+    assert_eq!(discovered_mtu(&lab.containers[0].space, app(12), 53), 1230);
 }
 
 /// A router between a client and the entry node sends its ICMP error to that node. The error must reach the task.
@@ -122,7 +122,7 @@ fn a_task_is_told_what_fits_to_its_client() {
     let lab = lab();
     let task = lab.containers[0].space.run(|| UdpSocket::bind((ingress(10), 53)));
     let task = task.expect("bind");
-    task.set_read_timeout(Some(PATIENCE)).expect("timeout");
+    task.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
     for entry in [1, 3] {
         let client = lab.client.run(|| UdpSocket::bind("0.0.0.0:0")).expect("bind");
         client.send_to(b"?", (node_address(entry), PORT)).expect("send");
@@ -131,7 +131,7 @@ fn a_task_is_told_what_fits_to_its_client() {
         answers.connect(peer).expect("connect");
         let before = path_mtu(&answers);
         // The part of the task's reply that the router quotes.
-        let answer = Frame {
+        let response = Frame {
             source_mac: [0; 6],
             destination_mac: [0; 6],
             protocol: UDP,
@@ -144,7 +144,7 @@ fn a_task_is_told_what_fits_to_its_client() {
             payload: vec![0; 1400],
         };
         let fits = 1300 - entry as u16;
-        let error = icmp_error(4, fits, &answer.bytes()[14..42]);
+        let error = icmp_error(4, fits, &response.bytes()[14..42]);
         lab.client.run(|| {
             let raw = socket(
                 AddressFamily::Inet,
@@ -155,7 +155,11 @@ fn a_task_is_told_what_fits_to_its_client() {
             let raw = UdpSocket::from(raw.expect("raw socket"));
             raw.send_to(&error, (node_address(entry), 0)).expect("send");
         });
-        assert_eq!(learned(&answers, before), i32::from(fits), "by node {entry}");
+        assert_eq!(
+            wait_for_path_mtu(&answers, before),
+            i32::from(fits),
+            "by node {entry}"
+        );
         let error = task.take_error().expect("ask").expect("the socket was told, too");
         assert_eq!(error.raw_os_error(), Some(libc::EMSGSIZE));
         // Any client may send again.
@@ -197,17 +201,21 @@ fn underlays_carry_what_fits_whatever_their_size() {
             let (sender, receiver) = (&lab.containers[from].space, &lab.containers[to].space);
             let address = app(10 + to as u8);
             let own = fits[from] as i32;
-            assert_eq!(told_at(sender, address, 53, own), least as i32, "{underlays:?}");
+            assert_eq!(
+                discovered_mtu_from(sender, address, 53, own),
+                least as i32,
+                "{underlays:?}"
+            );
             let heard = receiver.run(|| UdpSocket::bind("0.0.0.0:54")).expect("bind");
-            heard.set_read_timeout(Some(PATIENCE)).expect("timeout");
+            heard.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
             let whole = vec![0; least as usize - 28];
             let socket = sender.run(|| UdpSocket::bind("0.0.0.0:0")).expect("bind");
             set_dont_fragment(&socket);
             socket.send_to(&whole, (address, 54)).expect("send");
             let length = heard.recv(&mut [0; 9000]).expect("the largest that fits");
             assert_eq!(length, whole.len(), "{underlays:?}");
-            count(receiver, 80);
-            push(sender, address, 80).expect("a stream");
+            serve_byte_count(receiver, 80);
+            upload(sender, address, 80).expect("a stream");
         }
     }
 }

@@ -13,11 +13,11 @@ use nix::sys::time::{TimeVal, TimeValLike};
 use skep_ebpf_loader::*;
 use socket2::{Domain, Socket, Type};
 
-use crate::space::Space;
+use crate::space::NetNs;
 
 pub const APP: u32 = 4097;
 pub const INGRESS: u32 = 4096;
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const IO_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub fn app(last: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 1, last)
@@ -51,7 +51,7 @@ pub fn published(port: u16, tasks: impl IntoIterator<Item = (Ipv4Addr, u32)>) ->
 }
 
 /// Starts a TCP server in a namespace. It responds with its own name and the client address that it sees.
-pub fn serve(space: &Space, port: u16, name: &str) {
+pub fn serve(space: &NetNs, port: u16, name: &str) {
     let listener = space
         .run(|| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)))
         .expect("listen");
@@ -70,26 +70,26 @@ pub fn serve(space: &Space, port: u16, name: &str) {
 }
 
 /// Connects to a server, and returns its response.
-pub fn ask(space: &Space, to: impl Into<IpAddr>, port: u16) -> std::io::Result<String> {
+pub fn fetch(space: &NetNs, to: impl Into<IpAddr>, port: u16) -> std::io::Result<String> {
     let to = SocketAddr::new(to.into(), port);
     space.run(|| {
-        let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        let mut said = String::new();
-        stream.read_to_string(&mut said)?;
-        Ok(said)
+        let mut stream = TcpStream::connect_timeout(&to, IO_TIMEOUT)?;
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
+        let mut output = String::new();
+        stream.read_to_string(&mut output)?;
+        Ok(output)
     })
 }
 
 /// The same from a fixed source port. See [`connect_from`].
-pub fn ask_from(space: &Space, port: u16, to: Ipv4Addr, to_port: u16) -> std::io::Result<String> {
-    let mut said = String::new();
-    connect_from(space, port, to, to_port)?.read_to_string(&mut said)?;
-    Ok(said)
+pub fn fetch_from(space: &NetNs, port: u16, to: Ipv4Addr, to_port: u16) -> std::io::Result<String> {
+    let mut output = String::new();
+    connect_from(space, port, to, to_port)?.read_to_string(&mut output)?;
+    Ok(output)
 }
 
 /// Connects from this source port. The port may be shared with connections to other destinations, and with closed connections.
-pub fn connect_from(space: &Space, port: u16, to: Ipv4Addr, to_port: u16) -> std::io::Result<TcpStream> {
+pub fn connect_from(space: &NetNs, port: u16, to: Ipv4Addr, to_port: u16) -> std::io::Result<TcpStream> {
     // A connection to the same destination that was just closed exists until its last packet arrives.
     for _ in 0..100 {
         match try_from(space, port, to, to_port) {
@@ -102,7 +102,7 @@ pub fn connect_from(space: &Space, port: u16, to: Ipv4Addr, to_port: u16) -> std
     Err(ErrorKind::AddrNotAvailable.into())
 }
 
-fn try_from(space: &Space, port: u16, to: Ipv4Addr, to_port: u16) -> std::io::Result<TcpStream> {
+fn try_from(space: &NetNs, port: u16, to: Ipv4Addr, to_port: u16) -> std::io::Result<TcpStream> {
     space.run(|| {
         let socket = socket(
             AddressFamily::Inet,
@@ -121,7 +121,7 @@ fn try_from(space: &Space, port: u16, to: Ipv4Addr, to_port: u16) -> std::io::Re
 }
 
 /// Does an echo request come back within a second?
-pub fn ping(space: &Space, to: Ipv4Addr) -> bool {
+pub fn ping(space: &NetNs, to: Ipv4Addr) -> bool {
     space.run(|| {
         let socket = socket(
             AddressFamily::Inet,
@@ -152,13 +152,13 @@ pub fn ping(space: &Space, to: Ipv4Addr) -> bool {
 }
 
 /// Asserts that the first SYN gets a reset.
-pub fn refused_at_once(space: &Space, to: impl Into<IpAddr>, port: u16) {
+pub fn assert_refused(space: &NetNs, to: impl Into<IpAddr>, port: u16) {
     let to = SocketAddr::new(to.into(), port);
     space.run(|| {
         let socket = Socket::new(Domain::for_address(to), Type::STREAM, None).expect("a socket");
         // A blocking connect would clear the socket's counters when it fails.
         let error = socket
-            .connect_timeout(&to.into(), PATIENCE)
+            .connect_timeout(&to.into(), IO_TIMEOUT)
             .expect_err("nobody is there");
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{error}");
         assert_eq!(retransmitted(&socket.into()), 0, "the first SYN got no response");
@@ -166,23 +166,23 @@ pub fn refused_at_once(space: &Space, to: impl Into<IpAddr>, port: u16) {
 }
 
 /// Sends a megabyte to a server that counts, and expects the count back.
-pub fn push(from: &Space, to: impl Into<IpAddr>, port: u16) -> std::io::Result<()> {
+pub fn upload(from: &NetNs, to: impl Into<IpAddr>, port: u16) -> std::io::Result<()> {
     let to = SocketAddr::new(to.into(), port);
     from.run(|| {
-        let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        let mut stream = TcpStream::connect_timeout(&to, IO_TIMEOUT)?;
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
+        stream.set_write_timeout(Some(IO_TIMEOUT))?;
         stream.write_all(&vec![0x5a; 1 << 20])?;
         stream.shutdown(std::net::Shutdown::Write)?;
-        let mut said = String::new();
-        stream.read_to_string(&mut said)?;
-        assert_eq!(said, (1 << 20).to_string());
+        let mut output = String::new();
+        stream.read_to_string(&mut output)?;
+        assert_eq!(output, (1 << 20).to_string());
         Ok(())
     })
 }
 
 /// Starts a server that responds with the number of correct bytes that it received.
-pub fn count(space: &Space, port: u16) {
+pub fn serve_byte_count(space: &NetNs, port: u16) {
     let listener = space
         .run(|| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)))
         .expect("listen");

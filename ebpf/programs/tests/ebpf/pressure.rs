@@ -14,7 +14,7 @@ use skep_ebpf_loader::*;
 use crate::lab::{CLIENT, Lab, node_address, uplink_mac};
 use crate::packets::{Frame, SYN, TCP};
 use crate::peers::*;
-use crate::space::Space;
+use crate::space::NetNs;
 
 pub const PORT: u16 = 8080;
 
@@ -34,11 +34,11 @@ pub type Pair = (TcpStream, TcpStream);
 pub fn open(lab: &Lab, listener: &TcpListener) -> std::io::Result<Pair> {
     let mut stream = lab
         .client
-        .run(|| TcpStream::connect_timeout(&(node_address(1), PORT).into(), PATIENCE))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+        .run(|| TcpStream::connect_timeout(&(node_address(1), PORT).into(), IO_TIMEOUT))?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
     stream.write_all(b"hello")?;
     let (mut served, _) = listener.accept()?;
-    served.set_read_timeout(Some(PATIENCE))?;
+    served.set_read_timeout(Some(IO_TIMEOUT))?;
     served.read_exact(&mut [0; 5])?;
     Ok((stream, served))
 }
@@ -57,7 +57,7 @@ pub fn lab_in_use() -> (Lab, TcpListener, Vec<Pair>) {
     (lab, listener, pairs)
 }
 
-pub fn all_live(pairs: &mut [Pair]) {
+pub fn assert_all_alive(pairs: &mut [Pair]) {
     for (stream, served) in pairs {
         stream.write_all(b"ping").expect("send");
         let mut said = [0; 4];
@@ -68,7 +68,7 @@ pub fn all_live(pairs: &mut [Pair]) {
 }
 
 /// Runs parallel clients that each open one connection after the other for `LENGTH`. The node does not know their address yet, so a flood delays each of them by one second. Returns the number of attempts, and the opened connections.
-pub fn connect_beside(client: &Space) -> (usize, Vec<TcpStream>) {
+pub fn connect_in_parallel(client: &NetNs) -> (usize, Vec<TcpStream>) {
     // All connections stay open, and a process may have 1024 files.
     const CLIENTS: usize = 10;
     const LENGTH: Duration = Duration::from_secs(3);
@@ -127,7 +127,7 @@ fn a_client_that_fills_the_table_loses_its_own_flows_and_nobody_is_refused() {
 
     let mut late = many(MORE, "192.0.2.103");
     let asked = now();
-    all_live(&mut late);
+    assert_all_alive(&mut late);
     assert!(tables.is_under_pressure(asked).expect("pressure"));
     let report = tables.collect(now()).expect("collect");
     let evicted = MORE + LIMIT / 16;
@@ -135,8 +135,8 @@ fn a_client_that_fills_the_table_loses_its_own_flows_and_nobody_is_refused() {
         (report.evicted, report.established, report.half_open),
         (evicted as u64, (LIMIT - LIMIT / 16) as u64, 0)
     );
-    all_live(&mut modest);
-    all_live(&mut late);
+    assert_all_alive(&mut modest);
+    assert_all_alive(&mut late);
     let resets = greedy.iter().filter(|pair| is_reset(pair));
     assert_eq!(resets.count(), evicted);
 }
@@ -146,7 +146,7 @@ fn is_reset(pair: &Pair) -> bool {
     let (mut stream, served) = (&pair.0, &pair.1);
     stream.write_all(b"ping").expect("send");
     served.set_nonblocking(true).expect("no waiting");
-    for _ in 0..PATIENCE.as_millis() {
+    for _ in 0..IO_TIMEOUT.as_millis() {
         if served.peek(&mut [0; 1]).is_ok() {
             return false;
         }
@@ -190,7 +190,7 @@ fn first_packet(datapath: &mut Datapath, uplink: u32, client: Ipv4Addr, port: u1
 
 #[test]
 fn in_a_flood_only_strangers_have_to_send_their_first_packet_twice() {
-    const STRANGER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 7);
+    const UNKNOWN_CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 7);
     let (mut lab, _listener, _pairs) = lab_in_use();
     let task = lab.containers[0].endpoints[0].local.expect("local").ifindex;
     let limit = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
@@ -198,12 +198,12 @@ fn in_a_flood_only_strangers_have_to_send_their_first_packet_twice() {
     let uplink = lab.nodes[0].uplink;
     let [before, flooded, again, known] = lab.nodes[0].with(|datapath| {
         let mut send = |client, port| first_packet(datapath, uplink, client, port);
-        let before = send(STRANGER, 1001);
+        let before = send(UNKNOWN_CLIENT, 1001);
         // If a new second begins during these packets, one of the two seconds still exceeds the limit.
         for number in 0..4 * limit {
             send([198, 18, (number >> 8) as u8, number as u8].into(), 2000);
         }
-        let [flooded, again] = [(); 2].map(|()| send(STRANGER, 1002));
+        let [flooded, again] = [(); 2].map(|()| send(UNKNOWN_CLIENT, 1002));
         [before, flooded, again, send(CLIENT, 1003)]
     });
     let let_in = |verdict| matches!(verdict, Verdict::Redirect { ifindex, .. } if ifindex == task);
@@ -231,7 +231,7 @@ fn a_flood_of_first_packets_costs_no_established_flow_and_few_new_ones() {
                 sent
             })
         });
-        let (tried, opened) = connect_beside(client);
+        let (tried, opened) = connect_in_parallel(client);
         over.store(true, Ordering::Relaxed);
         (flooding.join().expect("flood"), (tried, opened.len()))
     });
@@ -245,7 +245,7 @@ fn a_flood_of_first_packets_costs_no_established_flow_and_few_new_ones() {
     assert!(usage.half_open.used <= u64::from(usage.half_open.limit));
     assert!(opened * 10 >= tried * 9, "{opened} of {tried}");
     assert!(lab.nodes[0].drops(DropReason::SynFlood) > u64::from(sent) / 2);
-    all_live(&mut pairs);
+    assert_all_alive(&mut pairs);
 }
 
 fn flow(number: u32, forward: u8, reverse: u8, last_seen_s: u32) -> (FlowKey, FlowValue) {
@@ -371,8 +371,12 @@ fn a_closed_flow_whose_tuple_comes_again_opens_anew() {
     let mut lab = lab(8192);
     serve(&lab.containers[0].space, 80, "task");
     for time in 0..6 {
-        let said = ask_from(&lab.client, 40_000, node_address(1), PORT);
-        assert_eq!(said.expect("published"), format!("task {CLIENT}"), "time {time}");
+        let output = fetch_from(&lab.client, 40_000, node_address(1), PORT);
+        assert_eq!(
+            output.expect("published"),
+            format!("task {CLIENT}"),
+            "time {time}"
+        );
     }
     let usage = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
     assert_eq!(

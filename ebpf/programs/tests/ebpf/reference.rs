@@ -524,7 +524,7 @@ impl Reference {
             return drop(DropReason::Malformed);
         };
         let target = Ipv4Addr::new(arp[24], arp[25], arp[26], arp[27]);
-        if arp[7] != 1 || !stands_in(target) {
+        if arp[7] != 1 || !is_placeholder(target) {
             return drop(DropReason::ArpUnknown);
         }
         vec![redirect(PLAIN, self.host)]
@@ -534,7 +534,7 @@ impl Reference {
         let Some(packet) = Packet::read(frame) else {
             return drop(DropReason::Malformed);
         };
-        if !stands_in(packet.destination) {
+        if !is_placeholder(packet.destination) {
             return drop(DropReason::HostToOverlay);
         }
         if let Some(reason) = packet.suspicion() {
@@ -607,7 +607,7 @@ impl Reference {
 }
 
 /// Does the node's own traffic carry this address in place of the one that was dialed?
-fn stands_in(address: Ipv4Addr) -> bool {
+fn is_placeholder(address: Ipv4Addr) -> bool {
     let prefix = u32::MAX << (32 - u32::from(PLACEHOLDERS_PREFIX));
     address == MESH || u32::from(address) & prefix == u32::from(Ipv4Addr::from(PLACEHOLDERS))
 }

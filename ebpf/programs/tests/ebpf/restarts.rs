@@ -13,8 +13,8 @@ use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node, node_address};
 use crate::peers::*;
-use crate::space::Space;
-use crate::traffic::{Load, Lost, Route, capacity, serve};
+use crate::space::NetNs;
+use crate::traffic::{Load, LossReport, Route, capacity, serve};
 
 /// Separate ports for calls through a VIP or a published port, and for direct calls. With one port, calls from the same client port would be one flow to the task.
 const SERVICE: u16 = 7;
@@ -24,9 +24,9 @@ const ELSEWHERE: u16 = 7002;
 const BOTH: u16 = 7003;
 const VIP: u8 = 2;
 /// The delay before, between and after the changes.
-const PAUSE: Duration = Duration::from_millis(300);
+const STEP_DELAY: Duration = Duration::from_millis(300);
 
-fn on(port: u16, protocol: Protocol, task: u8, node: u32) -> PublishedEntry {
+fn published_port(port: u16, protocol: Protocol, task: u8, node: u32) -> PublishedEntry {
     PublishedEntry {
         protocol,
         target_port: SERVICE,
@@ -36,7 +36,7 @@ fn on(port: u16, protocol: Protocol, task: u8, node: u32) -> PublishedEntry {
 
 /// Two nodes; a client container and a task on the first, a task on the second.
 fn lab(hook: Hook) -> Lab {
-    let mut lab = Lab::at(2, hook);
+    let mut lab = Lab::with_hook(2, hook);
     lab.network(APP, "10.0.1.0/24", false);
     lab.network(INGRESS, "10.255.0.0/24", true);
     for (at, node) in [(9, 0), (10, 0), (11, 1)] {
@@ -50,8 +50,10 @@ fn lab(hook: Hook) -> Lab {
         backends: vec![IpAddr::V4(app(10)), IpAddr::V4(app(11))],
     });
     for protocol in [Protocol::Tcp, Protocol::Udp] {
-        lab.tables.published.push(on(HERE, protocol, 10, 1));
-        lab.tables.published.push(on(ELSEWHERE, protocol, 11, 2));
+        lab.tables.published.push(published_port(HERE, protocol, 10, 1));
+        lab.tables
+            .published
+            .push(published_port(ELSEWHERE, protocol, 11, 2));
     }
     lab.sync();
     lab
@@ -93,19 +95,23 @@ fn compare(what: &str, lab: &mut Lab, change: impl Fn(&mut Lab)) {
     let mut rate = capacity(&routes(lab)) / 2 / routes(lab).len() as u64;
     for _ in 0..4 {
         let load = Load::start(&routes(lab), rate);
-        sleep(PAUSE * 6);
+        sleep(STEP_DELAY * 6);
         let control = load.finish();
         let load = Load::start(&routes(lab), rate);
-        sleep(PAUSE);
+        sleep(STEP_DELAY);
         change(lab);
-        sleep(PAUSE);
+        sleep(STEP_DELAY);
         let changed = load.finish();
         println!("{what}, {rate} datagrams a second on each path:");
         for (control, changed) in control.iter().zip(&changed) {
-            println!("  {}\n  {}", told("control", control), told("changed", changed));
+            println!(
+                "  {}\n  {}",
+                describe_loss("control", control),
+                describe_loss("changed", changed)
+            );
         }
-        if control.iter().all(Lost::is_nothing) {
-            let lost: Vec<&Lost> = changed.iter().filter(|lost| !lost.is_nothing()).collect();
+        if control.iter().all(LossReport::is_empty) {
+            let lost: Vec<&LossReport> = changed.iter().filter(|lost| !lost.is_empty()).collect();
             assert!(lost.is_empty(), "{what}: {lost:#?}");
             return;
         }
@@ -115,7 +121,7 @@ fn compare(what: &str, lab: &mut Lab, change: impl Fn(&mut Lab)) {
     panic!("{what}: this machine loses packets at any rate");
 }
 
-fn told(run: &str, lost: &Lost) -> String {
+fn describe_loss(run: &str, lost: &LossReport) -> String {
     format!(
         "{run} {:>19}: {} of {} datagrams lost, {} of {} connections failed, {} segments sent again",
         lost.path,
@@ -135,7 +141,7 @@ fn restart(hook: Hook) {
             if is_another_build {
                 lab.nodes.iter_mut().for_each(Node::rebuild);
             }
-            sleep(PAUSE);
+            sleep(STEP_DELAY);
             start_all(lab);
         }
     });
@@ -155,7 +161,7 @@ fn upgrade(hook: Hook) {
     let mut lab = lab(hook);
     compare("upgraded to another layout", &mut lab, |lab| {
         kill_all(lab);
-        sleep(PAUSE);
+        sleep(STEP_DELAY);
         for node in &mut lab.nodes {
             node.build.layout += 1;
         }
@@ -190,20 +196,20 @@ fn another_kind_of_hook_loses_no_packet() {
     compare("from tcx to clsact and back", &mut lab, |lab| {
         for hook in [Hook::Clsact, Hook::Tcx] {
             attach_by(lab, hook);
-            sleep(PAUSE);
+            sleep(STEP_DELAY);
         }
     });
 }
 
 /// Opens idle connections through the VIP and through a published port.
-fn quiet(lab: &Lab) -> Vec<TcpStream> {
+fn idle_connections(lab: &Lab) -> Vec<TcpStream> {
     let routes = routes(lab);
     let by_table = routes.iter().filter(|route| route.to.port() != DIRECT);
     by_table
         .flat_map(|route| {
             (0..8).map(|_| {
                 let mut stream = route.from.run(|| TcpStream::connect(route.to)).expect("connect");
-                stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+                stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
                 assert_eq!(exchange(&mut stream).expect(route.name), "said\n");
                 stream
             })
@@ -213,9 +219,9 @@ fn quiet(lab: &Lab) -> Vec<TcpStream> {
 
 fn exchange(stream: &mut TcpStream) -> std::io::Result<String> {
     stream.write_all(b"said\n")?;
-    let mut said = String::new();
-    BufReader::new(stream).read_line(&mut said)?;
-    Ok(said)
+    let mut output = String::new();
+    BufReader::new(stream).read_line(&mut output)?;
+    Ok(output)
 }
 
 fn established(lab: &mut Lab) -> u64 {
@@ -230,7 +236,7 @@ fn established(lab: &mut Lab) -> u64 {
 fn quiet_flows_are_taken_along_and_those_of_a_layout_nobody_knows_end() {
     for hook in BTreeSet::from([kernel_hook(), Hook::Clsact]) {
         let mut lab = lab(hook);
-        let mut streams = quiet(&lab);
+        let mut streams = idle_connections(&lab);
         let before = established(&mut lab);
         assert_eq!(before, streams.len() as u64);
         kill_all(&mut lab);
@@ -251,12 +257,12 @@ fn quiet_flows_are_taken_along_and_those_of_a_layout_nobody_knows_end() {
             let error = exchange(stream).expect_err("an answer from nowhere");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
         }
-        assert_eq!(quiet(&lab).len(), streams.len(), "new ones open");
+        assert_eq!(idle_connections(&lab).len(), streams.len(), "new ones open");
     }
 }
 
 /// Returns the programs with all their exit instructions replaced. The object is valid, but the verifier rejects it.
-fn refused() -> &'static [u8] {
+fn unverifiable_object() -> &'static [u8] {
     let exit = [0x95, 0, 0, 0, 0, 0, 0, 0];
     let mut object = Build::THIS.object.to_vec();
     for section in code(&object) {
@@ -294,13 +300,13 @@ fn programs(node: &Node) -> Vec<u32> {
 fn programs_that_the_kernel_refuses_leave_the_old_ones_in_place() {
     for newer in [0, 1] {
         let mut lab = lab(kernel_hook());
-        let mut streams = quiet(&lab);
+        let mut streams = idle_connections(&lab);
         let before = programs(&lab.nodes[0]);
         kill_all(&mut lab);
         let node = &mut lab.nodes[0];
         let build = Build {
             layout: node.build.layout + newer,
-            object: refused(),
+            object: unverifiable_object(),
         };
         let config = node.config.clone();
         let error = node
@@ -331,9 +337,9 @@ fn reach_the_second_node(lab: &Lab, port: u16) -> [usize; 2] {
     let opened = ways.map(|(from, to, port)| {
         let before = sockets(task, ESTABLISHED);
         let connect = |_| {
-            let stream = from.run(|| TcpStream::connect_timeout(&(to, port).into(), PATIENCE));
+            let stream = from.run(|| TcpStream::connect_timeout(&(to, port).into(), IO_TIMEOUT));
             let mut stream = stream.expect("connect");
-            stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+            stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
             assert_eq!(exchange(&mut stream).expect("an answer"), "said\n");
             stream
         };
@@ -346,7 +352,7 @@ fn reach_the_second_node(lab: &Lab, port: u16) -> [usize; 2] {
 #[test]
 fn a_node_without_its_agent_keeps_its_flows_and_is_the_second_choice() {
     let mut lab = lab(kernel_hook());
-    let streams = quiet(&lab);
+    let streams = idle_connections(&lab);
     let is_elsewhere = |stream: &TcpStream| stream.peer_addr().is_ok_and(|to| to.port() == ELSEWHERE);
     let (mut elsewhere, mut others): (Vec<TcpStream>, Vec<TcpStream>) =
         streams.into_iter().partition(is_elsewhere);
@@ -366,18 +372,18 @@ fn a_node_without_its_agent_keeps_its_flows_and_is_the_second_choice() {
     lab.sync();
     assert_eq!(reach_the_second_node(&lab, ELSEWHERE), [16, 16]);
     liveness.mark(2, false).expect("mark");
-    refused_at_once(&lab.client, entry, ELSEWHERE);
-    refused_at_once(&lab.containers[0].space, app(VIP), SERVICE);
+    assert_refused(&lab.client, entry, ELSEWHERE);
+    assert_refused(&lab.containers[0].space, app(VIP), SERVICE);
     for stream in &mut elsewhere {
         let error = exchange(stream).expect_err("its task is gone");
         assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
     }
     liveness.mark(2, true).expect("unmark");
-    assert_eq!(quiet(&lab).len(), elsewhere.len() + others.len());
+    assert_eq!(idle_connections(&lab).len(), elsewhere.len() + others.len());
 }
 
 /// Sends more than it reads, so that the close sends a reset. The client's port is then free at once.
-fn cut(mut stream: TcpStream) {
+fn close_with_reset(mut stream: TcpStream) {
     stream.write_all(b"unread\n").expect("write");
     while stream.peek(&mut [0; 7]).expect("answer") < 7 {}
 }
@@ -398,14 +404,14 @@ fn a_connection_is_not_taken_for_an_old_one_on_a_node_without_its_agent() {
             .client
             .run(|| TcpStream::connect((node_address(1), BOTH)))
             .expect("connect");
-        stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
         assert_eq!(exchange(&mut stream).expect("an answer"), "said\n");
         stream
     };
     let mut liveness = lab.nodes[0].with(|d| d.liveness()).expect("handles");
     for gone in [false, true] {
         for _ in 0..64 {
-            cut(connect());
+            close_with_reset(connect());
         }
         let marked = if gone {
             liveness.mark(2, false)
@@ -418,7 +424,7 @@ fn a_connection_is_not_taken_for_an_old_one_on_a_node_without_its_agent() {
         for stream in &mut streams {
             assert_eq!(exchange(stream).expect("goes on"), "said\n");
         }
-        streams.into_iter().for_each(cut);
+        streams.into_iter().for_each(close_with_reset);
     }
 }
 
@@ -427,7 +433,7 @@ const ESTABLISHED: &str = "01";
 const LAST_ACK: &str = "09";
 
 /// How many connections of the task are in this state.
-fn sockets(task: &Space, wanted: &str) -> usize {
+fn sockets(task: &NetNs, wanted: &str) -> usize {
     let sockets = task.run(|| std::fs::read_to_string("/proc/thread-self/net/tcp"));
     let text = sockets.expect("procfs");
     let states = text
@@ -439,7 +445,7 @@ fn sockets(task: &Space, wanted: &str) -> usize {
 #[test]
 fn a_node_that_was_taken_for_dead_hears_the_last_acknowledgements() {
     let mut lab = lab(kernel_hook());
-    let streams = quiet(&lab);
+    let streams = idle_connections(&lab);
     let mut liveness = lab.nodes[0].liveness();
     liveness.mark(2, false).expect("mark");
     liveness.mark(2, true).expect("unmark");

@@ -27,9 +27,9 @@ fn with_tasks(mut lab: Lab, tasks: u8) -> Lab {
     for at in 0..tasks {
         lab.container(usize::from(at) % lab.nodes.len(), &[(INGRESS, ingress(10 + at))]);
         echo(&lab, usize::from(at));
-        answer(&lab, usize::from(at));
+        serve_udp(&lab, usize::from(at));
     }
-    lab.ingress(ADDRESS, false);
+    lab.add_floating_ip(ADDRESS, false);
     publish(&mut lab, 6, &[]);
     lab.sync();
     lab.hold(ADDRESS, 2, LEASE);
@@ -55,7 +55,7 @@ pub fn echo(lab: &Lab, at: usize) {
 }
 
 /// Responds to each datagram with the task's number.
-fn answer(lab: &Lab, at: usize) {
+fn serve_udp(lab: &Lab, at: usize) {
     let socket = lab.containers[at]
         .space
         .run(|| UdpSocket::bind("0.0.0.0:53"))
@@ -105,8 +105,8 @@ fn exchange(stream: &mut TcpStream) -> std::io::Result<u8> {
 fn sessions(lab: &Lab, count: usize) -> Vec<Session> {
     let open = || {
         let address = (IpAddr::V4(ADDRESS), 8080).into();
-        let mut stream = TcpStream::connect_timeout(&address, PATIENCE).expect("connect");
-        stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        let mut stream = TcpStream::connect_timeout(&address, IO_TIMEOUT).expect("connect");
+        stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
         let task = exchange(&mut stream).expect("answered");
         Session { stream, task }
     };
@@ -114,7 +114,7 @@ fn sessions(lab: &Lab, count: usize) -> Vec<Session> {
 }
 
 /// Asserts that all sessions continue with their tasks, except those whose task is in `gone`.
-fn all_live(sessions: &mut [Session], gone: &[u8], when: &str) {
+fn assert_all_alive(sessions: &mut [Session], gone: &[u8], when: &str) {
     for (at, session) in sessions.iter_mut().enumerate() {
         if gone.contains(&session.task) {
             continue;
@@ -150,7 +150,7 @@ fn scaling_and_another_entry_at_the_same_time() {
                 );
                 // The seventh task's flows end when it has left the tables.
                 let gone: &[u8] = if count == 6 { &[6] } else { &[] };
-                all_live(&mut all, gone, &when);
+                assert_all_alive(&mut all, gone, &when);
             }
         }
         let gone = |session: &Session| count == 6 && session.task == 6;
@@ -172,7 +172,7 @@ fn connections_outlive_a_service_that_grows_fourfold() {
         for entry in 0..3 {
             enter_at(&mut lab, entry);
             let when = format!("told up to node {}, entered at {}", node + 1, entry + 1);
-            all_live(&mut all, &[], &when);
+            assert_all_alive(&mut all, &[], &when);
         }
     }
 }
@@ -188,7 +188,7 @@ fn connections_that_begin_while_tables_differ_go_on() {
     lab.sync_one(0);
     let mut all = sessions(&lab, 4 * CONNECTIONS);
     lab.sync();
-    all_live(&mut all, &[], "all nodes have the new table");
+    assert_all_alive(&mut all, &[], "all nodes have the new table");
 }
 
 #[test]
@@ -205,11 +205,11 @@ fn the_holder_dies_right_after_scaling() {
     }
     enter_at(&mut lab, 1);
     let on_dead: Vec<u8> = (0..8).filter(|at| at % 3 == 2).collect();
-    all_live(&mut all, &on_dead, "the entry has the new table");
+    assert_all_alive(&mut all, &on_dead, "the entry has the new table");
     enter_at(&mut lab, 0);
-    all_live(&mut all, &on_dead, "the entry has the old table");
+    assert_all_alive(&mut all, &on_dead, "the entry has the old table");
     lab.sync_one(0);
-    all_live(&mut all, &on_dead, "both have the new table");
+    assert_all_alive(&mut all, &on_dead, "both have the new table");
     // Flows of the dead node's tasks end at once, and new flows reach live tasks.
     for session in all.iter_mut().filter(|session| on_dead.contains(&session.task)) {
         let error = exchange(&mut session.stream).expect_err("its task is gone");
@@ -226,7 +226,7 @@ fn a_drained_task_keeps_its_flows_wherever_they_enter() {
     lab.sync();
     for entry in 0..3 {
         enter_at(&mut lab, entry);
-        all_live(&mut all, &[], &format!("drained, entered at {}", entry + 1));
+        assert_all_alive(&mut all, &[], &format!("drained, entered at {}", entry + 1));
         assert!(sessions(&lab, 10).iter().all(|session| session.task != 0));
     }
 }
@@ -241,7 +241,7 @@ fn tasks_that_drain_one_after_the_other_keep_their_flows() {
         all.extend(sessions(&lab, CONNECTIONS));
         for entry in 0..3 {
             enter_at(&mut lab, entry);
-            all_live(
+            assert_all_alive(
                 &mut all,
                 &[],
                 &format!("{draining:?} drain, entered at {}", entry + 1),
@@ -251,7 +251,7 @@ fn tasks_that_drain_one_after_the_other_keep_their_flows() {
 }
 
 /// Sends a datagram, and returns the number of the task that responds.
-fn question(socket: &UdpSocket) -> std::io::Result<u8> {
+fn query_task(socket: &UdpSocket) -> std::io::Result<u8> {
     socket.send(b"?")?;
     let mut buffer = [0; 16];
     socket.recv(&mut buffer)?;
@@ -298,18 +298,18 @@ fn settle(lab: &mut Lab) {
 fn open(lab: &Lab, count: usize) -> Vec<(UdpSocket, u8)> {
     let one = |_| {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("bind");
-        socket.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        socket.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
         socket.connect((ADDRESS, 5353)).expect("connect");
-        let task = question(&socket).expect("answered");
+        let task = query_task(&socket).expect("answered");
         (socket, task)
     };
     lab.client.run(|| (0..count).map(one).collect())
 }
 
-fn stay(flows: &[(UdpSocket, u8)], when: &str) {
+fn assert_same_tasks(flows: &[(UdpSocket, u8)], when: &str) {
     for (at, (socket, task)) in flows.iter().enumerate() {
         let now =
-            question(socket).unwrap_or_else(|error| panic!("flow {at} of task {task}, {when}: {error}"));
+            query_task(socket).unwrap_or_else(|error| panic!("flow {at} of task {task}, {when}: {error}"));
         assert_eq!(now, *task, "flow {at}, {when}");
     }
 }
@@ -322,16 +322,16 @@ fn datagrams_stay_with_their_task_too() {
     for node in 0..3 {
         lab.sync_one(node);
         enter_at(&mut lab, (node + 1) % 3);
-        stay(&flows, &format!("told up to node {}", node + 1));
+        assert_same_tasks(&flows, &format!("told up to node {}", node + 1));
     }
     // New flows begin while all nodes search their history. All flows must continue after the search has ended.
     flows.extend(open(&lab, CONNECTIONS));
     assert!(flows[CONNECTIONS..].iter().any(|(_, task)| *task >= 6));
-    stay(&flows, "the rows are new");
+    assert_same_tasks(&flows, "the rows are new");
     settle(&mut lab);
     for entry in 0..3 {
         enter_at(&mut lab, entry);
-        stay(&flows, &format!("the rows are old, entered at {}", entry + 1));
+        assert_same_tasks(&flows, &format!("the rows are old, entered at {}", entry + 1));
     }
 }
 
@@ -348,8 +348,8 @@ fn flows_are_found_by_history_and_then_by_routes() {
         publish(&mut lab, count, draining);
         lab.sync();
         enter_at(&mut lab, entry);
-        all_live(&mut tcp, &[], &format!("{count} tasks"));
-        stay(&udp, &format!("{count} tasks"));
+        assert_all_alive(&mut tcp, &[], &format!("{count} tasks"));
+        assert_same_tasks(&udp, &format!("{count} tasks"));
         tcp.extend(sessions(&lab, 20));
         udp.extend(open(&lab, 20));
     }
@@ -365,8 +365,8 @@ fn flows_are_found_by_history_and_then_by_routes() {
     udp.retain(|(_, task)| usize::from(*task) % 7 != victim);
     for entry in [0, 6] {
         enter_at(&mut lab, entry);
-        all_live(&mut tcp, &[], "settled");
-        stay(&udp, "settled");
+        assert_all_alive(&mut tcp, &[], "settled");
+        assert_same_tasks(&udp, "settled");
     }
 
     let now = Datapath::now().expect("a clock");
@@ -399,10 +399,10 @@ fn routes_work_in_an_encrypted_mesh_on_a_dedicated_address_with_affinity() {
         port.flags |= published::BY_CLIENT;
     }
     assert!(lab.sync().iter().all(|report| report.rows_changed));
-    stay(&udp, "unsettled");
+    assert_same_tasks(&udp, "unsettled");
     settle(&mut lab);
-    all_live(&mut tcp, &[], "settled");
-    stay(&udp, "settled");
+    assert_all_alive(&mut tcp, &[], "settled");
+    assert_same_tasks(&udp, "settled");
 }
 
 #[test]
@@ -419,7 +419,7 @@ fn a_one_way_udp_flow_is_announced_only_if_it_continues() {
     };
     sync(&mut lab, 1, &[]);
     let client = lab.client.run(|| UdpSocket::bind("0.0.0.0:0")).expect("bind");
-    sink.set_read_timeout(Some(PATIENCE)).expect("timeout");
+    sink.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
     let send = || {
         client.send_to(b"log", (ADDRESS, 5353)).expect("send");
         sink.recv(&mut [0; 16]).expect("the first task receives it");

@@ -17,7 +17,7 @@ use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node};
 use crate::peers::*;
-use crate::space::{Space, command};
+use crate::space::{NetNs, command};
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -49,15 +49,15 @@ fn lab(count: u32) -> Lab {
 }
 
 /// Starts a UDP server that echoes each datagram, together with the client address that it sees.
-fn echo(space: &Space, port: u16) {
+fn echo(space: &NetNs, port: u16) {
     let socket = space
         .run(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)))
         .expect("bind");
     std::thread::spawn(move || {
         let mut buffer = [0; 256];
         while let Ok((length, peer)) = socket.recv_from(&mut buffer) {
-            let answer = [&buffer[..length], peer.ip().to_string().as_bytes()].concat();
-            if socket.send_to(&answer, peer).is_err() {
+            let response = [&buffer[..length], peer.ip().to_string().as_bytes()].concat();
+            if socket.send_to(&response, peer).is_err() {
                 return;
             }
         }
@@ -65,14 +65,14 @@ fn echo(space: &Space, port: u16) {
 }
 
 /// Connects, and returns the result of getpeername(2) and the server's response.
-fn dial(space: &Space, to: IpAddr, port: u16) -> io::Result<(SocketAddr, String)> {
+fn dial(space: &NetNs, to: IpAddr, port: u16) -> io::Result<(SocketAddr, String)> {
     space.run(|| {
-        let mut stream = TcpStream::connect_timeout(&SocketAddr::new(to, port), PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        let mut stream = TcpStream::connect_timeout(&SocketAddr::new(to, port), IO_TIMEOUT)?;
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
         let peer = stream.peer_addr()?;
-        let mut said = String::new();
-        stream.read_to_string(&mut said)?;
-        Ok((peer, said))
+        let mut output = String::new();
+        stream.read_to_string(&mut output)?;
+        Ok((peer, output))
     })
 }
 
@@ -82,9 +82,9 @@ fn receive(socket: &UdpSocket) -> (String, SocketAddr) {
     (String::from_utf8_lossy(&buffer[..length]).into_owned(), from)
 }
 
-fn udp(space: &Space, own: IpAddr) -> UdpSocket {
+fn udp(space: &NetNs, own: IpAddr) -> UdpSocket {
     let socket = space.run(|| UdpSocket::bind((own, 0))).expect("bind");
-    socket.set_read_timeout(Some(PATIENCE)).expect("timeout");
+    socket.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
     socket
 }
 
@@ -247,7 +247,7 @@ fn a_socket_bound_to_the_loopback_dials_too() {
         connect(socket.as_raw_fd(), &SockaddrIn::new(127, 0, 0, 1, 8080)).expect("connect");
         TcpStream::from(socket)
     });
-    stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+    stream.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
     let mut said = String::new();
     stream.read_to_string(&mut said).expect("an answer");
     assert_eq!(said, format!("task10 {}", node.address));
@@ -323,7 +323,7 @@ fn who_was_there_before_is_reached() {
     let resolver = node.space.run(|| UdpSocket::bind("127.0.0.53:53")).expect("bind");
     let client = udp(&node.space, Ipv4Addr::UNSPECIFIED.into());
     client.send_to(b"name?", "127.0.0.53:53").expect("send");
-    resolver.set_read_timeout(Some(PATIENCE)).expect("timeout");
+    resolver.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
     assert_eq!(receive(&resolver).0, "name?");
     // The service has the rest of the loopback range, and the agent's socket does not count as a resolver.
     let guard = node.space.run(|| {
@@ -423,8 +423,8 @@ fn without_cgroups_the_rest_works_and_the_report_says_so() {
         matches!(guarded, SocketProblem::NotGuarded(reason) if reason == words),
         "{guarded}"
     );
-    let said = ask(&lab.client, lab.nodes[0].address, 8080).expect("clients are served");
-    assert_eq!(said, format!("task10 {}", crate::lab::CLIENT));
+    let output = fetch(&lab.client, lab.nodes[0].address, 8080).expect("clients are served");
+    assert_eq!(output, format!("task10 {}", crate::lab::CLIENT));
     let error = dial(&lab.nodes[0].space, LOCALHOST, 8080).expect_err("nothing leads there");
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     // Each sync tries again.
@@ -461,7 +461,7 @@ fn links(node: &Node) -> BTreeMap<String, (u32, u32)> {
 }
 
 /// Waits for the kernel to release this link, and returns whether it did. That happens in a work queue, after the last reference is gone.
-fn ends(link: u32) -> bool {
+fn is_released(link: u32) -> bool {
     (0..100).any(|_| {
         let gone = loaded_links().all(|found| !found.is_ok_and(|info| info.id() == link));
         if !gone {
@@ -505,7 +505,7 @@ fn programs_are_replaced_in_place_and_go_with_their_node() {
     let node = &mut lab.nodes[0];
     let newer = links(node);
     assert!(
-        newer.len() == 9 && after.values().all(|(link, _)| ends(*link)),
+        newer.len() == 9 && after.values().all(|(link, _)| is_released(*link)),
         "{newer:?}"
     );
     assert_eq!(stream.peer_addr().expect("a peer"), own, "an old connection");
@@ -513,7 +513,7 @@ fn programs_are_replaced_in_place_and_go_with_their_node() {
     assert_eq!(peer, own);
     let datapath = node.datapath.take().expect("open");
     node.space.run(|| datapath.close(true)).expect("close");
-    assert!(newer.values().all(|(link, _)| ends(*link)));
+    assert!(newer.values().all(|(link, _)| is_released(*link)));
     // A link loses its id shortly before it is detached.
     let refused = |_| {
         std::thread::sleep(Duration::from_millis(20));

@@ -20,11 +20,11 @@ pub fn command(line: &str) {
 }
 
 /// A network namespace that is removed on drop.
-pub struct Space {
+pub struct NetNs {
     pub name: String,
 }
 
-impl Space {
+impl NetNs {
     pub fn new(name: String) -> Self {
         let space = Self { name };
         command(&format!("ip netns add {}", space.name));
@@ -46,7 +46,7 @@ impl Space {
     }
 
     /// Enables IPv6 on an interface, and adds the address.
-    pub fn give_ipv6(&self, interface: &str, address: Ipv6Addr) {
+    pub fn add_ipv6_address(&self, interface: &str, address: Ipv6Addr) {
         let path = format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6");
         self.run(|| std::fs::write(path, "0")).expect("switch IPv6 on");
         self.ip(&format!("address add {address}/64 dev {interface} nodad"));
@@ -83,7 +83,7 @@ impl Space {
     }
 }
 
-impl Drop for Space {
+impl Drop for NetNs {
     fn drop(&mut self) {
         // Best effort: the test's own outcome must not be hidden by a clean-up that fails.
         let status = Command::new("ip").args(["netns", "del", &self.name]).status();

@@ -20,20 +20,20 @@ const LOAD: u8 = 1;
 const STORES: [u8; 2] = [2, 3];
 
 /// A section and an offset in it.
-type Place = (usize, u64);
+type Location = (usize, u64);
 
 #[derive(Default)]
 struct Function {
     name: String,
     frame: u32,
-    calls: BTreeSet<Place>,
+    calls: BTreeSet<Location>,
 }
 
 /// The relocation target of the call at each offset: a function, or a section plus the offset in the call instruction.
 type Targets = BTreeMap<u64, (usize, Option<u64>)>;
 
 /// Frame and calls of a function.
-fn read(code: &[u8], begin: Place, targets: &Targets) -> (u32, BTreeSet<Place>) {
+fn read(code: &[u8], begin: Location, targets: &Targets) -> (u32, BTreeSet<Location>) {
     let (mut frame, mut calls) = (0, BTreeSet::new());
     let mut at = 0;
     while let Some(&[operation, registers, o0, o1, c0, c1, c2, c3]) = code.get(at..at + 8) {
@@ -67,7 +67,7 @@ fn read(code: &[u8], begin: Place, targets: &Targets) -> (u32, BTreeSet<Place>) 
     (frame, calls)
 }
 
-fn functions(object: &object::File<'_>) -> BTreeMap<Place, Function> {
+fn functions(object: &object::File<'_>) -> BTreeMap<Location, Function> {
     let mut functions = BTreeMap::new();
     for symbol in object
         .symbols()
@@ -105,7 +105,7 @@ fn functions(object: &object::File<'_>) -> BTreeMap<Place, Function> {
 }
 
 /// Returns the max stack use of any call chain, and that chain.
-fn deepest(functions: &BTreeMap<Place, Function>, place: Place) -> (u32, Vec<String>) {
+fn deepest(functions: &BTreeMap<Location, Function>, place: Location) -> (u32, Vec<String>) {
     let Some(function) = functions.get(&place) else {
         panic!("a call leads to {place:?}, where no function is");
     };
@@ -120,8 +120,8 @@ fn the_stack_is_deep_enough_on_every_kernel() {
     let file = skep_ebpf_loader::Build::THIS.object.to_vec();
     let object = object::File::parse(&*file).expect("an ELF file");
     let functions = functions(&object);
-    let called: BTreeSet<&Place> = functions.values().flat_map(|function| &function.calls).collect();
-    let programs: Vec<&Place> = functions.keys().filter(|place| !called.contains(place)).collect();
+    let called: BTreeSet<&Location> = functions.values().flat_map(|function| &function.calls).collect();
+    let programs: Vec<&Location> = functions.keys().filter(|place| !called.contains(place)).collect();
     assert!(programs.len() > 10, "{} programs", programs.len());
     let mut deepest_of_all = 0;
     for program in programs {

@@ -15,9 +15,9 @@ use skep_ebpf_loader::{Datapath, DropReason};
 
 use crate::lab::{CLIENT, node_address, uplink_mac};
 use crate::packets::{Frame, SYN, TCP};
-use crate::peers::PATIENCE;
-use crate::pressure::{PORT, Pair, all_live, connect_beside, lab_in_use};
-use crate::space::Space;
+use crate::peers::IO_TIMEOUT;
+use crate::pressure::{PORT, Pair, assert_all_alive, connect_in_parallel, lab_in_use};
+use crate::space::NetNs;
 
 /// The number of fake clients.
 const CLIENTS: u32 = 1 << 18;
@@ -74,7 +74,7 @@ fn packet_socket(ifindex: u32) -> OwnedFd {
 }
 
 /// Sends distinct SYNs until `over` is set. Returns their number and their rate per second.
-fn storm(space: &Space, frames: &mut [Vec<u8>], most: f64, over: &AtomicBool) -> (u64, f64) {
+fn send_flood(space: &NetNs, frames: &mut [Vec<u8>], max_rate: f64, over: &AtomicBool) -> (u64, f64) {
     let ifindex = space.ifindex("eth0");
     space.run(|| {
         let socket = packet_socket(ifindex);
@@ -83,7 +83,7 @@ fn storm(space: &Space, frames: &mut [Vec<u8>], most: f64, over: &AtomicBool) ->
         let mut sent: u64 = 0;
         let mut at = 0;
         while !over.load(Ordering::Relaxed) {
-            while sent as f64 > elapsed().as_secs_f64() * most {
+            while sent as f64 > elapsed().as_secs_f64() * max_rate {
                 std::thread::sleep(Duration::from_micros(200));
             }
             let end = frames.len().min(at + BATCH);
@@ -106,9 +106,9 @@ fn send(socket: &OwnedFd, frames: &[Vec<u8>]) -> u64 {
 }
 
 /// Ends the flood on drop, even if the test fails.
-struct End<'a>(&'a AtomicBool);
+struct StopGuard<'a>(&'a AtomicBool);
 
-impl Drop for End<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -121,8 +121,8 @@ fn accept_all(listener: &TcpListener, clients: Vec<TcpStream>) -> Vec<Pair> {
         .map(|stream| (stream.local_addr().expect("an address").port(), stream))
         .collect();
     // A connection whose last handshake packet was lost is never accepted.
-    let patience = TimeVal::seconds(PATIENCE.as_secs() as i64);
-    setsockopt(listener, ReceiveTimeout, &patience).expect("a deadline");
+    let timeout = TimeVal::seconds(IO_TIMEOUT.as_secs() as i64);
+    setsockopt(listener, ReceiveTimeout, &timeout).expect("a deadline");
     let mut pairs = Vec::new();
     while !by_port.is_empty()
         && let Ok((served, from)) = listener.accept()
@@ -147,12 +147,12 @@ fn a_syn_flood_over_the_wire_costs_no_established_flow_and_few_new_ones() {
     let (sent, rate, tried, opened) = std::thread::scope(|scope| {
         let storming: Vec<_> = frames
             .chunks_mut(share)
-            .map(|frames| scope.spawn(|| storm(&lab.client, frames, most, &over)))
+            .map(|frames| scope.spawn(|| send_flood(&lab.client, frames, most, &over)))
             .collect();
-        let end = End(&over);
-        let connecting = scope.spawn(|| connect_beside(&lab.client));
+        let end = StopGuard(&over);
+        let connecting = scope.spawn(|| connect_in_parallel(&lab.client));
         while !connecting.is_finished() {
-            all_live(&mut pairs);
+            assert_all_alive(&mut pairs);
             std::thread::sleep(Duration::from_millis(10));
         }
         let (tried, opened) = connecting.join().expect("the clients");
@@ -172,6 +172,6 @@ fn a_syn_flood_over_the_wire_costs_no_established_flow_and_few_new_ones() {
     assert!(opened.len() * 10 >= tried * 9, "{} of {tried}", opened.len());
     let dropped = lab.nodes[0].drops(DropReason::SynFlood);
     assert!(dropped > sent / 2, "{dropped} of {sent} were dropped");
-    all_live(&mut pairs);
-    all_live(&mut opened);
+    assert_all_alive(&mut pairs);
+    assert_all_alive(&mut opened);
 }

@@ -11,26 +11,26 @@ use nix::sys::socket::{setsockopt, sockopt};
 use skep_ebpf_loader::Datapath;
 
 use crate::peers::retransmitted;
-use crate::space::Space;
+use crate::space::NetNs;
 
 /// The timeout for a response. A busy machine delays responses without losing them.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which a receiver checks whether the sender has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The kernel repeats a lost SYN after a second.
-const LATE: Duration = Duration::from_millis(900);
-const BETWEEN_CONNECTS: Duration = Duration::from_millis(8);
+const LATE_THRESHOLD: Duration = Duration::from_millis(900);
+const CONNECT_INTERVAL: Duration = Duration::from_millis(8);
 
 /// The source and destination of some traffic.
 pub struct Route<'a> {
     pub name: &'static str,
-    pub from: &'a Space,
+    pub from: &'a NetNs,
     pub to: SocketAddr,
 }
 
 /// What was lost on one path.
 #[derive(Debug, Clone, Default)]
-pub struct Lost {
+pub struct LossReport {
     pub path: &'static str,
     pub sent: u64,
     pub lost: u64,
@@ -41,18 +41,18 @@ pub struct Lost {
     pub again: u32,
 }
 
-impl Lost {
-    pub fn is_nothing(&self) -> bool {
+impl LossReport {
+    pub fn is_empty(&self) -> bool {
         self.lost == 0 && self.failed.is_empty() && self.again == 0
     }
 }
 
 /// Echoes datagrams, and the lines of connections.
-pub fn serve(space: &Space, port: u16) {
+pub fn serve(space: &NetNs, port: u16) {
     let address = (Ipv4Addr::UNSPECIFIED, port);
     let (udp, tcp) = space.run(|| (UdpSocket::bind(address), TcpListener::bind(address)));
     let (udp, tcp) = (udp.expect("bind"), tcp.expect("listen"));
-    make_room(&udp);
+    enlarge_buffer(&udp);
     spawn(move || {
         let mut buffer = [0; 2048];
         while let Ok((length, peer)) = udp.recv_from(&mut buffer) {
@@ -78,7 +78,7 @@ pub fn serve(space: &Space, port: u16) {
 }
 
 /// A thread that was not scheduled for a while must not look like a lost packet.
-fn make_room(socket: &UdpSocket) {
+fn enlarge_buffer(socket: &UdpSocket) {
     setsockopt(socket, sockopt::RcvBufForce, &(64 << 20)).expect("receive buffer");
     setsockopt(socket, sockopt::SndBufForce, &(64 << 20)).expect("send buffer");
 }
@@ -111,7 +111,7 @@ impl Load {
         Self { stop, sender, lanes }
     }
 
-    pub fn finish(self) -> Vec<Lost> {
+    pub fn finish(self) -> Vec<LossReport> {
         self.stop.store(true, Ordering::Relaxed);
         let sent = self.sender.join().expect("sender");
         for (lane, sent) in self.lanes.iter().zip(&sent) {
@@ -124,7 +124,7 @@ impl Load {
                 let (connects, mut failed) = lane.connects.join().expect("connects");
                 let (again, broken) = lane.stream.join().expect("stream");
                 failed.extend(broken);
-                Lost {
+                LossReport {
                     path: lane.name,
                     sent,
                     lost: sent - received,
@@ -145,7 +145,7 @@ impl Lane {
             std::io::Result::Ok(socket)
         });
         let socket = Arc::new(socket.expect("a socket"));
-        make_room(&socket);
+        enlarge_buffer(&socket);
         socket.set_read_timeout(Some(TIMEOUT)).expect("timeout");
         // Resolves the neighbours before the counting begins.
         for _ in 0..3 {
@@ -164,10 +164,10 @@ impl Lane {
                 spawn(move || receive(&socket, &sent))
             },
             connects: spawn(move || {
-                Space::enter(&space);
+                NetNs::enter(&space);
                 connect(to, &first)
             }),
-            stream: spawn(move || talk(stream, &second)),
+            stream: spawn(move || send_lines(stream, &second)),
             socket,
             sent,
         }
@@ -218,24 +218,24 @@ fn connect(to: SocketAddr, stop: &AtomicBool) -> (u64, Vec<String>) {
     let (mut count, mut failed) = (0, Vec::new());
     while !stop.load(Ordering::Relaxed) {
         let begin = Datapath::now().expect("a clock");
-        let asked = ask(to);
+        let asked = request(to);
         let took = Datapath::now().expect("a clock") - begin;
         count += 1;
         match asked {
             // A delay without a retransmission comes from the scheduler.
-            Ok((9, resent)) if resent == 0 || took < LATE => {}
+            Ok((9, resent)) if resent == 0 || took < LATE_THRESHOLD => {}
             Ok((length, resent)) => failed.push(format!(
                 "{length} bytes after {took:?} and {resent} retransmissions"
             )),
             Err(error) => failed.push(format!("{error} after {took:?}")),
         }
-        sleep(BETWEEN_CONNECTS);
+        sleep(CONNECT_INTERVAL);
     }
     (count, failed)
 }
 
 /// Returns the length of the response, and the number of retransmitted segments.
-fn ask(to: SocketAddr) -> std::io::Result<(usize, u32)> {
+fn request(to: SocketAddr) -> std::io::Result<(usize, u32)> {
     let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"question\n")?;
@@ -244,19 +244,19 @@ fn ask(to: SocketAddr) -> std::io::Result<(usize, u32)> {
 }
 
 /// Sends a line every few milliseconds on one connection. Returns the number of retransmitted segments.
-fn talk(stream: TcpStream, stop: &AtomicBool) -> (u32, Vec<String>) {
+fn send_lines(stream: TcpStream, stop: &AtomicBool) -> (u32, Vec<String>) {
     stream.set_nodelay(true).expect("no delay");
     stream.set_read_timeout(Some(TIMEOUT)).expect("timeout");
     let mut lines = BufReader::new(stream);
     let mut broken = Vec::new();
     while !stop.load(Ordering::Relaxed) && broken.is_empty() {
         let mut line = String::new();
-        let said = lines
+        let output = lines
             .get_mut()
             .write_all(b"line\n")
             .and_then(|()| lines.read_line(&mut line));
-        if !matches!(said, Ok(5)) {
-            broken.push(format!("the long connection: {said:?}"));
+        if !matches!(output, Ok(5)) {
+            broken.push(format!("the long connection: {output:?}"));
         }
         sleep(Duration::from_millis(2));
     }
@@ -277,7 +277,7 @@ pub fn capacity(routes: &[Route<'_>]) -> u64 {
     for route in routes {
         let socket = route.from.run(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)));
         let socket = socket.expect("bind");
-        make_room(&socket);
+        enlarge_buffer(&socket);
         socket.connect(route.to).expect("connect");
         let begin = Datapath::now().expect("a clock");
         let (mut sent, mut back) = (0_u64, 0_u64);

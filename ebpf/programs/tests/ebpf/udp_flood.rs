@@ -55,10 +55,10 @@ fn a_slow_first_answer_arrives_after_another_senders_flood() {
     lab.client.ip(&format!("address add {BUSY}/24 dev eth0"));
     let task = lab.containers[0].space.run(|| UdpSocket::bind("0.0.0.0:80"));
     let task = task.expect("bind");
-    task.set_read_timeout(Some(PATIENCE)).expect("timeout");
+    task.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
     let ask = |lab: &Lab, address: Ipv4Addr| {
         let client = lab.client.run(|| UdpSocket::bind((address, 0))).expect("bind");
-        client.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        client.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
         client.connect((node_address(1), PORT)).expect("connect");
         client.send(b"?").expect("ask");
         let (_, seen) = task.recv_from(&mut [0; 1]).expect("the task hears");

@@ -35,7 +35,7 @@ fn read(watch: &mut Watch) -> Vec<FlowSample> {
 }
 
 /// Returns the first node's loaded monitor programs. They are recognized because they share maps with the programs on its interfaces.
-fn watchers(lab: &Lab) -> BTreeSet<String> {
+fn monitor_programs(lab: &Lab) -> BTreeSet<String> {
     let maps_of = |program: &ProgramInfo| program.map_ids().ok().flatten().unwrap_or_default();
     let mut maps: BTreeSet<u32> = lab.nodes[0].programs().iter().flat_map(maps_of).collect();
     let mut found = BTreeSet::new();
@@ -65,11 +65,11 @@ fn who_watches_sees_senders_receivers_and_reasons() {
     // These packets come before the monitor starts, so they are never reported.
     let silent = send(&mut lab, Program::Container, veth, &from_here(VIP_NONE, TCP));
 
-    assert!(watchers(&lab).is_empty(), "nobody watches");
+    assert!(monitor_programs(&lab).is_empty(), "nobody watches");
 
     let mut watch = lab.nodes[0].with(|d| d.watch()).expect("a watch");
     let both = ["watch", "watch_v6"].map(str::to_string);
-    assert_eq!(watchers(&lab), BTreeSet::from(both));
+    assert_eq!(monitor_programs(&lab), BTreeSet::from(both));
     let refused = send(&mut lab, Program::Container, veth, &from_here(VIP_NONE, TCP));
     assert_eq!(
         (refused.verdict, refused.action),
@@ -106,7 +106,7 @@ fn who_watches_sees_senders_receivers_and_reasons() {
     assert_eq!((all[2].packets, all[2].bytes, all[2].protocol), (1, length, UDP));
 
     drop(watch);
-    assert!(watchers(&lab).is_empty());
+    assert!(monitor_programs(&lab).is_empty());
     send(&mut lab, Program::Container, veth, &from_here(VIP_NONE, TCP));
     let mut watch = lab.nodes[0].with(|d| d.watch()).expect("a second watch");
     assert_eq!(read(&mut watch), [], "nothing was said between");

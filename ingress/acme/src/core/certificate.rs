@@ -24,7 +24,7 @@ pub struct Certificate {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum CertificateError {
     #[error("there is no certificate in PEM")]
     NoCertificate,
     #[error("there is no private key in PEM; one with a password cannot be used")]
@@ -34,16 +34,16 @@ pub enum Unfit {
     #[error("the certificate has no name in its subjectAltName")]
     NoName,
     #[error("the key does not fit the certificate, which has to be the first one of its file")]
-    OtherKey,
+    KeyMismatch,
     #[error("keys of this kind cannot be used: {0}")]
-    UnknownKey(String),
+    UnsupportedKey(String),
 }
 
 /// # Errors
 /// The text contains no certificate that browsers could use.
-pub fn read(pem: &[u8]) -> Result<Certificate, Unfit> {
-    let der = CertificateDer::from_pem_slice(pem).map_err(|_| Unfit::NoCertificate)?;
-    let unreadable = |error: &dyn std::fmt::Display| Unfit::Unreadable(error.to_string());
+pub fn read(pem: &[u8]) -> Result<Certificate, CertificateError> {
+    let der = CertificateDer::from_pem_slice(pem).map_err(|_| CertificateError::NoCertificate)?;
+    let unreadable = |error: &dyn std::fmt::Display| CertificateError::Unreadable(error.to_string());
     let (_, parsed) = x509_parser::parse_x509_certificate(&der).map_err(|error| unreadable(&error))?;
     let alternative = parsed
         .subject_alternative_name()
@@ -58,7 +58,7 @@ pub fn read(pem: &[u8]) -> Result<Certificate, Unfit> {
         })
         .collect();
     if names.is_empty() {
-        return Err(Unfit::NoName);
+        return Err(CertificateError::NoName);
     }
     let issuer_key = parsed
         .iter_extensions()
@@ -81,14 +81,14 @@ pub fn read(pem: &[u8]) -> Result<Certificate, Unfit> {
 ///
 /// # Errors
 /// If chain and key cannot be used together.
-pub fn join(chain: &str, key: &str) -> Result<(String, Certificate), Unfit> {
+pub fn bundle(chain: &str, key: &str) -> Result<(String, Certificate), CertificateError> {
     let certificate = read(chain.as_bytes())?;
     let ders: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
-    let ders = ders.map_err(|error| Unfit::Unreadable(error.to_string()))?;
-    let secret = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| Unfit::NoKey)?;
+    let ders = ders.map_err(|error| CertificateError::Unreadable(error.to_string()))?;
+    let secret = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| CertificateError::NoKey)?;
     CertifiedKey::from_der(ders, secret, &default_provider()).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => Unfit::OtherKey,
-        other => Unfit::UnknownKey(other.to_string()),
+        rustls::Error::InconsistentKeys(_) => CertificateError::KeyMismatch,
+        other => CertificateError::UnsupportedKey(other.to_string()),
     })?;
     Ok((format!("{}\n{}\n", chain.trim_end(), key.trim()), certificate))
 }
@@ -99,7 +99,7 @@ mod tests {
 
     use super::*;
 
-    fn made(names: &[&str]) -> (String, String) {
+    fn self_signed(names: &[&str]) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         let certificate = CertificateParams::new(names).unwrap().self_signed(&key).unwrap();
@@ -108,8 +108,8 @@ mod tests {
 
     #[test]
     fn a_certificate_says_its_names() {
-        let (chain, key) = made(&["Shop.example.com", "*.example.org"]);
-        let (pem, certificate) = join(&chain, &key).unwrap();
+        let (chain, key) = self_signed(&["Shop.example.com", "*.example.org"]);
+        let (pem, certificate) = bundle(&chain, &key).unwrap();
         let names: Vec<&str> = certificate.names.iter().map(String::as_str).collect();
         assert_eq!(names, ["*.example.org", "shop.example.com"]);
         assert_eq!(read(pem.as_bytes()).unwrap(), certificate);
@@ -136,10 +136,13 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_is_refused() {
-        let ((chain, key), (_, other)) = (made(&["a.example.com"]), made(&["a.example.com"]));
-        assert_eq!(join(&chain, &other).unwrap_err(), Unfit::OtherKey);
-        assert_eq!(join(&key, &key).unwrap_err(), Unfit::NoCertificate);
-        assert_eq!(join(&chain, &chain).unwrap_err(), Unfit::NoKey);
-        assert_eq!(join(&made(&[]).0, &key).unwrap_err(), Unfit::NoName);
+        let ((chain, key), (_, other)) = (self_signed(&["a.example.com"]), self_signed(&["a.example.com"]));
+        assert_eq!(bundle(&chain, &other).unwrap_err(), CertificateError::KeyMismatch);
+        assert_eq!(bundle(&key, &key).unwrap_err(), CertificateError::NoCertificate);
+        assert_eq!(bundle(&chain, &chain).unwrap_err(), CertificateError::NoKey);
+        assert_eq!(
+            bundle(&self_signed(&[]).0, &key).unwrap_err(),
+            CertificateError::NoName
+        );
     }
 }

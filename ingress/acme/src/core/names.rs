@@ -7,7 +7,7 @@ use ring::digest::{SHA256, digest};
 pub type Names = BTreeSet<String>;
 
 /// Max characters of the descriptive part of a secret's name. The whole name is limited to 64.
-const LONGEST: usize = 36;
+const MAX_DESCRIPTION_CHARS: usize = 36;
 
 /// The wildcard that covers a name. A wildcard stands for one label (RFC 9525, 6.3).
 pub fn wildcard(name: &str) -> Option<String> {
@@ -29,11 +29,15 @@ pub fn from_title(title: &str) -> Names {
 }
 
 /// The name of the secret or config for `what`, such as `gateway-shop.example.com-1f0c22ab`. Different `content` gives a different name.
-pub fn stored_as(kind: &str, what: &str, content: &[u8]) -> String {
+pub fn object_name(kind: &str, what: &str, content: &[u8]) -> String {
     let is_allowed = |character: &char| character.is_ascii_alphanumeric() || "-.".contains(*character);
-    let mark = hex::encode(&digest(&SHA256, content).as_ref()[..4]);
-    let what: String = what.chars().filter(is_allowed).take(LONGEST).collect();
-    format!("{kind}-{}-{mark}", what.trim_matches(['.', '-']))
+    let hash = hex::encode(&digest(&SHA256, content).as_ref()[..4]);
+    let what: String = what
+        .chars()
+        .filter(is_allowed)
+        .take(MAX_DESCRIPTION_CHARS)
+        .collect();
+    format!("{kind}-{}-{hash}", what.trim_matches(['.', '-']))
 }
 
 #[cfg(test)]
@@ -61,7 +65,7 @@ mod tests {
     fn names_of_secrets_are_allowed_ones() {
         let long = format!("*.{}.example.com,b.example.com", "a".repeat(60));
         for what in ["*.example.com", "shop", "", &long, "münchen.example"] {
-            let name = stored_as("gateway-answer", what, b"x");
+            let name = object_name("gateway-answer", what, b"x");
             assert!(name.len() <= 64, "{name}");
             assert!(
                 name.bytes()
@@ -69,6 +73,9 @@ mod tests {
                 "{name}"
             );
         }
-        assert_ne!(stored_as("gateway", "a", b"x"), stored_as("gateway", "a", b"y"));
+        assert_ne!(
+            object_name("gateway", "a", b"x"),
+            object_name("gateway", "a", b"y")
+        );
     }
 }

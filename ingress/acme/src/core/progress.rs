@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use super::names::Names;
 
 /// Seconds between retries of a failed order. The last value repeats. Let's Encrypt allows five failures per name and hour.
-const PAUSES: [i64; 6] = [60, 300, 900, 3600, 4 * 3600, 12 * 3600];
+const RETRY_DELAYS: [i64; 6] = [60, 300, 900, 3600, 4 * 3600, 12 * 3600];
 /// The longest retry delay that a server may request, in seconds.
-const LONGEST: i64 = 7 * 24 * 3600;
+const MAX_RETRY_AFTER: i64 = 7 * 24 * 3600;
 /// After this many failures, an order of several names is split. Both ports have been tried by then.
-const SPLIT_AFTER: u32 = 2;
-const ERROR: usize = 1000;
+const SPLIT_AFTER_FAILURES: u32 = 2;
+const MAX_ERROR_CHARS: usize = 1000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,7 +33,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    pub fn begun(server: &str) -> Progress {
+    pub fn new(server: &str) -> Progress {
         Progress {
             server: server.to_string(),
             ..Progress::default()
@@ -41,7 +41,7 @@ impl Progress {
     }
 
     /// Whether the server has an order that can still be finished.
-    pub fn is_under_way(&self) -> bool {
+    pub fn is_in_flight(&self) -> bool {
         !self.url.is_empty()
     }
 
@@ -53,32 +53,32 @@ impl Progress {
         }
     }
 
-    /// The progress after the order has failed. `asked_for` is the earliest retry time that the server requested, in Unix seconds.
-    pub fn failed(&self, error: &str, now: i64, asked_for: Option<i64>) -> Progress {
-        let pause = PAUSES[(self.failures as usize).min(PAUSES.len() - 1)];
-        let asked_for = asked_for.unwrap_or(0).min(now + LONGEST);
+    /// The progress after the order has failed. `retry_at` is the earliest retry time that the server requested, in Unix seconds.
+    pub fn failed(&self, error: &str, now: i64, retry_at: Option<i64>) -> Progress {
+        let delay = RETRY_DELAYS[(self.failures as usize).min(RETRY_DELAYS.len() - 1)];
+        let retry_at = retry_at.unwrap_or(0).min(now + MAX_RETRY_AFTER);
         Progress {
             server: self.server.clone(),
             url: String::new(),
             // An order that the server rejected immediately also counts as an attempt.
-            tried_at: if self.is_under_way() { self.tried_at } else { now },
+            tried_at: if self.is_in_flight() { self.tried_at } else { now },
             failures: self.failures.saturating_add(1),
-            error: error.chars().take(ERROR).collect(),
-            next_at: asked_for.max(now + pause),
+            error: error.chars().take(MAX_ERROR_CHARS).collect(),
+            next_at: retry_at.max(now + delay),
             refused: None,
         }
     }
 
     /// Splits a failed order for `names`, so that failing names do not block the others. Each rejected name gets its own order and keeps its backoff. The rest is retried immediately. If the server did not say which names it rejected, the set is halved. Returns an empty list if the order is not split.
     pub fn split(&self, names: &Names) -> Vec<(Names, Progress)> {
-        let is_due = names.len() > 1 && self.failures >= SPLIT_AFTER && !self.is_under_way();
+        let is_due = names.len() > 1 && self.failures >= SPLIT_AFTER_FAILURES && !self.is_in_flight();
         let Some(refused) = self.refused.as_ref().filter(|_| is_due) else {
             return Vec::new();
         };
         // A new order is split again at its first failure.
-        let again = Progress {
-            failures: SPLIT_AFTER - 1,
-            ..Progress::begun(&self.server)
+        let retry = Progress {
+            failures: SPLIT_AFTER_FAILURES - 1,
+            ..Progress::new(&self.server)
         };
         let waiting = Progress {
             tried_at: 0,
@@ -89,7 +89,7 @@ impl Progress {
             names.iter().cloned().partition(|name| refused.contains(name));
         let half = rest.split_off(if refused.is_empty() { rest.len() / 2 } else { 0 });
         let others = [rest, half].into_iter().filter(|names| !names.is_empty());
-        let others = others.map(|names| (Names::from_iter(names), again.clone()));
+        let others = others.map(|names| (Names::from_iter(names), retry.clone()));
         let alone = refused
             .into_iter()
             .map(|name| (Names::from([name]), waiting.clone()));
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn pauses_grow() {
-        let mut progress = Progress::begun("https://ca").placed("https://ca/order/1", 0);
+        let mut progress = Progress::new("https://ca").placed("https://ca/order/1", 0);
         let mut now = 0;
         let mut pauses = Vec::new();
         for _ in 0..8 {
@@ -114,7 +114,7 @@ mod tests {
             now = progress.next_at;
         }
         assert_eq!(pauses, [1, 5, 15, 60, 240, 720, 720, 720]);
-        assert!(!progress.is_under_way());
+        assert!(!progress.is_in_flight());
     }
 
     proptest! {
@@ -124,8 +124,8 @@ mod tests {
             let before = Progress { failures, ..Progress::default() };
             let own = before.failed("", now, None).next_at;
             let next = before.failed("", now, Some(asked)).next_at;
-            prop_assert!(next >= own && next <= now + LONGEST);
-            prop_assert!(next >= asked.min(now + LONGEST));
+            prop_assert!(next >= own && next <= now + MAX_RETRY_AFTER);
+            prop_assert!(next >= asked.min(now + MAX_RETRY_AFTER));
         }
 
         #[test]

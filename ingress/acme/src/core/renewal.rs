@@ -15,7 +15,7 @@ pub struct Renewal {
     /// The window for the renewal, in Unix seconds. `None`: the server suggests no window.
     pub window: Option<(i64, i64)>,
     /// When to query the server again, in Unix seconds.
-    pub ask_at: i64,
+    pub refresh_at: i64,
 }
 
 /// When to renew a certificate, in Unix seconds. Certificates with the same window are spread over it. Every leader computes the same
@@ -28,8 +28,8 @@ pub fn renew_at(certificate: &Certificate, window: Option<(i64, i64)>) -> i64 {
     } = *certificate;
     match window {
         Some((start, end)) if start <= end => {
-            let mark = digest(&SHA256, certificate.id.as_bytes());
-            let spread = mark
+            let hash = digest(&SHA256, certificate.id.as_bytes());
+            let spread = hash
                 .as_ref()
                 .iter()
                 .take(4)

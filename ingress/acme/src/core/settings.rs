@@ -29,7 +29,7 @@ pub enum Policy {
     /// The user has not asked for certificates.
     Off,
     /// Certificates cannot be ordered. The text says why, for users.
-    Hindered(String),
+    Blocked(String),
 }
 
 /// Whether certificates of this server are for tests only.
@@ -49,12 +49,12 @@ pub fn policy(state: &ClusterState, gateway: &Service) -> Policy {
             let text = format!(
                 "the setting skep.gateway.acme is {other}: it must be on, staging, off, or an address that begins with https://"
             );
-            return Policy::Hindered(text);
+            return Policy::Blocked(text);
         }
     };
     // An ACME server connects only to these ports (RFC 8555, 8.3; RFC 8737, 3).
     if let Some(port) = [80, 443].into_iter().find(|port| !is_published(gateway, *port)) {
-        return Policy::Hindered(format!(
+        return Policy::Blocked(format!(
             "port {port} is not published by the gateway: the ACME server would connect to ports 80 and 443"
         ));
     }
@@ -65,7 +65,7 @@ pub fn policy(state: &ClusterState, gateway: &Service) -> Policy {
             None => {
                 let text =
                     format!("the setting skep.gateway.acme-ca names the config {name}, which does not exist");
-                return Policy::Hindered(text);
+                return Policy::Blocked(text);
             }
         },
     };
@@ -137,7 +137,7 @@ mod tests {
             state,
             &gateway(settings, ports),
         ) {
-            Policy::Hindered(reason) => reason,
+            Policy::Blocked(reason) => reason,
             other => panic!("{other:?}"),
         };
         assert!(reason(&state, &[("acme", "yes")], &[80, 443]).contains("is yes"));

@@ -4,31 +4,31 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use skep_host::time::time;
+use skep_host::time::format_time;
 use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::ClusterState;
 
 use super::names::title;
 use super::settings::{Policy, is_staging, policy};
-use super::stock::{ByName, IMPORTED, Known, Order, Stock, Stored, stock};
-use super::wanted::{Wish, table, wanted};
+use super::stock::{IMPORTED, Inventory, NameIndex, Order, ParseCache, StoredCertificate, read_inventory};
+use super::wanted::{DesiredCertificate, desired_certificates, routing_table};
 
 /// Explains why a name has no order although ordering is enabled.
-const WAITS: &str = "it waits for its turn: orders are limited, and need a running gateway";
+const QUEUED_MESSAGE: &str = "it waits for its turn: orders are limited, and need a running gateway";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Shown {
+pub struct CertificateList {
     /// Directory of the ACME server, if certificates are ordered.
     pub server: Option<String>,
     /// Why no certificates are ordered.
     pub obstacle: Option<String>,
-    pub certificates: Vec<Row>,
+    pub certificates: Vec<CertificateRow>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Row {
+pub struct CertificateRow {
     pub names: Vec<String>,
     /// The title by which `skep gateway certificate rm` finds the certificate.
     pub title: String,
@@ -45,58 +45,68 @@ pub struct Row {
 }
 
 /// `now`: Unix seconds.
-pub fn certificates(state: &ClusterState, now: i64) -> Shown {
-    let stock = stock(state, &mut Known::new());
+pub fn certificates(state: &ClusterState, now: i64) -> CertificateList {
+    let stock = read_inventory(state, &mut ParseCache::new());
     match gateway(state) {
         Some(gateway) => {
-            let wanted = table(state, None).as_ref().map(wanted).unwrap_or_default();
-            shown(&stock, &wanted, &policy(state, gateway), now)
+            let wanted = routing_table(state, None)
+                .as_ref()
+                .map(desired_certificates)
+                .unwrap_or_default();
+            build_list(&stock, &wanted, &policy(state, gateway), now)
         }
-        None => shown(&stock, &[], &Policy::Hindered("the gateway is off".into()), now),
+        None => build_list(&stock, &[], &Policy::Blocked("the gateway is off".into()), now),
     }
 }
 
-/// `wanted`: as in [`super::plan::Scene`].
-fn shown(stock: &Stock, wanted: &[Wish], policy: &Policy, now: i64) -> Shown {
-    let mut shown = Shown::default();
+/// `wanted`: as in [`super::plan::PlanInput`].
+fn build_list(
+    inventory: &Inventory,
+    wanted: &[DesiredCertificate],
+    policy: &Policy,
+    now: i64,
+) -> CertificateList {
+    let mut list = CertificateList::default();
     match policy {
-        Policy::Order(server) => shown.server = Some(server.url.clone()),
+        Policy::Order(server) => list.server = Some(server.url.clone()),
         Policy::Off => {
-            shown.obstacle =
+            list.obstacle =
                 Some("no certificate is ordered: switch it on with 'skep gateway on --acme on'".into())
         }
-        Policy::Hindered(reason) => shown.obstacle = Some(format!("no certificate is ordered: {reason}")),
+        Policy::Blocked(reason) => list.obstacle = Some(format!("no certificate is ordered: {reason}")),
     }
-    shown
-        .certificates
-        .extend(stock.certificates.iter().map(|stored| certificate(stored, now)));
-    let by_name = stock.by_name();
-    let open = stock.orders.iter().filter(|order| !is_done(&by_name, order));
-    shown.certificates.extend(open.map(order));
-    let ordered: BTreeSet<&String> = stock.orders.iter().flat_map(|order| &order.names).collect();
+    list.certificates.extend(
+        inventory
+            .certificates
+            .iter()
+            .map(|stored| certificate_row(stored, now)),
+    );
+    let by_name = inventory.by_name();
+    let open = inventory.orders.iter().filter(|order| !is_done(&by_name, order));
+    list.certificates.extend(open.map(order_row));
+    let ordered: BTreeSet<&String> = inventory.orders.iter().flat_map(|order| &order.names).collect();
     let has = |name: &String| {
         ordered.contains(name)
             || by_name
                 .covering(name)
                 .any(|(_, certificate)| now < certificate.not_after)
     };
-    let sets = wanted.iter().map(|wish| &wish.names);
+    let sets = wanted.iter().map(|desired| &desired.names);
     for names in sets.filter(|names| !names.iter().all(has)) {
-        shown.certificates.push(Row {
+        list.certificates.push(CertificateRow {
             names: names.iter().cloned().collect(),
             state: "missing".into(),
-            error: shown.server.as_ref().map_or("", |_| WAITS).into(),
-            ..Row::default()
+            error: list.server.as_ref().map_or("", |_| QUEUED_MESSAGE).into(),
+            ..CertificateRow::default()
         });
     }
-    shown
-        .certificates
+    list.certificates
         .sort_by(|one, other| (&one.names, &one.state).cmp(&(&other.names, &other.state)));
-    shown
+    list
 }
 
 /// Whether the order's certificate has arrived. The order's secret is removed only a moment later.
-fn is_done(by_name: &ByName<'_>, order: &Order) -> bool {
+fn is_done(by_name: &NameIndex<'_>, order: &Order) -> bool {
     let first = order.names.first().map_or("", String::as_str);
     by_name.covering(first).any(|(stored, certificate)| {
         let is_its_own =
@@ -105,23 +115,23 @@ fn is_done(by_name: &ByName<'_>, order: &Order) -> bool {
     })
 }
 
-fn certificate(stored: &Stored, now: i64) -> Row {
+fn certificate_row(stored: &StoredCertificate, now: i64) -> CertificateRow {
     let from = match stored.acme.as_deref() {
         None => "own",
         Some(IMPORTED) => IMPORTED,
         Some(server) => server,
     };
-    let row = Row {
+    let row = CertificateRow {
         title: stored.title.clone(),
         from: from.to_string(),
-        ..Row::default()
+        ..CertificateRow::default()
     };
-    match &stored.read {
+    match &stored.parsed {
         Ok(certificate) => {
             let is_valid = now < certificate.not_after;
-            Row {
+            CertificateRow {
                 names: certificate.names.iter().cloned().collect(),
-                expires: Some(time(certificate.not_after)),
+                expires: Some(format_time(certificate.not_after)),
                 state: if is_valid { "valid" } else { "expired" }.into(),
                 error: if is_staging(from) {
                     "browsers do not trust it: it is for tests"
@@ -132,24 +142,24 @@ fn certificate(stored: &Stored, now: i64) -> Row {
                 ..row
             }
         }
-        Err(unfit) => Row {
+        Err(error) => CertificateRow {
             state: "unreadable".into(),
-            error: unfit.to_string(),
+            error: error.to_string(),
             ..row
         },
     }
 }
 
-fn order(order: &Order) -> Row {
+fn order_row(order: &Order) -> CertificateRow {
     let progress = &order.progress;
-    let has_failed = !progress.error.is_empty() && !progress.is_under_way();
-    Row {
+    let has_failed = !progress.error.is_empty() && !progress.is_in_flight();
+    CertificateRow {
         names: order.names.iter().cloned().collect(),
         title: title(&order.names),
         state: if has_failed { "failed" } else { "ordered" }.into(),
         error: progress.error.clone(),
-        next: has_failed.then(|| time(progress.next_at)),
-        ..Row::default()
+        next: has_failed.then(|| format_time(progress.next_at)),
+        ..CertificateRow::default()
     }
 }
 
@@ -160,12 +170,12 @@ mod tests {
     use skep_model::PayloadSpec;
 
     use super::*;
-    use crate::core::certificate::{Certificate, Unfit};
+    use crate::core::certificate::{Certificate, CertificateError};
     use crate::core::names::from_title;
     use crate::core::progress::Progress;
 
-    fn wish(names: &str) -> Wish {
-        Wish {
+    fn wish(names: &str) -> DesiredCertificate {
+        DesiredCertificate {
             names: from_title(names),
             owners: BTreeSet::new(),
         }
@@ -173,14 +183,14 @@ mod tests {
 
     #[test]
     fn users_see_what_is_there_and_what_is_wrong() {
-        let stored = |title: &str, read| Stored {
+        let stored = |title: &str, read| StoredCertificate {
             id: title.into(),
             name: title.into(),
             title: title.into(),
             version: 1,
             created_at: 0,
             acme: None,
-            read,
+            parsed: read,
         };
         let certificate = Certificate {
             names: from_title("shop.example.com"),
@@ -188,11 +198,11 @@ mod tests {
             not_after: 1000,
             id: String::new(),
         };
-        let progress = Progress::begun("https://ca").failed("DNS problem: NXDOMAIN", 0, None);
-        let stock = Stock {
+        let progress = Progress::new("https://ca").failed("DNS problem: NXDOMAIN", 0, None);
+        let stock = Inventory {
             certificates: vec![
                 stored("shop", Ok(Arc::new(certificate))),
-                stored("odd", Err(Unfit::NoCertificate)),
+                stored("odd", Err(CertificateError::NoCertificate)),
             ],
             orders: vec![Order {
                 id: "o".into(),
@@ -201,11 +211,13 @@ mod tests {
                 names: from_title("blog.example.com"),
                 progress,
             }],
-            answers: Vec::new(),
+            challenge_responses: Vec::new(),
         };
         let wanted = ["blog.example.com", "new.example.com", "shop.example.com"].map(wish);
         let rows = |now| {
-            let rows = shown(&stock, &wanted, &Policy::Off, now).certificates.into_iter();
+            let rows = build_list(&stock, &wanted, &Policy::Off, now)
+                .certificates
+                .into_iter();
             rows.map(|row| {
                 format!(
                     "{} {} {} {:?}",
@@ -236,7 +248,7 @@ mod tests {
     #[test]
     fn an_order_is_shown_until_its_certificate_is_there() {
         let names = from_title("shop.example.com");
-        let progress = Progress::begun("https://ca").placed("https://ca/order/1", 0);
+        let progress = Progress::new("https://ca").placed("https://ca/order/1", 0);
         let shown_with = |version| {
             let certificate = Certificate {
                 names: names.clone(),
@@ -244,14 +256,14 @@ mod tests {
                 not_after: 1000,
                 id: String::new(),
             };
-            let stored = Stored {
+            let stored = StoredCertificate {
                 id: "c".into(),
                 name: "c".into(),
                 title: "shop.example.com".into(),
                 version,
                 created_at: 0,
                 acme: Some("https://ca".into()),
-                read: Ok(Arc::new(certificate)),
+                parsed: Ok(Arc::new(certificate)),
             };
             let order = Order {
                 id: "o".into(),
@@ -260,12 +272,12 @@ mod tests {
                 names: names.clone(),
                 progress: progress.clone(),
             };
-            let stock = Stock {
+            let stock = Inventory {
                 certificates: vec![stored],
                 orders: vec![order],
-                answers: Vec::new(),
+                challenge_responses: Vec::new(),
             };
-            let rows = shown(&stock, &[wish("shop.example.com")], &Policy::Off, 0).certificates;
+            let rows = build_list(&stock, &[wish("shop.example.com")], &Policy::Off, 0).certificates;
             rows.into_iter().map(|row| row.state).collect::<Vec<_>>()
         };
         assert_eq!(shown_with(6), ["valid"]);

@@ -7,27 +7,27 @@ use skep_orchestrator::gateway::gateway;
 use skep_orchestrator::state::{ClusterState, is_wanted, serves};
 
 use super::names::Names;
-use super::stock::Answer;
+use super::stock::ChallengeResponse;
 
 /// Seconds after which an unfinished order is abandoned.
-pub const PATIENCE: i64 = 3600;
+pub const ORDER_TIMEOUT: i64 = 3600;
 
 /// An order's status at the server (RFC 8555, 7.1.6).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stand {
+pub enum OrderState {
     /// The server will validate these challenges, or is validating them.
-    Open(Vec<Proof>),
+    Pending(Vec<PendingChallenge>),
     /// All names are validated, and the server waits for the public key.
     Ready,
     Processing,
     /// The certificate can be fetched.
     Issued,
-    Failed(Refusal),
+    Failed(OrderFailure),
 }
 
 /// Why an order failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct OrderFailure {
     /// The server's error message.
     pub text: String,
     /// The names that failed validation. Empty if the server does not say.
@@ -36,55 +36,64 @@ pub struct Refusal {
 
 /// A domain, and the challenge response that proves the swarm's control of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proof {
+pub struct PendingChallenge {
     pub domain: String,
     /// The key authorization (RFC 8555, 8.1).
     pub authorization: String,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Move<'a> {
+pub enum OrderAction<'a> {
     /// Store these challenge responses, so that the gateways receive them.
-    Post(Vec<&'a Proof>),
+    Publish(Vec<&'a PendingChallenge>),
     /// All gateways have the responses, so ask the server to validate them.
-    Tell,
+    Validate,
     Finalize,
     Fetch,
     Wait,
-    Fail(&'a Refusal),
+    Fail(&'a OrderFailure),
 }
 
-/// `followed` is the Raft index that all reachable gateways have applied, or `None` if there is no gateway.
-pub fn next<'a>(stand: &'a Stand, answers: &[Answer], followed: Option<u64>) -> Move<'a> {
-    let proofs = match stand {
-        Stand::Open(proofs) => proofs,
-        Stand::Ready => return Move::Finalize,
-        Stand::Processing => return Move::Wait,
-        Stand::Issued => return Move::Fetch,
-        Stand::Failed(error) => return Move::Fail(error),
+/// `applied_index` is the Raft index that all reachable gateways have applied, or `None` if there is no gateway.
+pub fn next_action<'a>(
+    state: &'a OrderState,
+    responses: &[ChallengeResponse],
+    applied_index: Option<u64>,
+) -> OrderAction<'a> {
+    let challenges = match state {
+        OrderState::Pending(challenges) => challenges,
+        OrderState::Ready => return OrderAction::Finalize,
+        OrderState::Processing => return OrderAction::Wait,
+        OrderState::Issued => return OrderAction::Fetch,
+        OrderState::Failed(error) => return OrderAction::Fail(error),
     };
-    let posted = |proof: &&Proof| {
-        answers
+    let published = |challenge: &&PendingChallenge| {
+        responses
             .iter()
-            .find(|answer| answer.authorization == proof.authorization)
+            .find(|response| response.authorization == challenge.authorization)
     };
-    let missing: Vec<&Proof> = proofs.iter().filter(|proof| posted(proof).is_none()).collect();
-    if !missing.is_empty() {
-        return Move::Post(missing);
-    }
-    let newest = proofs
+    let missing: Vec<&PendingChallenge> = challenges
         .iter()
-        .filter_map(|proof| posted(&proof))
-        .map(|answer| answer.version)
+        .filter(|challenge| published(challenge).is_none())
+        .collect();
+    if !missing.is_empty() {
+        return OrderAction::Publish(missing);
+    }
+    let newest = challenges
+        .iter()
+        .filter_map(|challenge| published(&challenge))
+        .map(|response| response.version)
         .max();
     match newest {
-        Some(newest) if followed.is_some_and(|followed| followed >= newest) => Move::Tell,
-        _ => Move::Wait,
+        Some(newest) if applied_index.is_some_and(|applied_index| applied_index >= newest) => {
+            OrderAction::Validate
+        }
+        _ => OrderAction::Wait,
     }
 }
 
-/// The lowest Raft index that the nodes with a gateway have applied, ignoring nodes that are down. `None` if no gateway runs, so that validation would fail. `tables` comes from [`skep_control::Manage::tables`].
-pub fn followed(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
+/// The lowest Raft index that the nodes with a gateway have applied, ignoring nodes that are down. `None` if no gateway runs, so that validation would fail. `tables` comes from [`skep_control::ManagerApi::applied_indexes`].
+pub fn gateway_applied_index(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
     let gateway = gateway(state)?;
     let tasks = state
         .tasks
@@ -103,38 +112,48 @@ mod tests {
 
     #[test]
     fn the_server_looks_when_all_gateways_have_the_answers() {
-        let proof = |domain: &str| Proof {
+        let proof = |domain: &str| PendingChallenge {
             domain: domain.to_string(),
             authorization: format!("{domain}.key"),
         };
-        let answer = |domain: &str, version| Answer {
+        let answer = |domain: &str, version| ChallengeResponse {
             id: String::new(),
             version,
             domain: domain.to_string(),
             authorization: format!("{domain}.key"),
         };
         let (a, b) = (proof("a"), proof("b"));
-        let open = Stand::Open(vec![a.clone(), b.clone()]);
-        assert_eq!(next(&open, &[], Some(9)), Move::Post(vec![&a, &b]));
-        assert_eq!(next(&open, &[answer("a", 5)], Some(9)), Move::Post(vec![&b]));
-        let both = [answer("a", 5), answer("b", 7)];
-        assert_eq!(next(&open, &both, Some(6)), Move::Wait);
-        assert_eq!(next(&open, &both, None), Move::Wait, "no gateway runs");
-        assert_eq!(next(&open, &both, Some(7)), Move::Tell);
+        let open = OrderState::Pending(vec![a.clone(), b.clone()]);
         assert_eq!(
-            next(&Stand::Open(vec![]), &[], Some(9)),
-            Move::Wait,
+            next_action(&open, &[], Some(9)),
+            OrderAction::Publish(vec![&a, &b])
+        );
+        assert_eq!(
+            next_action(&open, &[answer("a", 5)], Some(9)),
+            OrderAction::Publish(vec![&b])
+        );
+        let both = [answer("a", 5), answer("b", 7)];
+        assert_eq!(next_action(&open, &both, Some(6)), OrderAction::Wait);
+        assert_eq!(
+            next_action(&open, &both, None),
+            OrderAction::Wait,
+            "no gateway runs"
+        );
+        assert_eq!(next_action(&open, &both, Some(7)), OrderAction::Validate);
+        assert_eq!(
+            next_action(&OrderState::Pending(vec![]), &[], Some(9)),
+            OrderAction::Wait,
             "it has seen all and not said so yet"
         );
-        assert_eq!(next(&Stand::Ready, &[], None), Move::Finalize);
-        assert_eq!(next(&Stand::Issued, &[], None), Move::Fetch);
-        let refusal = Refusal {
+        assert_eq!(next_action(&OrderState::Ready, &[], None), OrderAction::Finalize);
+        assert_eq!(next_action(&OrderState::Issued, &[], None), OrderAction::Fetch);
+        let refusal = OrderFailure {
             text: "no".into(),
             names: Names::new(),
         };
         assert_eq!(
-            next(&Stand::Failed(refusal.clone()), &[], None),
-            Move::Fail(&refusal)
+            next_action(&OrderState::Failed(refusal.clone()), &[], None),
+            OrderAction::Fail(&refusal)
         );
     }
 }

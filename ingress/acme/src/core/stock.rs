@@ -13,28 +13,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_model::{Payload, PayloadSpec};
-use skep_orchestrator::gateway::{CERTIFICATE, CHALLENGE, ORDER};
+use skep_orchestrator::gateway::{CERTIFICATE_LABEL, CHALLENGE_LABEL, ORDER_LABEL};
 use skep_orchestrator::state::ClusterState;
 
-use super::certificate::{Certificate, Unfit, read};
+use super::certificate::{Certificate, CertificateError, read};
 use super::names::{Names, covers, from_title, wildcard};
 use super::progress::Progress;
 
-pub const ACME: &str = "skep.gateway.acme";
-pub const PROGRESS: &str = "skep.gateway.progress";
-/// Value of [`ACME`] for a certificate that came from another program's account.
+pub const ACME_LABEL: &str = "skep.gateway.acme";
+pub const PROGRESS_LABEL: &str = "skep.gateway.progress";
+/// Value of [`ACME_LABEL`] for a certificate that came from another program's account.
 pub const IMPORTED: &str = "imported";
 
 #[derive(Clone, Debug, Default)]
-pub struct Stock {
-    pub certificates: Vec<Stored>,
+pub struct Inventory {
+    pub certificates: Vec<StoredCertificate>,
     pub orders: Vec<Order>,
-    pub answers: Vec<Answer>,
+    pub challenge_responses: Vec<ChallengeResponse>,
 }
 
-impl Stock {
+impl Inventory {
     /// The readable certificates, except those whose names another certificate covers for longer.
-    pub fn newest(&self) -> impl Iterator<Item = (&Stored, &Certificate)> {
+    pub fn newest(&self) -> impl Iterator<Item = (&StoredCertificate, &Certificate)> {
         let by_name = self.by_name();
         self.readable().filter(move |(_, old)| {
             let first = old.names.first().map_or("", String::as_str);
@@ -45,29 +45,32 @@ impl Stock {
         })
     }
 
-    pub fn by_name(&self) -> ByName<'_> {
+    pub fn by_name(&self) -> NameIndex<'_> {
         let mut all: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for (stored, certificate) in self.readable() {
             for name in &certificate.names {
                 all.entry(name).or_default().push((stored, certificate));
             }
         }
-        ByName(all)
+        NameIndex(all)
     }
 
-    fn readable(&self) -> impl Iterator<Item = (&Stored, &Certificate)> {
+    fn readable(&self) -> impl Iterator<Item = (&StoredCertificate, &Certificate)> {
         let stored = self.certificates.iter();
-        stored.filter_map(|stored| Some((stored, stored.read.as_deref().ok()?)))
+        stored.filter_map(|stored| Some((stored, stored.parsed.as_deref().ok()?)))
     }
 }
 
 /// The readable certificates, by each of their names. A wildcard counts as a name.
 #[derive(Debug)]
-pub struct ByName<'a>(BTreeMap<&'a str, Vec<(&'a Stored, &'a Certificate)>>);
+pub struct NameIndex<'a>(BTreeMap<&'a str, Vec<(&'a StoredCertificate, &'a Certificate)>>);
 
-impl<'a> ByName<'a> {
+impl<'a> NameIndex<'a> {
     /// Certificates that cover a name, whether valid or not.
-    pub fn covering(&self, name: &str) -> impl Iterator<Item = (&'a Stored, &'a Certificate)> + use<'a> {
+    pub fn covering(
+        &self,
+        name: &str,
+    ) -> impl Iterator<Item = (&'a StoredCertificate, &'a Certificate)> + use<'a> {
         let exact = self.0.get(name).cloned().unwrap_or_default();
         let wildcard = wildcard(name).filter(|wildcard| wildcard != name);
         let wildcard = wildcard.and_then(|wildcard| self.0.get(wildcard.as_str()).cloned());
@@ -76,7 +79,7 @@ impl<'a> ByName<'a> {
 }
 
 #[derive(Clone, Debug)]
-pub struct Stored {
+pub struct StoredCertificate {
     /// The secret's id.
     pub id: String,
     /// The secret's name.
@@ -89,7 +92,7 @@ pub struct Stored {
     /// The ACME server that issued the certificate, or [`IMPORTED`]. `None` for a user's own certificate, which Skep never renews or
     /// removes.
     pub acme: Option<String>,
-    pub read: Result<Arc<Certificate>, Unfit>,
+    pub parsed: Result<Arc<Certificate>, CertificateError>,
 }
 
 #[derive(Clone, Debug)]
@@ -106,7 +109,7 @@ pub struct Order {
 
 /// A stored response to an ACME challenge.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct ChallengeResponse {
     /// The config's id.
     pub id: String,
     /// Raft index of the last change.
@@ -116,21 +119,23 @@ pub struct Answer {
 }
 
 /// Certificates that were already parsed, by the id of their secret. A secret's data never changes.
-pub type Known = BTreeMap<String, Result<Arc<Certificate>, Unfit>>;
+pub type ParseCache = BTreeMap<String, Result<Arc<Certificate>, CertificateError>>;
 
-pub fn stock(state: &ClusterState, known: &mut Known) -> Stock {
-    let mut stock = Stock::default();
-    known.retain(|id, _| state.secrets.contains_key(id));
+pub fn read_inventory(state: &ClusterState, cache: &mut ParseCache) -> Inventory {
+    let mut inventory = Inventory::default();
+    cache.retain(|id, _| state.secrets.contains_key(id));
     for secret in state.secrets.values() {
         let labels = &secret.spec.labels;
-        if let Some(title) = labels.get(CERTIFICATE) {
-            let read = known
+        if let Some(title) = labels.get(CERTIFICATE_LABEL) {
+            let read = cache
                 .entry(secret.id.clone())
                 .or_insert_with(|| read(&secret.spec.data).map(Arc::new));
-            stock.certificates.push(stored(secret, title, read.clone()));
-        } else if let Some(title) = labels.get(ORDER) {
-            let progress = labels.get(PROGRESS).map(String::as_str).unwrap_or_default();
-            stock.orders.push(Order {
+            inventory
+                .certificates
+                .push(stored_certificate(secret, title, read.clone()));
+        } else if let Some(title) = labels.get(ORDER_LABEL) {
+            let progress = labels.get(PROGRESS_LABEL).map(String::as_str).unwrap_or_default();
+            inventory.orders.push(Order {
                 id: secret.id.clone(),
                 version: secret.meta.version,
                 spec: secret.spec.clone(),
@@ -143,10 +148,10 @@ pub fn stock(state: &ClusterState, known: &mut Known) -> Stock {
     let configs = state
         .configs
         .values()
-        .filter(|config| config.spec.labels.contains_key(ACME));
+        .filter(|config| config.spec.labels.contains_key(ACME_LABEL));
     for config in configs {
-        if let Some(domain) = config.spec.labels.get(CHALLENGE) {
-            stock.answers.push(Answer {
+        if let Some(domain) = config.spec.labels.get(CHALLENGE_LABEL) {
+            inventory.challenge_responses.push(ChallengeResponse {
                 id: config.id.clone(),
                 version: config.meta.version,
                 domain: domain.clone(),
@@ -154,17 +159,21 @@ pub fn stock(state: &ClusterState, known: &mut Known) -> Stock {
             });
         }
     }
-    stock
+    inventory
 }
 
-fn stored(secret: &Payload, title: &str, read: Result<Arc<Certificate>, Unfit>) -> Stored {
-    Stored {
+fn stored_certificate(
+    secret: &Payload,
+    title: &str,
+    parsed: Result<Arc<Certificate>, CertificateError>,
+) -> StoredCertificate {
+    StoredCertificate {
         id: secret.id.clone(),
         name: secret.spec.name.clone(),
         title: title.to_string(),
         version: secret.meta.version,
         created_at: secret.meta.created_at.div_euclid(1_000_000_000),
-        acme: secret.spec.labels.get(ACME).cloned(),
-        read,
+        acme: secret.spec.labels.get(ACME_LABEL).cloned(),
+        parsed,
     }
 }

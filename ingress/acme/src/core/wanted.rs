@@ -7,19 +7,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_gateway::core::table::Table;
-use skep_gateway::feed::{Exposed, Feed, Host, Hosts};
-use skep_model::HostItem;
+use skep_gateway::feed::{ExposedService, Feed, Host, Hosts};
+use skep_model::HostResolution;
 use skep_orchestrator::gateway::routes;
 use skep_orchestrator::state::ClusterState;
 
 use super::names::Names;
 
 /// The most names that Let's Encrypt allows in one certificate.
-const MOST: usize = 100;
+const MAX_NAMES: usize = 100;
 
 /// The names of one certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wish {
+pub struct DesiredCertificate {
     pub names: Names,
     /// The stacks that need the certificate. A service without a stack counts as a stack. Only a certificate with a single name can have several owners.
     pub owners: BTreeSet<String>,
@@ -27,17 +27,17 @@ pub struct Wish {
 
 /// The names that one stack wants certificates for.
 #[derive(Debug, Default)]
-struct Asked {
+struct StackNames {
     sets: Vec<Names>,
     /// The names that a router of the stack may match.
     routed: Names,
 }
 
 /// Builds the routing table without backends, which do not affect the names. `None`: the gateway is off.
-pub fn table(state: &ClusterState, former: Option<&Table>) -> Option<Table> {
+pub fn routing_table(state: &ClusterState, previous: Option<&Table>) -> Option<Table> {
     let items = routes(state);
     let gateway = items.gateways.into_values().next()?;
-    let services = items.exposed.into_values().map(|service| Exposed {
+    let services = items.exposed.into_values().map(|service| ExposedService {
         id: service.service_id,
         name: service.name,
         stack: service.stack,
@@ -45,7 +45,7 @@ pub fn table(state: &ClusterState, former: Option<&Table>) -> Option<Table> {
         hosts: hosts(service.hosts),
         bound_middlewares: service.bound_middlewares,
         bound_load_balancers: service.bound_load_balancers,
-        ..Exposed::default()
+        ..ExposedService::default()
     });
     let feed = Feed {
         settings: gateway.labels,
@@ -53,73 +53,77 @@ pub fn table(state: &ClusterState, former: Option<&Table>) -> Option<Table> {
         services: services.collect(),
         ..Feed::default()
     };
-    Some(Table::new(&feed, former))
+    Some(Table::new(&feed, previous))
 }
 
-fn hosts(items: BTreeMap<String, HostItem>) -> Hosts {
-    let host = |item: HostItem| Host {
-        meant: item.meant,
-        obstacle: item.obstacle,
+fn hosts(items: BTreeMap<String, HostResolution>) -> Hosts {
+    let host = |item: HostResolution| Host {
+        meant: item.display_names,
+        obstacle: item.error,
         addresses: Vec::new(),
     };
     items.into_iter().map(|(name, item)| (name, host(item))).collect()
 }
 
 /// The certificates that the routers need. No name is in two of them.
-pub fn wanted(table: &Table) -> Vec<Wish> {
-    let mut stacks: BTreeMap<String, Asked> = BTreeMap::new();
+pub fn desired_certificates(table: &Table) -> Vec<DesiredCertificate> {
+    let mut stacks: BTreeMap<String, StackNames> = BTreeMap::new();
     for wanted in table.hosts_with_tls() {
         let owner = if wanted.stack.is_empty() {
             wanted.service
         } else {
             wanted.stack
         };
-        let asked = stacks.entry(owner).or_default();
-        asked.routed.extend(wanted.routed);
+        let requested = stacks.entry(owner).or_default();
+        requested.routed.extend(wanted.routed);
         if wanted.is_one {
-            asked.sets.push(wanted.names.into_iter().collect());
+            requested.sets.push(wanted.names.into_iter().collect());
         } else {
-            asked
+            requested
                 .sets
                 .extend(wanted.names.into_iter().map(|name| Names::from([name])));
         }
     }
-    wishes(&stacks)
+    group_by_owner(&stacks)
 }
 
 /// A name that belongs to several stacks gets a certificate of its own.
-fn wishes(stacks: &BTreeMap<String, Asked>) -> Vec<Wish> {
+fn group_by_owner(stacks: &BTreeMap<String, StackNames>) -> Vec<DesiredCertificate> {
     let owners = owners(stacks);
-    let mut wishes = Vec::new();
-    for (stack, asked) in stacks {
+    let mut certificates = Vec::new();
+    for (stack, requested) in stacks {
         let is_own = |name: &&String| {
             let owners = owners.get(name.as_str());
             owners.is_some_and(|owners| owners.len() == 1 && owners.contains(stack))
         };
-        let own = asked
+        let own = requested
             .sets
             .iter()
             .map(|set| set.iter().filter(is_own).cloned().collect());
-        wishes.extend(sets(own.collect()).into_iter().map(|names| Wish {
-            names,
-            owners: BTreeSet::from([stack.clone()]),
-        }));
+        certificates.extend(
+            disjoint_sets(own.collect())
+                .into_iter()
+                .map(|names| DesiredCertificate {
+                    names,
+                    owners: BTreeSet::from([stack.clone()]),
+                }),
+        );
     }
     let shared = owners.into_iter().filter(|(_, owners)| owners.len() > 1);
-    wishes.extend(shared.map(|(name, owners)| Wish {
+    certificates.extend(shared.map(|(name, owners)| DesiredCertificate {
         names: Names::from([name.to_string()]),
         owners,
     }));
-    wishes
+    certificates
 }
 
 /// The owners of each name: the stacks that ask for it and have a route for it. If no stack has a route, all stacks that ask own it.
-fn owners(stacks: &BTreeMap<String, Asked>) -> BTreeMap<&str, BTreeSet<String>> {
-    let routed: BTreeSet<&String> = stacks.values().flat_map(|asked| &asked.routed).collect();
+fn owners(stacks: &BTreeMap<String, StackNames>) -> BTreeMap<&str, BTreeSet<String>> {
+    let routed: BTreeSet<&String> = stacks.values().flat_map(|requested| &requested.routed).collect();
     let mut owners: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-    for (stack, asked) in stacks {
-        let names = asked.sets.iter().flatten();
-        for name in names.filter(|name| asked.routed.contains(*name) || !routed.contains(name)) {
+    for (stack, requested) in stacks {
+        let names = requested.sets.iter().flatten();
+        for name in names.filter(|name| requested.routed.contains(*name) || !routed.contains(name)) {
             owners.entry(name).or_default().insert(stack.clone());
         }
     }
@@ -127,17 +131,17 @@ fn owners(stacks: &BTreeMap<String, Asked>) -> BTreeMap<&str, BTreeSet<String>> 
 }
 
 /// Removes overlaps between the sets, because two routers may want the same name.
-fn sets(mut asked: Vec<Names>) -> Vec<Names> {
-    asked.sort_by(|one, other| (other.len(), one).cmp(&(one.len(), other)));
+fn disjoint_sets(mut requested: Vec<Names>) -> Vec<Names> {
+    requested.sort_by(|one, other| (other.len(), one).cmp(&(one.len(), other)));
     let mut taken = Names::new();
     let mut sets = Vec::new();
-    for names in asked {
+    for names in requested {
         let left: Vec<String> = names
             .into_iter()
             .filter(|name| taken.insert(name.clone()))
             .collect();
         sets.extend(
-            left.chunks(MOST)
+            left.chunks(MAX_NAMES)
                 .map(|names| names.iter().cloned().collect::<Names>()),
         );
     }
@@ -171,7 +175,7 @@ mod tests {
     }
 
     fn titles(state: &ClusterState) -> Vec<String> {
-        let wishes = wanted(&table(state, None).unwrap());
+        let wishes = desired_certificates(&routing_table(state, None).unwrap());
         wishes.iter().map(|wish| title(&wish.names)).collect()
     }
 
@@ -215,7 +219,7 @@ mod tests {
             ("traefik.http.routers.shop.tls", "true"),
         ];
         service(&mut state, "shop", "shop", &shop);
-        assert!(table(&state, None).is_none(), "the gateway is off");
+        assert!(routing_table(&state, None).is_none(), "the gateway is off");
         service(&mut state, "gate", IMAGE, &[]);
         let blog = [
             ("traefik.enable", "true"),
@@ -256,13 +260,13 @@ mod tests {
             routers in prop::collection::vec(("[x-z]", any::<bool>(), prop::collection::btree_set("[a-f]", 0..5)), 0..8),
         ) {
             let all: Names = routers.iter().flat_map(|(_, _, names)| names).cloned().collect();
-            let mut stacks: BTreeMap<String, Asked> = BTreeMap::new();
+            let mut stacks: BTreeMap<String, StackNames> = BTreeMap::new();
             for (stack, is_routed, names) in routers {
                 let asked = stacks.entry(stack).or_default();
                 asked.routed.extend(names.iter().filter(|_| is_routed).cloned());
                 asked.sets.push(names);
             }
-            let sets: Vec<Names> = wishes(&stacks).into_iter().map(|wish| wish.names).collect();
+            let sets: Vec<Names> = group_by_owner(&stacks).into_iter().map(|wish| wish.names).collect();
             prop_assert!(sets.iter().all(|set| !set.is_empty()));
             prop_assert_eq!(sets.iter().map(Names::len).sum::<usize>(), all.len());
             prop_assert_eq!(sets.into_iter().flatten().collect::<Names>(), all);

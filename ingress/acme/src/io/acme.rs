@@ -8,13 +8,13 @@ use instant_acme::{
     Account, AccountCredentials, AuthorizationStatus, CertificateIdentifier, Challenge, ChallengeType,
     Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem,
 };
-use skep_host::io::http_client::WebError;
+use skep_host::io::http_client::HttpError;
 use skep_manager::Clock;
 
 use super::http::Http;
 use crate::core::names::Names;
 use crate::core::settings::Server;
-use crate::core::stand::{Proof, Refusal, Stand};
+use crate::core::stand::{OrderFailure, OrderState, PendingChallenge};
 
 #[derive(Debug, thiserror::Error)]
 pub enum AcmeError {
@@ -34,35 +34,35 @@ pub enum AcmeError {
         source: instant_acme::Error,
     },
     #[error(transparent)]
-    Http(#[from] WebError),
+    Http(#[from] HttpError),
     #[error("read the stored account with the ACME server")]
     Account(#[source] serde_json::Error),
 }
 
 impl AcmeError {
-    fn is(&self, wanted: &[&str]) -> bool {
-        matches!(self, AcmeError::Refused { kind, .. } if wanted.contains(&kind.as_str()))
+    fn has_kind(&self, kinds: &[&str]) -> bool {
+        matches!(self, AcmeError::Refused { kind, .. } if kinds.contains(&kind.as_str()))
     }
 
     /// Whether the account does not exist at the server.
-    pub fn is_no_account(&self) -> bool {
-        self.is(&["accountDoesNotExist"])
+    pub fn is_unknown_account(&self) -> bool {
+        self.has_kind(&["accountDoesNotExist"])
     }
 
     /// Whether the error concerns the server or the account, so that any other order would fail too. Rate limits and internal errors do
     /// not count, because a single name can cause them.
-    pub fn is_general(&self) -> bool {
-        !matches!(self, AcmeError::Refused { .. }) || self.is_no_account()
+    pub fn affects_all_orders(&self) -> bool {
+        !matches!(self, AcmeError::Refused { .. }) || self.is_unknown_account()
     }
 
     /// Whether the server may accept the order without some of its names.
     pub fn is_about_names(&self) -> bool {
-        self.is_refusal() && !self.is_general()
+        self.is_refusal() && !self.affects_all_orders()
     }
 
     /// Whether the server refused the request, which ends the order.
     pub fn is_refusal(&self) -> bool {
-        matches!(self, AcmeError::Refused { .. }) && !self.is(&["rateLimited", "serverInternal"])
+        matches!(self, AcmeError::Refused { .. }) && !self.has_kind(&["rateLimited", "serverInternal"])
     }
 
     pub fn retry_at(&self) -> Option<i64> {
@@ -81,7 +81,7 @@ pub struct Acme {
     /// The open orders, by URL. Without this cache, each call would first request a nonce.
     orders: BTreeMap<String, Order>,
     /// URLs of the orders for which validation has been requested.
-    told: BTreeSet<String>,
+    validating: BTreeSet<String>,
 }
 
 impl Acme {
@@ -101,7 +101,7 @@ impl Acme {
         };
         let builder = Account::builder_with_http(Box::new(http.clone()));
         let made = builder.create(&account, server.url.clone(), None).await;
-        let (account, credentials) = made.map_err(failed("make an account", server, &http))?;
+        let (account, credentials) = made.map_err(error_mapper("make an account", server, &http))?;
         let stored = serde_json::to_string(&credentials).map_err(AcmeError::Account)?;
         Ok((Acme::new(server, account, http), stored))
     }
@@ -113,7 +113,7 @@ impl Acme {
         let credentials: AccountCredentials = serde_json::from_slice(stored).map_err(AcmeError::Account)?;
         let builder = Account::builder_with_http(Box::new(http.clone()));
         let account = builder.from_credentials(credentials).await;
-        let account = account.map_err(failed("open the account", server, &http))?;
+        let account = account.map_err(error_mapper("open the account", server, &http))?;
         Ok(Acme::new(server, account, http))
     }
 
@@ -123,7 +123,7 @@ impl Acme {
             account,
             http,
             orders: BTreeMap::new(),
-            told: BTreeSet::new(),
+            validating: BTreeSet::new(),
         }
     }
 
@@ -131,15 +131,15 @@ impl Acme {
         &self.server
     }
 
-    fn failed(&self, operation: &'static str) -> impl Fn(instant_acme::Error) -> AcmeError + use<> {
-        failed(operation, &self.server, &self.http)
+    fn error_mapper(&self, operation: &'static str) -> impl Fn(instant_acme::Error) -> AcmeError + use<> {
+        error_mapper(operation, &self.server, &self.http)
     }
 
     /// Places an order, and returns its URL. `replaces` is the id of the certificate that the order renews.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
-    pub async fn place(&mut self, names: &Names, replaces: Option<&str>) -> Result<String, AcmeError> {
+    pub async fn place_order(&mut self, names: &Names, replaces: Option<&str>) -> Result<String, AcmeError> {
         let identifiers: Vec<Identifier> = names.iter().cloned().map(Identifier::Dns).collect();
         let mut order = NewOrder::new(&identifiers);
         if let Some((key, serial)) = replaces.and_then(|id| id.split_once('.')) {
@@ -152,15 +152,19 @@ impl Acme {
             .account
             .new_order(&order)
             .await
-            .map_err(self.failed("order a certificate"));
+            .map_err(self.error_mapper("order a certificate"));
         // Not every server supports ARI, and none lets a certificate be replaced twice.
-        if replaces.is_some() && placed.as_ref().is_err_and(|error| !error.is(&["rateLimited"])) {
+        if replaces.is_some()
+            && placed
+                .as_ref()
+                .is_err_and(|error| !error.has_kind(&["rateLimited"]))
+        {
             let plain = NewOrder::new(&identifiers);
             placed = self
                 .account
                 .new_order(&plain)
                 .await
-                .map_err(self.failed("order a certificate"));
+                .map_err(self.error_mapper("order a certificate"));
         }
         let order = placed?;
         let url = order.url().to_string();
@@ -169,7 +173,7 @@ impl Acme {
     }
 
     async fn order(&mut self, url: &str) -> Result<&mut Order, AcmeError> {
-        let failed = self.failed("look at an order");
+        let failed = self.error_mapper("look at an order");
         let order = match self.orders.remove(url) {
             Some(mut order) => {
                 order.refresh().await.map_err(&failed)?;
@@ -184,18 +188,18 @@ impl Acme {
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
-    pub async fn look(&mut self, url: &str, by_tls: bool) -> Result<Stand, AcmeError> {
-        let failed = self.failed("look at an authorization");
+    pub async fn poll_order(&mut self, url: &str, by_tls: bool) -> Result<OrderState, AcmeError> {
+        let failed = self.error_mapper("look at an authorization");
         let order = self.order(url).await?;
         match order.state().status {
-            OrderStatus::Ready => return Ok(Stand::Ready),
-            OrderStatus::Processing => return Ok(Stand::Processing),
-            OrderStatus::Valid => return Ok(Stand::Issued),
+            OrderStatus::Ready => return Ok(OrderState::Ready),
+            OrderStatus::Processing => return Ok(OrderState::Processing),
+            OrderStatus::Valid => return Ok(OrderState::Issued),
             OrderStatus::Pending | OrderStatus::Invalid => {}
         }
-        let is_lost = order.state().status == OrderStatus::Invalid;
-        let mut error = order.state().error.as_ref().map(words);
-        let (mut proofs, mut names) = (Vec::new(), Names::new());
+        let is_invalid = order.state().status == OrderStatus::Invalid;
+        let mut error = order.state().error.as_ref().map(problem_text);
+        let (mut challenges, mut names) = (Vec::new(), Names::new());
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization.map_err(&failed)?;
@@ -205,20 +209,20 @@ impl Acme {
                 .iter()
                 .find_map(|challenge| challenge.error.as_ref());
             if let Some(problem) = refused {
-                error = Some(format!("{domain}: {}", words(problem)));
+                error = Some(format!("{domain}: {}", problem_text(problem)));
                 names.insert(domain.clone());
             }
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
-            let kind = kind(&authorization.challenges, by_tls);
+            let kind = challenge_type(&authorization.challenges, by_tls);
             match kind.and_then(|kind| authorization.challenge(kind)) {
-                Some(challenge) => proofs.push(Proof {
+                Some(challenge) => challenges.push(PendingChallenge {
                     domain,
                     authorization: challenge.key_authorization().as_str().to_string(),
                 }),
                 None => {
-                    return Ok(Stand::Failed(Refusal {
+                    return Ok(OrderState::Failed(OrderFailure {
                         text: format!(
                             "{domain}: the server takes neither http-01 nor tls-alpn-01 as a proof"
                         ),
@@ -227,22 +231,22 @@ impl Acme {
                 }
             }
         }
-        if is_lost {
+        if is_invalid {
             let text = error.unwrap_or_else(|| "the server gives no reason".to_string());
-            return Ok(Stand::Failed(Refusal { text, names }));
+            return Ok(OrderState::Failed(OrderFailure { text, names }));
         }
-        Ok(Stand::Open(proofs))
+        Ok(OrderState::Pending(challenges))
     }
 
     /// Asks the server to validate the order's challenges. Repeated calls do nothing.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
-    pub async fn tell(&mut self, url: &str, by_tls: bool) -> Result<(), AcmeError> {
-        if self.told.contains(url) {
+    pub async fn request_validation(&mut self, url: &str, by_tls: bool) -> Result<(), AcmeError> {
+        if self.validating.contains(url) {
             return Ok(());
         }
-        let failed = self.failed("have the names proven");
+        let failed = self.error_mapper("have the names proven");
         let order = self.order(url).await?;
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
@@ -250,18 +254,18 @@ impl Acme {
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
-            let kind = kind(&authorization.challenges, by_tls);
+            let kind = challenge_type(&authorization.challenges, by_tls);
             if let Some(mut challenge) = kind.and_then(|kind| authorization.challenge(kind)) {
-                let told = challenge.set_ready().await.map_err(&failed);
+                let result = challenge.set_ready().await.map_err(&failed);
                 // A previous leader may have started the validation already. The next poll shows the result.
-                if let Err(error) = told
-                    && !error.is(&["malformed"])
+                if let Err(error) = result
+                    && !error.has_kind(&["malformed"])
                 {
                     return Err(error);
                 }
             }
         }
-        self.told.insert(url.to_string());
+        self.validating.insert(url.to_string());
         Ok(())
     }
 
@@ -270,16 +274,16 @@ impl Acme {
     /// # Errors
     /// If the server cannot be reached, or refuses.
     pub async fn finalize(&mut self, url: &str, request: &[u8]) -> Result<(), AcmeError> {
-        let failed = self.failed("finish an order");
+        let failed = self.error_mapper("finish an order");
         self.order(url).await?.finalize_csr(request).await.map_err(failed)
     }
 
-    /// The chain in PEM. Only for an order that is [`Stand::Issued`].
+    /// The chain in PEM. Only for an order that is [`OrderState::Issued`].
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
     pub async fn fetch(&mut self, url: &str) -> Result<String, AcmeError> {
-        let failed = self.failed("fetch a certificate");
+        let failed = self.error_mapper("fetch a certificate");
         let chain = self.order(url).await?.certificate().await;
         let missing = || instant_acme::Error::Str("the certificate");
         chain.and_then(|chain| chain.ok_or_else(missing)).map_err(failed)
@@ -288,33 +292,36 @@ impl Acme {
     /// Drops the cached state of an order that has ended.
     pub fn forget(&mut self, url: &str) {
         self.orders.remove(url);
-        self.told.remove(url);
+        self.validating.remove(url);
     }
 
     /// The server's suggested renewal window for a certificate, and the seconds until it should be queried again. `None`: the server does not support ARI.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
-    pub async fn renewal(&self, certificate: &str) -> Result<Option<((i64, i64), i64)>, AcmeError> {
+    pub async fn renewal_info(&self, certificate: &str) -> Result<Option<((i64, i64), i64)>, AcmeError> {
         let (key, serial) = certificate.split_once('.').unwrap_or_default();
         let id = CertificateIdentifier {
             authority_key_identifier: key.into(),
             serial: serial.into(),
         };
         match self.account.renewal_info(&id).await {
-            Ok((info, pause)) => {
+            Ok((info, retry_after)) => {
                 let window = &info.suggested_window;
                 let window = (window.start.unix_timestamp(), window.end.unix_timestamp());
-                Ok(Some((window, i64::try_from(pause.as_secs()).unwrap_or(i64::MAX))))
+                Ok(Some((
+                    window,
+                    i64::try_from(retry_after.as_secs()).unwrap_or(i64::MAX),
+                )))
             }
             Err(instant_acme::Error::Unsupported(_)) => Ok(None),
-            Err(error) => Err(self.failed("ask when to renew a certificate")(error)),
+            Err(error) => Err(self.error_mapper("ask when to renew a certificate")(error)),
         }
     }
 }
 
 /// The challenge type that `by_tls` prefers, or the other type if the server does not offer it.
-fn kind(challenges: &[Challenge], by_tls: bool) -> Option<ChallengeType> {
+fn challenge_type(challenges: &[Challenge], by_tls: bool) -> Option<ChallengeType> {
     let mut kinds = [ChallengeType::Http01, ChallengeType::TlsAlpn01];
     if by_tls {
         kinds.reverse();
@@ -323,7 +330,7 @@ fn kind(challenges: &[Challenge], by_tls: bool) -> Option<ChallengeType> {
     kinds.into_iter().find(is_offered)
 }
 
-fn failed(
+fn error_mapper(
     operation: &'static str,
     server: &Server,
     http: &Http,
@@ -337,7 +344,7 @@ fn failed(
                 .and_then(|kind| kind.rsplit(':').next())
                 .unwrap_or_default()
                 .to_string(),
-            text: words(&problem),
+            text: problem_text(&problem),
             retry_at: http.retry_at(),
         },
         source => AcmeError::Failed {
@@ -349,7 +356,7 @@ fn failed(
 }
 
 /// The server's error message, including its subproblems.
-fn words(problem: &Problem) -> String {
+fn problem_text(problem: &Problem) -> String {
     let detail = problem.detail.as_ref().or(problem.r#type.as_ref());
     let mut text = detail.cloned().unwrap_or_else(|| "no reason given".to_string());
     for part in &problem.subproblems {

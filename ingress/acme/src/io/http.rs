@@ -10,15 +10,15 @@ use hyper::header::CONTENT_TYPE;
 use hyper::{Request, StatusCode};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use reqwest::{Body, Client, RequestBuilder};
-use skep_host::io::http_client::{self, WebError, retry_at};
+use skep_host::io::http_client::{self, HttpError, retry_at};
 use skep_manager::Clock;
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An error status without an ACME problem, from a proxy or from a server that does not speak ACME.
 #[derive(Debug, thiserror::Error)]
 #[error("the answer is {0}, without an explanation")]
-struct Unexplained(StatusCode);
+struct UnexpectedStatus(StatusCode);
 
 /// The HTTPS client. Clones share their state.
 #[derive(Clone)]
@@ -34,7 +34,7 @@ impl Http {
     ///
     /// # Errors
     /// There are no root certificates to verify a server with.
-    pub fn new(roots: Option<&[u8]>, clock: Clock) -> Result<Http, WebError> {
+    pub fn new(roots: Option<&[u8]>, clock: Clock) -> Result<Http, HttpError> {
         Ok(Http {
             client: http_client::client(roots)?.https_only(true).build()?,
             clock,
@@ -58,15 +58,16 @@ impl HttpClient for Http {
             http.retry_at.store(0, Ordering::Relaxed);
             let request = reqwest::Request::try_from(request.map(Body::wrap));
             let request = request.map_err(|error| Error::Other(error.into()))?;
-            let answer = http_client::send(RequestBuilder::from_parts(http.client, request), DEADLINE).await;
+            let answer =
+                http_client::send(RequestBuilder::from_parts(http.client, request), REQUEST_TIMEOUT).await;
             let answer = answer.map_err(|error| Error::Other(error.into()))?;
             let (status, headers) = (answer.status(), answer.headers());
             if status.is_client_error() || status.is_server_error() {
-                let asked = retry_at(headers, http.clock.now_s());
-                http.retry_at.store(asked.unwrap_or(0), Ordering::Relaxed);
+                let requested = retry_at(headers, http.clock.now_s());
+                http.retry_at.store(requested.unwrap_or(0), Ordering::Relaxed);
                 let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
                 if !kind.is_some_and(|kind| kind.contains("json")) {
-                    return Err(Error::Other(Unexplained(status).into()));
+                    return Err(Error::Other(UnexpectedStatus(status).into()));
                 }
             }
             Ok(BytesResponse::from(hyper::Response::from(answer)))

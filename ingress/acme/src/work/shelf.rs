@@ -7,24 +7,24 @@ use serde_json::json;
 use skep_manager::{ControlError, Manager};
 use skep_model::id::object_id;
 use skep_model::*;
-use skep_orchestrator::gateway::{ACCOUNT, CERTIFICATE, CHALLENGE, ORDER};
+use skep_orchestrator::gateway::{ACCOUNT_LABEL, CERTIFICATE_LABEL, CHALLENGE_LABEL, ORDER_LABEL};
 use skep_orchestrator::state::ClusterState;
 
-use crate::core::names::{Names, stored_as, title};
+use crate::core::names::{Names, object_name, title};
 use crate::core::progress::Progress;
 use crate::core::settings::Server;
-use crate::core::stand::Proof;
-use crate::core::stock::{ACME, Order, PROGRESS};
+use crate::core::stand::PendingChallenge;
+use crate::core::stock::{ACME_LABEL, Order, PROGRESS_LABEL};
 
-pub struct Shelf {
+pub struct CertificateStore {
     manager: Arc<Manager>,
 }
 
-type Done = Result<(), ControlError>;
+type StoreResult = Result<(), ControlError>;
 
-impl Shelf {
-    pub fn new(manager: Arc<Manager>) -> Shelf {
-        Shelf { manager }
+impl CertificateStore {
+    pub fn new(manager: Arc<Manager>) -> CertificateStore {
+        CertificateStore { manager }
     }
 
     async fn create<const N: usize>(
@@ -33,7 +33,7 @@ impl Shelf {
         name: String,
         data: impl Into<Bytes>,
         labels: [(&str, &str); N],
-    ) -> Done {
+    ) -> StoreResult {
         let labels = labels.map(|(name, value)| (name.to_string(), value.to_string()));
         let change = CreatePayload {
             kind: kind.into(),
@@ -56,12 +56,18 @@ impl Shelf {
         }
     }
 
-    pub async fn remove(&self, state: &ClusterState, kind: PayloadKind, id: &str, reason: &str) -> Done {
+    pub async fn remove(
+        &self,
+        state: &ClusterState,
+        kind: PayloadKind,
+        id: &str,
+        reason: &str,
+    ) -> StoreResult {
         let name = state
             .payloads(kind)
             .get(id)
             .map(|payload| payload.spec.name.as_str());
-        tracing::info!(name, reason, "remove a {}", kind.word());
+        tracing::info!(name, reason, "remove a {}", kind.as_str());
         let change = RemovePayload {
             kind: kind.into(),
             id: id.to_string(),
@@ -73,23 +79,24 @@ impl Shelf {
     }
 
     /// Stores an order that is to be placed. The same names never have two orders.
-    pub async fn begin(&self, names: &Names, key: String, progress: &Progress) -> Done {
+    pub async fn create_order(&self, names: &Names, key: String, progress: &Progress) -> StoreResult {
         let title = title(names);
-        let name = stored_as("gateway-order", &title, title.as_bytes());
+        let name = object_name("gateway-order", &title, title.as_bytes());
         let labels = [
-            (ORDER, title.as_str()),
-            (ACME, &progress.server),
-            (PROGRESS, &text(progress)),
+            (ORDER_LABEL, title.as_str()),
+            (ACME_LABEL, &progress.server),
+            (PROGRESS_LABEL, &progress_json(progress)),
         ];
         self.create(PayloadKind::Secret, name, key, labels).await
     }
 
     /// Stores an order's progress. Refused if another leader has changed the order meanwhile.
-    pub async fn note(&self, order: &Order, progress: &Progress) -> Done {
+    pub async fn save_progress(&self, order: &Order, progress: &Progress) -> StoreResult {
         let mut spec = order.spec.clone();
         // The data cannot change, and need not be written to the log again.
         spec.data = Bytes::new();
-        spec.labels.insert(PROGRESS.to_string(), text(progress));
+        spec.labels
+            .insert(PROGRESS_LABEL.to_string(), progress_json(progress));
         let change = UpdatePayload {
             kind: PayloadKind::Secret.into(),
             id: order.id.clone(),
@@ -102,17 +109,21 @@ impl Shelf {
             .map(drop)
     }
 
-    pub async fn answer(&self, server: &str, proof: &Proof) -> Done {
-        let name = stored_as("gateway-answer", &proof.domain, proof.authorization.as_bytes());
-        let labels = [(CHALLENGE, proof.domain.as_str()), (ACME, server)];
-        self.create(PayloadKind::Config, name, proof.authorization.clone(), labels)
+    pub async fn publish_challenge(&self, server: &str, challenge: &PendingChallenge) -> StoreResult {
+        let name = object_name(
+            "gateway-answer",
+            &challenge.domain,
+            challenge.authorization.as_bytes(),
+        );
+        let labels = [(CHALLENGE_LABEL, challenge.domain.as_str()), (ACME_LABEL, server)];
+        self.create(PayloadKind::Config, name, challenge.authorization.clone(), labels)
             .await
     }
 
-    pub async fn certificate(&self, names: &Names, pem: String, server: &str) -> Done {
+    pub async fn save_certificate(&self, names: &Names, pem: String, server: &str) -> StoreResult {
         let title = title(names);
-        let name = stored_as("gateway", &title, pem.as_bytes());
-        let labels = [(CERTIFICATE, title.as_str()), (ACME, server)];
+        let name = object_name("gateway", &title, pem.as_bytes());
+        let labels = [(CERTIFICATE_LABEL, title.as_str()), (ACME_LABEL, server)];
         self.create(PayloadKind::Secret, name, pem, labels).await
     }
 
@@ -120,14 +131,14 @@ impl Shelf {
         account(state, &server.url).map(|secret| secret.spec.data.clone())
     }
 
-    pub async fn register(&self, server: &Server, account: String) -> Done {
+    pub async fn save_account(&self, server: &Server, account: String) -> StoreResult {
         let host = server.url.split('/').nth(2).unwrap_or_default();
-        let name = stored_as("gateway-account", host, account.as_bytes());
-        let labels = [(ACCOUNT, server.url.as_str()), (ACME, &server.url)];
+        let name = object_name("gateway-account", host, account.as_bytes());
+        let labels = [(ACCOUNT_LABEL, server.url.as_str()), (ACME_LABEL, &server.url)];
         self.create(PayloadKind::Secret, name, account, labels).await
     }
 
-    pub async fn forget_account(&self, state: &ClusterState, server: &str) -> Done {
+    pub async fn remove_account(&self, state: &ClusterState, server: &str) -> StoreResult {
         match account(state, server) {
             Some(secret) => {
                 self.remove(
@@ -144,10 +155,20 @@ impl Shelf {
 }
 
 fn account<'a>(state: &'a ClusterState, server: &str) -> Option<&'a Payload> {
-    let is_meant = |secret: &&Arc<Payload>| secret.spec.labels.get(ACCOUNT).is_some_and(|url| url == server);
-    state.secrets.values().find(is_meant).map(|secret| &**secret)
+    let matches_server = |secret: &&Arc<Payload>| {
+        secret
+            .spec
+            .labels
+            .get(ACCOUNT_LABEL)
+            .is_some_and(|url| url == server)
+    };
+    state
+        .secrets
+        .values()
+        .find(matches_server)
+        .map(|secret| &**secret)
 }
 
-fn text(progress: &Progress) -> String {
+fn progress_json(progress: &Progress) -> String {
     json!(progress).to_string()
 }

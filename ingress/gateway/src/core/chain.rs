@@ -4,28 +4,28 @@ use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode};
 
-use super::middlewares::pass::{Flow, Middleware, Moment, Notes, Pass, Passed};
+use super::middlewares::pass::{Flow, Middleware, RequestContext, RequestState, ResponseContext, Uptime};
 use super::request::*;
-use super::settings::Trusted;
+use super::settings::TrustedProxies;
 use super::{path, request};
 
 /// The middlewares of a router, shared by all its requests. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Chain {
     middlewares: Arc<[Arc<dyn Middleware>]>,
-    trusted: Trusted,
+    trusted: TrustedProxies,
 }
 
 /// The state of one request in the chain. Keep this value until the client has the complete response, because `inflightreq` counts the request until it is dropped.
 #[derive(Debug, Default)]
-pub struct Run {
+pub struct ChainRun {
     chain: Chain,
     /// How many middlewares have let the request pass.
     passed: usize,
     is_started: bool,
-    changes: Changes,
-    notes: Notes,
-    answer: Option<Option<Answer>>,
+    changes: RequestChanges,
+    notes: RequestState,
+    subresponse: Option<Option<Subresponse>>,
 }
 
 /// What the caller must do next.
@@ -33,14 +33,14 @@ pub struct Run {
 pub enum Step {
     /// Send this response to the client.
     Reply(Reply),
-    /// Send this subrequest, pass its response to [`Run::answered`], and then call [`Run::next`] again.
-    Ask(Question),
+    /// Send this subrequest, pass its response to [`ChainRun::answered`], and then call [`ChainRun::next`] again.
+    Subrequest(Subrequest),
     /// Forward the request to a task, with these changes.
-    Forward(Changes),
+    Forward(RequestChanges),
 }
 
 impl Chain {
-    pub fn new(middlewares: Vec<Arc<dyn Middleware>>, trusted: Trusted) -> Chain {
+    pub fn new(middlewares: Vec<Arc<dyn Middleware>>, trusted: TrustedProxies) -> Chain {
         Chain {
             middlewares: middlewares.into(),
             trusted,
@@ -49,22 +49,24 @@ impl Chain {
 
     /// Returns a chain that responds to every request with 503.
     pub fn closed() -> Chain {
-        Chain::new(vec![Arc::new(Closed)], Trusted::default())
+        Chain::new(vec![Arc::new(Closed)], TrustedProxies::default())
     }
 
-    pub fn start(&self) -> Run {
-        Run {
+    pub fn start(&self) -> ChainRun {
+        ChainRun {
             chain: self.clone(),
-            ..Run::default()
+            ..ChainRun::default()
         }
     }
 
     /// Whether the chain restricts which clients may pass.
-    pub fn guards(&self) -> bool {
-        self.middlewares.iter().any(|middleware| middleware.guards())
+    pub fn restricts_access(&self) -> bool {
+        self.middlewares
+            .iter()
+            .any(|middleware| middleware.restricts_access())
     }
 
-    /// Whether [`Run::next`] has to check a password, which takes from milliseconds to half a second. Such a call must run on a blocking thread. False once the password is known to be right.
+    /// Whether [`ChainRun::next`] has to check a password, which takes from milliseconds to half a second. Such a call must run on a blocking thread. False once the password is known to be right.
     pub fn is_slow(&self, request: &Request<'_>) -> bool {
         self.middlewares
             .iter()
@@ -77,18 +79,18 @@ impl Chain {
 struct Closed;
 
 impl Middleware for Closed {
-    fn request(&self, _: &mut Pass<'_>) -> Flow {
+    fn request(&self, _: &mut RequestContext<'_>) -> Flow {
         Flow::Reply(Reply::new(StatusCode::SERVICE_UNAVAILABLE))
     }
 
-    fn guards(&self) -> bool {
+    fn restricts_access(&self) -> bool {
         true
     }
 }
 
-impl Run {
+impl ChainRun {
     /// Runs the remaining middlewares. Call this until it returns [`Step::Reply`] or [`Step::Forward`].
-    pub fn next(&mut self, request: &Request<'_>, now: Moment) -> Step {
+    pub fn next(&mut self, request: &Request<'_>, now: Uptime) -> Step {
         if !self.is_started {
             self.is_started = true;
             self.notes.is_tls = request.is_tls;
@@ -97,34 +99,34 @@ impl Run {
             }
         }
         while let Some(middleware) = self.chain.middlewares.get(self.passed) {
-            let mut pass = Pass {
+            let mut pass = RequestContext {
                 request,
                 now,
                 trusted: &self.chain.trusted,
                 changes: &mut self.changes,
-                notes: &mut self.notes,
-                answer: self.answer.take(),
+                state: &mut self.notes,
+                subresponse: self.subresponse.take(),
             };
             match middleware.request(&mut pass) {
                 Flow::Next => self.passed += 1,
-                Flow::Ask(question) => return Step::Ask(question),
+                Flow::Subrequest(subrequest) => return Step::Subrequest(subrequest),
                 Flow::Reply(reply) => return Step::Reply(self.finish(reply)),
             }
         }
         Step::Forward(std::mem::take(&mut self.changes))
     }
 
-    /// Stores the response to a [`Step::Ask`]. `None` means that the subrequest got no response.
-    pub fn answered(&mut self, answer: Option<Answer>) {
-        self.answer = Some(answer);
+    /// Stores the response to a [`Step::Subrequest`]. `None` means that the subrequest got no response.
+    pub fn set_subresponse(&mut self, response: Option<Subresponse>) {
+        self.subresponse = Some(response);
     }
 
     /// Returns the changes to apply to a response with this status and these headers. The response is the task's, or the gateway's own 502, 503 or 504.
     pub fn response(&self, status: StatusCode, headers: &HeaderMap) -> ResponseChanges {
-        let mut passed = Passed {
+        let mut passed = ResponseContext {
             status,
             headers,
-            notes: &self.notes,
+            state: &self.notes,
             changes: ResponseChanges::default(),
         };
         // The last middleware that saw the request sees the response first.

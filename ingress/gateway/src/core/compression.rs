@@ -9,9 +9,9 @@ use super::framing;
 use super::request::HeaderEdit;
 
 /// The smallest response that is compressed, in bytes, as in Traefik. Shorter responses fit into one packet anyway.
-const WORTH_IT: u64 = 1024;
+const MIN_COMPRESS_SIZE: u64 = 1024;
 /// Suffixes of the content types outside `text/` that are not already compressed.
-const LOOSE: [&str; 11] = [
+const COMPRESSIBLE_SUFFIXES: [&str; 11] = [
     "json",
     "xml",
     "javascript",
@@ -37,27 +37,28 @@ pub fn accepts_gzip(request: &HeaderMap) -> bool {
 }
 
 /// Whether a response should be compressed for clients that accept gzip.
-pub fn is_worth_it(status: StatusCode, answer: &HeaderMap) -> bool {
-    let kind = answer
+pub fn should_compress(status: StatusCode, response: &HeaderMap) -> bool {
+    let kind = response
         .get(CONTENT_TYPE)
         .and_then(|kind| kind.to_str().ok()?.split(';').next());
     let kind = kind.unwrap_or_default().trim().to_ascii_lowercase();
     // Server-sent events are small, and would hold a compressor for hours. gRPC has its own compression.
     let is_excluded = kind == "text/event-stream" || kind.starts_with("application/grpc");
-    let is_loose = kind.starts_with("text/") || LOOSE.iter().any(|end| kind.ends_with(end));
+    let is_compressible =
+        kind.starts_with("text/") || COMPRESSIBLE_SUFFIXES.iter().any(|end| kind.ends_with(end));
     // Skip responses without a body, and 206: a range refers to the bytes of the uncompressed file.
     !matches!(status.as_u16(), ..200 | 204 | 206 | 304)
-        && framing::size(answer).is_none_or(|size| size >= WORTH_IT)
-        && is_loose
+        && framing::content_length(response).is_none_or(|size| size >= MIN_COMPRESS_SIZE)
+        && is_compressible
         && !is_excluded
-        && !answer.contains_key(CONTENT_ENCODING)
-        && !items(answer, CACHE_CONTROL).any(|item| item.eq_ignore_ascii_case("no-transform"))
+        && !response.contains_key(CONTENT_ENCODING)
+        && !items(response, CACHE_CONTROL).any(|item| item.eq_ignore_ascii_case("no-transform"))
 }
 
-/// Returns the header changes for a response that passes [`is_worth_it`]. `Vary` is always set, because caches must know that other clients may get other bytes.
-pub fn edits(answer: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
+/// Returns the header changes for a response that passes [`should_compress`]. `Vary` is always set, because caches must know that other clients may get other bytes.
+pub fn edits(response: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
     let mut edits = Vec::new();
-    if !items(answer, VARY).any(|name| name == "*" || name.eq_ignore_ascii_case("accept-encoding")) {
+    if !items(response, VARY).any(|name| name == "*" || name.eq_ignore_ascii_case("accept-encoding")) {
         edits.push(HeaderEdit::Add(VARY, HeaderValue::from_static("Accept-Encoding")));
     }
     if is_compressed {
@@ -67,7 +68,7 @@ pub fn edits(answer: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
             HeaderEdit::Remove(ACCEPT_RANGES),
         ]);
         // Weaken the ETag, because a strong one promises identical bytes.
-        let strong = answer.get(ETAG).filter(|tag| tag.as_bytes().starts_with(b"\""));
+        let strong = response.get(ETAG).filter(|tag| tag.as_bytes().starts_with(b"\""));
         let weak = strong.and_then(|tag| HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat()).ok());
         edits.extend(weak.map(|weak| HeaderEdit::Set(ETAG, weak)));
     }
@@ -115,7 +116,7 @@ mod tests {
     fn ranges_downloads_and_events_stay_as_they_are() {
         let page = ("content-type", "Text/HTML; charset=utf-8");
         let is_worth =
-            |status, lines: &[_]| is_worth_it(StatusCode::from_u16(status).unwrap(), &headers(lines));
+            |status, lines: &[_]| should_compress(StatusCode::from_u16(status).unwrap(), &headers(lines));
         assert!(is_worth(200, &[page]) && is_worth(404, &[("content-type", "application/problem+json")]));
         assert!(!is_worth(206, &[page]) && !is_worth(304, &[page]));
         for line in [
@@ -137,15 +138,15 @@ mod tests {
 
     #[test]
     fn caches_can_tell_the_two_forms_apart() {
-        let mut answer = headers(&[("etag", "\"1\""), ("vary", "Cookie"), ("content-length", "2000")]);
-        assert_eq!(edits(&answer, false).len(), 1);
-        apply(&edits(&answer, true), &mut answer);
+        let mut response = headers(&[("etag", "\"1\""), ("vary", "Cookie"), ("content-length", "2000")]);
+        assert_eq!(edits(&response, false).len(), 1);
+        apply(&edits(&response, true), &mut response);
         let expected = [
             ("etag", "W/\"1\""),
             ("vary", "Cookie"),
             ("vary", "Accept-Encoding"),
             ("content-encoding", "gzip"),
         ];
-        assert_eq!(answer, headers(&expected));
+        assert_eq!(response, headers(&expected));
     }
 }

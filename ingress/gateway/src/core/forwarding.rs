@@ -11,7 +11,7 @@ use pingora_http::{RequestHeader, ResponseHeader};
 
 /// The headers that claim a request's origin: those of Traefik's `pkg/middlewares/forwardedheaders/forwarded_header.go`, and `forwarded`
 /// (RFC 7239).
-const CLAIMS: [&str; 14] = [
+const FORWARDING_HEADERS: [&str; 14] = [
     "x-forwarded-for",
     "x-forwarded-host",
     "x-forwarded-method",
@@ -50,7 +50,7 @@ pub struct Origin<'a> {
 ///
 /// pingora's own methods parse each name again, and keep a second list of names as the client spelled them. This function drops that
 /// list, so tasks always get names in lower case, as in HTTP/2.
-pub fn change<T>(request: &mut RequestHeader, change: impl FnOnce(&mut HeaderMap) -> T) -> T {
+pub fn edit_headers<T>(request: &mut RequestHeader, change: impl FnOnce(&mut HeaderMap) -> T) -> T {
     let (empty, ()) = http::Request::new(()).into_parts();
     let mut parts = Parts::from(std::mem::replace(request, empty.into()));
     let result = change(&mut parts.headers);
@@ -58,16 +58,16 @@ pub fn change<T>(request: &mut RequestHeader, change: impl FnOnce(&mut HeaderMap
     result
 }
 
-/// Tells a task where the request came from. Existing forwarding headers are kept or extended, because [`remove_claims`] has left only
+/// Tells a task where the request came from. Existing forwarding headers are kept or extended, because [`remove_untrusted_headers`] has left only
 /// those of trusted proxies.
-pub fn stamp(headers: &mut HeaderMap, origin: &Origin<'_>) {
+pub fn set_forwarding_headers(headers: &mut HeaderMap, origin: &Origin<'_>) {
     let before = headers.get_all(FORWARDED_FOR).iter();
     let before: Vec<_> = before.map(HeaderValue::as_bytes).collect();
-    let path = match before.is_empty() {
+    let chain = match before.is_empty() {
         true => origin.peer.clone(),
         false => joined(&before, origin.peer),
     };
-    headers.insert(FORWARDED_FOR, path);
+    headers.insert(FORWARDED_FOR, chain);
     headers.insert(FORWARDED_SERVER, origin.server.clone());
     if !headers.contains_key(REAL_IP) {
         headers.insert(REAL_IP, origin.peer.clone());
@@ -85,12 +85,12 @@ pub fn stamp(headers: &mut HeaderMap, origin: &Origin<'_>) {
     let host = headers.get(HOST).cloned();
     if !headers.contains_key(FORWARDED_PORT) {
         let named = host.as_ref().and_then(|host| port(host.as_bytes()));
-        let usual = HeaderValue::from_static(match claims_https(headers) {
+        let default_port = HeaderValue::from_static(match claims_https(headers) {
             true => "443",
             false => "80",
         });
         let port = named.and_then(|port| HeaderValue::from_str(port).ok());
-        headers.insert(FORWARDED_PORT, port.unwrap_or(usual));
+        headers.insert(FORWARDED_PORT, port.unwrap_or(default_port));
     }
     if let Some(host) = host.filter(|_| !headers.contains_key(FORWARDED_HOST)) {
         headers.insert(FORWARDED_HOST, host);
@@ -104,7 +104,7 @@ pub fn claims_https(headers: &HeaderMap) -> bool {
 }
 
 /// The client's address according to the trusted proxies.
-pub fn client(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpAddr) -> bool) -> IpAddr {
+pub fn client_address(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpAddr) -> bool) -> IpAddr {
     if !is_trusted(peer) {
         return peer;
     }
@@ -127,7 +127,7 @@ pub fn client(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpAddr) -> 
 ///
 /// Call this before the gateway or a middleware adds a header, or a client could remove that header by naming it. Headers that frame the
 /// request are never removed.
-pub fn end_hop(headers: &mut HeaderMap) {
+pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let values = headers.get_all(CONNECTION);
     let plain: [&[u8]; 4] = [b"keep-alive", b"close", b"upgrade", b"keep-alive, upgrade"];
     let is_plain = |value: &HeaderValue| {
@@ -182,7 +182,7 @@ pub fn join_cookies(headers: &mut HeaderMap) {
 /// Restores the client's `Upgrade` header in an HTTP/1 request to the task. pingora keeps it only for WebSocket, but `docker attach`, `kubectl exec` and Tailscale upgrade to other protocols.
 ///
 /// An upgrade to HTTP itself or to TLS is not passed on: the client could then send requests that no rule has seen.
-pub fn renew_upgrade(client: &RequestHeader, headers: &mut HeaderMap) {
+pub fn restore_upgrade(client: &RequestHeader, headers: &mut HeaderMap) {
     let lines = client.headers.get_all(CONNECTION).into_iter();
     let mut options = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
     if client.version == Version::HTTP_11
@@ -209,7 +209,7 @@ fn is_other_protocol(name: &[u8]) -> bool {
 }
 
 /// Adapts a task's response so that an HTTP/1 client can read it, whichever version the task speaks.
-pub fn adapt_answer(response: &mut ResponseHeader, client: Version) {
+pub fn adapt_response(response: &mut ResponseHeader, client: Version) {
     // Browsers ignore chunked encoding in an HTTP/1.0 response.
     if response.version == Version::HTTP_10 {
         response.set_version(Version::HTTP_11);
@@ -221,7 +221,7 @@ pub fn adapt_answer(response: &mut ResponseHeader, client: Version) {
 }
 
 /// Removes the hop-by-hop headers from a task's response.
-pub fn end_answer(response: &mut ResponseHeader) {
+pub fn remove_response_hop_by_hop(response: &mut ResponseHeader) {
     let options = response.headers.get_all(CONNECTION).iter();
     let options = options.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     let named = options.filter_map(|option| HeaderName::from_bytes(option.trim_ascii()).ok());
@@ -244,24 +244,24 @@ pub fn is_websocket(headers: &HeaderMap) -> bool {
 /// Removes a request's forwarding headers, unless a trusted proxy sent it.
 ///
 /// Names with underscores are always removed, because CGI programs read `X_Real_Ip` as `X-Real-Ip`.
-pub fn remove_claims(headers: &mut HeaderMap, is_trusted: bool) {
-    let is_false = |name: &&HeaderName| {
+pub fn remove_untrusted_headers(headers: &mut HeaderMap, is_trusted: bool) {
+    let is_untrusted = |name: &&HeaderName| {
         let name = name.as_str();
-        is_claim(name) && !(is_trusted && CLAIMS.contains(&name))
+        is_forwarding_header(name) && !(is_trusted && FORWARDING_HEADERS.contains(&name))
     };
-    let claims: Vec<HeaderName> = headers.keys().filter(is_false).cloned().collect();
+    let claims: Vec<HeaderName> = headers.keys().filter(is_untrusted).cloned().collect();
     for name in claims {
         headers.remove(name);
     }
 }
 
-fn is_claim(name: &str) -> bool {
+fn is_forwarding_header(name: &str) -> bool {
     let same = |claim: &str| {
         let mut pairs = claim.bytes().zip(name.bytes());
         claim.len() == name.len()
             && pairs.all(|(ours, theirs)| ours == theirs || (ours == b'-' && theirs == b'_'))
     };
-    name.starts_with(['x', 'f']) && CLAIMS.into_iter().any(same)
+    name.starts_with(['x', 'f']) && FORWARDING_HEADERS.into_iter().any(same)
 }
 
 fn joined(before: &[&[u8]], peer: &HeaderValue) -> HeaderValue {

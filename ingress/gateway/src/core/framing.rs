@@ -13,14 +13,17 @@ use pingora_http::authority::{RawTargetAuthority, raw_target_authority};
 ///
 /// `raw` returns the request's head as it arrived over HTTP/1. pingora's parsed head is not enough, because pingora drops a
 /// `Content-Length` beside `Transfer-Encoding`.
-pub fn fault<B: AsRef<[u8]>>(request: &RequestHeader, raw: impl FnOnce() -> B) -> Option<&'static str> {
+pub fn rejection_reason<B: AsRef<[u8]>>(
+    request: &RequestHeader,
+    raw: impl FnOnce() -> B,
+) -> Option<&'static str> {
     let headers = &request.headers;
     let mut codings = headers.get_all(TRANSFER_ENCODING).iter();
     if let Some(coding) = codings.next() {
         if !coding.as_bytes().eq_ignore_ascii_case(b"chunked") || codings.next().is_some() {
             return Some("unsupported Transfer-Encoding");
         }
-        if names_length(raw().as_ref()) {
+        if has_content_length(raw().as_ref()) {
             return Some("both Content-Length and Transfer-Encoding");
         }
     }
@@ -94,11 +97,11 @@ pub fn host(headers: &HeaderMap) -> Cow<'_, str> {
 }
 
 /// Returns the value of `Content-Length`.
-pub fn size(headers: &HeaderMap) -> Option<u64> {
+pub fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-fn names_length(raw: &[u8]) -> bool {
+fn has_content_length(raw: &[u8]) -> bool {
     let name = b"content-length";
     let lines = raw.split(|byte| *byte == b'\n');
     let mut starts = lines.filter_map(|line| line.get(..name.len()));

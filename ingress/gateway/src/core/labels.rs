@@ -1,7 +1,7 @@
 //! Parses the labels of a service. The `traefik.*` labels mean the same as in Traefik's Swarm provider. The `skep.http.*` labels have
 //! the same grammar.
 //!
-//! [`Asked`] holds the result for one service, and `table/` combines the results of all services. `labels/sort.rs` reports unknown
+//! [`ParsedLabels`] holds the result for one service, and `table/` combines the results of all services. `labels/sort.rs` reports unknown
 //! labels ("there is no such label"), and `labels/v1.rs` handles labels of Traefik v1.
 
 mod names;
@@ -13,17 +13,17 @@ mod v1;
 
 use std::sync::Arc;
 
-use super::problem::{Grade, Problem};
+use super::problem::{Problem, Severity};
 use crate::feed::Labels;
-pub use names::{normalize, plain};
+pub use names::{lookup_key, normalize};
 pub use options::{Fields, Options, flag, list};
-pub use routers::{Link, RouterSpec, TlsSpec};
-pub use sort::{MiddlewareSpec, sort};
+pub use routers::{RouterSpec, ServiceRef, TlsSpec};
+pub use sort::{MiddlewareSpec, group_labels};
 pub use targets::{Scheme, Sticky, TargetSpec};
 
 /// The parsed labels of one service.
 #[derive(Debug)]
-pub struct Asked {
+pub struct ParsedLabels {
     pub exposure: Exposure,
     /// The service has a label `traefik.enable` that is not true, or a misspelt one.
     pub is_disabled: bool,
@@ -45,11 +45,11 @@ pub enum Exposure {
     /// The service's labels name a router, but `traefik.enable` is absent. The service is served unless the gateway is strict.
     Implied,
     /// The service's labels seem to ask for a route, but `traefik.enable` is invalid, or the labels are for Traefik v1.
-    Forgotten,
+    Misconfigured,
 }
 
-pub fn read(service: &str, labels: &Labels) -> Asked {
-    let sorted = sort(labels);
+pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
+    let sorted = group_labels(labels);
     let mut problems = sorted.problems;
     let name = normalize(service);
     let old = v1::translate(&name, labels, !sorted.routers.is_empty());
@@ -63,28 +63,28 @@ pub fn read(service: &str, labels: &Labels) -> Asked {
         None => labels.keys().any(is_misspelt),
     };
     let exposure = match sorted.general.get("enable").map(|value| options::flag(value)) {
-        _ if sorted.has_own => Exposure::Yes,
+        _ if sorted.has_skep_labels => Exposure::Yes,
         Some(Ok(true)) => Exposure::Yes,
         Some(Ok(false)) => Exposure::No,
         Some(Err(error)) => {
-            problems.push(Problem::new(Grade::Error, "traefik.enable", error));
-            Exposure::Forgotten
+            problems.push(Problem::new(Severity::Error, "traefik.enable", error));
+            Exposure::Misconfigured
         }
-        None if is_disabled => Exposure::Forgotten,
+        None if is_disabled => Exposure::Misconfigured,
         None if !sorted.routers.is_empty() => Exposure::Implied,
-        None if old.is_some() => Exposure::Forgotten,
+        None if old.is_some() => Exposure::Misconfigured,
         None => Exposure::No,
     };
     let port = sorted.general.get("skep.http.port").map(String::as_str);
-    let targets = targets::read(&name, sorted.services, port, &mut problems);
+    let targets = targets::parse(&name, sorted.services, port, &mut problems);
     // As in Traefik, a service without a router gets a default router, unless it only defines middlewares or has labels for v1.
     let has_port = targets.iter().any(|target| target.port.is_ok());
-    let is_silent =
+    let needs_no_router =
         sorted.routers.is_empty() && !has_port && (!sorted.middlewares.is_empty() || old.is_some());
-    let routers = if is_silent {
+    let routers = if needs_no_router {
         Vec::new()
     } else {
-        routers::read(&name, &sorted.routers, &targets, &mut problems)
+        routers::parse(&name, &sorted.routers, &targets, &mut problems)
     };
     problems.extend(old);
     if exposure == Exposure::No {
@@ -100,7 +100,7 @@ pub fn read(service: &str, labels: &Labels) -> Asked {
             .get(key)
             .is_some_and(|value| options::flag(value) == Ok(true))
     };
-    Asked {
+    ParsedLabels {
         exposure,
         is_disabled,
         constraint: sorted.general.get("constraint-label").cloned(),

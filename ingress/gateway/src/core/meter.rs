@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::feed::{BOUNDS, Counted, Counts};
+use crate::feed::{Counts, DURATION_BUCKETS, RouterCounts};
 
 /// The counters of one router. Counting takes no lock.
 #[derive(Debug, Default)]
 pub struct Meter {
-    answers: [AtomicU64; 5],
-    durations: [AtomicU64; BOUNDS.len() + 1],
+    responses: [AtomicU64; 5],
+    durations: [AtomicU64; DURATION_BUCKETS.len() + 1],
     microseconds: AtomicU64,
     received: AtomicU64,
     sent: AtomicU64,
@@ -25,7 +25,7 @@ pub struct Meter {
 pub struct Meters {
     routers: Mutex<HashMap<Name, Arc<Meter>>>,
     /// The counters for requests that match no router.
-    pub others: Meter,
+    pub unmatched: Meter,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -41,12 +41,12 @@ impl Meter {
         let add = |counter: &AtomicU64, number| {
             counter.fetch_add(number, Ordering::Relaxed);
         };
-        let class = usize::from(status / 100).clamp(1, self.answers.len());
-        add(&self.answers[class - 1], 1);
+        let class = usize::from(status / 100).clamp(1, self.responses.len());
+        add(&self.responses[class - 1], 1);
         if class != 1 {
             let microseconds = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-            let place = BOUNDS.partition_point(|bound| *bound < microseconds);
-            add(&self.durations[place], 1);
+            let bucket = DURATION_BUCKETS.partition_point(|bound| *bound < microseconds);
+            add(&self.durations[bucket], 1);
             add(&self.microseconds, microseconds);
         }
         // Most requests have no body.
@@ -63,7 +63,7 @@ impl Meter {
             _ => counter.swap(0, Ordering::Relaxed),
         };
         let counts = Counts {
-            answers: self.answers.each_ref().map(take),
+            answers: self.responses.each_ref().map(take),
             durations: self.durations.each_ref().map(take),
             microseconds: take(&self.microseconds),
             received: take(&self.received),
@@ -74,7 +74,7 @@ impl Meter {
 }
 
 impl Meters {
-    pub fn of(&self, router: &str, service: &str) -> Arc<Meter> {
+    pub fn get_or_create(&self, router: &str, service: &str) -> Arc<Meter> {
         let name = Name {
             router: router.to_owned(),
             service: service.to_owned(),
@@ -84,17 +84,17 @@ impl Meters {
     }
 
     /// Returns the counts since the last call. The caller must keep the result until the agent has received it.
-    pub fn take(&self) -> Vec<Counted> {
-        let others = self.others.take().map(|counts| Counted {
+    pub fn take(&self) -> Vec<RouterCounts> {
+        let others = self.unmatched.take().map(|counts| RouterCounts {
             counts,
-            ..Counted::default()
+            ..RouterCounts::default()
         });
         let mut counted = Vec::from_iter(others);
         let mut routers = self.routers.lock();
         routers.retain(|name, meter| {
             // Check this before reading the meter: if no other handle exists, no count can be added after the read.
             let is_in_use = Arc::get_mut(meter).is_none();
-            counted.extend(meter.take().map(|counts| Counted {
+            counted.extend(meter.take().map(|counts| RouterCounts {
                 router: name.router.clone(),
                 service: name.service.clone(),
                 counts,
@@ -112,18 +112,18 @@ mod tests {
     #[test]
     fn each_request_is_reported_once() {
         let meters = Meters::default();
-        let meter = meters.of("web", "shop");
+        let meter = meters.get_or_create("web", "shop");
         meter.add(200, Duration::from_millis(1), 0, 10);
         meter.add(204, Duration::from_micros(1001), 7, 0);
         meter.add(503, Duration::from_secs(60), 0, 5);
         meter.add(101, Duration::from_secs(60), 1, 1);
         let counted = meters.take();
-        let [Counted { counts, .. }] = &counted[..] else {
+        let [RouterCounts { counts, .. }] = &counted[..] else {
             panic!("{counted:?}");
         };
         assert_eq!(counts.answers, [1, 2, 0, 0, 1]);
         assert_eq!((counts.received, counts.sent), (8, 16));
-        let (first, last) = (&counts.durations[..2], counts.durations[BOUNDS.len()]);
+        let (first, last) = (&counts.durations[..2], counts.durations[DURATION_BUCKETS.len()]);
         assert_eq!((first, last, counts.microseconds), (&[1, 1][..], 1, 60_002_001));
         assert!(meters.take().is_empty());
     }
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn a_router_that_goes_is_counted_to_its_end() {
         let meters = Meters::default();
-        let last = meters.of("web", "shop");
+        let last = meters.get_or_create("web", "shop");
         assert!(meters.take().is_empty());
         last.add(200, Duration::ZERO, 0, 0);
         drop(last);

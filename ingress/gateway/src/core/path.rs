@@ -5,7 +5,7 @@
 //! `normalizePath`, `sanitizePath`). [`clean`] does the same, and both rules and tasks see the result. In Traefik, a path with an
 //! encoded slash or in upper case still bypasses the router for `/admin`. A server that reads this path as `/admin` then answers
 //! without a password. To prevent that, [`clean`] refuses `..` after an encoded slash. In addition, a router with access control
-//! matches a path if some server might read it as the protected path ([`Reading::loose`]).
+//! matches a path if some server might read it as the protected path ([`RequestPath::loose`]).
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -15,20 +15,20 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 /// The path of one request, as rules see it.
 #[derive(Debug)]
-pub struct Reading<'a> {
+pub struct RequestPath<'a> {
     /// The path, decoded except for reserved characters, as in Traefik: ``PathPrefix(`/foo bar`)`` matches `/foo%20bar`.
     pub exact: Cow<'a, str>,
     loose: OnceCell<Option<String>>,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> RequestPath<'a> {
     /// Returns `None` for a path that [`clean`] refuses.
-    pub fn new(path: &'a str) -> Option<Reading<'a>> {
+    pub fn new(path: &'a str) -> Option<RequestPath<'a>> {
         let exact = match clean(path)? {
             Cow::Borrowed(path) => decode(path, is_reserved),
             Cow::Owned(path) => Cow::Owned(decode(&path, is_reserved).into_owned()),
         };
-        Some(Reading {
+        Some(RequestPath {
             exact,
             loose: OnceCell::new(),
         })
@@ -57,7 +57,7 @@ pub fn clean(path: &str) -> Option<Cow<'_, str>> {
     if !path.starts_with('/') || !(0..bytes.len()).any(is_suspect) {
         return Some(Cow::Borrowed(path));
     }
-    if has_broken_code(bytes) {
+    if has_invalid_escape(bytes) {
         return None;
     }
     let resolved = resolve(&decode(path, |byte| !is_unreserved(byte)));
@@ -154,7 +154,7 @@ fn first_byte(text: &[u8]) -> Option<(u8, usize)> {
 }
 
 /// Whether the path has a `%` that starts no valid escape, as in `/%zz`. Decoding its neighbours could turn such a `%` into an escape: `/%%32%65`.
-fn has_broken_code(mut path: &[u8]) -> bool {
+fn has_invalid_escape(mut path: &[u8]) -> bool {
     while let Some((byte, length)) = first_byte(path) {
         if byte == b'%' && length == 1 {
             return true;
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn rules_see_what_is_behind_codes() {
-        let exact = |path| Reading::new(path).unwrap().exact.into_owned();
+        let exact = |path| RequestPath::new(path).unwrap().exact.into_owned();
         assert_eq!(exact("/foo%20bar"), "/foo bar");
         assert_eq!(exact("/a%2Fb%7Bc%7D"), "/a%2Fb{c}");
         assert_eq!(exact("/%C3%A4"), "/ä");
@@ -268,7 +268,7 @@ mod tests {
             "/admin;v=1/x",
             "/.%2Fadmin/x",
         ] {
-            assert_eq!(Reading::new(path).unwrap().loose(), "/admin/x", "{path}");
+            assert_eq!(RequestPath::new(path).unwrap().loose(), "/admin/x", "{path}");
         }
     }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
-    pub grade: Grade,
+    pub grade: Severity,
     /// The name of the service that has the label. Empty for a label of the gateway.
     pub service: String,
     /// The label's key as the user wrote it.
@@ -17,7 +17,7 @@ pub struct Problem {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Grade {
+pub enum Severity {
     /// Everything works. The label is not needed, or does less than it does in Traefik.
     Note,
     /// The label works for now, but should be written in another way.
@@ -27,7 +27,7 @@ pub enum Grade {
 }
 
 impl Problem {
-    pub fn new(grade: Grade, label: impl Into<String>, text: impl Into<String>) -> Problem {
+    pub fn new(grade: Severity, label: impl Into<String>, text: impl Into<String>) -> Problem {
         Problem {
             grade,
             service: String::new(),
@@ -37,7 +37,7 @@ impl Problem {
         }
     }
 
-    pub fn instead(mut self, lines: impl IntoIterator<Item = String>) -> Problem {
+    pub fn with_suggestions(mut self, lines: impl IntoIterator<Item = String>) -> Problem {
         self.instead.extend(lines);
         self
     }

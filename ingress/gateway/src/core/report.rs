@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::problem::{Grade, Problem};
+use super::problem::{Problem, Severity};
 use super::table::{State, Table};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The routers, sorted by service and name.
-    pub routers: Vec<Row>,
+    pub routers: Vec<RouterRow>,
     /// The problems, sorted by service, with the most severe first. Notes are shown only on request.
     pub problems: Vec<Problem>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Row {
+pub struct RouterRow {
     pub name: String,
     /// The name of the swarm's service.
     pub service: String,
@@ -36,7 +36,7 @@ pub struct Row {
 
 /// The host names of a router on HTTPS, which need certificates. Any resolver in its labels means the gateway's ACME account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wanted {
+pub struct TlsHosts {
     pub router: String,
     pub service: String,
     /// The service's stack. Empty if it is in none.
@@ -51,19 +51,19 @@ pub struct Wanted {
     pub others: Vec<String>,
 }
 
-impl Row {
+impl RouterRow {
     /// Whether the router takes requests, even if only to respond with 503.
-    pub fn is_there(&self) -> bool {
+    pub fn is_served(&self) -> bool {
         !self.state.starts_with("not served")
     }
 }
 
 impl Table {
     pub fn report(&self) -> Report {
-        let mut routers: Vec<Row> = self
-            .listed()
+        let mut routers: Vec<RouterRow> = self
+            .router_statuses()
             .iter()
-            .map(|listed| Row {
+            .map(|listed| RouterRow {
                 name: listed.spec.name.clone(),
                 service: listed.service.clone(),
                 rule: listed.spec.text.clone(),
@@ -71,7 +71,7 @@ impl Table {
                 tls: listed.ports.https && !listed.ports.http,
                 ports: [("http", listed.ports.http), ("https", listed.ports.https)]
                     .into_iter()
-                    .filter(|(_, is_there)| *is_there)
+                    .filter(|(_, is_enabled)| *is_enabled)
                     .map(|(port, _)| port.to_string())
                     .collect(),
                 implied: listed.is_implied,
@@ -83,8 +83,8 @@ impl Table {
             (&left.service, &left.name, &left.rule).cmp(&(&right.service, &right.name, &right.rule))
         });
         let mut problems: Vec<Problem> = self.problems().cloned().collect();
-        problems.extend(self.entry_points_unknown());
-        problems.extend(self.hosts_with_tls().iter().filter_map(unordered));
+        problems.extend(self.unknown_entry_point_problems());
+        problems.extend(self.hosts_with_tls().iter().filter_map(unorderable_names_problem));
         problems.sort_by_cached_key(|problem| {
             (
                 problem.service.clone(),
@@ -99,7 +99,7 @@ impl Table {
     pub fn errors(&self) -> BTreeMap<String, Vec<String>> {
         let mut errors: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let mut served = BTreeSet::new();
-        for listed in self.listed() {
+        for listed in self.router_statuses() {
             if let State::NotServed(reason) = &listed.state
                 && !listed.has_conflict
                 && listed.spec.rule.as_ref().err() != Some(reason)
@@ -113,7 +113,7 @@ impl Table {
             }
         }
         for problem in self.problems() {
-            if problem.grade == Grade::Error && served.contains(&problem.service) {
+            if problem.grade == Severity::Error && served.contains(&problem.service) {
                 let error = format!("label {}: {}", problem.label, problem.text);
                 errors.entry(problem.service.clone()).or_default().push(error);
             }
@@ -122,13 +122,13 @@ impl Table {
     }
 
     /// Returns the host names of each HTTPS router that serves, is closed, or only conflicts with another service's router. Several routers can have the same host name.
-    pub fn hosts_with_tls(&self) -> Vec<Wanted> {
-        let is_there = |state: &State| !matches!(state, State::NotServed(_));
+    pub fn hosts_with_tls(&self) -> Vec<TlsHosts> {
+        let is_served = |state: &State| !matches!(state, State::NotServed(_));
         let routers = self
-            .listed()
+            .router_statuses()
             .iter()
-            .filter(|listed| listed.ports.https && (listed.has_conflict || is_there(&listed.state)));
-        let wanted = routers.map(|listed| {
+            .filter(|listed| listed.ports.https && (listed.has_conflict || is_served(&listed.state)));
+        let hosts = routers.map(|listed| {
             let spec = &listed.spec;
             let domains = spec
                 .tls
@@ -141,7 +141,7 @@ impl Table {
             let (names, others): (Vec<String>, _) =
                 names.iter().cloned().partition(|name| can_be_ordered(name));
             let is_routed = |name: &&String| spec.rule.as_ref().is_ok_and(|rule| rule.may_match(name));
-            Wanted {
+            TlsHosts {
                 router: spec.name.clone(),
                 service: listed.service.clone(),
                 stack: listed.stack.clone(),
@@ -151,33 +151,33 @@ impl Table {
                 others,
             }
         });
-        wanted.collect()
+        hosts.collect()
     }
 
-    fn entry_points_unknown(&self) -> Vec<Problem> {
+    fn unknown_entry_point_problems(&self) -> Vec<Problem> {
         let routers = self
-            .listed()
+            .router_statuses()
             .iter()
             .filter(|listed| !listed.ports.unknown.is_empty());
         let problems = routers.map(|listed| {
             let names = listed.ports.unknown.join(", ");
             let text = format!("the gateway does not know the entry point `{names}`; tell it with the setting skep.gateway.entrypoints");
             let label = format!("traefik.http.routers.{}.entrypoints", listed.spec.name);
-            Problem { service: listed.service.clone(), ..Problem::new(Grade::Warning, label, text) }
+            Problem { service: listed.service.clone(), ..Problem::new(Severity::Warning, label, text) }
         });
         problems.collect()
     }
 }
 
-fn unordered(wanted: &Wanted) -> Option<Problem> {
-    let names = wanted.others.join(", ");
-    let label = format!("traefik.http.routers.{}.tls", wanted.router);
+fn unorderable_names_problem(hosts: &TlsHosts) -> Option<Problem> {
+    let names = hosts.others.join(", ");
+    let label = format!("traefik.http.routers.{}.tls", hosts.router);
     let text = format!(
         "no certificate can be ordered for {names}: wildcards need DNS, and others are no public names. Set one of your own"
     );
     (!names.is_empty()).then(|| Problem {
-        service: wanted.service.clone(),
-        ..Problem::new(Grade::Warning, label, text)
+        service: hosts.service.clone(),
+        ..Problem::new(Severity::Warning, label, text)
     })
 }
 

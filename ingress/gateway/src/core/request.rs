@@ -17,7 +17,7 @@ pub struct Request<'a> {
     pub method: &'a Method,
     /// The host name in lower case, without port.
     pub host: &'a str,
-    /// The target as the client wrote it. If a task gets another target, that is in [`Changes::path_and_query`].
+    /// The target as the client wrote it. If a task gets another target, that is in [`RequestChanges::path_and_query`].
     pub path_and_query: &'a PathAndQuery,
     /// The client's headers, before the gateway adds its own. Forwarding headers count only if `client` is a trusted proxy.
     pub headers: &'a HeaderMap,
@@ -46,7 +46,7 @@ pub enum HeaderEdit {
 
 /// The changes to apply to a request before it is sent to a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct RequestChanges {
     /// If set, replaces the client's request target.
     pub path_and_query: Option<PathAndQuery>,
     /// The header edits, in the order in which they are applied.
@@ -54,7 +54,7 @@ pub struct Changes {
     /// Max size of the request body in bytes. A larger request gets 413.
     pub max_body: Option<u64>,
     /// Max size of the response body in bytes. For a larger response, the client gets 500 instead.
-    pub max_answer: Option<u64>,
+    pub max_response_body: Option<u64>,
     /// How many times the request may be retried on another task if a task does not accept it.
     pub attempts: u32,
     /// Whether the response may be compressed.
@@ -66,12 +66,12 @@ pub struct Changes {
 pub struct ResponseChanges {
     pub headers: Vec<HeaderEdit>,
     /// If set, the client gets the body of this page, with the task's status (the `errors` middleware).
-    pub page: Option<Page>,
+    pub page: Option<ErrorPage>,
 }
 
 /// An error page that another service serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct ErrorPage {
     /// The service's key for [`super::table::Table::target`].
     pub service: String,
     /// The page's path and query.
@@ -80,7 +80,7 @@ pub struct Page {
 
 /// A request that a middleware sends before it decides (`forwardauth`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Question {
+pub struct Subrequest {
     pub method: Method,
     pub uri: Uri,
     /// What the host of `uri` resolves to in the swarm. `None` if the host is an address, or a name outside the swarm.
@@ -88,9 +88,9 @@ pub struct Question {
     pub headers: HeaderMap,
 }
 
-/// The response to a [`Question`].
+/// The response to a [`Subrequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct Subresponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,

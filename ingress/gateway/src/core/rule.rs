@@ -10,7 +10,7 @@ mod translate;
 use std::collections::BTreeSet;
 
 use matcher::Matcher;
-pub use matcher::{HostKey, Subject, network};
+pub use matcher::{HostKey, MatchInput, parse_network};
 use syntax::Expression;
 pub use translate::Syntax;
 
@@ -33,7 +33,7 @@ enum Node {
 
 /// How a rule treats a path that some servers interpret as a different path. See [`super::path`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Care {
+pub enum MatchMode {
     /// Matches like Traefik, except that a negated matcher such as `!PathPrefix` also excludes other spellings of its path.
     Open,
     /// For a router with access control. Matches every path that a server might interpret as a matching one.
@@ -45,7 +45,7 @@ impl Rule {
     ///
     /// # Errors
     /// Returns a message for users that says what is wrong and where.
-    pub fn read(text: &str, syntax: Syntax) -> Result<(Rule, Option<String>), String> {
+    pub fn parse(text: &str, syntax: Syntax) -> Result<(Rule, Option<String>), String> {
         let written = syntax::parse(text)?;
         let modern = translate::to_v3(&written, syntax);
         let tree = compile(&modern, false)?;
@@ -79,8 +79,8 @@ impl Rule {
         }
     }
 
-    pub fn matches(&self, subject: &Subject<'_>, care: Care) -> bool {
-        self.tree.matches(subject, care)
+    pub fn matches(&self, subject: &MatchInput<'_>, mode: MatchMode) -> bool {
+        self.tree.matches(subject, mode)
     }
 
     /// Returns the only hosts that the rule can match, or `None` if it may match any host.
@@ -93,7 +93,7 @@ impl Rule {
         let parent = host.split_once('.').map_or("", |(_, parent)| parent);
         self.hosts.as_ref().is_none_or(|keys| {
             keys.contains(&HostKey::Exact(host.to_string()))
-                || keys.contains(&HostKey::Under(parent.to_string()))
+                || keys.contains(&HostKey::Wildcard(parent.to_string()))
         })
     }
 
@@ -131,20 +131,20 @@ fn widen(expression: &Expression, is_negated: bool) -> Node {
 }
 
 impl Node {
-    fn matches(&self, subject: &Subject<'_>, care: Care) -> bool {
-        match (self, care) {
-            (Node::Is(matcher), Care::Open) => matcher.matches(subject),
-            (Node::Is(matcher), Care::Guarded) => {
+    fn matches(&self, subject: &MatchInput<'_>, mode: MatchMode) -> bool {
+        match (self, mode) {
+            (Node::Is(matcher), MatchMode::Open) => matcher.matches(subject),
+            (Node::Is(matcher), MatchMode::Guarded) => {
                 matcher.matches(subject) || matcher.matches_loosely(subject)
             }
-            (Node::IsNot(matcher), Care::Open) => {
+            (Node::IsNot(matcher), MatchMode::Open) => {
                 !matcher.matches(subject) && !matcher.matches_loosely(subject)
             }
-            (Node::IsNot(matcher), Care::Guarded) => {
+            (Node::IsNot(matcher), MatchMode::Guarded) => {
                 !matcher.matches(subject) || !matcher.matches_loosely(subject)
             }
-            (Node::All(nodes), _) => nodes.iter().all(|node| node.matches(subject, care)),
-            (Node::Any(nodes), _) => nodes.iter().any(|node| node.matches(subject, care)),
+            (Node::All(nodes), _) => nodes.iter().all(|node| node.matches(subject, mode)),
+            (Node::Any(nodes), _) => nodes.iter().any(|node| node.matches(subject, mode)),
         }
     }
 
@@ -164,7 +164,7 @@ impl Node {
         match self {
             Node::Is(matcher) => match matcher.host() {
                 Some(HostKey::Exact(name)) if !names.contains(&name) => names.push(name),
-                Some(HostKey::Under(name)) => names.push(format!("*.{name}")),
+                Some(HostKey::Wildcard(name)) => names.push(format!("*.{name}")),
                 _ => (),
             },
             Node::IsNot(_) => (),

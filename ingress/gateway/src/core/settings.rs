@@ -7,8 +7,8 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use super::labels;
-use super::problem::{Grade, Problem};
-use super::rule::network;
+use super::problem::{Problem, Severity};
+use super::rule::parse_network;
 use super::supported;
 use crate::feed::Labels;
 
@@ -23,7 +23,7 @@ pub struct Settings {
     /// Whether an HTTP request is redirected to HTTPS if only a router with TLS matches it.
     pub redirects: bool,
     pub https_port: u16,
-    pub trusted: Trusted,
+    pub trusted: TrustedProxies,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub struct Ports {
 
 /// The proxies in front of the gateway whose forwarding headers are trusted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Trusted(Arc<[IpNet]>);
+pub struct TrustedProxies(Arc<[IpNet]>);
 
 impl Default for Settings {
     fn default() -> Settings {
@@ -59,7 +59,7 @@ impl Default for Settings {
             is_strict: true,
             redirects: true,
             https_port: 443,
-            trusted: Trusted::default(),
+            trusted: TrustedProxies::default(),
         }
     }
 }
@@ -81,7 +81,10 @@ impl Settings {
                     |near| format!("there is no such setting; is it `{near}`?"),
                 )),
             };
-            problems.extend(done.err().map(|error| Problem::new(Grade::Error, label, error)));
+            problems.extend(
+                done.err()
+                    .map(|error| Problem::new(Severity::Error, label, error)),
+            );
         }
         (settings, problems)
     }
@@ -110,10 +113,10 @@ impl Settings {
                 self.https_port = port.ok_or_else(|| format!("`{value}` is no port"))?;
             }
             "trusted-ips" => {
-                self.trusted = Trusted(
+                self.trusted = TrustedProxies(
                     labels::list(value)
                         .into_iter()
-                        .map(network)
+                        .map(parse_network)
                         .collect::<Result<_, _>>()?,
                 );
             }
@@ -153,7 +156,7 @@ impl Settings {
     }
 }
 
-impl Trusted {
+impl TrustedProxies {
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         self.0.iter().any(|network| network.contains(&address))

@@ -8,34 +8,34 @@ use skep_common::limiter::Source;
 
 /// A connection or a request that holds memory.
 #[derive(Clone, Copy, Debug)]
-pub struct Holder {
+pub struct Consumer {
     pub client: Source,
     pub bytes: u64,
     /// The time since this connection or request last made progress.
-    pub waited: Duration,
+    pub idle_time: Duration,
 }
 
 /// Returns the positions of the entries to evict, so that the others use at most `limit` bytes.
 ///
 /// A client's share is half of `limit` divided by the number of clients. Without the halving, among a thousand addresses that each hold one idle connection, a browser that loads a page would be the only client above its share.
-pub fn evict(holders: &[Holder], limit: u64) -> Vec<usize> {
+pub fn evict(consumers: &[Consumer], limit: u64) -> Vec<usize> {
     let mut used = HashMap::<Source, u64>::new();
-    for holder in holders {
-        *used.entry(holder.client).or_default() += holder.bytes;
+    for consumer in consumers {
+        *used.entry(consumer.client).or_default() += consumer.bytes;
     }
     let mut total: u64 = used.values().sum();
     let share = limit / 2 / used.len().max(1) as u64;
-    let mut order: Vec<usize> = (0..holders.len()).collect();
-    order.sort_by_key(|at| std::cmp::Reverse(holders[*at].waited));
+    let mut order: Vec<usize> = (0..consumers.len()).collect();
+    order.sort_by_key(|at| std::cmp::Reverse(consumers[*at].idle_time));
     order.retain(|at| {
-        let holder = &holders[*at];
-        let of_client = used.entry(holder.client).or_default();
-        let must_go = total > limit && *of_client > share;
-        if must_go {
-            *of_client -= holder.bytes;
-            total -= holder.bytes;
+        let consumer = &consumers[*at];
+        let client_bytes = used.entry(consumer.client).or_default();
+        let must_evict = total > limit && *client_bytes > share;
+        if must_evict {
+            *client_bytes -= consumer.bytes;
+            total -= consumer.bytes;
         }
-        must_go
+        must_evict
     });
     order
 }
@@ -46,11 +46,11 @@ mod tests {
 
     use super::*;
 
-    fn holder(client: u8, bytes: u64, waited: u64) -> Holder {
-        Holder {
+    fn holder(client: u8, bytes: u64, waited: u64) -> Consumer {
+        Consumer {
             client: Source::from(std::net::IpAddr::from([192, 0, 2, client])),
             bytes,
-            waited: Duration::from_secs(waited),
+            idle_time: Duration::from_secs(waited),
         }
     }
 

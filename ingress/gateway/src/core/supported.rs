@@ -12,7 +12,7 @@ use strsim::levenshtein as distance;
 
 /// A user's label, matched to a known label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found<'a> {
+pub struct LabelMatch<'a> {
     pub label: &'static Label,
     pub section: Section,
     /// The name that the user gave to a router, service or middleware; otherwise empty.
@@ -38,7 +38,7 @@ pub fn all() -> &'static [Label] {
 }
 
 /// Finds the known label for `key`, which must be in lower case.
-pub fn find(key: &str) -> Option<Found<'_>> {
+pub fn find(key: &str) -> Option<LabelMatch<'_>> {
     let body = without_prefix(key);
     let (section, name, field) = split(body);
     let kind = pattern(body);
@@ -52,8 +52,8 @@ pub fn find(key: &str) -> Option<Found<'_>> {
         .get(kind.as_str())
         .or_else(named)
         .or_else(below)
-        .or_else(|| segment_of_v1(body))?;
-    Some(Found {
+        .or_else(|| find_v1_segment(body))?;
+    Some(LabelMatch {
         label,
         section,
         name,
@@ -63,7 +63,7 @@ pub fn find(key: &str) -> Option<Found<'_>> {
 
 /// # Errors
 /// Fails if the key begins with `skep.http.` and is unknown.
-pub fn check_own(key: &str) -> Result<(), String> {
+pub fn check_skep_label(key: &str) -> Result<(), String> {
     let lower = key.to_lowercase();
     if !lower.starts_with("skep.http.") || find(&lower).is_some() {
         return Ok(());
@@ -172,7 +172,7 @@ fn pattern(body: &str) -> String {
 }
 
 /// Finds a v1 segment label. In v1, one service can have several named routes: `traefik.NAME.frontend.rule`.
-fn segment_of_v1(body: &str) -> Option<&'static &'static Label> {
+fn find_v1_segment(body: &str) -> Option<&'static &'static Label> {
     let (segment, rest) = body.split_once('.')?;
     let is_v1 = !matches!(
         segment,

@@ -14,21 +14,21 @@ use std::sync::Arc;
 
 use http::Uri;
 
-use super::labels::Asked;
+use super::labels::ParsedLabels;
 pub use super::labels::{Scheme, Sticky};
 use super::meter::Meters;
-use super::middlewares::find::Finder;
+use super::middlewares::find::Resolver;
 use super::problem::Problem;
 use super::request::Request;
-use super::rule::Subject;
-use crate::feed::{Exposed, Feed};
+use super::rule::MatchInput;
+use crate::feed::{ExposedService, Feed};
 use index::{Index, Route};
 use invalid::InvalidRoutes;
 use link::Linker;
 pub use link::State;
-pub use memory::Listed;
-use memory::Memory;
-use merge::{Served, Targets};
+use memory::Catalog;
+pub use memory::RouterStatus;
+use merge::{RoutedService, Targets};
 pub use router::{Router, Target};
 
 /// The routing table. It is rebuilt whenever the feed changes. Look-ups by host do not slow down with the number of routers.
@@ -40,58 +40,62 @@ pub struct Table {
     targets: HashMap<String, Arc<Target>>,
     /// The routers by name. A name has several routers if services define it differently.
     routers: HashMap<String, Vec<Arc<Router>>>,
-    memory: Memory,
+    catalog: Catalog,
     /// The request counters. Each table inherits them from its predecessor.
     pub meters: Arc<Meters>,
 }
 
 /// The routing decision for a request.
 #[derive(Debug)]
-pub enum Way<'a> {
+pub enum RouteDecision<'a> {
     Router(&'a Arc<Router>),
     /// Redirect to this URI, because the request's router accepts only HTTPS.
-    ToHttps(Uri),
+    RedirectToHttps(Uri),
     /// No router matches. The client gets 404.
-    Nowhere,
+    NotFound,
 }
 
 impl Table {
     /// Builds the table. Unchanged parts are taken from `former`, with their counters.
     pub fn new(feed: &Feed, former: Option<&Table>) -> Table {
-        let former_memory = former.map(|table| &table.memory);
-        let mut memory = Memory::new(feed, former_memory);
-        let mut services: Vec<&Exposed> = feed.services.iter().collect();
+        let former_catalog = former.map(|table| &table.catalog);
+        let mut catalog = Catalog::new(feed, former_catalog);
+        let mut services: Vec<&ExposedService> = feed.services.iter().collect();
         services.sort_by_key(|service| (&service.name, &service.id));
-        let asked: Vec<Arc<Asked>> = services
+        let parsed: Vec<Arc<ParsedLabels>> = services
             .iter()
-            .map(|service| memory.read(service, former_memory))
+            .map(|service| catalog.parse_labels(service, former_catalog))
             .collect();
         let all = services
             .iter()
-            .zip(&asked)
-            .map(|(service, asked)| Served { service, asked });
-        let (served, left): (Vec<_>, Vec<_>) = all.partition(|one| memory.refusal(one).is_none());
-        for one in &left {
-            memory.list_left(one);
+            .zip(&parsed)
+            .map(|(service, parsed)| RoutedService {
+                service,
+                config: parsed,
+            });
+        let (served, excluded): (Vec<_>, Vec<_>) =
+            all.partition(|one| catalog.exclusion_reason(one).is_none());
+        for one in &excluded {
+            catalog.record_excluded(one);
         }
         let targets = Targets::new(&served, |key| former?.targets.get(key).cloned());
-        let shelf = memory.new_shelf(feed, &served, &left, &targets, former_memory);
+        let registry = catalog.build_registry(feed, &served, &excluded, &targets, former_catalog);
         let meters = former.map(|table| Arc::clone(&table.meters)).unwrap_or_default();
-        let trusted = memory.settings.trusted.clone();
+        let trusted = catalog.settings.trusted.clone();
         let mut linker = Linker {
-            finder: Finder::new(&shelf),
+            resolver: Resolver::new(&registry),
             targets: &targets,
             trusted: &trusted,
             meters: &meters,
         };
         let mut routes = Vec::new();
         for defined in merge::routers(&served) {
-            let ports = memory.ports(defined.spec);
+            let ports = catalog.ports(defined.spec);
             let (router, state) = linker.link(&defined, &ports);
             routes.extend(router.map(|router| Route::new(router, &defined, &ports)));
-            memory.list(defined.owners[0], defined.spec, state, defined.conflict.is_some());
+            catalog.record_router(defined.owners[0], defined.spec, state, defined.conflict.is_some());
         }
-        memory.shelf = shelf;
+        catalog.registry = registry;
         let mut routers: HashMap<String, Vec<Arc<Router>>> = HashMap::new();
         for Route { router, .. } in &routes {
             routers
@@ -106,30 +110,30 @@ impl Table {
             invalid,
             targets: targets.by_key(),
             routers,
-            memory,
+            catalog,
             meters,
         }
     }
 
     /// Finds the matching router with the highest priority, as in Traefik. Unlike in Traefik, neither another spelling of the path (see [`super::path`]) nor plain HTTP bypasses a router with access control.
-    pub fn find(&self, request: &Request<'_>) -> Way<'_> {
-        let Some(subject) = Subject::new(request) else {
-            return Way::Nowhere;
+    pub fn find(&self, request: &Request<'_>) -> RouteDecision<'_> {
+        let Some(subject) = MatchInput::new(request) else {
+            return RouteDecision::NotFound;
         };
         let https = || self.index.find(&subject, true);
-        let take = |route| Way::Router(&self.invalid.intercept(route, &subject).router);
+        let take = |route| RouteDecision::Router(&self.invalid.intercept(route, &subject).router);
         if request.is_tls {
-            return https().map_or(Way::Nowhere, take);
+            return https().map_or(RouteDecision::NotFound, take);
         }
-        let redirects = self.memory.settings.redirects;
+        let redirects = self.catalog.settings.redirects;
         match self.index.find(&subject, false) {
             None if redirects && https().is_some() => self.to_https(request),
-            None => Way::Nowhere,
+            None => RouteDecision::NotFound,
             Some(route) => {
                 let is_stricter =
                     |other: &Route| other.is_guarded && !other.on_http && other.order < route.order;
                 // Only tables with an HTTPS-only router with access control need the second look-up, and those are rare.
-                if redirects && self.index.guards_https && https().is_some_and(is_stricter) {
+                if redirects && self.index.has_https_only_guard && https().is_some_and(is_stricter) {
                     return self.to_https(request);
                 }
                 take(route)
@@ -137,37 +141,37 @@ impl Table {
         }
     }
 
-    /// Returns the target with this key, as in [`super::request::Page`].
+    /// Returns the target with this key, as in [`super::request::ErrorPage`].
     pub fn target(&self, key: &str) -> Option<&Arc<Target>> {
         self.targets.get(key)
     }
 
     /// Returns this table's version of the target of a router from an earlier table. `None` if the router is gone or now has another target.
-    pub fn renewed(&self, router: &Router) -> Option<&Arc<Target>> {
-        let namesakes = self.routers.get(&router.name)?;
-        let mut targets = namesakes.iter().map(|namesake| &namesake.target);
+    pub fn current_target(&self, router: &Router) -> Option<&Arc<Target>> {
+        let same_name = self.routers.get(&router.name)?;
+        let mut targets = same_name.iter().map(|other| &other.target);
         targets.find(|target| target.name == router.target.name && target.service == router.target.service)
     }
 
     /// Returns all routers, including those that are not served.
-    pub fn listed(&self) -> &[Listed] {
-        &self.memory.listed
+    pub fn router_statuses(&self) -> &[RouterStatus] {
+        &self.catalog.router_statuses
     }
 
     pub fn problems(&self) -> impl Iterator<Item = &Problem> {
-        self.memory
+        self.catalog
             .problems
             .iter()
-            .chain(self.memory.asked().flat_map(|asked| &asked.problems))
+            .chain(self.catalog.parsed_labels().flat_map(|asked| &asked.problems))
     }
 
-    fn to_https(&self, request: &Request<'_>) -> Way<'_> {
+    fn to_https(&self, request: &Request<'_>) -> RouteDecision<'_> {
         let authority = request.authority();
         let host = authority
             .rfind(':')
             .filter(|at| !authority[*at..].contains(']'))
             .map_or(&*authority, |at| &authority[..at]);
-        let port = self.memory.settings.https_port;
+        let port = self.catalog.settings.https_port;
         let authority = if port == 443 {
             host.to_string()
         } else {
@@ -177,7 +181,8 @@ impl Table {
             .scheme("https")
             .authority(authority)
             .path_and_query(request.path_and_query.clone());
-        uri.build().map_or(Way::Nowhere, Way::ToHttps)
+        uri.build()
+            .map_or(RouteDecision::NotFound, RouteDecision::RedirectToHttps)
     }
 }
 

@@ -10,7 +10,7 @@ mod huffman;
 
 /// How far the first line of an HTTP/1 request has been read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Line {
+pub enum RequestLine {
     /// Only empty lines have been read so far. Servers ignore them (RFC 9112, 2.2).
     #[default]
     Start,
@@ -21,15 +21,15 @@ pub enum Line {
     Rest,
 }
 
-impl Line {
+impl RequestLine {
     /// Percent-encodes the request target within the next `bytes` of the request. Returns `None` if nothing needs encoding.
     pub fn encode(self, bytes: &[u8]) -> Option<Vec<u8>> {
         let (mut line, mut encoded, mut copied) = (self, Vec::new(), 0);
         for (at, byte) in bytes.iter().copied().enumerate() {
-            if line == Line::Rest {
+            if line == RequestLine::Rest {
                 break;
             }
-            if line.refuses(byte) {
+            if line.needs_encoding(byte) {
                 encoded.extend_from_slice(&bytes[copied..at]);
                 encoded.extend_from_slice(percent_encoding::percent_encode_byte(byte).as_bytes());
                 copied = at + 1;
@@ -44,9 +44,9 @@ impl Line {
     }
 
     /// Returns the parser state after reading `bytes`.
-    pub fn after(mut self, bytes: &[u8]) -> Line {
+    pub fn after(mut self, bytes: &[u8]) -> RequestLine {
         for byte in bytes {
-            if self == Line::Rest {
+            if self == RequestLine::Rest {
                 break;
             }
             self = self.next(*byte);
@@ -56,25 +56,25 @@ impl Line {
 
     /// Counts the leading bytes that belong to empty lines before the request.
     pub fn padding(self, bytes: &[u8]) -> usize {
-        let is_padding = |byte: &&u8| self.next(**byte) == Line::Start;
+        let is_padding = |byte: &&u8| self.next(**byte) == RequestLine::Start;
         bytes.iter().take_while(is_padding).count()
     }
 
-    fn next(self, byte: u8) -> Line {
+    fn next(self, byte: u8) -> RequestLine {
         match (self, byte) {
-            (Line::Start, b'\r' | b'\n') => Line::Start,
-            (Line::Start | Line::Method, b' ') => Line::Path,
-            (Line::Start, _) => Line::Method,
-            (Line::Path, b'?') => Line::Query,
-            (Line::Path | Line::Query, b' ' | b'\r' | b'\n') => Line::Rest,
+            (RequestLine::Start, b'\r' | b'\n') => RequestLine::Start,
+            (RequestLine::Start | RequestLine::Method, b' ') => RequestLine::Path,
+            (RequestLine::Start, _) => RequestLine::Method,
+            (RequestLine::Path, b'?') => RequestLine::Query,
+            (RequestLine::Path | RequestLine::Query, b' ' | b'\r' | b'\n') => RequestLine::Rest,
             _ => self,
         }
     }
 
-    fn refuses(self, byte: u8) -> bool {
+    fn needs_encoding(self, byte: u8) -> bool {
         matches!(
             (self, byte),
-            (Line::Path, b'<' | b'>' | b'`') | (Line::Query, b'<' | b'>' | b'"' | 0x80..)
+            (RequestLine::Path, b'<' | b'>' | b'`') | (RequestLine::Query, b'<' | b'>' | b'"' | 0x80..)
         )
     }
 }

@@ -5,19 +5,19 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 
-use super::chain::{Chain, Run, Step};
+use super::chain::{Chain, ChainRun, Step};
 use super::labels;
-use super::middlewares::find::Finder;
-use super::middlewares::pass::Moment;
-use super::middlewares::shelf::{Definition, Owner, Shelf};
-use super::request::{Changes, HeaderEdit, Reply, Request, apply};
+use super::middlewares::find::Resolver;
+use super::middlewares::pass::Uptime;
+use super::middlewares::shelf::{Definition, Owner, Registry};
+use super::request::{HeaderEdit, Reply, Request, RequestChanges, apply};
 use super::settings::Settings;
-use super::table::{Table, Way};
-use crate::feed::{Backend, Exposed, Feed, Hosts, Labels};
+use super::table::{RouteDecision, Table};
+use crate::feed::{Backend, ExposedService, Feed, Hosts, Labels};
 
 /// A client request for tests.
 #[derive(Clone, Debug)]
-pub struct Trial {
+pub struct TestRequest {
     pub method: Method,
     pub uri: Uri,
     pub host: String,
@@ -26,33 +26,33 @@ pub struct Trial {
 }
 
 /// Builds a `GET` request from 192.0.2.1.
-pub fn get(url: &str) -> Trial {
+pub fn get(url: &str) -> TestRequest {
     let uri: Uri = url.parse().unwrap();
     let host = uri.host().unwrap().to_ascii_lowercase();
-    let trial = Trial {
+    let request = TestRequest {
         method: Method::GET,
         uri,
         host,
         headers: HeaderMap::new(),
         client: "192.0.2.1",
     };
-    let authority = trial.uri.authority().unwrap().to_string();
-    trial.header("host", &authority)
+    let authority = request.uri.authority().unwrap().to_string();
+    request.header("host", &authority)
 }
 
-impl Trial {
-    pub fn method(self, method: &str) -> Trial {
-        Trial {
+impl TestRequest {
+    pub fn method(self, method: &str) -> TestRequest {
+        TestRequest {
             method: method.parse().unwrap(),
             ..self
         }
     }
 
-    pub fn from(self, client: &'static str) -> Trial {
-        Trial { client, ..self }
+    pub fn from(self, client: &'static str) -> TestRequest {
+        TestRequest { client, ..self }
     }
 
-    pub fn header(mut self, name: &str, value: &str) -> Trial {
+    pub fn header(mut self, name: &str, value: &str) -> TestRequest {
         let name = HeaderName::from_bytes(name.as_bytes()).unwrap();
         self.headers.append(name, HeaderValue::from_str(value).unwrap());
         self
@@ -80,11 +80,11 @@ pub fn labels(lines: &[&str]) -> Labels {
 }
 
 /// Builds a service with one task. The task's address is derived from `name`.
-pub fn service(name: &str, lines: &[&str]) -> Exposed {
+pub fn service(name: &str, lines: &[&str]) -> ExposedService {
     let number = name
         .bytes()
         .fold(0u8, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte));
-    Exposed {
+    ExposedService {
         id: format!("id-of-{name}"),
         name: name.to_string(),
         labels: labels(lines),
@@ -92,11 +92,11 @@ pub fn service(name: &str, lines: &[&str]) -> Exposed {
             task_id: format!("{name}.1"),
             address: [10, 0, 0, number].into(),
         }],
-        ..Exposed::default()
+        ..ExposedService::default()
     }
 }
 
-pub fn feed(settings: &[&str], services: Vec<Exposed>) -> Feed {
+pub fn feed(settings: &[&str], services: Vec<ExposedService>) -> Feed {
     Feed {
         settings: labels(settings),
         services,
@@ -105,12 +105,12 @@ pub fn feed(settings: &[&str], services: Vec<Exposed>) -> Feed {
 }
 
 /// Describes how a request is routed: `shop` (a router's name), `closed shop`, the URL of a redirect to HTTPS, or an empty string.
-pub fn way(table: &Table, trial: &Trial) -> String {
-    match table.find(&trial.request()) {
-        Way::Router(router) if router.closed.is_some() => format!("closed {}", router.name),
-        Way::Router(router) => router.name.clone(),
-        Way::ToHttps(uri) => uri.to_string(),
-        Way::Nowhere => String::new(),
+pub fn describe_route(table: &Table, request: &TestRequest) -> String {
+    match table.find(&request.request()) {
+        RouteDecision::Router(router) if router.closed.is_some() => format!("closed {}", router.name),
+        RouteDecision::Router(router) => router.name.clone(),
+        RouteDecision::RedirectToHttps(uri) => uri.to_string(),
+        RouteDecision::NotFound => String::new(),
     }
 }
 
@@ -120,7 +120,7 @@ pub fn chain(names: &[&str], lines: &[&str], settings: &[&str]) -> Result<Chain,
         .iter()
         .map(|line| format!("traefik.http.middlewares.{line}"))
         .collect();
-    let sorted = labels::sort(&labels(&lines.iter().map(String::as_str).collect::<Vec<_>>()));
+    let sorted = labels::group_labels(&labels(&lines.iter().map(String::as_str).collect::<Vec<_>>()));
     assert!(
         sorted
             .problems
@@ -139,21 +139,21 @@ pub fn chain(names: &[&str], lines: &[&str], settings: &[&str]) -> Result<Chain,
     );
     let specs = sorted.middlewares.iter();
     let definitions: Vec<_> = specs.map(|spec| Definition { owner, hosts, spec }).collect();
-    let (shelf, _) = Shelf::new(&definitions, &settings, &|name, _| Ok(name.to_string()), None);
+    let (registry, _) = Registry::new(&definitions, &settings, &|name, _| Ok(name.to_string()), None);
     let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-    let middlewares = Finder::new(&shelf).take(&names, &[owner])?;
+    let middlewares = Resolver::new(&registry).resolve(&names, &[owner])?;
     Ok(Chain::new(middlewares, settings.trusted))
 }
 
-pub fn forward(run: &mut Run, trial: &Trial) -> Changes {
-    match run.next(&trial.request(), moment(0)) {
+pub fn forward(run: &mut ChainRun, request: &TestRequest) -> RequestChanges {
+    match run.next(&request.request(), moment(0)) {
         Step::Forward(changes) => changes,
         other => panic!("{other:?}"),
     }
 }
 
-pub fn reply(run: &mut Run, trial: &Trial) -> Reply {
-    match run.next(&trial.request(), moment(0)) {
+pub fn reply(run: &mut ChainRun, request: &TestRequest) -> Reply {
+    match run.next(&request.request(), moment(0)) {
         Step::Reply(reply) => reply,
         other => panic!("{other:?}"),
     }
@@ -172,6 +172,6 @@ pub fn headers(before: &HeaderMap, edits: &[HeaderEdit]) -> Vec<String> {
 }
 
 /// Returns the test time `millis` milliseconds after the start.
-pub fn moment(millis: u64) -> Moment {
+pub fn moment(millis: u64) -> Uptime {
     Duration::from_millis(millis)
 }

@@ -2,7 +2,7 @@
 
 use skep_fuzz::{Format, Target, reach};
 
-use crate::core::target::frames::Frames;
+use crate::core::target::frames::FrameRewriter;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD: usize = 9;
@@ -29,7 +29,7 @@ fn search_fuzz_frames() {
 
 /// What the HTTP/2 parser gets if the input arrives in pieces of this size.
 fn encode(input: &[u8], size: usize) -> Vec<u8> {
-    let (mut frames, mut out) = (Frames::default(), Vec::new());
+    let (mut frames, mut out) = (FrameRewriter::default(), Vec::new());
     for piece in [PREFACE].into_iter().chain(input.chunks(size)) {
         frames.encode(piece, &mut out);
     }

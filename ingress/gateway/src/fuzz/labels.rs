@@ -9,7 +9,7 @@ use super::passage::pass;
 use crate::core::supported::{self, Label, Support};
 use crate::core::table::Table;
 use crate::core::trial::{get, service};
-use crate::feed::{Exposed, Feed, Host, Labels};
+use crate::feed::{ExposedService, Feed, Host, Labels};
 
 const ROUTE: &str = "traefik.enable=true
 traefik.http.services.a.loadbalancer.server.port=80
@@ -70,7 +70,7 @@ fn feed(text: &str) -> Feed {
         addresses: vec![[10, 0, 0, 9].into()],
         ..Host::default()
     };
-    let new = |name: &str| Exposed {
+    let new = |name: &str| ExposedService {
         hosts: [("auth".to_string(), auth.clone())].into(),
         ..service(name, &[])
     };

@@ -8,19 +8,19 @@ use skep_fuzz::reach;
 
 use crate::core::chain::Step;
 use crate::core::compression;
-use crate::core::request::{Answer, Changes, Request, apply};
-use crate::core::table::{Table, Way};
+use crate::core::request::{Request, RequestChanges, Subresponse, apply};
+use crate::core::table::{RouteDecision, Table};
 
 /// Returns the router's name and the changes to the request, if the request goes to a task.
-pub fn pass(table: &Table, request: &Request<'_>) -> Option<(String, Changes)> {
+pub fn pass(table: &Table, request: &Request<'_>) -> Option<(String, RequestChanges)> {
     let router = match table.find(request) {
-        Way::Router(router) => router,
-        Way::ToHttps(uri) => {
+        RouteDecision::Router(router) => router,
+        RouteDecision::RedirectToHttps(uri) => {
             assert_eq!(uri.scheme_str(), Some("https"));
             reach("redirected");
             return None;
         }
-        Way::Nowhere => return None,
+        RouteDecision::NotFound => return None,
     };
     let mut run = router.chain.start();
     // A router has at most 100 middlewares, and each makes at most one subrequest.
@@ -31,14 +31,17 @@ pub fn pass(table: &Table, request: &Request<'_>) -> Option<(String, Changes)> {
                 return None;
             }
             // The client's headers also serve as those of the subrequest's response and of the task's response.
-            Step::Ask(_) => run.answered(Some(answer(request.headers))),
+            Step::Subrequest(_) => run.set_subresponse(Some(response(request.headers))),
             Step::Forward(changes) => {
                 assert_eq!(router.closed, None, "a closed router lets a request pass");
                 for status in [StatusCode::OK, StatusCode::BAD_GATEWAY] {
                     let mut headers = request.headers.clone();
                     apply(&run.response(status, request.headers).headers, &mut headers);
                     let accepts = compression::accepts_gzip(request.headers);
-                    compression::edits(&headers, compression::is_worth_it(status, &headers) && accepts);
+                    compression::edits(
+                        &headers,
+                        compression::should_compress(status, &headers) && accepts,
+                    );
                 }
                 reach("forwarded");
                 return Some((router.name.clone(), changes));
@@ -48,14 +51,14 @@ pub fn pass(table: &Table, request: &Request<'_>) -> Option<(String, Changes)> {
     panic!("the middlewares ask without end");
 }
 
-fn answer(headers: &HeaderMap) -> Answer {
+fn response(headers: &HeaderMap) -> Subresponse {
     reach("asked");
     let status = match headers.contains_key("cookie") {
         true => StatusCode::OK,
         false => StatusCode::FOUND,
     };
     let (headers, body) = (headers.clone(), Bytes::new());
-    Answer {
+    Subresponse {
         status,
         headers,
         body,

@@ -16,7 +16,7 @@ use crate::core::forwarding::{self, Origin};
 use crate::core::framing;
 use crate::core::request::{Request, apply};
 use crate::core::table::Table;
-use crate::core::target::Line;
+use crate::core::target::RequestLine;
 use crate::core::trial::{feed, service};
 
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
@@ -51,7 +51,7 @@ const LABELS: &[&str] = &[
 ];
 
 #[rustfmt::skip]
-const WORDS: &[&str] = &[
+const DICTIONARY: &[&str] = &[
     "Content-Length: 5", "Transfer-Encoding: chunked", "Transfer-Encoding : chunked", " folded", "Host: a.com", "Cookie: a=b",
     "Connection: host, x-forwarded-for, content-length", "Connection: upgrade", "Upgrade: websocket", "TE: trailers",
     "X-Forwarded-For: 10.0.0.1", "X_Real_Ip: 10.0.0.1", "Forwarded: for=10.0.0.1", "Accept-Encoding: gzip;q=0.5, *;q=0",
@@ -63,7 +63,7 @@ fn target() -> Target {
         name: "requests",
         format: Format::Text,
         samples: Vec::new(),
-        words: WORDS.iter().map(ToString::to_string).collect(),
+        words: DICTIONARY.iter().map(ToString::to_string).collect(),
         inputs_per_seed: 200,
         seeds: 8,
         memory: 16 << 20,
@@ -98,7 +98,7 @@ fn start() -> Run {
     Box::new(move |input| {
         let lines = Vec::from_iter(input.split(|byte| *byte == b'\n').chain([&b"\r\n"[..]]));
         let bytes = lines.join(&b"\r\n"[..]);
-        let bytes = Line::default().encode(&bytes).unwrap_or(bytes);
+        let bytes = RequestLine::default().encode(&bytes).unwrap_or(bytes);
         if let Some(head) = runtime.block_on(receive(bytes)) {
             route(&table, head);
         }
@@ -109,22 +109,25 @@ async fn receive(bytes: Vec<u8>) -> Option<RequestHeader> {
     let mut session = HttpSession::new(Box::new(Cursor::new(bytes)));
     session.read_request().await.ok()??;
     let mut head = session.req_header().clone();
-    let fault = framing::fault(&head, || session.get_headers_raw_bytes());
+    let fault = framing::rejection_reason(&head, || session.get_headers_raw_bytes());
     if fault.is_some() || framing::normalize(&mut head).is_err() {
         reach("ambiguous");
         return None;
     }
-    forwarding::change(&mut head, |headers| {
-        forwarding::end_hop(headers);
+    forwarding::edit_headers(&mut head, |headers| {
+        forwarding::remove_hop_by_hop(headers);
         forwarding::join_cookies(headers);
-        forwarding::remove_claims(headers, false);
+        forwarding::remove_untrusted_headers(headers, false);
     });
     Some(head)
 }
 
 fn route(table: &Table, head: RequestHeader) {
     static ROOT: PathAndQuery = PathAndQuery::from_static("/");
-    assert_eq!(forwarding::client(&head.headers, CLIENT, |_| false), CLIENT);
+    assert_eq!(
+        forwarding::client_address(&head.headers, CLIENT, |_| false),
+        CLIENT
+    );
     let host = framing::host(&head.headers);
     let request = Request {
         method: &head.method,
@@ -139,7 +142,7 @@ fn route(table: &Table, head: RequestHeader) {
     };
     reach(&router);
     let path = changes.path_and_query.as_ref().unwrap_or(request.path_and_query);
-    let is_admin = carelessly(path.path())
+    let is_admin = lenient_segments(path.path())
         .first()
         .is_some_and(|first| first == "admin");
     let is_guarded = router == "admin" || (router == "open" && is_admin);
@@ -154,13 +157,13 @@ fn route(table: &Table, head: RequestHeader) {
         is_tls: false,
         server: &server,
     };
-    forwarding::stamp(&mut headers, &origin);
+    forwarding::set_forwarding_headers(&mut headers, &origin);
     apply(&changes.headers, &mut headers);
     check_headers(&headers);
 }
 
 /// The segments of a path for a server that decodes everything, takes `\` for `/`, drops what follows `;`, and ignores case.
-fn carelessly(path: &str) -> Vec<String> {
+fn lenient_segments(path: &str) -> Vec<String> {
     let mut parts = path.split('%');
     let mut decoded = parts.next().unwrap_or_default().to_string();
     for part in parts {

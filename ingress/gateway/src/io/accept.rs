@@ -16,28 +16,28 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-use super::connection::{Connection, Link, Socket};
-use super::http2::{WINDOW_OF_CONNECTION, Watched};
-use super::limits::{CONNECTION, REQUEST, STREAMS, Ticket};
+use super::connection::{Connection, ConnectionState, Socket};
+use super::http2::{CONNECTION_WINDOW_SIZE, Http2Proxy};
+use super::limits::{CONNECTION_MEMORY, ConnectionPermit, MAX_CONCURRENT_STREAMS, REQUEST_MEMORY};
 use super::proxy::Proxy;
 use super::proxy_protocol::read_client;
 use super::state::Gateway;
 use super::tls;
-use super::transit::Transit;
+use super::transit::BodyTracker;
 
 /// How many body bytes an HTTP/2 client may send before the task reads them. This allows 80 Mbit/s at a round-trip time of 100 ms.
-const WINDOW: u32 = 1 << 20;
+const STREAM_WINDOW_SIZE: u32 = 1 << 20;
 /// How many response bytes an HTTP/2 stream buffers while its client is not reading.
-const UNSENT: usize = 128 * 1024;
+const MAX_SEND_BUFFER_SIZE: usize = 128 * 1024;
 /// The maximum number of idle connections to tasks per thread. It is further limited to one per MiB of the memory budget.
-const IDLE_TO_TASKS: u64 = 1024;
+const MAX_IDLE_UPSTREAM_CONNECTIONS: u64 = 1024;
 
 /// Serves the client connections of one thread.
 #[derive(Clone)]
 pub struct Server {
     gateway: Arc<Gateway>,
     proxy: Arc<HttpProxy<Proxy>>,
-    http2: Arc<Watched>,
+    http2: Arc<Http2Proxy>,
     tls: TlsAcceptor,
     /// Once this is true, each connection closes after its current request.
     closing: ShutdownWatch,
@@ -46,31 +46,32 @@ pub struct Server {
 }
 
 impl Server {
-    /// `authorities` is the path of a PEM file with at least one CA certificate; see [`super::worker`].
+    /// `ca_file` is the path of a PEM file with at least one CA certificate; see [`super::worker`].
     pub fn new(
         gateway: Arc<Gateway>,
         tls: TlsAcceptor,
         closing: ShutdownWatch,
         replaced: watch::Receiver<bool>,
-        authorities: String,
+        ca_file: String,
     ) -> Server {
         let conf = ServerConf {
-            ca_file: Some(authorities),
-            upstream_keepalive_pool_size: IDLE_TO_TASKS.min(gateway.limits.room.size >> 20) as usize,
+            ca_file: Some(ca_file),
+            upstream_keepalive_pool_size: MAX_IDLE_UPSTREAM_CONNECTIONS.min(gateway.limits.budget.size >> 20)
+                as usize,
             ..ServerConf::default()
         };
         let mut proxy = http_proxy(&Arc::new(conf), Proxy::new(gateway.clone()));
         let mut options = HttpServerOptions::default();
-        options.h2_idle_timeout = Some(gateway.limits.times.idle);
+        options.h2_idle_timeout = Some(gateway.limits.timeouts.idle);
         proxy.server_options = Some(options);
-        proxy.h2_options = Some(http2());
+        proxy.h2_options = Some(http2_options());
         let proxy = Arc::new(proxy);
-        let patience = gateway.limits.times.stall;
+        let stall_timeout = gateway.limits.timeouts.stall;
         Server {
             gateway,
-            http2: Arc::new(Watched {
+            http2: Arc::new(Http2Proxy {
                 proxy: proxy.clone(),
-                patience,
+                stall_timeout,
             }),
             proxy,
             tls,
@@ -94,29 +95,31 @@ impl Server {
     }
 
     async fn serve(&self, mut stream: TcpStream, peer: SocketAddr, is_tls: bool) {
-        let Some((peer, ticket)) = self.admit(&mut stream, peer.ip().to_canonical()).await else {
+        let Some((peer, permit)) = self.admit(&mut stream, peer.ip().to_canonical()).await else {
             return;
         };
-        let transit = Transit::new(ticket.place.clone());
-        let link = Link::new(peer, ticket, transit.clone());
-        transit.carry(pin!(self.talk(stream, link, is_tls))).await;
+        let transit = BodyTracker::new(permit.account.clone());
+        let link = ConnectionState::new(peer, permit, transit.clone());
+        transit
+            .run(pin!(self.serve_connection(stream, link, is_tls)))
+            .await;
     }
 
     /// Returns the client's address and its connection permit. A trusted proxy may name the client in a PROXY header.
-    async fn admit(&self, stream: &mut TcpStream, peer: IpAddr) -> Option<(IpAddr, Ticket)> {
+    async fn admit(&self, stream: &mut TcpStream, peer: IpAddr) -> Option<(IpAddr, ConnectionPermit)> {
         let limits = &self.gateway.limits;
         let is_trusted = |address| self.gateway.state.load().trusted.contains(address);
         if !is_trusted(peer) {
             return Some((peer, limits.admit(peer, false)?));
         }
-        let ticket = limits.admit(peer, true)?;
+        let permit = limits.admit(peer, true)?;
         let client = tokio::select! {
-            client = tokio::time::timeout(limits.times.head, read_client(stream)) => client.ok()?,
-            () = ticket.place.lost() => return None,
+            client = tokio::time::timeout(limits.timeouts.head, read_client(stream)) => client.ok()?,
+            () = permit.account.evicted() => return None,
         };
         match client {
             Ok(Some(client)) => Some((client, limits.admit(client, is_trusted(client))?)),
-            Ok(None) => Some((peer, ticket)),
+            Ok(None) => Some((peer, permit)),
             Err(error) => {
                 // Other errors are routine: TCP health checks connect and close.
                 if error.kind() == ErrorKind::InvalidData {
@@ -127,13 +130,13 @@ impl Server {
         }
     }
 
-    async fn talk(&self, stream: TcpStream, link: Link, is_tls: bool) {
+    async fn serve_connection(&self, stream: TcpStream, link: ConnectionState, is_tls: bool) {
         if let Some(mut connection) = self.open(stream, link, is_tls).await
-            && connection.is_asked().await
+            && connection.wait_for_request().await
         {
             if connection.is_http2() {
                 // HTTP/2 needs extra memory for frame buffers and header tables.
-                let _load = connection.place().load(CONNECTION);
+                let _reservation = connection.account().reserve(CONNECTION_MEMORY);
                 self.http2.process_new(Box::new(connection), &self.closing).await;
             } else {
                 self.serve_http1(connection).await;
@@ -142,18 +145,18 @@ impl Server {
     }
 
     /// Performs the TLS handshake, if any. Returns `None` if it failed, or if it was only an ACME challenge.
-    async fn open(&self, stream: TcpStream, mut link: Link, is_tls: bool) -> Option<Connection> {
+    async fn open(&self, stream: TcpStream, mut link: ConnectionState, is_tls: bool) -> Option<Connection> {
         if !is_tls {
             return Some(Connection::new(Socket::Plain(stream), link));
         }
-        let handshake = link.ticket.handshake(self.tls.accept(stream));
+        let handshake = link.permit.handshake(self.tls.accept(stream));
         // Failed handshakes are too common to log. They come from scanners, and from browsers that reject the certificate.
-        let stream = tokio::time::timeout(self.gateway.limits.times.handshake, handshake)
+        let stream = tokio::time::timeout(self.gateway.limits.timeouts.handshake, handshake)
             .await
             .ok()?
             .ok()?;
         let session = stream.get_ref().1;
-        if tls::is_proof(session.alpn_protocol()) {
+        if tls::is_acme_challenge(session.alpn_protocol()) {
             return None;
         }
         link.tls = session.protocol_version().and_then(|version| version.as_str());
@@ -163,8 +166,8 @@ impl Server {
     async fn serve_http1(&self, connection: Connection) {
         let mut connection = Box::new(connection);
         loop {
-            connection.place().touch();
-            let load = connection.place().load(REQUEST);
+            connection.account().touch();
+            let reservation = connection.account().reserve(REQUEST_MEMORY);
             let mut session = ServerSession::new_http1(connection);
             // 0 means no time limit. `Connection` enforces the limits.
             session.set_keepalive(Some(0));
@@ -176,36 +179,36 @@ impl Server {
                 return;
             };
             connection = same;
-            drop(load);
-            connection.rest();
-            if !self.is_asked_again(&mut connection).await {
+            drop(reservation);
+            connection.reset();
+            if !self.wait_for_next_request(&mut connection).await {
                 return;
             }
         }
     }
 
     /// Waits for the next request. During shutdown the wait is shorter, and a request that still arrives is the connection's last.
-    async fn is_asked_again(&self, connection: &mut Connection) -> bool {
+    async fn wait_for_next_request(&self, connection: &mut Connection) -> bool {
         let mut closing = self.closing.clone();
         tokio::select! {
             biased;
-            is_asked = connection.is_asked() => return is_asked,
+            has_request = connection.wait_for_request() => return has_request,
             _ = closing.wait_for(|closing| *closing) => {}
         }
-        connection.hurry();
-        connection.is_asked().await
+        connection.shorten_idle_timeout();
+        connection.wait_for_request().await
     }
 }
 
-fn http2() -> H2Options {
+fn http2_options() -> H2Options {
     let mut options = default_h2_options();
     options
-        .max_concurrent_streams(STREAMS)
-        .initial_window_size(WINDOW)
-        .initial_connection_window_size(WINDOW_OF_CONNECTION)
-        .max_send_buffer_size(UNSENT)
-        // Limits requests that are cancelled before the gateway has seen them. `Link` counts other cancelled requests.
-        .max_pending_accept_reset_streams(STREAMS as usize)
+        .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
+        .initial_window_size(STREAM_WINDOW_SIZE)
+        .initial_connection_window_size(CONNECTION_WINDOW_SIZE)
+        .max_send_buffer_size(MAX_SEND_BUFFER_SIZE)
+        // Limits requests that are cancelled before the gateway has seen them. `ConnectionState` counts other cancelled requests.
+        .max_pending_accept_reset_streams(MAX_CONCURRENT_STREAMS as usize)
         .max_local_error_reset_streams(Some(100));
     options
 }

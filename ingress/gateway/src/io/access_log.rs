@@ -10,9 +10,9 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use serde::Serialize;
 
 /// The maximum number of queued lines.
-const WAITING: usize = 4096;
+const MAX_QUEUED_LINES: usize = 4096;
 /// The maximum number of queued bytes. This limit is needed because clients control the length of a line.
-const WAITING_BYTES: usize = 4 << 20;
+const MAX_QUEUED_BYTES: usize = 4 << 20;
 
 pub struct AccessLog {
     lines: SyncSender<Vec<u8>>,
@@ -53,7 +53,7 @@ fn is_zero(number: &u64) -> bool {
 impl AccessLog {
     /// Spawns a thread that writes the lines to `output`.
     pub fn new(output: impl Write + Send + 'static) -> AccessLog {
-        let (lines, waiting) = sync_channel(WAITING);
+        let (lines, waiting) = sync_channel(MAX_QUEUED_LINES);
         let bytes = Arc::new(AtomicUsize::new(0));
         let unwritten = bytes.clone();
         std::thread::spawn(move || write(waiting, &unwritten, output));
@@ -75,7 +75,7 @@ impl AccessLog {
 
     fn send(&self, line: Vec<u8>) -> bool {
         let size = line.len() + 1;
-        let fits = self.bytes.fetch_add(size, Ordering::Relaxed) + size <= WAITING_BYTES;
+        let fits = self.bytes.fetch_add(size, Ordering::Relaxed) + size <= MAX_QUEUED_BYTES;
         let is_sent = fits && self.lines.try_send(line).is_ok();
         if !is_sent {
             self.bytes.fetch_sub(size, Ordering::Relaxed);
@@ -134,7 +134,7 @@ mod tests {
     fn long_lines_do_not_fill_the_memory() {
         let (_reader, writer) = pipe().unwrap();
         let log = AccessLog::new(writer);
-        let path = "x".repeat(WAITING_BYTES / 4);
+        let path = "x".repeat(MAX_QUEUED_BYTES / 4);
         for _ in 0..5 {
             log.add(entry(&path));
         }
@@ -152,7 +152,11 @@ mod tests {
         let mut lines = lines(reader);
         assert_eq!(lines.next().unwrap()["path"], "/0");
         let mut seen = 1;
-        let last = lines.by_ref().inspect(|_| seen += 1).take(WAITING).last();
+        let last = lines
+            .by_ref()
+            .inspect(|_| seen += 1)
+            .take(MAX_QUEUED_LINES)
+            .last();
         assert!(last.is_some());
         log.add(entry("/after"));
         let after = lines.find(|line| line["path"] == "/after").unwrap();

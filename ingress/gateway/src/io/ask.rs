@@ -21,105 +21,106 @@ use skep_common::chain;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::core::request::{Answer, Question};
+use crate::core::request::{Subrequest, Subresponse};
 
 /// The timeout for a whole subrequest.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a response body, in bytes.
-const ENOUGH: usize = 1 << 20;
+const MAX_RESPONSE_SIZE: usize = 1 << 20;
 /// How long a resolved name is cached.
-const NAME: Duration = Duration::from_secs(2);
+const DNS_CACHE_TTL: Duration = Duration::from_secs(2);
 /// How long an idle connection is kept. Servers often close idle connections after 5 s.
-const REUSE: Duration = Duration::from_secs(4);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The minimum time between two warnings in the log.
-const SILENCE: Duration = Duration::from_secs(1);
+const WARN_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub struct Asker {
+pub struct SubrequestClient {
     /// The connector is created on first use, because creating it reads the system's root certificates.
     connector: OnceLock<Connector>,
-    names: Mutex<HashMap<String, (Instant, SocketAddr)>>,
-    complaint: Mutex<Option<Instant>>,
+    dns_cache: Mutex<HashMap<String, (Instant, SocketAddr)>>,
+    last_warning: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("it is not a server address")]
-    Address,
+    InvalidAddress,
     #[error("its name is unknown")]
-    Unknown(#[source] std::io::Error),
+    Resolve(#[source] std::io::Error),
     #[error("the exchange failed")]
     Failed(#[source] Box<pingora_core::Error>),
     #[error("it took more than 10 s")]
-    Late,
+    Timeout,
     #[error("the response is larger than 1 MiB")]
-    Large,
+    ResponseTooLarge,
 }
 
-impl Asker {
+impl SubrequestClient {
     /// Sends a subrequest. Returns `None`, and logs the reason, if it fails or takes more than 10 s.
-    pub async fn ask(&self, question: Question) -> Option<Answer> {
-        self.in_time(Box::pin(self.find_and_ask(&question)), &question)
+    pub async fn send(&self, request: Subrequest) -> Option<Subresponse> {
+        self.with_timeout(Box::pin(self.resolve_and_send(&request)), &request)
             .await
     }
 
     /// Sends a subrequest to a known address, without TLS.
-    pub async fn ask_at(&self, address: SocketAddr, question: &Question) -> Option<Answer> {
+    pub async fn send_to(&self, address: SocketAddr, request: &Subrequest) -> Option<Subresponse> {
         let peer = HttpPeer::new(address, false, String::new());
-        self.in_time(Box::pin(self.exchange(peer, question)), question)
+        self.with_timeout(Box::pin(self.exchange(peer, request)), request)
             .await
     }
 
     /// The future is boxed. Otherwise it would enlarge the future of every request, although few requests need a subrequest.
-    async fn in_time(
+    async fn with_timeout(
         &self,
-        asked: Pin<Box<impl Future<Output = Result<Answer, Error>>>>,
-        question: &Question,
-    ) -> Option<Answer> {
-        let answer = tokio::time::timeout(PATIENCE, asked)
+        future: Pin<Box<impl Future<Output = Result<Subresponse, Error>>>>,
+        request: &Subrequest,
+    ) -> Option<Subresponse> {
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, future)
             .await
-            .unwrap_or(Err(Error::Late));
-        answer
-            .inspect_err(|error| self.complain(&question.uri, error))
+            .unwrap_or(Err(Error::Timeout));
+        response
+            .inspect_err(|error| self.log_failure(&request.uri, error))
             .ok()
     }
 
-    /// Logs an error at most once per [`SILENCE`], because all requests of a router may fail for the same reason.
-    fn complain(&self, uri: &Uri, error: &Error) {
-        let mut last = self.complaint.lock();
-        if last.is_none_or(|last| last.elapsed() > SILENCE) {
+    /// Logs an error at most once per [`WARN_INTERVAL`], because all requests of a router may fail for the same reason.
+    fn log_failure(&self, uri: &Uri, error: &Error) {
+        let mut last = self.last_warning.lock();
+        if last.is_none_or(|last| last.elapsed() > WARN_INTERVAL) {
             *last = Some(Instant::now());
             warn!("no answer from {uri}: {}", chain(error));
         }
     }
 
-    async fn find_and_ask(&self, question: &Question) -> Result<Answer, Error> {
-        let authority = question.uri.authority().ok_or(Error::Address)?;
-        let is_tls = question.uri.scheme() == Some(&Scheme::HTTPS);
+    async fn resolve_and_send(&self, request: &Subrequest) -> Result<Subresponse, Error> {
+        let authority = request.uri.authority().ok_or(Error::InvalidAddress)?;
+        let is_tls = request.uri.scheme() == Some(&Scheme::HTTPS);
         let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
         let host = authority.host().trim_matches(['[', ']']).to_owned();
-        let address = match &question.host {
-            Some(told) => {
-                let address = told.addresses.choose(&mut rand::rng());
-                SocketAddr::new(*address.ok_or(Error::Address)?, port)
+        let address = match &request.host {
+            Some(resolved) => {
+                let address = resolved.addresses.choose(&mut rand::rng());
+                SocketAddr::new(*address.ok_or(Error::InvalidAddress)?, port)
             }
-            None => self.address(&host, port).await?,
+            None => self.resolve(&host, port).await?,
         };
-        self.exchange(HttpPeer::new(address, is_tls, host), question)
-            .await
+        self.exchange(HttpPeer::new(address, is_tls, host), request).await
     }
 
-    async fn exchange(&self, mut peer: HttpPeer, question: &Question) -> Result<Answer, Error> {
-        peer.options.idle_timeout = Some(REUSE);
+    async fn exchange(&self, mut peer: HttpPeer, request: &Subrequest) -> Result<Subresponse, Error> {
+        peer.options.idle_timeout = Some(IDLE_TIMEOUT);
         let connector = self.connector.get_or_init(|| Connector::new(None));
         loop {
             let (mut session, is_reused) = connector.get_http_session(&peer).await.map_err(Error::Failed)?;
-            match exchange(&mut session, question).await.map_err(Error::Failed) {
-                Ok(Some(answer)) => {
-                    connector.release_http_session(session, &peer, Some(REUSE)).await;
-                    return Ok(answer);
+            match exchange(&mut session, request).await.map_err(Error::Failed) {
+                Ok(Some(response)) => {
+                    connector
+                        .release_http_session(session, &peer, Some(IDLE_TIMEOUT))
+                        .await;
+                    return Ok(response);
                 }
-                Ok(None) => return Err(Error::Large),
+                Ok(None) => return Err(Error::ResponseTooLarge),
                 // The server had closed the reused connection before the request arrived, so retry.
                 Err(_) if is_reused => {}
                 Err(error) => return Err(error),
@@ -127,37 +128,40 @@ impl Asker {
         }
     }
 
-    async fn address(&self, host: &str, port: u16) -> Result<SocketAddr, Error> {
+    async fn resolve(&self, host: &str, port: u16) -> Result<SocketAddr, Error> {
         if let Ok(address) = host.parse() {
             return Ok(SocketAddr::new(address, port));
         }
         let name = format!("{host}:{port}");
-        let known = self.names.lock().get(&name).copied();
-        if let Some((_, address)) = known.filter(|(since, _)| since.elapsed() < NAME) {
+        let cached = self.dns_cache.lock().get(&name).copied();
+        if let Some((_, address)) = cached.filter(|(since, _)| since.elapsed() < DNS_CACHE_TTL) {
             return Ok(address);
         }
         let found = tokio::net::lookup_host((host, port))
             .await
-            .map_err(Error::Unknown)?
+            .map_err(Error::Resolve)?
             .next();
-        let address = found.ok_or(Error::Address)?;
-        self.names.lock().insert(name, (Instant::now(), address));
+        let address = found.ok_or(Error::InvalidAddress)?;
+        self.dns_cache.lock().insert(name, (Instant::now(), address));
         Ok(address)
     }
 }
 
 /// Returns `None` if the response is too large.
-async fn exchange(session: &mut HttpSession, question: &Question) -> pingora_core::Result<Option<Answer>> {
-    let path = question.uri.path_and_query().map_or("/", |path| path.as_str());
-    let size = question.headers.len() + 2;
-    let mut request = RequestHeader::build(question.method.clone(), path.as_bytes(), Some(size))?;
-    for (header, value) in &question.headers {
+async fn exchange(
+    session: &mut HttpSession,
+    subrequest: &Subrequest,
+) -> pingora_core::Result<Option<Subresponse>> {
+    let path = subrequest.uri.path_and_query().map_or("/", |path| path.as_str());
+    let size = subrequest.headers.len() + 2;
+    let mut request = RequestHeader::build(subrequest.method.clone(), path.as_bytes(), Some(size))?;
+    for (header, value) in &subrequest.headers {
         request.append_header(header, value)?;
     }
     // A subrequest has no body, even if the client's request has one.
     request.remove_header(&CONTENT_LENGTH);
-    if !question.headers.contains_key(HOST) {
-        request.insert_header(HOST, question.uri.authority().map_or("", |name| name.as_str()))?;
+    if !subrequest.headers.contains_key(HOST) {
+        request.insert_header(HOST, subrequest.uri.authority().map_or("", |name| name.as_str()))?;
     }
     session.write_request_header(Box::new(request)).await?;
     session.finish_request_body().await?;
@@ -169,13 +173,13 @@ async fn exchange(session: &mut HttpSession, question: &Question) -> pingora_cor
         }
     };
     let mut body = BytesMut::new();
-    while let Some(part) = session.read_response_body().await? {
-        body.extend_from_slice(&part);
-        if body.len() > ENOUGH {
+    while let Some(chunk) = session.read_response_body().await? {
+        body.extend_from_slice(&chunk);
+        if body.len() > MAX_RESPONSE_SIZE {
             return Ok(None);
         }
     }
-    Ok(Some(Answer {
+    Ok(Some(Subresponse {
         status: head.status,
         headers: head.headers.clone(),
         body: body.freeze(),

@@ -21,11 +21,11 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, Sleep};
 
 use self::burst::Burst;
-use super::room::Place;
-use super::transit::Unsent;
-use crate::core::target::Line;
-use crate::core::target::frames::Frames;
-pub use link::{Link, Phase};
+use super::room::MemoryAccount;
+use super::transit::UnsentGuard;
+use crate::core::target::RequestLine;
+use crate::core::target::frames::FrameRewriter;
+pub use link::{ConnectionState, Phase};
 pub use socket::Socket;
 
 mod burst;
@@ -35,7 +35,7 @@ mod socket;
 mod write;
 
 /// The bytes to reserve for an HTTP/2 connection whose client stops reading. Bodies are charged to their requests instead.
-const STUCK_FRAMES: u64 = 128 * 1024;
+const STALLED_FRAME_BYTES: u64 = 128 * 1024;
 
 #[derive(Debug)]
 pub struct Connection {
@@ -43,26 +43,26 @@ pub struct Connection {
     socket: Option<Socket>,
     is_http2: bool,
     /// The frame rewriter, which is set once the connection is served as HTTP/2.
-    frames: Option<Frames>,
+    frames: Option<FrameRewriter>,
     burst: Burst,
     /// How far the first line of the current HTTP/1 request has been read.
-    line: Line,
-    link: Arc<Link>,
-    /// Gives each request access to the connection's [`Link`].
+    line: RequestLine,
+    link: Arc<ConnectionState>,
+    /// Gives each request access to the connection's [`ConnectionState`].
     digest: Arc<ProxyDigest>,
     tls: Option<Arc<SslDigest>>,
     /// Bytes from the client that pingora has not read yet.
-    ahead: Vec<u8>,
+    read_ahead: Vec<u8>,
     /// The number of bytes read so far of the current request head.
-    head: usize,
+    head_len: usize,
     /// The deadline for receiving the current request head.
     deadline: Instant,
     /// The write buffer. The bytes from offset `sent` on have not been written to the socket yet.
-    out: Vec<u8>,
+    write_buffer: Vec<u8>,
     sent: usize,
     stall: Stall,
     /// A guard that is held while writes to the socket would block.
-    blocked: Option<Unsent>,
+    blocked: Option<UnsentGuard>,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -70,29 +70,29 @@ pub struct Connection {
 #[derive(Debug, Default)]
 struct Stall {
     since: Option<Instant>,
-    before: Duration,
-    taken: usize,
+    accumulated: Duration,
+    bytes_written: usize,
 }
 
 impl Stall {
-    fn goes_on(&mut self, taken: usize) {
+    fn record_progress(&mut self, written: usize) {
         if let Some(since) = self.since.take() {
-            self.before += since.elapsed();
+            self.accumulated += since.elapsed();
         }
-        if !self.before.is_zero() {
-            self.taken += taken;
+        if !self.accumulated.is_zero() {
+            self.bytes_written += written;
         }
     }
 }
 
 impl Connection {
-    pub fn new(socket: Socket, link: Link) -> Connection {
+    pub fn new(socket: Socket, link: ConnectionState) -> Connection {
         let session = match &socket {
             Socket::Plain(_) => None,
             Socket::Tls(stream) => Some(stream.get_ref().1),
         };
         let link = Arc::new(link);
-        let deadline = Instant::now() + link.ticket.times().head;
+        let deadline = Instant::now() + link.permit.timeouts().head;
         Connection {
             is_http2: session.is_some_and(|session| session.alpn_protocol() == Some(b"h2")),
             tls: session
@@ -100,14 +100,14 @@ impl Connection {
             digest: Arc::new(link::digest(link.clone())),
             link,
             socket: Some(socket),
-            ahead: Vec::new(),
-            head: 0,
+            read_ahead: Vec::new(),
+            head_len: 0,
             deadline,
-            out: Vec::new(),
+            write_buffer: Vec::new(),
             sent: 0,
             frames: None,
             burst: Burst::default(),
-            line: Line::default(),
+            line: RequestLine::default(),
             stall: Stall::default(),
             blocked: None,
             timer: None,
@@ -117,40 +117,40 @@ impl Connection {
     /// Whether the client speaks HTTP/2. Without TLS, only its first bytes show this. Call it once, after [`Connection::is_asked`].
     pub fn is_http2(&mut self) -> bool {
         // No HTTP/1 method starts with these bytes (RFC 9113, 3.4).
-        self.is_http2 |= self.tls.is_none() && self.ahead.starts_with(b"PRI ");
+        self.is_http2 |= self.tls.is_none() && self.read_ahead.starts_with(b"PRI ");
         if self.is_http2 {
-            self.link.enter(Phase::Free);
-            self.link.transit.begin(Some(STUCK_FRAMES));
-            let first = std::mem::take(&mut self.ahead);
+            self.link.set_phase(Phase::Streaming);
+            self.link.tracker.begin_request(Some(STALLED_FRAME_BYTES));
+            let first = std::mem::take(&mut self.read_ahead);
             let heads = self
                 .frames
                 .get_or_insert_default()
-                .encode(&first, &mut self.ahead);
+                .encode(&first, &mut self.read_ahead);
             self.burst.add(heads);
         }
         self.is_http2
     }
 
-    pub fn place(&self) -> &Arc<Place> {
-        &self.link.ticket.place
+    pub fn account(&self) -> &Arc<MemoryAccount> {
+        &self.link.permit.account
     }
 
     /// Prepares the connection for the next request.
-    pub fn rest(&mut self) {
-        self.link.enter(Phase::Head);
-        self.head = 0;
-        self.line = Line::default();
-        self.place().touch();
-        self.deadline = Instant::now() + self.link.ticket.limits().idle();
-        self.out = Vec::new();
-        if self.ahead.is_empty() {
-            self.ahead = Vec::new();
+    pub fn reset(&mut self) {
+        self.link.set_phase(Phase::Head);
+        self.head_len = 0;
+        self.line = RequestLine::default();
+        self.account().touch();
+        self.deadline = Instant::now() + self.link.permit.limits().idle_timeout();
+        self.write_buffer = Vec::new();
+        if self.read_ahead.is_empty() {
+            self.read_ahead = Vec::new();
         }
     }
 
     /// Shortens the deadline for the next request. Used during shutdown.
-    pub fn hurry(&mut self) {
-        let last_call = self.link.ticket.times().last_call;
+    pub fn shorten_idle_timeout(&mut self) {
+        let last_call = self.link.permit.timeouts().idle_on_shutdown;
         self.deadline = self.deadline.min(Instant::now() + last_call);
     }
 
@@ -176,11 +176,11 @@ impl Drop for Connection {
         let Some(socket) = self.socket.take() else {
             return;
         };
-        if self.blocked.is_some() || self.place().is_lost() {
+        if self.blocked.is_some() || self.account().is_evicted() {
             // A reset frees the kernel's buffers at once. If this call fails, the kernel frees them after its own time limit.
             SockRef::from(socket.tcp()).set_linger(Some(Duration::ZERO)).ok();
-        } else if !self.ahead.is_empty()
-            || self.head > 0 && matches!(self.link.phase(), Phase::Head | Phase::Body)
+        } else if !self.read_ahead.is_empty()
+            || self.head_len > 0 && matches!(self.link.phase(), Phase::Head | Phase::Body)
         {
             socket::linger(socket, self.link.clone());
         }
@@ -217,7 +217,7 @@ impl GetProxyDigest for Connection {
     }
 }
 
-/// Returns no digest, because pingora would query the socket for addresses that [`Link`] already has.
+/// Returns no digest, because pingora would query the socket for addresses that [`ConnectionState`] already has.
 impl GetSocketDigest for Connection {
     fn get_socket_digest(&self) -> Option<Arc<SocketDigest>> {
         None

@@ -22,15 +22,15 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 
 /// The timeout for connecting to a task. It allows for SYN retransmissions after 1 s and 3 s.
-pub const CONNECT: Duration = Duration::from_secs(4);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The kernel's `TCP_ESTABLISHED` state: neither side has closed the connection.
 const ESTABLISHED: u8 = 1;
 
-/// Opens connections whose TCP counters [`Sent`] can read.
+/// Opens connections whose TCP counters [`SentRequest`] can read.
 #[derive(Debug)]
-pub struct Dialler {
+pub struct Dialer {
     /// A fixed size for the socket buffers, in bytes. If `None`, the kernel autotunes them.
-    pub buffer: Option<usize>,
+    pub buffer_size: Option<usize>,
 }
 
 /// A duplicate of the socket's file descriptor. It is needed because pingora closes its own before it reports an error.
@@ -39,14 +39,14 @@ struct Handle(OwnedFd);
 
 /// A request sent on a reused connection, with the TCP counters from just before it was sent.
 #[derive(Debug)]
-pub struct Sent {
+pub struct SentRequest {
     connection: Arc<ProxyDigest>,
-    before: Counters,
+    before: TcpCounters,
 }
 
 /// The kernel's TCP counters for a connection.
 #[derive(Clone, Copy, Debug)]
-struct Counters {
+struct TcpCounters {
     is_open: bool,
     /// The number of bytes that the peer has acknowledged.
     acknowledged: u64,
@@ -55,12 +55,12 @@ struct Counters {
 }
 
 #[async_trait]
-impl Connect for Dialler {
+impl Connect for Dialer {
     async fn connect(&self, address: &SocketAddr) -> Result<Stream> {
         let address = address
             .as_inet()
             .ok_or_else(|| Error::new(ErrorType::ConnectError))?;
-        let connected = tokio::time::timeout(CONNECT, TcpStream::connect(address)).await;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
         let socket = match connected {
             Ok(Ok(socket)) => socket,
             Ok(Err(error)) => {
@@ -74,7 +74,7 @@ impl Connect for Dialler {
             }
             Err(_) => return Err(Error::new(ErrorType::ConnectTimedout)),
         };
-        if let Some(size) = self.buffer {
+        if let Some(size) = self.buffer_size {
             let socket = SockRef::from(&socket);
             let fixed = socket
                 .set_recv_buffer_size(size)
@@ -94,33 +94,33 @@ impl Connect for Dialler {
     }
 }
 
-impl Sent {
-    /// Call this just before the request is sent. Returns `None` if [`Dialler`] did not open the connection.
-    pub fn new(digest: &Digest) -> Option<Sent> {
+impl SentRequest {
+    /// Call this just before the request is sent. Returns `None` if [`Dialer`] did not open the connection.
+    pub fn new(digest: &Digest) -> Option<SentRequest> {
         let connection = digest.proxy_digest.clone()?;
-        let before = Counters::of(&connection)?;
-        Some(Sent { connection, before })
+        let before = TcpCounters::read(&connection)?;
+        Some(SentRequest { connection, before })
     }
 
     /// Whether the connection was still open just before the request was sent.
-    pub fn had_a_chance(&self) -> bool {
+    pub fn was_open(&self) -> bool {
         self.before.is_open
     }
 
     /// Whether the task closed the connection before any byte of the request arrived.
-    pub fn is_unseen(&self) -> bool {
-        let now = Counters::of(&self.connection);
+    pub fn is_undelivered(&self) -> bool {
+        let now = TcpCounters::read(&self.connection);
         now.is_some_and(|now| {
             now.acknowledged == self.before.acknowledged && now.received == self.before.received + 1
         })
     }
 }
 
-impl Counters {
-    fn of(connection: &ProxyDigest) -> Option<Counters> {
+impl TcpCounters {
+    fn read(connection: &ProxyDigest) -> Option<TcpCounters> {
         let handle: &Handle = connection.user_data.as_ref()?.downcast_ref()?;
         let info = get_tcp_info(handle.0.as_raw_fd()).ok()?;
-        Some(Counters {
+        Some(TcpCounters {
             is_open: info.tcpi_state == ESTABLISHED,
             acknowledged: info.tcpi_bytes_acked,
             received: info.tcpi_bytes_received,
@@ -139,7 +139,7 @@ mod tests {
     async fn used() -> (Stream, Digest, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = SocketAddr::Inet(listener.local_addr().unwrap());
-        let mut ours = Dialler { buffer: None }.connect(&address).await.unwrap();
+        let mut ours = Dialer { buffer_size: None }.connect(&address).await.unwrap();
         let (mut theirs, _) = listener.accept().await.unwrap();
         send(&mut ours, b"first").await;
         theirs.read_exact(&mut [0; 5]).await.unwrap();
@@ -166,24 +166,24 @@ mod tests {
     async fn a_task_that_closed_before_has_not_seen_the_request() {
         let (mut ours, digest, theirs) = used().await;
         // For the kernel, it makes no difference whether the request and the close cross on the wire.
-        let sent = Sent::new(&digest).unwrap();
+        let sent = SentRequest::new(&digest).unwrap();
         drop(theirs);
         send(&mut ours, b"second").await;
         end(ours).await;
-        assert!(sent.had_a_chance() && sent.is_unseen());
+        assert!(sent.was_open() && sent.is_undelivered());
     }
 
     #[tokio::test]
     async fn a_task_that_read_a_part_may_have_seen_it_all() {
         for size in [0, 3, 6] {
             let (mut ours, digest, mut theirs) = used().await;
-            let sent = Sent::new(&digest).unwrap();
+            let sent = SentRequest::new(&digest).unwrap();
             send(&mut ours, b"second").await;
             theirs.readable().await.unwrap();
             theirs.read_exact(&mut vec![0; size]).await.unwrap();
             drop(theirs);
             end(ours).await;
-            assert!(!sent.is_unseen(), "{size} bytes");
+            assert!(!sent.is_undelivered(), "{size} bytes");
         }
     }
 
@@ -191,6 +191,6 @@ mod tests {
     async fn a_closed_connection_is_known_without_reading() {
         let (_ours, digest, theirs) = used().await;
         drop(theirs);
-        assert!(!Sent::new(&digest).unwrap().had_a_chance());
+        assert!(!SentRequest::new(&digest).unwrap().was_open());
     }
 }

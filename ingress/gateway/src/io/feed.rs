@@ -1,7 +1,7 @@
 //! The connection to the node's agent. The agent sends routes, tasks and certificates, and receives the gateway's counters.
 //!
 //! Whenever something changes, the agent sends a four-byte length (big-endian) and then a [`Feed`] as JSON. The gateway applies the
-//! feed and confirms it with a [`Word`] message. Between feeds, the gateway sends its counters in further `Word` messages. While the
+//! feed and confirms it with a [`GatewayMessage`] message. Between feeds, the gateway sends its counters in further `GatewayMessage` messages. While the
 //! agent is down, the gateway keeps the last feed.
 
 use std::convert::Infallible;
@@ -18,35 +18,35 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tracing::{info, warn};
 
 use super::state::{Gateway, State};
-use crate::feed::{Counted, Feed, Word};
+use crate::feed::{Feed, GatewayMessage, RouterCounts};
 
 /// The maximum size of a feed, in bytes. A larger length indicates a bug in the agent.
-const LARGEST: u32 = 256 << 20;
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const MAX_FEED_SIZE: u32 = 256 << 20;
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// The time between two reports of the counters.
-const REPORT: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the agent's socket {path} cannot be reached")]
     Connect { path: PathBuf, source: io::Error },
     #[error("the connection to the agent ended")]
-    Ended(#[source] io::Error),
+    Disconnected(#[source] io::Error),
     #[error("the agent announced {0} bytes, which cannot be right")]
     Length(u32),
     #[error("what the agent sent cannot be read")]
-    Content(#[from] serde_json::Error),
+    Decode(#[from] serde_json::Error),
 }
 
 /// A request to report the counters immediately. The channel fires once the report has been sent to the agent.
-pub type Ask = oneshot::Sender<()>;
+pub type FlushRequest = oneshot::Sender<()>;
 
 /// The counters that have not been reported to the agent yet, and the requests to flush them.
-struct Counters {
-    left: Vec<Counted>,
-    asks: mpsc::Receiver<Ask>,
-    asked: Option<Ask>,
+struct ReportQueue {
+    unreported: Vec<RouterCounts>,
+    flush_requests: mpsc::Receiver<FlushRequest>,
+    pending_flush: Option<FlushRequest>,
 }
 
 /// Applies the agent's feeds forever, and reconnects after errors. `is_ready` becomes true with the first feed.
@@ -54,32 +54,32 @@ pub async fn follow(
     path: PathBuf,
     gateway: Arc<Gateway>,
     is_ready: watch::Sender<bool>,
-    asks: mpsc::Receiver<Ask>,
+    flush_requests: mpsc::Receiver<FlushRequest>,
 ) {
-    let mut counters = Counters {
-        left: Vec::new(),
-        asks,
-        asked: None,
+    let mut counters = ReportQueue {
+        unreported: Vec::new(),
+        flush_requests,
+        pending_flush: None,
     };
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = INITIAL_BACKOFF;
     loop {
         let start = gateway.state.load_full();
-        let Err(error) = speak(&path, &gateway, &is_ready, &mut counters).await;
+        let Err(error) = run_session(&path, &gateway, &is_ready, &mut counters).await;
         if !Arc::ptr_eq(&start, &gateway.state.load()) {
-            pause = FIRST_PAUSE;
+            backoff = INITIAL_BACKOFF;
         }
         warn!("{}", chain(&error));
         // The backoff needs no jitter, because each gateway has its own agent.
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }
 
-async fn speak(
+async fn run_session(
     path: &Path,
     gateway: &Gateway,
     is_ready: &watch::Sender<bool>,
-    counters: &mut Counters,
+    counters: &mut ReportQueue,
 ) -> Result<Infallible, Error> {
     let connected = UnixStream::connect(path).await;
     let stream = connected.map_err(|source| Error::Connect {
@@ -102,27 +102,30 @@ async fn receive(
     is_ready: &watch::Sender<bool>,
 ) -> Result<Infallible, Error> {
     loop {
-        let length = reader.read_u32().await.map_err(Error::Ended)?;
-        if length > LARGEST {
+        let length = reader.read_u32().await.map_err(Error::Disconnected)?;
+        if length > MAX_FEED_SIZE {
             return Err(Error::Length(length));
         }
         let mut message = vec![0; length as usize];
-        reader.read_exact(&mut message).await.map_err(Error::Ended)?;
+        reader
+            .read_exact(&mut message)
+            .await
+            .map_err(Error::Disconnected)?;
         let feed: Feed = serde_json::from_slice(&message)?;
         drop(message);
-        let former = gateway.state.load_full();
-        let (state, problems) = State::new(&feed, &former);
+        let previous = gateway.state.load_full();
+        let (state, problems) = State::new(&feed, &previous);
         gateway.state.store(Arc::new(state));
         is_ready.send_replace(true);
         for problem in &problems {
             warn!("{problem}");
         }
-        let word = Word {
+        let confirmation = GatewayMessage {
             applied: true,
             problems,
-            ..Word::default()
+            ..GatewayMessage::default()
         };
-        say(writer, &word).await?;
+        send_message(writer, &confirmation).await?;
     }
 }
 
@@ -130,32 +133,34 @@ async fn receive(
 async fn report(
     writer: &Mutex<OwnedWriteHalf>,
     gateway: &Gateway,
-    counters: &mut Counters,
+    counters: &mut ReportQueue,
 ) -> Result<Infallible, Error> {
     loop {
-        counters.left.extend(gateway.state.load().table.meters.take());
-        if !counters.left.is_empty() {
-            let counted = counters.left.clone();
-            let word = Word {
+        counters
+            .unreported
+            .extend(gateway.state.load().table.meters.take());
+        if !counters.unreported.is_empty() {
+            let counted = counters.unreported.clone();
+            let message = GatewayMessage {
                 counted,
-                ..Word::default()
+                ..GatewayMessage::default()
             };
-            say(writer, &word).await?;
-            counters.left.clear();
+            send_message(writer, &message).await?;
+            counters.unreported.clear();
         }
-        if let Some(asked) = counters.asked.take() {
+        if let Some(flush) = counters.pending_flush.take() {
             // The requester may have stopped waiting.
-            asked.send(()).ok();
+            flush.send(()).ok();
         }
         tokio::select! {
-            () = tokio::time::sleep(REPORT) => {}
-            Some(asked) = counters.asks.recv() => counters.asked = Some(asked),
+            () = tokio::time::sleep(REPORT_INTERVAL) => {}
+            Some(flush) = counters.flush_requests.recv() => counters.pending_flush = Some(flush),
         }
     }
 }
 
-async fn say(writer: &Mutex<OwnedWriteHalf>, word: &Word) -> Result<(), Error> {
-    json_lines::write(&mut *writer.lock().await, word)
+async fn send_message(writer: &Mutex<OwnedWriteHalf>, message: &GatewayMessage) -> Result<(), Error> {
+    json_lines::write(&mut *writer.lock().await, message)
         .await
-        .map_err(Error::Ended)
+        .map_err(Error::Disconnected)
 }

@@ -16,10 +16,10 @@ use rustix::net::{
 };
 
 /// The maximum number of file descriptors that the kernel allows in one message.
-pub const MOST: usize = 253;
+pub const MAX_FDS: usize = 253;
 pub const READY: u8 = b'r';
 
-const SPACE: usize = rustix::cmsg_space!(ScmRights(MOST));
+const CMSG_SPACE: usize = rustix::cmsg_space!(ScmRights(MAX_FDS));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
@@ -40,48 +40,53 @@ pub enum Error {
     #[error("standard input has no sockets: a worker is started by the gateway's supervisor, not by hand")]
     Receive(#[source] io::Error),
     #[error("the supervisor sent something other than sockets")]
-    Content,
+    InvalidMessage,
 }
 
 /// Sends the sockets to a worker.
-pub fn send(line: &UnixStream, listeners: &[Listener]) -> Result<(), Error> {
+pub fn send(channel: &UnixStream, listeners: &[Listener]) -> Result<(), Error> {
     let letters = listeners.iter().map(|listener| match listener.protocol {
         Protocol::Http => b'h',
         Protocol::Https => b's',
     });
     let letters: Vec<u8> = letters.collect();
     let sockets: Vec<BorrowedFd<'_>> = listeners.iter().map(|listener| listener.socket.as_fd()).collect();
-    let mut space = [MaybeUninit::uninit(); SPACE];
-    let mut beside = SendAncillaryBuffer::new(&mut space);
-    if !beside.push(SendAncillaryMessage::ScmRights(&sockets)) {
-        return Err(Error::Content);
+    let mut space = [MaybeUninit::uninit(); CMSG_SPACE];
+    let mut ancillary = SendAncillaryBuffer::new(&mut space);
+    if !ancillary.push(SendAncillaryMessage::ScmRights(&sockets)) {
+        return Err(Error::InvalidMessage);
     }
-    let sent = sendmsg(line, &[IoSlice::new(&letters)], &mut beside, SendFlags::NOSIGNAL);
+    let sent = sendmsg(
+        channel,
+        &[IoSlice::new(&letters)],
+        &mut ancillary,
+        SendFlags::NOSIGNAL,
+    );
     sent.map(drop).map_err(|error| Error::Send(error.into()))
 }
 
 /// Receives the sockets from the supervisor. Also returns the control socket, on which the worker sends [`READY`].
 pub fn receive() -> Result<(Vec<Listener>, UnixStream), Error> {
     let failed = |error: io::Error| Error::Receive(error);
-    let line = io::stdin().as_fd().try_clone_to_owned().map_err(failed)?;
-    let mut letters = [0; MOST];
-    let mut space = [MaybeUninit::uninit(); SPACE];
-    let mut beside = RecvAncillaryBuffer::new(&mut space);
+    let channel = io::stdin().as_fd().try_clone_to_owned().map_err(failed)?;
+    let mut letters = [0; MAX_FDS];
+    let mut space = [MaybeUninit::uninit(); CMSG_SPACE];
+    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
     let message = recvmsg(
-        &line,
+        &channel,
         &mut [IoSliceMut::new(&mut letters)],
-        &mut beside,
+        &mut ancillary,
         RecvFlags::CMSG_CLOEXEC,
     );
     let message = message.map_err(|error| failed(error.into()))?;
     let mut sockets: Vec<OwnedFd> = Vec::new();
-    for message in beside.drain() {
+    for message in ancillary.drain() {
         if let RecvAncillaryMessage::ScmRights(more) = message {
             sockets.extend(more);
         }
     }
     if sockets.is_empty() || sockets.len() != message.bytes {
-        return Err(Error::Content);
+        return Err(Error::InvalidMessage);
     }
     let listeners = letters.iter().zip(sockets).map(|(letter, socket)| {
         let protocol = if *letter == b's' {
@@ -94,7 +99,7 @@ pub fn receive() -> Result<(Vec<Listener>, UnixStream), Error> {
             socket: socket.into(),
         }
     });
-    Ok((listeners.collect(), line.into()))
+    Ok((listeners.collect(), channel.into()))
 }
 
 #[cfg(test)]
@@ -109,8 +114,8 @@ mod tests {
             protocol: Protocol::Http,
             socket: TcpListener::bind("127.0.0.1:0").unwrap(),
         };
-        let listeners: Vec<_> = std::iter::repeat_with(listener).take(MOST + 1).collect();
+        let listeners: Vec<_> = std::iter::repeat_with(listener).take(MAX_FDS + 1).collect();
         assert!(send(&line, &listeners).is_err());
-        send(&line, &listeners[..MOST]).unwrap();
+        send(&line, &listeners[..MAX_FDS]).unwrap();
     }
 }

@@ -14,24 +14,24 @@ static THREADS: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get));
 
 /// Limits the handshakes of one client. The number that are runnable at a time is at most the gateway's thread count.
-pub struct Handshakes(Semaphore);
+pub struct HandshakeLimiter(Semaphore);
 
-impl Default for Handshakes {
-    fn default() -> Handshakes {
-        Handshakes(Semaphore::new(*THREADS))
+impl Default for HandshakeLimiter {
+    fn default() -> HandshakeLimiter {
+        HandshakeLimiter(Semaphore::new(*THREADS))
     }
 }
 
-impl Handshakes {
+impl HandshakeLimiter {
     /// Runs a handshake, acquiring a permit for each poll. A handshake holds no permit while it waits for its client, so slow clients behind one address do not delay each other.
     pub async fn run<F: Future>(&self, handshake: F) -> F::Output {
         let mut handshake = pin!(handshake);
         loop {
-            let turn = self.0.acquire().await;
+            let permit = self.0.acquire().await;
             // Let other clients run first. Without this yield, the permit would be released before anyone had to wait for it.
             yield_now().await;
             let step = poll_fn(|context| Poll::Ready(handshake.as_mut().poll(context))).await;
-            drop(turn);
+            drop(permit);
             match step {
                 Poll::Ready(outcome) => return outcome,
                 Poll::Pending => until_woken().await,
@@ -65,7 +65,7 @@ mod tests {
 
     /// Begins 1,000 handshakes of one client, whose costly step comes after a round trip.
     fn flood(computed: &Arc<AtomicUsize>) -> JoinSet<usize> {
-        let greedy = Arc::new(Handshakes(Semaphore::new(2)));
+        let greedy = Arc::new(HandshakeLimiter(Semaphore::new(2)));
         let begin = |_| {
             let (greedy, computed) = (greedy.clone(), computed.clone());
             async move { greedy.run(handshake(&computed)).await }
@@ -87,7 +87,7 @@ mod tests {
         tokio::time::advance(ROUND_TRIP).await;
         let newcomer = tokio::spawn(async move {
             let compute = async { computed.load(Ordering::Relaxed) };
-            Handshakes::default().run(compute).await
+            HandshakeLimiter::default().run(compute).await
         });
         let before = newcomer.await.unwrap();
         assert!(before < 100, "{before} handshakes came first");

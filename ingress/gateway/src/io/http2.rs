@@ -13,30 +13,30 @@ use pingora_core::protocols::http::v2::server::H2Options;
 use pingora_core::server::ShutdownWatch;
 use pingora_proxy::HttpProxy;
 
-use super::connection::Link;
-use super::limits::REQUEST;
+use super::connection::ConnectionState;
+use super::limits::REQUEST_MEMORY;
 use super::proxy::Proxy;
-use super::transit::Transit;
+use super::transit::BodyTracker;
 use super::upload::Upload;
 use crate::core::framing;
 
 /// The connection-level receive window: how many body bytes a client may send in total before the tasks read them.
-pub const WINDOW_OF_CONNECTION: u32 = 2 << 20;
+pub const CONNECTION_WINDOW_SIZE: u32 = 2 << 20;
 /// A body of up to this size fits into the memory that is reserved for every request.
-const SMALL: u64 = 64 * 1024;
+const SMALL_BODY_SIZE: u64 = 64 * 1024;
 
 /// Wraps the proxy for HTTP/2, and adds memory accounting and the upload timeout.
-pub struct Watched {
+pub struct Http2Proxy {
     pub proxy: Arc<HttpProxy<Proxy>>,
-    pub patience: Duration,
+    pub stall_timeout: Duration,
 }
 
-impl Watched {
-    async fn serve(&self, mut session: ServerSession, link: &Link, shutdown: &ShutdownWatch) {
+impl Http2Proxy {
+    async fn serve(&self, mut session: ServerSession, link: &ConnectionState, shutdown: &ShutdownWatch) {
         let has_body = !session.is_body_done();
         let headers = &session.req_header().headers;
-        let is_large = has_body && framing::size(headers).is_none_or(|size| size > SMALL);
-        let _window = is_large.then(|| link.window(WINDOW_OF_CONNECTION.into()));
+        let is_large = has_body && framing::content_length(headers).is_none_or(|size| size > SMALL_BODY_SIZE);
+        let _window = is_large.then(|| link.reserve_window(CONNECTION_WINDOW_SIZE.into()));
         // gRPC requests are exempt from the timeout, because a streaming client may be idle for a long time.
         let is_grpc = headers
             .get(CONTENT_TYPE)
@@ -50,29 +50,29 @@ impl Watched {
         tokio::select! {
             _ = self.proxy.process_new_http(session, shutdown) => {}
             // Dropping the request future notifies both the client and the task.
-            () = upload.stalls(self.patience) => {}
+            () = upload.stalled(self.stall_timeout) => {}
         }
     }
 }
 
 #[async_trait]
-impl HttpServerApp for Watched {
+impl HttpServerApp for Http2Proxy {
     async fn process_new_http(
         self: &Arc<Self>,
         mut session: ServerSession,
         shutdown: &ShutdownWatch,
     ) -> Option<ReusedHttpStream> {
-        let link = Link::of(session.digest())?.clone();
-        let transit = Transit::new(link.ticket.place.request());
-        let _load = transit.place.load(REQUEST);
-        session.req_header_mut().extensions_mut().insert(transit.clone());
-        transit.carry(pin!(self.serve(session, &link, shutdown))).await;
+        let link = ConnectionState::from_digest(session.digest())?.clone();
+        let tracker = BodyTracker::new(link.permit.account.open_request_account());
+        let _reservation = tracker.account.reserve(REQUEST_MEMORY);
+        session.req_header_mut().extensions_mut().insert(tracker.clone());
+        tracker.run(pin!(self.serve(session, &link, shutdown))).await;
         // The end of the response may still be in the connection's send queue. Only closing the connection is sure to free that memory.
-        if !transit.is_sent() {
+        if !tracker.is_sent() {
             tokio::select! {
                 biased;
-                () = transit.sent() => {}
-                () = async { transit.place.lost().await; tokio::task::yield_now().await } => link.ticket.place.evict(),
+                () = tracker.sent() => {}
+                () = async { tracker.account.evicted().await; tokio::task::yield_now().await } => link.permit.account.evict(),
             }
         }
         None

@@ -13,36 +13,36 @@ use parking_lot::Mutex;
 use skep_common::limiter::Source;
 use tokio::sync::{Notify, Semaphore};
 
-use super::handshakes::Handshakes;
-use super::room::{Load, Place, Room};
+use super::handshakes::HandshakeLimiter;
+use super::room::{MemoryAccount, MemoryBudget, Reservation};
 
-/// The minimum number of bytes that a client must read within [`Times::stall`].
-pub const LEAST_TAKEN: usize = 16 * 1024;
+/// The minimum number of bytes that a client must read within [`Timeouts::stall`].
+pub const MIN_READ_PROGRESS: usize = 16 * 1024;
 /// The maximum size of a request head, in bytes.
-pub const HEAD_SIZE: usize = 64 * 1024;
+pub const MAX_HEAD_SIZE: usize = 64 * 1024;
 /// The maximum number of headers in an HTTP/2 request. It equals pingora's limit for HTTP/1. All cookies count as one header.
-pub const HEADERS: usize = 256;
+pub const MAX_HEADERS: usize = 256;
 /// The maximum number of concurrent requests on an HTTP/2 connection.
-pub const STREAMS: u32 = 100;
-/// How many requests an HTTP/2 connection may cancel in a burst before it is closed (rapid reset, CVE-2023-44487). The allowance refills by one every [`CANCELLED_EVERY`]. A browser cancels hundreds of requests when its user scrolls through photos or a map.
-pub const CANCELLED: u32 = 1000;
-pub const CANCELLED_EVERY: Duration = Duration::from_millis(20);
+pub const MAX_CONCURRENT_STREAMS: u32 = 100;
+/// How many requests an HTTP/2 connection may cancel in a burst before it is closed (rapid reset, CVE-2023-44487). The allowance refills by one every [`CANCEL_REFILL_INTERVAL`]. A browser cancels hundreds of requests when its user scrolls through photos or a map.
+pub const MAX_CANCEL_BURST: u32 = 1000;
+pub const CANCEL_REFILL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The bytes reserved per connection, for its TLS state and the kernel's unsent data. The file descriptor limit is converted to bytes at the same rate.
-pub const CONNECTION: u64 = 64 * 1024;
+pub const CONNECTION_MEMORY: u64 = 64 * 1024;
 /// The bytes reserved per open request. They cover its head, pingora's buffers, and the connection to the task with its two file descriptors. A stalled body needs more; see [`super::transit`].
-pub const REQUEST: u64 = 256 * 1024;
+pub const REQUEST_MEMORY: u64 = 256 * 1024;
 /// The smallest memory budget with which a web page can still load.
-const LEAST_ROOM: u64 = 16 << 20;
+const MIN_MEMORY_BUDGET: u64 = 16 << 20;
 /// The number of file descriptors set aside for other uses, such as files and idle connections to tasks.
-const RESERVED_FILES: u64 = 512;
+const RESERVED_FDS: u64 = 512;
 /// How many HTTP/2 connections at a time may have a burst of requests parsed.
-const BURSTS: usize = 4;
+const MAX_CONCURRENT_BURSTS: usize = 4;
 const SHARDS: usize = 64;
 
 /// The timeouts for clients.
 #[derive(Clone, Copy, Debug)]
-pub struct Times {
+pub struct Timeouts {
     /// The timeout for the TLS handshake.
     pub handshake: Duration,
     /// The total time allowed for a request head, counted from its first byte. For the first request, it counts from the start of the connection.
@@ -50,34 +50,34 @@ pub struct Times {
     /// The maximum idle time between two requests on a connection.
     pub idle: Duration,
     /// The idle timeout while more than half of the memory budget is in use.
-    pub idle_in_crowd: Duration,
+    pub idle_under_pressure: Duration,
     /// The idle timeout while the gateway shuts down.
-    pub last_call: Duration,
+    pub idle_on_shutdown: Duration,
     /// How long a client may make no progress in reading a response or sending a request body.
     pub stall: Duration,
 }
 
-impl Default for Times {
-    fn default() -> Times {
-        Times {
+impl Default for Timeouts {
+    fn default() -> Timeouts {
+        Timeouts {
             handshake: Duration::from_secs(10),
             head: Duration::from_secs(10),
             idle: Duration::from_secs(60),
-            idle_in_crowd: Duration::from_secs(5),
-            last_call: Duration::from_secs(3),
+            idle_under_pressure: Duration::from_secs(5),
+            idle_on_shutdown: Duration::from_secs(3),
             stall: Duration::from_secs(60),
         }
     }
 }
 
 pub struct Limits {
-    pub times: Times,
-    pub room: Arc<Room>,
+    pub timeouts: Timeouts,
+    pub budget: Arc<MemoryBudget>,
     /// Whether the container has a memory limit. Socket buffers count against that limit, so they are then kept small.
-    pub is_confined: bool,
+    pub has_memory_limit: bool,
     /// The permits for parsing HTTP/2 bursts; see `connection/burst.rs`.
     pub bursts: Arc<Semaphore>,
-    max_of_client: u32,
+    max_per_client: u32,
     open: AtomicUsize,
     /// Notifies waiters when `open` drops to 0.
     empty: Notify,
@@ -91,33 +91,35 @@ struct Client {
     /// The number of open connections. It is changed only while the client's shard is locked.
     connections: AtomicU32,
     requests: AtomicU32,
-    handshakes: Handshakes,
+    handshakes: HandshakeLimiter,
 }
 
 /// Counts a connection against the limits until it is dropped.
-pub struct Ticket {
+pub struct ConnectionPermit {
     limits: Arc<Limits>,
     key: Source,
     client: Arc<Client>,
     is_trusted: bool,
-    pub place: Arc<Place>,
-    _load: Load,
+    pub account: Arc<MemoryAccount>,
+    _reservation: Reservation,
 }
 
 /// Counts an HTTP/2 request against its client's limit until it is dropped.
-pub struct Turn(Arc<Client>);
+pub struct RequestPermit(Arc<Client>);
 
 impl Limits {
     /// `memory` is the container's memory limit, in bytes. The budget for clients is three quarters of it, or of the host's memory.
-    pub fn new(memory: Option<u64>, max_of_client: u32, times: Times) -> Limits {
-        let by_memory = memory.unwrap_or(u64::MAX).min(memory_of_machine()) / 4 * 3;
-        let by_files = files().saturating_sub(RESERVED_FILES).saturating_mul(CONNECTION);
+    pub fn new(memory: Option<u64>, max_per_client: u32, timeouts: Timeouts) -> Limits {
+        let by_memory = memory.unwrap_or(u64::MAX).min(host_memory()) / 4 * 3;
+        let by_files = raise_fd_limit()
+            .saturating_sub(RESERVED_FDS)
+            .saturating_mul(CONNECTION_MEMORY);
         Limits {
-            times,
-            room: Room::new(by_memory.min(by_files).max(LEAST_ROOM)),
-            is_confined: memory.is_some(),
-            bursts: Arc::new(Semaphore::new(BURSTS)),
-            max_of_client,
+            timeouts,
+            budget: MemoryBudget::new(by_memory.min(by_files).max(MIN_MEMORY_BUDGET)),
+            has_memory_limit: memory.is_some(),
+            bursts: Arc::new(Semaphore::new(MAX_CONCURRENT_BURSTS)),
+            max_per_client,
             open: AtomicUsize::new(0),
             empty: Notify::new(),
             clients: std::array::from_fn(|_| Mutex::default()),
@@ -126,47 +128,47 @@ impl Limits {
     }
 
     /// Admits a connection, or returns `None` if the client has too many. Trusted proxies have no such limit, because many clients share each proxy's address.
-    pub fn admit(self: &Arc<Self>, peer: IpAddr, is_trusted: bool) -> Option<Ticket> {
+    pub fn admit(self: &Arc<Self>, peer: IpAddr, is_trusted: bool) -> Option<ConnectionPermit> {
         let key = Source::from(peer);
         let client = {
             let mut clients = self.shard(key).lock();
             let client = clients.entry(key).or_default();
-            if !is_trusted && client.connections.load(Ordering::Relaxed) >= self.max_of_client {
+            if !is_trusted && client.connections.load(Ordering::Relaxed) >= self.max_per_client {
                 return None;
             }
             client.connections.fetch_add(1, Ordering::Relaxed);
             client.clone()
         };
         self.open.fetch_add(1, Ordering::Relaxed);
-        let place = self.room.place(key);
-        Some(Ticket {
+        let account = self.budget.open_account(key);
+        Some(ConnectionPermit {
             limits: self.clone(),
             key,
             client,
             is_trusted,
-            _load: place.load(CONNECTION),
-            place,
+            _reservation: account.reserve(CONNECTION_MEMORY),
+            account,
         })
     }
 
     /// Returns the current idle timeout, which depends on memory pressure.
-    pub fn idle(&self) -> Duration {
-        if self.room.used() > self.room.size / 2 {
-            self.times.idle_in_crowd
+    pub fn idle_timeout(&self) -> Duration {
+        if self.budget.used() > self.budget.size / 2 {
+            self.timeouts.idle_under_pressure
         } else {
-            self.times.idle
+            self.timeouts.idle
         }
     }
 
-    pub fn open(&self) -> usize {
+    pub fn open_connections(&self) -> usize {
         self.open.load(Ordering::Relaxed)
     }
 
     /// Waits until no connection is left.
-    pub async fn ended(&self) {
+    pub async fn wait_until_empty(&self) {
         loop {
             let empty = self.empty.notified();
-            if self.open() == 0 {
+            if self.open_connections() == 0 {
                 return;
             }
             empty.await;
@@ -179,13 +181,13 @@ impl Limits {
     }
 }
 
-impl Ticket {
+impl ConnectionPermit {
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
 
-    pub fn times(&self) -> &Times {
-        &self.limits.times
+    pub fn timeouts(&self) -> &Timeouts {
+        &self.limits.timeouts
     }
 
     /// Runs a TLS handshake within the client's share of CPU time. Trusted proxies have no such limit.
@@ -197,14 +199,14 @@ impl Ticket {
     }
 
     /// Admits an HTTP/2 request, or returns `None` if this client has too many open.
-    pub fn turn(&self) -> Option<Turn> {
-        let turn = Turn(self.client.clone());
-        let others = turn.0.requests.fetch_add(1, Ordering::Relaxed);
-        (self.is_trusted || others < self.limits.max_of_client.max(STREAMS)).then_some(turn)
+    pub fn admit_request(&self) -> Option<RequestPermit> {
+        let permit = RequestPermit(self.client.clone());
+        let others = permit.0.requests.fetch_add(1, Ordering::Relaxed);
+        (self.is_trusted || others < self.limits.max_per_client.max(MAX_CONCURRENT_STREAMS)).then_some(permit)
     }
 }
 
-impl Drop for Ticket {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         {
             let shard = self.limits.shard(self.key);
@@ -219,7 +221,7 @@ impl Drop for Ticket {
     }
 }
 
-impl Drop for Turn {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
         self.0.requests.fetch_sub(1, Ordering::Relaxed);
     }
@@ -236,10 +238,10 @@ pub fn memory_limit() -> Option<u64> {
     files
         .into_iter()
         .find_map(limit)
-        .filter(|limit| *limit < memory_of_machine())
+        .filter(|limit| *limit < host_memory())
 }
 
-fn memory_of_machine() -> u64 {
+fn host_memory() -> u64 {
     let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let total = machine.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = total.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
@@ -247,7 +249,7 @@ fn memory_of_machine() -> u64 {
 }
 
 /// Raises the soft limit on file descriptors to the hard limit, and returns the resulting limit.
-fn files() -> u64 {
+fn raise_fd_limit() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, hard)| {
         match setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
             Ok(()) => hard,
@@ -261,7 +263,7 @@ mod tests {
     use super::*;
 
     fn limits(of_client: u32) -> Arc<Limits> {
-        Arc::new(Limits::new(None, of_client, Times::default()))
+        Arc::new(Limits::new(None, of_client, Timeouts::default()))
     }
 
     #[test]
@@ -293,21 +295,23 @@ mod tests {
         let limits = limits(1);
         let ticket = limits.admit(IpAddr::from([192, 0, 2, 1]), false);
         assert!(limits.admit(IpAddr::from([192, 0, 2, 1]), false).is_none());
-        assert_eq!(limits.open(), 1);
+        assert_eq!(limits.open_connections(), 1);
         drop(ticket);
-        assert_eq!((limits.open(), limits.room.used()), (0, 0));
+        assert_eq!((limits.open_connections(), limits.budget.used()), (0, 0));
         assert!(limits.clients.iter().all(|shard| shard.lock().is_empty()));
     }
 
     #[test]
     fn requests_end_with_their_turn() {
-        let limits = limits(STREAMS);
+        let limits = limits(MAX_CONCURRENT_STREAMS);
         let ticket = limits.admit(IpAddr::from([192, 0, 2, 1]), false).unwrap();
-        let turns: Vec<_> = (0..STREAMS).map(|_| ticket.turn().unwrap()).collect();
-        assert!(ticket.turn().is_none());
+        let turns: Vec<_> = (0..MAX_CONCURRENT_STREAMS)
+            .map(|_| ticket.admit_request().unwrap())
+            .collect();
+        assert!(ticket.admit_request().is_none());
         let proxy = limits.admit(IpAddr::from([192, 0, 2, 1]), true).unwrap();
-        assert!(proxy.turn().is_some(), "a trusted proxy may have more");
+        assert!(proxy.admit_request().is_some(), "a trusted proxy may have more");
         drop(turns);
-        assert!(ticket.turn().is_some());
+        assert!(ticket.admit_request().is_some());
     }
 }

@@ -13,13 +13,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 /// How long a check may wait behind other checks of the same client.
-const PATIENCE: Duration = Duration::from_secs(10);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a wrong password is remembered.
-const MEMORY: Duration = Duration::from_secs(60);
+const FAILURE_TTL: Duration = Duration::from_secs(60);
 /// The maximum number of tracked clients. When it is reached, the older half is evicted, except for clients with a check in the queue.
-const CLIENTS: usize = 16 * 1024;
+const MAX_CLIENTS: usize = 16 * 1024;
 
-pub struct Passwords {
+pub struct PasswordQueue {
     cores: Arc<Semaphore>,
     /// A client that recently sent a wrong password needs a permit of this semaphore before it waits for a core.
     guessing: Arc<Semaphore>,
@@ -27,26 +27,26 @@ pub struct Passwords {
 }
 
 struct Client {
-    turn: Arc<Semaphore>,
-    seen: Instant,
-    wrong: Option<Instant>,
+    queue: Arc<Semaphore>,
+    last_seen: Instant,
+    last_failure: Option<Instant>,
 }
 
 /// Shows that a check has reached the front of its client's queue.
-pub struct First {
+pub struct ClientPermit {
     client: Source,
     permit: OwnedSemaphorePermit,
 }
 
 /// Allows one password check until it is dropped.
-pub struct Check {
+pub struct CheckPermit {
     client: Source,
     _permits: [Option<OwnedSemaphorePermit>; 3],
 }
 
-impl Passwords {
-    pub fn new(cores: usize) -> Passwords {
-        Passwords {
+impl PasswordQueue {
+    pub fn new(cores: usize) -> PasswordQueue {
+        PasswordQueue {
             cores: Arc::new(Semaphore::new(cores)),
             guessing: Arc::new(Semaphore::new((cores / 2).max(1))),
             clients: Mutex::default(),
@@ -54,49 +54,52 @@ impl Passwords {
     }
 
     /// Waits for the same client's earlier checks. Returns `None` on timeout.
-    pub async fn line_up(&self, address: IpAddr) -> Option<First> {
+    pub async fn acquire_client_permit(&self, address: IpAddr) -> Option<ClientPermit> {
         let client = Source::from(address);
-        let permit = self.turn(client).acquire_owned();
-        let permit = tokio::time::timeout(PATIENCE, permit).await.ok()?.ok()?;
-        Some(First { client, permit })
+        let permit = self.client_queue(client).acquire_owned();
+        let permit = tokio::time::timeout(QUEUE_TIMEOUT, permit).await.ok()?.ok()?;
+        Some(ClientPermit { client, permit })
     }
 
     /// Waits for a core.
-    pub async fn begin(&self, first: First) -> Check {
-        let wrong = self.clients().get(&first.client).and_then(|client| client.wrong);
+    pub async fn acquire_core(&self, first: ClientPermit) -> CheckPermit {
+        let wrong = self
+            .clients()
+            .get(&first.client)
+            .and_then(|client| client.last_failure);
         // The semaphores are never closed.
-        let guessing = match wrong.is_some_and(|wrong| wrong.elapsed() < MEMORY) {
+        let guessing = match wrong.is_some_and(|wrong| wrong.elapsed() < FAILURE_TTL) {
             true => self.guessing.clone().acquire_owned().await.ok(),
             false => None,
         };
         let core = self.cores.clone().acquire_owned().await.ok();
-        Check {
+        CheckPermit {
             client: first.client,
             _permits: [core, guessing, Some(first.permit)],
         }
     }
 
     /// Ends a check whose password was wrong.
-    pub fn refuse(&self, check: Check) {
+    pub fn record_failure(&self, check: CheckPermit) {
         if let Some(client) = self.clients().get_mut(&check.client) {
-            client.wrong = Some(Instant::now());
+            client.last_failure = Some(Instant::now());
         }
     }
 
-    fn turn(&self, client: Source) -> Arc<Semaphore> {
+    fn client_queue(&self, client: Source) -> Arc<Semaphore> {
         let mut clients = self.clients();
-        if clients.len() >= CLIENTS && !clients.contains_key(&client) {
-            let mut seen: Vec<Instant> = clients.values().map(|client| client.seen).collect();
+        if clients.len() >= MAX_CLIENTS && !clients.contains_key(&client) {
+            let mut seen: Vec<Instant> = clients.values().map(|client| client.last_seen).collect();
             let middle = *seen.select_nth_unstable(clients.len() / 2).1;
-            clients.retain(|_, client| client.seen > middle || Arc::strong_count(&client.turn) > 1);
+            clients.retain(|_, client| client.last_seen > middle || Arc::strong_count(&client.queue) > 1);
         }
         let client = clients.entry(client).or_insert_with(|| Client {
-            turn: Arc::new(Semaphore::new(1)),
-            seen: Instant::now(),
-            wrong: None,
+            queue: Arc::new(Semaphore::new(1)),
+            last_seen: Instant::now(),
+            last_failure: None,
         });
-        client.seen = Instant::now();
-        client.turn.clone()
+        client.last_seen = Instant::now();
+        client.queue.clone()
     }
 
     fn clients(&self) -> MutexGuard<'_, HashMap<Source, Client>> {
@@ -116,23 +119,28 @@ mod tests {
 
     /// Returns how many wrong passwords are checked while a new client waits, and how many are never checked.
     async fn guessed(addresses: u8, guesses: u32) -> (u32, usize) {
-        let (passwords, checked) = (Arc::new(Passwords::new(1)), Arc::new(AtomicU32::new(0)));
+        let (passwords, checked) = (Arc::new(PasswordQueue::new(1)), Arc::new(AtomicU32::new(0)));
         let mut all = JoinSet::new();
         for address in (0..guesses).flat_map(|_| 0..addresses) {
             let (passwords, checked) = (passwords.clone(), checked.clone());
             all.spawn(async move {
-                let first = passwords.line_up([192, 0, 2, address].into()).await?;
-                let check = passwords.begin(first).await;
+                let first = passwords
+                    .acquire_client_permit([192, 0, 2, address].into())
+                    .await?;
+                let check = passwords.acquire_core(first).await;
                 tokio::time::sleep(CHECK).await;
                 checked.fetch_add(1, Ordering::Relaxed);
-                passwords.refuse(check);
+                passwords.record_failure(check);
                 Some(())
             });
         }
         tokio::time::sleep(CHECK * u32::from(addresses) + CHECK / 2).await;
         let before = checked.load(Ordering::Relaxed);
-        let first = passwords.line_up([198, 51, 100, 1].into()).await.unwrap();
-        drop(passwords.begin(first).await);
+        let first = passwords
+            .acquire_client_permit([198, 51, 100, 1].into())
+            .await
+            .unwrap();
+        drop(passwords.acquire_core(first).await);
         let meanwhile = checked.load(Ordering::Relaxed) - before;
         (
             meanwhile,
@@ -154,13 +162,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn clients_are_forgotten_unless_they_wait() {
-        let passwords = Passwords::new(1);
+        let passwords = PasswordQueue::new(1);
         let waiting = IpAddr::from([192, 0, 2, 1]);
-        let _first = passwords.line_up(waiting).await.unwrap();
-        for number in 0..2 * CLIENTS as u32 {
-            passwords.turn(IpAddr::from(number.to_be_bytes()).into());
+        let _first = passwords.acquire_client_permit(waiting).await.unwrap();
+        for number in 0..2 * MAX_CLIENTS as u32 {
+            passwords.client_queue(IpAddr::from(number.to_be_bytes()).into());
         }
-        assert!(passwords.clients().len() <= CLIENTS);
-        assert!(passwords.line_up(waiting).await.is_none());
+        assert!(passwords.clients().len() <= MAX_CLIENTS);
+        assert!(passwords.acquire_client_permit(waiting).await.is_none());
     }
 }

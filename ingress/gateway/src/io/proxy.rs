@@ -16,10 +16,10 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use pingora_proxy::{FailToProxy, ProxyHttp, ProxyWarnLogContext, Session};
 use tracing::warn;
 
-use self::call::{Call, error_status};
+use self::call::{ProxyContext, error_status};
 use self::compression::Compression;
 use super::connection::Phase;
-use super::dial::Sent;
+use super::dial::SentRequest;
 use super::state::Gateway;
 use crate::core::forwarding::{self, Origin};
 use crate::core::request;
@@ -30,58 +30,62 @@ mod compression;
 mod entry;
 
 /// The minimum number of other tasks to try if a task does not accept a request.
-const OTHERS: usize = 2;
-/// The error that replaces the task's response with [`Call::reply`].
+const MIN_RETRIES: usize = 2;
+/// The error that replaces the task's response with [`ProxyContext::reply`].
 const REPLACED: ErrorType = ErrorType::new("Replaced");
 
 /// The proxy of one thread. Each thread has its own connections to tasks.
 pub struct Proxy {
     gateway: Arc<Gateway>,
     /// The pingora modules for requests whose responses may be compressed.
-    compressing: HttpModules,
+    compression_modules: HttpModules,
 }
 
 impl Proxy {
     pub fn new(gateway: Arc<Gateway>) -> Proxy {
         let mut compressing = HttpModules::new();
         compressing.add_module(Box::new(compression::Builder));
-        Proxy { gateway, compressing }
+        Proxy {
+            gateway,
+            compression_modules: compressing,
+        }
     }
 
     /// Whether the request has retries left, and there is a task that it has not tried.
-    fn has_other(&self, call: &Call) -> bool {
+    fn can_retry(&self, call: &ProxyContext) -> bool {
         let state = self.gateway.state.load();
         let others = usize::try_from(call.changes.attempts)
             .unwrap_or(usize::MAX)
-            .max(OTHERS);
+            .max(MIN_RETRIES);
         let target = call.target(&state.table);
-        call.tried.len() <= others && target.is_some_and(|target| state.tasks.has_other(target, &call.tried))
+        call.tried.len() <= others
+            && target.is_some_and(|target| state.tasks.has_untried(target, &call.tried))
     }
 }
 
 #[async_trait]
 impl ProxyHttp for Proxy {
-    type CTX = Call;
+    type CTX = ProxyContext;
 
-    fn new_ctx(&self) -> Call {
-        Call::default()
+    fn new_ctx(&self) -> ProxyContext {
+        ProxyContext::default()
     }
 
     /// Adds no module, because `early_request_filter` adds compression only to requests that need it.
     fn init_downstream_modules(&self, _: &mut HttpModules) {}
 
-    async fn early_request_filter(&self, session: &mut Session, call: &mut Call) -> Result<()> {
-        call.reply = self.gateway.enter(session, call).await.err();
+    async fn early_request_filter(&self, session: &mut Session, call: &mut ProxyContext) -> Result<()> {
+        call.reply = self.gateway.route_request(session, call).await.err();
         if call.changes.compress {
-            session.downstream_modules_ctx = self.compressing.build_ctx();
+            session.downstream_modules_ctx = self.compression_modules.build_ctx();
             if let Some(compression) = session.downstream_modules_ctx.get_mut::<Compression>() {
-                compression.transit = call.transit.clone();
+                compression.tracker = call.tracker.clone();
             }
         }
         Ok(())
     }
 
-    async fn request_filter(&self, session: &mut Session, call: &mut Call) -> Result<bool> {
+    async fn request_filter(&self, session: &mut Session, call: &mut ProxyContext) -> Result<bool> {
         let Some(reply) = call.reply.take() else {
             return Ok(false);
         };
@@ -89,22 +93,22 @@ impl ProxyHttp for Proxy {
         Ok(true)
     }
 
-    async fn upstream_peer(&self, session: &mut Session, call: &mut Call) -> Result<Box<HttpPeer>> {
+    async fn upstream_peer(&self, session: &mut Session, call: &mut ProxyContext) -> Result<Box<HttpPeer>> {
         let state = self.gateway.state.load();
         let none = || Error::new(ErrorType::HTTPStatus(503));
         let target = call.target(&state.table).ok_or_else(none)?;
         let headers = &session.req_header().headers;
-        let (visit, address) = state
+        let (active, address) = state
             .tasks
             .choose(target, headers, &call.tried)
             .ok_or_else(none)?;
-        let peer = visit.peer(
+        let peer = active.peer(
             address,
             target.scheme,
             session.is_upgrade_req(),
-            self.gateway.limits.is_confined,
+            self.gateway.limits.has_memory_limit,
         );
-        call.visit = Some((visit, address));
+        call.upstream = Some((active, address));
         // A retry sends the body again from the start.
         call.received = 0;
         call.sent = None;
@@ -115,18 +119,18 @@ impl ProxyHttp for Proxy {
         &self,
         _: &mut Session,
         peer: &HttpPeer,
-        call: &mut Call,
+        call: &mut ProxyContext,
         mut error: BError,
     ) -> BError {
-        if let Some((visit, _)) = call.visit.take() {
-            if self.gateway.state.load().tasks.pause(&visit.task) {
+        if let Some((active, _)) = call.upstream.take() {
+            if self.gateway.state.load().tasks.start_cooldown(&active.task) {
                 let reason = error.etype().as_str();
-                warn!(task = visit.task.id, %peer, reason, "the task takes no connection");
+                warn!(task = active.task.id, %peer, reason, "the task takes no connection");
             }
-            call.tried.push(visit.task.clone());
+            call.tried.push(active.task.clone());
         }
         // Nothing of the request was sent.
-        error.set_retry(self.has_other(call));
+        error.set_retry(self.can_retry(call));
         error
     }
 
@@ -138,13 +142,13 @@ impl ProxyHttp for Proxy {
         _: &HttpPeer,
         _: RawFd,
         digest: Option<&Digest>,
-        call: &mut Call,
+        call: &mut ProxyContext,
     ) -> Result<()> {
         if !is_reused || session.req_header().method.is_idempotent() {
             return Ok(());
         }
-        call.sent = digest.and_then(Sent::new);
-        if call.sent.as_ref().is_none_or(Sent::had_a_chance) {
+        call.sent = digest.and_then(SentRequest::new);
+        if call.sent.as_ref().is_none_or(SentRequest::was_open) {
             return Ok(());
         }
         let mut error = Error::new_up(ErrorType::ConnectionClosed);
@@ -157,28 +161,28 @@ impl ProxyHttp for Proxy {
         _: &HttpPeer,
         session: &mut Session,
         mut error: BError,
-        call: &mut Call,
+        call: &mut ProxyContext,
         is_reused: bool,
     ) -> BError {
-        let answered = session
+        let has_responded = session
             .response_written()
-            .is_some_and(|answer| !answer.status.is_informational());
+            .is_some_and(|response| !response.status.is_informational());
         let is_broken = error.esource() == &ErrorSource::Upstream
             && !matches!(error.etype(), ErrorType::ReadTimedout | ErrorType::WriteTimedout);
         // An HTTP/2 task reports explicitly that it did not process the request.
-        let is_untouched =
-            error.retry == RetryType::Decided(true) || call.sent.take().is_some_and(|sent| sent.is_unseen());
-        let may_repeat = is_untouched || session.req_header().method.is_idempotent();
-        let is_kept = !session.as_downstream().retry_buffer_truncated();
-        if answered || !is_broken || !may_repeat || !is_kept {
+        let is_unprocessed = error.retry == RetryType::Decided(true)
+            || call.sent.take().is_some_and(|sent| sent.is_undelivered());
+        let may_repeat = is_unprocessed || session.req_header().method.is_idempotent();
+        let is_buffered = !session.as_downstream().retry_buffer_truncated();
+        if has_responded || !is_broken || !may_repeat || !is_buffered {
             error.set_retry(false);
             return error;
         }
         // A task that closed an idle connection is healthy, and may get the request again on a new connection.
-        if !is_reused && let Some((visit, _)) = call.visit.take() {
-            call.tried.push(visit.task.clone());
+        if !is_reused && let Some((active, _)) = call.upstream.take() {
+            call.tried.push(active.task.clone());
         }
-        error.set_retry(is_reused || self.has_other(call));
+        error.set_retry(is_reused || self.can_retry(call));
         error
     }
 
@@ -186,9 +190,9 @@ impl ProxyHttp for Proxy {
         &self,
         session: &mut Session,
         request: &mut RequestHeader,
-        call: &mut Call,
+        call: &mut ProxyContext,
     ) -> Result<()> {
-        let own_host = match (&call.visit, &call.router) {
+        let own_host = match (&call.upstream, &call.router) {
             (Some((_, address)), Some(router)) if !router.target.passes_host => {
                 let host = HeaderValue::try_from(address.to_string());
                 Some(host.or_err(ErrorType::InternalError, "the address of a task")?)
@@ -196,17 +200,17 @@ impl ProxyHttp for Proxy {
             _ => None,
         };
         let is_http2 = request.version == Version::HTTP_2;
-        forwarding::change(request, |headers| {
+        forwarding::edit_headers(request, |headers| {
             if !is_http2 {
-                forwarding::renew_upgrade(session.req_header(), headers);
+                forwarding::restore_upgrade(session.req_header(), headers);
             }
-            if let Some(link) = &call.link {
+            if let Some(link) = &call.connection {
                 let origin = Origin {
                     peer: &link.peer_name,
                     is_tls: call.is_tls,
                     server: &self.gateway.name,
                 };
-                forwarding::stamp(headers, &origin);
+                forwarding::set_forwarding_headers(headers, &origin);
             }
             if let Some(host) = own_host {
                 headers.insert(HOST, host);
@@ -228,7 +232,7 @@ impl ProxyHttp for Proxy {
         session: &mut Session,
         body: &mut Option<Bytes>,
         is_end: bool,
-        call: &mut Call,
+        call: &mut ProxyContext,
     ) -> Result<()> {
         let size = body.as_ref().map_or(0, Bytes::len);
         call.received += size as u64;
@@ -238,9 +242,9 @@ impl ProxyHttp for Proxy {
         if call.changes.max_body.is_some_and(|max| call.received > max) {
             return Err(Error::new(ErrorType::HTTPStatus(413)));
         }
-        call.follow(body);
+        call.track(body);
         if is_end && !session.was_upgraded() {
-            call.expect(Phase::Answer);
+            call.expect(Phase::Response);
         }
         Ok(())
     }
@@ -248,48 +252,48 @@ impl ProxyHttp for Proxy {
     async fn upstream_response_filter(
         &self,
         session: &mut Session,
-        answer: &mut ResponseHeader,
-        call: &mut Call,
+        response: &mut ResponseHeader,
+        call: &mut ProxyContext,
     ) -> Result<()> {
-        if let Some(transit) = &call.transit {
-            transit.expect(answer::size(answer));
+        if let Some(transit) = &call.tracker {
+            transit.expect_body(answer::size(response));
         }
-        if answer.status == StatusCode::SWITCHING_PROTOCOLS {
-            call.expect(Phase::Free);
+        if response.status == StatusCode::SWITCHING_PROTOCOLS {
+            call.expect(Phase::Streaming);
             // A WebSocket may be idle for a long time.
             session.as_downstream_mut().set_read_timeout(None);
         }
-        if answer.status.is_informational() {
+        if response.status.is_informational() {
             return Ok(());
         }
         if let Some(upload) = &call.upload {
             upload.end();
         }
-        if call.changes.max_answer.is_some()
+        if call.changes.max_response_body.is_some()
             && session.req_header().method != Method::HEAD
-            && let Some(size) = answer::size(answer)
+            && let Some(size) = answer::size(response)
         {
-            call.check_answer(size)?;
+            call.check_response_size(size)?;
         }
-        forwarding::end_answer(answer);
+        forwarding::remove_response_hop_by_hop(response);
         if let Some(changes) = call
             .run
             .as_ref()
-            .map(|run| run.response(answer.status, &answer.headers))
+            .map(|run| run.response(response.status, &response.headers))
         {
             if let Some(page) = changes.page
                 && let Some(reply) = self
                     .gateway
-                    .page(session.req_header(), &page, answer.status)
+                    .fetch_error_page(session.req_header(), &page, response.status)
                     .await
             {
                 call.reply = Some(reply);
                 return Err(Error::new(REPLACED));
             }
-            answer::edit(answer, &changes.headers)?;
+            answer::edit(response, &changes.headers)?;
         }
         if let Some(cookie) = call.new_cookie() {
-            answer.append_header(SET_COOKIE, cookie)?;
+            response.append_header(SET_COOKIE, cookie)?;
         }
         Ok(())
     }
@@ -299,37 +303,42 @@ impl ProxyHttp for Proxy {
         _: &mut Session,
         body: &mut Option<Bytes>,
         _: bool,
-        call: &mut Call,
+        call: &mut ProxyContext,
     ) -> Result<Option<Duration>> {
-        call.answered += body.as_ref().map_or(0, Bytes::len) as u64;
-        call.check_answer(call.answered)?;
-        call.follow(body);
+        call.response_bytes += body.as_ref().map_or(0, Bytes::len) as u64;
+        call.check_response_size(call.response_bytes)?;
+        call.track(body);
         Ok(None)
     }
 
     async fn response_filter(
         &self,
         session: &mut Session,
-        answer: &mut ResponseHeader,
-        _: &mut Call,
+        response: &mut ResponseHeader,
+        _: &mut ProxyContext,
     ) -> Result<()> {
         let version = session.req_header().version;
-        forwarding::adapt_answer(answer, version);
-        if version == Version::HTTP_10 && answer::size(answer).is_none() {
+        forwarding::adapt_response(response, version);
+        if version == Version::HTTP_10 && answer::size(response).is_none() {
             session.set_keepalive(None);
         }
         Ok(())
     }
 
-    async fn fail_to_proxy(&self, session: &mut Session, error: &Error, call: &mut Call) -> FailToProxy {
+    async fn fail_to_proxy(
+        &self,
+        session: &mut Session,
+        error: &Error,
+        call: &mut ProxyContext,
+    ) -> FailToProxy {
         let status = error_status(error);
-        let is_late = session
+        let has_responded = session
             .response_written()
-            .is_some_and(|answer| !answer.status.is_informational());
-        if let Some(status) = status.filter(|_| !is_late) {
+            .is_some_and(|response| !response.status.is_informational());
+        if let Some(status) = status.filter(|_| !has_responded) {
             let reply = match call.reply.take() {
                 Some(reply) => reply,
-                None => self.gateway.apology(session.req_header(), call, status).await,
+                None => self.gateway.error_reply(session.req_header(), call, status).await,
             };
             session.set_keepalive(None);
             // If the write fails, the client is gone.
@@ -342,8 +351,11 @@ impl ProxyHttp for Proxy {
         }
     }
 
-    async fn logging(&self, session: &mut Session, error: Option<&Error>, call: &mut Call) {
-        if let Some(link) = call.link.as_ref().filter(|_| session.as_downstream().is_http2())
+    async fn logging(&self, session: &mut Session, error: Option<&Error>, call: &mut ProxyContext) {
+        if let Some(link) = call
+            .connection
+            .as_ref()
+            .filter(|_| session.as_downstream().is_http2())
             && error.is_some_and(|error| error_status(error).is_none())
         {
             link.count_cancelled();
@@ -351,16 +363,22 @@ impl ProxyHttp for Proxy {
         let state = self.gateway.state.load();
         call.count(session, error, &state.table);
         if state.logs_access {
-            self.gateway.log.add(call.entry(session, error));
+            self.gateway.log.add(call.log_entry(session, error));
         }
     }
 
     /// Keeps pingora from formatting log lines that a worker would discard anyway.
-    fn suppress_error_log(&self, _: &Session, _: &Call, _: &Error) -> bool {
+    fn suppress_error_log(&self, _: &Session, _: &ProxyContext, _: &Error) -> bool {
         true
     }
 
-    fn suppress_proxy_warn_log(&self, _: &Session, _: &Call, _: &Error, _: ProxyWarnLogContext) -> bool {
+    fn suppress_proxy_warn_log(
+        &self,
+        _: &Session,
+        _: &ProxyContext,
+        _: &Error,
+        _: ProxyWarnLogContext,
+    ) -> bool {
         true
     }
 }

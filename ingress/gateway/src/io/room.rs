@@ -1,4 +1,4 @@
-//! The memory budget for all connections and requests. Each connection or request has an account ([`Place`]), and reserves the memory that it currently needs ([`Load`]). New clients are never refused or delayed. When the total exceeds the budget, some accounts are evicted ([`share::evict`]).
+//! The memory budget for all connections and requests. Each connection or request has an account ([`MemoryAccount`]), and reserves the memory that it currently needs ([`Reservation`]). New clients are never refused or delayed. When the total exceeds the budget, some accounts are evicted ([`share::evict`]).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -11,57 +11,57 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::core::share::{self, Holder};
+use crate::core::share::{self, Consumer};
 
 const SHARDS: usize = 64;
 /// Eviction frees an extra fraction of the budget (its size divided by this number), because each round must scan all accounts.
-const FREED: u64 = 32;
+const HEADROOM_DIVISOR: u64 = 32;
 /// The minimum time between two warnings in the log.
-const SILENCE: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-type Places = HashMap<u64, Weak<Place>>;
+type Accounts = HashMap<u64, Weak<MemoryAccount>>;
 
-pub struct Room {
+pub struct MemoryBudget {
     /// The size of the budget, in bytes.
     pub size: u64,
     used: AtomicU64,
-    began: Instant,
+    created_at: Instant,
     next_id: AtomicU64,
-    places: [Mutex<Places>; SHARDS],
+    accounts: [Mutex<Accounts>; SHARDS],
     /// This lock is held during eviction. It stores the time of the last warning.
     evicting: Mutex<Option<Instant>>,
 }
 
 /// The memory account of a connection, or of an HTTP/2 request.
-pub struct Place {
-    room: Arc<Room>,
+pub struct MemoryAccount {
+    budget: Arc<MemoryBudget>,
     id: u64,
     client: Source,
     /// The sum of the account's reservations. `None` once the account has been evicted and no longer counts.
     bytes: Mutex<Option<u64>>,
-    /// The time of the last progress, in microseconds after [`Room::began`].
-    progress: AtomicU64,
+    /// The time of the last progress, in microseconds after [`MemoryBudget::created_at`].
+    last_progress: AtomicU64,
     /// The connection's account, if this account belongs to a request.
-    connection: Option<Arc<Place>>,
+    connection: Option<Arc<MemoryAccount>>,
     /// The number of open HTTP/2 requests, if this account belongs to a connection.
     requests: AtomicU32,
-    lost: Notify,
+    evicted: Notify,
 }
 
 /// Memory that is charged to an account until this value is dropped.
-pub struct Load {
-    place: Arc<Place>,
+pub struct Reservation {
+    account: Arc<MemoryAccount>,
     pub bytes: u64,
 }
 
-impl Room {
-    pub fn new(size: u64) -> Arc<Room> {
-        Arc::new(Room {
+impl MemoryBudget {
+    pub fn new(size: u64) -> Arc<MemoryBudget> {
+        Arc::new(MemoryBudget {
             size,
             used: AtomicU64::new(0),
-            began: Instant::now(),
+            created_at: Instant::now(),
             next_id: AtomicU64::new(0),
-            places: std::array::from_fn(|_| Mutex::default()),
+            accounts: std::array::from_fn(|_| Mutex::default()),
             evicting: Mutex::default(),
         })
     }
@@ -71,44 +71,45 @@ impl Room {
     }
 
     /// Opens an account for a connection.
-    pub fn place(self: &Arc<Self>, client: Source) -> Arc<Place> {
+    pub fn open_account(self: &Arc<Self>, client: Source) -> Arc<MemoryAccount> {
         self.add(client, None)
     }
 
-    fn add(self: &Arc<Self>, client: Source, connection: Option<Arc<Place>>) -> Arc<Place> {
-        let place = Arc::new(Place {
-            room: self.clone(),
+    fn add(self: &Arc<Self>, client: Source, connection: Option<Arc<MemoryAccount>>) -> Arc<MemoryAccount> {
+        let account = Arc::new(MemoryAccount {
+            budget: self.clone(),
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             client,
             bytes: Mutex::new(Some(0)),
-            progress: AtomicU64::new(self.now()),
+            last_progress: AtomicU64::new(self.now()),
             connection,
             requests: AtomicU32::new(0),
-            lost: Notify::new(),
+            evicted: Notify::new(),
         });
-        self.shard(place.id).insert(place.id, Arc::downgrade(&place));
-        place
+        self.shard(account.id)
+            .insert(account.id, Arc::downgrade(&account));
+        account
     }
 
-    fn make_room(&self) {
+    fn reclaim(&self) {
         let mut warned = self.evicting.lock();
         if self.used() <= self.size {
             return;
         }
         // Dropping an account locks its shard, so no account may be dropped while a shard is locked.
-        let mut places = Vec::new();
-        for shard in &self.places {
-            places.extend(shard.lock().values().filter_map(Weak::upgrade));
+        let mut accounts = Vec::new();
+        for shard in &self.accounts {
+            accounts.extend(shard.lock().values().filter_map(Weak::upgrade));
         }
-        places.retain(|place| !place.is_lost());
+        accounts.retain(|account| !account.is_evicted());
         let now = self.now();
-        let holders: Vec<Holder> = places.iter().map(|place| place.holder(now)).collect();
-        let evicted = share::evict(&holders, self.size - self.size / FREED);
+        let holders: Vec<Consumer> = accounts.iter().map(|account| account.usage(now)).collect();
+        let evicted = share::evict(&holders, self.size - self.size / HEADROOM_DIVISOR);
         for at in &evicted {
-            places[*at].evict();
+            accounts[*at].evict();
         }
         if let Some(first) = evicted.first()
-            && warned.is_none_or(|warned| warned.elapsed() > SILENCE)
+            && warned.is_none_or(|warned| warned.elapsed() > WARN_INTERVAL)
         {
             *warned = Some(Instant::now());
             warn!(
@@ -120,76 +121,76 @@ impl Room {
         }
     }
 
-    fn shard(&self, id: u64) -> MutexGuard<'_, Places> {
-        self.places[id as usize % SHARDS].lock()
+    fn shard(&self, id: u64) -> MutexGuard<'_, Accounts> {
+        self.accounts[id as usize % SHARDS].lock()
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
+        u64::try_from(self.created_at.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 }
 
-impl Place {
+impl MemoryAccount {
     /// Opens an account for an HTTP/2 request on this connection.
-    pub fn request(self: &Arc<Self>) -> Arc<Place> {
+    pub fn open_request_account(self: &Arc<Self>) -> Arc<MemoryAccount> {
         self.requests.fetch_add(1, Ordering::Relaxed);
-        self.room.add(self.client, Some(self.clone()))
+        self.budget.add(self.client, Some(self.clone()))
     }
 
     /// Reserves more memory. The call may evict any account, including this one.
-    pub fn load(self: &Arc<Self>, bytes: u64) -> Load {
+    pub fn reserve(self: &Arc<Self>, bytes: u64) -> Reservation {
         if let Some(sum) = self.bytes.lock().as_mut() {
             *sum += bytes;
-            self.room.used.fetch_add(bytes, Ordering::Relaxed);
+            self.budget.used.fetch_add(bytes, Ordering::Relaxed);
         }
-        if self.room.used() > self.room.size {
-            self.room.make_room();
+        if self.budget.used() > self.budget.size {
+            self.budget.reclaim();
         }
-        let place = self.clone();
-        Load { place, bytes }
+        let account = self.clone();
+        Reservation { account, bytes }
     }
 
     /// Records progress, which resets the account's idle time.
     pub fn touch(&self) {
-        self.progress.store(self.room.now(), Ordering::Relaxed);
+        self.last_progress.store(self.budget.now(), Ordering::Relaxed);
     }
 
-    /// Evicts the account. Its owner is woken in [`Place::lost`], and must then drop everything that it holds.
+    /// Evicts the account. Its owner is woken in [`MemoryAccount::evicted`], and must then drop everything that it holds.
     pub fn evict(&self) {
         if let Some(bytes) = self.bytes.lock().take() {
-            self.room.used.fetch_sub(bytes, Ordering::Relaxed);
+            self.budget.used.fetch_sub(bytes, Ordering::Relaxed);
         }
-        self.lost.notify_waiters();
+        self.evicted.notify_waiters();
     }
 
-    pub fn is_lost(&self) -> bool {
+    pub fn is_evicted(&self) -> bool {
         self.bytes.lock().is_none()
     }
 
-    pub async fn lost(&self) {
-        let lost = self.lost.notified();
-        if !self.is_lost() {
-            lost.await;
+    pub async fn evicted(&self) {
+        let notified = self.evicted.notified();
+        if !self.is_evicted() {
+            notified.await;
         }
     }
 
-    fn holder(&self, now: u64) -> Holder {
+    fn usage(&self, now: u64) -> Consumer {
         // A connection with open requests never counts as idle, although its requests may.
         let waited = match self.requests.load(Ordering::Relaxed) {
-            0 => now.saturating_sub(self.progress.load(Ordering::Relaxed)),
+            0 => now.saturating_sub(self.last_progress.load(Ordering::Relaxed)),
             _ => 0,
         };
-        Holder {
+        Consumer {
             client: self.client,
             bytes: self.bytes.lock().unwrap_or_default(),
-            waited: Duration::from_micros(waited),
+            idle_time: Duration::from_micros(waited),
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for MemoryAccount {
     fn drop(&mut self) {
-        self.room.shard(self.id).remove(&self.id);
+        self.budget.shard(self.id).remove(&self.id);
         if let Some(connection) = &self.connection {
             connection.touch();
             connection.requests.fetch_sub(1, Ordering::Relaxed);
@@ -197,11 +198,11 @@ impl Drop for Place {
     }
 }
 
-impl Drop for Load {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        if let Some(sum) = self.place.bytes.lock().as_mut() {
+        if let Some(sum) = self.account.bytes.lock().as_mut() {
             *sum -= self.bytes;
-            self.place.room.used.fetch_sub(self.bytes, Ordering::Relaxed);
+            self.account.budget.used.fetch_sub(self.bytes, Ordering::Relaxed);
         }
     }
 }
@@ -214,28 +215,28 @@ mod tests {
 
     const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-    async fn later(place: Arc<Place>) -> (Arc<Place>, Load) {
+    async fn later(place: Arc<MemoryAccount>) -> (Arc<MemoryAccount>, Reservation) {
         tokio::time::advance(Duration::from_secs(1)).await;
         place.touch();
-        let load = place.load(30);
+        let load = place.reserve(30);
         (place, load)
     }
 
     #[tokio::test(start_paused = true)]
     async fn what_waited_longest_gives_way_and_nothing_is_left_behind() {
-        let room = Room::new(100);
-        let connection = later(room.place(CLIENT.into())).await;
-        let busy = later(connection.0.request()).await;
-        let stuck = later(connection.0.request()).await;
+        let room = MemoryBudget::new(100);
+        let connection = later(room.open_account(CLIENT.into())).await;
+        let busy = later(connection.0.open_request_account()).await;
+        let stuck = later(connection.0.open_request_account()).await;
         tokio::time::advance(Duration::from_secs(1)).await;
         busy.0.touch();
-        let newcomer = later(room.place(CLIENT.into())).await;
-        stuck.0.lost().await;
-        assert!(!connection.0.is_lost() && !busy.0.is_lost() && !newcomer.0.is_lost());
-        drop(stuck.0.load(1000));
+        let newcomer = later(room.open_account(CLIENT.into())).await;
+        stuck.0.evicted().await;
+        assert!(!connection.0.is_evicted() && !busy.0.is_evicted() && !newcomer.0.is_evicted());
+        drop(stuck.0.reserve(1000));
         assert_eq!(room.used(), 90);
         drop((connection, busy, stuck, newcomer));
         assert_eq!(room.used(), 0);
-        assert!(room.places.iter().all(|shard| shard.lock().is_empty()));
+        assert!(room.accounts.iter().all(|shard| shard.lock().is_empty()));
     }
 }

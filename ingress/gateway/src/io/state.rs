@@ -10,12 +10,12 @@ use http::HeaderValue;
 use tokio::time::Instant;
 
 use super::access_log::AccessLog;
-use super::ask::Asker;
+use super::ask::SubrequestClient;
 use super::certificates::Certificates;
 use super::limits::Limits;
-use super::passwords::Passwords;
+use super::passwords::PasswordQueue;
 use super::tasks::Tasks;
-use crate::core::settings::{Settings, Trusted};
+use crate::core::settings::{Settings, TrustedProxies};
 use crate::core::table::Table;
 use crate::feed::{Feed, Labels};
 
@@ -23,9 +23,9 @@ pub struct Gateway {
     pub state: Arc<ArcSwap<State>>,
     pub limits: Arc<Limits>,
     pub log: AccessLog,
-    pub asker: Asker,
-    pub passwords: Passwords,
-    pub began: Instant,
+    pub subrequests: SubrequestClient,
+    pub passwords: PasswordQueue,
+    pub started_at: Instant,
     /// The host name of the machine or container, for `X-Forwarded-Server`.
     pub name: HeaderValue,
 }
@@ -37,32 +37,33 @@ pub struct State {
     pub tasks: Tasks,
     pub certificates: Certificates,
     /// The proxies in front of the gateway whose forwarding headers are trusted.
-    pub trusted: Trusted,
+    pub trusted: TrustedProxies,
     pub logs_access: bool,
     /// The responses to ACME http-01 challenges, by token.
-    pub proofs: HashMap<String, String>,
+    pub challenges: HashMap<String, String>,
 }
 
 impl State {
-    /// Returns the state, and an error message for each unusable part of the feed. Unchanged parts are reused from `former`, with their counters.
-    pub fn new(feed: &Feed, former: &State) -> (State, Vec<String>) {
+    /// Returns the state, and an error message for each unusable part of the feed. Unchanged parts are reused from `previous`, with their counters.
+    pub fn new(feed: &Feed, previous: &State) -> (State, Vec<String>) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = i64::try_from(since_1970.as_secs()).unwrap_or(i64::MAX);
-        let (certificates, mut problems) = Certificates::new(feed, now, &former.certificates);
+        let (certificates, mut problems) = Certificates::new(feed, now, &previous.certificates);
         let logs_access = logs_access(&feed.settings).unwrap_or_else(|problem| {
             problems.push(problem);
             false
         });
-        let proofs = feed.challenges.iter();
-        let proofs = proofs.map(|challenge| (challenge.token.clone(), challenge.authorization.clone()));
+        let challenges = feed.challenges.iter();
+        let challenges =
+            challenges.map(|challenge| (challenge.token.clone(), challenge.authorization.clone()));
         let state = State {
-            table: Table::new(feed, Some(&former.table)),
-            tasks: Tasks::new(feed, &former.tasks),
+            table: Table::new(feed, Some(&previous.table)),
+            tasks: Tasks::new(feed, &previous.tasks),
             certificates,
             // The table reports invalid settings.
             trusted: Settings::read(&feed.settings).0.trusted,
             logs_access,
-            proofs: proofs.collect(),
+            challenges: challenges.collect(),
         };
         (state, problems)
     }

@@ -20,24 +20,24 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{error, info, warn};
 
-use super::handover::{self, Listener, MOST, Protocol, READY};
+use super::handover::{self, Listener, MAX_FDS, Protocol, READY};
 
 /// The maximum number of connections that wait to be accepted, per socket.
 const BACKLOG: i32 = 4096;
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The ports for HTTP and HTTPS. They are bound on all addresses.
     pub http: u16,
     pub https: u16,
-    /// The workers' program, which must call [`super::worker::work`]. If the file is replaced, a worker from the new file takes over.
+    /// The workers' program, which must call [`super::worker::run`]. If the file is replaced, a worker from the new file takes over.
     pub program: PathBuf,
     pub arguments: Vec<OsString>,
 }
 
 /// How long connections are still accepted after the shutdown signal. The signal arrives once all nodes have been told to stop sending new connections.
-const LAST: Duration = Duration::from_millis(300);
+const SHUTDOWN_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -61,7 +61,7 @@ struct Worker {
     process: Pid,
     start: Instant,
     version: Option<Version>,
-    line: tokio::net::UnixStream,
+    channel: tokio::net::UnixStream,
 }
 
 /// Tracks the workers: the current one, its successor that is still starting, and old ones that are draining their connections.
@@ -70,7 +70,7 @@ struct Supervisor {
     listeners: Vec<Listener>,
     current: Option<Worker>,
     next: Option<Worker>,
-    former: Vec<Worker>,
+    draining: Vec<Worker>,
     /// A version whose worker never became ready. No worker is started from this version again.
     broken: Option<Version>,
 }
@@ -83,9 +83,9 @@ struct Supervisor {
 pub async fn supervise(options: Options) -> Result<(), Error> {
     let mut terminate = signal(SignalKind::terminate()).map_err(Error::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Error::Signals)?;
-    let mut ended = signal(SignalKind::child()).map_err(Error::Signals)?;
-    let mut look = tokio::time::interval(LOOK);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut child_exited = signal(SignalKind::child()).map_err(Error::Signals)?;
+    let mut ticker = tokio::time::interval(POLL_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let listeners = bind(options.http, options.https)?;
     let (current, next, former) = (None, None, Vec::new());
     let mut supervisor = Supervisor {
@@ -93,39 +93,39 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
         listeners,
         current,
         next,
-        former,
+        draining: former,
         broken: None,
     };
     loop {
         tokio::select! {
-            _ = look.tick() => supervisor.look(),
-            _ = ended.recv() => supervisor.reap(),
-            is_ready = ready(&mut supervisor.next) => supervisor.switch(is_ready),
+            _ = ticker.tick() => supervisor.reconcile(),
+            _ = child_exited.recv() => supervisor.reap(),
+            is_ready = wait_until_ready(&mut supervisor.next) => supervisor.switch(is_ready),
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
         }
     }
     info!("the gateway ends");
     // New connections may still be in flight.
-    tokio::time::sleep(LAST).await;
+    tokio::time::sleep(SHUTDOWN_DELAY).await;
     supervisor.listeners.clear();
     let last = supervisor.current.take();
-    last.iter().for_each(|worker| worker.tell(Signal::SIGINT));
+    last.iter().for_each(|worker| worker.send_signal(Signal::SIGINT));
     let next = supervisor.next.take();
-    next.iter().for_each(Worker::finish);
-    supervisor.former.extend(last.into_iter().chain(next));
-    while !supervisor.former.is_empty() {
-        ended.recv().await;
+    next.iter().for_each(Worker::drain);
+    supervisor.draining.extend(last.into_iter().chain(next));
+    while !supervisor.draining.is_empty() {
+        child_exited.recv().await;
         supervisor.reap();
     }
     // The container's network disappears with its last process. Wait, so that clients can receive the remaining bytes.
-    tokio::time::sleep(LAST).await;
+    tokio::time::sleep(SHUTDOWN_DELAY).await;
     Ok(())
 }
 
 impl Supervisor {
     /// Starts a worker if there is none, or if the program was replaced.
-    fn look(&mut self) {
+    fn reconcile(&mut self) {
         let version = version(&self.options.program);
         if self.next.is_some() || version.is_none() {
             return;
@@ -155,16 +155,16 @@ impl Supervisor {
         if is_ready {
             info!("the new worker has taken over");
             let former = self.current.replace(next);
-            former.iter().for_each(Worker::finish);
-            self.former.extend(former);
+            former.iter().for_each(Worker::drain);
+            self.draining.extend(former);
         } else {
-            self.give_up(&next);
-            next.finish();
-            self.former.push(next);
+            self.mark_broken(&next);
+            next.drain();
+            self.draining.push(next);
         }
     }
 
-    fn give_up(&mut self, next: &Worker) {
+    fn mark_broken(&mut self, next: &Worker) {
         warn!("the new worker never got ready; the old one goes on until the program is replaced again");
         self.broken = next.version;
     }
@@ -175,16 +175,16 @@ impl Supervisor {
             let Some(process) = status.pid() else {
                 return;
             };
-            self.former.retain(|worker| worker.process != process);
+            self.draining.retain(|worker| worker.process != process);
             if let Some(next) = self.next.take_if(|worker| worker.process == process) {
-                self.give_up(&next);
+                self.mark_broken(&next);
             }
             let current = self.current.take_if(|worker| worker.process == process);
             if let Some(current) = current {
                 warn!("the worker ended ({status:?}); another one starts");
                 // A worker that fails at once is restarted only at the next tick, so that it does not keep the machine busy.
-                if current.start.elapsed() > LOOK {
-                    self.look();
+                if current.start.elapsed() > POLL_INTERVAL {
+                    self.reconcile();
                 }
             }
         }
@@ -193,20 +193,20 @@ impl Supervisor {
 
 impl Worker {
     /// Asks the worker to accept no more connections, and to exit after its last connection.
-    fn finish(&self) {
-        self.tell(Signal::SIGTERM);
+    fn drain(&self) {
+        self.send_signal(Signal::SIGTERM);
     }
 
     /// Sends a signal. Errors are ignored, because the worker may have exited already.
-    fn tell(&self, signal: Signal) {
+    fn send_signal(&self, signal: Signal) {
         kill(self.process, signal).ok();
     }
 }
 
 /// Waits until the worker accepts connections. Returns false if it exits first.
-async fn ready(worker: &mut Option<Worker>) -> bool {
+async fn wait_until_ready(worker: &mut Option<Worker>) -> bool {
     match worker {
-        Some(worker) => matches!(worker.line.read_u8().await, Ok(READY)),
+        Some(worker) => matches!(worker.channel.read_u8().await, Ok(READY)),
         None => std::future::pending().await,
     }
 }
@@ -223,7 +223,7 @@ fn start(
         .stdin(Stdio::from(OwnedFd::from(theirs)));
     handover::send(&ours, listeners)?;
     ours.set_nonblocking(true)?;
-    let line = tokio::net::UnixStream::from_std(ours)?;
+    let channel = tokio::net::UnixStream::from_std(ours)?;
     // `reap` notices when the process exits.
     let process = command.spawn()?;
     let process = Pid::from_raw(i32::try_from(process.id())?);
@@ -231,7 +231,7 @@ fn start(
         process,
         start: Instant::now(),
         version,
-        line,
+        channel,
     })
 }
 
@@ -251,7 +251,7 @@ fn bind(http: u16, https: u16) -> Result<Vec<Listener>, Error> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut listeners = Vec::new();
     for (protocol, port) in [(Protocol::Http, http), (Protocol::Https, https)] {
-        for _ in 0..cores.min(MOST / 2) {
+        for _ in 0..cores.min(MAX_FDS / 2) {
             let socket = listen(port).map_err(|source| Error::Bind { port, source })?;
             listeners.push(Listener { protocol, socket });
         }
@@ -260,15 +260,15 @@ fn bind(http: u16, https: u16) -> Result<Vec<Listener>, Error> {
 }
 
 fn listen(port: u16) -> io::Result<TcpListener> {
-    let both = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
-    let old = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+    let dual_stack = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
+    let ipv4_only = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
     // A machine may have no IPv6 at all.
     let (socket, address) = match Socket::new(Domain::IPV6, Type::STREAM, None) {
         Ok(socket) => {
             socket.set_only_v6(false)?;
-            (socket, both)
+            (socket, dual_stack)
         }
-        Err(_) => (Socket::new(Domain::IPV4, Type::STREAM, None)?, old),
+        Err(_) => (Socket::new(Domain::IPV4, Type::STREAM, None)?, ipv4_only),
     };
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(true)?;

@@ -13,21 +13,21 @@ use pingora_core::upstreams::peer::{ALPN, HttpPeer};
 use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 
-use super::dial::{CONNECT, Dialler};
+use super::dial::{CONNECT_TIMEOUT, Dialer};
 use crate::core::balance;
 use crate::core::table::{Scheme, Target};
 use crate::feed::{Backend, Feed};
 
 /// How long a task is avoided after it refused a connection.
-const PAUSE: Duration = Duration::from_secs(1);
+const FAILURE_COOLDOWN: Duration = Duration::from_secs(1);
 /// The idle timeout for connections to tasks. It is shorter than the tasks' own timeouts (2 s in gunicorn, 5 s in Node and uvicorn). Otherwise a non-idempotent request could be lost on a connection that the task is just closing; see [`super::dial`].
-const REUSE: Duration = Duration::from_millis(1500);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The maximum number of streams on one HTTP/2 connection to a task.
-const STREAMS: usize = 100;
+const MAX_STREAMS: usize = 100;
 /// How many response bytes a task may send before the gateway reads them. This allows 1 Gbit/s at a round-trip time of 2 ms.
-const WINDOW: u32 = 256 * 1024;
+const STREAM_WINDOW_SIZE: u32 = 256 * 1024;
 /// The size of a socket's buffers if the container has a memory limit, in bytes. The kernel doubles it.
-const BUFFER: usize = 128 * 1024;
+const SOCKET_BUFFER_SIZE: usize = 128 * 1024;
 
 /// All tasks of the feed, by id.
 #[derive(Debug)]
@@ -43,17 +43,17 @@ pub struct Task {
     cookie: String,
     /// Keeps the pooled connections of different tasks apart, even if a task gets the address of a former task.
     group: u64,
-    open: AtomicU32,
+    open_requests: AtomicU32,
     /// When the task's cooldown ends, in milliseconds after [`Tasks::start`].
-    pause_ends: AtomicU64,
+    cooldown_until: AtomicU64,
 }
 
 /// Counts one open request of a task until it is dropped.
 #[derive(Debug)]
-pub struct Visit {
+pub struct ActiveRequest {
     pub task: Arc<Task>,
     /// Whether the response must set the task's sticky cookie.
-    pub is_new: bool,
+    pub needs_cookie: bool,
 }
 
 impl Default for Tasks {
@@ -93,27 +93,28 @@ impl Tasks {
         target: &Target,
         headers: &HeaderMap,
         tried: &[Arc<Task>],
-    ) -> Option<(Visit, SocketAddr)> {
-        let wanted = target
+    ) -> Option<(ActiveRequest, SocketAddr)> {
+        let sticky_cookie = target
             .sticky
             .as_ref()
             .and_then(|sticky| balance::cookie(headers, &sticky.name));
         let is_tried = |task: &Arc<Task>| tried.iter().any(|other| Arc::ptr_eq(other, task));
         let known = |backend: &Backend| self.by_id.get(&backend.task_id);
         let address = |backend: &Backend| SocketAddr::new(backend.address, target.port);
-        if let Some(wanted) = wanted {
+        if let Some(sticky_cookie) = sticky_cookie {
             let mut all = target
                 .backends
                 .iter()
                 .filter_map(|backend| Some((known(backend)?, backend)));
-            let found = all.find(|(task, _)| task.cookie == wanted && !is_tried(task));
-            if let Some((task, backend)) = found.filter(|(task, _)| !self.pauses(task)) {
-                return Some((Visit::new(task.clone(), false), address(backend)));
+            let found = all.find(|(task, _)| task.cookie == sticky_cookie && !is_tried(task));
+            if let Some((task, backend)) = found.filter(|(task, _)| !self.is_cooling_down(task)) {
+                return Some((ActiveRequest::new(task.clone(), false), address(backend)));
             }
         }
         let load = |index: usize| {
             let task = target.backends.get(index).and_then(known)?;
-            (!self.pauses(task) && !is_tried(task)).then(|| task.open.load(Ordering::Relaxed))
+            (!self.is_cooling_down(task) && !is_tried(task))
+                .then(|| task.open_requests.load(Ordering::Relaxed))
         };
         let chosen = balance::choose(target.backends.len(), rand::random(), load)?;
         // If no task was available, the chosen task may be gone or already tried.
@@ -121,13 +122,13 @@ impl Tasks {
         let mut left = left.filter_map(|backend| Some((known(backend)?, backend)));
         let (task, backend) = left.find(|(task, _)| !is_tried(task))?;
         Some((
-            Visit::new(task.clone(), target.sticky.is_some()),
+            ActiveRequest::new(task.clone(), target.sticky.is_some()),
             address(backend),
         ))
     }
 
     /// Whether there is a task that was not tried.
-    pub fn has_other(&self, target: &Target, tried: &[Arc<Task>]) -> bool {
+    pub fn has_untried(&self, target: &Target, tried: &[Arc<Task>]) -> bool {
         let mut known = target
             .backends
             .iter()
@@ -135,17 +136,17 @@ impl Tasks {
         known.any(|task| !tried.iter().any(|other| Arc::ptr_eq(other, task)))
     }
 
-    /// Starts a cooldown of [`PAUSE`] for a task that refused a connection. The task is avoided, unless all other tasks are cooling down too. Returns false if the task was already cooling down.
-    pub fn pause(&self, task: &Task) -> bool {
-        let is_new = !self.pauses(task);
-        let ends = (self.start.elapsed() + PAUSE).as_millis();
-        task.pause_ends
+    /// Starts a cooldown of [`FAILURE_COOLDOWN`] for a task that refused a connection. The task is avoided, unless all other tasks are cooling down too. Returns false if the task was already cooling down.
+    pub fn start_cooldown(&self, task: &Task) -> bool {
+        let is_new = !self.is_cooling_down(task);
+        let ends = (self.start.elapsed() + FAILURE_COOLDOWN).as_millis();
+        task.cooldown_until
             .store(u64::try_from(ends).unwrap_or(u64::MAX), Ordering::Relaxed);
         is_new
     }
 
-    fn pauses(&self, task: &Task) -> bool {
-        let ends = task.pause_ends.load(Ordering::Relaxed);
+    fn is_cooling_down(&self, task: &Task) -> bool {
+        let ends = task.cooldown_until.load(Ordering::Relaxed);
         // The clock is read only for tasks that have refused a connection before.
         ends != 0 && self.start.elapsed().as_millis() < u128::from(ends)
     }
@@ -155,34 +156,34 @@ impl Task {
     fn new(id: &str, group: u64) -> Task {
         let hash = digest(&SHA256, id.as_bytes());
         let cookie = hex::encode(&hash.as_ref()[..8]);
-        let (open, pause_ends) = (AtomicU32::new(0), AtomicU64::new(0));
+        let (open, cooldown_until) = (AtomicU32::new(0), AtomicU64::new(0));
         Task {
             id: id.to_owned(),
             cookie,
             group,
-            open,
-            pause_ends,
+            open_requests: open,
+            cooldown_until,
         }
     }
 }
 
-impl Visit {
-    fn new(task: Arc<Task>, is_new: bool) -> Visit {
-        task.open.fetch_add(1, Ordering::Relaxed);
-        Visit { task, is_new }
+impl ActiveRequest {
+    fn new(task: Arc<Task>, needs_cookie: bool) -> ActiveRequest {
+        task.open_requests.fetch_add(1, Ordering::Relaxed);
+        ActiveRequest { task, needs_cookie }
     }
 
     pub fn cookie(&self) -> &str {
         &self.task.cookie
     }
 
-    /// Builds pingora's options for connecting to the task. `is_upgrade` forces HTTP/1, which a protocol upgrade (WebSocket) requires. `is_confined` fixes the size of the receive buffer, which the kernel would otherwise grow to several megabytes.
+    /// Builds pingora's options for connecting to the task. `is_upgrade` forces HTTP/1, which a protocol upgrade (WebSocket) requires. `has_memory_limit` fixes the size of the receive buffer, which the kernel would otherwise grow to several megabytes.
     pub fn peer(
         &self,
         address: SocketAddr,
         scheme: Scheme,
         is_upgrade: bool,
-        is_confined: bool,
+        has_memory_limit: bool,
     ) -> Box<HttpPeer> {
         let is_tls = scheme == Scheme::Https;
         // pingora needs a server name for TLS. An IP address is not sent to the task as SNI.
@@ -194,21 +195,21 @@ impl Visit {
         let mut peer = HttpPeer::new(address, is_tls, name);
         peer.group_key = self.task.group;
         let options = &mut peer.options;
-        options.connection_timeout = Some(CONNECT);
-        options.total_connection_timeout = Some(CONNECT * 2);
-        options.idle_timeout = Some(REUSE);
-        options.tcp_recv_buf = is_confined.then_some(BUFFER);
+        options.connection_timeout = Some(CONNECT_TIMEOUT);
+        options.total_connection_timeout = Some(CONNECT_TIMEOUT * 2);
+        options.idle_timeout = Some(IDLE_TIMEOUT);
+        options.tcp_recv_buf = has_memory_limit.then_some(SOCKET_BUFFER_SIZE);
         if scheme == Scheme::Http {
-            options.custom_l4 = Some(Arc::new(Dialler {
-                buffer: options.tcp_recv_buf,
+            options.custom_l4 = Some(Arc::new(Dialer {
+                buffer_size: options.tcp_recv_buf,
             }));
         }
         options.verify_cert = false;
         options.verify_hostname = false;
-        options.max_h2_streams = STREAMS;
+        options.max_h2_streams = MAX_STREAMS;
         // Clients share a connection to a task. Clients that read nothing must not use up the window of the others.
-        options.h2_stream_window_size = Some(WINDOW);
-        options.h2_connection_window_size = Some(2 * WINDOW * STREAMS as u32);
+        options.h2_stream_window_size = Some(STREAM_WINDOW_SIZE);
+        options.h2_connection_window_size = Some(2 * STREAM_WINDOW_SIZE * MAX_STREAMS as u32);
         options.alpn = match scheme {
             Scheme::H2c => ALPN::H2,
             Scheme::Https if !is_upgrade => ALPN::H2H1,
@@ -226,9 +227,9 @@ impl Visit {
     }
 }
 
-impl Drop for Visit {
+impl Drop for ActiveRequest {
     fn drop(&mut self) {
-        self.task.open.fetch_sub(1, Ordering::Relaxed);
+        self.task.open_requests.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-const OVER: u64 = u64::MAX;
+const FINISHED: u64 = u64::MAX;
 
 /// Counts the received bytes of a body. Stored in the request's extensions.
 #[derive(Clone, Debug, Default)]
@@ -18,16 +18,16 @@ impl Upload {
 
     /// Disables the stall detection, because the body has ended or the task is already responding.
     pub fn end(&self) {
-        self.0.store(OVER, Ordering::Relaxed);
+        self.0.store(FINISHED, Ordering::Relaxed);
     }
 
-    /// Returns once no bytes have arrived for `patience`.
-    pub async fn stalls(&self, patience: Duration) {
+    /// Returns once no bytes have arrived for `timeout`.
+    pub async fn stalled(&self, timeout: Duration) {
         let mut before = 0;
         loop {
-            tokio::time::sleep(patience).await;
+            tokio::time::sleep(timeout).await;
             match self.0.load(Ordering::Relaxed) {
-                OVER => pending().await,
+                FINISHED => pending().await,
                 now if now == before => return,
                 now => before = now,
             }

@@ -24,47 +24,47 @@ use tracing::info;
 
 use super::accept::Server;
 use super::access_log::AccessLog;
-use super::ask::Asker;
+use super::ask::SubrequestClient;
 use super::handover::{self, Listener, Protocol, READY};
-pub use super::limits::Times;
+pub use super::limits::Timeouts;
 use super::limits::{Limits, memory_limit};
-use super::passwords::Passwords;
+use super::passwords::PasswordQueue;
 use super::state::Gateway;
 use super::{certificates, feed, tls};
 
 /// How many unsent bytes the kernel buffers for a client that is not reading (`TCP_NOTSENT_LOWAT`).
-const UNSENT: u32 = 256 * 1024;
-/// The value to use instead of [`UNSENT`] if the container has a memory limit.
-const UNSENT_IF_CONFINED: u32 = 32 * 1024;
+const NOTSENT_LOWAT: u32 = 256 * 1024;
+/// The value to use instead of [`NOTSENT_LOWAT`] if the container has a memory limit.
+const NOTSENT_LOWAT_LOW_MEMORY: u32 = 32 * 1024;
 
 /// How long the last worker keeps accepting connections after the shutdown signal.
-const LAST_CALL: Duration = Duration::from_secs(1);
+const SHUTDOWN_ACCEPT_PERIOD: Duration = Duration::from_secs(1);
 /// The process exits once it has had no connections for this long.
-const QUIET: Duration = Duration::from_millis(200);
+const QUIET_PERIOD: Duration = Duration::from_millis(200);
 /// The timeout for sending the final report to the agent.
-const LAST_REPORT: Duration = Duration::from_secs(1);
+const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The agent's socket, such as `/run/skep-gateway/feed.sock`.
     pub feed: PathBuf,
     /// How long active connections may stay open after SIGTERM.
-    pub patience: Duration,
+    pub drain_timeout: Duration,
     /// The maximum number of connections per address (per /64 for IPv6). The same limit applies to open HTTP/2 requests.
-    pub connections_of_client: u32,
+    pub max_connections_per_client: u32,
     /// The memory limit of the container, in bytes.
     pub memory: Option<u64>,
-    pub times: Times,
+    pub timeouts: Timeouts,
 }
 
 impl Default for Options {
     fn default() -> Options {
         Options {
             feed: PathBuf::from("/run/skep-gateway/feed.sock"),
-            patience: Duration::from_secs(3600),
-            connections_of_client: 1000,
+            drain_timeout: Duration::from_secs(3600),
+            max_connections_per_client: 1000,
             memory: memory_limit(),
-            times: Times::default(),
+            timeouts: Timeouts::default(),
         }
     }
 }
@@ -88,48 +88,55 @@ fn failed(what: &'static str) -> impl Fn(std::io::Error) -> Error {
 /// # Errors
 ///
 /// The process was not started by [`super::supervisor::supervise`], or the system has no memory or threads left.
-pub async fn work(options: Options) -> Result<(), Error> {
+pub async fn run(options: Options) -> Result<(), Error> {
     // Silence pingora, which logs every client that disconnects early. The gateway does its own logging.
     log::set_max_level(log::LevelFilter::Off);
     // Use tokio's timers, because pingora's need a thread that wakes up a hundred times a second.
     pingora_timeout::fast_timeout::set_fast_timeout_to_tokio_threshold(Some(Duration::ZERO));
     let mut terminate = signal(SignalKind::terminate()).map_err(failed("waiting for signals"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed("waiting for signals"))?;
-    let (listeners, line) = handover::receive()?;
-    line.set_nonblocking(true)
+    let (listeners, channel) = handover::receive()?;
+    channel
+        .set_nonblocking(true)
         .map_err(failed("talking to the supervisor"))?;
-    let mut line = UnixStream::from_std(line).map_err(failed("talking to the supervisor"))?;
+    let mut channel = UnixStream::from_std(channel).map_err(failed("talking to the supervisor"))?;
 
     let host = nix::unistd::gethostname()
         .unwrap_or_default()
         .into_encoded_bytes();
     let limits = Arc::new(Limits::new(
         options.memory,
-        options.connections_of_client,
-        options.times,
+        options.max_connections_per_client,
+        options.timeouts,
     ));
     let gateway = Arc::new(Gateway {
         state: Arc::default(),
         limits: limits.clone(),
         log: AccessLog::new(std::io::stdout()),
-        asker: Asker::default(),
-        began: Instant::now(),
-        passwords: Passwords::new(std::thread::available_parallelism().map_or(1, usize::from)),
+        subrequests: SubrequestClient::default(),
+        started_at: Instant::now(),
+        passwords: PasswordQueue::new(std::thread::available_parallelism().map_or(1, usize::from)),
         name: HeaderValue::from_bytes(&host).unwrap_or_else(|_| HeaderValue::from_static("gateway")),
     });
     let (is_ready, mut ready) = watch::channel(false);
-    let (reports, asks) = mpsc::channel(1);
-    tokio::spawn(feed::follow(options.feed, gateway.clone(), is_ready, asks));
+    let (reports, flush_requests) = mpsc::channel(1);
+    tokio::spawn(feed::follow(
+        options.feed,
+        gateway.clone(),
+        is_ready,
+        flush_requests,
+    ));
     tokio::select! {
         _ = ready.wait_for(|ready| *ready) => {}
-        () = ended(&mut line) => return Ok(()),
+        () = supervisor_exited(&mut channel) => return Ok(()),
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     }
     let (replace, replaced) = watch::channel(false);
-    let threads = start(&gateway, listeners, &replaced)?;
+    let threads = spawn_threads(&gateway, listeners, &replaced)?;
     info!("taking connections with {} threads", threads.len());
-    line.write_all(&[READY])
+    channel
+        .write_all(&[READY])
         .await
         .map_err(failed("telling the supervisor"))?;
 
@@ -137,45 +144,45 @@ pub async fn work(options: Options) -> Result<(), Error> {
         _ = terminate.recv() => drop(replace.send_replace(true)),
         // No worker takes over. Keep accepting for a moment, because queued connections would be lost when the sockets close.
         _ = interrupt.recv() => drop(tokio::spawn(async move {
-            tokio::time::sleep(LAST_CALL).await;
+            tokio::time::sleep(SHUTDOWN_ACCEPT_PERIOD).await;
             replace.send_replace(true);
         })),
-        () = ended(&mut line) => {}
+        () = supervisor_exited(&mut channel) => {}
     }
-    info!("closing; {} connections are open", limits.open());
+    info!("closing; {} connections are open", limits.open_connections());
     for closing in &threads {
         closing.send_replace(true);
     }
     let quiet = async {
         loop {
-            limits.ended().await;
-            tokio::time::sleep(QUIET).await;
-            if limits.open() == 0 {
+            limits.wait_until_empty().await;
+            tokio::time::sleep(QUIET_PERIOD).await;
+            if limits.open_connections() == 0 {
                 return;
             }
         }
     };
     // Connections that outlast the drain timeout are closed when the process exits.
-    tokio::time::timeout(options.patience, quiet).await.ok();
-    report(&reports).await;
+    tokio::time::timeout(options.drain_timeout, quiet).await.ok();
+    flush_counters(&reports).await;
     Ok(())
 }
 
 /// Reports the remaining request counters to the agent. If the agent is unreachable, they are lost.
-async fn report(reports: &mpsc::Sender<feed::Ask>) {
-    let (ask, is_done) = oneshot::channel();
-    if reports.send(ask).await.is_ok() {
-        tokio::time::timeout(LAST_REPORT, is_done).await.ok();
+async fn flush_counters(reports: &mpsc::Sender<feed::FlushRequest>) {
+    let (request, is_done) = oneshot::channel();
+    if reports.send(request).await.is_ok() {
+        tokio::time::timeout(FINAL_REPORT_TIMEOUT, is_done).await.ok();
     }
 }
 
 /// Waits for the supervisor to exit. The supervisor sends nothing after the sockets.
-async fn ended(line: &mut UnixStream) {
-    line.read_u8().await.ok();
+async fn supervisor_exited(channel: &mut UnixStream) {
+    channel.read_u8().await.ok();
 }
 
 /// Starts one thread per pair of HTTP and HTTPS sockets. The supervisor creates one pair per core. Returns a shutdown sender for each thread.
-fn start(
+fn spawn_threads(
     gateway: &Arc<Gateway>,
     listeners: Vec<Listener>,
     replaced: &watch::Receiver<bool>,
@@ -184,12 +191,13 @@ fn start(
         .into_iter()
         .partition(|listener| listener.protocol == Protocol::Http);
     let acceptor = TlsAcceptor::from(tls::config(gateway.state.clone())?);
-    let authorities = Arc::new(authorities()?);
+    let authorities = Arc::new(placeholder_ca_file()?);
     let mut shares: Vec<Vec<Listener>> = Vec::new();
     shares.resize_with(plain.len().max(tls.len()), Vec::new);
     for listeners in [plain, tls] {
         for (share, listener) in shares.iter_mut().zip(listeners) {
-            prepare(&listener, gateway.limits.is_confined).map_err(failed("preparing a socket"))?;
+            configure_listener(&listener, gateway.limits.has_memory_limit)
+                .map_err(failed("preparing a socket"))?;
             share.push(listener);
         }
     }
@@ -226,11 +234,15 @@ fn start(
 }
 
 /// Sets the socket options on the listener. On Linux, accepted connections inherit them, which saves system calls.
-fn prepare(listener: &Listener, is_confined: bool) -> std::io::Result<()> {
+fn configure_listener(listener: &Listener, has_memory_limit: bool) -> std::io::Result<()> {
     listener.socket.set_nonblocking(true)?;
     let socket = SockRef::from(&listener.socket);
     socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_notsent_lowat(if is_confined { UNSENT_IF_CONFINED } else { UNSENT })?;
+    socket.set_tcp_notsent_lowat(if has_memory_limit {
+        NOTSENT_LOWAT_LOW_MEMORY
+    } else {
+        NOTSENT_LOWAT
+    })?;
     let probes = TcpKeepalive::new()
         .with_time(Duration::from_secs(60))
         .with_interval(Duration::from_secs(10));
@@ -240,11 +252,11 @@ fn prepare(listener: &Listener, is_confined: bool) -> std::io::Result<()> {
 /// Creates an in-memory file with a placeholder CA certificate.
 ///
 /// The certificates of tasks are not verified. But pingora needs at least one CA to make a TLS connection, and a container may have none. Without this file, each thread would also keep two copies of all the system's CAs.
-fn authorities() -> Result<OwnedFd, Error> {
+fn placeholder_ca_file() -> Result<OwnedFd, Error> {
     let file = memfd_create("authorities", MFdFlags::MFD_CLOEXEC)
         .map_err(|error| failed("making a file")(error.into()))?;
     let mut file = std::fs::File::from(file);
-    file.write_all(certificates::authority()?.as_bytes())
+    file.write_all(certificates::placeholder_ca()?.as_bytes())
         .map_err(failed("writing a file"))?;
     Ok(file.into())
 }
@@ -262,12 +274,12 @@ mod tests {
             protocol: Protocol::Http,
             socket,
         };
-        prepare(&listener, false).unwrap();
+        configure_listener(&listener, false).unwrap();
         let _client = TcpStream::connect(listener.socket.local_addr().unwrap()).unwrap();
         let (connection, _) = listener.socket.accept().unwrap();
         let connection = SockRef::from(&connection);
         assert!(connection.tcp_nodelay().unwrap());
         assert!(connection.keepalive().unwrap());
-        assert_eq!(connection.tcp_notsent_lowat().unwrap(), UNSENT);
+        assert_eq!(connection.tcp_notsent_lowat().unwrap(), NOTSENT_LOWAT);
     }
 }

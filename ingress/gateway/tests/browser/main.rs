@@ -10,18 +10,18 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 use std::time::Duration;
 
-use skep_gateway::feed::{Backend, Exposed, Feed};
+use skep_gateway::feed::{Backend, ExposedService, Feed};
 use skep_tests::{command, tools};
 use stage::Stage;
 
-const DEADLINE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// The ports that `run.mjs` gives the applications.
 const PHP: u16 = 8001;
 const DJANGO: u16 = 8002;
 const WEBSOCKET: u16 = 8003;
 
 /// A service at `NAME.test` over HTTP and HTTPS, with compression, and with a gateway cookie in addition to the application's own.
-fn service(name: &str, address: Ipv4Addr, port: u16, middleware: Option<(&str, &str)>) -> Exposed {
+fn service(name: &str, address: Ipv4Addr, port: u16, middleware: Option<(&str, &str)>) -> ExposedService {
     let mut labels = vec![
         (
             format!("services.{name}.loadbalancer.server.port"),
@@ -46,7 +46,7 @@ fn service(name: &str, address: Ipv4Addr, port: u16, middleware: Option<(&str, &
     let labels = labels
         .into_iter()
         .map(|(name, value)| (format!("traefik.http.{name}"), value));
-    Exposed {
+    ExposedService {
         id: name.to_owned(),
         name: name.to_owned(),
         labels: labels
@@ -56,7 +56,7 @@ fn service(name: &str, address: Ipv4Addr, port: u16, middleware: Option<(&str, &
             task_id: name.to_owned(),
             address: address.into(),
         }],
-        ..Exposed::default()
+        ..ExposedService::default()
     }
 }
 
@@ -88,6 +88,6 @@ async fn applications_work_in_a_browser() {
         ])
         .arg(stage.folder.path())
         .env("NODE_PATH", tools::node_modules());
-    let ran = tokio::task::spawn_blocking(move || command::run(&mut node, DEADLINE)?.ok());
+    let ran = tokio::task::spawn_blocking(move || command::run(&mut node, TIMEOUT)?.ok());
     println!("{}", ran.await.unwrap().unwrap());
 }

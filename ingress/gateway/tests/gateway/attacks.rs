@@ -10,12 +10,12 @@ use hyper::body::Frame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{PREFACE, ask, frame, get, http2, raw, request, rest, tls};
+use crate::client::{PREFACE, fetch, frame, get, http2, raw, read_until_close, request, tls};
 use crate::stage::{Setting, Stage, until};
 use crate::task::{Task, feed};
 
 /// Starts a gateway whose client timeouts are one second.
-async fn impatient(task: &Task) -> Stage {
+async fn with_short_timeouts(task: &Task) -> Stage {
     let setting = Setting {
         patience: Some(1000),
         ..Setting::new()
@@ -26,7 +26,7 @@ async fn impatient(task: &Task) -> Stage {
 #[tokio::test]
 async fn slow_heads_are_cut_off_however_they_drip() {
     let task = Task::new("a").await;
-    let stage = impatient(&task).await;
+    let stage = with_short_timeouts(&task).await;
     let mut stream = TcpStream::connect(stage.http()).await.unwrap();
     stream
         .write_all(b"GET / HTTP/1.1\r\nHost: web.test\r\n")
@@ -39,10 +39,10 @@ async fn slow_heads_are_cut_off_however_they_drip() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     });
-    let mut answer = String::new();
+    let mut response = String::new();
     // It may end with a reset, since the client goes on sending.
-    read.read_to_string(&mut answer).await.ok();
-    assert!(answer.starts_with("HTTP/1.1 408"), "{answer}");
+    read.read_to_string(&mut response).await.ok();
+    assert!(response.starts_with("HTTP/1.1 408"), "{response}");
     drip.await.unwrap();
     assert_eq!(get(stage.http(), "/").await["task"], "a");
 }
@@ -50,34 +50,34 @@ async fn slow_heads_are_cut_off_however_they_drip() {
 #[tokio::test]
 async fn silent_clients_are_cut_off() {
     let task = Task::new("a").await;
-    let stage = impatient(&task).await;
+    let stage = with_short_timeouts(&task).await;
     assert_eq!(raw(stage.http(), "").await, "");
     // After a request, too.
-    let answer = raw(stage.http(), "GET / HTTP/1.1\r\nHost: web.test\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let response = raw(stage.http(), "GET / HTTP/1.1\r\nHost: web.test\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     // Over HTTP/2, too.
     let client = http2::<Full<Bytes>>(stage.https()).await;
     until(|| client.is_closed()).await;
     // And in the middle of a body.
-    let answer = raw(
+    let response = raw(
         stage.http(),
         "POST / HTTP/1.1\r\nHost: web.test\r\nContent-Length: 9\r\n\r\nbody",
     )
     .await;
-    assert!(answer.starts_with("HTTP/1.1 408"), "{answer}");
+    assert!(response.starts_with("HTTP/1.1 408"), "{response}");
 }
 
 /// The timeouts apply only to clients. Tasks may be slow, and so may both ends of a WebSocket.
 #[tokio::test]
 async fn patient_clients_are_not_cut_off() {
     let task = Task::new("a").await;
-    let stage = impatient(&task).await;
-    let answer = ask(stage.http(), request("GET", "/late/2500"));
+    let stage = with_short_timeouts(&task).await;
+    let response = fetch(stage.http(), request("GET", "/late/2500"));
     let mut socket = TcpStream::connect(stage.http()).await.unwrap();
     let upgrade = "GET /echo HTTP/1.1\r\nHost: web.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
     socket.write_all(upgrade.as_bytes()).await.unwrap();
     assert!(socket.read(&mut [0; 1024]).await.unwrap() > 0);
-    assert_eq!(answer.await.status(), StatusCode::OK);
+    assert_eq!(response.await.status(), StatusCode::OK);
     socket.write_all(b"echo").await.unwrap();
     let mut echo = [0; 4];
     socket.read_exact(&mut echo).await.unwrap();
@@ -87,7 +87,7 @@ async fn patient_clients_are_not_cut_off() {
 #[tokio::test]
 async fn clients_that_do_not_read_are_cut_off() {
     let task = Task::new("a").await;
-    let stage = impatient(&task).await;
+    let stage = with_short_timeouts(&task).await;
     let ask = "GET /bytes/1000000000 HTTP/1.1\r\nHost: web.test\r\n\r\n";
     let mut plain = TcpStream::connect(stage.http()).await.unwrap();
     plain.write_all(ask.as_bytes()).await.unwrap();
@@ -135,9 +135,9 @@ async fn requests_that_could_be_read_in_two_ways_are_refused() {
         format!("GET path HTTP/1.1\r\n{host}"),
     ];
     for head in heads {
-        let answer = raw(stage.http(), &format!("{head}\r\n\r\n{hidden}")).await;
-        assert!(answer.starts_with("HTTP/1.1 400"), "{head}: {answer}");
-        assert_eq!(answer.matches("HTTP/1.1").count(), 1, "{head}: {answer}");
+        let response = raw(stage.http(), &format!("{head}\r\n\r\n{hidden}")).await;
+        assert!(response.starts_with("HTTP/1.1 400"), "{head}: {response}");
+        assert_eq!(response.matches("HTTP/1.1").count(), 1, "{head}: {response}");
     }
 }
 
@@ -165,7 +165,7 @@ async fn heads_may_be_large_but_not_endless() {
 #[tokio::test]
 async fn http2_requests_that_stop_are_ended() {
     let task = Task::new("a").await;
-    let stage = impatient(&task).await;
+    let stage = with_short_timeouts(&task).await;
     let mut client = http2(stage.https()).await;
     let empty = || BodyExt::boxed(Full::<Bytes>::default());
     let get = |path: &str| {
@@ -196,7 +196,7 @@ async fn rapid_resets_end_the_connection() {
     let task = Task::new("a").await;
     let stage = Stage::new(feed(&[&task])).await;
     for pause in [Duration::ZERO, Duration::from_millis(1)] {
-        let mut stream = hasty(&stage).await;
+        let mut stream = discarding_connection(&stage).await;
         let mut sent = 0;
         for id in (1..200_001_u32).step_by(2) {
             // One complete request: "GET https://web.test/silent".
@@ -225,7 +225,7 @@ async fn rapid_resets_end_the_connection() {
 async fn endless_continuations_end_the_connection() {
     let task = Task::new("a").await;
     let stage = Stage::new(feed(&[&task])).await;
-    let mut stream = hasty(&stage).await;
+    let mut stream = discarding_connection(&stage).await;
     stream
         .write_all(&frame(1, 1, 1, b"\x82\x87\x04\x01/\x41\x08web.test"))
         .await
@@ -241,7 +241,7 @@ async fn endless_continuations_end_the_connection() {
 }
 
 /// Opens an HTTP/2 connection whose client reads and discards all responses.
-async fn hasty(stage: &Stage) -> impl tokio::io::AsyncWrite + Unpin + use<> {
+async fn discarding_connection(stage: &Stage) -> impl tokio::io::AsyncWrite + Unpin + use<> {
     let stream = tls(stage.https(), "web.test", &["h2"]).await.unwrap();
     let (mut read, mut write) = tokio::io::split(stream);
     write.write_all(PREFACE).await.unwrap();
@@ -271,7 +271,7 @@ async fn one_address_cannot_take_all_connections() {
         assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
     }
     let mut more = TcpStream::connect(stage.http()).await.unwrap();
-    assert_eq!(rest(&mut more).await, "", "one too many");
+    assert_eq!(read_until_close(&mut more).await, "", "one too many");
     // Another address is not affected.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
@@ -283,7 +283,7 @@ async fn one_address_cannot_take_all_connections() {
         .write_all(b"GET / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n\r\n")
         .await
         .unwrap();
-    assert!(rest(&mut other).await.starts_with("HTTP/1.1 200"));
+    assert!(read_until_close(&mut other).await.starts_with("HTTP/1.1 200"));
     // A freed slot can be used again.
     drop(open);
     loop {
@@ -291,8 +291,8 @@ async fn one_address_cannot_take_all_connections() {
         let sent = stream
             .write_all(b"GET / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n\r\n")
             .await;
-        let mut answer = String::new();
-        if sent.is_ok() && stream.read_to_string(&mut answer).await.is_ok() && !answer.is_empty() {
+        let mut response = String::new();
+        if sent.is_ok() && stream.read_to_string(&mut response).await.is_ok() && !response.is_empty() {
             break;
         }
     }

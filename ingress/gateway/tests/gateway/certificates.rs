@@ -12,7 +12,7 @@ use skep_gateway::feed::{Certificate, Challenge, Feed};
 use tokio_rustls::TlsAcceptor;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::client::{ask, request, tls};
+use crate::client::{fetch, request, tls};
 use crate::stage::Stage;
 use crate::task::{Task, feed};
 
@@ -50,7 +50,7 @@ pub fn acceptor() -> TlsAcceptor {
 }
 
 /// The first name in the certificate that a client gets for `name`.
-async fn shown(stage: &Stage, name: &str) -> String {
+async fn presented_name(stage: &Stage, name: &str) -> String {
     let stream = tls(stage.https(), name, &["http/1.1"]).await.unwrap();
     let certificate = stream.get_ref().1.peer_certificates().unwrap()[0].clone();
     let (_, certificate) = X509Certificate::from_der(&certificate).unwrap();
@@ -67,7 +67,7 @@ async fn each_name_gets_its_certificate_as_soon_as_there_is_one() {
     );
     let wildcard = make("wildcard", &["*.example.com"], &PKCS_ECDSA_P256_SHA256);
     let mut stage = Stage::new(Feed::default()).await;
-    let before = shown(&stage, "shop.example.com").await;
+    let before = presented_name(&stage, "shop.example.com").await;
     assert!(before.contains("no-certificate-yet"), "{before}");
 
     let broken = Certificate {
@@ -75,16 +75,16 @@ async fn each_name_gets_its_certificate_as_soon_as_there_is_one() {
         pem: "not at all".to_owned(),
     };
     let certificates = vec![exact, wildcard, broken];
-    let answer = stage
-        .tell(Feed {
+    let response = stage
+        .send_feed(Feed {
             certificates,
             ..Feed::default()
         })
         .await;
-    assert_eq!(answer["problems"].as_array().unwrap().len(), 1);
+    assert_eq!(response["problems"].as_array().unwrap().len(), 1);
     assert!(
-        answer["problems"][0].as_str().unwrap().contains("broken"),
-        "{answer}"
+        response["problems"][0].as_str().unwrap().contains("broken"),
+        "{response}"
     );
     for (name, expected) in [
         ("shop.example.com", "shop.example.com"),
@@ -93,7 +93,7 @@ async fn each_name_gets_its_certificate_as_soon_as_there_is_one() {
         ("a.b.example.com", "no-certificate-yet"),
         ("example.com", "no-certificate-yet"),
     ] {
-        let shown = shown(&stage, name).await;
+        let shown = presented_name(&stage, name).await;
         assert!(shown.contains(expected), "{name}: {shown}");
     }
 }
@@ -105,15 +105,15 @@ async fn an_acme_server_finds_the_proof_over_http() {
     let mut feed = feed(&[&task]);
     feed.challenges = vec![challenge()];
     let stage = Stage::new(feed).await;
-    let answer = ask(stage.http(), request("GET", "/.well-known/acme-challenge/token")).await;
+    let answer = fetch(stage.http(), request("GET", "/.well-known/acme-challenge/token")).await;
     assert_eq!(answer.status(), StatusCode::OK);
     assert_eq!(
         answer.into_body().collect().await.unwrap().to_bytes(),
         "token.thumbprint"
     );
     // Another token may belong to the task itself.
-    let answer = ask(stage.http(), request("GET", "/.well-known/acme-challenge/other")).await;
-    assert_eq!(crate::client::tale(answer).await["task"], "a");
+    let answer = fetch(stage.http(), request("GET", "/.well-known/acme-challenge/other")).await;
+    assert_eq!(crate::client::json_body(answer).await["task"], "a");
 }
 
 /// RFC 8737, 3.

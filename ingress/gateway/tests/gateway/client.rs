@@ -24,12 +24,12 @@ pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub type Address = (&'static str, u16);
 
 /// Sends a request over a new HTTP/1.1 connection.
-pub async fn ask(address: Address, request: Request<Full<Bytes>>) -> Response<Incoming> {
-    try_ask(address, request).await.unwrap()
+pub async fn fetch(address: Address, request: Request<Full<Bytes>>) -> Response<Incoming> {
+    try_fetch(address, request).await.unwrap()
 }
 
-/// Like `ask`, but the gateway may close the connection instead.
-pub async fn try_ask(address: Address, request: Request<Full<Bytes>>) -> hyper::Result<Response<Incoming>> {
+/// Like `fetch`, but the gateway may close the connection instead.
+pub async fn try_fetch(address: Address, request: Request<Full<Bytes>>) -> hyper::Result<Response<Incoming>> {
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection.with_upgrades());
@@ -46,12 +46,12 @@ pub fn request(method: &str, path: &str) -> Request<Full<Bytes>> {
 
 /// Returns the task's description of the request that it received.
 pub async fn get(address: Address, path: &str) -> Value {
-    tale(ask(address, request("GET", path)).await).await
+    json_body(fetch(address, request("GET", path)).await).await
 }
 
-pub async fn tale(answer: Response<Incoming>) -> Value {
-    let status = answer.status();
-    let body = answer.into_body().collect().await.unwrap().to_bytes();
+pub async fn json_body(response: Response<Incoming>) -> Value {
+    let status = response.status();
+    let body = response.into_body().collect().await.unwrap().to_bytes();
     serde_json::from_slice(&body).unwrap_or_else(|_| panic!("{status}: {body:?}"))
 }
 
@@ -59,13 +59,13 @@ pub async fn tale(answer: Response<Incoming>) -> Value {
 pub async fn raw(address: Address, bytes: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(bytes.as_bytes()).await.unwrap();
-    rest(&mut stream).await
+    read_until_close(&mut stream).await
 }
 
-pub async fn rest(stream: &mut TcpStream) -> String {
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.unwrap();
-    String::from_utf8(answer).unwrap()
+pub async fn read_until_close(stream: &mut TcpStream) -> String {
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.unwrap();
+    String::from_utf8(response).unwrap()
 }
 
 /// Opens a TLS connection with these ALPN `protocols`. Accepts any certificate.
@@ -75,7 +75,7 @@ pub async fn tls(address: Address, name: &str, protocols: &[&str]) -> std::io::R
     let config = config.with_safe_default_protocol_versions().unwrap();
     let mut config = config
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anyone))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
         .with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     let name = ServerName::try_from(name.to_owned()).unwrap();
@@ -113,9 +113,9 @@ pub async fn next_frame(stream: &mut (impl AsyncRead + Unpin)) -> Option<(u8, u3
 }
 
 #[derive(Debug)]
-struct Anyone;
+struct AcceptAnyCertificate;
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -5,14 +5,14 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use skep_gateway::feed::Counts;
 
-use crate::client::{ask, http2, request};
+use crate::client::{fetch, http2, request};
 use crate::stage::{Stage, until};
 use crate::task::{Task, feed};
 
 /// Returns the size of the response body.
 async fn get(stage: &Stage, path: &str) -> u64 {
-    let answer = ask(stage.http(), request("GET", path)).await;
-    answer.into_body().collect().await.unwrap().to_bytes().len() as u64
+    let response = fetch(stage.http(), request("GET", path)).await;
+    response.into_body().collect().await.unwrap().to_bytes().len() as u64
 }
 
 #[tokio::test]
@@ -21,26 +21,26 @@ async fn each_request_is_counted_once_whichever_worker_has_it() {
     let mut stage = Stage::new(feed(&[&task])).await;
     let mut sent = get(&stage, "/bytes/100000").await + get(&stage, "/status/404").await;
     let upload = Request::post("/").header("host", "web.test");
-    let answer = ask(stage.http(), upload.body(Full::from(vec![b'x'; 70_000])).unwrap()).await;
-    sent += answer.into_body().collect().await.unwrap().to_bytes().len() as u64;
+    let response = fetch(stage.http(), upload.body(Full::from(vec![b'x'; 70_000])).unwrap()).await;
+    sent += response.into_body().collect().await.unwrap().to_bytes().len() as u64;
     let secure = Request::get("https://web.test/status/500").body(Full::<Bytes>::default());
-    let answer = http2(stage.https())
+    let response = http2(stage.https())
         .await
         .send_request(secure.unwrap())
         .await
         .unwrap();
-    assert_eq!(answer.status(), StatusCode::INTERNAL_SERVER_ERROR);
-    drop(answer);
+    assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
+    drop(response);
     let strange = Request::get("/").header("host", "other.test");
-    let answer = ask(stage.http(), strange.body(Full::default()).unwrap()).await;
-    assert_eq!(answer.status(), StatusCode::NOT_FOUND);
+    let response = fetch(stage.http(), strange.body(Full::default()).unwrap()).await;
+    assert_eq!(response.status(), StatusCode::NOT_FOUND);
 
     let old = stage.workers();
     stage.upgrade();
-    stage.answer().await;
+    stage.next_report().await;
     until(|| stage.workers().iter().all(|worker| !old.contains(worker))).await;
     // The routes are sent again, too.
-    stage.tell(feed(&[&task])).await;
+    stage.send_feed(feed(&[&task])).await;
     for _ in 0..10 {
         sent += get(&stage, "/bytes/1").await;
     }

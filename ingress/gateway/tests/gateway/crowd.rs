@@ -11,13 +11,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::client::{PREFACE, frame, next_frame, rest, tls};
+use crate::client::{PREFACE, frame, next_frame, read_until_close, tls};
 use crate::stage::{Setting, Stage};
 use crate::task::{Task, feed, labelled};
 
 const MIB: u64 = 1 << 20;
 
-async fn confined(task: &Task, memory: u64) -> Stage {
+async fn with_memory_limit(task: &Task, memory: u64) -> Stage {
     let setting = Setting {
         memory: Some(memory),
         ..Setting::new()
@@ -65,7 +65,7 @@ fn peak(stage: &Stage) -> u64 {
 #[tokio::test]
 async fn clients_that_take_no_data_stay_within_the_memory() {
     let task = Task::new("a").await;
-    let stage = confined(&task, 64 * MIB).await;
+    let stage = with_memory_limit(&task, 64 * MIB).await;
     let mut quiet = websocket(&stage, 2).await;
     let mut open = Vec::new();
     for _ in 0..8 {
@@ -90,7 +90,7 @@ async fn clients_that_take_no_data_stay_within_the_memory() {
         }
         open.push(stream);
     }
-    let download = rest(&mut send(&stage, 3, &get("/bytes/5000000", "")).await).await;
+    let download = read_until_close(&mut send(&stage, 3, &get("/bytes/5000000", "")).await).await;
     assert!(download.len() > 5_000_000, "{}", download.len());
     assert!(echoes(&mut quiet).await);
     let taken = peak(&stage);
@@ -102,7 +102,7 @@ async fn clients_that_take_no_data_stay_within_the_memory() {
 #[tokio::test]
 async fn bursts_of_swollen_heads_stay_within_the_memory() {
     let task = Task::new("a").await;
-    let stage = confined(&task, 64 * MIB).await;
+    let stage = with_memory_limit(&task, 64 * MIB).await;
     let start = b"\x82\x86\x04\x07/silent\x01\x08web.test".as_slice();
     let mut frames = [
         PREFACE,
@@ -130,14 +130,14 @@ async fn bursts_of_swollen_heads_stay_within_the_memory() {
 async fn a_full_gateway_makes_room_for_newcomers() {
     let task = Task::new("a").await;
     // This is enough memory for about fifty WebSockets.
-    let mut stage = confined(&task, 20 * MIB).await;
+    let mut stage = with_memory_limit(&task, 20 * MIB).await;
     let mut modest = websocket(&stage, 2).await;
     let mut greedy = Vec::new();
     for number in 0..80 {
         greedy.push(websocket(&stage, 10 + number % 4).await);
     }
-    let answer = rest(&mut send(&stage, 3, &get("/", "")).await).await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let response = read_until_close(&mut send(&stage, 3, &get("/", "")).await).await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     assert!(
         echoes(&mut modest).await,
         "it waited longest, but has no more than its share"
@@ -165,7 +165,7 @@ async fn wrong_passwords_of_one_address_do_not_hold_up_others() {
     let mut guesses = JoinSet::new();
     for _ in 0..60 {
         let mut stream = send(&stage, 2, &get("/", "Authorization: Basic dXNlcjp3cm9uZw==\r\n")).await;
-        guesses.spawn(async move { rest(&mut stream).await });
+        guesses.spawn(async move { read_until_close(&mut stream).await });
     }
     assert!(
         guesses
@@ -177,7 +177,7 @@ async fn wrong_passwords_of_one_address_do_not_hold_up_others() {
     );
     let login = get("/", "Authorization: Basic dXNlcjpzZWNyZXQ=\r\n");
     assert!(
-        rest(&mut send(&stage, 3, &login).await)
+        read_until_close(&mut send(&stage, 3, &login).await)
             .await
             .starts_with("HTTP/1.1 200")
     );

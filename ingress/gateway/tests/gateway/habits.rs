@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-use crate::client::{PREFACE, ask, frame, http2, next_frame, raw, request, tale, tls};
+use crate::client::{PREFACE, fetch, frame, http2, json_body, next_frame, raw, request, tls};
 use crate::stage::Stage;
 use crate::task::{Task, feed, labelled};
 
@@ -37,7 +37,7 @@ async fn rules_and_tasks_see_all_cookies_in_one_header() {
     let rule = [("traefik.http.routers.secure.rule", "Header(`Cookie`, `a=1; b=2`)")];
     let stage = Stage::new(labelled(&task, &rule)).await;
     let request = get("/", &[("cookie", "a=1"), ("cookie", ""), ("cookie", "b=2")]);
-    let seen = tale(http2(stage.https()).await.send_request(request).await.unwrap()).await;
+    let seen = json_body(http2(stage.https()).await.send_request(request).await.unwrap()).await;
     assert_eq!(seen["headers"]["cookie"], json!(["a=1; b=2"]));
 }
 
@@ -96,16 +96,16 @@ async fn a_compressed_page_streams() {
         plain
             .headers_mut()
             .insert("accept-encoding", "br, gzip".parse().unwrap());
-        let mut answer = match is_http2 {
+        let mut response = match is_http2 {
             true => http2(stage.https())
                 .await
                 .send_request(get("/", &[("accept-encoding", "gzip")]))
                 .await
                 .unwrap(),
-            false => ask(stage.http(), plain).await,
+            false => fetch(stage.http(), plain).await,
         };
         let mut page = GzDecoder::new(Vec::new());
-        while let Some(part) = answer.frame().await {
+        while let Some(part) = response.frame().await {
             let had_first = !page.get_ref().is_empty();
             page.write_all(&part.unwrap().into_data().unwrap()).unwrap();
             page.flush().unwrap();
@@ -133,7 +133,7 @@ async fn an_answer_of_known_length_streams() {
     let stage = Stage::new(feed(&[&task])).await;
     let mut client = http2(stage.https()).await;
     for mut answer in [
-        ask(stage.http(), request("GET", "/")).await,
+        fetch(stage.http(), request("GET", "/")).await,
         client.send_request(get("/", &[])).await.unwrap(),
     ] {
         assert_eq!(
@@ -153,7 +153,7 @@ async fn a_client_may_take_back_hundreds_of_requests() {
         drop(client.send_request(get("/events", &[])).await.unwrap());
     }
     assert_eq!(
-        tale(client.send_request(get("/", &[])).await.unwrap()).await["task"],
+        json_body(client.send_request(get("/", &[])).await.unwrap()).await["task"],
         "a"
     );
 }
@@ -163,30 +163,30 @@ async fn each_side_gets_the_framing_of_its_version() {
     let task = Task::raw("a", async |mut stream| {
         let mut head = [0; 4096];
         assert!(stream.read(&mut head).await.unwrap() > 0);
-        let answer = match head.starts_with(b"GET /old") {
+        let response = match head.starts_with(b"GET /old") {
             true => format!(
                 "HTTP/1.0 200 OK\r\nContent-Type: text/html\r\nContent-Length: 2000\r\n\r\n{}",
                 "x".repeat(2000)
             ),
             false => "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\npage\r\n0\r\n\r\n".to_owned(),
         };
-        stream.write_all(answer.as_bytes()).await.unwrap();
+        stream.write_all(response.as_bytes()).await.unwrap();
     });
     let task = task.await;
     let stage = Stage::new(labelled(&task, &COMPRESS)).await;
-    let answer = raw(
+    let response = raw(
         stage.http(),
         "GET / HTTP/1.0\r\nHost: web.test\r\nConnection: keep-alive\r\n\r\n",
     )
     .await;
-    assert!(answer.ends_with("\r\n\r\npage"), "{answer}");
-    assert!(!answer.contains("keep-alive"), "{answer}");
+    assert!(response.ends_with("\r\n\r\npage"), "{response}");
+    assert!(!response.contains("keep-alive"), "{response}");
     let mut old = request("GET", "/old");
     old.headers_mut()
         .insert("accept-encoding", "gzip".parse().unwrap());
-    let answer = ask(stage.http(), old).await;
-    assert_eq!(answer.version(), http::Version::HTTP_11);
-    assert_eq!(answer.headers()["content-encoding"], "gzip");
+    let response = fetch(stage.http(), old).await;
+    assert_eq!(response.version(), http::Version::HTTP_11);
+    assert_eq!(response.headers()["content-encoding"], "gzip");
 }
 
 #[tokio::test]
@@ -205,8 +205,8 @@ async fn upgrades_pass_unless_they_lead_around_the_rules() {
             "GET /echo HTTP/1.1\r\nHost: web.test\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\n\r\n"
         );
         stream.write_all(head.as_bytes()).await.unwrap();
-        let mut answer = [0; 12];
-        stream.read_exact(&mut answer).await.unwrap();
-        assert_eq!(String::from_utf8_lossy(&answer[9..]), status, "{protocol}");
+        let mut response = [0; 12];
+        stream.read_exact(&mut response).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&response[9..]), status, "{protocol}");
     }
 }

@@ -2,10 +2,10 @@
 
 use http::StatusCode;
 use http_body_util::BodyExt;
-use skep_gateway::feed::{Exposed, Feed, Labels};
+use skep_gateway::feed::{ExposedService, Feed, Labels};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::client::{ask, raw, request, tale};
+use crate::client::{fetch, json_body, raw, request};
 use crate::stage::Stage;
 use crate::task::{PORT, Task, service};
 
@@ -29,9 +29,9 @@ async fn another_service_decides_who_may_pass() {
         ("/status/401", PORT, StatusCode::UNAUTHORIZED),
         ("/", PORT + 1, StatusCode::INTERNAL_SERVER_ERROR),
     ] {
-        stage.tell(guarded(path, port)).await;
-        let answer = ask(stage.http(), request("POST", "/")).await;
-        assert_eq!(answer.status(), status, "{path}");
+        stage.send_feed(guarded(path, port)).await;
+        let response = fetch(stage.http(), request("POST", "/")).await;
+        assert_eq!(response.status(), status, "{path}");
     }
 }
 
@@ -50,38 +50,38 @@ async fn errors_have_the_page_of_another_service() {
         ("traefik.http.routers.pages.rule", "Host(`pages.test`)"),
         ("traefik.http.services.pages.loadbalancer.server.port", &port),
     ];
-    let second = Exposed {
+    let second = ExposedService {
         id: "pages".to_owned(),
         name: "pages".to_owned(),
         labels: Labels::from_iter(own.map(|(name, value)| (name.to_owned(), value.to_owned()))),
         tasks: vec![pages.backend.clone()],
-        ..Exposed::default()
+        ..ExposedService::default()
     };
     let feed = |tasks: &[&Task]| Feed {
         services: vec![service(tasks, &labels), second.clone()],
         ..Feed::default()
     };
     let mut stage = Stage::new(feed(&[&task])).await;
-    let answer = ask(stage.http(), request("GET", "/status/503")).await;
-    assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
-    let page = tale(answer).await;
+    let response = fetch(stage.http(), request("GET", "/status/503")).await;
+    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    let page = json_body(response).await;
     assert_eq!(
         (&page["task"], &page["path"]),
         (&"pages".into(), &"/page-503".into())
     );
     assert_eq!(page["headers"]["host"][0], "web.test");
     // Other statuses are unchanged.
-    let answer = ask(stage.http(), request("GET", "/status/404")).await;
+    let response = fetch(stage.http(), request("GET", "/status/404")).await;
     assert_eq!(
-        answer.into_body().collect().await.unwrap().to_bytes(),
+        response.into_body().collect().await.unwrap().to_bytes(),
         "of the task"
     );
     // The gateway's own errors get the page, too.
     let absent = Task::absent("absent");
-    stage.tell(feed(&[&absent])).await;
-    let answer = ask(stage.http(), request("GET", "/")).await;
-    assert_eq!(answer.status(), StatusCode::BAD_GATEWAY);
-    assert_eq!(tale(answer).await["path"], "/page-502");
+    stage.send_feed(feed(&[&absent])).await;
+    let response = fetch(stage.http(), request("GET", "/")).await;
+    assert_eq!(response.status(), StatusCode::BAD_GATEWAY);
+    assert_eq!(json_body(response).await["path"], "/page-502");
 }
 
 #[tokio::test]
@@ -100,7 +100,7 @@ async fn passwords_are_asked_for() {
     };
     let stage = Stage::new(feed).await;
     assert_eq!(
-        ask(stage.http(), request("GET", "/")).await.status(),
+        fetch(stage.http(), request("GET", "/")).await.status(),
         StatusCode::UNAUTHORIZED
     );
     for (word, status) in [
@@ -111,7 +111,7 @@ async fn passwords_are_asked_for() {
         request
             .headers_mut()
             .insert("authorization", format!("Basic {word}").parse().unwrap());
-        assert_eq!(ask(stage.http(), request).await.status(), status, "{word}");
+        assert_eq!(fetch(stage.http(), request).await.status(), status, "{word}");
     }
 }
 
@@ -137,10 +137,10 @@ async fn large_bodies_are_refused_if_the_router_says_so() {
             let known = format!("{head}Content-Length: {size}\r\n\r\n{body}");
             let chunked = format!("{head}Transfer-Encoding: chunked\r\n\r\n{size:x}\r\n{body}\r\n0\r\n\r\n");
             for request in [known, chunked] {
-                let answer = raw(stage.http(), &request).await;
+                let response = raw(stage.http(), &request).await;
                 assert!(
-                    answer.starts_with(&format!("HTTP/1.1 {status}")),
-                    "{size}: {answer}"
+                    response.starts_with(&format!("HTTP/1.1 {status}")),
+                    "{size}: {response}"
                 );
             }
         }
@@ -169,12 +169,12 @@ async fn large_answers_are_kept_back_if_the_router_says_so() {
     };
     let mut stage = Stage::new(feed(&task)).await;
     for (method, size, status) in [("GET", 1000, 200), ("GET", 1001, 500), ("HEAD", 1001, 200)] {
-        let answer = ask(stage.http(), request(method, &format!("/text/{size}"))).await;
-        assert_eq!(answer.status(), status, "{method} {size}");
+        let response = fetch(stage.http(), request(method, &format!("/text/{size}"))).await;
+        assert_eq!(response.status(), status, "{method} {size}");
     }
-    stage.tell(feed(&chunked)).await;
-    let answer = ask(stage.http(), request("GET", "/")).await;
+    stage.send_feed(feed(&chunked)).await;
+    let response = fetch(stage.http(), request("GET", "/")).await;
     // The body that arrived with the head is checked before anything is sent to the client.
-    let is_refused = answer.status() == StatusCode::INTERNAL_SERVER_ERROR;
-    assert!(is_refused || answer.into_body().collect().await.is_err());
+    let is_refused = response.status() == StatusCode::INTERNAL_SERVER_ERROR;
+    assert!(is_refused || response.into_body().collect().await.is_err());
 }

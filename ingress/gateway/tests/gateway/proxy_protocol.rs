@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{raw, rest};
+use crate::client::{raw, read_until_close};
 use crate::stage::{Setting, Stage, until};
 use crate::task::{Task, feed};
 
@@ -35,7 +35,7 @@ async fn a_split_header_names_a_client_that_is_not_trusted_itself() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         stream.write_all(piece.as_bytes()).await.unwrap();
     }
-    let response = rest(&mut stream).await;
+    let response = read_until_close(&mut stream).await;
     assert!(
         response.contains(r#""x-forwarded-for":["203.0.113.7"]"#),
         "{response}"

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
-use crate::client::{ask, get, http2, raw, request, rest, tale, tls};
+use crate::client::{fetch, get, http2, json_body, raw, read_until_close, request, tls};
 use crate::stage::Stage;
 use crate::task::{Task, feed, service};
 
@@ -36,7 +36,7 @@ async fn a_task_learns_who_asked_and_how() {
         .send_request(secure("/"))
         .await
         .unwrap();
-    let seen = tale(answer).await;
+    let seen = json_body(answer).await;
     assert_eq!(seen["headers"]["x-forwarded-proto"][0], "https");
     assert_eq!(seen["headers"]["x-forwarded-port"][0], "443");
     assert_eq!(seen["headers"]["host"][0], "web.test");
@@ -60,7 +60,7 @@ async fn nobody_can_lie_about_the_origin_of_a_request() {
     ] {
         forged.headers_mut().insert(name, value.parse().unwrap());
     }
-    let seen = tale(ask(stage.http(), forged).await).await;
+    let seen = json_body(fetch(stage.http(), forged).await).await;
     let headers = seen["headers"].as_object().unwrap();
     assert_eq!(headers["x-forwarded-for"], serde_json::json!(["127.0.0.1"]));
     assert_eq!(headers["x-real-ip"], serde_json::json!(["127.0.0.1"]));
@@ -93,7 +93,7 @@ async fn a_trusted_proxy_in_front_is_believed() {
     passed
         .headers_mut()
         .insert("x-forwarded-proto", "https".parse().unwrap());
-    let seen = tale(ask(stage.http(), passed).await).await;
+    let seen = json_body(fetch(stage.http(), passed).await).await;
     assert_eq!(
         seen["headers"]["x-forwarded-for"][0],
         "203.0.113.7, 127.0.0.9, 127.0.0.1"
@@ -126,7 +126,7 @@ async fn the_access_log_names_what_happened() {
     request
         .headers_mut()
         .insert("user-agent", "a \"browser\"".parse().unwrap());
-    ask(stage.http(), request)
+    fetch(stage.http(), request)
         .await
         .into_body()
         .collect()
@@ -161,16 +161,16 @@ async fn one_connection_serves_many_requests() {
     let mut stream = TcpStream::connect(stage.http()).await.unwrap();
     for (request, path) in [(other, "/2"), (one, "/1"), (other, "/2")] {
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = vec![0; 64 * 1024];
+        let mut response = vec![0; 64 * 1024];
         let mut size = 0;
-        while !answer[..size].ends_with(b"}") {
-            size += stream.read(&mut answer[size..]).await.unwrap();
+        while !response[..size].ends_with(b"}") {
+            size += stream.read(&mut response[size..]).await.unwrap();
         }
-        let answer = String::from_utf8_lossy(&answer[..size]);
-        assert!(answer.contains(&format!("\"path\":\"{path}\"")), "{answer}");
+        let response = String::from_utf8_lossy(&response[..size]);
+        assert!(response.contains(&format!("\"path\":\"{path}\"")), "{response}");
     }
     stream.write_all(last.as_bytes()).await.unwrap();
-    assert!(rest(&mut stream).await.contains("\"path\":\"/3\""));
+    assert!(read_until_close(&mut stream).await.contains("\"path\":\"/3\""));
     // Pipelined requests get their responses in order.
     let answers = raw(stage.http(), &format!("{other}{other}{last}")).await;
     let paths: Vec<&str> = answers
@@ -194,10 +194,10 @@ async fn an_early_answer_to_a_large_upload_arrives() {
         tokio::time::sleep(Duration::from_millis(20)).await;
         stream.write_all(&[b'x'; 100_000]).await.unwrap();
     }
-    let answer = rest(&mut stream).await;
+    let response = read_until_close(&mut stream).await;
     assert!(
-        answer.starts_with("HTTP/1.1 404") && answer.ends_with("404 page not found\n"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 404") && response.ends_with("404 page not found\n"),
+        "{response}"
     );
 }
 
@@ -242,9 +242,9 @@ async fn large_bodies_pass_in_little_memory() {
     };
     let before = memory();
 
-    let mut answer = ask(stage.http(), request("GET", &format!("/bytes/{SIZE}"))).await;
+    let mut response = fetch(stage.http(), request("GET", &format!("/bytes/{SIZE}"))).await;
     let mut size = 0;
-    while let Some(frame) = answer.frame().await {
+    while let Some(frame) = response.frame().await {
         size += frame.unwrap().data_ref().map_or(0, Bytes::len);
     }
     assert_eq!(size, SIZE);
@@ -260,7 +260,7 @@ async fn large_bodies_pass_in_little_memory() {
         parts.poll_recv(context)
     }));
     let upload = Request::post("https://web.test/").body(body).unwrap();
-    let seen = tale(http2(stage.https()).await.send_request(upload).await.unwrap()).await;
+    let seen = json_body(http2(stage.https()).await.send_request(upload).await.unwrap()).await;
     assert_eq!(seen["size"], SIZE);
     let grown = memory() - before;
     assert!(grown < SIZE / 4, "{grown} bytes more for {SIZE}");
@@ -283,7 +283,7 @@ async fn events_are_not_kept_back() {
     request
         .headers_mut()
         .insert("accept-encoding", "gzip".parse().unwrap());
-    let mut events = ask(stage.http(), request).await;
+    let mut events = fetch(stage.http(), request).await;
     for number in 0..3 {
         // The task sends the next one only now.
         let event = events.frame().await.unwrap().unwrap().into_data().unwrap();
@@ -309,12 +309,12 @@ async fn answers_are_compressed_if_the_router_wants_it() {
         request
             .headers_mut()
             .insert("accept-encoding", "gzip".parse().unwrap());
-        let answer = ask(stage.http(), request).await;
-        let is_compressed = answer
+        let response = fetch(stage.http(), request).await;
+        let is_compressed = response
             .headers()
             .get("content-encoding")
             .is_some_and(|coding| coding == "gzip");
-        let size = answer.into_body().collect().await.unwrap().to_bytes().len();
+        let size = response.into_body().collect().await.unwrap().to_bytes().len();
         (is_compressed, size)
     };
     let (is_compressed, size) = compressed("/text/100000").await;
@@ -338,7 +338,7 @@ async fn a_websocket_passes_both_ways() {
     upgrade
         .headers_mut()
         .insert("upgrade", "websocket".parse().unwrap());
-    let answer = ask(stage.http(), upgrade).await;
+    let answer = fetch(stage.http(), upgrade).await;
     assert_eq!(answer.status(), StatusCode::SWITCHING_PROTOCOLS);
     let mut stream = TokioIo::new(hyper::upgrade::on(answer).await.unwrap());
     for message in ["one", "another"] {
@@ -358,15 +358,15 @@ async fn a_websocket_passes_over_tls_too() {
     let upgrade =
         "GET /echo HTTP/1.1\r\nHost: web.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nearly";
     stream.write_all(upgrade.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"early") {
+    let mut response = Vec::new();
+    while !response.ends_with(b"early") {
         assert!(
-            stream.read_buf(&mut answer).await.unwrap() > 0,
+            stream.read_buf(&mut response).await.unwrap() > 0,
             "{}",
-            String::from_utf8_lossy(&answer)
+            String::from_utf8_lossy(&response)
         );
     }
-    assert!(answer.starts_with(b"HTTP/1.1 101"));
+    assert!(response.starts_with(b"HTTP/1.1 101"));
 }
 
 #[tokio::test]
@@ -402,7 +402,10 @@ async fn a_client_may_wait_for_permission_to_send() {
         stream.read_exact(&mut permission).await.unwrap();
         assert_eq!(&permission, b"HTTP/1.1 100 Continue\r\n\r\n");
         stream.write_all(b"body").await.unwrap();
-        assert!(rest(&mut stream).await.contains("\"size\":4"), "{host}");
+        assert!(
+            read_until_close(&mut stream).await.contains("\"size\":4"),
+            "{host}"
+        );
     }
 }
 
@@ -454,7 +457,7 @@ async fn http2_works_without_tls() {
         .body(Full::<Bytes>::default())
         .unwrap();
     assert_eq!(
-        tale(client.send_request(request).await.unwrap()).await["task"],
+        json_body(client.send_request(request).await.unwrap()).await["task"],
         "a"
     );
 }

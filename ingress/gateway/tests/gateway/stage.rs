@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skep_gateway::feed::{Counted, Counts, Feed, Word};
+use skep_gateway::feed::{Counts, Feed, GatewayMessage, RouterCounts};
 use skep_gateway::io::{supervisor, worker};
 use skep_sim::free_address;
 use tempfile::TempDir;
@@ -45,7 +45,7 @@ pub struct Stage {
     feed: watch::Sender<Feed>,
     answers: mpsc::UnboundedReceiver<Value>,
     /// What all workers reported. Each connection to a worker has a handle of it.
-    counted: Arc<Mutex<Vec<Counted>>>,
+    counted: Arc<Mutex<Vec<RouterCounts>>>,
 }
 
 impl Setting {
@@ -78,15 +78,15 @@ impl Setting {
     }
 
     pub fn worker(&self) -> worker::Options {
-        let mut times = worker::Times::default();
+        let mut times = worker::Timeouts::default();
         if let Some(patience) = self.patience.map(Duration::from_millis) {
             (times.head, times.idle, times.stall) = (patience, patience, patience);
         }
         worker::Options {
             feed: self.folder.join("feed.sock"),
-            connections_of_client: self.connections,
+            max_connections_per_client: self.connections,
             memory: self.memory,
-            times,
+            timeouts: times,
             ..worker::Options::default()
         }
     }
@@ -110,8 +110,8 @@ impl Stage {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (reader, writer) = stream.into_split();
-                tokio::spawn(tell(writer, told.clone()));
-                tokio::spawn(hear(reader, answer.clone(), counters.clone()));
+                tokio::spawn(write_feeds(writer, told.clone()));
+                tokio::spawn(read_reports(reader, answer.clone(), counters.clone()));
             }
         });
         let supervisor = Command::new(std::env::current_exe().unwrap())
@@ -132,18 +132,18 @@ impl Stage {
             answers,
             counted,
         };
-        assert_eq!(stage.answer().await["applied"], true);
+        assert_eq!(stage.next_report().await["applied"], true);
         stage
     }
 
     /// Sends a new feed to the gateway, and returns its report.
-    pub async fn tell(&mut self, feed: Feed) -> Value {
+    pub async fn send_feed(&mut self, feed: Feed) -> Value {
         self.feed.send_replace(feed);
-        self.answer().await
+        self.next_report().await
     }
 
     /// Returns the next report of any worker.
-    pub async fn answer(&mut self) -> Value {
+    pub async fn next_report(&mut self) -> Value {
         tokio::select! {
             biased;
             answer = self.answers.recv() => answer.unwrap(),
@@ -232,15 +232,15 @@ pub async fn until(mut is_true: impl FnMut() -> bool) {
 }
 
 /// Installs the gateway's program: this test program, behind a file that a test can replace.
-fn install(folder: &Path) {
-    let (new, program) = (folder.join("new"), folder.join("program"));
+fn install(dir: &Path) {
+    let (new, program) = (dir.join("new"), dir.join("program"));
     let own = std::env::current_exe().unwrap();
     std::fs::write(&new, format!("#!/bin/sh\nexec {} \"$@\"\n", own.display())).unwrap();
     std::fs::set_permissions(&new, Permissions::from_mode(0o755)).unwrap();
     std::fs::rename(new, program).unwrap();
 }
 
-async fn tell(mut writer: OwnedWriteHalf, mut feed: watch::Receiver<Feed>) {
+async fn write_feeds(mut writer: OwnedWriteHalf, mut feed: watch::Receiver<Feed>) {
     loop {
         let message = serde_json::to_vec(&*feed.borrow_and_update()).unwrap();
         let length = u32::try_from(message.len()).unwrap();
@@ -254,16 +254,16 @@ async fn tell(mut writer: OwnedWriteHalf, mut feed: watch::Receiver<Feed>) {
     }
 }
 
-async fn hear(
+async fn read_reports(
     reader: OwnedReadHalf,
-    answer: mpsc::UnboundedSender<Value>,
-    counted: Arc<Mutex<Vec<Counted>>>,
+    response: mpsc::UnboundedSender<Value>,
+    counted: Arc<Mutex<Vec<RouterCounts>>>,
 ) {
     let mut lines = BufReader::new(reader).lines();
     while let Ok(Some(line)) = lines.next_line().await {
-        let word: Word = serde_json::from_str(&line).unwrap();
+        let word: GatewayMessage = serde_json::from_str(&line).unwrap();
         counted.lock().extend(word.counted);
-        if word.applied && answer.send(serde_json::from_str(&line).unwrap()).is_err() {
+        if word.applied && response.send(serde_json::from_str(&line).unwrap()).is_err() {
             return;
         }
     }
@@ -281,7 +281,7 @@ fn supervisor() {
 #[ignore = "no test: the process that the supervisor starts"]
 fn worker() {
     if let Some(setting) = Setting::inherited() {
-        run(worker::work(setting.worker()));
+        run(worker::run(setting.worker()));
     }
 }
 

@@ -18,7 +18,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use serde_json::{Value, json};
-use skep_gateway::feed::{Backend, Exposed, Feed, Labels};
+use skep_gateway::feed::{Backend, ExposedService, Feed, Labels};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc};
@@ -118,7 +118,7 @@ async fn serve(
 ) {
     let service = service_fn(move |request| {
         let (id, events) = (id.clone(), events.clone());
-        async move { Ok::<_, Infallible>(answer(request, &id, events).await) }
+        async move { Ok::<_, Infallible>(handle(request, &id, events).await) }
     });
     let server = Builder::new(TokioExecutor::new());
     // Clients may leave in the middle of something.
@@ -128,7 +128,7 @@ async fn serve(
         .ok();
 }
 
-async fn answer(mut request: Request<Incoming>, id: &str, events: Arc<Notify>) -> Response<Body> {
+async fn handle(mut request: Request<Incoming>, id: &str, events: Arc<Notify>) -> Response<Body> {
     let path = request.uri().path().to_owned();
     match path.split('/').nth(1).unwrap_or_default() {
         "silent" => pending().await,
@@ -160,12 +160,12 @@ async fn answer(mut request: Request<Incoming>, id: &str, events: Arc<Notify>) -
                 .unwrap()
         }
         "grpc" => grpc(request).await,
-        _ => Response::new(text(&tale(request, id).await.to_string())),
+        _ => Response::new(text(&describe_request(request, id).await.to_string())),
     }
 }
 
 /// Describes the request as the task received it.
-async fn tale(request: Request<Incoming>, id: &str) -> Value {
+async fn describe_request(request: Request<Incoming>, id: &str) -> Value {
     let (head, body) = request.into_parts();
     let mut headers = BTreeMap::<String, Vec<String>>::new();
     for (name, value) in &head.headers {
@@ -265,7 +265,7 @@ fn channel(mut parts: mpsc::Receiver<Result<Frame<Bytes>, Infallible>>) -> Body 
 }
 
 /// A service with these tasks: `web.test`, over HTTP and HTTPS.
-pub fn service(tasks: &[&Task], labels: &[(&str, &str)]) -> Exposed {
+pub fn service(tasks: &[&Task], labels: &[(&str, &str)]) -> ExposedService {
     let port = PORT.to_string();
     let own = [
         ("traefik.enable", "true"),
@@ -278,12 +278,12 @@ pub fn service(tasks: &[&Task], labels: &[(&str, &str)]) -> Exposed {
         .iter()
         .chain(labels)
         .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    Exposed {
+    ExposedService {
         id: "web".to_owned(),
         name: "web".to_owned(),
         labels: Labels::from_iter(labels),
         tasks: tasks.iter().map(|task| task.backend.clone()).collect(),
-        ..Exposed::default()
+        ..ExposedService::default()
     }
 }
 

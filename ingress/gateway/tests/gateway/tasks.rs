@@ -14,7 +14,7 @@ use skep_gateway::feed::Feed;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::client::{ask, get, http2, request, tale, try_ask};
+use crate::client::{fetch, get, http2, json_body, request, try_fetch};
 use crate::stage::{Stage, until};
 use crate::task::{PORT, Task, feed, service};
 
@@ -23,17 +23,17 @@ async fn errors_have_the_status_that_traefik_gives_them() {
     let broken = Task::raw("broken", async |stream| drop(stream)).await;
     let absent = Task::absent("absent");
     let mut stage = Stage::new(Feed::default()).await;
-    let status = async |stage: &Stage| ask(stage.http(), request("GET", "/")).await.status();
+    let status = async |stage: &Stage| fetch(stage.http(), request("GET", "/")).await.status();
     assert_eq!(status(&stage).await, StatusCode::NOT_FOUND, "no router");
-    stage.tell(feed(&[])).await;
+    stage.send_feed(feed(&[])).await;
     assert_eq!(status(&stage).await, StatusCode::SERVICE_UNAVAILABLE, "no task");
-    stage.tell(feed(&[&absent])).await;
+    stage.send_feed(feed(&[&absent])).await;
     assert_eq!(
         status(&stage).await,
         StatusCode::BAD_GATEWAY,
         "a task that refuses"
     );
-    stage.tell(feed(&[&broken])).await;
+    stage.send_feed(feed(&[&broken])).await;
     assert_eq!(
         status(&stage).await,
         StatusCode::BAD_GATEWAY,
@@ -46,7 +46,7 @@ async fn errors_have_the_status_that_traefik_gives_them() {
     socket.bind(address).unwrap();
     let _listener = socket.listen(0).unwrap();
     let _first = TcpStream::connect(address).await.unwrap();
-    stage.tell(feed(&[&full])).await;
+    stage.send_feed(feed(&[&full])).await;
     assert_eq!(
         status(&stage).await,
         StatusCode::GATEWAY_TIMEOUT,
@@ -62,7 +62,7 @@ async fn a_task_that_refuses_costs_no_request() {
         assert_eq!(get(stage.http(), "/").await["task"], "a");
         // Even a non-idempotent request is retried, because nothing of it was sent.
         assert_eq!(
-            tale(ask(stage.http(), request("POST", "/")).await).await["task"],
+            json_body(fetch(stage.http(), request("POST", "/")).await).await["task"],
             "a"
         );
     }
@@ -88,16 +88,16 @@ async fn only_harmless_requests_are_repeated() {
     let asked_by_get = asked.load(Ordering::Relaxed);
     let mut failed = 0;
     for _ in 0..20 {
-        let status = ask(stage.http(), request("POST", "/")).await.status();
+        let status = fetch(stage.http(), request("POST", "/")).await.status();
         failed += u32::from(status == StatusCode::BAD_GATEWAY);
     }
     assert_eq!(asked.load(Ordering::Relaxed) - asked_by_get, failed);
     assert!(failed > 0);
 }
 
-async fn is_complete(answer: hyper::Result<Response<Incoming>>) -> bool {
-    match answer {
-        Ok(answer) if answer.status() == StatusCode::OK => answer.into_body().collect().await.is_ok(),
+async fn is_complete(response: hyper::Result<Response<Incoming>>) -> bool {
+    match response {
+        Ok(response) if response.status() == StatusCode::OK => response.into_body().collect().await.is_ok(),
         Ok(_) | Err(_) => false,
     }
 }
@@ -118,13 +118,13 @@ async fn a_broken_answer_never_looks_complete() {
         });
         let task = task.await;
         let stage = Stage::new(feed(&[&task])).await;
-        let answer = try_ask(stage.http(), request("GET", "/")).await;
-        assert!(!is_complete(answer).await, "{head}");
+        let response = try_fetch(stage.http(), request("GET", "/")).await;
+        assert!(!is_complete(response).await, "{head}");
         let request = Request::get("https://web.test/")
             .body(Full::<Bytes>::default())
             .unwrap();
-        let answer = http2(stage.https()).await.send_request(request).await;
-        assert!(!is_complete(answer).await, "HTTP/2, {head}");
+        let response = http2(stage.https()).await.send_request(request).await;
+        assert!(!is_complete(response).await, "HTTP/2, {head}");
     }
 }
 
@@ -137,7 +137,7 @@ async fn a_stopped_task_costs_no_request() {
         let open = (0..8).map(|_| get(stage.http(), "/"));
         futures_util::future::join_all(open).await;
         let new = Task::new(&format!("new-{round}")).await;
-        stage.tell(feed(&[&new])).await;
+        stage.send_feed(feed(&[&new])).await;
         old.kill();
         assert_eq!(get(stage.http(), "/").await["task"], format!("new-{round}"));
         old = new;
@@ -171,8 +171,8 @@ async fn a_connection_that_idled_gets_no_request() {
         counted.fetch_add(1, Ordering::Relaxed);
         async move {
             while stream.read(&mut [0; 4096]).await.is_ok_and(|read| read > 0) {
-                let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}";
-                stream.write_all(answer).await.unwrap();
+                let response = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}";
+                stream.write_all(response).await.unwrap();
             }
         }
     });
@@ -183,9 +183,9 @@ async fn a_connection_that_idled_gets_no_request() {
     let mut post = async || {
         let request = b"POST / HTTP/1.1\r\nHost: web.test\r\nContent-Length: 0\r\n\r\n";
         client.write_all(request).await.unwrap();
-        let mut answer = [0; 4096];
-        let size = client.read(&mut answer).await.unwrap();
-        assert!(answer[..size].starts_with(b"HTTP/1.1 200"));
+        let mut response = [0; 4096];
+        let size = client.read(&mut response).await.unwrap();
+        assert!(response[..size].starts_with(b"HTTP/1.1 200"));
     };
     post().await;
     let before = connections.load(Ordering::Relaxed);
@@ -198,9 +198,9 @@ async fn a_connection_that_idled_gets_no_request() {
 async fn requests_in_progress_outlive_their_task_in_the_feed() {
     let (old, new) = (Task::new("old").await, Task::new("new").await);
     let mut stage = Stage::new(feed(&[&old])).await;
-    let mut events = ask(stage.http(), request("GET", "/events")).await;
+    let mut events = fetch(stage.http(), request("GET", "/events")).await;
     events.frame().await.unwrap().unwrap();
-    stage.tell(feed(&[&new])).await;
+    stage.send_feed(feed(&[&new])).await;
     assert_eq!(get(stage.http(), "/").await["task"], "new");
     old.next.notify_one();
     assert_eq!(
@@ -214,9 +214,9 @@ async fn busy_tasks_get_fewer_requests() {
     let (busy, idle) = (Task::new("busy").await, Task::new("idle").await);
     let mut stage = Stage::new(feed(&[&busy])).await;
     // They keep the task busy until they are dropped.
-    let open = (0..10).map(|_| ask(stage.http(), request("GET", "/events")));
+    let open = (0..10).map(|_| fetch(stage.http(), request("GET", "/events")));
     let _open = futures_util::future::join_all(open).await;
-    stage.tell(feed(&[&busy, &idle])).await;
+    stage.send_feed(feed(&[&busy, &idle])).await;
     for _ in 0..20 {
         assert_eq!(get(stage.http(), "/").await["task"], "idle");
     }
@@ -237,23 +237,23 @@ async fn a_cookie_leads_back_to_the_same_task() {
         ..Feed::default()
     };
     let mut stage = Stage::new(sticky(&[&tasks[0], &tasks[1], &tasks[2]])).await;
-    let first = ask(stage.http(), request("GET", "/")).await;
+    let first = fetch(stage.http(), request("GET", "/")).await;
     let cookie = first.headers()["set-cookie"].to_str().unwrap().to_owned();
     let cookie = cookie.split(';').next().unwrap().to_owned();
     assert!(
         cookie.starts_with("place=") && !cookie.contains("127"),
         "{cookie}"
     );
-    let id = tale(first).await["task"].clone();
+    let id = json_body(first).await["task"].clone();
     let again = async |stage: &Stage| {
         let mut again = request("GET", "/");
         again
             .headers_mut()
             .insert("cookie", format!("a=b; {cookie}").parse().unwrap());
-        let answer = ask(stage.http(), again).await;
+        let response = fetch(stage.http(), again).await;
         (
-            answer.headers().contains_key("set-cookie"),
-            tale(answer).await["task"].clone(),
+            response.headers().contains_key("set-cookie"),
+            json_body(response).await["task"].clone(),
         )
     };
     for _ in 0..10 {
@@ -261,7 +261,7 @@ async fn a_cookie_leads_back_to_the_same_task() {
     }
     // Once that task is gone, the client is led to another one.
     let left: Vec<&Task> = tasks.iter().filter(|task| id != task.backend.task_id).collect();
-    stage.tell(sticky(&left)).await;
+    stage.send_feed(sticky(&left)).await;
     let (is_new, other) = again(&stage).await;
     assert!(is_new && other != id);
 }

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{ask, get, http2, request, rest, tale};
+use crate::client::{fetch, get, http2, json_body, read_until_close, request};
 use crate::stage::{Stage, until};
 use crate::task::{Task, feed};
 
@@ -18,7 +18,7 @@ async fn an_upgrade_costs_no_request_and_no_connection() {
     let mut stage = Stage::new(feed(&[&task])).await;
     let old = stage.workers();
     // The load: a long download, an idle keep-alive connection, and a steady stream of new clients.
-    let mut events = ask(stage.http(), request("GET", "/events")).await;
+    let mut events = fetch(stage.http(), request("GET", "/events")).await;
     events.frame().await.unwrap().unwrap();
     let mut waiting = TcpStream::connect(stage.http()).await.unwrap();
     let again = b"GET / HTTP/1.1\r\nHost: web.test\r\n\r\n";
@@ -37,7 +37,7 @@ async fn an_upgrade_costs_no_request_and_no_connection() {
 
     stage.upgrade();
     // The new worker gets the routes, and then the old one is told to exit.
-    stage.answer().await;
+    stage.next_report().await;
     until(|| stage.workers().len() == 2).await;
     let closed = get_closed(&mut waiting, again).await;
     assert!(closed.to_lowercase().contains("connection: close"), "{closed}");
@@ -59,12 +59,12 @@ async fn an_upgrade_costs_no_request_and_no_connection() {
 async fn get_closed(stream: &mut TcpStream, request: &[u8]) -> String {
     loop {
         stream.write_all(request).await.unwrap();
-        let mut answer = vec![0; 4096];
-        let size = stream.read(&mut answer).await.unwrap();
-        let answer = String::from_utf8_lossy(&answer[..size]).into_owned();
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-        if answer.to_lowercase().contains("connection: close") {
-            return answer + &rest(stream).await;
+        let mut response = vec![0; 4096];
+        let size = stream.read(&mut response).await.unwrap();
+        let response = String::from_utf8_lossy(&response[..size]).into_owned();
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        if response.to_lowercase().contains("connection: close") {
+            return response + &read_until_close(stream).await;
         }
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
@@ -92,7 +92,7 @@ async fn no_connection_is_refused_while_a_worker_starts_again() {
     kill(old, Signal::SIGKILL).unwrap();
     // The response comes from the next worker, and the client does not notice.
     assert_eq!(get(stage.http(), "/").await["task"], "a");
-    assert_eq!(stage.answer().await["applied"], true);
+    assert_eq!(stage.next_report().await["applied"], true);
     assert_ne!(stage.workers()[0], old);
 }
 
@@ -100,7 +100,7 @@ async fn no_connection_is_refused_while_a_worker_starts_again() {
 async fn a_gateway_that_stops_finishes_what_it_has() {
     let task = Task::new("a").await;
     let mut stage = Stage::new(feed(&[&task])).await;
-    let mut events = ask(stage.http(), request("GET", "/events")).await;
+    let mut events = fetch(stage.http(), request("GET", "/events")).await;
     events.frame().await.unwrap().unwrap();
     let mut client = http2(stage.https()).await;
     let secure = || {
@@ -108,7 +108,7 @@ async fn a_gateway_that_stops_finishes_what_it_has() {
             .body(http_body_util::Full::<bytes::Bytes>::default())
             .unwrap()
     };
-    tale(client.send_request(secure()).await.unwrap()).await;
+    json_body(client.send_request(secure()).await.unwrap()).await;
     let address = stage.http();
     let stop = tokio::spawn(async move { stage.stop().await });
     // New connections are refused, and HTTP/2 clients are told to leave.

@@ -1,6 +1,6 @@
 //! Chooses what goes into an input: numbers at the limits of their types, words of the target's dictionary, and awkward texts.
 
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 
 /// Texts that parsers often mishandle. Some characters take several bytes, and some change their length with their case.
 #[rustfmt::skip]
@@ -13,12 +13,12 @@ const AWKWARD: &[&str] = &[
 ];
 
 pub struct Source<'a> {
-    chance: &'a mut Chance,
+    chance: &'a mut SeededRng,
     words: &'a [String],
 }
 
 impl<'a> Source<'a> {
-    pub fn new(chance: &'a mut Chance, words: &'a [String]) -> Source<'a> {
+    pub fn new(chance: &'a mut SeededRng, words: &'a [String]) -> Source<'a> {
         Source { chance, words }
     }
 

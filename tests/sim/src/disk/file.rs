@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::chance::Chance;
+use crate::chance::SeededRng;
 
 const PAGE: usize = 4096;
 const SECTOR: usize = 512;
@@ -108,16 +108,16 @@ impl File {
 
     /// The file after a power cut that no unsynced change survives.
     pub(super) fn without_unsynced(&self) -> File {
-        File::holding(self.durable.clone())
+        File::with_content(self.durable.clone())
     }
 
     /// The file after a power cut that a random choice of the unsynced changes survives. With `tears`, a write may survive in part.
-    pub(super) fn with_some_unsynced(&self, tears: bool, chance: &mut Chance) -> File {
+    pub(super) fn with_some_unsynced(&self, tears: bool, rng: &mut SeededRng) -> File {
         // The loss of a single write is as interesting as the loss of many.
-        let rarity = *chance.pick(&[2, 2, 8]);
+        let rarity = *rng.pick(&[2, 2, 8]);
         let mut bytes = self.durable.clone();
         for change in &self.unsynced {
-            if chance.one_in(rarity) {
+            if rng.one_in(rarity) {
                 continue;
             }
             match change {
@@ -125,18 +125,18 @@ impl File {
                 Change::Write { offset, data, len } => {
                     // A journal stores the changes of a file's length in their order.
                     bytes.len = bytes.len.max(*len);
-                    if tears && chance.one_in(rarity) {
-                        tear(&mut bytes, *offset, data, chance);
+                    if tears && rng.one_in(rarity) {
+                        tear(&mut bytes, *offset, data, rng);
                     } else {
                         bytes.write(*offset, data);
                     }
                 }
             }
         }
-        File::holding(bytes)
+        File::with_content(bytes)
     }
 
-    fn holding(bytes: Bytes) -> File {
+    fn with_content(bytes: Bytes) -> File {
         File {
             cached: bytes.clone(),
             durable: bytes,
@@ -146,12 +146,12 @@ impl File {
 }
 
 /// Writes the beginning of `data` up to a random byte, or a random choice of its sectors.
-fn tear(bytes: &mut Bytes, offset: usize, data: &[u8], chance: &mut Chance) {
-    if chance.one_in(2) {
-        return bytes.write(offset, &data[..chance.below(data.len() + 1)]);
+fn tear(bytes: &mut Bytes, offset: usize, data: &[u8], rng: &mut SeededRng) {
+    if rng.one_in(2) {
+        return bytes.write(offset, &data[..rng.below(data.len() + 1)]);
     }
     for (number, sector) in data.chunks(SECTOR).enumerate() {
-        if chance.one_in(2) {
+        if rng.one_in(2) {
             bytes.write(offset + number * SECTOR, sector);
         }
     }

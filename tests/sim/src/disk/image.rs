@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::file::File;
-use crate::chance::Chance;
+use crate::chance::SeededRng;
 
 /// The number of a file or folder.
 pub(super) type Inode = u64;
@@ -34,9 +34,9 @@ pub enum Crash {
 
 impl Crash {
     /// Prefers the kinds that have many different outcomes.
-    pub fn random(chance: &mut Chance) -> Crash {
+    pub fn random(rng: &mut SeededRng) -> Crash {
         use Crash::*;
-        *chance.pick(&[Killed, Dropped, Reordered, Reordered, Torn, Torn])
+        *rng.pick(&[Killed, Dropped, Reordered, Reordered, Torn, Torn])
     }
 }
 
@@ -67,13 +67,13 @@ fn apply(names: &mut BTreeMap<Name, Inode>, change: &Change) {
 
 impl Image {
     /// What the next process finds after a crash at this moment.
-    pub fn after(&self, crash: Crash, chance: &mut Chance) -> Image {
+    pub fn after(&self, crash: Crash, rng: &mut SeededRng) -> Image {
         if crash == Crash::Killed {
             return self.clone();
         }
         let mut names = self.names.durable.clone();
         for change in &self.names.unsynced {
-            if crash != Crash::Dropped && chance.one_in(2) {
+            if crash != Crash::Dropped && rng.one_in(2) {
                 apply(&mut names, change);
             }
         }
@@ -81,7 +81,7 @@ impl Image {
         for (inode, file) in names.values().filter_map(|inode| self.files.get_key_value(inode)) {
             let left = match crash {
                 Crash::Dropped => file.without_unsynced(),
-                _ => file.with_some_unsynced(crash == Crash::Torn, chance),
+                _ => file.with_some_unsynced(crash == Crash::Torn, rng),
             };
             files.insert(*inode, Arc::new(left));
         }
@@ -114,8 +114,8 @@ impl Image {
         Ok((self.find(folder)?, name.to_owned()))
     }
 
-    pub(super) fn entries(&self, folder: Inode) -> Vec<OsString> {
-        let names = self.names.cached.keys().filter(|(parent, _)| *parent == folder);
+    pub(super) fn entries(&self, dir: Inode) -> Vec<OsString> {
+        let names = self.names.cached.keys().filter(|(parent, _)| *parent == dir);
         names.map(|(_, name)| name.clone()).collect()
     }
 
@@ -152,13 +152,13 @@ impl Image {
     }
 
     /// Also stores earlier changes in other folders, if a rename into or out of this folder builds on them.
-    pub(super) fn sync_folder(&mut self, folder: Inode) {
+    pub(super) fn sync_folder(&mut self, dir: Inode) {
         let names = Arc::make_mut(&mut self.names);
         let (mut needed, mut stored, mut left) = (BTreeSet::new(), Vec::new(), Vec::new());
         for change in std::mem::take(&mut names.unsynced).into_iter().rev() {
             if change
                 .iter()
-                .any(|(name, _)| name.0 == folder || needed.contains(name))
+                .any(|(name, _)| name.0 == dir || needed.contains(name))
             {
                 needed.extend(change.iter().map(|(name, _)| name.clone()));
                 stored.push(change);

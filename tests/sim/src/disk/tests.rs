@@ -4,12 +4,12 @@ use skep_common::disk;
 
 use super::image::Crash;
 use super::*;
-use crate::chance::Chance;
+use crate::chance::SeededRng;
 
 /// All contents that the file `name` has after many crashes of one kind. `None`: the file is missing.
 fn outcomes(image: &Image, crash: Crash, name: &str) -> BTreeSet<Option<Vec<u8>>> {
     let content = |seed| {
-        let sim = SimDisk::new(image.after(crash, &mut Chance::new(seed)));
+        let sim = SimDisk::new(image.after(crash, &mut SeededRng::new(seed)));
         disk::read(&sim.root().join(name)).ok()
     };
     (0..2000).map(content).collect()
@@ -52,7 +52,7 @@ fn a_name_is_durable_only_after_its_folder_is_synced() {
         outcomes(&sim.image(), Crash::Dropped, "file"),
         BTreeSet::from([None])
     );
-    disk::sync_name(&path).unwrap();
+    disk::sync_parent_dir(&path).unwrap();
     assert_eq!(outcomes(&sim.image(), Crash::Torn, "file"), contents(["new"]));
 }
 

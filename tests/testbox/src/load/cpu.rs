@@ -29,7 +29,7 @@ pub fn pin(arguments: &Arguments<'_>) -> Result<(), String> {
 }
 
 /// Returns this process's CPU time so far, in user and kernel mode.
-pub fn cpu() -> Result<Duration, String> {
+pub fn cpu_time() -> Result<Duration, String> {
     let used = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID);
     used.map(Duration::from)
         .map_err(|error| format!("time of CPU: {error}"))

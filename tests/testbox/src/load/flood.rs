@@ -9,35 +9,35 @@ use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, MultiHeaders, sendmmsg};
 
 use super::run::{Options, Outcome};
-use super::target::{self, MESSAGE};
+use super::target::{self, MESSAGE_SIZE};
 
 /// The number of datagrams per system call. Batching makes the network path cost more than the calls.
 const BATCH: usize = 32;
 /// The last datagrams arrive within this time.
-const SETTLED: Duration = Duration::from_millis(20);
+const SETTLE_TIME: Duration = Duration::from_millis(20);
 
 pub fn flood(options: &Options) -> Result<Outcome, String> {
     let to = SocketAddr::new(options.address.ip(), options.address.port() + 1);
     let socket = UdpSocket::bind("0.0.0.0:0")
         .and_then(|socket| socket.connect(to).map(|()| socket))
         .map_err(|error| format!("UDP to {to}: {error}"))?;
-    let before = target::ask(options.address)?.datagrams;
+    let before = target::fetch_report(options.address)?.datagrams;
     let begin = Instant::now();
     while begin.elapsed() < options.length {
         send(&socket).map_err(|error| format!("send to {to}: {error}"))?;
     }
     let elapsed = begin.elapsed();
-    std::thread::sleep(SETTLED);
+    std::thread::sleep(SETTLE_TIME);
     Ok(Outcome {
         elapsed,
-        count: target::ask(options.address)?.datagrams - before,
+        count: target::fetch_report(options.address)?.datagrams - before,
         ..Outcome::default()
     })
 }
 
 /// Sends about a thousand datagrams.
 fn send(socket: &UdpSocket) -> nix::Result<()> {
-    let message = [b'd'; MESSAGE];
+    let message = [b'd'; MESSAGE_SIZE];
     let slices = [[IoSlice::new(&message)]; BATCH];
     let mut headers = MultiHeaders::<()>::preallocate(BATCH, None);
     for _ in 0..BATCH {

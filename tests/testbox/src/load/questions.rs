@@ -8,9 +8,9 @@ use super::run::{Options, Outcome};
 use crate::resolve;
 
 /// A query without a response after this time is lost.
-const PATIENCE: Duration = Duration::from_millis(250);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(250);
 
-struct Asker {
+struct DnsClient {
     socket: UdpSocket,
     question: Vec<u8>,
     next: u16,
@@ -18,8 +18,8 @@ struct Asker {
     asked: Vec<Option<Instant>>,
 }
 
-impl Asker {
-    fn ask(&mut self) -> std::io::Result<()> {
+impl DnsClient {
+    fn send_query(&mut self) -> std::io::Result<()> {
         self.question[..2].copy_from_slice(&self.next.to_be_bytes());
         self.asked[usize::from(self.next)] = Some(Instant::now());
         self.next = self.next.wrapping_add(1);
@@ -30,42 +30,42 @@ impl Asker {
 /// Queries the address of `name`. A server that echoes a query unchanged counts as having responded.
 pub fn questions(options: &Options, name: &str) -> Result<Outcome, String> {
     let question = resolve::query(name, resolve::A, [0, 0])?;
-    ask(options, question).map_err(|error| format!("ask {}: {error}", options.address))
+    run_queries(options, question).map_err(|error| format!("ask {}: {error}", options.address))
 }
 
-fn ask(options: &Options, question: Vec<u8>) -> std::io::Result<Outcome> {
+fn run_queries(options: &Options, question: Vec<u8>) -> std::io::Result<Outcome> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.connect(options.address)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
-    let mut asker = Asker {
+    socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
+    let mut asker = DnsClient {
         socket,
         question,
         next: 0,
         asked: vec![None; 1 << 16],
     };
     let mut outcome = Outcome::default();
-    let mut answer = [0; 2048];
+    let mut response = [0; 2048];
     let begin = Instant::now();
     let mut now = begin;
     for _ in 0..options.flows.max(1) {
-        asker.ask()?;
+        asker.send_query()?;
     }
     while now - begin < options.length {
-        match asker.socket.recv(&mut answer) {
+        match asker.socket.recv(&mut response) {
             Ok(length) => {
                 now = Instant::now();
-                let number = usize::from(u16::from_be_bytes([answer[0], answer[1]]));
+                let number = usize::from(u16::from_be_bytes([response[0], response[1]]));
                 let Some(asked) = asker.asked[number].take() else {
                     // This query has already timed out.
                     continue;
                 };
                 // The low bits of the fourth byte are the response code (RFC 1035, 4.1.1).
-                if length < 12 || answer[3] & 15 != 0 {
+                if length < 12 || response[3] & 15 != 0 {
                     outcome.failed += 1;
                 } else {
                     outcome.times.push(now - asked);
                 }
-                asker.ask()?;
+                asker.send_query()?;
             }
             Err(error) if [ErrorKind::WouldBlock, ErrorKind::TimedOut].contains(&error.kind()) => {
                 now = Instant::now();
@@ -74,7 +74,7 @@ fn ask(options: &Options, question: Vec<u8>) -> std::io::Result<Outcome> {
                     outcome.failed += 1;
                 }
                 for _ in 0..options.flows.max(1) {
-                    asker.ask()?;
+                    asker.send_query()?;
                 }
             }
             Err(error) => return Err(error),

@@ -9,13 +9,13 @@ use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::TcpCongestion;
 
 use super::run::{Options, Outcome};
-use super::target::{CONNECTS, MESSAGE, REQUESTS, STREAM, exchange, first_word, open};
+use super::target::{CONNECTS, MESSAGE_SIZE, REQUESTS, STREAM, exchange, first_word, open};
 
 /// The run ends after this many consecutive failed connections.
-const FAILURES: u64 = 3;
+const MAX_FAILURES: u64 = 3;
 
 /// Runs all flows in parallel, each on its own thread.
-fn side_by_side(
+fn in_parallel(
     options: &Options,
     flow: impl Fn(&Options) -> std::io::Result<Outcome> + Sync,
 ) -> Result<Outcome, String> {
@@ -37,7 +37,7 @@ fn side_by_side(
 fn begin(options: &Options, kind: u8) -> std::io::Result<TcpStream> {
     let mut connection = open(options.address)?;
     connection.set_nodelay(true)?;
-    connection.write_all(&[kind; MESSAGE])?;
+    connection.write_all(&[kind; MESSAGE_SIZE])?;
     Ok(connection)
 }
 
@@ -46,7 +46,7 @@ const CONGESTION_CONTROL: &str = "cubic";
 
 /// Sends as many bytes as possible.
 pub fn stream(options: &Options) -> Result<Outcome, String> {
-    side_by_side(options, |options| {
+    in_parallel(options, |options| {
         let mut connection = begin(options, STREAM)?;
         setsockopt(&connection, TcpCongestion, &OsString::from(CONGESTION_CONTROL))?;
         let bytes = vec![0; 256 * 1024];
@@ -56,7 +56,7 @@ pub fn stream(options: &Options) -> Result<Outcome, String> {
         }
         connection.shutdown(Shutdown::Write)?;
         // Waits for the data in flight to arrive.
-        let mut taken = [0; MESSAGE];
+        let mut taken = [0; MESSAGE_SIZE];
         connection.read_exact(&mut taken)?;
         Ok(Outcome {
             elapsed: begin.elapsed(),
@@ -69,9 +69,9 @@ pub fn stream(options: &Options) -> Result<Outcome, String> {
 
 /// Sends requests one after the other on one connection.
 pub fn requests(options: &Options) -> Result<Outcome, String> {
-    side_by_side(options, |options| {
+    in_parallel(options, |options| {
         let mut connection = begin(options, REQUESTS)?;
-        let mut message = [0; MESSAGE];
+        let mut message = [0; MESSAGE_SIZE];
         connection.read_exact(&mut message)?;
         let mut outcome = Outcome::default();
         let begin = Instant::now();
@@ -91,7 +91,7 @@ pub fn requests(options: &Options) -> Result<Outcome, String> {
 
 /// Opens a connection for each request.
 pub fn connects(options: &Options) -> Result<Outcome, String> {
-    side_by_side(options, |options| {
+    in_parallel(options, |options| {
         let mut outcome = Outcome::default();
         let begin = Instant::now();
         let (mut last, mut failures) = (begin, 0);
@@ -106,7 +106,7 @@ pub fn connects(options: &Options) -> Result<Outcome, String> {
                 Err(error) => {
                     outcome.failed += 1;
                     failures += 1;
-                    if failures == FAILURES {
+                    if failures == MAX_FAILURES {
                         return Err(error);
                     }
                 }

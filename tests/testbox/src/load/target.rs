@@ -11,12 +11,12 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, MultiHeaders, recvmmsg};
 
-use super::cpu::{cpu, pin};
+use super::cpu::{cpu_time, pin};
 use crate::arguments::Arguments;
 use crate::serve;
 
 /// The size of every message except those of a stream, in bytes.
-pub const MESSAGE: usize = 64;
+pub const MESSAGE_SIZE: usize = 64;
 /// The first byte of a connection's first message selects its mode. This mode sends a response to each message.
 pub const REQUESTS: u8 = b'r';
 /// This mode sends one response.
@@ -27,7 +27,7 @@ pub const STREAM: u8 = b's';
 const REPORT: u8 = b'u';
 
 /// The timeout for an idle connection.
-const PATIENCE: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of datagrams per system call.
 const BATCH: usize = 32;
 
@@ -37,9 +37,9 @@ pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
     let address = arguments.value("--listen").unwrap_or("0.0.0.0").parse();
     let address = address.map_err(|error| format!("--listen: {error}"))?;
     let target = Target::bind(address, arguments.number("--port", 9000))?;
-    serve::stop_when_told()?;
+    serve::exit_on_sigterm()?;
     println!("ready");
-    target.answer_all();
+    target.serve_forever();
     Ok(())
 }
 
@@ -68,14 +68,14 @@ impl Target {
     }
 
     /// Serves for as long as the process lives.
-    pub fn answer_all(self) {
+    pub fn serve_forever(self) {
         let counted = Arc::new(AtomicU64::new(0));
         let (echo, count, counter) = (self.echo, self.count, Arc::clone(&counted));
         std::thread::spawn(move || send_back(&echo));
         std::thread::spawn(move || count_all(&count, &counter));
         for connection in self.listener.incoming() {
             // A client that disconnects early is no error.
-            if let Err(error) = connection.and_then(|connection| answer(connection, &counted)) {
+            if let Err(error) = connection.and_then(|connection| handle(connection, &counted)) {
                 eprintln!("connection ended: {error}");
             }
         }
@@ -83,21 +83,21 @@ impl Target {
 }
 
 /// Serves short connections inline, because a thread for each would cost more than the network path.
-fn answer(mut connection: TcpStream, counted: &AtomicU64) -> std::io::Result<()> {
-    connection.set_read_timeout(Some(PATIENCE))?;
-    let mut message = [0; MESSAGE];
+fn handle(mut connection: TcpStream, counted: &AtomicU64) -> std::io::Result<()> {
+    connection.set_read_timeout(Some(IO_TIMEOUT))?;
+    let mut message = [0; MESSAGE_SIZE];
     connection.read_exact(&mut message)?;
     match message[0] {
         CONNECTS => connection.write_all(&message),
         REPORT => {
-            let used = cpu().map_err(std::io::Error::other)?.as_nanos() as u64;
+            let used = cpu_time().map_err(std::io::Error::other)?.as_nanos() as u64;
             let report = [used, counted.load(Ordering::Relaxed)];
             connection.write_all(&words(report))
         }
         kind => {
             std::thread::spawn(move || {
                 let result = if kind == STREAM {
-                    swallow(&mut connection)
+                    discard(&mut connection)
                 } else {
                     repeat(&mut connection, message)
                 };
@@ -110,7 +110,7 @@ fn answer(mut connection: TcpStream, counted: &AtomicU64) -> std::io::Result<()>
     }
 }
 
-fn repeat(connection: &mut TcpStream, mut message: [u8; MESSAGE]) -> std::io::Result<()> {
+fn repeat(connection: &mut TcpStream, mut message: [u8; MESSAGE_SIZE]) -> std::io::Result<()> {
     connection.set_nodelay(true)?;
     loop {
         connection.write_all(&message)?;
@@ -121,7 +121,7 @@ fn repeat(connection: &mut TcpStream, mut message: [u8; MESSAGE]) -> std::io::Re
     }
 }
 
-fn swallow(connection: &mut TcpStream) -> std::io::Result<()> {
+fn discard(connection: &mut TcpStream) -> std::io::Result<()> {
     let mut buffer = vec![0; 256 * 1024];
     let mut taken = 0;
     loop {
@@ -143,7 +143,7 @@ fn send_back(socket: &UdpSocket) {
 }
 
 fn count_all(socket: &UdpSocket, counted: &AtomicU64) {
-    let mut buffers = [[0; MESSAGE]; BATCH];
+    let mut buffers = [[0; MESSAGE_SIZE]; BATCH];
     let mut headers = MultiHeaders::<()>::preallocate(BATCH, None);
     loop {
         let mut slices: Vec<[IoSliceMut<'_>; 1]> = buffers
@@ -163,15 +163,15 @@ fn count_all(socket: &UdpSocket, counted: &AtomicU64) {
 }
 
 /// A message that holds two numbers.
-fn words([first, second]: [u64; 2]) -> [u8; MESSAGE] {
-    let mut message = [0; MESSAGE];
+fn words([first, second]: [u64; 2]) -> [u8; MESSAGE_SIZE] {
+    let mut message = [0; MESSAGE_SIZE];
     message[..8].copy_from_slice(&first.to_le_bytes());
     message[8..16].copy_from_slice(&second.to_le_bytes());
     message
 }
 
 /// The first number of such a message.
-pub fn first_word(message: &[u8; MESSAGE]) -> u64 {
+pub fn first_word(message: &[u8; MESSAGE_SIZE]) -> u64 {
     message[..8]
         .iter()
         .rev()
@@ -184,9 +184,9 @@ pub struct Report {
     pub datagrams: u64,
 }
 
-pub fn ask(address: SocketAddr) -> Result<Report, String> {
+pub fn fetch_report(address: SocketAddr) -> Result<Report, String> {
     let message = exchange(address, REPORT).map_err(|error| format!("{address}: {error}"))?;
-    let mut rest = [0; MESSAGE];
+    let mut rest = [0; MESSAGE_SIZE];
     rest[..8].copy_from_slice(&message[8..16]);
     Ok(Report {
         cpu: Duration::from_nanos(first_word(&message)),
@@ -195,9 +195,9 @@ pub fn ask(address: SocketAddr) -> Result<Report, String> {
 }
 
 /// Sends one message on a new connection, and returns the response. The target closes first, because the side that does keeps its port in TIME_WAIT for a minute.
-pub fn exchange(address: SocketAddr, kind: u8) -> std::io::Result<[u8; MESSAGE]> {
+pub fn exchange(address: SocketAddr, kind: u8) -> std::io::Result<[u8; MESSAGE_SIZE]> {
     let mut connection = open(address)?;
-    let mut message = [kind; MESSAGE];
+    let mut message = [kind; MESSAGE_SIZE];
     connection.write_all(&message)?;
     connection.read_exact(&mut message)?;
     match connection.read(&mut [0])? {
@@ -207,7 +207,7 @@ pub fn exchange(address: SocketAddr, kind: u8) -> std::io::Result<[u8; MESSAGE]>
 }
 
 pub fn open(address: SocketAddr) -> std::io::Result<TcpStream> {
-    let connection = TcpStream::connect_timeout(&address, PATIENCE)?;
-    connection.set_read_timeout(Some(PATIENCE))?;
+    let connection = TcpStream::connect_timeout(&address, IO_TIMEOUT)?;
+    connection.set_read_timeout(Some(IO_TIMEOUT))?;
     Ok(connection)
 }

@@ -48,7 +48,7 @@ impl Kind {
     }
 }
 
-enum Wire {
+enum Transport {
     Tcp(TcpStream),
     Udp(UdpSocket),
 }
@@ -77,7 +77,7 @@ pub struct Flow {
     /// The number of responses from another server than the first. Only a UDP flow can have them.
     pub changed: u64,
     kind: Kind,
-    wire: Option<Wire>,
+    wire: Option<Transport>,
     /// When the current wait began.
     waiting: Option<Instant>,
     /// When the next request is due.
@@ -123,20 +123,20 @@ impl Flow {
             partial: Vec::new(),
             next_line: 0,
         };
-        if let Err(error) = flow.open_wire(options) {
+        if let Err(error) = flow.open_transport(options) {
             flow.end(failure(&error));
         }
         flow
     }
 
-    fn open_wire(&mut self, options: &Options) -> std::io::Result<()> {
+    fn open_transport(&mut self, options: &Options) -> std::io::Result<()> {
         if self.kind == Kind::Udp {
             let any = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
             let socket = UdpSocket::bind((options.source.unwrap_or(any), 0))?;
             socket.connect(options.target)?;
             socket.set_nonblocking(true)?;
             self.port = socket.local_addr()?.port();
-            self.wire = Some(Wire::Udp(socket));
+            self.wire = Some(Transport::Udp(socket));
             return Ok(());
         }
         let mut stream = dial(options)?;
@@ -160,7 +160,7 @@ impl Flow {
         self.task = json::field(&String::from_utf8_lossy(&hello), "hostname").to_string();
         stream.set_nonblocking(true)?;
         self.port = stream.local_addr()?.port();
-        self.wire = Some(Wire::Tcp(stream));
+        self.wire = Some(Transport::Tcp(stream));
         Ok(())
     }
 
@@ -183,8 +183,8 @@ impl Flow {
 
     pub fn fd(&self) -> Option<BorrowedFd<'_>> {
         self.wire.as_ref().map(|wire| match wire {
-            Wire::Tcp(stream) => stream.as_fd(),
-            Wire::Udp(socket) => socket.as_fd(),
+            Transport::Tcp(stream) => stream.as_fd(),
+            Transport::Udp(socket) => socket.as_fd(),
         })
     }
 
@@ -193,26 +193,26 @@ impl Flow {
         if end.is_some_and(|end| now >= end + options.grace) {
             return self.end("timeout");
         }
-        let last_word = end.is_some() && self.owes_last_word();
+        let last_word = end.is_some() && self.needs_final_request();
         if last_word || self.due.is_some_and(|due| now >= due) {
             self.said_last_word |= last_word;
             self.due = None;
-            self.ask(now);
+            self.send_request(now);
         }
     }
 
     /// A stream only receives, and would wait for a dead server until its timeout. Sending a final line triggers a reset instead.
-    fn owes_last_word(&self) -> bool {
+    fn needs_final_request(&self) -> bool {
         self.waiting.is_none() || (self.kind == Kind::Stream && !self.said_last_word)
     }
 
-    fn ask(&mut self, now: Instant) {
+    fn send_request(&mut self, now: Instant) {
         self.waiting.get_or_insert(now);
         let question = format!("{}\n", self.exchanges);
         let result = match &mut self.wire {
-            Some(Wire::Tcp(stream)) => stream.write_all(question.as_bytes()),
+            Some(Transport::Tcp(stream)) => stream.write_all(question.as_bytes()),
             // A rejected datagram may get a response the next time.
-            Some(Wire::Udp(socket)) => socket.send(question.as_bytes()).map(drop).or(Ok(())),
+            Some(Transport::Udp(socket)) => socket.send(question.as_bytes()).map(drop).or(Ok(())),
             None => Ok(()),
         };
         if self.kind == Kind::Udp {
@@ -226,8 +226,8 @@ impl Flow {
     /// Reads the available data. `ending` means that this is the last exchange.
     pub fn read(&mut self, buffer: &mut [u8], now: Instant, ending: bool) {
         let result = match &mut self.wire {
-            Some(Wire::Tcp(stream)) => stream.read(buffer),
-            Some(Wire::Udp(socket)) => match socket.recv(buffer) {
+            Some(Transport::Tcp(stream)) => stream.read(buffer),
+            Some(Transport::Udp(socket)) => match socket.recv(buffer) {
                 Err(error) if error.kind() != ErrorKind::WouldBlock => return,
                 result => result,
             },

@@ -5,15 +5,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::Result;
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::Value;
-use skep_tests::client::Load;
+use skep_tests::client::Background;
 use skep_tests::{Cluster, Node, swarm, until, workspace};
 
-use super::{ADDRESS, Parts};
-use crate::PATIENCE;
+use super::{ADDRESS, Roles};
+use crate::DEFAULT_TIMEOUT;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Only the first node can start containers all the time.
-const HERE: &str = "node.hostname==node1";
+const ON_FIRST_NODE: &str = "node.hostname==node1";
 /// UDP port of the service that finds no node.
 const PORT: &str = "8099";
 /// Drops all traffic between a node and its managers.
@@ -31,13 +31,13 @@ fn create(first: &Node, name: &str, options: &[&str]) -> Result<()> {
 }
 
 /// The node gets a certificate that lasts an hour. All later ones last 90 days. The managers also notice sooner that a node is silent.
-pub fn short_life(Parts { first, cut, .. }: Parts) -> Result<()> {
+pub fn short_lived_certificate(Roles { first, cut, .. }: Roles) -> Result<()> {
     let expiry = |time: &str| first.docker_ok(&["swarm", "update", "--cert-expiry", time]);
     expiry("1h")?;
-    swarm::demote(first, cut, PATIENCE)?;
+    swarm::demote(first, cut, DEFAULT_TIMEOUT)?;
     first.docker_ok(&["node", "promote", cut.name()])?;
-    swarm::wait_for_nodes(first, 3, PATIENCE)?;
-    until("a third manager", PATIENCE, || {
+    swarm::wait_for_nodes(first, 3, DEFAULT_TIMEOUT)?;
+    until("a third manager", DEFAULT_TIMEOUT, || {
         let manages = cut.docker_ok(&["info", "--format", "{{.Swarm.ControlAvailable}}"])?;
         Ok((manages == "true").then_some(()))
     })?;
@@ -52,7 +52,7 @@ pub fn healthy_services(first: &Node) -> Result<()> {
     for (name, then) in [("paused", "pause"), ("undone", "rollback")] {
         let options = [
             "--constraint",
-            HERE,
+            ON_FIRST_NODE,
             "--update-monitor",
             "1s",
             "--rollback-monitor",
@@ -62,30 +62,30 @@ pub fn healthy_services(first: &Node) -> Result<()> {
         create(first, name, &options)?;
     }
     for name in ["paused", "undone"] {
-        swarm::wait_for_replicas(first, name, "1/1", PATIENCE)?;
+        swarm::wait_for_replicas(first, name, "1/1", DEFAULT_TIMEOUT)?;
     }
     Ok(())
 }
 
 /// Gives the node's agent fake CPU statistics until the result is dropped. Real load would harm whatever else this machine does.
-pub fn own_processors(first: &Node) -> Result<Load> {
+pub fn fake_cpu_stats(first: &Node) -> Result<Background> {
     let script = workspace().join("tests/tests/clients/processors.py");
     let program = first.start_program(&["python3", &script.display().to_string(), "/run/stat", BUSY])?;
-    until("the processors", PATIENCE, || {
+    until("the processors", DEFAULT_TIMEOUT, || {
         sh(first, "test -s /run/stat && mount --bind /run/stat /proc/stat").map(Some)
     })?;
     Ok(program)
 }
 
 /// Fakes busy CPUs and low memory, for the same reason.
-pub fn work_on_the_host(first: &Node) -> Result<()> {
+pub fn fake_host_load(first: &Node) -> Result<()> {
     let script = "sed 's/^MemAvailable: .*/MemAvailable: 100000 kB/' /proc/meminfo >/run/meminfo
          mount --bind /run/meminfo /proc/meminfo";
     sh(first, &format!("touch {BUSY}\n{script}"))
 }
 
 /// The node works, but a firewall separates it from all managers. So it misses the renewal of all certificates.
-pub fn cut_off(Parts { first, cut, .. }: Parts) -> Result<()> {
+pub fn cut_off(Roles { first, cut, .. }: Roles) -> Result<()> {
     sh(
         cut,
         &format!("iptables -I INPUT {TO_MANAGERS}; iptables -I OUTPUT {TO_MANAGERS}"),
@@ -95,7 +95,7 @@ pub fn cut_off(Parts { first, cut, .. }: Parts) -> Result<()> {
 }
 
 /// Leaves 9 % of the disk free, and then keeps filling it until the result is dropped.
-pub fn fill_slowly(full: &Node) -> Result<Load> {
+pub fn fill_slowly(full: &Node) -> Result<Background> {
     let script = "cd /var/lib/skep
          set -- $(df --output=avail,size . | tail -1)
          head -c $((($1 - $2 * 9 / 100) * 1024)) /dev/zero >fill
@@ -115,7 +115,7 @@ pub fn bad_services(first: &Node) -> Result<()> {
     create(first, "stuck", &nowhere)?;
     // Docker refuses to make such a container, which takes no time.
     let missing = ["--mount", "type=bind,source=/nowhere,target=/data", "skep-test"];
-    let again = ["--constraint", HERE, "--restart-delay", "0s"];
+    let again = ["--constraint", ON_FIRST_NODE, "--restart-delay", "0s"];
     create(first, "failing", &[&again[..], &missing].concat())?;
     for name in ["paused", "undone"] {
         first.docker_ok(&[
@@ -124,7 +124,7 @@ pub fn bad_services(first: &Node) -> Result<()> {
     }
     let job = [
         "--constraint",
-        HERE,
+        ON_FIRST_NODE,
         "--mode",
         "replicated-job",
         "--restart-condition",
@@ -136,7 +136,7 @@ pub fn bad_services(first: &Node) -> Result<()> {
 }
 
 /// Sends 50 packets per second that the node drops, until the result is dropped.
-pub fn packets_for_nobody(cluster: &Cluster, to: &Node) -> Result<Load> {
+pub fn packets_for_nobody(cluster: &Cluster, to: &Node) -> Result<Background> {
     let send = format!(
         "import socket, time\ns = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)\nwhile True:\n  s.sendto(b'x', ('{}', {PORT}))\n  \
          time.sleep(0.02)",
@@ -162,7 +162,7 @@ pub fn certificate(cluster: &Cluster, first: &Node) -> Result<()> {
 }
 
 /// The ingress address goes to another node that reaches the managers.
-pub fn move_address(Parts { first, full, .. }: Parts) -> Result<()> {
+pub fn move_address(Roles { first, full, .. }: Roles) -> Result<()> {
     let listed: Value = serde_json::from_str(&first.skep(&["ingress", "ls", "--output", "json"])?)?;
     let is_here = listed
         .as_array()
@@ -174,7 +174,7 @@ pub fn move_address(Parts { first, full, .. }: Parts) -> Result<()> {
 }
 
 /// Repairs all faults, except those that end by themselves.
-pub fn mend(Parts { first, full, cut }: Parts) -> Result<()> {
+pub fn repair(Roles { first, full, cut }: Roles) -> Result<()> {
     sh(
         cut,
         &format!("iptables -D INPUT {TO_MANAGERS}; iptables -D OUTPUT {TO_MANAGERS}"),
@@ -183,7 +183,7 @@ pub fn mend(Parts { first, full, cut }: Parts) -> Result<()> {
     sh(first, &format!("rm {BUSY}; umount /proc/meminfo"))?;
     first.skep(&["gateway", "certificate", "rm", "short"])?;
     first.docker_ok(&["service", "rm", "stuck", "failing", "paused", "undone", "broken"])?;
-    swarm::wait_for_nodes(first, 3, PATIENCE)?;
+    swarm::wait_for_nodes(first, 3, DEFAULT_TIMEOUT)?;
     Ok(())
 }
 
@@ -207,5 +207,5 @@ pub fn clean(cluster: &Cluster, first: &Node) -> Result<()> {
     first.skep(&["gateway", "off"])?;
     first.skep(&["ingress", "address", "rm", ADDRESS])?;
     first.docker_ok(&["swarm", "update", "--dispatcher-heartbeat", "5s"])?;
-    swarm::wait_for_removal(cluster, "skep-gateway", PATIENCE)
+    swarm::wait_for_removal(cluster, "skep-gateway", DEFAULT_TIMEOUT)
 }

@@ -8,34 +8,35 @@ use serde_json::Value;
 use skep_tests::prometheus::{Prometheus, Sources};
 use skep_tests::{Cluster, Webhook, until, workspace};
 
-use crate::PATIENCE;
+use crate::DEFAULT_TIMEOUT;
 
 const RULES: &str = "packaging/prometheus/skep.rules.yml";
 /// The query for all alerts that have fired so far.
 const FIRED: &str = "last_over_time(ALERTS{alertstate=\"firing\"}[1h])";
-/// The series that describe the machine and not the test: Docker's disk, and the CPUs of nodes without fake statistics (`made::own_processors`).
-const NOT_OURS: &str = "skep_node_filesystem_.*;.*;/var/lib/docker|skep_node_cpu_seconds_total;node[^1];";
+/// The series that describe the machine and not the test: Docker's disk, and the CPUs of nodes without fake statistics (`made::fake_cpu_stats`).
+const IGNORED_SERIES: &str =
+    "skep_node_filesystem_.*;.*;/var/lib/docker|skep_node_cpu_seconds_total;node[^1];";
 /// How long a fault must last before the webhook gets an alert.
-const AFTER: &str = "4s";
+const ALERT_DELAY: &str = "4s";
 /// The label that says what an alert is about.
 const SUBJECTS: [&str; 5] = ["node", "service", "names", "address", "instance"];
 
 /// A webhook notification about one fault.
 #[derive(Debug)]
-struct Said {
+struct Notification {
     state: String,
     severity: String,
     text: String,
 }
 
-pub struct Watch<'a> {
+pub struct AlertCollector<'a> {
     webhook: Webhook,
     prometheus: Prometheus<'a>,
 }
 
 /// The rules as they are shipped, with minutes that last a second: `for: 5m` becomes `for: 5s`, and `[15m]` becomes `[15s]`. The horizon
 /// of a disk that fills and the age of a node's certificate follow. Other thresholds stay.
-fn hastened(rules: &str) -> Result<String> {
+fn shorten_durations(rules: &str) -> Result<String> {
     let mut text = String::new();
     for line in rules.lines() {
         let line = match line.trim_start().strip_prefix("for: ") {
@@ -58,28 +59,28 @@ fn hastened(rules: &str) -> Result<String> {
     Ok(text)
 }
 
-impl Watch<'_> {
+impl AlertCollector<'_> {
     /// Starts Prometheus on the client, outside the swarm.
-    pub fn start(cluster: &Cluster) -> Result<Watch<'_>> {
+    pub fn start(cluster: &Cluster) -> Result<AlertCollector<'_>> {
         let first = cluster.node(1);
         let webhook = Webhook::start(&cluster.client)?;
-        first.skep(&["alert", "set", &webhook.url("causes"), "--after", AFTER])?;
+        first.skep(&["alert", "set", &webhook.url("causes"), "--after", ALERT_DELAY])?;
         let rules = std::fs::read_to_string(workspace().join(RULES))?;
         let file = cluster.logs().join("hastened.rules.yml");
-        std::fs::write(&file, hastened(&rules)?)?;
+        std::fs::write(&file, shorten_durations(&rules)?)?;
         let sources = Sources {
             targets: &format!("http://{}:7946/targets", first.address()),
             rules: &file,
-            ignored: NOT_OURS,
+            ignored: IGNORED_SERIES,
         };
         let prometheus = Prometheus::start(&cluster.client, &cluster.logs().join("causes"), &sources)?;
-        Ok(Watch { webhook, prometheus })
+        Ok(AlertCollector { webhook, prometheus })
     }
 
     /// Alerts with what they are about.
     fn alerts(&self, query: &str) -> Result<BTreeSet<String>> {
         let name = |labels: &Value, name: &str| labels[name].as_str().unwrap_or_default().to_string();
-        let found = self.prometheus.ask(query)?;
+        let found = self.prometheus.instant_query(query)?;
         let alerts = found.iter().map(|(labels, _)| {
             let subject = SUBJECTS.iter().find(|subject| labels[**subject].is_string());
             let subject = subject.map_or(String::new(), |subject| name(labels, subject));
@@ -92,19 +93,25 @@ impl Watch<'_> {
 
     /// Checks that all targets were scraped often enough for each rule, and that no alert is even pending.
     pub fn is_silent(&self) -> Result<()> {
-        let (_, took) = until("metrics of three managers", PATIENCE, || {
-            let read = self.prometheus.ask("count_over_time(up[1m]) > 5 and up == 1")?;
+        let (_, took) = until("metrics of three managers", DEFAULT_TIMEOUT, || {
+            let read = self
+                .prometheus
+                .instant_query("count_over_time(up[1m]) > 5 and up == 1")?;
             Ok((read.len() == 6).then_some(()))
         })?;
         println!("    all nodes were read after {took:.1?}");
         let alerts = self.alerts("ALERTS")?;
         ensure!(alerts.is_empty(), "a healthy swarm has {alerts:?}");
-        ensure!(self.webhook.taken().is_empty(), "{:?}", self.webhook.taken());
+        ensure!(
+            self.webhook.received().is_empty(),
+            "{:?}",
+            self.webhook.received()
+        );
         Ok(())
     }
 
     /// Checks that each rule has fired. A rule that this test does not provoke might never fire.
-    pub fn has_heard_each_rule(&self) -> Result<()> {
+    pub fn ensure_each_rule_fired(&self) -> Result<()> {
         let fired = self.alerts(FIRED)?;
         let rules = std::fs::read_to_string(workspace().join(RULES))?;
         let names = rules
@@ -117,12 +124,12 @@ impl Watch<'_> {
     }
 
     /// Waits until all these alerts have fired, and the webhook has received these texts.
-    pub fn says(&self, alerts: &[&str], texts: &[&str]) -> Result<()> {
+    pub fn wait_for_alerts(&self, alerts: &[&str], texts: &[&str]) -> Result<()> {
         let mut left: BTreeSet<&str> = alerts.iter().chain(texts).copied().collect();
         let begin = std::time::Instant::now();
-        until("all alerts", PATIENCE, || {
+        until("all alerts", DEFAULT_TIMEOUT, || {
             let fired = self.alerts(FIRED)?;
-            let told = self.told();
+            let told = self.notifications();
             let has_come = |wanted: &str| {
                 let mut told = told.values().flatten();
                 fired.contains(wanted)
@@ -142,12 +149,12 @@ impl Watch<'_> {
     }
 
     /// Returns the webhook's notifications for each fault, by fault id.
-    fn told(&self) -> BTreeMap<String, Vec<Said>> {
-        let mut told: BTreeMap<String, Vec<Said>> = BTreeMap::new();
-        for message in self.webhook.taken() {
+    fn notifications(&self) -> BTreeMap<String, Vec<Notification>> {
+        let mut told: BTreeMap<String, Vec<Notification>> = BTreeMap::new();
+        for message in self.webhook.received() {
             for alert in message["alerts"].as_array().into_iter().flatten() {
                 let word = |field: &str| alert[field].as_str().unwrap_or_default().to_string();
-                told.entry(word("id")).or_default().push(Said {
+                told.entry(word("id")).or_default().push(Notification {
                     state: word("state"),
                     severity: word("severity"),
                     text: word("text"),
@@ -159,10 +166,10 @@ impl Watch<'_> {
 
     /// Waits until no alert fires, and each fault was reported once at its start and once at its end.
     pub fn has_ended(&self) -> Result<()> {
-        let (_, took) = until("the end of all alerts", PATIENCE, || {
+        let (_, took) = until("the end of all alerts", DEFAULT_TIMEOUT, || {
             let alerts = self.alerts("ALERTS{alertstate=\"firing\"}")?;
             ensure!(alerts.is_empty(), "still firing: {alerts:?}");
-            for (id, said) in self.told() {
+            for (id, said) in self.notifications() {
                 let ends = said.iter().filter(|said| said.state == "resolved").count();
                 ensure!(
                     ends == 1 && said.last().is_some_and(|last| last.state == "resolved"),

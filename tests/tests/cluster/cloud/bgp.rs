@@ -6,7 +6,7 @@ use skep_tests::suite::Test;
 use skep_tests::{swarm, until};
 
 use super::fixture::Cloud;
-use crate::PATIENCE;
+use crate::DEFAULT_TIMEOUT;
 
 pub const TESTS: &[Test<Cloud>] = &[("cloud_bgp_route_follows_the_node", route_follows_the_node)];
 
@@ -46,7 +46,7 @@ fn route_follows_the_node(cloud: &Cloud) -> Result<()> {
         router.start_program(&["sh", "-ec", BIRD, &path, "router", &on_router])?,
     ];
     let wait_for = |what: &str, is_advertised: bool| {
-        until(what, PATIENCE, || {
+        until(what, DEFAULT_TIMEOUT, || {
             let route = router.exec(&["ip", "route", "show", ANYCAST])?.ok()?;
             Ok((route.contains("via 192.168.50.2 ") == is_advertised).then_some(()))
         })
@@ -54,7 +54,9 @@ fn route_follows_the_node(cloud: &Cloud) -> Result<()> {
     node.exec(&["ip", "address", "add", ANYCAST, "dev", "lo"])?.ok()?;
     wait_for("the route", true)?;
     let url = format!("http://{ANYCAST}:8080/");
-    until(&url, PATIENCE, || router.get(&url, 1)?[0].seen().map(Some))?;
+    until(&url, DEFAULT_TIMEOUT, || {
+        router.get(&url, 1)?[0].server_info().map(Some)
+    })?;
 
     for (availability, is_advertised) in [("drain", false), ("active", true)] {
         manager.docker_ok(&["node", "update", "--availability", availability, node.name()])?;
@@ -69,9 +71,9 @@ fn route_follows_the_node(cloud: &Cloud) -> Result<()> {
     // The nodes lose each other, but the BGP session stays up.
     for is_parted in [true, false] {
         for node in &cloud.cluster.nodes {
-            node.part(is_parted)?;
+            node.set_isolated(is_parted)?;
         }
         wait_for(&format!("the route with is_parted={is_parted}"), !is_parted)?;
     }
-    swarm::wait_for_nodes(manager, 3, PATIENCE).map(drop)
+    swarm::wait_for_nodes(manager, 3, DEFAULT_TIMEOUT).map(drop)
 }

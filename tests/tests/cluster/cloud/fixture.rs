@@ -5,17 +5,17 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use skep_tests::client::Load;
+use skep_tests::client::Background;
 use skep_tests::network::{OUTSIDE_ADDRESS, configure};
 use skep_tests::{Cluster, Node, swarm, until, workspace};
 
-use crate::PATIENCE;
+use crate::DEFAULT_TIMEOUT;
 
 pub const FLOATING_IP: &str = "192.0.2.80";
 const API: &str = "169.254.169.254";
 
 pub struct Cloud {
-    _provider: Load,
+    _provider: Background,
     pub cluster: Cluster,
 }
 
@@ -43,7 +43,7 @@ impl Cloud {
         let mut provider =
             router.start_program(&["python3", "-c", include_str!("provider.py"), FLOATING_IP])?;
         ensure!(provider.line()? == "ready\n", "the provider did not start");
-        swarm::form_with(&cluster, 1)?;
+        swarm::form_with_managers(&cluster, 1)?;
         swarm::create(
             &cluster,
             "web",
@@ -71,8 +71,8 @@ impl Cloud {
     /// Waits until the task responds on `address` and sees the client's own address.
     pub fn wait_for_response(&self, address: &str) -> Result<()> {
         let url = format!("http://{address}:8080/");
-        let (seen, _) = until(&url, PATIENCE, || {
-            self.cluster.client.get(&url, 1)?[0].seen().map(Some)
+        let (seen, _) = until(&url, DEFAULT_TIMEOUT, || {
+            self.cluster.client.get(&url, 1)?[0].server_info().map(Some)
         })?;
         ensure!(seen.client == OUTSIDE_ADDRESS.to_string(), "{seen:?}");
         Ok(())

@@ -9,7 +9,7 @@ use skep_tests::suite::Test;
 use skep_tests::{SessionKind, wait};
 
 use super::fixture::{Cloud, FLOATING_IP};
-use crate::PATIENCE;
+use crate::DEFAULT_TIMEOUT;
 
 /// The last test kills a node.
 pub const TESTS: &[Test<Cloud>] = &[
@@ -105,7 +105,7 @@ fn floating_ip_moves_despite_the_provider(cloud: &Cloud) -> Result<()> {
 }
 
 fn eventually(what: &str, check: impl Fn() -> Result<()>) -> Result<()> {
-    wait::every(Duration::from_millis(250), what, PATIENCE * 2, || {
+    wait::every(Duration::from_millis(250), what, DEFAULT_TIMEOUT * 2, || {
         check().map(Some)
     })
     .map(drop)
@@ -132,10 +132,13 @@ fn wait_until_assigned(cloud: &Cloud, node: usize) -> Result<()> {
 
 fn open(cloud: &Cloud, kind: SessionKind) -> Result<Sessions> {
     let target = format!("{FLOATING_IP}:8080");
-    cloud
-        .cluster
-        .client
-        .start_sessions(&target, kind, 10, PATIENCE * 10, Duration::from_millis(100))
+    cloud.cluster.client.start_sessions(
+        &target,
+        kind,
+        10,
+        DEFAULT_TIMEOUT * 10,
+        Duration::from_millis(100),
+    )
 }
 
 fn close(sessions: Sessions) -> Result<()> {

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::{Node, swarm, until};
 
-use crate::PATIENCE;
+use crate::DEFAULT_TIMEOUT;
 
 /// The node is in a swarm with the attachable network `app`, on which the container `first` runs.
 pub fn docker_starts_before_the_network(node: &Node) -> Result<()> {
@@ -47,12 +47,12 @@ pub fn docker_starts_before_the_network(node: &Node) -> Result<()> {
     if !route.is_empty() {
         shell(&format!("ip route replace {route}"))?;
     }
-    until("the restart of the container", PATIENCE, || {
+    until("the restart of the container", DEFAULT_TIMEOUT, || {
         let states = inspect("{{.State.Status}}")?;
         ensure!(states == "running\nexited\nexited", "{states}");
         Ok(Some(()))
     })?;
-    swarm::ask(node, "always", "http://first/", 1)?;
+    swarm::responding_hosts(node, "always", "http://first/", 1)?;
     node.docker_ok(&["rm", "--force", "always", "stopped", "once"])?;
     Ok(())
 }
@@ -62,12 +62,12 @@ fn is_ready_without_its_network(node: &Node) -> Result<()> {
     let log = || fs::read_to_string(node.log("agent"));
     let before = log()?.len();
     node.start_agent()?;
-    let (said, _) = until("the agent is ready", PATIENCE, || {
-        let said = log()?.split_off(before);
-        Ok(said.contains("agent: ready").then_some(said))
+    let (output, _) = until("the agent is ready", DEFAULT_TIMEOUT, || {
+        let output = log()?.split_off(before);
+        Ok(output.contains("agent: ready").then_some(output))
     })?;
     ensure!(
-        !said.contains("the tables are not complete yet"),
+        !output.contains("the tables are not complete yet"),
         "the agent waited for its network until it gave up"
     );
     Ok(())

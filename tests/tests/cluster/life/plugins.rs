@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use skep_tests::{Node, until};
 
-use crate::PATIENCE;
+use crate::DEFAULT_TIMEOUT;
 
 /// A network driver that does nothing. Its name is its scope.
 const DRIVER: &str = r#"
@@ -26,7 +26,7 @@ pub fn start(node: &Node) -> Result<()> {
     for scope in ["global", "local"] {
         let line = "setsid python3 -c \"$0\" $1 > /dev/null 2>&1 &";
         node.exec(&["sh", "-c", line, DRIVER, scope])?.ok()?;
-        until("the driver's socket", PATIENCE, || {
+        until("the driver's socket", DEFAULT_TIMEOUT, || {
             let socket = format!("/run/docker/plugins/{scope}.sock");
             Ok(node.exec(&["test", "-S", &socket])?.success().then_some(()))
         })?;

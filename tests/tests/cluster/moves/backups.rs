@@ -12,33 +12,33 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use skep_tests::{Node, command, swarm, wait};
 
-use super::site::{DATABASES, Site};
+use super::site::{DATABASES, Fixture};
 
 /// A backup takes a few seconds of processor time, but minutes on a machine with a high load.
-pub const PATIENCE: Duration = Duration::from_secs(400);
-pub const PAUSE: Duration = Duration::from_millis(500);
+pub const BACKUP_TIMEOUT: Duration = Duration::from_secs(400);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const S3_SECRET: &str = "secret-of-the-s3-key";
 
 pub fn skep(node: &Node, words: &str) -> Result<String> {
     command::run(
         &mut node.skep_command(&words.split(' ').collect::<Vec<_>>())?,
-        PATIENCE,
+        BACKUP_TIMEOUT,
     )?
     .ok()
 }
 
 pub fn refusal(node: &Node, words: &str, expected: &str) -> Result<()> {
-    let said = node
+    let output = node
         .skep_output(&words.split(' ').collect::<Vec<_>>())?
         .refused()?;
-    ensure!(said.contains(expected), "{said}");
+    ensure!(output.contains(expected), "{output}");
     Ok(())
 }
 
-pub fn wait_for_words(words: &str, ask: impl Fn() -> Result<String>) -> Result<()> {
-    let found = wait::every(PAUSE, words, PATIENCE, || {
-        let said = ask()?;
-        ensure!(said.contains(words), "{said}");
+pub fn wait_for_text(words: &str, ask: impl Fn() -> Result<String>) -> Result<()> {
+    let found = wait::every(POLL_INTERVAL, words, BACKUP_TIMEOUT, || {
+        let output = ask()?;
+        ensure!(output.contains(words), "{output}");
         Ok(Some(()))
     });
     found.map(drop)
@@ -49,25 +49,25 @@ pub fn status(node: &Node) -> Result<String> {
 }
 
 /// Writes the password that `skep volume repository` has shown into a file that all nodes can read, and returns its path.
-fn keep_password(site: &Site, said: &str) -> Result<String> {
-    let password = said
+fn save_password(fixture: &Fixture, output: &str) -> Result<String> {
+    let password = output
         .lines()
         .find_map(|line| line.strip_prefix("    "))
         .context("no password")?;
-    let file = site.shared("password");
+    let file = fixture.shared("password");
     fs::write(&file, password)?;
     Ok(file)
 }
 
-pub fn in_a_folder(site: &Site) -> Result<()> {
+pub fn in_a_folder(site: &Fixture) -> Result<()> {
     let (home, other) = site.source_and_target()?;
     let (repository, away) = (site.shared("repository"), site.shared("away"));
     let before = site.confirmed()?;
-    let password = keep_password(site, &skep(other, &format!("volume repository {repository}"))?)?;
+    let password = save_password(site, &skep(other, &format!("volume repository {repository}"))?)?;
     let result = (|| {
-        wait_for_words("skep volume password", || status(home))?;
+        wait_for_text("skep volume password", || status(home))?;
         skep(home, &format!("volume password --password-file {password}"))?;
-        wait_for_words("frozen for", || skep(other, "volume jobs"))?;
+        wait_for_text("frozen for", || skep(other, "volume jobs"))?;
         let listed = skep(other, "volume ls")?;
         ensure!(listed.matches(" ago").count() == DATABASES.len(), "{listed}");
         ensure!(!status(home)?.contains("backup"), "{}", status(home)?);
@@ -89,22 +89,27 @@ pub fn in_a_folder(site: &Site) -> Result<()> {
         // While the repository is away, the service goes on, but does not start on empty volumes.
         fs::rename(&repository, &away)?;
         refusal(other, "volume backup postgres", "finds no repository")?;
-        wait_for_words("the last backup of counter, postgres, redis, sqlite", || {
+        wait_for_text("the last backup of counter, postgres, redis, sqlite", || {
             status(other)
         })?;
         other.docker_ok(&["service", "scale", "--detach", "db=0"])?;
-        wait::every(PAUSE, "the removal of the volumes", PATIENCE, || {
-            home.engine(&[&["volume", "rm", "--force"], &DATABASES[..]].concat())?
-                .ok()
-                .map(Some)
-        })?;
+        wait::every(
+            POLL_INTERVAL,
+            "the removal of the volumes",
+            BACKUP_TIMEOUT,
+            || {
+                home.engine(&[&["volume", "rm", "--force"], &DATABASES[..]].concat())?
+                    .ok()
+                    .map(Some)
+            },
+        )?;
         other.docker_ok(&["service", "scale", "--detach", "db=1"])?;
-        wait_for_words("cannot restore volume", || {
+        wait_for_text("cannot restore volume", || {
             other.docker_ok(&["service", "ps", "--no-trunc", "db"])
         })?;
         fs::rename(&away, &repository)?;
         site.check_went_back_to(&before, home)?;
-        wait_for_words("volume postgres was restored", || status(other))?;
+        wait_for_text("volume postgres was restored", || status(other))?;
         skep(
             other,
             &format!("volume choose postgres node:{} --yes", home.name()),
@@ -129,16 +134,16 @@ fn anonymous_volume_is_reported(node: &Node) -> Result<()> {
         --mount src=app,dst=/app nested sleep 1000",
         node.name()
     ))?;
-    wait_for_words("keeps /app/data in an anonymous volume", || status(node))?;
+    wait_for_text("keeps /app/data in an anonymous volume", || status(node))?;
     docker("service rm nested")?;
-    wait::every(PAUSE, "the removal of the volume", PATIENCE, || {
+    wait::every(POLL_INTERVAL, "the removal of the volume", BACKUP_TIMEOUT, || {
         node.engine(&["volume", "rm", "app"])?.ok().map(Some)
     })?;
     skep(node, "volume forget app").map(drop)
 }
 
 /// Only `--replace-lost` creates a new repository in place of a lost one.
-fn replace_lost(site: &Site, node: &Node, repository: &str) -> Result<()> {
+fn replace_lost(fixture: &Fixture, node: &Node, repository: &str) -> Result<()> {
     fs::remove_dir_all(repository)?;
     let set = format!("volume repository {repository} --schedule off");
     refusal(node, &set, "add --replace-lost")?;
@@ -146,7 +151,7 @@ fn replace_lost(site: &Site, node: &Node, repository: &str) -> Result<()> {
         !fs::exists(repository)?,
         "the refused command has written to the repository"
     );
-    let password = keep_password(site, &skep(node, &format!("{set} --replace-lost"))?)?;
+    let password = save_password(fixture, &skep(node, &format!("{set} --replace-lost"))?)?;
     skep(node, &format!("volume password --password-file {password}"))?;
     // The swarm's key opens the new repository, and the old backups no longer count.
     let (backups, volumes) = (skep(node, "volume backups")?, skep(node, "volume ls")?);
@@ -155,9 +160,9 @@ fn replace_lost(site: &Site, node: &Node, repository: &str) -> Result<()> {
     Ok(())
 }
 
-pub fn in_s3(site: &Site) -> Result<()> {
-    let (home, server) = site.source_and_target()?;
-    let (folder, weed) = (site.shared("s3"), std::env::var("SKEP_WEED")?);
+pub fn in_s3(fixture: &Fixture) -> Result<()> {
+    let (home, server) = fixture.source_and_target()?;
+    let (folder, weed) = (fixture.shared("s3"), std::env::var("SKEP_WEED")?);
     fs::create_dir_all(&folder)?;
     let keys = json!([{"accessKey": "admin", "secretKey": S3_SECRET}]);
     let config = json!({"identities": [{"name": "admin", "credentials": keys, "actions": ["Admin"]}]});
@@ -180,7 +185,9 @@ pub fn in_s3(site: &Site) -> Result<()> {
         ];
         server.exec(&[&signed[..], &request].concat())?.ok()
     };
-    wait::every(PAUSE, "the bucket", PATIENCE, || put("", "").map(Some))?;
+    wait::every(POLL_INTERVAL, "the bucket", BACKUP_TIMEOUT, || {
+        put("", "").map(Some)
+    })?;
     let set_repository = |secret: &str| {
         let mut set = server.skep_command(&[
             "volume",
@@ -194,15 +201,15 @@ pub fn in_s3(site: &Site) -> Result<()> {
         command::run(
             set.env("AWS_ACCESS_KEY_ID", "admin")
                 .env("AWS_SECRET_ACCESS_KEY", secret),
-            PATIENCE,
+            BACKUP_TIMEOUT,
         )
     };
     let refused = set_repository("wrong")?.refused()?;
     ensure!(refused.contains("the secret key is wrong"), "{refused}");
-    keep_password(site, &set_repository(S3_SECRET)?.ok()?)?;
-    let password = keep_password(site, &skep(server, "volume password --new")?)?;
+    save_password(fixture, &set_repository(S3_SECRET)?.ok()?)?;
+    let password = save_password(fixture, &skep(server, "volume password --new")?)?;
     skep(server, &format!("volume password --password-file {password}"))?;
-    kill_during_freeze(site, home, server)?;
+    kill_during_freeze(fixture, home, server)?;
     println!("    {}", skep(server, "volume prune")?);
 
     let rule = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::swarm/*"});
@@ -212,24 +219,24 @@ pub fn in_s3(site: &Site) -> Result<()> {
     )?;
     let limited = set_repository(S3_SECRET)?.ok()?;
     ensure!(limited.contains("may not delete"), "{limited}");
-    wait_for_words("may not delete", || skep(server, "volume prune"))?;
-    let before = site.confirmed()?;
+    wait_for_text("may not delete", || skep(server, "volume prune"))?;
+    let before = fixture.confirmed()?;
     println!("    {}", skep(server, "volume backup postgres")?);
     let keys = format!("AWS_ACCESS_KEY_ID=admin AWS_SECRET_ACCESS_KEY={S3_SECRET}");
     let restic = format!(
         "{keys} restic --no-cache --repo s3:{endpoint}/swarm/a/b --password-file {password} check --read-data"
     );
     server.exec(&["sh", "-c", &restic])?.ok()?;
-    wait_for_words("passed", || skep(server, "volume test postgres"))?;
+    wait_for_text("passed", || skep(server, "volume test postgres"))?;
 
-    fs::write(site.shared("hold"), "")?;
+    fs::write(fixture.shared("hold"), "")?;
     skep(server, "volume restore postgres --yes --detach")?;
-    wait_for_words("swapping", || skep(server, "volume jobs"))?;
+    wait_for_text("swapping", || skep(server, "volume jobs"))?;
     home.stop_agent(Signal::SIGKILL)?;
-    fs::remove_file(site.shared("hold"))?;
+    fs::remove_file(fixture.shared("hold"))?;
     home.start_agent()?;
-    site.check_went_back_to(&before, home)?;
-    site.check_leftovers(home)?;
+    fixture.check_went_back_to(&before, home)?;
+    fixture.check_leftovers(home)?;
     let search = format!(
         "grep -rl {S3_SECRET} /var/lib/skep /run/skep {}",
         home.log("agent").parent().context("no logs")?.display()
@@ -237,14 +244,16 @@ pub fn in_s3(site: &Site) -> Result<()> {
     let found = home.exec(&["sh", "-c", &search])?.stdout;
     ensure!(found.is_empty(), "the secret is in {found}");
 
-    swarm::demote(server, home, PATIENCE)?;
+    swarm::demote(server, home, BACKUP_TIMEOUT)?;
     home.kill()?;
     server.docker_ok(&["node", "rm", "--force", home.name()])?;
-    site.check_went_back_to(&before, site.home()?).map(drop)
+    fixture
+        .check_went_back_to(&before, fixture.task_node()?)
+        .map(drop)
 }
 
 /// Kills the agent, the guard, and then both, while the task is frozen. The task goes on each time.
-fn kill_during_freeze(site: &Site, home: &Node, other: &Node) -> Result<()> {
+fn kill_during_freeze(fixture: &Fixture, home: &Node, other: &Node) -> Result<()> {
     for (kills_agent, kills_guard) in [(true, false), (false, true), (true, true)] {
         let agent = if kills_agent {
             "$(ps -o ppid= -p $guard)"
@@ -260,18 +269,18 @@ fn kill_during_freeze(site: &Site, home: &Node, other: &Node) -> Result<()> {
         skep(other, "volume backup postgres --detach")?;
         home.exec(&["sh", "-ec", &script])?.ok()?;
         if kills_agent {
-            let before = site.confirmed()?;
-            wait::every(PAUSE, "commits without the agent", PATIENCE, || {
-                Ok((kills_guard || site.confirmed()?[3] > before[3] + 1).then_some(()))
+            let before = fixture.confirmed()?;
+            wait::every(POLL_INTERVAL, "commits without the agent", BACKUP_TIMEOUT, || {
+                Ok((kills_guard || fixture.confirmed()?[3] > before[3] + 1).then_some(()))
             })?;
             home.start_agent()?;
         }
-        site.check_service(home)?;
-        wait::every(PAUSE, "the end of the backup", PATIENCE, || {
+        fixture.check_service(home)?;
+        wait::every(POLL_INTERVAL, "the end of the backup", BACKUP_TIMEOUT, || {
             let jobs: Vec<Value> = serde_json::from_str(&skep(other, "volume jobs -o json")?)?;
             Ok(jobs.iter().all(|job| job["is_open"] == false).then_some(()))
         })?;
-        swarm::wait_for_nodes(other, 3, PATIENCE)?;
+        swarm::wait_for_nodes(other, 3, BACKUP_TIMEOUT)?;
     }
     println!("{}", skep(other, "volume jobs")?);
     Ok(())

@@ -8,11 +8,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use skep_tests::{Cluster, Node, suite, swarm, wait};
 
-use super::backups::{PATIENCE, PAUSE, refusal, skep, wait_for_words};
+use super::backups::{BACKUP_TIMEOUT, POLL_INTERVAL, refusal, skep, wait_for_text};
 
 const FILE: &str = "/var/lib/docker/volumes/data/_data/file";
 /// The nodes' own disks are too small to receive anything.
-const ROOMS: &str = "cd /var/lib/docker; mkdir skep-copies; cp -a volumes /run/volumes
+const MOUNT_DISKS: &str = "cd /var/lib/docker; mkdir skep-copies; cp -a volumes /run/volumes
     for folder in skep-copies volumes; do mount -t tmpfs -o size=1g tmpfs $folder; done; cp -a /run/volumes/. volumes";
 
 pub fn tests() -> Vec<suite::Test<()>> {
@@ -33,7 +33,7 @@ fn changed_at(manager: &Node) -> Result<Option<i64>> {
 }
 
 fn wait_for_change(manager: &Node, known: Option<i64>) -> Result<Option<i64>> {
-    let found = wait::every(PAUSE, "a change in the copy", PATIENCE, || {
+    let found = wait::every(POLL_INTERVAL, "a change in the copy", BACKUP_TIMEOUT, || {
         let now = changed_at(manager)?;
         ensure!(now > known, "{}", skep(manager, "volume replication")?);
         Ok(Some(now))
@@ -44,8 +44,8 @@ fn wait_for_change(manager: &Node, known: Option<i64>) -> Result<Option<i64>> {
 fn full_disks() -> Result<()> {
     let cluster = Cluster::builder("full").nodes(2).own_hardware().build()?;
     let (standby, source) = (cluster.node(1), cluster.node(2));
-    sh(standby, ROOMS)?;
-    swarm::form_with(&cluster, 1)?;
+    sh(standby, MOUNT_DISKS)?;
+    swarm::form_with_managers(&cluster, 1)?;
     let options =
         "--mount src=data,dst=/data --constraint node.hostname==node2 --label skep.volume.unpin=true";
     let tasks = swarm::create(&cluster, "db", &Vec::from_iter(options.split(' ')), "1/1")?;
@@ -56,14 +56,14 @@ fn full_disks() -> Result<()> {
 
     sh(standby, "fallocate -l 900M /var/lib/docker/skep-copies/fill")?;
     sh(source, &change)?;
-    wait_for_words("disk is full", || skep(standby, "volume replication"))?;
+    wait_for_text("disk is full", || skep(standby, "volume replication"))?;
     println!("{}", skep(standby, "volume replication")?);
     sh(standby, "rm /var/lib/docker/skep-copies/fill")?;
     let second = wait_for_change(standby, first.max(changed_at(standby)?))
         .context("the standby node has room again")?;
 
     ensure!(source.fill_disk()?, "the source's disk is not full");
-    wait_for_words("is full", || {
+    wait_for_text("is full", || {
         standby.docker_ok(&["node", "inspect", source.name()])
     })?;
     sh(source, &change)?;
@@ -81,7 +81,7 @@ fn full_disks() -> Result<()> {
 
     let sum = sh(source, &format!("md5sum <{FILE}"))?;
     skep(standby, "volume move data --to node1 --yes --detach")?;
-    wait_for_words("db.1", || standby.engine(&["ps"])?.ok())
+    wait_for_text("db.1", || standby.engine(&["ps"])?.ok())
         .with_context(|| format!("{:?}", skep(standby, "volume moves")))?;
     println!("{}", skep(standby, "volume moves")?);
     ensure!(
@@ -89,7 +89,7 @@ fn full_disks() -> Result<()> {
         "the data has changed"
     );
     source.free_disk()?;
-    wait_for_words(&sum, || {
+    wait_for_text(&sum, || {
         sh(
             source,
             "cat /var/lib/docker/volumes/data.moved-*/_data/file | md5sum",

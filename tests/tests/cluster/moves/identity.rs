@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use skep_tests::{Cluster, Node, suite, swarm, wait};
 
-use super::backups::{PATIENCE, PAUSE, refusal, skep, status, wait_for_words};
+use super::backups::{BACKUP_TIMEOUT, POLL_INTERVAL, refusal, skep, status, wait_for_text};
 
 pub const TESTS: &[suite::Test<()>] = &[("tasks_start_on_the_newest_data_or_wait", |()| run())];
 
-struct Site {
+struct Fixture {
     cluster: Cluster,
     /// A folder that all nodes share.
     shared: String,
@@ -23,14 +23,14 @@ fn docker(node: &Node, line: &str) -> Result<String> {
 
 fn run() -> Result<()> {
     let cluster = Cluster::builder("identity").nodes(3).build()?;
-    swarm::form_with(&cluster, 1)?;
+    swarm::form_with_managers(&cluster, 1)?;
     let shared = PathBuf::from("/var/lib")
         .join(cluster.directory().strip_prefix("/run")?)
         .join("shared");
     fs::create_dir_all(&shared)?;
     fs::write(shared.join("password"), "password")?;
     let shared = shared.display().to_string();
-    let site = Site { cluster, shared };
+    let site = Fixture { cluster, shared };
     let result = (|| {
         site.deploy("node.role==worker")?;
         skep(site.manager(), &site.target())?;
@@ -49,7 +49,7 @@ fn run() -> Result<()> {
     })
 }
 
-impl Site {
+impl Fixture {
     fn manager(&self) -> &Node {
         self.cluster.node(1)
     }
@@ -82,7 +82,7 @@ impl Site {
 
     /// Waits until both services run on one node, and checks what their containers read. Returns that node.
     fn wait_for_data(&self, expected: &str) -> Result<&Node> {
-        let ((node, text), _) = wait::every(PAUSE, "both tasks", PATIENCE, || {
+        let ((node, text), _) = wait::every(POLL_INTERVAL, "both tasks", BACKUP_TIMEOUT, || {
             let [db, dump] = ["db", "dump"].map(|name| swarm::containers(&self.cluster, name));
             let (db, dump) = (db?, dump?);
             ensure!(
@@ -135,15 +135,15 @@ impl Site {
         home.engine(&["volume", "rm", "one"])?.ok()?;
         self.deploy("node.role==worker")?;
         let advice = "skep volume choose one CANDIDATE, with one of: backup (";
-        wait_for_words(advice, || docker(self.manager(), "service ps --no-trunc db"))?;
-        wait_for_words(advice, || status(self.manager()))?;
+        wait_for_text(advice, || docker(self.manager(), "service ps --no-trunc db"))?;
+        wait_for_text(advice, || status(self.manager()))?;
         refusal(self.manager(), "volume backup one", "volume one is missing")?;
         refusal(self.manager(), "volume choose one copy --yes", "one has no copy")?;
         // `dump` may have started, because its volume is intact.
         docker(self.manager(), "service rm dump")?;
-        swarm::wait_for_removal(&self.cluster, "dump", PATIENCE)?;
+        swarm::wait_for_removal(&self.cluster, "dump", BACKUP_TIMEOUT)?;
         skep(self.manager(), "volume choose one backup --yes")?;
-        wait_for_words("1/1", || swarm::replicas(self.manager(), "db"))?;
+        wait_for_text("1/1", || swarm::replicas(self.manager(), "db"))?;
         self.stop_db_and_deploy()?;
         let kept = "cat /var/lib/docker/volumes/two.replaced-*/_data/file";
         ensure!(
@@ -182,10 +182,15 @@ impl Site {
                 manager.address()
             ),
         )?;
-        wait::every(PAUSE, "a task of the restored swarm", PATIENCE, || {
-            let tasks = swarm::containers(&self.cluster, "db")?;
-            Ok(tasks.iter().any(|task| task.id != moved.id).then_some(()))
-        })?;
+        wait::every(
+            POLL_INTERVAL,
+            "a task of the restored swarm",
+            BACKUP_TIMEOUT,
+            || {
+                let tasks = swarm::containers(&self.cluster, "db")?;
+                Ok(tasks.iter().any(|task| task.id != moved.id).then_some(()))
+            },
+        )?;
         ensure!(self.wait_for_data("moved")?.number() == target.number());
         Ok(())
     }
@@ -196,7 +201,7 @@ impl Site {
         home.kill()?;
         docker(self.manager(), &format!("node rm --force {}", home.name()))?;
         let node = self.wait_for_data("moved")?.name();
-        wait_for_words(&format!("volume two was restored on {node}"), || {
+        wait_for_text(&format!("volume two was restored on {node}"), || {
             status(self.manager())
         })?;
         skep(self.manager(), &format!("volume choose one node:{node} --yes"))?;

@@ -11,8 +11,8 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use skep_tests::{Node, swarm, wait};
 
-use super::backups::{PATIENCE, PAUSE, refusal, skep, status, wait_for_words};
-use super::site::{DATABASES, Site};
+use super::backups::{BACKUP_TIMEOUT, POLL_INTERVAL, refusal, skep, status, wait_for_text};
+use super::site::{DATABASES, Fixture};
 
 /// Succeeds if the group of the process PID is frozen, with either version of cgroups.
 const IS_FROZEN: &str = "group() { sed -n \"s/^$1://p\" /proc/PID/cgroup; }; cd /sys/fs/cgroup
@@ -26,15 +26,15 @@ fn now_ns() -> Result<i64> {
 }
 
 /// Waits until the copy has all commits that are confirmed now. Returns these commits, the copy's row, and its standby node.
-fn wait_for_standby<'a>(site: &'a Site, manager: &Node) -> Result<(Vec<u64>, Value, &'a Node)> {
-    let (confirmed, since) = (site.confirmed()?, now_ns()?);
-    let (row, _) = wait::every(PAUSE, "a new recovery point", PATIENCE, || {
+fn wait_for_standby<'a>(fixture: &'a Fixture, manager: &Node) -> Result<(Vec<u64>, Value, &'a Node)> {
+    let (confirmed, since) = (fixture.confirmed()?, now_ns()?);
+    let (row, _) = wait::every(POLL_INTERVAL, "a new recovery point", BACKUP_TIMEOUT, || {
         let all: Value = serde_json::from_str(&skep(manager, "volume replication -o json")?)?;
         let row = &all["copies"][0];
         ensure!(row["held"]["changed_at"].as_i64() > Some(since), "{all}");
         Ok(Some(row.clone()))
     })?;
-    let standby = site.nodes().iter().find(|node| row["to"] == node.name());
+    let standby = fixture.nodes().iter().find(|node| row["to"] == node.name());
     Ok((confirmed, row, standby.context("an unknown standby node")?))
 }
 
@@ -43,9 +43,9 @@ fn label(node: &Node, change: &str) -> Result<()> {
         .map(drop)
 }
 
-pub fn replication(site: &Site) -> Result<()> {
+pub fn replication(fixture: &Fixture) -> Result<()> {
     let rounds = std::env::var("SKEP_COPY_FAULTS").map_or(Ok(0), |text| text.parse())?;
-    let any = site.home()?;
+    let any = fixture.task_node()?;
     refusal(any, "volume failover postgres --yes", "is not down")?;
     refusal(
         any,
@@ -57,35 +57,40 @@ pub fn replication(site: &Site) -> Result<()> {
         "volume replication --every 3s --nodes node.labels.zone==safe",
     )?;
     ensure!(output.contains("No node meets"), "{output}");
-    wait_for_words("allows no other ready node", || super::backups::status(any))?;
+    wait_for_text("allows no other ready node", || super::backups::status(any))?;
     let output = skep(any, "volume replication --nodes all")?;
     ensure!(output.contains("may go to node1, node2, node3."), "{output}");
     let result = (|| {
-        go_back(site)?;
-        cut_off(site)?;
+        go_back(fixture)?;
+        cut_off(fixture)?;
         if rounds > 0 {
-            woken(site).context("a pause of the source")?;
+            resume_after_failover(fixture).context("a pause of the source")?;
         }
-        (0..rounds).try_for_each(|round| kills(site, round).with_context(|| format!("round {round}")))
+        (0..rounds).try_for_each(|round| kills(fixture, round).with_context(|| format!("round {round}")))
     })();
     let result = result.with_context(|| format!("{:?}", skep(any, "volume replication")));
     result.and(skep(any, "volume replication --off --yes").map(drop))?;
     // A standby node that is killed while its copy is dropped keeps that copy for a day.
-    for node in site.nodes().iter().filter(|_| rounds == 0) {
+    for node in fixture.nodes().iter().filter(|_| rounds == 0) {
         let look = "find /var/lib/docker -maxdepth 3 -path '*/skep-copies/*/*'; grep -las 'volume.w[a]tchdog\\|volume.tr[a]nsfer' /proc/[0-9]*/cmdline || true";
-        wait::every(PAUSE, "the end of copies and child processes", PATIENCE, || {
-            let left = node.exec(&["sh", "-c", look])?.ok()?;
-            ensure!(left.is_empty(), "{}: {left}", node.name());
-            Ok(Some(()))
-        })?;
+        wait::every(
+            POLL_INTERVAL,
+            "the end of copies and child processes",
+            BACKUP_TIMEOUT,
+            || {
+                let left = node.exec(&["sh", "-c", look])?.ok()?;
+                ensure!(left.is_empty(), "{}: {left}", node.name());
+                Ok(Some(()))
+            },
+        )?;
     }
     Ok(())
 }
 
-fn go_back(site: &Site) -> Result<()> {
-    let home = site.home()?;
+fn go_back(fixture: &Fixture) -> Result<()> {
+    let home = fixture.task_node()?;
     label(home, "--label-add=skep.volume.failover=20s")?;
-    let (kept, row, standby) = wait_for_standby(site, home)?;
+    let (kept, row, standby) = wait_for_standby(fixture, home)?;
     crash_worker(standby)?;
     let listed = skep(standby, "volume ls")?;
     ensure!(
@@ -94,22 +99,22 @@ fn go_back(site: &Site) -> Result<()> {
     );
     let at = row["held"]["changed_at"].as_i64().context("no recovery point")? / 1_000_000_000;
     let at = home.exec(&["date", "-u", &format!("-d@{at}"), "+%FT%TZ"])?.ok()?;
-    let (later, row, _) = wait_for_standby(site, home)?;
+    let (later, row, _) = wait_for_standby(fixture, home)?;
     println!("    frozen for {} ms", row["held"]["pause_ms"]);
-    let said = skep(
+    let output = skep(
         standby,
         &format!("volume restore postgres --yes --at {}", at.trim()),
     )?;
     ensure!(
-        said.contains("The copy on") && said.matches(".replaced-").count() == DATABASES.len(),
-        "{said}"
+        output.contains("The copy on") && output.matches(".replaced-").count() == DATABASES.len(),
+        "{output}"
     );
-    let first = site.check_went_back_to(&kept, home)?;
+    let first = fixture.check_went_back_to(&kept, home)?;
     ensure!(
         first[3] <= later[3] + 1,
         "the restore took a later recovery point: {first:?}, {later:?}"
     );
-    site.check_leftovers(home)
+    fixture.check_leftovers(home)
 }
 
 /// Checks the limits of the node's transfer worker, and aborts it as a failed allocation would.
@@ -123,14 +128,14 @@ fn crash_worker(node: &Node) -> Result<()> {
 }
 
 /// All nodes share the list of confirmed commits, so a second writer would show there.
-fn cut_off(site: &Site) -> Result<()> {
-    let home = site.home()?;
-    wait_for_words("after 20 s", || skep(home, "volume replication"))?;
+fn cut_off(site: &Fixture) -> Result<()> {
+    let home = site.task_node()?;
+    wait_for_text("after 20 s", || skep(home, "volume replication"))?;
     let (kept, _, standby) = wait_for_standby(site, home)?;
     home.stop_agent(Signal::SIGKILL)?;
-    home.cut_behind()?;
+    home.cut_keeping_carrier()?;
     let result = site.wait_for_older_data(&kept);
-    home.heal_behind()?;
+    home.heal_keeping_carrier()?;
     home.start_agent()?;
     result?;
     came_back(site, home, standby)?;
@@ -138,10 +143,10 @@ fn cut_off(site: &Site) -> Result<()> {
 }
 
 /// The source is frozen until its standby has taken over, like a paused virtual machine. It resumes without a network, so only its own lease can stop the old task.
-fn woken(site: &Site) -> Result<()> {
-    let home = site.home()?;
+fn resume_after_failover(site: &Fixture) -> Result<()> {
+    let home = site.task_node()?;
     label(home, "--label-add=skep.volume.failover=20s")?;
-    wait_for_words("after 20 s", || skep(home, "volume replication"))?;
+    wait_for_text("after 20 s", || skep(home, "volume replication"))?;
     let (kept, _, standby) = wait_for_standby(site, home)?;
     let (task, mut confirmed) = (site.task()?, Vec::new());
     let pid = home
@@ -150,10 +155,10 @@ fn woken(site: &Site) -> Result<()> {
     // The last commits must be missing from the copy, or the new task's first commit would not show.
     home.stop_agent(Signal::SIGKILL)?;
     let last = site.confirmed()?[3];
-    wait::until("more commits", PATIENCE, || {
+    wait::until("more commits", BACKUP_TIMEOUT, || {
         Ok((site.confirmed()?[3] > last + 1).then_some(()))
     })?;
-    home.cut_behind()?;
+    home.cut_keeping_carrier()?;
     let frozen = home
         .pause_during(|| {
             confirmed = site.confirmed()?;
@@ -161,7 +166,7 @@ fn woken(site: &Site) -> Result<()> {
         })
         .and_then(|()| {
             let (woke, is_frozen) = (Instant::now(), IS_FROZEN.replace("PID", &pid));
-            wait::every(Duration::from_millis(5), "the freeze", PATIENCE, || {
+            wait::every(Duration::from_millis(5), "the freeze", BACKUP_TIMEOUT, || {
                 Ok(home.exec(&["sh", "-c", &is_frozen])?.success().then_some(()))
             })?;
             println!(
@@ -172,7 +177,7 @@ fn woken(site: &Site) -> Result<()> {
         });
     // The old task may have confirmed a commit before it was frozen.
     site.forget_commits()?;
-    home.heal_behind()?;
+    home.heal_keeping_carrier()?;
     home.start_agent()?;
     frozen?;
     site.wait_for("the end of the fail-over", |of| of.is_finished)?;
@@ -191,13 +196,13 @@ fn woken(site: &Site) -> Result<()> {
     label(standby, "--label-rm=skep.volume.failover")
 }
 
-fn came_back(site: &Site, old: &Node, new: &Node) -> Result<()> {
+fn came_back(site: &Fixture, old: &Node, new: &Node) -> Result<()> {
     let done = site.wait_for("the end of the fail-over", |of| of.is_finished)?;
     ensure!(
         done.phase == "moved" && done.kept.len() == DATABASES.len(),
         "{done:?}"
     );
-    wait_for_words(&format!("{} has kept postgres.newer-", old.name()), || {
+    wait_for_text(&format!("{} has kept postgres.newer-", old.name()), || {
         status(new)
     })?;
     site.check_service(new)?;
@@ -211,8 +216,8 @@ fn came_back(site: &Site, old: &Node, new: &Node) -> Result<()> {
     site.check_leftovers(new)
 }
 
-fn kills(site: &Site, round: usize) -> Result<()> {
-    let home = site.home()?;
+fn kills(fixture: &Fixture, round: usize) -> Result<()> {
+    let home = fixture.task_node()?;
     if round == 0 {
         // Most freezes make one of these checks fail.
         let checks = [
@@ -222,44 +227,44 @@ fn kills(site: &Site, round: usize) -> Result<()> {
         ];
         home.docker_ok(&[&["service", "update", "--quiet"], &checks[..], &["db"]].concat())?;
     }
-    let (task, (_, _, standby)) = (site.task()?.id, wait_for_standby(site, home)?);
+    let (task, (_, _, standby)) = (fixture.task()?.id, wait_for_standby(fixture, home)?);
     for _ in 0..3 {
-        wait_for_standby(site, home)?;
+        wait_for_standby(fixture, home)?;
     }
-    ensure!(site.task()?.id == task, "the copies have ended the task");
+    ensure!(fixture.task()?.id == task, "the copies have ended the task");
     // The rounds are 3 s apart, so each kill meets another step of a round.
     let at_random = || {
         now_ns().map(|now| std::thread::sleep(Duration::from_micros(now.unsigned_abs() / 1000 % 3000 * 1000)))
     };
-    for victim in [home, standby, site.leader()?] {
+    for victim in [home, standby, fixture.leader()?] {
         at_random()?;
         victim.stop_agent(Signal::SIGKILL)?;
         victim.start_agent()?;
-        wait_for_standby(site, home)?;
+        wait_for_standby(fixture, home)?;
     }
     at_random()?;
     standby.kill()?;
     standby.start()?;
-    swarm::wait_for_nodes(home, 3, PATIENCE)?;
-    let (kept, ..) = wait_for_standby(site, home)?;
+    swarm::wait_for_nodes(home, 3, BACKUP_TIMEOUT)?;
+    let (kept, ..) = wait_for_standby(fixture, home)?;
     at_random()?;
     // The last commits must be missing from the copy, or the new task's first commit would not show.
     home.stop_agent(Signal::SIGKILL)?;
-    let last = site.confirmed()?[3];
-    wait::until("more commits", PATIENCE, || {
-        Ok((site.confirmed()?[3] > last + 1).then_some(()))
+    let last = fixture.confirmed()?[3];
+    wait::until("more commits", BACKUP_TIMEOUT, || {
+        Ok((fixture.confirmed()?[3] > last + 1).then_some(()))
     })?;
     home.kill()?;
-    wait_for_words(&format!("skep volume failover --from {}", home.name()), || {
+    wait_for_text(&format!("skep volume failover --from {}", home.name()), || {
         status(standby)
     })?;
     if round.is_multiple_of(2) {
         let unpack = "cd /var/lib/docker; $0 volume unpack skep-copies/*/* rescued; wc -l <rescued/counter/lines; rm -r rescued";
         let program = skep_tests::cluster::agent_binary()?.display().to_string();
-        let said = standby.exec(&["sh", "-ec", unpack, &program])?.ok()?;
+        let output = standby.exec(&["sh", "-ec", unpack, &program])?.ok()?;
         ensure!(
-            said.lines().last().and_then(|count| count.parse().ok()) >= Some(kept[3]),
-            "{said}"
+            output.lines().last().and_then(|count| count.parse().ok()) >= Some(kept[3]),
+            "{output}"
         );
         println!("{}{}", status(standby)?, skep(standby, "volume replication")?);
         println!(
@@ -272,7 +277,7 @@ fn kills(site: &Site, round: usize) -> Result<()> {
         standby.stop_agent(Signal::SIGKILL)?;
         standby.start_agent()?;
     }
-    site.check_went_back_to(&kept, standby)?;
+    fixture.check_went_back_to(&kept, standby)?;
     home.start()?;
-    came_back(site, home, standby)
+    came_back(fixture, home, standby)
 }

@@ -14,8 +14,8 @@ use serde::Deserialize;
 use skep_tests::{Cluster, Node, images, swarm, wait};
 
 pub const DATABASES: [&str; 4] = ["postgres", "sqlite", "redis", "counter"];
-const PATIENCE: Duration = Duration::from_secs(120);
-const PAUSE: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// On a loaded machine, the last pass of a backup or a copy can take longer than the default allows.
 const BACKUP_LABELS: [&str; 3] = [
     "--label=skep.volume.replication-pause=2m",
@@ -66,13 +66,13 @@ impl Move {
     }
 }
 
-pub struct Site {
+pub struct Fixture {
     cluster: Cluster,
     witness: PathBuf,
 }
 
-impl Site {
-    pub fn build() -> Result<Site> {
+impl Fixture {
+    pub fn build() -> Result<Fixture> {
         let cluster = Cluster::builder("moves").nodes(3).build()?;
         println!("three nodes for moves, logs in {}", cluster.logs().display());
         images::import_databases(&cluster.nodes)?;
@@ -94,13 +94,13 @@ impl Site {
         let mut words: Vec<&str> = create.split(' ').collect();
         words.splice(2..2, BACKUP_LABELS);
         cluster.node(1).docker_ok(&words)?;
-        let site = Site { cluster, witness };
-        site.check_service(site.source_and_target()?.0)?;
-        Ok(site)
+        let fixture = Fixture { cluster, witness };
+        fixture.check_service(fixture.source_and_target()?.0)?;
+        Ok(fixture)
     }
 
     /// Brings all nodes back after a failure, and ends a move that is still under way.
-    pub fn mend(&self) -> Result<()> {
+    pub fn reset(&self) -> Result<()> {
         for node in &self.cluster.nodes {
             if !node.is_alive() {
                 node.revive()?;
@@ -109,7 +109,7 @@ impl Site {
             }
             self.release(node)?;
         }
-        swarm::wait_for_nodes(self.cluster.node(1), 3, PATIENCE)?;
+        swarm::wait_for_nodes(self.cluster.node(1), 3, TIMEOUT)?;
         // This command fails if no move is under way.
         self.cluster.node(1).skep_output(&["volume", "cancel", "--all"])?;
         Ok(())
@@ -120,7 +120,7 @@ impl Site {
     }
 
     pub fn leader(&self) -> Result<&Node> {
-        swarm::wait_for_nodes(self.cluster.node(1), 3, PATIENCE)?;
+        swarm::wait_for_nodes(self.cluster.node(1), 3, TIMEOUT)?;
         let rows = swarm::nodes(self.cluster.node(1))?;
         let [name, ..] = rows
             .iter()
@@ -146,7 +146,7 @@ impl Site {
     }
 
     /// Restarts the leader's agent until the leader is not the node with the task.
-    pub fn part_leader_from_data(&self) -> Result<()> {
+    pub fn separate_leader_from_data(&self) -> Result<()> {
         let source = self.cluster.node(self.task()?.node);
         for _ in 0..10 {
             if self.leader()?.number() != source.number() {
@@ -157,7 +157,7 @@ impl Site {
         bail!("{} stays the leader", source.name())
     }
 
-    /// Starts a move, and returns when it has reached the step. Before `Moved`, the move cannot end until [`Site::release`].
+    /// Starts a move, and returns when it has reached the step. Before `Moved`, the move cannot end until [`Fixture::release`].
     pub fn begin(&self, target: &Node, step: Step) -> Result<()> {
         match step {
             Step::Accepted | Step::Copying => drop_packets(target, "quota over 4 mbytes")?,
@@ -208,8 +208,8 @@ impl Site {
 
     /// Waits until the newest move meets the condition.
     pub fn wait_for(&self, what: &str, condition: impl Fn(&Move) -> bool) -> Result<Move> {
-        let found = wait::every(PAUSE, what, PATIENCE, || {
-            let manager = self.cluster.living().next().context("all nodes are off")?;
+        let found = wait::every(POLL_INTERVAL, what, TIMEOUT, || {
+            let manager = self.cluster.live_nodes().next().context("all nodes are off")?;
             let mut all: Vec<serde_json::Value> =
                 serde_json::from_str(&manager.skep(&["volume", "moves", "-o", "json"])?)?;
             let row = all.pop().context("there is no move")?;
@@ -222,11 +222,11 @@ impl Site {
 
     /// Checks that the service commits on this node, that each database passes its own check, and that no commit is lost.
     pub fn check_service(&self, home: &Node) -> Result<()> {
-        let commits = wait::every(PAUSE, "new commits", PATIENCE, || {
+        let commits = wait::every(POLL_INTERVAL, "new commits", TIMEOUT, || {
             let task = self.task()?;
             ensure!(task.node == home.number(), "the task is on node{}", task.node);
             let before = self.last_confirmed("counter")?;
-            wait::until("a commit", 10 * PAUSE, || {
+            wait::until("a commit", 10 * POLL_INTERVAL, || {
                 Ok((self.last_confirmed("counter")? > before).then_some(()))
             })?;
             Ok(Some(task))
@@ -234,7 +234,7 @@ impl Site {
         let (task, _) = commits.map_err(|error| self.with_tasks(&error))?;
         let confirmed = self.confirmed()?;
         // No command can begin during a freeze.
-        let (report, _) = wait::every(PAUSE, "a check between two freezes", PATIENCE, || {
+        let (report, _) = wait::every(POLL_INTERVAL, "a check between two freezes", TIMEOUT, || {
             let output = home.engine(&["exec", &task.id, "databases", "check"])?;
             Ok((!output.to_string().contains("paused container")).then_some(output))
         })?;
@@ -257,7 +257,7 @@ impl Site {
     }
 
     /// The node with the task.
-    pub fn home(&self) -> Result<&Node> {
+    pub fn task_node(&self) -> Result<&Node> {
         Ok(self.cluster.node(self.task()?.node))
     }
 
@@ -273,12 +273,12 @@ impl Site {
         self.check_service(home).map(|()| firsts)
     }
 
-    /// The first part of [`Site::check_went_back_to`]. Fails if two tasks have committed by turns.
+    /// The first part of [`Fixture::check_went_back_to`]. Fails if two tasks have committed by turns.
     pub fn wait_for_older_data(&self, kept: &[u64]) -> Result<Vec<u64>> {
         let mut firsts = Vec::new();
         for (name, kept) in DATABASES.into_iter().zip(kept) {
             let path = self.witness.join(name);
-            let found = wait::every(PAUSE, "a commit on older data", PATIENCE, || {
+            let found = wait::every(POLL_INTERVAL, "a commit on older data", TIMEOUT, || {
                 let text = fs::read_to_string(&path)?;
                 let whole = text
                     .split_inclusive('\n')
@@ -361,7 +361,7 @@ impl Site {
 
     /// Waits until exactly one container of the service runs.
     pub fn task(&self) -> Result<swarm::TaskContainer> {
-        let found = wait::every(PAUSE, "one running task", PATIENCE, || {
+        let found = wait::every(POLL_INTERVAL, "one running task", TIMEOUT, || {
             let mut all = swarm::containers(&self.cluster, "db")?;
             ensure!(all.len() == 1, "{all:?}");
             Ok(all.pop())
@@ -370,7 +370,11 @@ impl Site {
     }
 
     fn with_tasks(&self, error: &anyhow::Error) -> anyhow::Error {
-        let show = |arguments: &[&str]| match self.cluster.living().next().map(|node| node.docker(arguments))
+        let show = |arguments: &[&str]| match self
+            .cluster
+            .live_nodes()
+            .next()
+            .map(|node| node.docker(arguments))
         {
             Some(Ok(output)) => output.to_string(),
             other => format!("{other:?}"),

@@ -1,6 +1,6 @@
 //! Histories that the checker must accept or reject, and a comparison with a search through all orders.
 
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 
 use super::Outcome::{Conflict, Done, Refused, Unknown};
 use super::*;
@@ -29,7 +29,7 @@ fn swap(began: u64, ended: u64, from: Value, to: Value, outcome: Outcome) -> Ope
     at(began, ended, Event::Swap { from, to, outcome })
 }
 
-fn why(history: &[Operation]) -> &'static str {
+fn violation_reason(history: &[Operation]) -> &'static str {
     check(history)
         .err()
         .map_or("linearizable", |violation| violation.why)
@@ -38,8 +38,11 @@ fn why(history: &[Operation]) -> &'static str {
 #[test]
 fn reads_during_a_write_see_the_old_value_and_then_the_new_one() {
     let write = swap(1, 9, 0, 1, Done);
-    assert_eq!(why(&[write, read(2, 3, 0), read(4, 5, 1)]), "linearizable");
-    assert_eq!(why(&[write, read(2, 3, 1), read(4, 5, 0)]), ORDER);
+    assert_eq!(
+        violation_reason(&[write, read(2, 3, 0), read(4, 5, 1)]),
+        "linearizable"
+    );
+    assert_eq!(violation_reason(&[write, read(2, 3, 1), read(4, 5, 0)]), ORDER);
 }
 
 #[test]
@@ -52,24 +55,42 @@ fn a_stale_read_is_shown_with_the_write_that_it_missed() {
 #[test]
 fn a_write_that_timed_out_happens_later_or_never() {
     let write = swap(3, 4, 0, 1, Unknown);
-    assert_eq!(why(&[write, read(5, 6, 0), read(7, 8, 1)]), "linearizable");
     assert_eq!(
-        why(&[write, swap(5, 6, 0, 2, Done), read(7, 8, 2)]),
+        violation_reason(&[write, read(5, 6, 0), read(7, 8, 1)]),
         "linearizable"
     );
-    assert_eq!(why(&[write, swap(5, 6, 0, 2, Conflict)]), "linearizable");
-    assert_eq!(why(&[write, swap(5, 6, 0, 2, Conflict), read(7, 8, 0)]), ORDER);
-    assert_eq!(why(&[read(1, 2, 1), write]), ORDER);
+    assert_eq!(
+        violation_reason(&[write, swap(5, 6, 0, 2, Done), read(7, 8, 2)]),
+        "linearizable"
+    );
+    assert_eq!(
+        violation_reason(&[write, swap(5, 6, 0, 2, Conflict)]),
+        "linearizable"
+    );
+    assert_eq!(
+        violation_reason(&[write, swap(5, 6, 0, 2, Conflict), read(7, 8, 0)]),
+        ORDER
+    );
+    assert_eq!(violation_reason(&[read(1, 2, 1), write]), ORDER);
 }
 
 #[test]
 fn lost_refused_and_repeated_writes_are_rejected() {
-    assert_eq!(why(&[swap(1, 4, 0, 1, Done), swap(2, 3, 0, 2, Done)]), TWICE);
-    assert_eq!(why(&[swap(1, 2, 0, 1, Refused), read(3, 4, 1)]), PHANTOM);
-    assert_eq!(why(&[read(3, 4, 7)]), PHANTOM);
-    assert_eq!(why(&[swap(1, 2, 0, 1, Conflict)]), NO_CONFLICT);
+    assert_eq!(
+        violation_reason(&[swap(1, 4, 0, 1, Done), swap(2, 3, 0, 2, Done)]),
+        TWICE
+    );
+    assert_eq!(
+        violation_reason(&[swap(1, 2, 0, 1, Refused), read(3, 4, 1)]),
+        PHANTOM
+    );
+    assert_eq!(violation_reason(&[read(3, 4, 7)]), PHANTOM);
+    assert_eq!(violation_reason(&[swap(1, 2, 0, 1, Conflict)]), NO_CONFLICT);
     let again = at(5, 6, Event::Read { value: 1, version: 9 });
-    assert_eq!(why(&[swap(1, 2, 0, 1, Done), read(3, 4, 1), again]), VERSIONS);
+    assert_eq!(
+        violation_reason(&[swap(1, 2, 0, 1, Done), read(3, 4, 1), again]),
+        VERSIONS
+    );
 }
 
 /// The definition of linearizability: tries every operation that no other one must precede as the next.
@@ -91,11 +112,11 @@ fn has_an_order(left: &[Operation], now: Value) -> bool {
     left.iter().all(is_unknown) || (0..left.len()).any(can_be_next)
 }
 
-fn random_history(chance: &mut Chance) -> Vec<Operation> {
+fn random_history(rng: &mut SeededRng) -> Vec<Operation> {
     let (mut history, mut values) = (Vec::new(), vec![INITIAL]);
-    for number in 1..=2 + chance.below(6) as u64 {
-        let began = 2 * number + chance.below(4) as u64;
-        let ended = began + chance.below(6) as u64;
+    for number in 1..=2 + rng.below(6) as u64 {
+        let began = 2 * number + rng.below(4) as u64;
+        let ended = began + rng.below(6) as u64;
         let read_before = history
             .iter()
             .filter_map(|operation: &Operation| match operation.event {
@@ -103,11 +124,11 @@ fn random_history(chance: &mut Chance) -> Vec<Operation> {
                 _ => None,
             });
         let known: Vec<Value> = read_before.chain([INITIAL]).collect();
-        if chance.one_in(2) {
-            history.push(read(began, ended, *chance.pick(&values)));
+        if rng.one_in(2) {
+            history.push(read(began, ended, *rng.pick(&values)));
         } else {
-            let outcome = *chance.pick(&[Done, Done, Unknown, Unknown, Conflict, Refused]);
-            history.push(swap(began, ended, *chance.pick(&known), number, outcome));
+            let outcome = *rng.pick(&[Done, Done, Unknown, Unknown, Conflict, Refused]);
+            history.push(swap(began, ended, *rng.pick(&known), number, outcome));
             values.push(number);
         }
     }
@@ -118,7 +139,7 @@ fn random_history(chance: &mut Chance) -> Vec<Operation> {
 fn the_checker_agrees_with_a_search_through_all_orders() {
     let mut accepted = 0;
     for seed in 0..20_000 {
-        let history = random_history(&mut Chance::new(seed));
+        let history = random_history(&mut SeededRng::new(seed));
         let expected = has_an_order(&history, INITIAL);
         assert_eq!(check(&history).is_ok(), expected, "{history:#?}");
         accepted += usize::from(expected);

@@ -10,7 +10,7 @@ use skep_tests::wait::every;
 use crate::install;
 
 /// Eleven containers start on each side, beside the other tests of this layer.
-const PATIENCE: Duration = Duration::from_secs(180);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
 const STACKS: &str = include_str!("old_swarm.sh");
 /// `user:password` in base64.
 const LOGIN: &str = "dXNlcjpwYXNzd29yZA==";
@@ -27,7 +27,7 @@ const RUNNING: &str = "admin_app files_app monitor_agent monitor_agent monitor_a
                        web_proxy web_proxy web_proxy wiki_db";
 const DIGESTS: &str =
     "for n in $(seq 20); do cat SECRETS/secret$n; [ $n = 20 ] || cat CONFIGS/config$n; done | sha256sum";
-const EVIDENCE: &str = "exec 2>&1; set +e
+const DIAGNOSTICS: &str = "exec 2>&1; set +e
 timeout 10 docker node ls; timeout 10 docker service ps --no-trunc $(timeout 10 docker service ls -q) | tr -s ' ' | cut -c 1-600
 timeout 10 docker ps; for unit in skep docker; do journalctl --unit $unit --lines 60 --no-pager | cut -c 1-300; done";
 
@@ -52,13 +52,13 @@ pub fn allow_ssh(machines: &Machines) -> Result<()> {
 }
 
 /// Adds the tasks and logs of all machines to the error of `test`.
-pub fn with_evidence(machines: &Machines, test: impl FnOnce() -> Result<()>) -> Result<()> {
+pub fn with_diagnostics(machines: &Machines, test: impl FnOnce() -> Result<()>) -> Result<()> {
     test().map_err(|error| {
         let evidence = machines.all.iter().map(|machine| {
-            let said = machine
-                .sh(EVIDENCE)
+            let output = machine
+                .sh(DIAGNOSTICS)
                 .unwrap_or_else(|error| format!("no evidence: {error:#}"));
-            format!("\n== {}\n{said}", machine.name())
+            format!("\n== {}\n{output}", machine.name())
         });
         anyhow::anyhow!("{error:#}{}", String::from_iter(evidence))
     })
@@ -66,7 +66,7 @@ pub fn with_evidence(machines: &Machines, test: impl FnOnce() -> Result<()>) -> 
 
 impl Swarm {
     pub fn make(machines: Machines) -> Result<Swarm> {
-        let registry = Registry::beside(&machines, LOGIN, &["1"])?;
+        let registry = Registry::start_for_machines(&machines, LOGIN, &["1"])?;
         let (first, name) = (machines.machine(1), registry.name());
         allow_ssh(&machines)?;
         machines.on_all(|machine| {
@@ -93,7 +93,7 @@ impl Swarm {
             machines,
             _registry: registry,
         };
-        swarm.with_evidence(|swarm| swarm.is_whole(Side::Docker))?;
+        swarm.with_diagnostics(|swarm| swarm.wait_until_intact(Side::Docker))?;
         Ok(swarm)
     }
 
@@ -102,13 +102,13 @@ impl Swarm {
         self.machines.machine(1)
     }
 
-    pub fn with_evidence(&self, test: impl FnOnce(&Swarm) -> Result<()>) -> Result<()> {
-        with_evidence(&self.machines, || test(self))
+    pub fn with_diagnostics(&self, test: impl FnOnce(&Swarm) -> Result<()>) -> Result<()> {
+        with_diagnostics(&self.machines, || test(self))
     }
 
     /// Waits until all hosts are on this side, and everything is as it was.
-    pub fn is_whole(&self, side: Side) -> Result<()> {
-        every(Duration::from_secs(1), "the whole swarm", PATIENCE, || {
+    pub fn wait_until_intact(&self, side: Side) -> Result<()> {
+        every(Duration::from_secs(1), "the whole swarm", STARTUP_TIMEOUT, || {
             self.check(side).map(Some)
         })
         .map(drop)
@@ -128,12 +128,12 @@ impl Swarm {
             self.identity
         );
         let vault = running.iter().position(|names| names.contains("vault_app"));
-        self.check_payloads(&self.machines.all[vault.context("no vault")?])?;
+        self.check_secrets_and_configs(&self.machines.all[vault.context("no vault")?])?;
         self.machines.on_all(|machine| self.check_host(machine, side))?;
         self.check_data()
     }
 
-    fn check_payloads(&self, vault: &Machine) -> Result<()> {
+    fn check_secrets_and_configs(&self, vault: &Machine) -> Result<()> {
         let made = DIGESTS
             .replace("SECRETS", "/root/payloads")
             .replace("CONFIGS", "/root/payloads");
@@ -165,7 +165,7 @@ impl Swarm {
             replies
                 .first()
                 .context("no reply")?
-                .seen()
+                .server_info()
                 .with_context(|| format!("port {port}"))?;
         }
         let left = machine.sh(
@@ -184,8 +184,8 @@ impl Swarm {
             .machines
             .on_all(|machine| machine.sh("ls /var/lib/docker/volumes | grep _data || true"))?;
         ensure!(volumes == ["", "wiki_data", "shop_data"], "volumes: {volumes:?}");
-        let folders = self.machines.on_all(|machine| machine.sh("ls /root/files"))?;
-        ensure!(folders == ["", "used", ""], "bind mounts: {folders:?}");
+        let dirs = self.machines.on_all(|machine| machine.sh("ls /root/files"))?;
+        ensure!(dirs == ["", "used", ""], "bind mounts: {dirs:?}");
         let jobs = self
             .machines
             .on_all(|machine| machine.sh("cat /root/jobs/log 2>/dev/null || true"))?;

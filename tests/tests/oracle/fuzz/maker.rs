@@ -4,13 +4,13 @@
 use anyhow::{Context, Result};
 use serde_json::{Map, Value, json};
 
-use super::{LEFT_OUT, Request};
+use super::{EXCLUDED_PATHS, Request};
 use crate::random::Random;
 
 /// The paths that standalone containers use.
 const CONNECTS: &[&str] = &["/networks/{id}/connect", "/networks/{id}/disconnect"];
 /// Deeper than this, the schema's objects are left out.
-const DEPTH: usize = 8;
+const MAX_DEPTH: usize = 8;
 const TEXTS: &[&str] = &[
     "",
     "x",
@@ -38,17 +38,19 @@ const FILTERS: &[&str] = &[
     r#"{"id":[""]}"#,
 ];
 
-pub struct Maker<'a> {
+pub struct RequestGenerator<'a> {
     pub random: Random,
     pub schema: &'a Value,
 }
 
-impl Maker<'_> {
+impl RequestGenerator<'_> {
     pub fn request(&mut self) -> Result<Request> {
         let paths = self.schema["paths"].as_object().context("no paths")?;
         let paths: Vec<(&String, &Value)> = paths
             .iter()
-            .filter(|(path, _)| !LEFT_OUT.contains(&path.as_str()) && !CONNECTS.contains(&path.as_str()))
+            .filter(|(path, _)| {
+                !EXCLUDED_PATHS.contains(&path.as_str()) && !CONNECTS.contains(&path.as_str())
+            })
             .collect();
         let (path, methods) = *self.random.choose(&paths);
         let methods: Vec<(&String, &Value)> = methods.as_object().context("no methods")?.iter().collect();
@@ -153,7 +155,7 @@ impl Maker<'_> {
             ])),
             Some("number") => json!(*self.random.choose(&[0.0, 0.5, 1.0, -1.0, 1e300])),
             Some("boolean") => json!(self.random.chance(50)),
-            Some("array") if depth < DEPTH => {
+            Some("array") if depth < MAX_DEPTH => {
                 let count = self.random.below(3);
                 (0..count)
                     .map(|_| self.value(&schema["items"], depth + 1))
@@ -167,7 +169,7 @@ impl Maker<'_> {
     fn object(&mut self, schema: &Value, depth: usize) -> Value {
         let mut members = Map::new();
         let chance = if depth < 3 { 60 } else { 25 };
-        if depth < DEPTH {
+        if depth < MAX_DEPTH {
             for (name, member) in schema["properties"].as_object().into_iter().flatten() {
                 if name == "Name" && depth == 0 {
                     members.insert(name.clone(), json!(format!("f{}", self.random.below(100_000))));

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_model::{Items, Node};
-use skep_orchestrator::state::{ClusterState, holds_addresses, place_of, takes_place};
+use skep_model::{Assignments, Node};
+use skep_orchestrator::state::{ClusterState, holds_addresses, occupies_slot, slot_key_of};
 
 use crate::engine::STAMP;
 
@@ -81,7 +81,7 @@ impl States {
     }
 
     /// Checks that a node receives only its own tasks, and their secrets and networks.
-    pub fn check_items(&self, items: &Items) {
+    pub fn check_items(&self, items: &Assignments) {
         let Some(swarm) = &items.swarm else { return };
         for id in items.tasks.keys() {
             assert_eq!(
@@ -107,8 +107,8 @@ impl States {
 /// The clients ask for no `start-first` updates, so a slot has one wanted task at most.
 fn check_slots(state: &ClusterState) {
     let mut taken = BTreeSet::new();
-    for task in state.tasks.values().filter(|task| takes_place(task)) {
-        let place = place_of(task);
+    for task in state.tasks.values().filter(|task| occupies_slot(task)) {
+        let place = slot_key_of(task);
         assert!(
             taken.insert((&task.service_id, place)),
             "{} has two wanted tasks in {place:?}",

@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 use skep_tests::suite::Test;
 use skep_tests::{http, swarm, until};
 
-use crate::PATIENCE;
-use crate::stage::Stage;
+use crate::DEFAULT_TIMEOUT;
+use crate::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("every_version_is_answered_with_its_own_fields", versions),
     ("filters_are_moby_s", filters),
     ("swarm_events_are_told_by_every_manager", events),
@@ -16,8 +16,8 @@ pub const TESTS: &[Test<Stage>] = &[
     ("a_stale_version_is_refused_with_swarm_s_text", stale),
 ];
 
-fn versions(stage: &Stage) -> Result<()> {
-    let node = stage.node(2);
+fn versions(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(2);
     for (version, status, text) in [
         (
             "1.23",
@@ -30,13 +30,13 @@ fn versions(stage: &Stage) -> Result<()> {
             "client version 1.99 is too new. Maximum supported API version is ",
         ),
     ] {
-        let answer = http::request(node, "GET", &format!("/v{version}/services"), None)?;
+        let response = http::request(node, "GET", &format!("/v{version}/services"), None)?;
         ensure!(
-            answer.status == status && answer.message()?.starts_with(text),
-            "{answer:?}"
+            response.status == status && response.message()?.starts_with(text),
+            "{response:?}"
         );
     }
-    stage.create("versions", &["--replicas", "2"], "2/2")?;
+    fixture.create("versions", &["--replicas", "2"], "2/2")?;
     for (version, has_status) in [("1.24", false), ("1.40", false), ("1.41", true), ("1.44", true)] {
         let list = http::get(node, &format!("/v{version}/services?status=true"))?;
         ensure!(
@@ -56,13 +56,13 @@ fn versions(stage: &Stage) -> Result<()> {
     }
     let bad = http::request(node, "GET", "/services?status=maybe", None)?;
     ensure!(bad.status == 400, "{bad:?}");
-    newer_members_are_dropped(stage)?;
-    stage.remove(&["versions"])
+    newer_members_are_dropped(fixture)?;
+    fixture.remove(&["versions"])
 }
 
 /// A 1.39 client cannot have meant fields that were added later (moby adjustForAPIVersion).
-fn newer_members_are_dropped(stage: &Stage) -> Result<()> {
-    let node = stage.node(1);
+fn newer_members_are_dropped(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
     let spec = json!({
         "Name": "gated",
         "TaskTemplate": {
@@ -72,17 +72,17 @@ fn newer_members_are_dropped(stage: &Stage) -> Result<()> {
         "Mode": {"Replicated": {"Replicas": 0}},
     });
     for (version, kept) in [("1.39", Value::Null), ("1.40", json!(1))] {
-        let answer = http::request(node, "POST", &format!("/v{version}/services/create"), Some(&spec))?;
-        ensure!(answer.status == 201, "{answer:?}");
+        let response = http::request(node, "POST", &format!("/v{version}/services/create"), Some(&spec))?;
+        ensure!(response.status == 201, "{response:?}");
         let made = http::get(node, "/services/gated")?;
         let found = &made["Spec"]["TaskTemplate"]["Placement"]["MaxReplicas"];
         ensure!(*found == kept, "{version}: {made}");
-        stage.docker(&["service", "rm", "gated"])?;
+        fixture.docker(&["service", "rm", "gated"])?;
     }
     Ok(())
 }
 
-fn filters(stage: &Stage) -> Result<()> {
+fn filters(stage: &Fixture) -> Result<()> {
     let node = stage.node(3);
     stage.create("filtered", &["--label", "a=b"], "1/1")?;
     let count = |path: &str, filters: Value| -> Result<usize> {
@@ -136,16 +136,16 @@ fn percent(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
-fn events(stage: &Stage) -> Result<()> {
+fn events(stage: &Fixture) -> Result<()> {
     let begin = unix_now()?;
     stage.create("eventful", &[], "1/1")?;
     stage.docker(&["service", "scale", "--detach", "eventful=2"])?;
-    swarm::wait_for_replicas(stage.node(1), "eventful", "2/2", PATIENCE)?;
+    swarm::wait_for_replicas(stage.node(1), "eventful", "2/2", DEFAULT_TIMEOUT)?;
     stage.docker(&["network", "create", "--driver", "overlay", "event-net"])?;
     stage.docker(&["network", "rm", "event-net"])?;
     stage.remove(&["eventful"])?;
     for node in &stage.cluster.nodes {
-        until("all events", PATIENCE, || {
+        until("all events", DEFAULT_TIMEOUT, || {
             let text = node.docker_ok(&[
                 "events",
                 "--since",
@@ -199,7 +199,7 @@ fn unix_now() -> Result<String> {
     Ok(format!("{}.{:09}", now.as_secs(), now.subsec_nanos()))
 }
 
-fn info(stage: &Stage) -> Result<()> {
+fn info(stage: &Fixture) -> Result<()> {
     for node in &stage.cluster.nodes {
         let info = &http::get(node, "/info")?["Swarm"];
         ensure!(info["Nodes"] == 3 && info["Managers"] == 3, "{info}");
@@ -236,9 +236,9 @@ fn info(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn stale(stage: &Stage) -> Result<()> {
-    let node = stage.node(2);
-    stage.create("stale", &[], "1/1")?;
+fn stale(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(2);
+    fixture.create("stale", &[], "1/1")?;
     let service = http::get(node, "/services/stale")?;
     let version = service["Version"]["Index"].as_u64().context("no version")?;
     let target = format!("/services/stale/update?version={version}");
@@ -255,8 +255,8 @@ fn stale(stage: &Stage) -> Result<()> {
     );
     for version in ["", "x"] {
         let target = format!("/services/stale/update?version={version}");
-        let answer = http::request(node, "POST", &target, Some(&service["Spec"]))?;
-        ensure!(answer.status == 400, "{answer:?}");
+        let response = http::request(node, "POST", &target, Some(&service["Spec"]))?;
+        ensure!(response.status == 400, "{response:?}");
     }
-    stage.remove(&["stale"])
+    fixture.remove(&["stale"])
 }

@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 use skep_tests::suite::Test;
 use skep_tests::{http, swarm};
 
-use crate::stage::Stage;
+use crate::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[("quick_requests_see_the_attachments_of_earlier_ones", quick)];
+pub const TESTS: &[Test<Fixture>] = &[("quick_requests_see_the_attachments_of_earlier_ones", quick)];
 
-fn quick(stage: &Stage) -> Result<()> {
+fn quick(stage: &Fixture) -> Result<()> {
     for node in &stage.cluster.nodes {
         let call = |method: &str, path: &str, body: Value| {
             let answer = http::request(node, method, path, Some(&body).filter(|body| !body.is_null()))?;

@@ -10,10 +10,10 @@ use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Node, until};
 
-use crate::PATIENCE;
-use crate::stage::Stage;
+use crate::DEFAULT_TIMEOUT;
+use crate::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("tasks_are_used_alike_from_every_manager", alike),
     ("much_passes_into_a_task_elsewhere_and_out", much),
     ("tasks_elsewhere_are_stopped_but_not_removed", ended),
@@ -22,7 +22,7 @@ pub const TESTS: &[Test<Stage>] = &[
 ];
 
 /// Starts three tasks, one on each node. Also returns a manager that is neither the leader nor the node of `web.1`.
-fn begin(stage: &Stage) -> Result<(Vec<TaskContainer>, &Node)> {
+fn begin(stage: &Fixture) -> Result<(Vec<TaskContainer>, &Node)> {
     // A test that failed leaves it behind.
     if stage
         .docker(&["network", "ls", "--quiet", "--filter", "name=inner"])?
@@ -52,7 +52,7 @@ fn begin(stage: &Stage) -> Result<(Vec<TaskContainer>, &Node)> {
     Ok((tasks, asked))
 }
 
-fn end(stage: &Stage) -> Result<()> {
+fn end(stage: &Fixture) -> Result<()> {
     stage.remove(&["web"])?;
     stage.docker(&["network", "rm", "inner"])?;
     Ok(())
@@ -76,8 +76,8 @@ fn shell(node: &Node, script: &str) -> Result<String> {
 }
 
 /// A volume and its task on the second node, seen from the first.
-fn everywhere(stage: &Stage) -> Result<()> {
-    let (asked, place) = (stage.node(1), stage.node(2));
+fn everywhere(fixture: &Fixture) -> Result<()> {
+    let (asked, place) = (fixture.node(1), fixture.node(2));
     let constraint = format!("node.hostname=={}", place.name());
     let options = [
         "--constraint",
@@ -85,7 +85,7 @@ fn everywhere(stage: &Stage) -> Result<()> {
         "--mount",
         "type=volume,source=kept,target=/data",
     ];
-    stage.create("db", &options, "1/1")?;
+    fixture.create("db", &options, "1/1")?;
     let volumes = asked.skep(&["volume", "ls"])?;
     let line = volumes.lines().find(|line| line.contains("kept"));
     let line = line.with_context(|| format!("the volume is not listed:\n{volumes}"))?;
@@ -99,9 +99,9 @@ fn everywhere(stage: &Stage) -> Result<()> {
         used.code != 0 && used.stderr.contains("volume is in use"),
         "it was removed below a task: {used:?}"
     );
-    stage.remove(&["db"])?;
+    fixture.remove(&["db"])?;
     place.docker_ok(&["volume", "inspect", "kept"])?;
-    until("the volume removed", PATIENCE, || {
+    until("the volume removed", DEFAULT_TIMEOUT, || {
         // The swarm may not have removed the container yet.
         let removed = asked.skep_output(&["volume", "rm", "kept"])?;
         Ok((removed.code == 0).then_some(()))
@@ -175,10 +175,10 @@ docker logs --tail 1 {name} 2>&1 | wc -l
     Ok(format!("{shown}\n{}", String::from_utf8_lossy(&typed.stdout)))
 }
 
-fn alike(stage: &Stage) -> Result<()> {
-    let (tasks, asked) = begin(stage)?;
+fn alike(fixture: &Fixture) -> Result<()> {
+    let (tasks, asked) = begin(fixture)?;
     let task = &tasks[0];
-    let wanted = session(stage.node(task.node), &task.id)?;
+    let wanted = session(fixture.node(task.node), &task.id)?;
     for part in [
         task.hostname(),
         "exit 7",
@@ -189,7 +189,7 @@ fn alike(stage: &Stage) -> Result<()> {
     ] {
         ensure!(wanted.contains(part), "no {part}: {wanted}");
     }
-    for node in &stage.cluster.nodes {
+    for node in &fixture.cluster.nodes {
         let got = session(node, "web.1")?;
         ensure!(got == wanted, "{}:\n{got}\ninstead of\n{wanted}", node.name());
     }
@@ -198,19 +198,24 @@ fn alike(stage: &Stage) -> Result<()> {
         ensure!(hostname == task.hostname(), "{name}: {hostname}");
     }
     let listed = asked.skep(&["ps"])?;
-    let row = [task.hostname(), "web.1", stage.node(task.node).name(), "running"];
+    let row = [
+        task.hostname(),
+        "web.1",
+        fixture.node(task.node).name(),
+        "running",
+    ];
     let mut rows = listed.lines().map(|line| line.split_whitespace().take(4));
     ensure!(rows.any(|words| words.eq(row)), "{listed}");
     // A task's id keeps referring to that task.
     let id = task.name.rsplit('.').next().context("no id")?;
     let slot = asked.docker_ok(&["inspect", "--format", "{{.Slot}}", id])?;
     ensure!(slot == "1", "{slot}");
-    events(stage, asked, task)?;
-    end(stage)
+    events(fixture, asked, task)?;
+    end(fixture)
 }
 
 /// Checks that the events on both nodes name the user, the action and the node.
-fn events(stage: &Stage, asked: &Node, task: &TaskContainer) -> Result<()> {
+fn events(stage: &Fixture, asked: &Node, task: &TaskContainer) -> Result<()> {
     let there = stage.node(task.node);
     let since = shell(asked, "date +%s")?;
     asked.docker_ok(&["exec", "web.1", "echo", "watched"])?;
@@ -235,7 +240,7 @@ fn events(stage: &Stage, asked: &Node, task: &TaskContainer) -> Result<()> {
     Ok(())
 }
 
-fn much(stage: &Stage) -> Result<()> {
+fn much(stage: &Fixture) -> Result<()> {
     let (_, asked) = begin(stage)?;
     let directory: PathBuf = stage.cluster.logs().join("much");
     std::fs::create_dir_all(&directory)?;
@@ -259,7 +264,7 @@ rm sent back
     end(stage)
 }
 
-fn ended(stage: &Stage) -> Result<()> {
+fn ended(stage: &Fixture) -> Result<()> {
     let (tasks, asked) = begin(stage)?;
     let error = asked.docker(&["rm", "--force", "web.1"])?.refused()?;
     ensure!(
@@ -283,7 +288,7 @@ fn ended(stage: &Stage) -> Result<()> {
 
 /// Waits until `web.1` is another container than `id`.
 fn successor(asked: &Node, id: &str) -> Result<String> {
-    let (next, _) = until("the next task", PATIENCE, || {
+    let (next, _) = until("the next task", DEFAULT_TIMEOUT, || {
         let format = "{{.Id}} {{.State.Running}}";
         let shown = asked.docker_ok(&["inspect", "--type", "container", "--format", format, "web.1"])?;
         let next = shown.strip_suffix(" true").filter(|next| *next != id);
@@ -292,7 +297,7 @@ fn successor(asked: &Node, id: &str) -> Result<String> {
     Ok(next)
 }
 
-fn plain(stage: &Stage) -> Result<()> {
+fn plain(stage: &Fixture) -> Result<()> {
     let (node, other) = (stage.node(1), stage.node(2));
     let id = node.docker_ok(&[
         "run", "--detach", "--name", "exporter", "busybox", "sleep", "1000",

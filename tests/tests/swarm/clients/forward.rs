@@ -3,22 +3,22 @@
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::Node;
-use skep_tests::client::{Load, count_by_host, replies};
+use skep_tests::client::{Background, count_by_host, replies};
 use skep_tests::suite::Test;
 
-use crate::stage::Stage;
+use crate::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[("ports_of_a_node_lead_to_any_task", ports)];
+pub const TESTS: &[Test<Fixture>] = &[("ports_of_a_node_lead_to_any_task", ports)];
 
 /// A server that responds only after the client has half-closed its connection.
 const CAPITALS: &str = "nc -ll -p 7000 -e tr a-z A-Z";
 
-fn ports(stage: &Stage) -> Result<()> {
-    let tasks = stage.create("web", &["--constraint", "node.hostname==node2"], "1/1")?;
+fn ports(fixture: &Fixture) -> Result<()> {
+    let tasks = fixture.create("web", &["--constraint", "node.hostname==node2"], "1/1")?;
     let task = tasks.first().context("no task")?;
-    let there = stage.node(task.node);
+    let there = fixture.node(task.node);
     there.docker_ok(&["exec", "--detach", &task.id, "sh", "-c", CAPITALS])?;
-    for node in &stage.cluster.nodes {
+    for node in &fixture.cluster.nodes {
         let mut forward = node.start_skep(&["forward", "web", "18080:80", "17000:7000"])?;
         for wanted in ["127.0.0.1:18080 leads to port 80 of web.1.", "127.0.0.1:17000"] {
             let line = forward.line()?;
@@ -30,7 +30,7 @@ fn ports(stage: &Stage) -> Result<()> {
         }
         uses(node, &forward, task.hostname())?;
     }
-    let refused = stage
+    let refused = fixture
         .node(1)
         .skep_output(&["forward", "web.1", "0:9"])?
         .refused()?;
@@ -38,15 +38,15 @@ fn ports(stage: &Stage) -> Result<()> {
         refused.contains("on node node2: nothing listens on its port 9"),
         "{refused}"
     );
-    let unknown = stage
+    let unknown = fixture
         .node(1)
         .skep_output(&["forward", "shop", "0:80"])?
         .refused()?;
     ensure!(unknown.contains("no service or task shop"), "{unknown}");
-    stage.remove(&["web"])
+    fixture.remove(&["web"])
 }
 
-fn uses(node: &Node, _open: &Load, hostname: &str) -> Result<()> {
+fn uses(node: &Node, _open: &Background, hostname: &str) -> Result<()> {
     let many = ["--count", "100", "--interval-ms", "1", "--timeout-ms", "20000"];
     let output = node.testbox(&[&["get", "http://127.0.0.1:18080/"], &many[..]].concat())?;
     let hosts = count_by_host(&replies(&output)?)?;

@@ -11,10 +11,10 @@ use nix::sys::signal::Signal;
 use skep_tests::suite::Test;
 use skep_tests::{Node, http, swarm, until};
 
-use crate::PATIENCE;
-use crate::stage::Stage;
+use crate::DEFAULT_TIMEOUT;
+use crate::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("logs_come_from_every_node_to_every_manager", logs_of_all_nodes),
     ("logs_are_followed_into_new_tasks", logs_are_followed),
     (
@@ -31,16 +31,16 @@ pub const TESTS: &[Test<Stage>] = &[
 const NO_GRACE: &str = "--stop-grace-period=0s";
 
 /// Creates a service that runs a shell script, unlike the fixture's services, which run test servers.
-fn begin(stage: &Stage, name: &str, options: &[&str], script: &str) -> Result<()> {
+fn begin(fixture: &Fixture, name: &str, options: &[&str], script: &str) -> Result<()> {
     let start = ["service", "create", "--quiet", "--detach", "--name", name];
     let image = ["busybox", "sh", "-c", script];
-    stage.docker(&[&start[..], options, &image].concat())?;
+    fixture.docker(&[&start[..], options, &image].concat())?;
     Ok(())
 }
 
-fn create(stage: &Stage, name: &str, options: &[&str], script: &str, wanted: &str) -> Result<()> {
-    begin(stage, name, options, script)?;
-    swarm::wait_for_replicas(stage.node(1), name, wanted, PATIENCE)?;
+fn create(fixture: &Fixture, name: &str, options: &[&str], script: &str, wanted: &str) -> Result<()> {
+    begin(fixture, name, options, script)?;
+    swarm::wait_for_replicas(fixture.node(1), name, wanted, DEFAULT_TIMEOUT)?;
     Ok(())
 }
 
@@ -51,12 +51,12 @@ fn logs(node: &Node, arguments: &[&str]) -> Result<(Vec<String>, Vec<String>)> {
     Ok((lines(&output.stdout), lines(&output.stderr)))
 }
 
-fn logs_of_all_nodes(stage: &Stage) -> Result<()> {
+fn logs_of_all_nodes(stage: &Fixture) -> Result<()> {
     let script = "echo first; sleep 0.3; echo out; sleep 0.3; echo wrong >&2; exec sleep 1000";
     let options = ["--replicas", "3", "--replicas-max-per-node", "1", NO_GRACE];
     create(stage, "talker", &options, script, "3/3 (max 1 per node)")?;
     for node in &stage.cluster.nodes {
-        until("all lines", PATIENCE, || {
+        until("all lines", DEFAULT_TIMEOUT, || {
             let (out, err) = logs(node, &["talker"])?;
             ensure!(out.len() == 6 && err.len() == 3, "{out:?} {err:?}");
             for other in &stage.cluster.nodes {
@@ -95,7 +95,7 @@ fn logs_of_all_nodes(stage: &Stage) -> Result<()> {
 }
 
 /// Sends more requests for one node than its queue holds, and opens more connections than a manager allows one address at a time.
-fn many_at_once(stage: &Stage) -> Result<()> {
+fn many_at_once(stage: &Fixture) -> Result<()> {
     let node = stage.node(2);
     let tasks = swarm::containers(&stage.cluster, "talker")?;
     let elsewhere = tasks.iter().find(|task| task.node != node.number());
@@ -116,12 +116,12 @@ fn many_at_once(stage: &Stage) -> Result<()> {
 }
 
 fn only_one_stream(node: &Node) -> Result<()> {
-    let answer = http::request(node, "GET", "/v1.41/services/talker/logs?stderr=1&tail=all", None)?;
+    let response = http::request(node, "GET", "/v1.41/services/talker/logs?stderr=1&tail=all", None)?;
     ensure!(
-        answer.header("Content-Type") == "application/vnd.docker.raw-stream",
-        "{answer:?}"
+        response.header("Content-Type") == "application/vnd.docker.raw-stream",
+        "{response:?}"
     );
-    let text = String::from_utf8_lossy(&answer.body);
+    let text = String::from_utf8_lossy(&response.body);
     ensure!(
         text.matches("wrong").count() == 3 && !text.contains("first"),
         "{text:?}"
@@ -134,8 +134,11 @@ fn only_one_stream(node: &Node) -> Result<()> {
             "tail value must be a positive integer or \"all\"",
         ),
     ] {
-        let answer = http::request(node, "GET", &format!("/services/talker/logs?{query}"), None)?;
-        ensure!(answer.status == 400 && answer.message()? == message, "{answer:?}");
+        let response = http::request(node, "GET", &format!("/services/talker/logs?{query}"), None)?;
+        ensure!(
+            response.status == 400 && response.message()? == message,
+            "{response:?}"
+        );
     }
     Ok(())
 }
@@ -167,12 +170,15 @@ impl Follow {
     }
 
     fn next(&self) -> Result<String> {
-        self.lines.recv_timeout(PATIENCE).context("no line")
+        self.lines.recv_timeout(DEFAULT_TIMEOUT).context("no line")
     }
 
     /// Waits for the end of what is followed.
     fn end(&mut self) -> Result<()> {
-        until("the end of the log", PATIENCE, || Ok(self.child.try_wait()?)).map(|_| ())
+        until("the end of the log", DEFAULT_TIMEOUT, || {
+            Ok(self.child.try_wait()?)
+        })
+        .map(|_| ())
     }
 }
 
@@ -184,44 +190,44 @@ impl Drop for Follow {
     }
 }
 
-fn logs_are_followed(stage: &Stage) -> Result<()> {
+fn logs_are_followed(fixture: &Fixture) -> Result<()> {
     let options = ["--replicas-max-per-node", "1", "--env", "TASK={{.Task.Slot}}"];
     let script = "trap 'exit 0' TERM; echo task $TASK; while :; do sleep 0.1; done";
-    create(stage, "followed", &options, script, "1/1 (max 1 per node)")?;
+    create(fixture, "followed", &options, script, "1/1 (max 1 per node)")?;
     let mut followers = Vec::new();
-    for node in &stage.cluster.nodes {
+    for node in &fixture.cluster.nodes {
         followers.push(Follow::start(node, "followed")?);
     }
     for follower in &followers {
         ensure!(follower.next()? == "task 1");
     }
-    stage.docker(&["service", "scale", "--detach", "followed=3"])?;
+    fixture.docker(&["service", "scale", "--detach", "followed=3"])?;
     for follower in &followers {
         let mut seen = [follower.next()?, follower.next()?];
         seen.sort();
         ensure!(seen == ["task 2", "task 3"], "{seen:?}");
     }
-    stage.remove(&["followed"])?;
+    fixture.remove(&["followed"])?;
     followers.iter_mut().try_for_each(Follow::end)
 }
 
 /// Makes the service's only task print a line.
-fn say(stage: &Stage, service: &str, line: &str) -> Result<()> {
-    let tasks = swarm::containers(&stage.cluster, service)?;
+fn print_line(fixture: &Fixture, service: &str, line: &str) -> Result<()> {
+    let tasks = swarm::containers(&fixture.cluster, service)?;
     let [task] = &tasks[..] else { bail!("{tasks:?}") };
     let script = format!("echo {line} >/proc/1/fd/1");
-    let node = stage.node(task.node);
+    let node = fixture.node(task.node);
     node.docker_ok(&["exec", &task.name, "sh", "-c", &script])?;
     Ok(())
 }
 
 /// None of the lines is missing, and none comes twice.
-fn logs_are_followed_through_crashes_and_updates(stage: &Stage) -> Result<()> {
+fn logs_are_followed_through_crashes_and_updates(fixture: &Fixture) -> Result<()> {
     // A replacement that waits for the restart delay has a container, but no log yet.
     let options = ["--restart-delay=2s", "--constraint=node.hostname!=node1"];
     let script = "echo begin; trap 'exit 0' TERM; while :; do sleep 0.1; done";
-    create(stage, "lasting", &options, script, "1/1")?;
-    let followers = [1, 2].map(|number| Follow::start(stage.node(number), "lasting"));
+    create(fixture, "lasting", &options, script, "1/1")?;
+    let followers = [1, 2].map(|number| Follow::start(fixture.node(number), "lasting"));
     let followers = followers.into_iter().collect::<Result<Vec<_>>>()?;
     let hear = |followers: &[Follow], line: &str| {
         followers.iter().try_for_each(|follower| {
@@ -231,52 +237,52 @@ fn logs_are_followed_through_crashes_and_updates(stage: &Stage) -> Result<()> {
         })
     };
     hear(&followers, "begin")?;
-    let crashed = swarm::containers(&stage.cluster, "lasting")?;
+    let crashed = swarm::containers(&fixture.cluster, "lasting")?;
     let crashed = crashed.first().context("no task")?;
-    stage.node(crashed.node).docker_ok(&["kill", &crashed.name])?;
+    fixture.node(crashed.node).docker_ok(&["kill", &crashed.name])?;
     hear(&followers, "begin")?;
-    stage.docker(&["service", "update", "--quiet", "--detach", "--force", "lasting"])?;
+    fixture.docker(&["service", "update", "--quiet", "--detach", "--force", "lasting"])?;
     hear(&followers, "begin")?;
-    swarm::wait_for_replicas(stage.node(1), "lasting", "1/1", PATIENCE)?;
+    swarm::wait_for_replicas(fixture.node(1), "lasting", "1/1", DEFAULT_TIMEOUT)?;
     // One of them has the task, and one may lead.
     for number in [3, 2] {
-        stage.node(number).stop_agent(Signal::SIGKILL)?;
-        stage.node(number).start_agent()?;
+        fixture.node(number).stop_agent(Signal::SIGKILL)?;
+        fixture.node(number).start_agent()?;
         let line = format!("after{number}");
-        say(stage, "lasting", &line)?;
+        print_line(fixture, "lasting", &line)?;
         hear(&followers[..1], &line)?;
     }
-    stage.remove(&["lasting"])
+    fixture.remove(&["lasting"])
 }
 
-fn logs_of_a_terminal(stage: &Stage) -> Result<()> {
+fn logs_of_a_terminal(fixture: &Fixture) -> Result<()> {
     create(
-        stage,
+        fixture,
         "terminal",
         &["--tty", "--constraint", "node.hostname==node2", NO_GRACE],
         "echo out; echo wrong >&2; exec sleep 1000",
         "1/1",
     )?;
-    until("both lines", PATIENCE, || {
+    until("both lines", DEFAULT_TIMEOUT, || {
         let target = "/services/terminal/logs?stdout=1&stderr=1";
-        let answer = http::request(stage.node(1), "GET", target, None)?;
+        let response = http::request(fixture.node(1), "GET", target, None)?;
         ensure!(
-            answer.header("Content-Type") == "application/vnd.docker.raw-stream",
-            "{answer:?}"
+            response.header("Content-Type") == "application/vnd.docker.raw-stream",
+            "{response:?}"
         );
-        let text = String::from_utf8_lossy(&answer.body).into_owned();
+        let text = String::from_utf8_lossy(&response.body).into_owned();
         ensure!(text == "out\r\nwrong\r\n", "{text:?}");
         Ok(Some(()))
     })?;
-    let refused = stage.refused(&["service", "logs", "terminal"])?;
+    let refused = fixture.refused(&["service", "logs", "terminal"])?;
     ensure!(
         refused.contains("tty service logs only supported with --raw"),
         "{refused}"
     );
-    stage.remove(&["terminal"])
+    fixture.remove(&["terminal"])
 }
 
-fn logs_say_which_node_is_away(stage: &Stage) -> Result<()> {
+fn logs_say_which_node_is_away(stage: &Fixture) -> Result<()> {
     let options = ["--replicas", "3", "--replicas-max-per-node", "1", NO_GRACE];
     create(
         stage,
@@ -307,11 +313,11 @@ fn logs_say_which_node_is_away(stage: &Stage) -> Result<()> {
     if output.took > Duration::from_secs(30) {
         bail!("it hung: {output}");
     }
-    swarm::wait_for_nodes(stage.node(1), 3, PATIENCE)?;
+    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
     stage.remove(&["partly"])
 }
 
-fn logs_of_ended_tasks(stage: &Stage) -> Result<()> {
+fn logs_of_ended_tasks(stage: &Fixture) -> Result<()> {
     let options = [
         "--restart-delay=100ms",
         "--restart-max-attempts=2",
@@ -319,7 +325,7 @@ fn logs_of_ended_tasks(stage: &Stage) -> Result<()> {
     ];
     begin(stage, "fails", &options, "echo went wrong >&2; exit 3")?;
     let all_are_there = || {
-        until("the last words of all three tasks", PATIENCE, || {
+        until("the last words of all three tasks", DEFAULT_TIMEOUT, || {
             let (_, err) = logs(stage.node(1), &["--raw", "fails"])?;
             ensure!(err == ["went wrong"; 3], "{err:?}");
             Ok(Some(()))
@@ -341,26 +347,26 @@ fn logs_of_ended_tasks(stage: &Stage) -> Result<()> {
     let left = node.engine(&["ps", "--all", "--quiet", "--filter", "name=^/fails"])?;
     ensure!(left.ok()?.lines().count() == 3);
     node.start_agent()?;
-    swarm::wait_for_removal(&stage.cluster, "fails", PATIENCE)?;
-    swarm::wait_for_nodes(stage.node(1), 3, PATIENCE)?;
+    swarm::wait_for_removal(&stage.cluster, "fails", DEFAULT_TIMEOUT)?;
+    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
     Ok(())
 }
 
 /// A slot keeps five tasks, including the running one.
-fn crash_loop(stage: &Stage) -> Result<()> {
+fn crash_loop(fixture: &Fixture) -> Result<()> {
     let options = ["--restart-delay=0s", "--constraint=node.hostname==node2"];
-    begin(stage, "loops", &options, "exit 1")?;
-    let tasks = || stage.docker(&["service", "ps", "--quiet", "--no-trunc", "loops"]);
-    let (first, _) = until("a first task", PATIENCE, || {
+    begin(fixture, "loops", &options, "exit 1")?;
+    let tasks = || fixture.docker(&["service", "ps", "--quiet", "--no-trunc", "loops"]);
+    let (first, _) = until("a first task", DEFAULT_TIMEOUT, || {
         Ok(tasks()?.lines().next().map(str::to_string))
     })?;
-    until("the first task out of the history", PATIENCE, || {
+    until("the first task out of the history", DEFAULT_TIMEOUT, || {
         Ok((!tasks()?.contains(&first)).then_some(()))
     })?;
-    until("no more containers than tasks", PATIENCE, || {
-        let count = swarm::containers_and_history(stage.node(2), "loops")?;
+    until("no more containers than tasks", DEFAULT_TIMEOUT, || {
+        let count = swarm::containers_and_history(fixture.node(2), "loops")?;
         ensure!((2..=5).contains(&count), "{count} containers");
         Ok(Some(()))
     })?;
-    stage.remove(&["loops"])
+    fixture.remove(&["loops"])
 }

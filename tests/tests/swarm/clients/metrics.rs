@@ -2,16 +2,16 @@
 //! nodes' firewalls allow only the swarm's ports, as described in docs/operations.md.
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::client::Load;
+use skep_tests::client::Background;
 use skep_tests::prometheus::{self, Sources};
 use skep_tests::suite::Test;
 use skep_tests::swarm::TaskContainer;
 use skep_tests::{Node, until, workspace};
 
-use crate::PATIENCE;
-use crate::stage::Stage;
+use crate::DEFAULT_TIMEOUT;
+use crate::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[("prometheus_reads_all_nodes", prometheus_reads_all_nodes)];
+pub const TESTS: &[Test<Fixture>] = &[("prometheus_reads_all_nodes", prometheus_reads_all_nodes)];
 
 const PROMETHEUS: &str = "http://127.0.0.1:19091";
 /// The metrics for events that do not happen in this swarm.
@@ -26,14 +26,14 @@ const EMPTY: [&str; 7] = [
 ];
 
 /// As `ufw` with the commands of docs/network.md and docs/operations.md.
-const SHUT: &str = "iptables -N shut && iptables -A shut -i lo -j RETURN \
+const CLOSE_FIREWALL: &str = "iptables -N shut && iptables -A shut -i lo -j RETURN \
     && iptables -A shut -m conntrack --ctstate RELATED,ESTABLISHED -j RETURN \
     && iptables -A shut -s 192.168.50.0/24 -p tcp -m multiport --dports 2377,7946 -j RETURN \
     && iptables -A shut -s 192.168.50.0/24 -p udp -m multiport --dports 4789,7946:7948 -j RETURN \
     && iptables -A shut -j DROP && iptables -A INPUT -j shut";
-const OPEN: &str = "iptables -D INPUT -j shut; iptables -F shut; iptables -X shut";
+const OPEN_FIREWALL: &str = "iptables -D INPUT -j shut; iptables -F shut; iptables -X shut";
 
-fn prometheus_reads_all_nodes(stage: &Stage) -> Result<()> {
+fn prometheus_reads_all_nodes(stage: &Fixture) -> Result<()> {
     let off = stage.node(2).skep(&["metrics"])?;
     ensure!(off.contains("no node serves metrics"), "{off}");
     stage.docker(&["network", "create", "--driver", "overlay", "watching"])?;
@@ -43,29 +43,29 @@ fn prometheus_reads_all_nodes(stage: &Stage) -> Result<()> {
     let on = stage.node(1).skep(&["metrics", "on"])?;
     ensure!(!on.contains("wrong:"), "{on}");
     for node in &stage.cluster.nodes {
-        node.exec(&["sh", "-c", SHUT])?.ok()?;
+        node.exec(&["sh", "-c", CLOSE_FIREWALL])?.ok()?;
     }
     let read = read(stage, home);
     for node in &stage.cluster.nodes {
-        node.exec(&["sh", "-c", OPEN])?.ok()?;
+        node.exec(&["sh", "-c", OPEN_FIREWALL])?.ok()?;
     }
     read?;
     stage.node(1).skep(&["metrics", "off"])?;
     stage.remove(&["watched", "prometheus"])?;
-    until("removal of the network", PATIENCE, || {
+    until("removal of the network", DEFAULT_TIMEOUT, || {
         stage.docker(&["network", "rm", "watching"]).map(Some)
     })?;
     Ok(())
 }
 
-fn read(stage: &Stage, home: &TaskContainer) -> Result<()> {
+fn read(stage: &Fixture, home: &TaskContainer) -> Result<()> {
     let node = stage.node(home.node);
     let pid = node.docker_ok(&["inspect", "--format", "{{.State.Pid}}", &home.name])?;
     let inside = |command: &[&str]| -> Vec<String> {
         let enter = ["nsenter", "--target", &pid, "--net", "--"];
         enter.iter().chain(command).map(ToString::to_string).collect()
     };
-    until("metrics that promtool likes", PATIENCE, || {
+    until("metrics that promtool likes", DEFAULT_TIMEOUT, || {
         check_texts(node).map(Some)
     })?;
     let _prometheus = start(stage, node, &inside)?;
@@ -78,7 +78,7 @@ fn read(stage: &Stage, home: &TaskContainer) -> Result<()> {
     let boards = boards.map(|board| board.display().to_string());
     let ask = inside(&["python3", &script, PROMETHEUS, &boards[0], &boards[1]]);
     let ask: Vec<&str> = ask.iter().map(String::as_str).collect();
-    let (_, took) = until("data for the boards", PATIENCE, || {
+    let (_, took) = until("data for the boards", DEFAULT_TIMEOUT, || {
         let text = node.exec(&ask)?.ok()?;
         let missing: Vec<&str> = text.lines().filter(|line| !EMPTY.contains(line)).collect();
         ensure!(missing.is_empty(), "no data: {missing:?}");
@@ -106,7 +106,7 @@ fn check_texts(node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn start(stage: &Stage, node: &Node, inside: &dyn Fn(&[&str]) -> Vec<String>) -> Result<Load> {
+fn start(fixture: &Fixture, node: &Node, inside: &dyn Fn(&[&str]) -> Vec<String>) -> Result<Background> {
     let rules = workspace().join("packaging/prometheus/skep.rules.yml");
     let sources = Sources {
         targets: "http://169.254.1.53:7946/targets",
@@ -114,7 +114,7 @@ fn start(stage: &Stage, node: &Node, inside: &dyn Fn(&[&str]) -> Vec<String>) ->
         ignored: "none",
     };
     let listen = PROMETHEUS.trim_start_matches("http://");
-    let command = prometheus::prepare(&stage.cluster.logs().join("metrics"), &sources, listen)?;
+    let command = prometheus::prepare(&fixture.cluster.logs().join("metrics"), &sources, listen)?;
     let command = inside(&["sh", "-c", &command]);
     node.start_program(&command.iter().map(String::as_str).collect::<Vec<_>>())
 }

@@ -7,9 +7,9 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::Node;
 use skep_tests::suite::Test;
 
-use crate::stage::Stage;
+use crate::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     (
         "a_task_that_mounts_the_docker_socket_gets_the_swarm_s",
         mounted_socket,
@@ -18,7 +18,7 @@ pub const TESTS: &[Test<Stage>] = &[
 ];
 
 /// `docker ARGUMENTS` with an input.
-fn fed(node: &Node, arguments: &[&str], input: &[u8]) -> Result<String> {
+fn docker_with_input(node: &Node, arguments: &[&str], input: &[u8]) -> Result<String> {
     let mut child = node
         .docker_command(arguments)
         .stdin(Stdio::piped())
@@ -31,7 +31,7 @@ fn fed(node: &Node, arguments: &[&str], input: &[u8]) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-fn mounted_socket(stage: &Stage) -> Result<()> {
+fn mounted_socket(stage: &Fixture) -> Result<()> {
     let mount = "type=bind,source=/var/run/docker.sock,target=/var/run/docker.sock,readonly";
     let tasks = stage.create(
         "tool",
@@ -55,7 +55,7 @@ fn mounted_socket(stage: &Stage) -> Result<()> {
     stage.remove(&["tool"])
 }
 
-fn streams(stage: &Stage) -> Result<()> {
+fn streams(stage: &Fixture) -> Result<()> {
     let node = stage.node(3);
     let directory = stage.cluster.logs().join("build");
     std::fs::create_dir_all(&directory)?;
@@ -69,7 +69,9 @@ fn streams(stage: &Stage) -> Result<()> {
     ensure!(build.status.success(), "{build:?}");
     ensure!(node.docker_ok(&["run", "--rm", "built", "cat", "/word"])? == "built");
     // Both commands attach: one with a finite input, and one to a container's future output.
-    ensure!(fed(node, &["run", "--rm", "--interactive", "built", "cat"], b"said\n")? == "said\n");
+    ensure!(
+        docker_with_input(node, &["run", "--rm", "--interactive", "built", "cat"], b"said\n")? == "said\n"
+    );
     node.docker_ok(&[
         "create",
         "--name",
@@ -83,7 +85,7 @@ fn streams(stage: &Stage) -> Result<()> {
     node.docker_ok(&["rm", "--force", "echo"])?;
     node.docker_ok(&["run", "--detach", "--name", "target", "built", "sleep", "1000"])?;
     ensure!(
-        fed(
+        docker_with_input(
             node,
             &["exec", "-i", "target", "tr", "a-z", "A-Z"],
             b"half closed\n"

@@ -18,10 +18,10 @@ use bollard::query_parameters::{
 use skep_tests::suite::Test;
 use skep_tests::{Node, command, tools, until, workspace};
 
-use crate::PATIENCE;
-use crate::stage::Stage;
+use crate::DEFAULT_TIMEOUT;
+use crate::stage::Fixture;
 
-pub const TESTS: &[Test<Stage>] = &[
+pub const TESTS: &[Test<Fixture>] = &[
     ("the_python_sdk_runs_a_service", python),
     ("dockerode_runs_a_service", dockerode),
     ("bollard_runs_a_service", bollard_runs_a_service),
@@ -29,44 +29,44 @@ pub const TESTS: &[Test<Stage>] = &[
     ("prometheus_finds_nodes_services_and_tasks", prometheus),
 ];
 
-const DEADLINE: Duration = Duration::from_secs(180);
+const TOOL_TIMEOUT: Duration = Duration::from_secs(180);
 
 fn script(name: &str) -> PathBuf {
     workspace().join("tests/tests/clients").join(name)
 }
 
-fn said_ok(command: &mut Command) -> Result<()> {
-    let text = command::run(command, DEADLINE)?.ok()?;
+fn expect_ok(command: &mut Command) -> Result<()> {
+    let text = command::run(command, TOOL_TIMEOUT)?.ok()?;
     ensure!(text.ends_with("ok"), "{text}");
     Ok(())
 }
 
-fn python(stage: &Stage) -> Result<()> {
+fn python(fixture: &Fixture) -> Result<()> {
     tools::require()?;
-    said_ok(
+    expect_ok(
         Command::new(tools::python())
             .arg(script("sdk.py"))
-            .env("DOCKER_HOST", stage.node(2).docker_host()),
+            .env("DOCKER_HOST", fixture.node(2).docker_host()),
     )
 }
 
-fn dockerode(stage: &Stage) -> Result<()> {
+fn dockerode(fixture: &Fixture) -> Result<()> {
     tools::require()?;
-    said_ok(
+    expect_ok(
         Command::new("node")
             .arg(script("dockerode.js"))
             .env("NODE_PATH", tools::node_modules())
-            .env("DOCKER_HOST", stage.node(3).docker_host()),
+            .env("DOCKER_HOST", fixture.node(3).docker_host()),
     )
 }
 
-fn bollard_runs_a_service(stage: &Stage) -> Result<()> {
+fn bollard_runs_a_service(fixture: &Fixture) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let node = stage.node(2);
+    let node = fixture.node(2);
     runtime.block_on(async {
-        tokio::time::timeout(DEADLINE, with_bollard(node))
+        tokio::time::timeout(TOOL_TIMEOUT, with_bollard(node))
             .await
             .context("bollard hung")?
     })
@@ -136,7 +136,7 @@ async fn with_bollard(node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn ansible(stage: &Stage) -> Result<()> {
+fn ansible(fixture: &Fixture) -> Result<()> {
     tools::require()?;
     let play = |name: &str| {
         let mut command = Command::new(tools::ansible_playbook());
@@ -150,8 +150,8 @@ fn ansible(stage: &Stage) -> Result<()> {
             .env("ANSIBLE_COLLECTIONS_PATH", tools::collections())
             .env("ANSIBLE_LOCALHOST_WARNING", "False")
             .env("LC_ALL", "C.UTF-8")
-            .env("DOCKER_HOST", stage.node(1).docker_host());
-        command::run(&mut command, DEADLINE)?.ok()
+            .env("DOCKER_HOST", fixture.node(1).docker_host());
+        command::run(&mut command, TOOL_TIMEOUT)?.ok()
     };
     let runs = [play("playbook.yml"), play("playbook.yml")];
     let cleaned = play("clean.yml");
@@ -173,7 +173,7 @@ impl Drop for Running {
     }
 }
 
-fn prometheus(stage: &Stage) -> Result<()> {
+fn prometheus(stage: &Fixture) -> Result<()> {
     stage.docker(&["network", "create", "--driver", "overlay", "prom-net"])?;
     let options = [
         "--replicas",
@@ -212,7 +212,7 @@ fn prometheus(stage: &Stage) -> Result<()> {
             .spawn()
             .context("prometheus: run `cargo xtask setup`")?,
     );
-    let (targets, _) = until("all targets", PATIENCE, || {
+    let (targets, _) = until("all targets", DEFAULT_TIMEOUT, || {
         let targets = targets()?;
         let of = |role: &str| targets.iter().filter(|labels| labels["job"] == role).count();
         // Prometheus itself multiplies each task by two ports (the mesh's and none) and two addresses.
@@ -251,7 +251,7 @@ fn prometheus(stage: &Stage) -> Result<()> {
         "{service}"
     );
     stage.remove(&["watched"])?;
-    until("removal of the network", PATIENCE, || {
+    until("removal of the network", DEFAULT_TIMEOUT, || {
         stage.docker(&["network", "rm", "prom-net"]).map(Some)
     })
     .map(|_| ())
@@ -264,9 +264,11 @@ fn targets() -> Result<Vec<serde_json::Value>> {
         "-c",
         "import requests; print(requests.get('http://127.0.0.1:19090/api/v1/targets', timeout=10).text)",
     ]);
-    let text = command::run(&mut command, DEADLINE)?.ok()?;
-    let answer: serde_json::Value = serde_json::from_str(&text).context("targets")?;
-    let active = answer["data"]["activeTargets"].as_array().context("no targets")?;
+    let text = command::run(&mut command, TOOL_TIMEOUT)?.ok()?;
+    let response: serde_json::Value = serde_json::from_str(&text).context("targets")?;
+    let active = response["data"]["activeTargets"]
+        .as_array()
+        .context("no targets")?;
     Ok(active
         .iter()
         .map(|target| target["discoveredLabels"].clone())

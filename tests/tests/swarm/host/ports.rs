@@ -5,8 +5,8 @@ use skep_tests::client::replies;
 use skep_tests::{Node, network, swarm, until};
 
 use super::{GATEWAY, create_network, docker, gwbridge_address, request, run, served, words};
-use crate::PATIENCE;
-use crate::stage::Stage;
+use crate::DEFAULT_TIMEOUT;
+use crate::stage::Fixture;
 
 const ON_FIRST_NODE: &str = "--network apps --constraint node.hostname==node1";
 
@@ -24,14 +24,14 @@ fn host_port(node: &Node, container: &str, port: &str) -> Result<u16> {
     Ok(shown.rsplit_once(':').context("no mapping")?.1.parse()?)
 }
 
-fn expect_reachable(stage: &Stage, port: u16) -> Result<()> {
-    let client = &stage.cluster.client;
-    let seen = served(|| client.testbox(&["get", &format!("http://{}:{port}/", stage.node(1).address())]))?;
+fn expect_reachable(fixture: &Fixture, port: u16) -> Result<()> {
+    let client = &fixture.cluster.client;
+    let seen = served(|| client.testbox(&["get", &format!("http://{}:{port}/", fixture.node(1).address())]))?;
     ensure!(seen.client == client.address().to_string(), "{seen:?}");
     Ok(())
 }
 
-pub fn have_one_owner(stage: &Stage) -> Result<()> {
+pub fn have_one_owner(stage: &Fixture) -> Result<()> {
     const IN_USE: &str = "address already in use";
     let node = stage.node(1);
     let _daemon = node.start_testbox(&["serve", "--port", "8221"])?;
@@ -46,22 +46,22 @@ pub fn have_one_owner(stage: &Stage) -> Result<()> {
     )?;
     expect_refusal(node, "--network apps -p 8222:80", IN_USE)?;
     expect_refusal(node, "--network apps -p 8223:80", "port is already allocated")?;
-    until("the task's error", PATIENCE, || {
+    until("the task's error", DEFAULT_TIMEOUT, || {
         Ok(docker(node, "service ps --no-trunc taker")?
             .contains(IN_USE)
             .then_some(()))
     })?;
     stage.remove(&["taker"])?;
     node.restart_agent()?;
-    swarm::wait_for_nodes(node, stage.cluster.nodes.len(), PATIENCE)?;
+    swarm::wait_for_nodes(node, stage.cluster.nodes.len(), DEFAULT_TIMEOUT)?;
     expect_refusal(node, "-p 0.0.0.0:8223:80", IN_USE)?;
     docker(node, "rm -f owner")?;
     run(node, "heir", "--network apps -p 8223:80")?;
     expect_reachable(stage, 8223)
 }
 
-pub fn are_chosen_and_shown(stage: &Stage) -> Result<()> {
-    let node = stage.node(1);
+pub fn are_chosen_and_shown(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
     run(
         node,
         "first",
@@ -74,8 +74,8 @@ pub fn are_chosen_and_shown(stage: &Stage) -> Result<()> {
     )?;
     run(node, "bridged", "")?;
     let port = host_port(node, "first", "80")?;
-    expect_reachable(stage, port)?;
-    expect_reachable(stage, host_port(node, "second", "80")?)?;
+    expect_reachable(fixture, port)?;
+    expect_reachable(fixture, host_port(node, "second", "80")?)?;
     ensure!(host_port(node, "second", "81")? == 8231);
     let listed = docker(node, "ps --filter name=^first$ --format {{.Ports}}")?;
     for mapping in [
@@ -99,14 +99,14 @@ pub fn are_chosen_and_shown(stage: &Stage) -> Result<()> {
     for verb in ["connect", "disconnect"] {
         docker(node, &format!("network {verb} ahead second"))?;
         ensure!(host_port(node, "second", "80")? == port, "{verb}");
-        expect_reachable(stage, port)?;
+        expect_reachable(fixture, port)?;
     }
     Ok(())
 }
 
-pub fn serve_allowed_ipv6_clients(stage: &Stage) -> Result<()> {
-    let node = stage.node(1);
-    let client = &stage.cluster.client;
+pub fn serve_allowed_ipv6_clients(fixture: &Fixture) -> Result<()> {
+    let node = fixture.node(1);
+    let client = &fixture.cluster.client;
     let configure = |verb: &str, flags: &str| {
         let lines =
             |host: u8| [86, 87].map(|net| format!("address {verb} fd00:{net}::{host}/64 dev eth0 {flags}"));
@@ -116,7 +116,7 @@ pub fn serve_allowed_ipv6_clients(stage: &Stage) -> Result<()> {
     configure("replace", "nodad")?;
     let ports = "-p mode=host,target=80 -p mode=host,target=80,published=8240,protocol=udp";
     let options = format!("{ON_FIRST_NODE} {ports} --label skep.ingress.allow=fd00:86::/64");
-    let tasks = stage.create("limited", &words(&options), "1/1")?;
+    let tasks = fixture.create("limited", &words(&options), "1/1")?;
     let port = host_port(node, &tasks[0].id, "80/tcp")?;
     let listed = docker(node, "service ps --format {{.Ports}} limited")?;
     ensure!(listed.contains(&format!(":{port}->80/tcp")), "{listed}");
@@ -129,10 +129,10 @@ pub fn serve_allowed_ipv6_clients(stage: &Stage) -> Result<()> {
         ensure!(!replies(&output)?[0].ok, "{command}");
     }
     configure("del", "")?;
-    stage.remove(&["limited"])
+    fixture.remove(&["limited"])
 }
 
-pub fn stay_on_the_bridge(stage: &Stage) -> Result<()> {
+pub fn stay_on_the_bridge(stage: &Fixture) -> Result<()> {
     let node = stage.node(1);
     let expect_gateway = |container: &str, gateway: &str, port: u16| {
         let routes = docker(node, &format!("exec {container} ip route"))?;

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use skep_tests::Node;
 
 use super::{docker, expect_closed, request, run, served, words};
-use crate::stage::Stage;
+use crate::stage::Fixture;
 
 const ADMIN: &str = "--network apps --cap-add NET_ADMIN";
 const SOURCES: &str = "--label skep.network.sources";
@@ -13,7 +13,7 @@ fn ip(node: &Node, container: &str, command: &str) -> Result<String> {
     docker(node, &format!("exec {container} ip {command}"))
 }
 
-pub fn route_for_listed_networks(stage: &Stage) -> Result<()> {
+pub fn route_for_listed_networks(stage: &Fixture) -> Result<()> {
     let one = stage.node(1);
     let two = stage.node(2);
     for (value, reason) in [

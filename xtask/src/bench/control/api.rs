@@ -8,8 +8,8 @@ use skep_tests::Node;
 use skep_tests::http::request_at;
 
 /// The request timeout, which exceeds the slowest legitimate response.
-const DEADLINE: Duration = Duration::from_secs(30);
-const VERSION: &str = "v1.41";
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const API_VERSION: &str = "v1.41";
 
 /// Sends a GET to the node's user-facing socket: the agent's, or dockerd's if there is no agent.
 pub fn get(node: &Node, path: &str) -> Result<Value> {
@@ -17,7 +17,7 @@ pub fn get(node: &Node, path: &str) -> Result<Value> {
 }
 
 /// Sends a GET to the socket of the node's Engine.
-pub fn engine(node: &Node, path: &str) -> Result<Value> {
+pub fn engine_get(node: &Node, path: &str) -> Result<Value> {
     call(&node.engine_host(), "GET", path, None)
 }
 
@@ -27,10 +27,17 @@ pub fn post(node: &Node, path: &str, body: &Value) -> Result<Value> {
 
 fn call(host: &str, method: &str, path: &str, body: Option<&Value>) -> Result<Value> {
     let what = || format!("{method} {path} at {host}");
-    let answer = request_at(host, method, &format!("/{VERSION}{path}"), body, DEADLINE).with_context(what)?;
-    let body = String::from_utf8_lossy(&answer.body);
-    if answer.status / 100 != 2 {
-        bail!("{}: {} {}", what(), answer.status, body.trim());
+    let response = request_at(
+        host,
+        method,
+        &format!("/{API_VERSION}{path}"),
+        body,
+        REQUEST_TIMEOUT,
+    )
+    .with_context(what)?;
+    let body = String::from_utf8_lossy(&response.body);
+    if response.status / 100 != 2 {
+        bail!("{}: {} {}", what(), response.status, body.trim());
     }
     if body.trim().is_empty() {
         return Ok(Value::Null);

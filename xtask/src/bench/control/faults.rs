@@ -8,10 +8,10 @@ use serde_json::json;
 use skep_tests::{Node, wait};
 
 use super::api;
-use super::side::{PATIENCE, Side, until};
+use super::side::{TIMEOUT, TestSwarm, until};
 
 /// The interval between two writes.
-const PACE: Duration = Duration::from_millis(200);
+const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Performs a write that starts no tasks, by creating a service with 0 replicas. Fails if the write is not accepted.
 pub fn write(node: &Node, name: &str) -> Result<()> {
@@ -23,17 +23,17 @@ pub fn write(node: &Node, name: &str) -> Result<()> {
     api::post(node, "/services/create", &spec).map(drop)
 }
 
-pub fn unique() -> Result<String> {
+pub fn unique_name() -> Result<String> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
     Ok(format!("w{}", now.as_nanos()))
 }
 
 /// Removes all services, including those that the writes created.
-pub fn clean(side: &Side) -> Result<()> {
-    let names = side.any()?.docker_ok(&["service", "ls", "--quiet"])?;
+pub fn remove_services(side: &TestSwarm) -> Result<()> {
+    let names = side.any_node()?.docker_ok(&["service", "ls", "--quiet"])?;
     let names: Vec<&str> = names.lines().collect();
     if !names.is_empty() {
-        side.any()?
+        side.any_node()?
             .docker_ok(&[&["service", "rm"], &names[..]].concat())?;
     }
     until("removal of all", Instant::now(), || {
@@ -51,46 +51,46 @@ fn kill(node: &Node) -> Result<Instant> {
 }
 
 /// Kills the leader, and returns the seconds until another manager accepts a write.
-pub fn leader_to_write(side: &Side) -> Result<f64> {
-    side.whole()?;
+pub fn leader_to_write(side: &TestSwarm) -> Result<f64> {
+    side.ensure_healthy()?;
     let leader = side.leader()?;
     let other = side.follower()?;
     let begin = kill(leader)?;
     let took = until("a write elsewhere", begin, || {
-        write(other, &unique()?).map(|()| true)
+        write(other, &unique_name()?).map(|()| true)
     })?;
-    side.whole()?;
-    clean(side)?;
+    side.ensure_healthy()?;
+    remove_services(side)?;
     Ok(took.as_secs_f64())
 }
 
-fn killed_to_running(side: &Side, pick: fn(&Side) -> Result<&Node>) -> Result<f64> {
-    side.whole()?;
+fn killed_to_running(side: &TestSwarm, pick: fn(&TestSwarm) -> Result<&Node>) -> Result<f64> {
+    side.ensure_healthy()?;
     side.create("web", side.size.replicas)?;
-    side.settled("web", side.size.replicas, Instant::now())?;
+    side.wait_converged("web", side.size.replicas, Instant::now())?;
     let victim = pick(side)?;
     let begin = kill(victim)?;
     let took = until("its tasks elsewhere", begin, || {
         Ok(side.running("web")?.len() == side.size.replicas)
     })?;
-    side.whole()?;
-    clean(side)?;
+    side.ensure_healthy()?;
+    remove_services(side)?;
     Ok(took.as_secs_f64())
 }
 
-pub fn leader_to_tasks(side: &Side) -> Result<f64> {
-    killed_to_running(side, Side::leader)
+pub fn leader_to_tasks(side: &TestSwarm) -> Result<f64> {
+    killed_to_running(side, TestSwarm::leader)
 }
 
-pub fn follower_to_tasks(side: &Side) -> Result<f64> {
-    killed_to_running(side, Side::follower)
+pub fn follower_to_tasks(side: &TestSwarm) -> Result<f64> {
+    killed_to_running(side, TestSwarm::follower)
 }
 
 /// Cuts a follower's link for a minute. Returns the seconds from restoring the link until the node is Ready again.
-pub fn cut_to_ready(side: &Side) -> Result<f64> {
-    side.whole()?;
+pub fn cut_to_ready(side: &TestSwarm) -> Result<f64> {
+    side.ensure_healthy()?;
     let cut = side.follower()?;
-    let witness = other_than(side, cut)?;
+    let witness = other_node(side, cut)?;
     let path = format!("/nodes/{}", cut.name());
     let state = || anyhow::Ok(api::get(witness, &path)?["Status"]["State"].clone());
     cut.cut()?;
@@ -100,27 +100,27 @@ pub fn cut_to_ready(side: &Side) -> Result<f64> {
     down?;
     let begin = Instant::now();
     let took = until("the node to be Ready", begin, || Ok(state()? == "ready"))?;
-    side.whole()?;
+    side.ensure_healthy()?;
     Ok(took.as_secs_f64())
 }
 
 /// Cuts a follower's link for a minute. Returns the number of writes that another manager rejects after the link is restored.
-pub fn cut_refusals(side: &Side) -> Result<f64> {
-    side.whole()?;
+pub fn cut_refusals(side: &TestSwarm) -> Result<f64> {
+    side.ensure_healthy()?;
     let cut = side.follower()?;
-    let witness = other_than(side, cut)?;
+    let witness = other_node(side, cut)?;
     cut.cut()?;
     std::thread::sleep(side.size.cut);
     cut.heal()?;
-    let refused = count_refusals(witness, side.size.after_cut, PACE)?;
-    side.whole()?;
-    clean(side)?;
+    let refused = count_refusals(witness, side.size.after_cut, WRITE_INTERVAL)?;
+    side.ensure_healthy()?;
+    remove_services(side)?;
     Ok(f64::from(refused))
 }
 
 /// Restarts the leader's control plane gracefully. Returns the number of writes that another manager rejects meanwhile.
-pub fn leader_restart_refusals(side: &Side) -> Result<f64> {
-    side.whole()?;
+pub fn leader_restart_refusals(side: &TestSwarm) -> Result<f64> {
+    side.ensure_healthy()?;
     let leader = side.leader()?;
     let other = side.follower()?;
     if leader.agent().is_err() {
@@ -128,28 +128,28 @@ pub fn leader_restart_refusals(side: &Side) -> Result<f64> {
     }
     let refused = std::thread::scope(|scope| {
         let restart = scope.spawn(|| leader.restart_agent());
-        let refused = count_refusals(other, side.size.during_restart, PACE / 4);
+        let refused = count_refusals(other, side.size.during_restart, WRITE_INTERVAL / 4);
         restart.join().map_err(|_| anyhow::anyhow!("panicked"))??;
         refused
     })?;
-    side.whole()?;
-    clean(side)?;
+    side.ensure_healthy()?;
+    remove_services(side)?;
     Ok(f64::from(refused))
 }
 
 /// Writes for `period`, and then until a write is accepted. Returns the number of refused writes.
-fn count_refusals(node: &Node, period: Duration, pause: Duration) -> Result<u32> {
+fn count_refusals(node: &Node, period: Duration, interval: Duration) -> Result<u32> {
     let begin = Instant::now();
     let mut refused = 0;
-    wait::every(pause, "an accepted write", period + PATIENCE, || {
-        write(node, &unique()?).inspect_err(|_| refused += 1)?;
+    wait::every(interval, "an accepted write", period + TIMEOUT, || {
+        write(node, &unique_name()?).inspect_err(|_| refused += 1)?;
         Ok((begin.elapsed() >= period).then_some(()))
     })?;
     Ok(refused)
 }
 
-fn other_than<'a>(side: &'a Side, node: &Node) -> Result<&'a Node> {
-    let mut living = side.cluster.living();
+fn other_node<'a>(side: &'a TestSwarm, node: &Node) -> Result<&'a Node> {
+    let mut living = side.cluster.live_nodes();
     living
         .find(|other| other.number() != node.number())
         .context("no other node")

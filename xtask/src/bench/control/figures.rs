@@ -2,16 +2,16 @@
 
 use anyhow::Result;
 
-use super::side::Side;
+use super::side::TestSwarm;
 use super::{faults, overload, work};
 
-type Measured = fn(&Side) -> Result<f64>;
+type MeasureFn = fn(&TestSwarm) -> Result<f64>;
 
 #[derive(Clone, Copy)]
 pub enum Measure {
-    Both(Measured),
+    Both(MeasureFn),
     /// A measurement that runs only on Skep's nodes.
-    Floor(Measured),
+    SkepOnly(MeasureFn),
 }
 
 /// The goal that Skep's result must meet.
@@ -25,7 +25,7 @@ pub enum Goal {
     None,
 }
 
-pub struct Figure {
+pub struct Metric {
     pub name: &'static str,
     pub measure: Measure,
     pub goal: Goal,
@@ -35,17 +35,17 @@ pub struct Figure {
     pub is_slow: bool,
 }
 
-impl Figure {
-    const fn slow(self) -> Figure {
-        Figure {
+impl Metric {
+    const fn slow(self) -> Metric {
+        Metric {
             is_slow: true,
             ..self
         }
     }
 }
 
-const fn both(name: &'static str, measure: Measured, goal: Goal, rounds: usize) -> Figure {
-    Figure {
+const fn both(name: &'static str, measure: MeasureFn, goal: Goal, rounds: usize) -> Metric {
+    Metric {
         name,
         measure: Measure::Both(measure),
         goal,
@@ -54,20 +54,20 @@ const fn both(name: &'static str, measure: Measured, goal: Goal, rounds: usize) 
     }
 }
 
-const fn floor(name: &'static str, measure: Measured, goal: Goal, rounds: usize) -> Figure {
-    Figure {
+const fn skep_only(name: &'static str, measure: MeasureFn, goal: Goal, rounds: usize) -> Metric {
+    Metric {
         name,
-        measure: Measure::Floor(measure),
+        measure: Measure::SkepOnly(measure),
         goal,
         rounds,
         is_slow: false,
     }
 }
 
-pub const ALL: &[Figure] = &[
-    floor(
+pub const ALL: &[Metric] = &[
+    skep_only(
         "six containers by docker run",
-        work::floor,
+        work::baseline,
         Goal::None,
         usize::MAX,
     ),
@@ -105,7 +105,12 @@ pub const ALL: &[Figure] = &[
         Goal::Ratio(1.0),
         usize::MAX,
     ),
-    both("50 waiting commands (cores)", work::waiting, Goal::AtMost(0.5), 2),
+    both(
+        "50 waiting commands (cores)",
+        work::waiting_commands_cpu,
+        Goal::AtMost(0.5),
+        2,
+    ),
     both("memory (MiB)", work::memory, Goal::Ratio(1.5), 1),
     both("create 120", work::create_many, Goal::Ratio(1.0), 2),
     both(
@@ -136,7 +141,7 @@ pub const ALL: &[Figure] = &[
         2,
     )
     .slow(),
-    floor(
+    skep_only(
         "leader restarted: writes refused",
         faults::leader_restart_refusals,
         Goal::AtMost(0.0),
@@ -144,7 +149,7 @@ pub const ALL: &[Figure] = &[
     ),
     both(
         "CPU overloaded: changes of leader",
-        overload::changes,
+        overload::leader_changes,
         Goal::AtMost(0.0),
         1,
     ),
@@ -156,7 +161,7 @@ pub const ALL: &[Figure] = &[
     ),
     both(
         "CPU overloaded: p99 of a write",
-        overload::slowest,
+        overload::p99_write_time,
         Goal::Ratio(1.0),
         1,
     ),

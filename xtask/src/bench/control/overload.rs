@@ -7,49 +7,49 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use skep_tests::{Cluster, Node};
 
-use super::side::{Findings, Side, until};
+use super::side::{OverloadResults, TestSwarm, until};
 use super::{api, faults};
 use crate::bench::statistics::summarize;
 use crate::bench::stress::Stress;
 
 /// The number of CPU stress workers, chosen for two cores.
-const BUSY: &str = "32";
-const WRITERS: &str = "3";
+const CPU_WORKERS: &str = "32";
+const DISK_WORKERS: &str = "3";
 /// The interval between two commands.
-const PACE: Duration = Duration::from_millis(500);
+const COMMAND_INTERVAL: Duration = Duration::from_millis(500);
 /// After this many writes, a service is also updated through the docker CLI.
-const UPDATES: usize = 5;
-const UPDATED: &str = "updated";
+const WRITES_PER_UPDATE: usize = 5;
+const UPDATED_SERVICE: &str = "updated";
 /// The timeout of the stress process. It exceeds the duration of the load, which ends when its guard is dropped.
-const UNTIL_ENDED_S: u64 = 1800;
+const STRESS_TIMEOUT_SECS: u64 = 1800;
 
 /// Takes one result of the last overload run. Starts a new run if that result was already taken.
-fn tell(side: &Side, take: fn(&mut Findings) -> &mut Option<f64>) -> Result<f64> {
-    if let Some(found) = take(&mut side.findings.borrow_mut()).take() {
+fn take_result(side: &TestSwarm, take: fn(&mut OverloadResults) -> &mut Option<f64>) -> Result<f64> {
+    if let Some(found) = take(&mut side.overload_results.borrow_mut()).take() {
         return Ok(found);
     }
-    let mut findings = run(side)?;
-    let found = take(&mut findings).take();
-    side.findings.replace(findings);
+    let mut results = run(side)?;
+    let found = take(&mut results).take();
+    side.overload_results.replace(results);
     found.context("a run finds everything")
 }
 
-pub fn changes(side: &Side) -> Result<f64> {
-    tell(side, |findings| &mut findings.changes)
+pub fn leader_changes(side: &TestSwarm) -> Result<f64> {
+    take_result(side, |findings| &mut findings.leader_changes)
 }
 
-pub fn failures(side: &Side) -> Result<f64> {
-    tell(side, |findings| &mut findings.failures)
+pub fn failures(side: &TestSwarm) -> Result<f64> {
+    take_result(side, |findings| &mut findings.failures)
 }
 
 /// The 99th percentile of all writes that succeeded.
-pub fn slowest(side: &Side) -> Result<f64> {
-    tell(side, |findings| &mut findings.slowest)
+pub fn p99_write_time(side: &TestSwarm) -> Result<f64> {
+    take_result(side, |findings| &mut findings.p99_write_time)
 }
 
-fn run(side: &Side) -> Result<Findings> {
-    side.whole()?;
-    side.create(UPDATED, 0)?;
+fn run(side: &TestSwarm) -> Result<OverloadResults> {
+    side.ensure_healthy()?;
+    side.create(UPDATED_SERVICE, 0)?;
     let disk = skep_tests::target_dir().join("bench");
     std::fs::create_dir_all(&disk).with_context(|| format!("create {}", disk.display()))?;
     let disk = disk
@@ -57,9 +57,9 @@ fn run(side: &Side) -> Result<Findings> {
         .context("the path of the target directory is no text")?;
     let load = [
         "--cpu",
-        BUSY,
+        CPU_WORKERS,
         "--hdd",
-        WRITERS,
+        DISK_WORKERS,
         "--hdd-opts",
         "fsync",
         "--temp-path",
@@ -68,20 +68,20 @@ fn run(side: &Side) -> Result<Findings> {
     let stress = side
         .size
         .stress
-        .then(|| Stress::start(&load, UNTIL_ENDED_S))
+        .then(|| Stress::start(&load, STRESS_TIMEOUT_SECS))
         .transpose()?;
     side.create("starting", side.size.starting)?;
     let (cluster, is_over) = (&side.cluster, AtomicBool::new(false));
     let (changes, commands) = std::thread::scope(|scope| {
         let watching = scope.spawn(|| watch_leader(cluster, &is_over));
-        let commands = give_commands(side, side.size.overload);
+        let commands = send_commands(side, side.size.overload);
         is_over.store(true, Ordering::Relaxed);
         let changes = watching.join().map_err(|_| anyhow!("panicked"))?;
         Ok::<_, anyhow::Error>((changes, commands?))
     })?;
     drop(stress);
-    side.whole()?;
-    faults::clean(side)?;
+    side.ensure_healthy()?;
+    faults::remove_services(side)?;
     until("removal of what started", Instant::now(), || {
         Ok(side.running("starting")?.is_empty())
     })?;
@@ -91,15 +91,15 @@ fn run(side: &Side) -> Result<Findings> {
         "    {} writes, the slowest took {:.2} s; {failures} commands failed, {changes} changes of leader",
         times.count, times.max
     );
-    Ok(Findings {
-        changes: Some(f64::from(changes)),
+    Ok(OverloadResults {
+        leader_changes: Some(f64::from(changes)),
         failures: Some(f64::from(failures)),
-        slowest: Some(times.p99),
+        p99_write_time: Some(times.p99),
     })
 }
 
 /// Sends commands to each manager in turn. Returns the duration of each successful write, and the number of failed commands.
-fn give_commands(side: &Side, period: Duration) -> Result<(Vec<f64>, u32)> {
+fn send_commands(side: &TestSwarm, period: Duration) -> Result<(Vec<f64>, u32)> {
     let begin = Instant::now();
     let (mut times, mut failures) = (Vec::new(), 0);
     for (number, node) in side.cluster.nodes.iter().cycle().enumerate() {
@@ -107,20 +107,20 @@ fn give_commands(side: &Side, period: Duration) -> Result<(Vec<f64>, u32)> {
             break;
         }
         let start = Instant::now();
-        match faults::write(node, &faults::unique()?) {
+        match faults::write(node, &faults::unique_name()?) {
             Ok(()) => times.push(start.elapsed().as_secs_f64()),
             Err(error) => {
                 println!("    failed after {:.1?}: {error:#}", start.elapsed());
                 failures += 1;
             }
         }
-        if number % UPDATES == 0
+        if number % WRITES_PER_UPDATE == 0
             && let Err(error) = update(node, number)
         {
             println!("    failed: {error:#}");
             failures += 1;
         }
-        std::thread::sleep(PACE);
+        std::thread::sleep(COMMAND_INTERVAL);
     }
     ensure!(!times.is_empty(), "no write succeeded");
     Ok((times, failures))
@@ -135,7 +135,7 @@ fn update(node: &Node, number: usize) -> Result<()> {
         "--detach",
         "--label-add",
         &label,
-        UPDATED,
+        UPDATED_SERVICE,
     ];
     node.docker_ok(&arguments).map(drop)
 }
@@ -152,7 +152,7 @@ fn watch_leader(cluster: &Cluster, is_over: &AtomicBool) -> u32 {
             }
             last = Some(now);
         }
-        std::thread::sleep(PACE);
+        std::thread::sleep(COMMAND_INTERVAL);
     }
     changes
 }

@@ -4,14 +4,14 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::figures::{Figure, Goal};
-use crate::bench::goal::spread;
+use super::figures::{Goal, Metric};
+use crate::bench::goal::format_ratio;
 use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Median, summarize};
 
 /// The results of one metric in one round.
 pub struct Row {
-    pub figure: &'static str,
+    pub metric: &'static str,
     pub swarm: Option<f64>,
     pub skep: Option<f64>,
 }
@@ -28,7 +28,7 @@ impl fmt::Display for Row {
         write!(
             f,
             "{:<36} swarm {:>9}  skep {:>9}",
-            self.figure,
+            self.metric,
             cell(self.swarm),
             cell(self.skep)
         )
@@ -39,8 +39,8 @@ fn cell(value: Option<f64>) -> String {
     value.map_or_else(|| "-".to_string(), |value| format!("{value:.3}"))
 }
 
-fn of(rows: &[Row], figure: &str, value: fn(&Row) -> Option<f64>) -> Vec<f64> {
-    let rows = rows.iter().filter(|row| row.figure == figure);
+fn values_for(rows: &[Row], metric: &str, value: fn(&Row) -> Option<f64>) -> Vec<f64> {
+    let rows = rows.iter().filter(|row| row.metric == metric);
     rows.filter_map(value).collect()
 }
 
@@ -49,42 +49,49 @@ fn median(values: &[f64]) -> Option<f64> {
 }
 
 /// Whether the goal is met, if there is one.
-fn verdict(goal: Goal, ratio: Option<f64>, skep: Option<f64>) -> Option<bool> {
+fn is_goal_met(goal: Goal, ratio: Option<f64>, skep: Option<f64>) -> Option<bool> {
     match goal {
-        Goal::Ratio(most) => ratio.map(|ratio| ratio <= most),
-        Goal::AtMost(most) => skep.map(|skep| skep <= most),
+        Goal::Ratio(max) => ratio.map(|ratio| ratio <= max),
+        Goal::AtMost(max) => skep.map(|skep| skep <= max),
         Goal::None => None,
     }
 }
 
 fn goal(goal: Goal) -> String {
     match goal {
-        Goal::Ratio(most) => format!("{most}x"),
-        Goal::AtMost(most) => format!("{most}"),
+        Goal::Ratio(max) => format!("{max}x"),
+        Goal::AtMost(max) => format!("{max}"),
         Goal::None => "-".to_string(),
     }
 }
 
-pub fn of_rows(figures: &[&Figure], rows: &[Row]) -> Report {
-    let (lines, json): (Vec<_>, Vec<_>) = figures.iter().map(|figure| line_and_json(figure, rows)).unzip();
+pub fn from_rows(metrics: &[&Metric], rows: &[Row]) -> Report {
+    let (lines, json): (Vec<_>, Vec<_>) = metrics.iter().map(|metric| line_and_json(metric, rows)).unzip();
     let table = table("|rounds|swarm|skep|ratio|goal|met", lines);
     let note = "Seconds unless the name says otherwise: medians, and the ratio of each pair as median (least to greatest).";
     Report::new("control", &json.into(), vec![table, note.to_string()])
 }
 
-fn line_and_json(figure: &Figure, rows: &[Row]) -> (String, Value) {
-    let (name, goal) = (figure.name, goal(figure.goal));
-    let (swarm, skep) = (of(rows, name, |row| row.swarm), of(rows, name, |row| row.skep));
-    let ratios = of(rows, name, Row::ratio);
-    let met = verdict(figure.goal, median(&ratios), median(&skep));
+fn line_and_json(metric: &Metric, rows: &[Row]) -> (String, Value) {
+    let (name, goal) = (metric.name, goal(metric.goal));
+    let (swarm, skep) = (
+        values_for(rows, name, |row| row.swarm),
+        values_for(rows, name, |row| row.skep),
+    );
+    let ratios = values_for(rows, name, Row::ratio);
+    let met = is_goal_met(metric.goal, median(&ratios), median(&skep));
     let ratio = median(&ratios).map(|value| Median {
         value,
         low: ratios.iter().copied().fold(value, f64::min),
         high: ratios.iter().copied().fold(value, f64::max),
     });
     let medians = [&swarm, &skep].map(|values| cell(median(values))).join("|");
-    let word = met.map_or("-", |met| if met { "yes" } else { "no" });
-    let line = format!("{name}|{}|{medians}|{}|{goal}|{word}", skep.len(), spread(ratio));
+    let met_text = met.map_or("-", |met| if met { "yes" } else { "no" });
+    let line = format!(
+        "{name}|{}|{medians}|{}|{goal}|{met_text}",
+        skep.len(),
+        format_ratio(ratio)
+    );
     let json = json!({
         "figure": name,
         "goal": goal,
@@ -103,18 +110,18 @@ mod tests {
 
     #[test]
     fn goals_are_held_against_what_they_name() {
-        assert_eq!(verdict(Goal::Ratio(0.9), Some(0.9), Some(100.0)), Some(true));
-        assert_eq!(verdict(Goal::Ratio(0.9), Some(0.91), Some(0.0)), Some(false));
-        assert_eq!(verdict(Goal::Ratio(0.9), None, Some(0.0)), None);
-        assert_eq!(verdict(Goal::AtMost(0.0), None, Some(0.0)), Some(true));
-        assert_eq!(verdict(Goal::AtMost(5.0), Some(0.1), Some(5.1)), Some(false));
-        assert_eq!(verdict(Goal::None, Some(1.0), Some(1.0)), None);
+        assert_eq!(is_goal_met(Goal::Ratio(0.9), Some(0.9), Some(100.0)), Some(true));
+        assert_eq!(is_goal_met(Goal::Ratio(0.9), Some(0.91), Some(0.0)), Some(false));
+        assert_eq!(is_goal_met(Goal::Ratio(0.9), None, Some(0.0)), None);
+        assert_eq!(is_goal_met(Goal::AtMost(0.0), None, Some(0.0)), Some(true));
+        assert_eq!(is_goal_met(Goal::AtMost(5.0), Some(0.1), Some(5.1)), Some(false));
+        assert_eq!(is_goal_met(Goal::None, Some(1.0), Some(1.0)), None);
     }
 
     #[test]
     fn ratios_are_of_pairs() {
         let row = |swarm, skep| Row {
-            figure: "a",
+            metric: "a",
             swarm,
             skep,
         };

@@ -13,29 +13,29 @@ use super::size::Size;
 use crate::bench::usage;
 
 /// How long any operation may take before it counts as stuck.
-pub const PATIENCE: Duration = Duration::from_secs(180);
+pub const TIMEOUT: Duration = Duration::from_secs(180);
 /// The poll interval is short compared with all measured times, but long enough that polling adds little load.
-const LOOK: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The results of the last overload run that have not been reported yet.
 #[derive(Default)]
-pub struct Findings {
-    pub changes: Option<f64>,
+pub struct OverloadResults {
+    pub leader_changes: Option<f64>,
     pub failures: Option<f64>,
-    pub slowest: Option<f64>,
+    pub p99_write_time: Option<f64>,
 }
 
-pub struct Side {
+pub struct TestSwarm {
     pub cluster: Cluster,
     /// The agent binary, or `None` for Docker's Swarm mode.
     binary: Option<PathBuf>,
     /// The PSS of the control plane's process in KiB, before and after the swarm was formed.
     pub memory: [f64; 2],
     pub size: Size,
-    pub findings: RefCell<Findings>,
+    pub overload_results: RefCell<OverloadResults>,
 }
 
-impl Side {
+impl TestSwarm {
     /// Starts a swarm that uses Docker's Swarm mode.
     pub fn swarm(size: Size) -> Result<Self> {
         Self::form("peer", None, size)
@@ -46,12 +46,12 @@ impl Side {
     }
 
     /// Starts a temporary swarm of the same kind, for services that would take long to remove. They all end at once with the swarm.
-    pub fn another(&self) -> Result<Self> {
+    pub fn new_temporary(&self) -> Result<Self> {
         Self::form("crowd", self.binary.clone(), self.size)
     }
 
     /// Starts a single node of the same kind that is not in a swarm.
-    pub fn alone(&self) -> Result<Cluster> {
+    pub fn standalone_node(&self) -> Result<Cluster> {
         build("alone", 1, self.binary.as_ref())
     }
 
@@ -66,23 +66,23 @@ impl Side {
             binary,
             memory: [before, after],
             size,
-            findings: RefCell::default(),
+            overload_results: RefCell::default(),
         })
     }
 
     /// Returns the first live node.
-    pub fn any(&self) -> Result<&Node> {
-        self.cluster.living().next().context("no node lives")
+    pub fn any_node(&self) -> Result<&Node> {
+        self.cluster.live_nodes().next().context("no node lives")
     }
 
     /// Returns the leader, waiting for any election to finish.
     pub fn leader(&self) -> Result<&Node> {
-        let (leader, _) = skep_tests::until("a leader", PATIENCE, || self.current_leader().map(Some))?;
+        let (leader, _) = skep_tests::until("a leader", TIMEOUT, || self.current_leader().map(Some))?;
         Ok(leader)
     }
 
     fn current_leader(&self) -> Result<&Node> {
-        let rows = swarm::nodes(self.any()?)?;
+        let rows = swarm::nodes(self.any_node()?)?;
         let leader = rows.iter().find(|[_, _, role]| role == "Leader");
         let name = &leader.with_context(|| format!("no leader: {rows:?}"))?[0];
         let mut nodes = self.cluster.nodes.iter();
@@ -93,7 +93,7 @@ impl Side {
 
     pub fn follower(&self) -> Result<&Node> {
         let leader = self.leader()?.number();
-        let mut living = self.cluster.living();
+        let mut living = self.cluster.live_nodes();
         living.find(|node| node.number() != leader).context("no follower")
     }
 
@@ -114,7 +114,7 @@ impl Side {
             "skep-test",
         ];
         until(&format!("creation of {name}"), Instant::now(), || {
-            self.any()?.docker_ok(&arguments).map(|_| true)
+            self.any_node()?.docker_ok(&arguments).map(|_| true)
         })
         .map(drop)
     }
@@ -123,8 +123,8 @@ impl Side {
     pub fn running(&self, service: &str) -> Result<Vec<(usize, String)>> {
         let label = api::filter("label", &format!("com.docker.swarm.service.name={service}"));
         let mut found = Vec::new();
-        for node in self.cluster.living() {
-            let listed = api::engine(node, &format!("/containers/json?{label}"))?;
+        for node in self.cluster.live_nodes() {
+            let listed = api::engine_get(node, &format!("/containers/json?{label}"))?;
             let ids = listed.as_array().into_iter().flatten();
             found.extend(ids.map(|container| {
                 let id = container["Id"].as_str().unwrap_or_default();
@@ -135,9 +135,9 @@ impl Side {
     }
 
     /// Counts the service's tasks that the managers consider running.
-    pub fn known_to_run(&self, service: &str) -> Result<usize> {
+    pub fn running_task_count(&self, service: &str) -> Result<usize> {
         let filter = api::filter("service", service);
-        let tasks = api::get(self.any()?, &format!("/tasks?{filter}"))?;
+        let tasks = api::get(self.any_node()?, &format!("/tasks?{filter}"))?;
         let runs = |task: &&serde_json::Value| {
             task["Status"]["State"] == "running" && task["DesiredState"] == "running"
         };
@@ -145,29 +145,29 @@ impl Side {
     }
 
     /// Waits until exactly `replicas` containers run and the managers know it. Returns the time since `begin`.
-    pub fn settled(&self, service: &str, replicas: usize, begin: Instant) -> Result<Duration> {
+    pub fn wait_converged(&self, service: &str, replicas: usize, begin: Instant) -> Result<Duration> {
         until(&format!("{service} at {replicas}"), begin, || {
-            Ok(self.known_to_run(service)? == replicas && self.running(service)?.len() == replicas)
+            Ok(self.running_task_count(service)? == replicas && self.running(service)?.len() == replicas)
         })
     }
 
     /// Removes the service, and waits until its last container has stopped. Returns the time since the request.
     pub fn remove(&self, service: &str) -> Result<Duration> {
         let begin = Instant::now();
-        self.any()?.docker_ok(&["service", "rm", service])?;
+        self.any_node()?.docker_ok(&["service", "rm", service])?;
         until(&format!("removal of {service}"), begin, || {
             Ok(self.running(service)?.is_empty())
         })
     }
 
     /// Revives dead nodes, and waits until all nodes are Ready and there is a leader.
-    pub fn whole(&self) -> Result<()> {
+    pub fn ensure_healthy(&self) -> Result<()> {
         for node in &self.cluster.nodes {
             if !node.is_alive() {
                 node.revive()?;
             }
         }
-        swarm::wait_for_nodes(self.any()?, self.cluster.nodes.len(), PATIENCE).map(drop)
+        swarm::wait_for_nodes(self.any_node()?, self.cluster.nodes.len(), TIMEOUT).map(drop)
     }
 }
 
@@ -182,28 +182,28 @@ fn build(label: &str, nodes: usize, binary: Option<&PathBuf>) -> Result<Cluster>
 
 /// Polls until `done` returns true, and returns the time since `begin`. An error from `done` means "not yet".
 pub fn until(what: &str, begin: Instant, done: impl FnMut() -> Result<bool>) -> Result<Duration> {
-    until_within(what, begin, PATIENCE, done)
+    until_within(what, begin, TIMEOUT, done)
 }
 
 /// Like [`until`], but with a custom timeout.
 pub fn until_within(
     what: &str,
     begin: Instant,
-    patience: Duration,
+    timeout: Duration,
     mut done: impl FnMut() -> Result<bool>,
 ) -> Result<Duration> {
     loop {
-        let answer = done();
-        if let Ok(true) = answer {
+        let result = done();
+        if let Ok(true) = result {
             return Ok(begin.elapsed());
         }
-        if begin.elapsed() > patience {
-            match answer {
-                Err(error) => bail!("{what}: not within {patience:?}; last: {error:#}"),
-                Ok(_) => bail!("{what}: not within {patience:?}"),
+        if begin.elapsed() > timeout {
+            match result {
+                Err(error) => bail!("{what}: not within {timeout:?}; last: {error:#}"),
+                Ok(_) => bail!("{what}: not within {timeout:?}"),
             }
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

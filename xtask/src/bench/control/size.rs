@@ -11,9 +11,9 @@ pub struct Size {
     /// The number of tasks in a large service.
     pub many: usize,
     /// The number of tasks in the largest service. This is more than the machine can start in a reasonable time.
-    pub crowd: usize,
+    pub huge: usize,
     /// The number of tasks of the largest service that are waited for. Docker Swarm starts this many before everything slows down.
-    pub first: usize,
+    pub huge_awaited: usize,
     /// The number of services in the list benchmark.
     pub listed: usize,
     /// The number of requests in the list benchmark.
@@ -29,7 +29,7 @@ pub struct Size {
     /// The time between a node's join and the reading of its memory. The node's network starts meanwhile.
     pub settle: Duration,
     /// The time over which the cost of waiting commands is measured.
-    pub watched: Duration,
+    pub cpu_sample_period: Duration,
     /// The time for which a link is cut.
     pub cut: Duration,
     /// How long writes are sent after the link is restored.
@@ -42,8 +42,8 @@ pub const FULL: Size = Size {
     replicas: 6,
     scaled: 30,
     many: 120,
-    crowd: 1000,
-    first: 360,
+    huge: 1000,
+    huge_awaited: 360,
     listed: 50,
     requests: 100,
     waiting: 50,
@@ -51,7 +51,7 @@ pub const FULL: Size = Size {
     stress: true,
     overload: Duration::from_secs(120),
     settle: Duration::from_secs(10),
-    watched: Duration::from_secs(10),
+    cpu_sample_period: Duration::from_secs(10),
     cut: Duration::from_secs(60),
     after_cut: Duration::from_secs(40),
     during_restart: Duration::from_secs(8),
@@ -61,8 +61,8 @@ pub const SMOKE: Size = Size {
     replicas: 1,
     scaled: 2,
     many: 2,
-    crowd: 2,
-    first: 1,
+    huge: 2,
+    huge_awaited: 1,
     listed: 2,
     requests: 2,
     waiting: 1,
@@ -70,7 +70,7 @@ pub const SMOKE: Size = Size {
     stress: false,
     overload: Duration::ZERO,
     settle: Duration::ZERO,
-    watched: Duration::from_millis(200),
+    cpu_sample_period: Duration::from_millis(200),
     cut: Duration::from_millis(200),
     after_cut: Duration::ZERO,
     during_restart: Duration::ZERO,

@@ -8,32 +8,34 @@ use std::time::Duration;
 use anyhow::Result;
 use skep_tests::{Cluster, Node, command};
 
-pub const PATIENCE: Duration = Duration::from_secs(1800);
-pub const FOLDER: &str = "/srv/db";
+pub const TIMEOUT: Duration = Duration::from_secs(1800);
+pub const DATA_DIR: &str = "/srv/db";
 pub const FILE_MB: u64 = 1000;
 pub const MB: u64 = 1_000_000;
-pub const PAGE: u64 = 8192;
+pub const PAGE_SIZE: u64 = 8192;
 
 /// Runs a script on the node, with a longer timeout than [`Node::exec`].
 pub fn sh(node: &Node, script: &str) -> Result<command::Output> {
-    let output = command::run(node.space()?.command("sh").args(["-ec", script]), PATIENCE)?;
+    let output = command::run(node.space()?.command("sh").args(["-ec", script]), TIMEOUT)?;
     output.ok()?;
     Ok(output)
 }
 
 /// Mounts a new file system at /srv on both nodes, and writes the test data on the first.
-pub fn prepare(cluster: &Cluster, system: &str, megabytes: u64) -> Result<()> {
+pub fn prepare(cluster: &Cluster, file_system: &str, megabytes: u64) -> Result<()> {
     let (image, size) = ("/var/lib/docker/bench.image", megabytes * 5 / 4 + 1000);
     for node in &cluster.nodes {
         sh(
             node,
-            &format!("truncate -s {size}M {image}; mkfs.{system} -q {image}; mount -o loop {image} /srv"),
+            &format!(
+                "truncate -s {size}M {image}; mkfs.{file_system} -q {image}; mount -o loop {image} /srv"
+            ),
         )?;
     }
     for (number, bytes) in files(megabytes) {
         sh(
             cluster.node(1),
-            &format!("mkdir -p {FOLDER}; head -c {bytes} /dev/urandom > {FOLDER}/{number}"),
+            &format!("mkdir -p {DATA_DIR}; head -c {bytes} /dev/urandom > {DATA_DIR}/{number}"),
         )?;
     }
     Ok(())
@@ -47,15 +49,18 @@ fn files(megabytes: u64) -> impl Iterator<Item = (u64, u64)> {
 
 /// Overwrites each page with a probability of 1 %.
 pub fn change_pages(node: &Node, megabytes: u64) -> Result<()> {
-    let (chance, init) = (RandomState::new(), node.space()?.init().pid);
+    let (hasher, init) = (RandomState::new(), node.space()?.init().pid);
     for (number, bytes) in files(megabytes) {
         let file = File::options()
             .write(true)
-            .open(format!("/proc/{init}/root{FOLDER}/{number}"))?;
-        for page in 0..bytes / PAGE {
-            let random = chance.hash_one((number, page));
+            .open(format!("/proc/{init}/root{DATA_DIR}/{number}"))?;
+        for page in 0..bytes / PAGE_SIZE {
+            let random = hasher.hash_one((number, page));
             if random.is_multiple_of(100) {
-                file.write_all_at(&random.to_le_bytes().repeat(PAGE as usize / 8), page * PAGE)?;
+                file.write_all_at(
+                    &random.to_le_bytes().repeat(PAGE_SIZE as usize / 8),
+                    page * PAGE_SIZE,
+                )?;
             }
         }
     }

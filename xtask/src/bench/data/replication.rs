@@ -7,16 +7,16 @@ use serde::Serialize;
 use serde_json::Value;
 use skep_tests::{Node, swarm, wait};
 
-use super::folder::{FILE_MB, MB, PAGE, PATIENCE, change_pages, sh};
+use super::folder::{FILE_MB, MB, PAGE_SIZE, TIMEOUT, change_pages, sh};
 use crate::bench::usage;
 
-const PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of replication rounds to observe while the task writes.
 const ROUNDS: usize = 3;
 
 /// Times are in seconds.
 #[derive(Serialize)]
-pub struct Figures {
+pub struct ReplicationResults {
     pub first_copy: f64,
     /// CPU use of the source's agent while the data is idle, as a fraction of a core. `without_copy` is the same without replication.
     pub idle: f64,
@@ -33,7 +33,7 @@ fn now_s() -> Result<f64> {
 
 /// Waits for a recovery point after `since`. Returns its Unix time and its freeze duration, in seconds.
 fn next_recovery_point(manager: &Node, since: f64) -> Result<(f64, f64)> {
-    let found = wait::every(PAUSE, "a recovery point of the copy", PATIENCE, || {
+    let found = wait::every(POLL_INTERVAL, "a recovery point of the copy", TIMEOUT, || {
         let all: Value = serde_json::from_str(&manager.skep(&["volume", "replication", "-o", "json"])?)?;
         let number = |key: &str| all["copies"][0]["held"][key].as_f64().unwrap_or(0.0);
         ensure!(number("at") / 1e9 > since, "{all}");
@@ -43,7 +43,7 @@ fn next_recovery_point(manager: &Node, since: f64) -> Result<(f64, f64)> {
 }
 
 /// Measures the CPU use of the node's agent and its children over `time`, as a fraction of a core.
-fn load(node: &Node, time: Duration) -> Result<f64> {
+fn cpu_usage(node: &Node, time: Duration) -> Result<f64> {
     let before = usage::cpu_with_children_s(node.agent()?)?;
     std::thread::sleep(time);
     Ok((usage::cpu_with_children_s(node.agent()?)? - before) / time.as_secs_f64())
@@ -63,19 +63,19 @@ pub fn measure(
     source: &Node,
     container: &swarm::TaskContainer,
     megabytes: u64,
-    every: Duration,
-) -> Result<Figures> {
-    let (without_copy, began) = (load(source, every / 2)?, Instant::now());
+    interval: Duration,
+) -> Result<ReplicationResults> {
+    let (without_copy, began) = (cpu_usage(source, interval / 2)?, Instant::now());
     manager.skep(&[
         "volume",
         "replication",
         "--every",
-        &format!("{}s", every.as_secs()),
+        &format!("{}s", interval.as_secs()),
     ])?;
     let (first, _) = next_recovery_point(manager, 0.0)?;
     let first_copy = began.elapsed().as_secs_f64();
     let (second, _) = next_recovery_point(manager, first)?;
-    let idle = load(source, every)?;
+    let idle = cpu_usage(source, interval)?;
 
     next_recovery_point(manager, second)?;
     let before = sent_bytes(source)?;
@@ -86,9 +86,12 @@ pub fn measure(
     let sent_bytes = after.checked_sub(before).unwrap_or(after);
 
     // Writes about 150 pages a second, spread over all files.
-    let (files, pages) = (megabytes.div_ceil(FILE_MB), megabytes.min(FILE_MB) * MB / PAGE);
+    let (files, pages) = (
+        megabytes.div_ceil(FILE_MB),
+        megabytes.min(FILE_MB) * MB / PAGE_SIZE,
+    );
     let writer = format!(
-        "while usleep 5000; do dd status=none conv=notrunc if=/dev/urandom of=/db/$((RANDOM % {files})) bs={PAGE} count=1 \
+        "while usleep 5000; do dd status=none conv=notrunc if=/dev/urandom of=/db/$((RANDOM % {files})) bs={PAGE_SIZE} count=1 \
          seek=$(((RANDOM * 32768 + RANDOM) % {pages})); done"
     );
     source
@@ -101,7 +104,7 @@ pub fn measure(
         (highest_age, max_freeze) = (f64::max(highest_age, now_s()? - last), max_freeze.max(freeze));
         last = at;
     }
-    Ok(Figures {
+    Ok(ReplicationResults {
         first_copy,
         idle,
         without_copy,

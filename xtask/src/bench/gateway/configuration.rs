@@ -9,35 +9,41 @@ use serde_json::{Value, json};
 
 pub const TASK_PORT: u16 = 8000;
 /// The maximum number of idle connections to a host's tasks. The gateway uses a timeout instead.
-const KEPT: usize = 64;
-const MANY: &str = "1000000000";
+const MAX_IDLE_CONNECTIONS: usize = 64;
+const MAX_KEEPALIVE_REQUESTS: &str = "1000000000";
 
-pub struct Setting<'a> {
+pub struct ProxyConfig<'a> {
     /// The benchmark sends its requests to the last host.
     pub hosts: &'a [String],
     pub tasks: [Ipv4Addr; 2],
     pub threads: usize,
     /// Contains `certificate.pem`, `key.pem`, and their concatenation `both.pem`.
-    pub folder: &'a Path,
-    pub http: u16,
-    pub https: u16,
+    pub dir: &'a Path,
+    pub http_port: u16,
+    pub https_port: u16,
 }
 
-impl Setting<'_> {
+impl ProxyConfig<'_> {
     /// Yields each host's index, name and limit of idle connections. nginx preallocates memory for these connections, so a high limit for 5,000 idle hosts would be unrealistic.
     fn sites(&self) -> impl Iterator<Item = (usize, &String, usize)> {
         let last = self.hosts.len() - 1;
         let hosts = self.hosts.iter().enumerate();
-        hosts.map(move |(number, host)| (number, host, if number == last { KEPT } else { 4 }))
+        hosts.map(move |(number, host)| {
+            (
+                number,
+                host,
+                if number == last { MAX_IDLE_CONNECTIONS } else { 4 },
+            )
+        })
     }
 }
 
 /// Returns the configuration that a node's agent would send to the gateway. `client` is trusted as a front proxy, because it exceeds the limits for a single address.
-pub fn feed(setting: &Setting<'_>, pem: &str, client: Ipv4Addr) -> Value {
-    let services = setting.sites().map(|(number, host, _)| {
+pub fn feed(config: &ProxyConfig<'_>, pem: &str, client: Ipv4Addr) -> Value {
+    let services = config.sites().map(|(number, host, _)| {
         let rule = format!("Host(`{host}`)");
         let name = |kind: &str, option: &str| format!("traefik.http.{kind}.site{number}{option}");
-        let tasks = setting.tasks.iter().enumerate();
+        let tasks = config.tasks.iter().enumerate();
         let tasks =
             tasks.map(|(task, address)| json!({"task_id": format!("{number}-{task}"), "address": address}));
         json!({
@@ -61,11 +67,14 @@ pub fn feed(setting: &Setting<'_>, pem: &str, client: Ipv4Addr) -> Value {
 }
 
 /// Returns HAProxy's configuration and its map from hosts to backends.
-pub fn haproxy(setting: &Setting<'_>) -> (String, String) {
-    let Setting {
-        threads, http, https, ..
-    } = setting;
-    let folder = setting.folder.display();
+pub fn haproxy(config: &ProxyConfig<'_>) -> (String, String) {
+    let ProxyConfig {
+        threads,
+        http_port: http,
+        https_port: https,
+        ..
+    } = config;
+    let dir = config.dir.display();
     let mut text = format!(
         "global
     nbthread {threads}
@@ -77,19 +86,19 @@ defaults
     http-reuse always
 frontend all
     bind :{http} backlog 4096
-    bind :{https} backlog 4096 ssl crt {folder}/both.pem alpn h2,http/1.1
+    bind :{https} backlog 4096 ssl crt {dir}/both.pem alpn h2,http/1.1
     http-request set-header X-Forwarded-For %[src]
     http-request set-header X-Real-Ip %[src]
     http-request set-header X-Forwarded-Proto %[ssl_fc,iif(https,http)]
     http-request set-header X-Forwarded-Host %[req.hdr(host)]
     http-request set-header X-Forwarded-Port %[dst_port]
     http-request set-header X-Forwarded-Server %[hostname]
-    use_backend %[req.hdr(host),field(1,:),lower,map({folder}/hosts.map)]
+    use_backend %[req.hdr(host),field(1,:),lower,map({dir}/hosts.map)]
 "
     );
     let mut map = String::new();
-    let [one, other] = setting.tasks;
-    for (number, host, _) in setting.sites() {
+    let [one, other] = config.tasks;
+    for (number, host, _) in config.sites() {
         map += &format!("{host} site{number}\n");
         text += &format!(
             "backend site{number}\n    server a {one}:{TASK_PORT}\n    server b {other}:{TASK_PORT}\n"
@@ -98,19 +107,22 @@ frontend all
     (text, map)
 }
 
-pub fn nginx(setting: &Setting<'_>) -> String {
-    let Setting {
-        threads, http, https, ..
-    } = setting;
-    let folder = setting.folder.display();
+pub fn nginx(config: &ProxyConfig<'_>) -> String {
+    let ProxyConfig {
+        threads,
+        http_port: http,
+        https_port: https,
+        ..
+    } = config;
+    let dir = config.dir.display();
     let ports = |options: &str| format!("listen {http}{options}; listen {https} ssl http2{options};");
     let first = ports(" default_server reuseport backlog=4096");
     let mut text = format!(
         "{}
     server_names_hash_max_size 65536;
     server_names_hash_bucket_size 128;
-    ssl_certificate {folder}/certificate.pem;
-    ssl_certificate_key {folder}/key.pem;
+    ssl_certificate {dir}/certificate.pem;
+    ssl_certificate_key {dir}/key.pem;
     ssl_protocols TLSv1.2 TLSv1.3;
     proxy_http_version 1.1;
     proxy_max_temp_file_size 0;
@@ -124,13 +136,13 @@ pub fn nginx(setting: &Setting<'_>) -> String {
     proxy_set_header X-Forwarded-Server $hostname;
     server {{ {first} return 404; }}
 ",
-        nginx_begin(*threads, "nginx", setting.folder)
+        nginx_preamble(*threads, "nginx", config.dir)
     );
     let ports = ports("");
-    let [one, other] = setting.tasks;
-    for (number, host, kept) in setting.sites() {
+    let [one, other] = config.tasks;
+    for (number, host, max_idle) in config.sites() {
         text += &format!(
-            "    upstream site{number} {{ server {one}:{TASK_PORT}; server {other}:{TASK_PORT}; keepalive {kept}; keepalive_requests {MANY}; }}
+            "    upstream site{number} {{ server {one}:{TASK_PORT}; server {other}:{TASK_PORT}; keepalive {max_idle}; keepalive_requests {MAX_KEEPALIVE_REQUESTS}; }}
     server {{ {ports} server_name {host}; location / {{ proxy_pass http://site{number}; }} }}\n"
         );
     }
@@ -138,7 +150,7 @@ pub fn nginx(setting: &Setting<'_>) -> String {
 }
 
 /// Returns the nginx configuration of a backend task. It serves a 100-byte response at `/`, and the file `large` at `/large`.
-pub fn task(name: &str, folder: &Path) -> String {
+pub fn task(name: &str, dir: &Path) -> String {
     format!(
         "{}
     default_type text/plain;
@@ -149,13 +161,13 @@ pub fn task(name: &str, folder: &Path) -> String {
     }}
 }}
 ",
-        nginx_begin(1, name, folder),
+        nginx_preamble(1, name, dir),
         "x".repeat(100),
-        folder.display(),
+        dir.display(),
     )
 }
 
-fn nginx_begin(workers: usize, name: &str, folder: &Path) -> String {
+fn nginx_preamble(workers: usize, name: &str, dir: &Path) -> String {
     format!(
         "user root;
 daemon off;
@@ -167,15 +179,15 @@ http {{
     access_log off;
     sendfile on;
     keepalive_timeout 60s;
-    keepalive_requests {MANY};",
-        folder.display()
+    keepalive_requests {MAX_KEEPALIVE_REQUESTS};",
+        dir.display()
     )
 }
 
-pub fn caddy(setting: &Setting<'_>) -> Value {
-    let folder = setting.folder.display();
-    let routes = setting.sites().map(|(_, host, kept)| {
-        let tasks = setting
+pub fn caddy(config: &ProxyConfig<'_>) -> Value {
+    let dir = config.dir.display();
+    let routes = config.sites().map(|(_, host, max_idle)| {
+        let tasks = config
             .tasks
             .map(|task| json!({"dial": format!("{task}:{TASK_PORT}")}));
         let headers = json!({"set": {
@@ -189,7 +201,7 @@ pub fn caddy(setting: &Setting<'_>) -> Value {
             "upstreams": tasks,
             "headers": {"request": headers},
             "load_balancing": {"selection_policy": {"policy": "round_robin"}},
-            "transport": {"protocol": "http", "keep_alive": {"max_idle_conns_per_host": kept}},
+            "transport": {"protocol": "http", "keep_alive": {"max_idle_conns_per_host": max_idle}},
         });
         json!({"match": [{"host": [host]}], "handle": [proxy], "terminal": true})
     });
@@ -205,15 +217,15 @@ pub fn caddy(setting: &Setting<'_>) -> Value {
     json!({
         "admin": {"disabled": true, "config": {"persist": false}},
         "logging": {"logs": {"default": {"level": "ERROR"}}},
-        "storage": {"module": "file_system", "root": format!("{folder}/caddy")},
+        "storage": {"module": "file_system", "root": format!("{dir}/caddy")},
         "apps": {
             "http": {"servers": {
-                "http": server(setting.http, Value::Null),
-                "https": server(setting.https, json!([{}])),
+                "http": server(config.http_port, Value::Null),
+                "https": server(config.https_port, json!([{}])),
             }},
             "tls": {"certificates": {"load_files": [{
-                "certificate": format!("{folder}/certificate.pem"),
-                "key": format!("{folder}/key.pem"),
+                "certificate": format!("{dir}/certificate.pem"),
+                "key": format!("{dir}/key.pem"),
             }]}},
         },
     })
@@ -221,23 +233,23 @@ pub fn caddy(setting: &Setting<'_>) -> Value {
 
 /// Traefik's settings, and the routes that it reads from `traefik-routes.yml`. JSON is valid YAML. Traefik sets the forwarding headers
 /// by itself.
-pub fn traefik(setting: &Setting<'_>) -> (Value, Value) {
-    let folder = setting.folder.display();
+pub fn traefik(config: &ProxyConfig<'_>) -> (Value, Value) {
+    let dir = config.dir.display();
     let settings = json!({
         "global": {"checkNewVersion": false, "sendAnonymousUsage": false},
         "log": {"level": "ERROR"},
         "entryPoints": {
-            "http": {"address": format!(":{}", setting.http)},
-            "https": {"address": format!(":{}", setting.https)},
+            "http": {"address": format!(":{}", config.http_port)},
+            "https": {"address": format!(":{}", config.https_port)},
         },
-        "serversTransport": {"maxIdleConnsPerHost": 4 * KEPT},
-        "providers": {"file": {"filename": format!("{folder}/traefik-routes.yml"), "watch": false}},
+        "serversTransport": {"maxIdleConnsPerHost": 4 * MAX_IDLE_CONNECTIONS},
+        "providers": {"file": {"filename": format!("{dir}/traefik-routes.yml"), "watch": false}},
     });
-    let servers = setting
+    let servers = config
         .tasks
         .map(|task| json!({"url": format!("http://{task}:{TASK_PORT}")}));
     let (mut routers, mut services) = (json!({}), json!({}));
-    for (number, host, _) in setting.sites() {
+    for (number, host, _) in config.sites() {
         let (name, rule) = (format!("site{number}"), format!("Host(`{host}`)"));
         routers[&name] = json!({"rule": rule, "service": name, "entryPoints": ["http"]});
         routers[format!("{name}-tls")] =
@@ -245,8 +257,8 @@ pub fn traefik(setting: &Setting<'_>) -> (Value, Value) {
         services[&name] = json!({"loadBalancer": {"servers": servers}});
     }
     let certificate = json!({
-        "certFile": format!("{folder}/certificate.pem"),
-        "keyFile": format!("{folder}/key.pem"),
+        "certFile": format!("{dir}/certificate.pem"),
+        "keyFile": format!("{dir}/key.pem"),
     });
     let routes = json!({
         "http": {"routers": routers, "services": services},

@@ -8,10 +8,10 @@ use nix::time::{clock_getcpuclockid, clock_gettime};
 use nix::unistd::Pid;
 
 /// Returns the host PIDs of a process and all its descendants.
-fn family(first: i32) -> Result<Vec<i32>> {
-    let mut all = vec![first];
-    let mut at = 0;
-    while let Some(process) = all.get(at).copied() {
+fn process_tree(root: i32) -> Result<Vec<i32>> {
+    let mut all = vec![root];
+    let mut index = 0;
+    while let Some(process) = all.get(index).copied() {
         let threads = format!("/proc/{process}/task");
         for thread in fs::read_dir(&threads).with_context(|| threads.clone())? {
             // A thread may end meanwhile.
@@ -22,14 +22,14 @@ fn family(first: i32) -> Result<Vec<i32>> {
                     .filter_map(|pid| pid.parse::<i32>().ok()),
             );
         }
-        at += 1;
+        index += 1;
     }
     Ok(all)
 }
 
 /// Returns the total CPU time of a process tree. The kernel counts it in nanoseconds, and includes threads that have exited.
-pub fn cpu_time(first: i32) -> Result<Duration> {
-    let times = family(first)?.into_iter().map(|process| {
+pub fn cpu_time(root: i32) -> Result<Duration> {
+    let times = process_tree(root)?.into_iter().map(|process| {
         let clock = clock_getcpuclockid(Pid::from_raw(process))?;
         Ok(Duration::from(clock_gettime(clock)?))
     });
@@ -38,20 +38,20 @@ pub fn cpu_time(first: i32) -> Result<Duration> {
 }
 
 /// Returns the resident memory of a process tree in MiB. Shared pages (mostly the executable) count once, even if other processes map them too.
-pub fn memory(first: i32) -> Result<f64> {
-    let (mut own, mut shared) = (0.0, 0.0_f64);
-    for process in family(first)? {
+pub fn memory(root: i32) -> Result<f64> {
+    let (mut private, mut shared) = (0.0, 0.0_f64);
+    for process in process_tree(root)? {
         let path = format!("/proc/{process}/smaps_rollup");
         let text = fs::read_to_string(&path).with_context(|| path.clone())?;
-        own += sum(&text, "Private_");
-        shared = shared.max(sum(&text, "Shared_"));
+        private += sum_kib(&text, "Private_");
+        shared = shared.max(sum_kib(&text, "Shared_"));
     }
-    Ok((own + shared) / 1024.0)
+    Ok((private + shared) / 1024.0)
 }
 
 /// Sums the KiB values of all lines with the given prefix.
-fn sum(text: &str, start: &str) -> f64 {
-    let lines = text.lines().filter(|line| line.starts_with(start));
+fn sum_kib(text: &str, prefix: &str) -> f64 {
+    let lines = text.lines().filter(|line| line.starts_with(prefix));
     let sizes = lines.filter_map(|line| line.split_whitespace().nth(1)?.parse::<f64>().ok());
     sizes.sum()
 }
@@ -86,6 +86,6 @@ mod tests {
     #[test]
     fn lines_of_a_kind_are_added() {
         let text = "Rss: 9 kB\nShared_Clean:  1 kB\nShared_Dirty: 2 kB\nPrivate_Clean: 4 kB\n";
-        assert_eq!((sum(text, "Shared_"), sum(text, "Private_")), (3.0, 4.0));
+        assert_eq!((sum_kib(text, "Shared_"), sum_kib(text, "Private_")), (3.0, 4.0));
     }
 }

@@ -15,13 +15,13 @@ pub fn serve(socket: &Path, feed: &Value) -> Result<()> {
     let message = [&length.to_be_bytes()[..], &body].concat();
     std::thread::spawn(move || {
         // Keep the connections open, or the gateway would keep reconnecting.
-        let mut told = Vec::new();
+        let mut connections = Vec::new();
         for stream in listener.incoming() {
             match stream
                 .map_err(anyhow::Error::from)
-                .and_then(|stream| tell(stream, &message))
+                .and_then(|stream| send_config(stream, &message))
             {
-                Ok(stream) => told.push(stream),
+                Ok(stream) => connections.push(stream),
                 Err(error) => eprintln!("sending routes to the gateway: {error:#}"),
             }
         }
@@ -29,13 +29,13 @@ pub fn serve(socket: &Path, feed: &Value) -> Result<()> {
     Ok(())
 }
 
-fn tell(mut stream: UnixStream, message: &[u8]) -> Result<UnixStream> {
+fn send_config(mut stream: UnixStream, message: &[u8]) -> Result<UnixStream> {
     stream.write_all(message)?;
-    let mut answer = String::new();
-    BufReader::new(&stream).read_line(&mut answer)?;
-    let answer: Value =
-        serde_json::from_str(&answer).with_context(|| format!("invalid response {answer:?}"))?;
-    if let Some(problems) = answer.get("problems") {
+    let mut response = String::new();
+    BufReader::new(&stream).read_line(&mut response)?;
+    let response: Value =
+        serde_json::from_str(&response).with_context(|| format!("invalid response {response:?}"))?;
+    if let Some(problems) = response.get("problems") {
         eprintln!("the gateway cannot use all of its routes: {problems}");
     }
     Ok(stream)

@@ -7,24 +7,24 @@ use anyhow::{Context, Result};
 use nix::sys::resource::{Resource, getrlimit};
 use skep_tests::until;
 
-use super::place::Places;
-use super::report::{CONNECTIONS, IDLE, ROUTES, Row};
+use super::place::Testbed;
+use super::report::{MEMORY_CONNECTIONS, MEMORY_IDLE, MEMORY_ROUTES, Row};
 
 /// The number of idle connections, if the open file limit allows it.
-const MOST: u64 = 9000;
+const MAX_CONNECTIONS: u64 = 9000;
 /// The client opens this many connections at a time.
-const PER_BATCH: u64 = 50;
+const BATCH_SIZE: u64 = 50;
 /// The gateway derives its client capacity from the open file limit. It closes idle connections early once half of that capacity is used, and requests in flight count too.
 const FILES_PER_CONNECTION: u64 = 4;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Clients that stay connected after one response. They are killed on drop.
-struct Idle(Child);
+struct IdleClients(Child);
 
 /// Returns how many idle connections this machine allows, and a note about it for the report.
-pub fn connections(smoke: bool) -> Result<(u64, String)> {
+pub fn connection_count(smoke: bool) -> Result<(u64, String)> {
     let (_, files) = getrlimit(Resource::RLIMIT_NOFILE).context("read the limit of open files")?;
-    let wanted = if smoke { PER_BATCH } else { MOST };
+    let wanted = if smoke { BATCH_SIZE } else { MAX_CONNECTIONS };
     let count = wanted.min(files / FILES_PER_CONNECTION);
     let reason = match count < wanted {
         true => format!(" instead of {wanted}, because a process may open only {files} files (ulimit -Hn)"),
@@ -36,28 +36,28 @@ pub fn connections(smoke: bool) -> Result<(u64, String)> {
     ))
 }
 
-pub fn measure(places: &Places, count: u64) -> Result<Vec<Row>> {
-    let (mut rows, sides) = (Vec::new(), places.sides);
-    let [few, many] = &places.places;
-    for (at, side) in sides.iter().enumerate() {
-        rows.push(Row::new(IDLE, side, few.memory(at)?));
-        rows.push(Row::new(ROUTES, side, many.memory(at)?));
+pub fn measure(testbed: &Testbed, count: u64) -> Result<Vec<Row>> {
+    let (mut rows, sides) = (Vec::new(), testbed.proxy_names);
+    let [few, many] = &testbed.groups;
+    for (index, side) in sides.iter().enumerate() {
+        rows.push(Row::new(MEMORY_IDLE, side, few.memory(index)?));
+        rows.push(Row::new(MEMORY_ROUTES, side, many.memory(index)?));
     }
-    rows.extend(places.for_each_proxy(|at| {
-        let side = sides[at];
-        let _idle = Idle::start(places, &few.url(at, false, ""), count)?;
-        until(&format!("{count} connections with {side}"), PATIENCE, || {
-            Ok((few.connections(at)? as u64 == count).then_some(()))
+    rows.extend(testbed.for_each_proxy(|index| {
+        let side = sides[index];
+        let _idle = IdleClients::start(testbed, &few.url(index, false, ""), count)?;
+        until(&format!("{count} connections with {side}"), TIMEOUT, || {
+            Ok((few.connections(index)? as u64 == count).then_some(()))
         })?;
         // Wait for the last clients to receive their responses.
         std::thread::sleep(Duration::from_secs(1));
-        Ok(Row::new(CONNECTIONS, side, few.memory(at)?))
+        Ok(Row::new(MEMORY_CONNECTIONS, side, few.memory(index)?))
     })?);
     Ok(rows)
 }
 
-impl Idle {
-    fn start(places: &Places, url: &str, count: u64) -> Result<Self> {
+impl IdleClients {
+    fn start(testbed: &Testbed, url: &str, count: u64) -> Result<Self> {
         // Each client sends its second request after 1,000 seconds. Clients connect in batches, or some would have to retry.
         let client = [
             "h2load",
@@ -65,11 +65,11 @@ impl Idle {
             &format!("--clients={count}"),
             &format!("--requests={}", 2 * count),
             "--rps=0.001",
-            &format!("--rate={PER_BATCH}"),
+            &format!("--rate={BATCH_SIZE}"),
             "--rate-period=10ms",
             url,
         ];
-        let mut command = places.client(&client);
+        let mut command = testbed.client_command(&client);
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -78,7 +78,7 @@ impl Idle {
     }
 }
 
-impl Drop for Idle {
+impl Drop for IdleClients {
     fn drop(&mut self) {
         if let Err(error) = self.0.kill().and_then(|()| self.0.wait()) {
             eprintln!("stopping idle clients: {error}");

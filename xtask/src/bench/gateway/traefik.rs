@@ -11,14 +11,14 @@ use crate::step;
 ///
 /// # Errors
 /// Neither program is in `PATH`, or micromamba fails.
-pub fn program(may_install: bool) -> Result<PathBuf> {
+pub fn find_or_install(may_install: bool) -> Result<PathBuf> {
     let prefix = skep_tests::target_dir().join("traefik");
     let installed = prefix.join("bin/traefik");
-    if let Some(program) = in_path("traefik").or(installed.is_file().then(|| installed.clone())) {
+    if let Some(program) = find_in_path("traefik").or(installed.is_file().then(|| installed.clone())) {
         return Ok(program);
     }
     ensure!(may_install, "it is not installed");
-    let micromamba = in_path("micromamba").context("neither `traefik` nor `micromamba` is in PATH")?;
+    let micromamba = find_in_path("micromamba").context("neither `traefik` nor `micromamba` is in PATH")?;
     let mut create = Command::new(micromamba);
     create.args([
         "create",
@@ -28,13 +28,13 @@ pub fn program(may_install: bool) -> Result<PathBuf> {
         "conda-forge",
     ]);
     create.arg("--prefix").arg(&prefix).arg("traefik>=3");
-    step::quiet("install Traefik from conda-forge", &mut create)?;
+    step::run_quiet("install Traefik from conda-forge", &mut create)?;
     ensure!(installed.is_file(), "{} is missing", installed.display());
     Ok(installed)
 }
 
-fn in_path(program: &str) -> Option<PathBuf> {
+fn find_in_path(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
-    let mut files = std::env::split_paths(&path).map(|folder| folder.join(program));
+    let mut files = std::env::split_paths(&path).map(|dir| dir.join(program));
     files.find(|file| file.is_absolute() && file.is_file())
 }

@@ -17,10 +17,10 @@ use nix::unistd::{Pid, mkfifo};
 use skep_tests::client::unix_ms;
 use skep_tests::command;
 use skep_tests::runs::Run;
-use skep_tests::space::Space;
+use skep_tests::space::Namespaces;
 use skep_tests::{Client, network, testbox, until};
 
-use super::measure::{SMOKE_LENGTH, Seen, Watch};
+use super::measure::{SMOKE_DURATION, Traffic, TrafficResults};
 
 /// Each advertisement interval in seconds, with its address.
 pub const ADVERTS: [(&str, Ipv4Addr); 2] = [
@@ -29,16 +29,16 @@ pub const ADVERTS: [(&str, Ipv4Addr); 2] = [
 ];
 const PORT: u16 = 8080;
 /// Node priorities count down from this. A high priority detects a failure sooner: the skew time is (256 - priority) / 256 of the advertisement interval (RFC 5798).
-const HIGHEST: usize = 250;
+const MAX_PRIORITY: usize = 250;
 const NODES: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Covers three advertisement intervals of 1 s, the skew time, and the recovery.
-const WATCHED: Duration = Duration::from_secs(8);
-const BEFORE_KILL: Duration = Duration::from_millis(1500);
+const TRAFFIC_DURATION: Duration = Duration::from_secs(8);
+const KILL_DELAY: Duration = Duration::from_millis(1500);
 
 struct Node {
     number: usize,
-    space: Space,
+    space: Namespaces,
     programs: Vec<Child>,
 }
 
@@ -46,7 +46,7 @@ struct Node {
 pub struct Keepalived {
     run: Arc<Run>,
     testbox: PathBuf,
-    switch: Space,
+    switch: Namespaces,
     client: Client,
     nodes: Vec<Node>,
     smoke: bool,
@@ -55,7 +55,7 @@ pub struct Keepalived {
 /// The effect of one kill on the address with the advertisement interval `advert`.
 pub struct Kill {
     pub advert: &'static str,
-    pub seen: Seen,
+    pub traffic: TrafficResults,
     pub killed_ms: u128,
 }
 
@@ -63,14 +63,14 @@ impl Keepalived {
     pub fn start(smoke: bool) -> Result<Self> {
         let testbox = testbox::build()?;
         let run = Run::begin("peer")?;
-        let switch = Space::start(&testbox, "switch", &[], false)?;
+        let switch = Namespaces::start(&testbox, "switch", &[], false)?;
         run.add_process(switch.init())?;
-        network::switch_on(&switch)?;
-        let client = Space::start(&testbox, "client", &[], false)?;
+        network::create_bridge(&switch)?;
+        let client = Namespaces::start(&testbox, "client", &[], false)?;
         run.add_process(client.init())?;
         network::plug_in(&switch, &client, network::CLIENT_ADDRESS)?;
         let client = Client::new(client, testbox.clone());
-        let mut all = Self {
+        let mut keepalived = Self {
             run,
             testbox,
             switch,
@@ -79,21 +79,21 @@ impl Keepalived {
             smoke,
         };
         for number in 1..=NODES {
-            let node = all.start_node(number)?;
-            all.nodes.push(node);
+            let node = keepalived.start_node(number)?;
+            keepalived.nodes.push(node);
             // Let the first node take both addresses before the next node starts.
-            all.whole()?;
+            keepalived.wait_until_healthy()?;
         }
-        Ok(all)
+        Ok(keepalived)
     }
 
     fn start_node(&self, number: usize) -> Result<Node> {
         let name = format!("node{number}");
         let directory = self.run.directory.join(&name);
         fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
-        let line = directory.join("life");
-        if !line.exists() {
-            mkfifo(&line, Mode::S_IRUSR | Mode::S_IWUSR).with_context(|| line.display().to_string())?;
+        let fifo = directory.join("life");
+        if !fifo.exists() {
+            mkfifo(&fifo, Mode::S_IRUSR | Mode::S_IWUSR).with_context(|| fifo.display().to_string())?;
         }
         // keepalived resolves its host name at startup, and there is no DNS server here.
         fs::write(
@@ -104,15 +104,15 @@ impl Keepalived {
             "--run".to_string(),
             directory.display().to_string(),
             "--cable".to_string(),
-            line.display().to_string(),
+            fifo.display().to_string(),
             "--bind".to_string(),
             // The source is the node's own path of its run directory.
             "/run/skep/hosts:/etc/hosts".to_string(),
         ];
-        let space = Space::start(&self.testbox, &name, &arguments, false)?;
+        let space = Namespaces::start(&self.testbox, &name, &arguments, false)?;
         self.run.add_process(space.init())?;
         network::plug_in(&self.switch, &space, network::node_address(number))?;
-        network::bind_to_life(&self.switch, &self.testbox, &name, &line)?;
+        network::unplug_on_death(&self.switch, &self.testbox, &name, &fifo)?;
         fs::write(directory.join("keepalived.conf"), configuration(number))?;
         let programs = vec![
             spawn(
@@ -141,42 +141,43 @@ impl Keepalived {
     }
 
     /// Waits until each address is on exactly one node and responds. Returns the index of that node for each address.
-    fn whole(&self) -> Result<[usize; ADVERTS.len()]> {
-        let (holders, _) = until("each address on one node", PATIENCE, || {
-            let mut holders = [None; ADVERTS.len()];
-            for (at, node) in self.nodes.iter().enumerate() {
-                let shown = addresses(&node.space)?;
-                for ((_, address), holder) in ADVERTS.iter().zip(&mut holders) {
-                    if shown.contains(&format!("{address}/")) {
-                        ensure!(holder.is_none(), "two nodes have {address}");
-                        *holder = Some(at);
+    fn wait_until_healthy(&self) -> Result<[usize; ADVERTS.len()]> {
+        let (active_nodes, _) = until("each address on one node", TIMEOUT, || {
+            let mut active_nodes = [None; ADVERTS.len()];
+            for (index, node) in self.nodes.iter().enumerate() {
+                let output = addresses(&node.space)?;
+                for ((_, address), active_node) in ADVERTS.iter().zip(&mut active_nodes) {
+                    if output.contains(&format!("{address}/")) {
+                        ensure!(active_node.is_none(), "two nodes have {address}");
+                        *active_node = Some(index);
                     }
                 }
             }
-            Ok(match holders {
+            Ok(match active_nodes {
                 [Some(first), Some(second)] => Some([first, second]),
                 _ => None,
             })
         })?;
         for (_, address) in ADVERTS {
             let url = format!("http://{address}:{PORT}/");
-            until("a response from the address", PATIENCE, || {
+            until("a response from the address", TIMEOUT, || {
                 Ok(self.client.get(&url, 1)?[0].ok.then_some(()))
             })?;
         }
-        Ok(holders)
+        Ok(active_nodes)
     }
 
     /// Kills the active node of each address. If both addresses are on the same node, one kill measures both.
-    pub fn kill_holders(&mut self) -> Result<Vec<Kill>> {
+    pub fn kill_active_nodes(&mut self) -> Result<Vec<Kill>> {
         let mut kills = Vec::new();
         // A smoke run skips the short interval. On a busy machine, that address may move while the sessions open.
         let addresses = if self.smoke { 1 } else { ADVERTS.len() };
         let mut left: Vec<usize> = (0..addresses).collect();
         while let Some(first) = left.first() {
-            let holders = self.whole()?;
-            let victim = holders[*first];
-            let (now, later): (Vec<usize>, Vec<usize>) = left.iter().partition(|at| holders[**at] == victim);
+            let active_nodes = self.wait_until_healthy()?;
+            let victim = active_nodes[*first];
+            let (now, later): (Vec<usize>, Vec<usize>) =
+                left.iter().partition(|at| active_nodes[**at] == victim);
             kills.extend(self.kill(victim, &now)?);
             left = later;
         }
@@ -185,47 +186,51 @@ impl Keepalived {
 
     /// Kills a node under load, restarts it, and waits until both addresses respond again.
     fn kill(&mut self, victim: usize, held: &[usize]) -> Result<Vec<Kill>> {
-        let length = if self.smoke { SMOKE_LENGTH } else { WATCHED };
+        let duration = if self.smoke {
+            SMOKE_DURATION
+        } else {
+            TRAFFIC_DURATION
+        };
         let mut watches = Vec::new();
         for (advert, address) in held.iter().map(|at| ADVERTS[*at]) {
-            watches.push((advert, Watch::start(&self.client, address, PORT, length)?));
+            watches.push((advert, Traffic::start(&self.client, address, PORT, duration)?));
         }
-        std::thread::sleep(BEFORE_KILL);
+        std::thread::sleep(KILL_DELAY);
         let killed_ms = self.nodes[victim].kill_now(&self.switch)?;
         let mut kills = Vec::new();
         for (advert, watch) in watches {
-            let seen = watch.finish()?;
+            let traffic = watch.finish()?;
             kills.push(Kill {
                 advert,
-                seen,
+                traffic,
                 killed_ms,
             });
         }
-        self.revive(victim)?;
+        self.restart(victim)?;
         Ok(kills)
     }
 
-    fn revive(&mut self, at: usize) -> Result<()> {
-        let mut dead = self.nodes.remove(at);
+    fn restart(&mut self, index: usize) -> Result<()> {
+        let mut dead = self.nodes.remove(index);
         dead.space.kill()?;
         network::unplug(&self.switch, dead.space.name())?;
         for program in &mut dead.programs {
             program.wait().context("wait for a dead node's program")?;
         }
         let node = self.start_node(dead.number)?;
-        self.nodes.insert(at, node);
+        self.nodes.insert(index, node);
         if !self.smoke {
             // Wait well over one advertisement interval of 1 s, so that the restarted node learns which node is active.
             std::thread::sleep(Duration::from_secs(4));
         }
-        self.whole()?;
+        self.wait_until_healthy()?;
         Ok(())
     }
 }
 
 impl Node {
     /// Kills the node as the test harness kills a Skep node: disconnects its switch port, then kills its init process and thereby all others.
-    fn kill_now(&self, switch: &Space) -> Result<u128> {
+    fn kill_now(&self, switch: &Namespaces) -> Result<u128> {
         let init = self.space.init();
         let killed_ms = unix_ms();
         network::set_port(switch, self.space.name(), false)?;
@@ -243,7 +248,7 @@ impl Drop for Keepalived {
     }
 }
 
-fn spawn(space: &Space, directory: &Path, program: &Path, arguments: &[&str]) -> Result<Child> {
+fn spawn(space: &Namespaces, directory: &Path, program: &Path, arguments: &[&str]) -> Result<Child> {
     let name = program.file_name().unwrap_or_default().to_string_lossy();
     let log = fs::File::options()
         .create(true)
@@ -259,7 +264,7 @@ fn spawn(space: &Space, directory: &Path, program: &Path, arguments: &[&str]) ->
         .with_context(|| format!("start {name} on {}", space.name()))
 }
 
-fn addresses(space: &Space) -> Result<String> {
+fn addresses(space: &Namespaces) -> Result<String> {
     let mut command = space.command("ip");
     command::run(
         command.args(["-o", "address", "show", "dev", "eth0"]),
@@ -272,7 +277,7 @@ fn addresses(space: &Space) -> Result<String> {
 fn configuration(number: usize) -> String {
     let mut text = "global_defs {\n    vrrp_version 3\n}\n".to_string();
     for (id, (advert, address)) in ADVERTS.iter().enumerate() {
-        let (id, priority) = (id + 1, HIGHEST - number);
+        let (id, priority) = (id + 1, MAX_PRIORITY - number);
         text.push_str(&format!(
             "vrrp_instance V{id} {{\n    state BACKUP\n    nopreempt\n    interface eth0\n    \
              virtual_router_id {id}\n    priority {priority}\n    advert_int {advert}\n    \

@@ -4,13 +4,13 @@ use serde_json::{Value, json};
 use skep_tests::Session;
 
 use super::keepalived;
-use super::measure::Seen;
+use super::measure::TrafficResults;
 use super::swarm;
 use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Summary, summarize};
 
 /// An address normally fails over within this time after a kill. If it takes longer, the gap still starts within this window.
-const MOVED_MS: u128 = 500;
+const FAILOVER_WINDOW_MS: u128 = 500;
 
 /// The reported results of one kill, for Skep or keepalived.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub struct Row {
     /// The machine's one-minute load average.
     pub load: f64,
     pub detection_ms: Option<f64>,
-    pub taken_over_ms: Option<f64>,
+    pub takeover_ms: Option<f64>,
     /// The outage caused by the kill: the longest gap in the responses that overlaps the failover window.
     pub gap_ms: f64,
     /// The longest gap outside the failover window. It shows the machine's background noise.
@@ -33,52 +33,54 @@ pub struct Row {
     pub connects: usize,
     pub failed_connects: usize,
     pub slowest_connect_ms: f64,
-    pub wrong_marks: usize,
+    pub false_positives: usize,
 }
 
 impl Row {
-    pub fn of_skep(kill: &swarm::Kill) -> Self {
+    pub fn from_skep(kill: &swarm::Kill) -> Self {
         Self {
             detection_ms: kill.detection_ms,
-            taken_over_ms: kill.taken_over_ms,
-            lost: kill.lost.iter().map(told).collect(),
-            ended: kill.ended.iter().map(told).collect(),
-            wrong_marks: kill.wrong_marks,
-            ..Self::of_seen(
+            takeover_ms: kill.takeover_ms,
+            lost: kill.lost.iter().map(describe_session).collect(),
+            ended: kill.ended.iter().map(describe_session).collect(),
+            false_positives: kill.false_positives,
+            ..Self::from_traffic(
                 format!("skep {}", kill.variant.name()),
-                &kill.seen,
+                &kill.traffic,
                 kill.killed_ms,
             )
         }
     }
 
     /// keepalived only moves the address and tracks no connections, so all failed sessions count as lost.
-    pub fn of_keepalived(kill: &keepalived::Kill) -> Self {
+    pub fn from_keepalived(kill: &keepalived::Kill) -> Self {
         let name = format!("keepalived {} s", kill.advert);
-        let failed = kill.seen.sessions.iter().filter(|session| !session.ok);
+        let failed = kill.traffic.sessions.iter().filter(|session| !session.ok);
         Self {
-            lost: failed.map(told).collect(),
-            ..Self::of_seen(name, &kill.seen, kill.killed_ms)
+            lost: failed.map(describe_session).collect(),
+            ..Self::from_traffic(name, &kill.traffic, kill.killed_ms)
         }
     }
 
-    fn of_seen(name: String, seen: &Seen, killed_ms: u128) -> Self {
-        let (gap, hiccup) = seen.answered.longest_over(killed_ms, killed_ms + MOVED_MS);
+    fn from_traffic(name: String, traffic: &TrafficResults, killed_ms: u128) -> Self {
+        let (gap, hiccup) = traffic
+            .queries
+            .longest_over(killed_ms, killed_ms + FAILOVER_WINDOW_MS);
         Self {
             name,
-            load: seen.load,
+            load: traffic.load,
             detection_ms: None,
-            taken_over_ms: None,
+            takeover_ms: None,
             gap_ms: gap as f64,
             hiccup_ms: hiccup as f64,
-            stall_ms: seen.longest_stall_ms().map(|ms| ms as f64),
-            sessions: seen.sessions.len(),
+            stall_ms: traffic.max_stall_ms().map(|ms| ms as f64),
+            sessions: traffic.sessions.len(),
             lost: Vec::new(),
             ended: Vec::new(),
-            connects: seen.connected.connects,
-            failed_connects: seen.connected.failed,
-            slowest_connect_ms: seen.connected.slowest_ms,
-            wrong_marks: 0,
+            connects: traffic.connects.connects,
+            failed_connects: traffic.connects.failed,
+            slowest_connect_ms: traffic.connects.slowest_ms,
+            false_positives: 0,
         }
     }
 
@@ -87,7 +89,7 @@ impl Row {
             "name": self.name,
             "load": self.load,
             "detection_ms": self.detection_ms,
-            "taken_over_ms": self.taken_over_ms,
+            "taken_over_ms": self.takeover_ms,
             "gap_ms": self.gap_ms,
             "hiccup_ms": self.hiccup_ms,
             "stall_ms": self.stall_ms,
@@ -97,12 +99,12 @@ impl Row {
             "connects": self.connects,
             "failed_connects": self.failed_connects,
             "slowest_connect_ms": self.slowest_connect_ms,
-            "wrong_marks": self.wrong_marks,
+            "wrong_marks": self.false_positives,
         })
     }
 }
 
-fn told(session: &Session) -> String {
+fn describe_session(session: &Session) -> String {
     format!(
         "{}: {}, served by {}",
         session.kind.name(),
@@ -122,31 +124,31 @@ fn names(rows: &[Row]) -> Vec<&str> {
     names
 }
 
-pub fn of_rows(rows: &[Row], stress: &Value) -> Report {
+pub fn build(rows: &[Row], stress: &Value) -> Report {
     let json = json!({
         "summaries": names(rows).into_iter().map(|name| summary(rows, name)).collect::<Value>(),
         "stress": stress,
         "kills": rows.iter().map(Row::json).collect::<Value>(),
     });
     let head = "|kills|load|marked ms|taken over ms|gap ms|other gaps ms|longest stall ms|lost sessions|ended|failed connects|wrong marks";
-    let table = table(head, names(rows).into_iter().map(|name| line(rows, name)));
+    let table = table(head, names(rows).into_iter().map(|name| table_row(rows, name)));
     let note = "Times are p50 / p99 / max; load is the mean of the machine's load average over a minute.";
     Report::new("ingress", &json, vec![table, note.to_string()])
 }
 
 /// Summarizes all rows with this name as one table row.
-fn line(rows: &[Row], name: &str) -> String {
+fn table_row(rows: &[Row], name: &str) -> String {
     let rows = rows.iter().filter(|row| row.name == name);
     let sum = |figure: fn(&Row) -> usize| rows.clone().map(figure).sum::<usize>();
     let times = |figure: fn(&Row) -> Option<f64>| {
-        cell(summarize(&rows.clone().filter_map(figure).collect::<Vec<_>>()))
+        format_summary(summarize(&rows.clone().filter_map(figure).collect::<Vec<_>>()))
     };
     let kills = rows.clone().count();
     format!(
         "{name}|{kills}|{:.1}|{}|{}|{}|{}|{}|{} of {}|{}|{} of {}|{}",
         rows.clone().map(|row| row.load).sum::<f64>() / kills as f64,
         times(|row| row.detection_ms),
-        times(|row| row.taken_over_ms),
+        times(|row| row.takeover_ms),
         times(|row| Some(row.gap_ms)),
         times(|row| Some(row.hiccup_ms)),
         times(|row| row.stall_ms),
@@ -155,11 +157,11 @@ fn line(rows: &[Row], name: &str) -> String {
         sum(|row| row.ended.len()),
         sum(|row| row.failed_connects),
         sum(|row| row.connects),
-        sum(|row| row.wrong_marks),
+        sum(|row| row.false_positives),
     )
 }
 
-fn cell(summary: Option<Summary>) -> String {
+fn format_summary(summary: Option<Summary>) -> String {
     summary.map_or_else(
         || "-".to_string(),
         |all| format!("{:.0} / {:.0} / {:.0}", all.p50, all.p99, all.max),
@@ -167,7 +169,7 @@ fn cell(summary: Option<Summary>) -> String {
 }
 
 fn summary(rows: &[Row], name: &str) -> Value {
-    let of = |figure: fn(&Row) -> Option<f64>| {
+    let stats = |figure: fn(&Row) -> Option<f64>| {
         let values: Vec<f64> = rows
             .iter()
             .filter(|row| row.name == name)
@@ -178,14 +180,14 @@ fn summary(rows: &[Row], name: &str) -> Value {
     };
     json!({
         "name": name,
-        "detection_ms": of(|row| row.detection_ms),
-        "taken_over_ms": of(|row| row.taken_over_ms),
-        "gap_ms": of(|row| Some(row.gap_ms)),
-        "hiccup_ms": of(|row| Some(row.hiccup_ms)),
-        "stall_ms": of(|row| row.stall_ms),
-        "lost": of(|row| Some(row.lost.len() as f64)),
-        "failed_connects": of(|row| Some(row.failed_connects as f64)),
-        "load": of(|row| Some(row.load)),
+        "detection_ms": stats(|row| row.detection_ms),
+        "taken_over_ms": stats(|row| row.takeover_ms),
+        "gap_ms": stats(|row| Some(row.gap_ms)),
+        "hiccup_ms": stats(|row| Some(row.hiccup_ms)),
+        "stall_ms": stats(|row| row.stall_ms),
+        "lost": stats(|row| Some(row.lost.len() as f64)),
+        "failed_connects": stats(|row| Some(row.failed_connects as f64)),
+        "load": stats(|row| Some(row.load)),
     })
 }
 
@@ -198,7 +200,7 @@ mod tests {
             name: name.to_string(),
             load: 1.0,
             detection_ms: None,
-            taken_over_ms: None,
+            takeover_ms: None,
             gap_ms,
             hiccup_ms: 0.0,
             stall_ms: None,
@@ -208,14 +210,14 @@ mod tests {
             connects: 100,
             failed_connects: 0,
             slowest_connect_ms: 1.0,
-            wrong_marks: 0,
+            false_positives: 0,
         }
     }
 
     #[test]
     fn rows_of_a_name_are_one_line() {
         let rows = [row("a", 300.0, 0), row("b", 3000.0, 5), row("a", 500.0, 1)];
-        let table = of_rows(&rows, &Value::Null).paragraphs.remove(0);
+        let table = build(&rows, &Value::Null).paragraphs.remove(0);
         assert_eq!(table.lines().count(), 3);
         assert!(table.contains("300 / 500 / 500"), "{table}");
         assert!(table.contains("1 of 20") && table.contains("5 of 10"), "{table}");

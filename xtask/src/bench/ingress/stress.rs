@@ -15,7 +15,7 @@ use crate::bench::stress::Stress;
 use crate::step;
 
 /// Longer than a kill takes on a fully loaded machine.
-const UNTIL_ENDED_S: u64 = 600;
+const STRESS_TIMEOUT_S: u64 = 600;
 /// A busy process on each core.
 const ALL_CORES: &[&str] = &["--cpu", "0"];
 
@@ -34,33 +34,35 @@ pub fn run(swarm: &Swarm, seconds: u64, kills: usize) -> Result<(Value, Vec<Row>
 }
 
 fn without_kill(swarm: &Swarm, seconds: u64) -> Result<Value> {
-    swarm.whole()?;
+    swarm.wait_until_healthy()?;
     let node = swarm.cluster.node(1);
-    let before = swarm.holder(node)?;
+    let before = swarm.active_node(node)?;
     let begin_ms = unix_ms();
     let stress = Stress::start(ALL_CORES, seconds)?;
     std::thread::sleep(Duration::from_secs(seconds));
     let load = load_average()?;
     drop(stress);
-    let wrong = marks::wrong(&swarm.cluster, None, begin_ms)?;
-    let after = swarm.holder(node)?;
+    let false_positives = marks::count_false_positives(&swarm.cluster, None, begin_ms)?;
+    let after = swarm.active_node(node)?;
     println!(
-        "    {seconds} s, load {load:.1}: {wrong} wrong marks; the holder {}",
+        "    {seconds} s, load {load:.1}: {false_positives} wrong marks; the holder {}",
         if before == after { "stayed" } else { "changed" }
     );
-    Ok(json!({"seconds": seconds, "load": load, "wrong_marks": wrong, "holder_changed": before != after}))
+    Ok(
+        json!({"seconds": seconds, "load": load, "wrong_marks": false_positives, "holder_changed": before != after}),
+    )
 }
 
 fn with_kill(swarm: &Swarm) -> Result<Row> {
     let victim = swarm.prepare(Variant::Plain)?;
-    let stress = Stress::start(ALL_CORES, UNTIL_ENDED_S)?;
+    let stress = Stress::start(ALL_CORES, STRESS_TIMEOUT_S)?;
     // Let the load build up. Preparing the kill also takes a while.
     std::thread::sleep(Duration::from_secs(3));
     let kill = swarm.kill(Variant::Plain, victim);
     drop(stress);
     let kill = kill?;
-    swarm.revive(victim)?;
-    let mut row = Row::of_skep(&kill);
+    swarm.restart(victim)?;
+    let mut row = Row::from_skep(&kill);
     row.name = "skep under stress-ng".to_string();
     Ok(row)
 }

@@ -8,21 +8,21 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use skep_tests::Node;
 
-use super::place::Way;
-use crate::bench::goal::{Bound, describe, judged, verdict};
+use super::place::NetworkPath;
+use crate::bench::goal::{Bound, describe, goal_cells, verdict};
 use crate::bench::report::table;
 use crate::bench::statistics::median;
 
 /// The name that `--only` matches.
 pub const NAME: &str = "alone";
 
-pub struct Figure {
+pub struct Measurement {
     name: &'static str,
     value: f64,
     bound: Bound,
 }
 
-impl Figure {
+impl Measurement {
     pub fn json(&self) -> Value {
         json!({
             "name": self.name,
@@ -34,15 +34,15 @@ impl Figure {
 }
 
 /// Measures how long a client waits to be refused by a VIP without tasks.
-pub fn refusal(way: &Way) -> Result<Figure> {
-    let text = way.testbox("connect", &["--rate", "100", "--seconds", "1"])?;
+pub fn refusal_time(path: &NetworkPath) -> Result<Measurement> {
+    let text = path.run_testbox("connect", &["--rate", "100", "--seconds", "1"])?;
     let last = text.lines().last().context("connect printed nothing")?;
     let summary: Value = serde_json::from_str(last).with_context(|| last.to_string())?;
     ensure!(
         summary["failed"] == summary["connects"],
         "a connection succeeded: {last}"
     );
-    Ok(Figure {
+    Ok(Measurement {
         name: "a VIP without a task refuses within ms (slowest of 100)",
         value: summary["slowest_ms"].as_f64().with_context(|| last.to_string())?,
         bound: Bound::AtMost(5.0),
@@ -50,7 +50,7 @@ pub fn refusal(way: &Way) -> Result<Figure> {
 }
 
 /// Sums the memory of the eBPF maps that the agent has open, from the fdinfo of its descriptors (proc(5)).
-pub fn maps(node: &Node) -> Result<Figure> {
+pub fn map_memory(node: &Node) -> Result<Measurement> {
     let directory = format!("/proc/{}/fdinfo", node.agent()?.pid);
     let mut sizes = BTreeMap::new();
     for entry in fs::read_dir(&directory).with_context(|| directory.clone())? {
@@ -69,16 +69,19 @@ pub fn maps(node: &Node) -> Result<Figure> {
         }
     }
     ensure!(!sizes.is_empty(), "the agent of {} has no maps open", node.name());
-    Ok(Figure {
+    Ok(Measurement {
         name: "memory of a node's maps, MB",
         value: sizes.values().sum::<u64>() as f64 / 1e6,
         bound: Bound::AtMost(40.0),
     })
 }
 
-pub fn paragraph(figures: &[Figure]) -> String {
-    let lines = figures.iter().map(|Figure { name, value, bound }| {
-        format!("{name}|{value:.1}|{}", judged(Some(*bound), median(&[*value])))
+pub fn format_table(figures: &[Measurement]) -> String {
+    let lines = figures.iter().map(|Measurement { name, value, bound }| {
+        format!(
+            "{name}|{value:.1}|{}",
+            goal_cells(Some(*bound), median(&[*value]))
+        )
     });
     table("Skep alone||goal|met", lines)
 }

@@ -6,135 +6,143 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 
-use super::figures::{CONNECTS, DATAGRAMS, QUESTIONS, REQUESTS, STREAM, STREAM_4, STREAM_16, Work};
-use super::overlay::{OPEN, Overlay, SAFE};
-use super::place::{Testbox, Way};
-use super::plain::Plain;
+use super::figures::{CONNECTS, DATAGRAMS, DNS_QUERIES, REQUESTS, STREAM, STREAM_4, STREAM_16, Workload};
+use super::overlay::{ENCRYPTED, Overlay, UNENCRYPTED};
+use super::place::{NetworkPath, Testbox};
+use super::plain::Baseline;
 use crate::bench::goal::Bound;
 use crate::step;
 
 /// All setups under test, which run side by side on the machine. The baselines are created when a comparison first needs them.
-pub struct Places {
+pub struct Testbed {
     testbox: Testbox,
-    plain: OnceCell<Plain>,
+    baseline: OnceCell<Baseline>,
     swarm: OnceCell<Overlay>,
     pub skep: Overlay,
 }
 
-impl Places {
+impl Testbed {
     pub fn new(binary: PathBuf, testbox: &Testbox) -> Result<Self> {
         Ok(Self {
             testbox: testbox.clone(),
-            plain: OnceCell::new(),
+            baseline: OnceCell::new(),
             swarm: OnceCell::new(),
             skep: step::timed("start two nodes of Skep", || Overlay::skep(binary, testbox))?,
         })
     }
 
-    fn plain(&self) -> Result<&Plain> {
+    fn baseline(&self) -> Result<&Baseline> {
         let what = "set up the direct link, and the kernel's bridge and VXLAN";
-        made(&self.plain, what, || Plain::build(self.testbox.clone()))
+        get_or_try_init(&self.baseline, what, || Baseline::build(self.testbox.clone()))
     }
 
     fn swarm(&self) -> Result<&Overlay> {
-        made(&self.swarm, "start two nodes of Docker Swarm", || {
+        get_or_try_init(&self.swarm, "start two nodes of Docker Swarm", || {
             Overlay::swarm(&self.testbox)
         })
     }
 
-    /// See [`skep_tests::network::cut_bundles`].
-    pub fn cut_bundles(&self, cut: bool) -> Result<()> {
-        self.plain.get().map_or(Ok(()), |plain| plain.cut_bundles(cut))?;
-        self.swarm.get().map_or(Ok(()), |swarm| swarm.cut_bundles(cut))?;
-        self.skep.cut_bundles(cut)
+    /// See [`skep_tests::network::force_segmentation`].
+    pub fn force_segmentation(&self, cut: bool) -> Result<()> {
+        self.baseline
+            .get()
+            .map_or(Ok(()), |plain| plain.force_segmentation(cut))?;
+        self.swarm
+            .get()
+            .map_or(Ok(()), |swarm| swarm.force_segmentation(cut))?;
+        self.skep.force_segmentation(cut)
     }
 }
 
-fn made<'a, T>(cell: &'a OnceCell<T>, what: &str, make: impl FnOnce() -> Result<T>) -> Result<&'a T> {
+fn get_or_try_init<'a, T>(
+    cell: &'a OnceCell<T>,
+    what: &str,
+    make: impl FnOnce() -> Result<T>,
+) -> Result<&'a T> {
     match cell.get() {
-        Some(made) => Ok(made),
+        Some(value) => Ok(value),
         None => {
-            let made = step::timed(what, make)?;
-            Ok(cell.get_or_init(|| made))
+            let value = step::timed(what, make)?;
+            Ok(cell.get_or_init(|| value))
         }
     }
 }
 
 /// A named participant in a comparison.
-pub struct Side {
+pub struct Candidate {
     pub name: &'static str,
-    pub way: fn(&Places) -> Result<Way>,
+    pub path: fn(&Testbed) -> Result<NetworkPath>,
     /// Whether `skep flows` runs during the measurement.
     pub is_watched: bool,
 }
 
-const fn side(name: &'static str, way: fn(&Places) -> Result<Way>) -> Side {
-    Side {
+const fn candidate(name: &'static str, path: fn(&Testbed) -> Result<NetworkPath>) -> Candidate {
+    Candidate {
         name,
-        way,
+        path,
         is_watched: false,
     }
 }
 
-const fn watched(way: fn(&Places) -> Result<Way>) -> Side {
-    Side {
+const fn watched(path: fn(&Testbed) -> Result<NetworkPath>) -> Candidate {
+    Candidate {
         name: "watched",
-        way,
+        path,
         is_watched: true,
     }
 }
 
 /// The bound on the ratio of one metric.
 pub struct Goal {
-    pub work: &'static str,
+    pub workload: &'static str,
     pub unit: &'static str,
     /// Overrides the comparison's reference candidate.
-    pub against: Option<&'static str>,
+    pub reference: Option<&'static str>,
     pub bound: Bound,
 }
 
-/// Candidates that run the same workloads in turn. The goals apply to the ratio of `judged` to `against`.
-pub struct Contest {
+/// Candidates that run the same workloads in turn. The goals apply to the ratio of `subject` to `reference`.
+pub struct Comparison {
     pub name: &'static str,
-    pub works: &'static [Work],
-    pub sides: &'static [Side],
-    pub judged: &'static str,
-    pub against: &'static str,
+    pub workloads: &'static [Workload],
+    pub candidates: &'static [Candidate],
+    pub subject: &'static str,
+    pub reference: &'static str,
     pub goals: &'static [Goal],
-    /// Whether traffic between nodes is segmented into single packets. See `cut_bundles`.
-    pub cut: bool,
+    /// Whether traffic between nodes is segmented into single packets. See `force_segmentation`.
+    pub segmented: bool,
 }
 
-impl Contest {
+impl Comparison {
     /// The number of measurements in one round.
     pub fn runs(&self) -> usize {
-        self.works.len() * self.sides.len()
+        self.workloads.len() * self.candidates.len()
     }
 
-    pub fn goal(&self, work: &str, unit: &str) -> Option<&'static Goal> {
+    pub fn goal(&self, workload: &str, unit: &str) -> Option<&'static Goal> {
         self.goals
             .iter()
-            .find(|goal| goal.work == work && goal.unit == unit)
+            .find(|goal| goal.workload == workload && goal.unit == unit)
     }
 }
 
-const fn goal(work: &'static str, unit: &'static str, bound: Bound) -> Goal {
+const fn goal(workload: &'static str, unit: &'static str, bound: Bound) -> Goal {
     Goal {
-        work,
+        workload,
         unit,
-        against: None,
+        reference: None,
         bound,
     }
 }
 
-const ALL_WORKS: &[Work] = &[REQUESTS, CONNECTS, DATAGRAMS, STREAM, STREAM_4, STREAM_16];
+const ALL_WORKLOADS: &[Workload] = &[REQUESTS, CONNECTS, DATAGRAMS, STREAM, STREAM_4, STREAM_16];
 
-const ON_ONE_NODE: &[Goal] = &[
+const SAME_NODE_GOALS: &[Goal] = &[
     goal("requests", "p50 us", Bound::AtMost(0.8)),
     goal("stream", "Gbit/s", Bound::AtLeast(1.0)),
 ];
 
-const ACROSS: &[Goal] = &[
+const CROSS_NODE_GOALS: &[Goal] = &[
     goal("requests", "p50 us", Bound::AtMost(0.8)),
     goal("connects", "p50 us", Bound::AtMost(0.82)),
     goal("datagrams", "1/s", Bound::AtLeast(1.4)),
@@ -144,29 +152,29 @@ const ACROSS: &[Goal] = &[
     goal("16 streams", "Gbit/s", Bound::AtLeast(1.0)),
 ];
 
-const ACROSS_SIDES: &[Side] = &[
-    side("bare", |places| Ok(places.plain()?.bare_across())),
-    side("bridge", |places| Ok(places.plain()?.bridge_across())),
-    side("swarm", |places| places.swarm()?.across(OPEN)),
-    side("skep", |places| places.skep.across(OPEN)),
-    side("encrypted", |places| places.skep.across(SAFE)),
+const CROSS_NODE_CANDIDATES: &[Candidate] = &[
+    candidate("bare", |places| Ok(places.baseline()?.direct_cross_node())),
+    candidate("bridge", |places| Ok(places.baseline()?.bridge_cross_node())),
+    candidate("swarm", |places| places.swarm()?.cross_node(UNENCRYPTED)),
+    candidate("skep", |places| places.skep.cross_node(UNENCRYPTED)),
+    candidate("encrypted", |places| places.skep.cross_node(ENCRYPTED)),
 ];
 
-const TUNNELS: &[Goal] = &[
+const TUNNEL_GOALS: &[Goal] = &[
     goal("datagrams", "1/s", Bound::AtLeast(1.0)),
     goal("stream", "Gbit/s", Bound::AtLeast(1.0)),
     goal("4 streams", "Gbit/s", Bound::AtLeast(1.0)),
 ];
 
-const BY_VIP: &[Goal] = &[
+const VIP_GOALS: &[Goal] = &[
     goal("requests", "p50 us", Bound::AtMost(1.05)),
     goal("connects", "p50 us", Bound::AtMost(1.05)),
 ];
 
-const PUBLISHED: &[Goal] = &[goal("connects", "1/s", Bound::AtLeast(2.0))];
+const PUBLISHED_PORT_GOALS: &[Goal] = &[goal("connects", "1/s", Bound::AtLeast(2.0))];
 
 /// Debugging with `skep flows` must not make a problem worse.
-const WATCHED: &[Goal] = &[
+const WATCHED_GOALS: &[Goal] = &[
     goal("requests", "1/s", Bound::AtLeast(0.98)),
     goal("connects", "1/s", Bound::AtLeast(0.98)),
     goal("datagrams", "1/s", Bound::AtLeast(0.98)),
@@ -174,145 +182,145 @@ const WATCHED: &[Goal] = &[
     goal("stream", "CPU s/GB", Bound::AtMost(1.02)),
 ];
 
-const NAMES: &[Goal] = &[
+const DNS_GOALS: &[Goal] = &[
     goal("questions", "1/s", Bound::AtLeast(0.8)),
     Goal {
-        work: "questions",
+        workload: "questions",
         unit: "p99 us",
-        against: Some("swarm"),
+        reference: Some("swarm"),
         bound: Bound::AtMost(0.5),
     },
 ];
 
-pub const ALL: &[Contest] = &[
-    Contest {
+pub const ALL: &[Comparison] = &[
+    Comparison {
         name: "across nodes",
-        works: ALL_WORKS,
-        sides: ACROSS_SIDES,
-        judged: "skep",
-        against: "swarm",
-        goals: ACROSS,
-        cut: false,
+        workloads: ALL_WORKLOADS,
+        candidates: CROSS_NODE_CANDIDATES,
+        subject: "skep",
+        reference: "swarm",
+        goals: CROSS_NODE_GOALS,
+        segmented: false,
     },
-    Contest {
+    Comparison {
         name: "across nodes, cut",
-        works: &[STREAM, STREAM_4, STREAM_16],
-        sides: ACROSS_SIDES,
-        judged: "skep",
-        against: "swarm",
-        goals: ACROSS,
-        cut: true,
+        workloads: &[STREAM, STREAM_4, STREAM_16],
+        candidates: CROSS_NODE_CANDIDATES,
+        subject: "skep",
+        reference: "swarm",
+        goals: CROSS_NODE_GOALS,
+        segmented: true,
     },
-    Contest {
+    Comparison {
         name: "on one node",
-        works: ALL_WORKS,
-        sides: &[
-            side("bare", |places| Ok(places.plain()?.bare())),
-            side("bridge", |places| Ok(places.plain()?.bridge())),
-            side("swarm", |places| places.swarm()?.on_one_node()),
-            side("skep", |places| places.skep.on_one_node()),
+        workloads: ALL_WORKLOADS,
+        candidates: &[
+            candidate("bare", |places| Ok(places.baseline()?.direct())),
+            candidate("bridge", |places| Ok(places.baseline()?.bridge())),
+            candidate("swarm", |places| places.swarm()?.same_node()),
+            candidate("skep", |places| places.skep.same_node()),
         ],
-        judged: "skep",
-        against: "bridge",
-        goals: ON_ONE_NODE,
-        cut: false,
+        subject: "skep",
+        reference: "bridge",
+        goals: SAME_NODE_GOALS,
+        segmented: false,
     },
-    Contest {
+    Comparison {
         name: "WireGuard in user space",
-        works: &[REQUESTS, DATAGRAMS, STREAM, STREAM_4],
-        sides: &[
-            side("wireguard-go", |places| places.skep.wireguard_go()),
-            side("skep tunnel", |places| places.skep.tunnel()),
+        workloads: &[REQUESTS, DATAGRAMS, STREAM, STREAM_4],
+        candidates: &[
+            candidate("wireguard-go", |places| places.skep.wireguard_go()),
+            candidate("skep tunnel", |places| places.skep.tunnel()),
         ],
-        judged: "skep tunnel",
-        against: "wireguard-go",
-        goals: TUNNELS,
-        cut: false,
+        subject: "skep tunnel",
+        reference: "wireguard-go",
+        goals: TUNNEL_GOALS,
+        segmented: false,
     },
-    Contest {
+    Comparison {
         name: "VIP across nodes",
-        works: &[REQUESTS, CONNECTS, STREAM],
-        sides: &[
-            side("direct", |places| places.skep.across(OPEN)),
-            side("vip", |places| places.skep.by_vip("far-vip")),
+        workloads: &[REQUESTS, CONNECTS, STREAM],
+        candidates: &[
+            candidate("direct", |places| places.skep.cross_node(UNENCRYPTED)),
+            candidate("vip", |places| places.skep.by_vip("far-vip")),
         ],
-        judged: "vip",
-        against: "direct",
-        goals: BY_VIP,
-        cut: false,
+        subject: "vip",
+        reference: "direct",
+        goals: VIP_GOALS,
+        segmented: false,
     },
-    Contest {
+    Comparison {
         name: "VIP on one node",
-        works: &[REQUESTS, CONNECTS, STREAM],
-        sides: &[
-            side("direct", |places| places.skep.on_one_node()),
-            side("vip", |places| places.skep.by_vip("near-vip")),
+        workloads: &[REQUESTS, CONNECTS, STREAM],
+        candidates: &[
+            candidate("direct", |places| places.skep.same_node()),
+            candidate("vip", |places| places.skep.by_vip("near-vip")),
         ],
-        judged: "vip",
-        against: "direct",
-        goals: BY_VIP,
-        cut: false,
+        subject: "vip",
+        reference: "direct",
+        goals: VIP_GOALS,
+        segmented: false,
     },
-    Contest {
+    Comparison {
         name: "published port",
-        works: &[CONNECTS, REQUESTS, STREAM],
-        sides: &[
-            side("docker -p", |places| places.swarm()?.published_here()),
-            side("with task", |places| places.skep.published_here()),
-            side("elsewhere", |places| places.skep.published_elsewhere()),
+        workloads: &[CONNECTS, REQUESTS, STREAM],
+        candidates: &[
+            candidate("docker -p", |places| places.swarm()?.published_local()),
+            candidate("with task", |places| places.skep.published_local()),
+            candidate("elsewhere", |places| places.skep.published_remote()),
         ],
-        judged: "elsewhere",
-        against: "docker -p",
-        goals: PUBLISHED,
-        cut: false,
+        subject: "elsewhere",
+        reference: "docker -p",
+        goals: PUBLISHED_PORT_GOALS,
+        segmented: false,
     },
-    Contest {
+    Comparison {
         name: "published port, docker-proxy",
-        works: &[CONNECTS, REQUESTS, STREAM],
-        sides: &[
-            side("docker-proxy", |places| places.swarm()?.published_by_process()),
-            side("elsewhere", |places| places.skep.published_elsewhere()),
+        workloads: &[CONNECTS, REQUESTS, STREAM],
+        candidates: &[
+            candidate("docker-proxy", |places| places.swarm()?.published_docker_proxy()),
+            candidate("elsewhere", |places| places.skep.published_remote()),
         ],
-        judged: "elsewhere",
-        against: "docker-proxy",
-        goals: PUBLISHED,
-        cut: false,
+        subject: "elsewhere",
+        reference: "docker-proxy",
+        goals: PUBLISHED_PORT_GOALS,
+        segmented: false,
     },
-    Contest {
+    Comparison {
         name: "watched, between containers",
-        works: &[REQUESTS, DATAGRAMS, STREAM],
-        sides: &[
-            side("unwatched", |places| places.skep.across(OPEN)),
-            watched(|places| places.skep.across(OPEN)),
+        workloads: &[REQUESTS, DATAGRAMS, STREAM],
+        candidates: &[
+            candidate("unwatched", |places| places.skep.cross_node(UNENCRYPTED)),
+            watched(|places| places.skep.cross_node(UNENCRYPTED)),
         ],
-        judged: "watched",
-        against: "unwatched",
-        goals: WATCHED,
-        cut: false,
+        subject: "watched",
+        reference: "unwatched",
+        goals: WATCHED_GOALS,
+        segmented: false,
     },
-    Contest {
+    Comparison {
         name: "watched, from outside",
-        works: &[CONNECTS, REQUESTS, STREAM],
-        sides: &[
-            side("unwatched", |places| places.skep.published_here()),
-            watched(|places| places.skep.published_here()),
+        workloads: &[CONNECTS, REQUESTS, STREAM],
+        candidates: &[
+            candidate("unwatched", |places| places.skep.published_local()),
+            watched(|places| places.skep.published_local()),
         ],
-        judged: "watched",
-        against: "unwatched",
-        goals: WATCHED,
-        cut: false,
+        subject: "watched",
+        reference: "unwatched",
+        goals: WATCHED_GOALS,
+        segmented: false,
     },
-    Contest {
+    Comparison {
         name: "names",
-        works: &[QUESTIONS],
-        sides: &[
-            side("echo", |places| places.skep.echo()),
-            side("swarm", |places| places.swarm()?.names()),
-            side("skep", |places| places.skep.names()),
+        workloads: &[DNS_QUERIES],
+        candidates: &[
+            candidate("echo", |places| places.skep.echo()),
+            candidate("swarm", |places| places.swarm()?.dns()),
+            candidate("skep", |places| places.skep.dns()),
         ],
-        judged: "skep",
-        against: "echo",
-        goals: NAMES,
-        cut: false,
+        subject: "skep",
+        reference: "echo",
+        goals: DNS_GOALS,
+        segmented: false,
     },
 ];

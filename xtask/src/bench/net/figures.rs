@@ -4,11 +4,11 @@
 use serde::Deserialize;
 
 /// One kind of traffic.
-pub struct Work {
+pub struct Workload {
     pub name: &'static str,
     /// The arguments for `skep-testbox load`.
     pub arguments: &'static [&'static str],
-    pub figures: &'static [Figure],
+    pub metrics: &'static [Metric],
 }
 
 /// What `skep-testbox load` prints.
@@ -25,73 +25,73 @@ pub struct Sample {
 }
 
 /// A value computed from a sample.
-pub struct Figure {
+pub struct Metric {
     pub unit: &'static str,
-    pub of: fn(&Sample) -> f64,
+    pub compute: fn(&Sample) -> f64,
 }
 
-const GBITS: Figure = Figure {
+const GBITS: Metric = Metric {
     unit: "Gbit/s",
-    of: |sample| sample.bytes as f64 * 8e-9 / sample.seconds,
+    compute: |sample| sample.bytes as f64 * 8e-9 / sample.seconds,
 };
 /// CPU time of the client and the server, including their time in the kernel.
-const CPU: Figure = Figure {
+const CPU: Metric = Metric {
     unit: "CPU s/GB",
-    of: |sample| sample.cpu_seconds / (sample.bytes as f64 * 1e-9),
+    compute: |sample| sample.cpu_seconds / (sample.bytes as f64 * 1e-9),
 };
-const RATE: Figure = Figure {
+const RATE: Metric = Metric {
     unit: "1/s",
-    of: |sample| sample.count as f64 / sample.seconds,
+    compute: |sample| sample.count as f64 / sample.seconds,
 };
-const P50: Figure = Figure {
+const P50: Metric = Metric {
     unit: "p50 us",
-    of: |sample| sample.p50_us,
+    compute: |sample| sample.p50_us,
 };
-const P99: Figure = Figure {
+const P99: Metric = Metric {
     unit: "p99 us",
-    of: |sample| sample.p99_us,
+    compute: |sample| sample.p99_us,
 };
-const P999: Figure = Figure {
+const P999: Metric = Metric {
     unit: "p99.9 us",
-    of: |sample| sample.p999_us,
+    compute: |sample| sample.p999_us,
 };
 
-pub const STREAM: Work = Work {
+pub const STREAM: Workload = Workload {
     name: "stream",
     arguments: &["--kind", "stream"],
-    figures: &[GBITS, CPU],
+    metrics: &[GBITS, CPU],
 };
-pub const STREAM_4: Work = Work {
+pub const STREAM_4: Workload = Workload {
     name: "4 streams",
     arguments: &["--kind", "stream", "--flows", "4"],
-    figures: &[GBITS],
+    metrics: &[GBITS],
 };
-pub const STREAM_16: Work = Work {
+pub const STREAM_16: Workload = Workload {
     name: "16 streams",
     arguments: &["--kind", "stream", "--flows", "16"],
-    figures: &[GBITS],
+    metrics: &[GBITS],
 };
 /// 64-byte requests and responses on one connection.
-pub const REQUESTS: Work = Work {
+pub const REQUESTS: Workload = Workload {
     name: "requests",
     arguments: &["--kind", "requests"],
-    figures: &[RATE, P50, P99, P999],
+    metrics: &[RATE, P50, P99, P999],
 };
 /// A new connection for each request.
-pub const CONNECTS: Work = Work {
+pub const CONNECTS: Workload = Workload {
     name: "connects",
     arguments: &["--kind", "connects"],
-    figures: &[RATE, P50, P99],
+    metrics: &[RATE, P50, P99],
 };
 /// 64-byte datagrams. Only those that arrive are counted.
-pub const DATAGRAMS: Work = Work {
+pub const DATAGRAMS: Workload = Workload {
     name: "datagrams",
     arguments: &["--kind", "datagrams"],
-    figures: &[RATE],
+    metrics: &[RATE],
 };
 /// DNS queries, with a hundred in flight.
-pub const QUESTIONS: Work = Work {
+pub const DNS_QUERIES: Workload = Workload {
     name: "questions",
     arguments: &["--kind", "questions", "--flows", "100", "--name", "far"],
-    figures: &[RATE, P50, P99],
+    metrics: &[RATE, P50, P99],
 };

@@ -4,32 +4,32 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use skep_tests::flows::{Follow, is_watched};
+use skep_tests::flows::{FlowStream, is_watched};
 use skep_tests::{Cluster, Node, swarm, until};
 
-use super::alone::{self, Figure};
-use super::place::{ALIKE, ANY, PORT, Testbox, Way, serve};
+use super::alone::{self, Measurement};
+use super::place::{ANY, NORMAL_PRIORITY, NetworkPath, PORT, Testbox, serve};
 use super::wireguard;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const PUBLISHED: &str = "8080";
-const PUBLISHED_ELSEWHERE: &str = "8081";
+const TIMEOUT: Duration = Duration::from_secs(60);
+const PUBLISHED_PORT: &str = "8080";
+const FORWARDED_PORT: &str = "8081";
 const PREFIX_V6: &str = "2001:db8:50::";
 
 /// An overlay network and the text prefix of its addresses.
 #[derive(Clone, Copy)]
 pub struct Network {
     name: &'static str,
-    begin: &'static str,
+    prefix: &'static str,
 }
 
-pub const OPEN: Network = Network {
+pub const UNENCRYPTED: Network = Network {
     name: "open",
-    begin: "10.90.0.",
+    prefix: "10.90.0.",
 };
-pub const SAFE: Network = Network {
+pub const ENCRYPTED: Network = Network {
     name: "safe",
-    begin: "10.91.0.",
+    prefix: "10.91.0.",
 };
 
 pub struct Overlay {
@@ -44,12 +44,12 @@ impl Overlay {
             Cluster::builder("peer").nodes(2).without_agent().build()?,
             testbox,
         )?;
-        overlay.network(OPEN, &[])?;
-        let options = ["--endpoint-mode", "dnsrr", "--network", OPEN.name];
+        overlay.network(UNENCRYPTED, &[])?;
+        let options = ["--endpoint-mode", "dnsrr", "--network", UNENCRYPTED.name];
         for (name, node) in [("client", 1), ("near", 1), ("far", 2)] {
-            overlay.service(name, node, &options)?;
+            overlay.create_service(name, node, &options)?;
         }
-        let publish = format!("{PUBLISHED}:{PORT}");
+        let publish = format!("{PUBLISHED_PORT}:{PORT}");
         let second = overlay.cluster.node(2);
         let run = ["run", "--detach", "--publish", &publish, "skep-test"];
         let container = second.engine(&run)?.ok()?;
@@ -59,9 +59,9 @@ impl Overlay {
 
     pub fn skep(binary: PathBuf, testbox: &Testbox) -> Result<Self> {
         let overlay = Self::form(Cluster::builder("bench").nodes(2).agent(binary).build()?, testbox)?;
-        overlay.network(OPEN, &[])?;
-        overlay.network(SAFE, &["--opt", "encrypted"])?;
-        let networks = ["--network", OPEN.name, "--network", SAFE.name];
+        overlay.network(UNENCRYPTED, &[])?;
+        overlay.network(ENCRYPTED, &["--opt", "encrypted"])?;
+        let networks = ["--network", UNENCRYPTED.name, "--network", ENCRYPTED.name];
         // Each path gets its own server. The kernel delays a client that reuses a source port with other TCP timestamps, as it would over another path.
         for (name, node) in [
             ("client", 1),
@@ -70,29 +70,29 @@ impl Overlay {
             ("near-vip", 1),
             ("far-vip", 2),
         ] {
-            overlay.service(name, node, &networks)?;
+            overlay.create_service(name, node, &networks)?;
         }
-        for (name, port) in [("here", PUBLISHED), ("elsewhere", PUBLISHED_ELSEWHERE)] {
-            overlay.service(name, 2, &["--publish", &format!("{port}:{PORT}")])?;
+        for (name, port) in [("here", PUBLISHED_PORT), ("elsewhere", FORWARDED_PORT)] {
+            overlay.create_service(name, 2, &["--publish", &format!("{port}:{PORT}")])?;
         }
         Ok(overlay)
     }
 
     fn form(cluster: Cluster, testbox: &Testbox) -> Result<Self> {
-        swarm::form_with(&cluster, 1)?;
+        swarm::form_with_managers(&cluster, 1)?;
         Ok(Self {
             cluster,
             testbox: testbox.clone(),
         })
     }
 
-    pub fn cut_bundles(&self, cut: bool) -> Result<()> {
+    pub fn force_segmentation(&self, cut: bool) -> Result<()> {
         let mut nodes = self.cluster.nodes.iter();
-        nodes.try_for_each(|node| node.cut_bundles(cut))
+        nodes.try_for_each(|node| node.force_segmentation(cut))
     }
 
     fn network(&self, network: Network, options: &[&str]) -> Result<()> {
-        let subnet = format!("{}0/24", network.begin);
+        let subnet = format!("{}0/24", network.prefix);
         let create = ["network", "create", "--driver", "overlay", "--subnet", &subnet];
         self.cluster
             .node(1)
@@ -101,8 +101,8 @@ impl Overlay {
     }
 
     /// Creates a service with one task on `node`, and starts a server in the task's network namespace.
-    fn service(&self, name: &str, node: usize, options: &[&str]) -> Result<()> {
-        let place = format!("node.hostname=={}", self.cluster.node(node).name());
+    fn create_service(&self, name: &str, node: usize, options: &[&str]) -> Result<()> {
+        let constraint = format!("node.hostname=={}", self.cluster.node(node).name());
         let create = [
             "service",
             "create",
@@ -111,18 +111,18 @@ impl Overlay {
             "--name",
             name,
             "--constraint",
-            &place,
+            &constraint,
         ];
         let first = self.cluster.node(1);
         first.docker_ok(&[&create[..], options, &["skep-test"]].concat())?;
-        swarm::wait_for_replicas(first, name, "1/1", PATIENCE)?;
+        swarm::wait_for_replicas(first, name, "1/1", TIMEOUT)?;
         let (node, container) = self.task(name)?;
         self.serve(node, &container)
     }
 
     /// Starts a server in a container's network namespace, but outside its cgroup.
     fn serve(&self, node: &Node, container: &str) -> Result<()> {
-        let netns = format!("/proc/{}/ns/net", process(node, container)?);
+        let netns = format!("/proc/{}/ns/net", container_pid(node, container)?);
         serve(&*node.space()?, Some(&netns), &self.testbox, ANY)
     }
 
@@ -140,66 +140,66 @@ impl Overlay {
         let words = listed.split_whitespace();
         let mut addresses = words.filter_map(|word| word.split('/').next());
         addresses
-            .find(|address| address.starts_with(network.begin))
+            .find(|address| address.starts_with(network.prefix))
             .map(String::from)
             .with_context(|| format!("{service} has no address in {}: {listed}", network.name))
     }
 
     /// Returns the path from the client's task to `to`.
-    fn way(&self, to: String) -> Result<Way> {
+    fn path_to(&self, to: String) -> Result<NetworkPath> {
         let (node, container) = self.task("client")?;
         let pid = node
             .engine(&["inspect", "--format", "{{.State.Pid}}", &container])?
             .ok()?;
         // The PID belongs to the node's PID namespace.
         let node = node.space()?.init().pid;
-        Ok(Way {
+        Ok(NetworkPath {
             netns: format!("/proc/{node}/root/proc/{pid}/ns/net"),
             testbox: self.testbox.clone(),
-            to,
+            destination: to,
         })
     }
 
-    pub fn across(&self, network: Network) -> Result<Way> {
-        self.way(format!("{}:{PORT}", self.address("far", network)?))
+    pub fn cross_node(&self, network: Network) -> Result<NetworkPath> {
+        self.path_to(format!("{}:{PORT}", self.address("far", network)?))
     }
 
-    pub fn on_one_node(&self) -> Result<Way> {
-        self.way(format!("{}:{PORT}", self.address("near", OPEN)?))
+    pub fn same_node(&self) -> Result<NetworkPath> {
+        self.path_to(format!("{}:{PORT}", self.address("near", UNENCRYPTED)?))
     }
 
-    pub fn by_vip(&self, service: &str) -> Result<Way> {
-        let address = swarm::virtual_ip(self.cluster.node(1), service, OPEN.name)?;
-        self.way(format!("{address}:{PORT}"))
+    pub fn by_vip(&self, service: &str) -> Result<NetworkPath> {
+        let address = swarm::virtual_ip(self.cluster.node(1), service, UNENCRYPTED.name)?;
+        self.path_to(format!("{address}:{PORT}"))
     }
 
     /// The path from outside to a published port on the second node, which runs the task.
-    pub fn published_here(&self) -> Result<Way> {
-        self.published(2, PUBLISHED)
+    pub fn published_local(&self) -> Result<NetworkPath> {
+        self.published(2, PUBLISHED_PORT)
     }
 
     /// The path from outside to a published port on the first node, which does not run the task.
-    pub fn published_elsewhere(&self) -> Result<Way> {
-        self.published(1, PUBLISHED_ELSEWHERE)
+    pub fn published_remote(&self) -> Result<NetworkPath> {
+        self.published(1, FORWARDED_PORT)
     }
 
-    /// Like [`Self::published_here`], but over IPv6. Docker has no firewall rule for that, so it uses docker-proxy.
-    pub fn published_by_process(&self) -> Result<Way> {
+    /// Like [`Self::published_local`], but over IPv6. Docker has no firewall rule for that, so it uses docker-proxy.
+    pub fn published_docker_proxy(&self) -> Result<NetworkPath> {
         let add = |number| format!("ip address replace {PREFIX_V6}{number}/64 dev eth0 nodad");
         self.cluster.node(2).exec(&["sh", "-c", &add(2)])?.ok()?;
         self.cluster.client.exec(&["sh", "-c", &add(100)])?.ok()?;
-        Ok(Way {
+        Ok(NetworkPath {
             netns: self.cluster.client.space().netns(),
             testbox: self.testbox.clone(),
-            to: format!("[{PREFIX_V6}2]:{PUBLISHED}"),
+            destination: format!("[{PREFIX_V6}2]:{PUBLISHED_PORT}"),
         })
     }
 
-    fn published(&self, node: usize, port: &str) -> Result<Way> {
-        Ok(Way {
+    fn published(&self, node: usize, port: &str) -> Result<NetworkPath> {
+        Ok(NetworkPath {
             netns: self.cluster.client.space().netns(),
             testbox: self.testbox.clone(),
-            to: format!("{}:{port}", self.cluster.node(node).address()),
+            destination: format!("{}:{port}", self.cluster.node(node).address()),
         })
     }
 
@@ -214,40 +214,40 @@ impl Overlay {
             .to_string())
     }
 
-    pub fn names(&self) -> Result<Way> {
-        self.way(format!("{}:53", self.resolver()?))
+    pub fn dns(&self) -> Result<NetworkPath> {
+        self.path_to(format!("{}:53", self.resolver()?))
     }
 
     /// The path to an echo server on the client's node, which has the same scheduling priority as the DNS server.
-    pub fn echo(&self) -> Result<Way> {
+    pub fn echo(&self) -> Result<NetworkPath> {
         let address = self.cluster.node(1).address().to_string();
         let node = self.cluster.node(1).space()?;
         let testbox = Testbox {
-            priority: ALIKE,
+            priority: NORMAL_PRIORITY,
             ..self.testbox.clone()
         };
         serve(&node, None, &testbox, &address)?;
-        self.way(format!("{address}:{PORT}"))
+        self.path_to(format!("{address}:{PORT}"))
     }
 
     /// The path through the nodes' tunnel devices. See [`wireguard`].
-    pub fn tunnel(&self) -> Result<Way> {
-        wireguard::ours(&self.cluster, &self.testbox)
+    pub fn tunnel(&self) -> Result<NetworkPath> {
+        wireguard::skep_path(&self.cluster, &self.testbox)
     }
 
-    pub fn wireguard_go(&self) -> Result<Way> {
-        wireguard::peer(&self.cluster, &self.testbox)
+    pub fn wireguard_go(&self) -> Result<NetworkPath> {
+        wireguard::wireguard_go_path(&self.cluster, &self.testbox)
     }
 
     /// Runs `work` while `skep flows` on a manager shows the packets of all nodes.
-    pub fn watched<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        let all = |wanted| {
+    pub fn with_flows_reader<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let wait_for_all = |wanted| {
             let what = if wanted {
                 "all nodes report packets"
             } else {
                 "no node reports packets"
             };
-            until(what, PATIENCE, || {
+            until(what, TIMEOUT, || {
                 for node in &self.cluster.nodes {
                     if is_watched(node)? != wanted {
                         return Ok(None);
@@ -256,16 +256,16 @@ impl Overlay {
                 Ok(Some(()))
             })
         };
-        let reader = Follow::start(self.cluster.node(1), &[])?;
-        all(true)?;
+        let reader = FlowStream::start(self.cluster.node(1), &[])?;
+        wait_for_all(true)?;
         let done = work()?;
         drop(reader);
-        all(false)?;
+        wait_for_all(false)?;
         Ok(done)
     }
 
     /// Takes the measurements that apply only to Skep.
-    pub fn alone(&self) -> Result<Vec<Figure>> {
+    pub fn measure_skep_only(&self) -> Result<Vec<Measurement>> {
         let first = self.cluster.node(1);
         let create = [
             "service",
@@ -277,16 +277,16 @@ impl Overlay {
             "--replicas",
             "0",
         ];
-        first.docker_ok(&[&create[..], &["--network", OPEN.name, "skep-test"]].concat())?;
+        first.docker_ok(&[&create[..], &["--network", UNENCRYPTED.name, "skep-test"]].concat())?;
         first.wait_until_all_applied()?;
-        let refused = alone::refusal(&self.by_vip("nobody")?)?;
+        let refused = alone::refusal_time(&self.by_vip("nobody")?)?;
         first.docker_ok(&["service", "rm", "nobody"])?;
-        Ok(vec![refused, alone::maps(first)?])
+        Ok(vec![refused, alone::map_memory(first)?])
     }
 }
 
 /// Returns the PID of the container's init process in the node's PID namespace.
-fn process(node: &Node, container: &str) -> Result<String> {
+fn container_pid(node: &Node, container: &str) -> Result<String> {
     node.engine(&["inspect", "--format", "{{.State.Pid}}", container])?
         .ok()
 }

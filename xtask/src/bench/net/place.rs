@@ -7,10 +7,10 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::space::Space;
+use skep_tests::space::Namespaces;
 use skep_tests::{command, testbox, until};
 
-use super::figures::{Sample, Work};
+use super::figures::{Sample, Workload};
 
 /// The port of every server.
 pub const PORT: u16 = 9000;
@@ -19,13 +19,13 @@ pub const PORT: u16 = 9000;
 pub const ANY: &str = "0.0.0.0";
 
 /// Longer than any single measurement takes.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A command prefix that sets the scheduling policy and priority.
 pub type Priority = [&'static str; 3];
 /// Real-time priority, so that other load such as a build does not distort the results. The policy is round-robin, or one of many streams would starve.
-const AHEAD: Priority = ["chrt", "--rr", "10"];
-pub const ALIKE: Priority = ["chrt", "--other", "0"];
+const REALTIME_PRIORITY: Priority = ["chrt", "--rr", "10"];
+pub const NORMAL_PRIORITY: Priority = ["chrt", "--other", "0"];
 
 /// The executable for clients and servers, and its priority.
 #[derive(Clone)]
@@ -39,13 +39,13 @@ impl Testbox {
     pub fn build(smoke: bool) -> Result<Self> {
         Ok(Self {
             path: testbox::build()?,
-            priority: if smoke { ALIKE } else { AHEAD },
+            priority: if smoke { NORMAL_PRIORITY } else { REALTIME_PRIORITY },
         })
     }
 }
 
 /// Starts a server in `space`, or in the network namespace at the path `netns` inside it. The server is pinned to another CPU than the client, if there is one. It exits with the space.
-pub fn serve(space: &Space, netns: Option<&str>, testbox: &Testbox, listen: &str) -> Result<()> {
+pub fn serve(space: &Namespaces, netns: Option<&str>, testbox: &Testbox, listen: &str) -> Result<()> {
     let mut command = space.command(testbox.priority[0]);
     command.args(&testbox.priority[1..]);
     if let Some(netns) = netns {
@@ -71,39 +71,39 @@ pub fn serve(space: &Space, netns: Option<&str>, testbox: &Testbox, listen: &str
 
 /// The path from a network namespace to an address. The client enters only a container's network namespace, so the container's resource limits do not apply.
 #[derive(Clone)]
-pub struct Way {
+pub struct NetworkPath {
     pub netns: String,
     pub testbox: Testbox,
-    pub to: String,
+    pub destination: String,
 }
 
-impl Way {
+impl NetworkPath {
     /// Runs a skep-testbox command, with the destination as its first argument.
-    pub fn testbox(&self, command: &str, arguments: &[&str]) -> Result<String> {
+    pub fn run_testbox(&self, command: &str, arguments: &[&str]) -> Result<String> {
         let mut nsenter = Command::new(self.testbox.priority[0]);
         nsenter
             .args(&self.testbox.priority[1..])
             .arg("nsenter")
             .arg(format!("--net={}", self.netns))
             .arg(&self.testbox.path)
-            .args([command, &self.to])
+            .args([command, &self.destination])
             .args(arguments);
-        command::run(&mut nsenter, PATIENCE)?.ok()
+        command::run(&mut nsenter, TIMEOUT)?.ok()
     }
 
     /// Waits until the server responds. Routes, tunnels and names may appear later than the server's container.
-    pub fn wait_until_ready(&self, work: &Work) -> Result<()> {
-        until(&format!("a response from {}", self.to), PATIENCE, || {
-            let sample = self.run(work, Duration::from_millis(5))?;
+    pub fn wait_until_ready(&self, workload: &Workload) -> Result<()> {
+        until(&format!("a response from {}", self.destination), TIMEOUT, || {
+            let sample = self.run(workload, Duration::from_millis(5))?;
             Ok((sample.count > 0).then_some(()))
         })?;
         Ok(())
     }
 
-    pub fn run(&self, work: &Work, length: Duration) -> Result<Sample> {
-        let ms = length.as_millis().to_string();
+    pub fn run(&self, workload: &Workload, duration: Duration) -> Result<Sample> {
+        let ms = duration.as_millis().to_string();
         let options = ["--cpu", "0", "--ms", &ms];
-        let text = self.testbox("load", &[&options[..], work.arguments].concat())?;
+        let text = self.run_testbox("load", &[&options[..], workload.arguments].concat())?;
         serde_json::from_str(&text).with_context(|| format!("invalid output of load: {text:?}"))
     }
 }

@@ -3,38 +3,38 @@
 
 use anyhow::Result;
 use skep_tests::network::{self, configure, node_address};
-use skep_tests::space::Space;
+use skep_tests::space::Namespaces;
 
-use super::place::{ANY, PORT, Testbox, Way, serve};
+use super::place::{ANY, NetworkPath, PORT, Testbox, serve};
 
-const BARE: &str = "10.92.0";
-const BRIDGED: &str = "10.93.0";
+const DIRECT_PREFIX: &str = "10.92.0";
+const BRIDGE_PREFIX: &str = "10.93.0";
 /// The MTU of a container's interface, which leaves 50 bytes for VXLAN.
 const MTU: u32 = 1450;
 
 /// Two nodes on a switch. The first has two containers, which are also connected by a veth pair. The second has one container.
-pub struct Plain {
+pub struct Baseline {
     testbox: Testbox,
-    switch: Space,
-    nodes: [Space; 2],
-    client: Space,
+    switch: Namespaces,
+    nodes: [Namespaces; 2],
+    client: Namespaces,
     #[expect(dead_code, reason = "dropping them removes the namespaces")]
-    others: Vec<Space>,
+    others: Vec<Namespaces>,
 }
 
-impl Plain {
+impl Baseline {
     pub fn build(testbox: Testbox) -> Result<Self> {
-        let start = |name: &str| Space::start(&testbox.path, name, &[], false);
+        let start = |name: &str| Namespaces::start(&testbox.path, name, &[], false);
         let switch = start("switch")?;
-        network::switch_on(&switch)?;
+        network::create_bridge(&switch)?;
         let (first, second) = (start("first")?, start("second")?);
         network::plug_in(&switch, &first, node_address(1))?;
         network::plug_in(&switch, &second, node_address(2))?;
         let (client, near, far) = (start("client")?, start("near")?, start("far")?);
         connect(&client, &near)?;
         let (inside_first, inside_second) = (start("inside1")?, start("inside2")?);
-        bridge(&first, &inside_first, 2)?;
-        bridge(&second, &inside_second, 1)?;
+        create_bridge(&first, &inside_first, 2)?;
+        create_bridge(&second, &inside_second, 1)?;
         attach(&inside_first, &client, 1)?;
         attach(&inside_first, &near, 2)?;
         attach(&inside_second, &far, 3)?;
@@ -50,40 +50,40 @@ impl Plain {
         })
     }
 
-    pub fn cut_bundles(&self, cut: bool) -> Result<()> {
+    pub fn force_segmentation(&self, cut: bool) -> Result<()> {
         let mut nodes = self.nodes.iter();
-        nodes.try_for_each(|node| network::cut_bundles(&self.switch, node, cut))
+        nodes.try_for_each(|node| network::force_segmentation(&self.switch, node, cut))
     }
 
-    fn way(&self, from: &Space, to: String) -> Way {
-        Way {
+    fn path(&self, from: &Namespaces, to: String) -> NetworkPath {
+        NetworkPath {
             netns: from.netns(),
             testbox: self.testbox.clone(),
-            to: format!("{to}:{PORT}"),
+            destination: format!("{to}:{PORT}"),
         }
     }
 
     /// The path over a single veth pair.
-    pub fn bare(&self) -> Way {
-        self.way(&self.client, format!("{BARE}.2"))
+    pub fn direct(&self) -> NetworkPath {
+        self.path(&self.client, format!("{DIRECT_PREFIX}.2"))
     }
 
-    pub fn bridge(&self) -> Way {
-        self.way(&self.client, format!("{BRIDGED}.2"))
+    pub fn bridge(&self) -> NetworkPath {
+        self.path(&self.client, format!("{BRIDGE_PREFIX}.2"))
     }
 
     /// The path from node to node, without containers.
-    pub fn bare_across(&self) -> Way {
-        self.way(&self.nodes[0], node_address(2).to_string())
+    pub fn direct_cross_node(&self) -> NetworkPath {
+        self.path(&self.nodes[0], node_address(2).to_string())
     }
 
-    pub fn bridge_across(&self) -> Way {
-        self.way(&self.client, format!("{BRIDGED}.3"))
+    pub fn bridge_cross_node(&self) -> NetworkPath {
+        self.path(&self.client, format!("{BRIDGE_PREFIX}.3"))
     }
 }
 
 /// Connects two containers with a veth pair.
-fn connect(one: &Space, other: &Space) -> Result<()> {
+fn connect(one: &Namespaces, other: &Namespaces) -> Result<()> {
     let pid = other.init().pid;
     configure(
         one,
@@ -93,7 +93,7 @@ fn connect(one: &Space, other: &Space) -> Result<()> {
         configure(
             space,
             &[
-                format!("address add {BARE}.{number}/24 dev direct"),
+                format!("address add {DIRECT_PREFIX}.{number}/24 dev direct"),
                 "link set direct up".to_string(),
             ],
         )?;
@@ -102,7 +102,7 @@ fn connect(one: &Space, other: &Space) -> Result<()> {
 }
 
 /// Sets up a network's namespace on a node, with a bridge and a VXLAN device. The VXLAN socket stays in the node's namespace.
-fn bridge(node: &Space, inside: &Space, peer: usize) -> Result<()> {
+fn create_bridge(node: &Namespaces, inside: &Namespaces, peer: usize) -> Result<()> {
     let (peer, pid) = (node_address(peer), inside.init().pid);
     configure(
         node,
@@ -123,7 +123,7 @@ fn bridge(node: &Space, inside: &Space, peer: usize) -> Result<()> {
 }
 
 /// Attaches a container to the bridge.
-fn attach(inside: &Space, container: &Space, number: usize) -> Result<()> {
+fn attach(inside: &Namespaces, container: &Namespaces, number: usize) -> Result<()> {
     let pid = container.init().pid;
     configure(
         inside,
@@ -136,7 +136,7 @@ fn attach(inside: &Space, container: &Space, number: usize) -> Result<()> {
     configure(
         container,
         &[
-            format!("address add {BRIDGED}.{number}/24 dev eth0"),
+            format!("address add {BRIDGE_PREFIX}.{number}/24 dev eth0"),
             format!("link set eth0 mtu {MTU} up"),
         ],
     )

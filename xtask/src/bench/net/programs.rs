@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use skep_tests::command;
 
-use crate::bench::goal::{Bound, describe, interval, judged, spread};
+use crate::bench::goal::{Bound, describe, format_ratio, goal_cells, interval_json};
 use crate::bench::report::table;
 use crate::bench::statistics::{Median, median};
 use crate::step;
@@ -17,10 +17,10 @@ use crate::step;
 /// The name that `--only` matches.
 pub const NAME: &str = "programs";
 /// Includes the time to build the tests.
-const PATIENCE: Duration = Duration::from_secs(1800);
-const SERVICES: [u32; 4] = [10, 100, 1000, 10_000];
+const TIMEOUT: Duration = Duration::from_secs(1800);
+const SERVICE_COUNTS: [u32; 4] = [10, 100, 1000, 10_000];
 /// The goal for the cost with the most services, relative to the cost with the fewest.
-const FLAT: Bound = Bound::AtMost(1.03);
+const SCALING_GOAL: Bound = Bound::AtMost(1.03);
 const GOALS: [(&str, f64); 3] = [
     ("container to container", 200.0),
     ("container to another node", 250.0),
@@ -60,7 +60,7 @@ pub fn measure<T: DeserializeOwned>(test: &str, smoke: bool) -> Result<Vec<T>> {
     if smoke {
         command.env("SKEP_BENCH_SMOKE", "1");
     }
-    let text = command::run(&mut command, PATIENCE)?.ok()?;
+    let text = command::run(&mut command, TIMEOUT)?.ok()?;
     let lines = text
         .lines()
         .filter_map(|line| line.find('{').map(|at| &line[at..]));
@@ -84,27 +84,27 @@ fn kinds(costs: &[Cost]) -> Vec<(&str, &str)> {
     kinds
 }
 
-fn those<'a>(costs: &'a [Cost], packets: &'a str, services: u32) -> impl Iterator<Item = &'a Cost> {
+fn matching<'a>(costs: &'a [Cost], packets: &'a str, services: u32) -> impl Iterator<Item = &'a Cost> {
     costs
         .iter()
         .filter(move |cost| cost.packets == packets && cost.services == services)
 }
 
 fn values(costs: &[Cost], packets: &str, services: u32) -> Vec<f64> {
-    those(costs, packets, services).map(|cost| cost.ns).collect()
+    matching(costs, packets, services).map(|cost| cost.ns).collect()
 }
 
 /// Returns the median instruction count with the fewest services.
 fn instructions(costs: &[Cost], packets: &str) -> Option<Median> {
-    let counted = those(costs, packets, SERVICES[0]).filter_map(|cost| cost.instructions);
+    let counted = matching(costs, packets, SERVICE_COUNTS[0]).filter_map(|cost| cost.instructions);
     median(&counted.collect::<Vec<f64>>())
 }
 
 /// Returns the median of the per-round ratios of the cost with the most services to the cost with the fewest.
 fn growth(costs: &[Cost], packets: &str) -> Option<Median> {
     let (few, many) = (
-        values(costs, packets, SERVICES[0]),
-        values(costs, packets, SERVICES[SERVICES.len() - 1]),
+        values(costs, packets, SERVICE_COUNTS[0]),
+        values(costs, packets, SERVICE_COUNTS[SERVICE_COUNTS.len() - 1]),
     );
     let ratios: Vec<f64> = few.iter().zip(&many).map(|(few, many)| many / few).collect();
     median(&ratios)
@@ -112,28 +112,28 @@ fn growth(costs: &[Cost], packets: &str) -> Option<Median> {
 
 fn goal(packets: &str) -> Option<Bound> {
     let found = GOALS.iter().find(|(name, _)| *name == packets);
-    found.map(|(_, most)| Bound::AtMost(*most))
+    found.map(|(_, max)| Bound::AtMost(*max))
 }
 
-pub fn paragraph(costs: &[Cost]) -> String {
+pub fn format_table(costs: &[Cost]) -> String {
     let lines = kinds(costs).into_iter().map(|(program, packets)| {
-        let medians = SERVICES.map(|count| median(&values(costs, packets, count)));
+        let medians = SERVICE_COUNTS.map(|count| median(&values(costs, packets, count)));
         let cells =
             medians.map(|median| median.map_or("-".to_string(), |median| format!("{:.0}", median.value)));
         let (growth, counted) = (growth(costs, packets), instructions(costs, packets));
         format!(
             "{program}: {packets}|{}|{}|{}|{}|{}",
             cells.join("|"),
-            judged(goal(packets), medians[0]),
-            spread(growth),
-            judged(Some(FLAT), growth),
+            goal_cells(goal(packets), medians[0]),
+            format_ratio(growth),
+            goal_cells(Some(SCALING_GOAL), growth),
             counted.map_or("not counted here".to_string(), |count| format!(
                 "{:.0}",
                 count.value
             )),
         )
     });
-    let counts = SERVICES.map(|count| count.to_string()).join("|");
+    let counts = SERVICE_COUNTS.map(|count| count.to_string()).join("|");
     let head = format!(
         "ns per packet, by services in the tables|{counts}|goal|met|most / fewest|goal|met|instructions"
     );
@@ -142,10 +142,10 @@ pub fn paragraph(costs: &[Cost]) -> String {
 
 pub fn json(costs: &[Cost]) -> Vec<Value> {
     let all = kinds(costs).into_iter().map(|(program, packets)| {
-        let by_services = SERVICES.iter().map(|count| {
+        let by_services = SERVICE_COUNTS.iter().map(|count| {
             let values = values(costs, packets, *count);
-            let told = json!({"median": median(&values).map(interval), "values": values});
-            (count.to_string(), told)
+            let entry = json!({"median": median(&values).map(interval_json), "values": values});
+            (count.to_string(), entry)
         });
         json!({
             "program": program,
@@ -153,8 +153,8 @@ pub fn json(costs: &[Cost]) -> Vec<Value> {
             "unit": "ns",
             "goal": goal(packets).map(describe),
             "services": by_services.collect::<serde_json::Map<_, _>>(),
-            "most_to_fewest": growth(costs, packets).map(interval),
-            "instructions": instructions(costs, packets).map(interval),
+            "most_to_fewest": growth(costs, packets).map(interval_json),
+            "instructions": instructions(costs, packets).map(interval_json),
         })
     });
     all.collect()

@@ -2,80 +2,82 @@
 
 use serde_json::{Value, json};
 
-use super::contest::Contest;
-use super::figures::{Figure, Sample, Work};
+use super::contest::Comparison;
+use super::figures::{Metric, Sample, Workload};
 use super::plot::{self, Line};
 use super::{alone, programs, watching};
-use crate::bench::goal::{Bound, MEDIANS, cell, describe, interval, judged, spread, verdict};
+use crate::bench::goal::{
+    Bound, MEDIANS, describe, format_median, format_ratio, goal_cells, interval_json, verdict,
+};
 use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Median, Summary, median, summarize};
 
 /// The result of one workload on one candidate in one round.
 pub struct Row {
     pub round: u32,
-    pub contest: &'static str,
-    pub work: &'static str,
-    pub side: &'static str,
+    pub comparison: &'static str,
+    pub workload: &'static str,
+    pub candidate: &'static str,
     /// The machine's load average before the measurement.
     pub load: f64,
     pub sample: Sample,
 }
 
 /// One metric of a comparison, with its measurements.
-struct Told<'a> {
-    contest: &'a Contest,
-    work: &'a Work,
-    figure: &'a Figure,
+struct MetricResults<'a> {
+    comparison: &'a Comparison,
+    workload: &'a Workload,
+    metric: &'a Metric,
     rows: &'a [Row],
 }
 
-fn told<'a>(contest: &'a Contest, rows: &'a [Row]) -> Vec<Told<'a>> {
-    let all = contest.works.iter().flat_map(|work| {
-        let figures = work.figures.iter();
-        figures.map(move |figure| Told {
-            contest,
-            work,
-            figure,
+fn metric_results<'a>(comparison: &'a Comparison, rows: &'a [Row]) -> Vec<MetricResults<'a>> {
+    let all = comparison.workloads.iter().flat_map(|work| {
+        let figures = work.metrics.iter();
+        figures.map(move |figure| MetricResults {
+            comparison,
+            workload: work,
+            metric: figure,
             rows,
         })
     });
     all.collect()
 }
 
-impl Told<'_> {
+impl MetricResults<'_> {
     fn name(&self) -> String {
-        format!("{}, {}", self.work.name, self.figure.unit)
+        format!("{}, {}", self.workload.name, self.metric.unit)
     }
 
     /// Returns the round and the value of each of the candidate's measurements.
-    fn values(&self, side: &str) -> Vec<(u32, f64)> {
-        let rows = self
-            .rows
-            .iter()
-            .filter(|row| (row.contest, row.work, row.side) == (self.contest.name, self.work.name, side));
-        rows.map(|row| (row.round, (self.figure.of)(&row.sample)))
+    fn values(&self, candidate: &str) -> Vec<(u32, f64)> {
+        let rows = self.rows.iter().filter(|row| {
+            (row.comparison, row.workload, row.candidate)
+                == (self.comparison.name, self.workload.name, candidate)
+        });
+        rows.map(|row| (row.round, (self.metric.compute)(&row.sample)))
             .collect()
     }
 
     /// Counts the failed exchanges in all rounds.
-    fn failed(&self, side: &str) -> u64 {
-        let rows = self
-            .rows
-            .iter()
-            .filter(|row| (row.contest, row.work, row.side) == (self.contest.name, self.work.name, side));
+    fn failed(&self, candidate: &str) -> u64 {
+        let rows = self.rows.iter().filter(|row| {
+            (row.comparison, row.workload, row.candidate)
+                == (self.comparison.name, self.workload.name, candidate)
+        });
         rows.map(|row| row.sample.failed).sum()
     }
 
-    fn median(&self, side: &str) -> Option<Median> {
-        let values: Vec<f64> = self.values(side).iter().map(|(_, value)| *value).collect();
+    fn median(&self, candidate: &str) -> Option<Median> {
+        let values: Vec<f64> = self.values(candidate).iter().map(|(_, value)| *value).collect();
         median(&values)
     }
 
     /// Returns the median of the per-round ratios.
-    fn ratio(&self, side: &str, against: &str) -> Option<Median> {
-        let others = self.values(against);
+    fn ratio(&self, candidate: &str, reference: &str) -> Option<Median> {
+        let others = self.values(reference);
         let ratios: Vec<f64> = self
-            .values(side)
+            .values(candidate)
             .iter()
             .filter_map(|(round, value)| {
                 let (_, other) = others.iter().find(|(at, _)| at == round)?;
@@ -85,50 +87,53 @@ impl Told<'_> {
         median(&ratios)
     }
 
-    fn against(&self) -> &'static str {
-        let goal = self.contest.goal(self.work.name, self.figure.unit);
-        goal.and_then(|goal| goal.against).unwrap_or(self.contest.against)
+    fn reference(&self) -> &'static str {
+        let goal = self.comparison.goal(self.workload.name, self.metric.unit);
+        goal.and_then(|goal| goal.reference)
+            .unwrap_or(self.comparison.reference)
     }
 
     fn bound(&self) -> Option<Bound> {
-        self.contest
-            .goal(self.work.name, self.figure.unit)
+        self.comparison
+            .goal(self.workload.name, self.metric.unit)
             .map(|goal| goal.bound)
     }
 
-    fn line(&self) -> String {
-        let sides = self.contest.sides.iter();
-        let cells: String = sides.map(|side| cell(self.median(side.name)) + "|").collect();
-        let ratio = self.ratio(self.contest.judged, self.against());
-        let other = if self.against() == self.contest.against {
+    fn table_row(&self) -> String {
+        let sides = self.comparison.candidates.iter();
+        let cells: String = sides
+            .map(|side| format_median(self.median(side.name)) + "|")
+            .collect();
+        let ratio = self.ratio(self.comparison.subject, self.reference());
+        let other = if self.reference() == self.comparison.reference {
             String::new()
         } else {
-            format!("  against {}", self.against())
+            format!("  against {}", self.reference())
         };
-        let (name, judged) = (self.name(), judged(self.bound(), ratio));
-        format!("{name}|{cells}{}|{judged}{other}", spread(ratio))
+        let (name, judged) = (self.name(), goal_cells(self.bound(), ratio));
+        format!("{name}|{cells}{}|{judged}{other}", format_ratio(ratio))
     }
 
     fn json(&self) -> Value {
-        let ratio = self.ratio(self.contest.judged, self.against());
-        let sides = self.contest.sides.iter().map(|side| {
+        let ratio = self.ratio(self.comparison.subject, self.reference());
+        let sides = self.comparison.candidates.iter().map(|side| {
             let values: Vec<f64> = self.values(side.name).iter().map(|(_, value)| *value).collect();
-            let ratio = self.ratio(side.name, self.contest.against);
-            let side_told = json!({
+            let ratio = self.ratio(side.name, self.comparison.reference);
+            let entry = json!({
                 "median": self.median(side.name).map(|median| median.value),
-                "ratio": ratio.map(interval),
+                "ratio": ratio.map(interval_json),
                 "values": values,
                 "failed": self.failed(side.name),
             });
-            (side.name.to_string(), side_told)
+            (side.name.to_string(), entry)
         });
         json!({
-            "contest": self.contest.name,
-            "work": self.work.name,
-            "unit": self.figure.unit,
-            "judged": self.contest.judged,
-            "against": self.against(),
-            "ratio": ratio.map(interval),
+            "contest": self.comparison.name,
+            "work": self.workload.name,
+            "unit": self.metric.unit,
+            "judged": self.comparison.subject,
+            "against": self.reference(),
+            "ratio": ratio.map(interval_json),
             "goal": self.bound().map(describe),
             "met": verdict(self.bound(), ratio),
             "sides": sides.collect::<serde_json::Map<_, _>>(),
@@ -136,26 +141,26 @@ impl Told<'_> {
     }
 }
 
-fn paragraphs(contests: &[&Contest], measured: &Measured) -> Vec<String> {
+fn paragraphs(comparisons: &[&Comparison], results: &Results) -> Vec<String> {
     let mut parts: Vec<String> = Vec::new();
-    if !measured.rows.is_empty() {
+    if !results.rows.is_empty() {
         parts.extend(
-            contests
+            comparisons
                 .iter()
-                .map(|contest| contest_table(contest, &measured.rows)),
+                .map(|contest| comparison_table(contest, &results.rows)),
         );
     }
-    if !measured.alone.is_empty() {
-        parts.push(alone::paragraph(&measured.alone));
+    if !results.skep_only.is_empty() {
+        parts.push(alone::format_table(&results.skep_only));
     }
-    if !measured.programs.is_empty() {
-        parts.push(programs::paragraph(&measured.programs));
+    if !results.packet_cost.is_empty() {
+        parts.push(programs::format_table(&results.packet_cost));
     }
-    if !measured.watching.is_empty() {
-        parts.push(watching::paragraph(&measured.watching));
+    if !results.flows_overhead.is_empty() {
+        parts.push(watching::format_table(&results.flows_overhead));
     }
     parts.push(MEDIANS.to_string());
-    if let Some(load) = measured.load() {
+    if let Some(load) = results.load() {
         parts.push(format!(
             "The machine's load average was {:.1}, at most {:.1}; the benchmark itself accounts for 3 to 4.",
             load.p50, load.max
@@ -164,31 +169,37 @@ fn paragraphs(contests: &[&Contest], measured: &Measured) -> Vec<String> {
     parts
 }
 
-fn contest_table(contest: &Contest, rows: &[Row]) -> String {
-    let sides: String = contest
-        .sides
+fn comparison_table(comparison: &Comparison, rows: &[Row]) -> String {
+    let sides: String = comparison
+        .candidates
         .iter()
         .map(|side| format!("|{}", side.name))
         .collect();
     let head = format!(
         "{}{sides}|{} / {}|goal|met",
-        contest.name, contest.judged, contest.against
+        comparison.name, comparison.subject, comparison.reference
     );
-    table(&head, told(contest, rows).iter().map(Told::line))
+    table(
+        &head,
+        metric_results(comparison, rows)
+            .iter()
+            .map(MetricResults::table_row),
+    )
 }
 
 /// The results of all parts of the benchmark.
 #[derive(Default)]
-pub struct Measured {
+pub struct Results {
     pub rows: Vec<Row>,
-    pub alone: Vec<alone::Figure>,
-    pub programs: Vec<programs::Cost>,
-    pub watching: Vec<watching::Cost>,
+    pub skep_only: Vec<alone::Measurement>,
+    pub packet_cost: Vec<programs::Cost>,
+    pub flows_overhead: Vec<watching::Cost>,
 }
 
-impl Measured {
+impl Results {
     pub fn is_empty(&self) -> bool {
-        let parts = self.alone.is_empty() && self.programs.is_empty() && self.watching.is_empty();
+        let parts =
+            self.skep_only.is_empty() && self.packet_cost.is_empty() && self.flows_overhead.is_empty();
         self.rows.is_empty() && parts
     }
 
@@ -199,22 +210,22 @@ impl Measured {
 }
 
 /// Builds the report, with a plot of the ratios of each comparison.
-pub fn of_all(contests: &[&Contest], measured: &Measured) -> Report {
-    let rows = &measured.rows[..];
-    let all: Vec<Value> = contests
+pub fn build(comparisons: &[&Comparison], results: &Results) -> Report {
+    let rows = &results.rows[..];
+    let all: Vec<Value> = comparisons
         .iter()
-        .flat_map(|contest| told(contest, rows))
-        .map(|told| told.json())
+        .flat_map(|contest| metric_results(contest, rows))
+        .map(|metric| metric.json())
         .collect();
     let all = json!({
-        "load": measured.load().map(|load| json!({"median": load.p50, "max": load.max})),
+        "load": results.load().map(|load| json!({"median": load.p50, "max": load.max})),
         "contests": all,
-        "alone": measured.alone.iter().map(alone::Figure::json).collect::<Vec<_>>(),
-        "programs": programs::json(&measured.programs),
-        "watching": watching::json(&measured.watching),
+        "alone": results.skep_only.iter().map(alone::Measurement::json).collect::<Vec<_>>(),
+        "programs": programs::json(&results.packet_cost),
+        "watching": watching::json(&results.flows_overhead),
     });
-    let mut report = Report::new("net", &all, paragraphs(contests, measured));
-    for contest in contests {
+    let mut report = Report::new("net", &all, paragraphs(comparisons, results));
+    for contest in comparisons {
         let name = contest.name.replace(',', "").replace(' ', "-").to_lowercase();
         report
             .files
@@ -223,18 +234,18 @@ pub fn of_all(contests: &[&Contest], measured: &Measured) -> Report {
     report
 }
 
-fn plot(contest: &Contest, rows: &[Row]) -> String {
-    let names: Vec<&str> = contest.sides.iter().map(|side| side.name).collect();
-    let lines: Vec<Line> = told(contest, rows)
+fn plot(comparison: &Comparison, rows: &[Row]) -> String {
+    let names: Vec<&str> = comparison.candidates.iter().map(|side| side.name).collect();
+    let lines: Vec<Line> = metric_results(comparison, rows)
         .iter()
-        .map(|told| Line {
-            name: told.name(),
+        .map(|metric| Line {
+            name: metric.name(),
             ratios: names
                 .iter()
-                .map(|side| told.ratio(side, contest.against))
+                .map(|side| metric.ratio(side, comparison.reference))
                 .collect(),
         })
         .collect();
-    let title = format!("{}, as ratios to {}", contest.name, contest.against);
+    let title = format!("{}, as ratios to {}", comparison.name, comparison.reference);
     plot::svg(&title, &names, &lines)
 }

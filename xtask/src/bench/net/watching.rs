@@ -6,14 +6,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::programs::measure;
-use crate::bench::goal::{Bound, describe, interval, judged, verdict};
+use crate::bench::goal::{Bound, describe, goal_cells, interval_json, verdict};
 use crate::bench::report::table;
 use crate::bench::statistics::{Median, median};
 
 /// The name that `--only` matches.
 pub const NAME: &str = "watched, programs";
 /// In ns. This is 2 % of 1 us, the minimum time that the kernel needs for a packet from one container to another.
-const MOST: Bound = Bound::AtMost(20.0);
+const MAX_OVERHEAD: Bound = Bound::AtMost(20.0);
 
 /// A pair of consecutive measurements, without and with a reader.
 #[derive(Clone, Debug, Deserialize)]
@@ -32,19 +32,19 @@ fn rows(costs: &[Cost]) -> Vec<(&str, Option<Median>, Option<Median>)> {
     let mut names: Vec<&str> = costs.iter().map(|cost| cost.packets.as_str()).collect();
     names.dedup();
     let row = |name| {
-        let those = costs.iter().filter(|cost| cost.packets == name);
-        let before: Vec<f64> = those.clone().map(|cost| cost.unwatched).collect();
-        let added: Vec<f64> = those.map(|cost| cost.watched - cost.unwatched).collect();
+        let matching = costs.iter().filter(|cost| cost.packets == name);
+        let before: Vec<f64> = matching.clone().map(|cost| cost.unwatched).collect();
+        let added: Vec<f64> = matching.map(|cost| cost.watched - cost.unwatched).collect();
         (name, median(&before), median(&added))
     };
     names.into_iter().map(row).collect()
 }
 
-pub fn paragraph(costs: &[Cost]) -> String {
+pub fn format_table(costs: &[Cost]) -> String {
     let value = |median: Option<Median>| median.map_or(f64::NAN, |median| median.value);
     let lines = rows(costs).into_iter().map(|(name, before, added)| {
         let (low, high) = added.map_or((f64::NAN, f64::NAN), |added| (added.low, added.high));
-        let (before, more, judged) = (value(before), value(added), judged(Some(MOST), added));
+        let (before, more, judged) = (value(before), value(added), goal_cells(Some(MAX_OVERHEAD), added));
         format!("{name}|{before:.0}|{more:.0} ({low:.0} to {high:.0})|{judged}")
     });
     table(
@@ -58,10 +58,10 @@ pub fn json(costs: &[Cost]) -> Vec<Value> {
         json!({
             "packets": name,
             "unit": "ns",
-            "unwatched": before.map(interval),
-            "more": added.map(interval),
-            "goal": describe(MOST),
-            "met": verdict(Some(MOST), added),
+            "unwatched": before.map(interval_json),
+            "more": added.map(interval_json),
+            "goal": describe(MAX_OVERHEAD),
+            "met": verdict(Some(MAX_OVERHEAD), added),
         })
     });
     all.collect()
@@ -84,6 +84,6 @@ mod tests {
             (name, before.unwrap().value, added.unwrap().value),
             ("call", 200.0, 10.0)
         );
-        assert!(paragraph(&costs).contains("open"));
+        assert!(format_table(&costs).contains("open"));
     }
 }

@@ -5,92 +5,100 @@ use anyhow::{Context, Result};
 use skep_tests::network::node_address;
 use skep_tests::{Cluster, Node};
 
-use super::place::{PORT, Testbox, Way, serve};
+use super::place::{NetworkPath, PORT, Testbox, serve};
 
 /// The network namespace of the agent's tunnel devices.
 const NAMESPACE: &str = "/run/skep/tunnel.net";
-const OURS: &str = "skep-wg0";
-const PEER: &str = "wg-go";
-const PEER_PORT: u16 = 7999;
-const PEER_ADDRESSES: &str = "10.94.0";
+const SKEP_DEVICE: &str = "skep-wg0";
+const GO_DEVICE: &str = "wg-go";
+const GO_PORT: u16 = 7999;
+const GO_PREFIX: &str = "10.94.0";
 
 /// Returns the path through the devices that Skep's encrypted networks use.
-pub fn ours(cluster: &Cluster, testbox: &Testbox) -> Result<Way> {
-    let (address, _) = device(cluster.node(2), OURS)?;
-    way(cluster, testbox, &address)
+pub fn skep_path(cluster: &Cluster, testbox: &Testbox) -> Result<NetworkPath> {
+    let (address, _) = address_and_mtu(cluster.node(2), SKEP_DEVICE)?;
+    path_to(cluster, testbox, &address)
 }
 
 /// Returns the path through wireguard-go, with the same MTU.
-pub fn peer(cluster: &Cluster, testbox: &Testbox) -> Result<Way> {
+pub fn wireguard_go_path(cluster: &Cluster, testbox: &Testbox) -> Result<NetworkPath> {
     let nodes = [cluster.node(1), cluster.node(2)];
     let keys: Vec<String> = nodes.iter().map(|node| start(node)).collect::<Result<_>>()?;
     for (node, (other, key)) in nodes.iter().zip([(2, &keys[1]), (1, &keys[0])]) {
-        let (_, mtu) = device(node, OURS)?;
-        know(node, other, key)?;
+        let (_, mtu) = address_and_mtu(node, SKEP_DEVICE)?;
+        add_peer(node, other, key)?;
         let number = node.number();
-        enter(
+        exec_in_tunnel_netns(
             node,
             &[
                 "ip",
                 "address",
                 "add",
-                &format!("{PEER_ADDRESSES}.{number}/24"),
+                &format!("{GO_PREFIX}.{number}/24"),
                 "dev",
-                PEER,
+                GO_DEVICE,
             ],
         )?;
-        enter(node, &["ip", "link", "set", PEER, "mtu", &mtu, "up"])?;
+        exec_in_tunnel_netns(node, &["ip", "link", "set", GO_DEVICE, "mtu", &mtu, "up"])?;
     }
-    way(cluster, testbox, &format!("{PEER_ADDRESSES}.2"))
+    path_to(cluster, testbox, &format!("{GO_PREFIX}.2"))
 }
 
 /// Creates the device in the agent's tunnel namespace, and returns its public key. As with the agent's devices, its socket stays in the node's namespace.
 fn start(node: &Node) -> Result<String> {
-    node.exec(&["wireguard-go", PEER])?.ok()?;
+    node.exec(&["wireguard-go", GO_DEVICE])?.ok()?;
     // The daemon exits if its device moves while it starts. It responds to `wg show` only after its start.
-    node.exec(&["wg", "show", PEER])?.ok()?;
-    node.exec(&["ip", "link", "set", PEER, "netns", NAMESPACE])?
+    node.exec(&["wg", "show", GO_DEVICE])?.ok()?;
+    node.exec(&["ip", "link", "set", GO_DEVICE, "netns", NAMESPACE])?
         .ok()?;
-    let key = format!("wg genkey > /run/{PEER}.key && wg pubkey < /run/{PEER}.key");
+    let key = format!("wg genkey > /run/{GO_DEVICE}.key && wg pubkey < /run/{GO_DEVICE}.key");
     let key = node.exec(&["sh", "-c", &key])?.ok()?;
     Ok(key.trim().to_string())
 }
 
-fn know(node: &Node, other: usize, key: &str) -> Result<()> {
-    let endpoint = format!("{}:{PEER_PORT}", node_address(other));
-    let port = PEER_PORT.to_string();
-    let allowed = format!("{PEER_ADDRESSES}.{other}/32");
-    let private = format!("/run/{PEER}.key");
-    let device = ["wg", "set", PEER, "listen-port", &port, "private-key", &private];
+fn add_peer(node: &Node, other: usize, key: &str) -> Result<()> {
+    let endpoint = format!("{}:{GO_PORT}", node_address(other));
+    let port = GO_PORT.to_string();
+    let allowed = format!("{GO_PREFIX}.{other}/32");
+    let private = format!("/run/{GO_DEVICE}.key");
+    let device = [
+        "wg",
+        "set",
+        GO_DEVICE,
+        "listen-port",
+        &port,
+        "private-key",
+        &private,
+    ];
     let peer = ["peer", key, "allowed-ips", &allowed, "endpoint", &endpoint];
     node.exec(&[&device[..], &peer].concat())?.ok()?;
     Ok(())
 }
 
 /// Returns the path from the first node's tunnel namespace to an address in the second node's.
-fn way(cluster: &Cluster, testbox: &Testbox, address: &str) -> Result<Way> {
+fn path_to(cluster: &Cluster, testbox: &Testbox, address: &str) -> Result<NetworkPath> {
     serve(&*cluster.node(2).space()?, Some(NAMESPACE), testbox, address)?;
     let first = cluster.node(1).space()?.init().pid;
-    Ok(Way {
+    Ok(NetworkPath {
         netns: format!("/proc/{first}/root{NAMESPACE}"),
         testbox: testbox.clone(),
-        to: format!("{address}:{PORT}"),
+        destination: format!("{address}:{PORT}"),
     })
 }
 
-fn enter(node: &Node, command: &[&str]) -> Result<String> {
+fn exec_in_tunnel_netns(node: &Node, command: &[&str]) -> Result<String> {
     let nsenter = ["nsenter", &format!("--net={NAMESPACE}")];
     node.exec(&[&nsenter[..], command].concat())?.ok()
 }
 
 /// Returns a device's address and MTU.
-fn device(node: &Node, name: &str) -> Result<(String, String)> {
-    let told = enter(node, &["ip", "-4", "address", "show", "dev", name])?;
+fn address_and_mtu(node: &Node, name: &str) -> Result<(String, String)> {
+    let output = exec_in_tunnel_netns(node, &["ip", "-4", "address", "show", "dev", name])?;
     let after = |word: &str| {
-        let mut words = told.split_whitespace().skip_while(|found| *found != word);
+        let mut words = output.split_whitespace().skip_while(|found| *found != word);
         words
             .nth(1)
-            .with_context(|| format!("{name} has no {word}: {told}"))
+            .with_context(|| format!("{name} has no {word}: {output}"))
     };
     let (address, mtu) = (after("inet")?, after("mtu")?);
     let address = address.split('/').next().unwrap_or(address);

@@ -4,40 +4,40 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use skep_tests::session::{Answers, Sessions};
+use skep_tests::session::{AvailabilityProbe, Sessions};
 use skep_tests::swarm::TaskContainer;
-use skep_tests::{Answered, Session, SessionKind};
+use skep_tests::{AvailabilityReport, Session, SessionKind};
 
-use crate::demo::stage::Stage;
+use crate::demo::stage::DemoRunner;
 
-const QUESTIONS: Duration = Duration::from_millis(5);
+const QUERY_INTERVAL: Duration = Duration::from_millis(5);
 /// The demo ends its sessions long before this time.
-const MAX_LENGTH: Duration = Duration::from_secs(600);
+const MAX_DURATION: Duration = Duration::from_secs(600);
 
-pub struct Running {
+pub struct OpenSession {
     title: &'static str,
     sessions: Sessions,
 }
 
 /// Opens one session. It is established when this returns.
 pub fn start(
-    stage: &Stage<'_>,
+    demo: &DemoRunner<'_>,
     title: &'static str,
     kind: SessionKind,
     (address, port): (Ipv4Addr, u16),
-) -> Result<Running> {
+) -> Result<OpenSession> {
     let target = format!("{address}:{port}");
-    stage.client_line(&format!(
+    demo.print_client_command(&format!(
         "skep-testbox session {target} --kind {} --seconds {} &",
         kind.name(),
-        MAX_LENGTH.as_secs()
+        MAX_DURATION.as_secs()
     ));
-    let client = &stage.cluster.client;
-    let sessions = client.start_sessions(&target, kind, 1, MAX_LENGTH, Duration::ZERO)?;
-    Ok(Running { title, sessions })
+    let client = &demo.cluster.client;
+    let sessions = client.start_sessions(&target, kind, 1, MAX_DURATION, Duration::ZERO)?;
+    Ok(OpenSession { title, sessions })
 }
 
-impl Running {
+impl OpenSession {
     /// Ends the session after a last exchange.
     pub fn finish(self) -> Result<(&'static str, Session)> {
         let session = self.sessions.stop()?.into_iter().next();
@@ -49,28 +49,28 @@ impl Running {
 }
 
 /// Starts sending a UDP query to the address every few ms.
-pub fn start_answers(
-    stage: &Stage<'_>,
+pub fn start_queries(
+    demo: &DemoRunner<'_>,
     (address, port): (Ipv4Addr, u16),
-    length: Duration,
-) -> Result<Answers> {
-    stage.client_line(&format!(
+    duration: Duration,
+) -> Result<AvailabilityProbe> {
+    demo.print_client_command(&format!(
         "skep-testbox answers {address} --port {port} --interval-ms {} --seconds {} &",
-        QUESTIONS.as_millis(),
-        length.as_secs()
+        QUERY_INTERVAL.as_millis(),
+        duration.as_secs()
     ));
-    let client = &stage.cluster.client;
-    client.start_answers(&address.to_string(), port, QUESTIONS, length)
+    let client = &demo.cluster.client;
+    client.start_availability_probe(&address.to_string(), port, QUERY_INTERVAL, duration)
 }
 
-pub fn show_header() {
+pub fn print_header() {
     println!(
         "\n{:<12}{:<18}{:>9}{:>13}{:>13}  outcome",
         "session", "served by", "answers", "bytes", "longest gap"
     );
 }
 
-pub fn show(title: &str, session: &Session, tasks: &[TaskContainer], killed_ms: u128) {
+pub fn print_row(title: &str, session: &Session, tasks: &[TaskContainer], killed_ms: u128) {
     let task = tasks.iter().find(|task| task.hostname() == session.task);
     let task = task.map_or_else(
         || session.task.clone(),
@@ -93,12 +93,12 @@ pub fn show(title: &str, session: &Session, tasks: &[TaskContainer], killed_ms: 
     );
 }
 
-pub fn show_answers(answered: &Answered) {
+pub fn print_query_results(results: &AvailabilityReport) {
     println!(
         "the address itself: {} of {} requests were answered, one every {} ms; longest gap {:.3} s",
-        answered.answered,
-        answered.asked,
-        QUESTIONS.as_millis(),
-        answered.longest_gap_ms as f64 / 1000.0
+        results.answered,
+        results.asked,
+        QUERY_INTERVAL.as_millis(),
+        results.longest_gap_ms as f64 / 1000.0
     );
 }

@@ -6,21 +6,21 @@ use anyhow::Context;
 use tempfile::TempDir;
 
 use super::*;
-use crate::release::trial::{TIME, TrialKey};
+use crate::release::trial::{SIGNATURE_TIME, TestKey};
 
 const PACKAGE: &str = "skep_1.2.3_amd64.deb";
 
 /// A signing key, a small package, and the configuration of an apt that knows only the repository in `served`.
 struct Lab {
     folder: TempDir,
-    key: TrialKey,
+    key: TestKey,
 }
 
 impl Lab {
     fn new() -> Result<Self> {
         let lab = Self {
             folder: TempDir::new()?,
-            key: TrialKey::new()?,
+            key: TestKey::new()?,
         };
         let root = lab.folder.path().display();
         let control = "Package: skep\nVersion: 1.2.3\nArchitecture: amd64\nMaintainer: a@example.org\nDescription: test\n";
@@ -85,14 +85,14 @@ fn apt_takes_the_package_and_refuses_any_changed_file() -> Result<()> {
     lab.publish("served")?;
     let (update, download) = (["update", "--error-on=any"], ["download", "skep"]);
 
-    let said = lab.refusal("dists/stable/InRelease", "Skep", &update)?;
-    assert!(said.contains("is not signed"), "{said}");
-    let said = lab.refusal("dists/stable/main/binary-amd64/Packages", "test", &update)?;
-    assert!(said.contains("Hash Sum mismatch"), "{said}");
+    let output = lab.refusal("dists/stable/InRelease", "Skep", &update)?;
+    assert!(output.contains("is not signed"), "{output}");
+    let output = lab.refusal("dists/stable/main/binary-amd64/Packages", "test", &update)?;
+    assert!(output.contains("Hash Sum mismatch"), "{output}");
     lab.apt(&update)?;
 
-    let said = lab.refusal(&format!("pool/{PACKAGE}"), "debian-binary", &download)?;
-    assert!(said.contains("Hash Sum mismatch"), "{said}");
+    let output = lab.refusal(&format!("pool/{PACKAGE}"), "debian-binary", &download)?;
+    assert!(output.contains("Hash Sum mismatch"), "{output}");
     lab.apt(&download)?;
     assert_eq!(
         fs::read(lab.path("downloads").join(PACKAGE))?,
@@ -117,6 +117,9 @@ fn the_repository_carries_only_the_time_of_the_release() -> Result<()> {
     let signed = lab.path("first/apt/dists/stable/InRelease");
     assert!(tool::read(&signed)?.contains("Date: Tue, 14 Nov 2023 22:13:20 +0000"));
     let status = tool::run(lab.key.gpg().args(["--status-fd=1", "--verify"]).arg(signed))?;
-    assert!(status.contains(&format!(" 2023-11-14 {TIME} ")), "{status}");
+    assert!(
+        status.contains(&format!(" 2023-11-14 {SIGNATURE_TIME} ")),
+        "{status}"
+    );
     Ok(())
 }

@@ -13,15 +13,15 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
-use skep_acme::core::certificate::{Certificate, join};
-use skep_acme::core::names::{stored_as, title};
-use skep_acme::core::shown::{Row, Shown};
-use skep_acme::core::stock::{ACME, IMPORTED};
+use skep_acme::core::certificate::{Certificate, bundle};
+use skep_acme::core::names::{object_name, title};
+use skep_acme::core::shown::{CertificateList, CertificateRow};
+use skep_acme::core::stock::{ACME_LABEL, IMPORTED};
 use skep_client::output::{Format, Output};
-use skep_host::time::time;
+use skep_host::time::format_time;
 use skep_host::{say, say_error};
 use skep_model::api::Fallible;
-use skep_orchestrator::gateway::{CERTIFICATE, ORDER};
+use skep_orchestrator::gateway::{CERTIFICATE_LABEL, ORDER_LABEL};
 
 use crate::commands::objects::Secret;
 use crate::commands::show::table;
@@ -58,10 +58,14 @@ pub enum CertificateCommand {
 pub async fn run(command: CertificateCommand) -> anyhow::Result<()> {
     match command {
         CertificateCommand::Set { name, cert, key } => {
-            let (pem, certificate) = join(&read(&cert)?, &read(&key)?)
+            let (pem, certificate) = bundle(&read(&cert)?, &read(&key)?)
                 .with_context(|| format!("{} with {}", cert.display(), key.display()))?;
             if has_expired(&certificate) {
-                say_error!("{} expired at {}", cert.display(), time(certificate.not_after));
+                say_error!(
+                    "{} expired at {}",
+                    cert.display(),
+                    format_time(certificate.not_after)
+                );
             }
             set(&name, &pem, None).await?;
             say!("{name}: {}", title(&certificate.names));
@@ -69,7 +73,7 @@ pub async fn run(command: CertificateCommand) -> anyhow::Result<()> {
         }
         CertificateCommand::Ls(output) => ls(output.output).await,
         CertificateCommand::Rm { name } => {
-            let found = secrets(&name, &[CERTIFICATE, ORDER]).await?;
+            let found = find_secrets(&name, &[CERTIFICATE_LABEL, ORDER_LABEL]).await?;
             if found.is_empty() {
                 bail!("there is no certificate or order {name}");
             }
@@ -93,11 +97,11 @@ fn has_expired(certificate: &Certificate) -> bool {
 
 /// Stores the certificate, and then removes those that it replaces. Gateways see the changes in this order, so they always have a certificate.
 async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
-    let before = secrets(name, &[CERTIFICATE]).await?;
-    let secret = stored_as("gateway", name, pem.as_bytes());
-    let mut labels = json!({CERTIFICATE: name});
+    let before = find_secrets(name, &[CERTIFICATE_LABEL]).await?;
+    let secret = object_name("gateway", name, pem.as_bytes());
+    let mut labels = json!({CERTIFICATE_LABEL: name});
     if let Some(acme) = acme {
-        labels[ACME] = json!(acme);
+        labels[ACME_LABEL] = json!(acme);
     }
     if !before.contains_key(&secret) {
         let spec = json!({"Name": secret, "Labels": labels, "Data": STANDARD.encode(pem)});
@@ -112,7 +116,7 @@ async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
 }
 
 /// Maps name to id for the secrets in which one of `labels` has this value.
-async fn secrets(value: &str, labels: &[&str]) -> anyhow::Result<BTreeMap<String, String>> {
+async fn find_secrets(value: &str, labels: &[&str]) -> anyhow::Result<BTreeMap<String, String>> {
     let secrets: Vec<Secret> = skep_client::get("/secrets").await?;
     let has = |secret: &Secret| {
         let mut values = labels.iter().filter_map(|label| secret.spec.labels.get(*label));
@@ -129,34 +133,34 @@ async fn remove(id: &str) -> anyhow::Result<()> {
 }
 
 async fn ls(format: Format) -> anyhow::Result<()> {
-    let response: Fallible<Shown> = skep_client::get("/skep/gateway/certificates").await?;
-    format.print(&response.into_result()?, shown)
+    let response: Fallible<CertificateList> = skep_client::get("/skep/gateway/certificates").await?;
+    format.print(&response.into_result()?, format_certificates)
 }
 
-fn shown(answer: &Shown) -> String {
+fn format_certificates(list: &CertificateList) -> String {
     let mut rows = table(&["NAME", "HOSTS", "FROM", "EXPIRES", "STATE"]);
-    let or = |text: &str| if text.is_empty() { "-" } else { text }.to_string();
-    for row in &answer.certificates {
+    let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_string();
+    for row in &list.certificates {
         let names = row.names.join(", ");
         rows.add_row([
-            or(&row.title),
-            or(&names),
-            or(&row.from),
-            or(row.expires.as_deref().unwrap_or("")),
-            state(row),
+            or_dash(&row.title),
+            or_dash(&names),
+            or_dash(&row.from),
+            or_dash(row.expires.as_deref().unwrap_or("")),
+            state_text(row),
         ]);
     }
-    let rows = match answer.certificates.as_slice() {
+    let rows = match list.certificates.as_slice() {
         [] => "no certificate, and no host that wants one".to_string(),
         _ => rows.to_string(),
     };
-    match &answer.obstacle {
+    match &list.obstacle {
         Some(obstacle) => format!("{rows}\n\n{obstacle}"),
         None => rows,
     }
 }
 
-fn state(row: &Row) -> String {
+fn state_text(row: &CertificateRow) -> String {
     let mut text = row.state.clone();
     if !row.error.is_empty() {
         text.push_str(&format!(": {}", row.error));
@@ -171,39 +175,39 @@ fn state(row: &Row) -> String {
 #[derive(Debug, Deserialize)]
 struct Resolver {
     #[serde(rename = "Certificates", default)]
-    certificates: Option<Vec<Kept>>,
+    certificates: Option<Vec<TraefikCertificate>>,
 }
 
 /// Certificate and key are base64-encoded PEM.
 #[derive(Debug, Deserialize)]
-struct Kept {
+struct TraefikCertificate {
     certificate: String,
     key: String,
 }
 
 /// The certificates in an `acme.json` of Traefik v2 or v3: chain and key in PEM.
-fn kept(text: &str) -> anyhow::Result<Vec<(String, String)>> {
-    const FOREIGN: &str = "it is no acme.json of Traefik v2 or v3";
-    let file: Value = serde_json::from_str(text).context(FOREIGN)?;
+fn parse_acme_json(text: &str) -> anyhow::Result<Vec<(String, String)>> {
+    const WRONG_FORMAT: &str = "it is no acme.json of Traefik v2 or v3";
+    let file: Value = serde_json::from_str(text).context(WRONG_FORMAT)?;
     // Traefik v1 has no resolvers.
     if file["Certificates"].is_array() {
-        bail!(FOREIGN);
+        bail!(WRONG_FORMAT);
     }
-    let resolvers: BTreeMap<String, Resolver> = serde_json::from_value(file).context(FOREIGN)?;
+    let resolvers: BTreeMap<String, Resolver> = serde_json::from_value(file).context(WRONG_FORMAT)?;
     let all = resolvers
         .into_values()
         .flat_map(|resolver| resolver.certificates.unwrap_or_default());
     let decoded = |text: &str| anyhow::Ok(String::from_utf8(STANDARD.decode(text)?)?);
-    all.map(|kept| Ok((decoded(&kept.certificate)?, decoded(&kept.key)?)))
+    all.map(|entry| Ok((decoded(&entry.certificate)?, decoded(&entry.key)?)))
         .collect()
 }
 
 /// An unusable certificate does not stop the import of the others.
 async fn import(file: &Path) -> anyhow::Result<()> {
-    let kept = kept(&read(file)?).with_context(|| file.display().to_string())?;
+    let entries = parse_acme_json(&read(file)?).with_context(|| file.display().to_string())?;
     let mut failed = 0;
-    for (chain, key) in &kept {
-        match join(chain, key) {
+    for (chain, key) in &entries {
+        match bundle(chain, key) {
             Ok((_, certificate)) if has_expired(&certificate) => {
                 say_error!("left out, because it has expired: {}", title(&certificate.names));
             }
@@ -212,14 +216,14 @@ async fn import(file: &Path) -> anyhow::Result<()> {
                 set(&name, &pem, Some(IMPORTED)).await?;
                 say!("{name}");
             }
-            Err(unfit) => {
+            Err(error) => {
                 failed += 1;
-                say_error!("a certificate cannot be used: {unfit}");
+                say_error!("a certificate cannot be used: {error}");
             }
         }
     }
     if failed > 0 {
-        bail!("{failed} of {} certificates were not imported", kept.len());
+        bail!("{failed} of {} certificates were not imported", entries.len());
     }
     Ok(())
 }
@@ -239,34 +243,34 @@ mod tests {
             "unused": {"Account": null, "Certificates": null},
         });
         assert_eq!(
-            kept(&file.to_string()).unwrap(),
+            parse_acme_json(&file.to_string()).unwrap(),
             [("CHAIN".to_string(), "KEY".to_string())]
         );
         let v1 = json!({"Account": {}, "Certificates": [{"Domain": {"Main": "a.example.com"}, "Certificate": chain, "Key": key}]});
-        assert!(kept(&v1.to_string()).is_err());
-        assert!(kept("{}").unwrap().is_empty());
+        assert!(parse_acme_json(&v1.to_string()).is_err());
+        assert!(parse_acme_json("{}").unwrap().is_empty());
     }
 
     #[test]
     fn a_failed_order_says_why_and_when_it_is_tried_again() {
-        let row = Row {
+        let row = CertificateRow {
             names: vec!["a.example.com".into()],
             title: "a.example.com".into(),
             state: "failed".into(),
             error: "DNS problem".into(),
             next: Some("2027-01-01T00:00:00Z".into()),
-            ..Row::default()
+            ..CertificateRow::default()
         };
         assert_eq!(
-            state(&row),
+            state_text(&row),
             "failed: DNS problem (next try at 2027-01-01T00:00:00Z)"
         );
-        let answer = Shown {
+        let response = CertificateList {
             certificates: vec![row],
             obstacle: Some("no certificate is ordered: port 80".into()),
-            ..Shown::default()
+            ..CertificateList::default()
         };
-        let shown = shown(&answer);
+        let shown = format_certificates(&response);
         assert!(
             shown.contains("DNS problem") && shown.ends_with("port 80"),
             "{shown}"

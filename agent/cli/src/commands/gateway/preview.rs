@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use anyhow::bail;
-use skep_gateway::core::report::{Report, Row};
+use skep_gateway::core::report::{Report, RouterRow};
 use skep_gateway::core::settings::Settings;
 use skep_gateway::core::table::Table;
 use skep_gateway::feed::Labels;
-use skep_orchestrator::gateway::STRICT;
+use skep_orchestrator::gateway::STRICT_LABEL;
 
-use super::routes::Page;
+use super::routes::GatewayConfig;
 
 pub const CONSTRAINT: &str = "skep.gateway.constraint";
 
@@ -17,13 +17,15 @@ pub const CONSTRAINT: &str = "skep.gateway.constraint";
 ///
 /// # Errors
 /// A setting is unknown or invalid.
-pub fn complete(settings: &mut Labels, page: &Page) -> anyhow::Result<()> {
+pub fn complete_settings(settings: &mut Labels, config: &GatewayConfig) -> anyhow::Result<()> {
     let (_, problems) = Settings::read(settings);
     if let Some(problem) = problems.first() {
         bail!("{}: {}", problem.label, problem.text);
     }
-    if let Some(default) = page.feed.settings.get(STRICT).filter(|_| !page.is_on) {
-        settings.entry(STRICT.to_string()).or_insert(default.clone());
+    if let Some(default) = config.feed.settings.get(STRICT_LABEL).filter(|_| !config.is_on) {
+        settings
+            .entry(STRICT_LABEL.to_string())
+            .or_insert(default.clone());
     }
     Ok(())
 }
@@ -32,12 +34,12 @@ pub fn complete(settings: &mut Labels, page: &Page) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// Services have different values of that label, and no constraint is set.
-pub fn check_constraint(settings: &Labels, page: &Page) -> anyhow::Result<()> {
+pub fn check_constraint(settings: &Labels, config: &GatewayConfig) -> anyhow::Result<()> {
     let is_chosen = |labels: &Labels| labels.contains_key(CONSTRAINT);
-    let services = page.feed.services.iter();
+    let services = config.feed.services.iter();
     let labels = services.filter_map(|service| service.labels.get("traefik.constraint-label"));
     let values: BTreeSet<&str> = labels.map(String::as_str).collect();
-    if values.len() > 1 && !is_chosen(settings) && !is_chosen(&page.feed.settings) {
+    if values.len() > 1 && !is_chosen(settings) && !is_chosen(&config.feed.settings) {
         let values = Vec::from_iter(values).join(", ");
         bail!(
             "services have different values of traefik.constraint-label ({values}): say by --constraint which of them to serve"
@@ -47,16 +49,16 @@ pub fn check_constraint(settings: &Labels, page: &Page) -> anyhow::Result<()> {
 }
 
 /// What is served now, and what would be served with these settings.
-pub fn reports(mut page: Page, settings: &Labels) -> (Report, Report) {
-    let now = page.is_on.then(|| Table::new(&page.feed, None));
-    page.feed.settings.extend(settings.clone());
-    let after = Table::new(&page.feed, now.as_ref()).report();
+pub fn reports(mut config: GatewayConfig, settings: &Labels) -> (Report, Report) {
+    let now = config.is_on.then(|| Table::new(&config.feed, None));
+    config.feed.settings.extend(settings.clone());
+    let after = Table::new(&config.feed, now.as_ref()).report();
     (now.map(|table| table.report()).unwrap_or_default(), after)
 }
 
 /// Warnings about routes that Traefik's static configuration may have treated differently.
-pub fn remarks(report: &Report) -> Vec<String> {
-    let is_plain = |row: &&Row| row.is_there() && row.entry_points.is_empty() && !row.tls;
+pub fn warnings(report: &Report) -> Vec<String> {
+    let is_plain = |row: &&RouterRow| row.is_served() && row.entry_points.is_empty() && !row.tls;
     let plain: BTreeSet<&str> = report
         .routers
         .iter()
@@ -72,13 +74,13 @@ pub fn remarks(report: &Report) -> Vec<String> {
     });
     plain
         .into_iter()
-        .chain(opened(&Report::default(), report))
+        .chain(newly_exposed(&Report::default(), report))
         .collect()
 }
 
 /// Names the services that become public without `traefik.enable=true`.
-pub fn opened(before: &Report, after: &Report) -> Option<String> {
-    let (before, after) = (implied(before), implied(after));
+pub fn newly_exposed(before: &Report, after: &Report) -> Option<String> {
+    let (before, after) = (implicitly_exposed(before), implicitly_exposed(after));
     let new: Vec<&str> = after.difference(&before).copied().collect();
     (!new.is_empty()).then(|| {
         format!(
@@ -89,7 +91,7 @@ pub fn opened(before: &Report, after: &Report) -> Option<String> {
     })
 }
 
-fn implied(report: &Report) -> BTreeSet<&str> {
-    let rows = report.routers.iter().filter(|row| row.implied && row.is_there());
+fn implicitly_exposed(report: &Report) -> BTreeSet<&str> {
+    let rows = report.routers.iter().filter(|row| row.implied && row.is_served());
     rows.map(|row| row.service.as_str()).collect()
 }

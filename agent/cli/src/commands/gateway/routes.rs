@@ -13,22 +13,22 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use skep_client::output::{Format, Output};
 use skep_gateway::core::chain::Step;
-use skep_gateway::core::problem::Grade;
+use skep_gateway::core::problem::Severity;
 use skep_gateway::core::report::Report;
 use skep_gateway::core::request::Request;
-use skep_gateway::core::table::{Router, Table, Way};
+use skep_gateway::core::table::{RouteDecision, Router, Table};
 use skep_gateway::feed::Feed;
 use skep_host::say;
-use skep_orchestrator::gateway::STRICT;
+use skep_orchestrator::gateway::STRICT_LABEL;
 
-use super::service::{known, update};
+use super::service::{find_service, update};
 use crate::commands::show::table;
 
 /// Prefix of the gateway service's labels that define shared middlewares.
-const SHARED: &str = "skep.http.middlewares.";
+const MIDDLEWARE_PREFIX: &str = "skep.http.middlewares.";
 
 #[derive(Debug, Args)]
-pub struct Try {
+pub struct TestOptions {
     /// Such as https://shop.example.com/cart
     url: Uri,
     #[arg(long, default_value = "GET")]
@@ -54,7 +54,7 @@ pub enum MiddlewareCommand {
 }
 
 #[derive(Deserialize)]
-pub struct Page {
+pub struct GatewayConfig {
     pub is_on: bool,
     /// The spec that the gateway's service had when it was switched off.
     pub saved_spec: Option<Value>,
@@ -62,18 +62,20 @@ pub struct Page {
     pub feed: Feed,
 }
 
-impl Page {
+impl GatewayConfig {
     /// Replaces the settings with those of a new gateway.
     pub fn reset(&mut self) {
         self.saved_spec = None;
         self.feed.settings.clear();
-        self.feed.settings.insert(STRICT.to_string(), "false".to_string());
+        self.feed
+            .settings
+            .insert(STRICT_LABEL.to_string(), "false".to_string());
     }
 }
 
 /// Fetches the gateway's configuration. While the gateway is off, it has the settings that `skep gateway on` would use.
-pub async fn page() -> anyhow::Result<Page> {
-    let mut page: Page = skep_client::get("/skep/gateway").await?;
+pub async fn fetch_config() -> anyhow::Result<GatewayConfig> {
+    let mut page: GatewayConfig = skep_client::get("/skep/gateway").await?;
     if !page.is_on && page.saved_spec.is_none() {
         page.reset();
     }
@@ -81,24 +83,24 @@ pub async fn page() -> anyhow::Result<Page> {
 }
 
 pub async fn list(output: &Output) -> anyhow::Result<()> {
-    let page = page().await?;
-    let report = Table::new(&page.feed, None).report();
+    let config = fetch_config().await?;
+    let report = Table::new(&config.feed, None).report();
     match output.output {
         Format::Json => {
-            let answer = json!({"on": page.is_on, "routers": report.routers, "problems": report.problems});
-            say!("{}", serde_json::to_string_pretty(&answer)?);
+            let listing = json!({"on": config.is_on, "routers": report.routers, "problems": report.problems});
+            say!("{}", serde_json::to_string_pretty(&listing)?);
         }
         Format::Table => {
-            if !page.is_on {
+            if !config.is_on {
                 say!("the gateway is off: 'skep gateway on' would serve this\n");
             }
-            say!("{}", shown(&report));
+            say!("{}", format_routes(&report));
         }
     }
     Ok(())
 }
 
-pub fn shown(report: &Report) -> String {
+pub fn format_routes(report: &Report) -> String {
     if report.routers.is_empty() && report.problems.is_empty() {
         return "no service has a route: see docs/gateway.md".to_string();
     }
@@ -118,11 +120,11 @@ pub fn shown(report: &Report) -> String {
     let problems = report
         .problems
         .iter()
-        .filter(|problem| problem.grade != Grade::Note);
+        .filter(|problem| problem.grade != Severity::Note);
     let problems = problems.map(|problem| {
         let grade = match problem.grade {
-            Grade::Error => "error",
-            Grade::Warning | Grade::Note => "warning",
+            Severity::Error => "error",
+            Severity::Warning | Severity::Note => "warning",
         };
         let service = match problem.service.as_str() {
             "" => "the gateway",
@@ -143,32 +145,32 @@ pub fn shown(report: &Report) -> String {
 }
 
 /// Prints how a request would be routed.
-pub async fn test(asked: &Try) -> anyhow::Result<()> {
-    let page = page().await?;
-    let table = Table::new(&page.feed, None);
-    if !page.is_on {
+pub async fn test(options: &TestOptions) -> anyhow::Result<()> {
+    let config = fetch_config().await?;
+    let table = Table::new(&config.feed, None);
+    if !config.is_on {
         say!("the gateway is off: this is what it would do");
     }
-    let host = asked
+    let host = options
         .url
         .host()
         .context("the URL has no host")?
         .to_ascii_lowercase();
-    let path = asked.url.path_and_query().context("the URL has no path")?;
+    let path = options.url.path_and_query().context("the URL has no path")?;
     let mut headers = HeaderMap::new();
     headers.insert(HOST, HeaderValue::from_str(&host)?);
     let request = Request {
-        method: &asked.method,
+        method: &options.method,
         host: &host,
         path_and_query: path,
         headers: &headers,
-        client: asked.from,
-        is_tls: asked.url.scheme_str() == Some("https"),
+        client: options.from,
+        is_tls: options.url.scheme_str() == Some("https"),
     };
     match table.find(&request) {
-        Way::Nowhere => bail!("404: no router has this address ('skep gateway ls' shows all)"),
-        Way::ToHttps(uri) => say!("redirect to {uri}"),
-        Way::Router(router) => explain(router, &request),
+        RouteDecision::NotFound => bail!("404: no router has this address ('skep gateway ls' shows all)"),
+        RouteDecision::RedirectToHttps(uri) => say!("redirect to {uri}"),
+        RouteDecision::Router(router) => explain(router, &request),
     }
     Ok(())
 }
@@ -190,9 +192,9 @@ fn explain(router: &Router, request: &Request<'_>) {
                 );
             }
         }
-        Step::Ask(question) => match &question.host {
-            Some(host) => say!("asks first  {} ({})", question.uri, host.meant),
-            None => say!("asks first  {}", question.uri),
+        Step::Subrequest(subrequest) => match &subrequest.host {
+            Some(host) => say!("asks first  {} ({})", subrequest.uri, host.meant),
+            None => say!("asks first  {}", subrequest.uri),
         },
         Step::Forward(changes) => {
             if let Some(path) = &changes.path_and_query {
@@ -215,40 +217,42 @@ fn explain(router: &Router, request: &Request<'_>) {
 }
 
 pub async fn middleware(command: &MiddlewareCommand) -> anyhow::Result<()> {
-    let service = known().await?;
+    let service = find_service().await?;
     let mut labels: BTreeMap<String, String> = match &service {
         Some(service) => serde_json::from_value(service["Spec"]["Labels"].clone()).unwrap_or_default(),
-        None => page().await?.feed.settings,
+        None => fetch_config().await?.feed.settings,
     };
-    let is_of = |key: &str, name: &str| {
-        let rest = key.strip_prefix(SHARED).and_then(|rest| rest.strip_prefix(name));
+    let belongs_to = |key: &str, name: &str| {
+        let rest = key
+            .strip_prefix(MIDDLEWARE_PREFIX)
+            .and_then(|rest| rest.strip_prefix(name));
         rest.is_some_and(|rest| rest.starts_with('.'))
     };
     match command {
         MiddlewareCommand::Ls(output) => return print(&labels, output.output),
         MiddlewareCommand::Rm { name } => {
             let count = labels.len();
-            labels.retain(|key, _| !is_of(key, name));
+            labels.retain(|key, _| !belongs_to(key, name));
             if labels.len() == count {
                 bail!("there is no middleware {name}");
             }
         }
         MiddlewareCommand::Set { name, options } => {
-            labels.retain(|key, _| !is_of(key, name));
+            labels.retain(|key, _| !belongs_to(key, name));
             for option in options {
                 let (key, value) = option
                     .split_once('=')
                     .with_context(|| format!("{option}: expected OPTION=VALUE"))?;
-                labels.insert(format!("{SHARED}{name}.{key}"), value.to_string());
+                labels.insert(format!("{MIDDLEWARE_PREFIX}{name}.{key}"), value.to_string());
             }
             let feed = Feed {
                 settings: labels.clone(),
                 ..Feed::default()
             };
             let report = Table::new(&feed, None).report();
-            let prefix = format!("{SHARED}{name}.");
+            let prefix = format!("{MIDDLEWARE_PREFIX}{name}.");
             let mut problems = report.problems.iter();
-            let wrong = problems.find(|p| p.grade == Grade::Error && p.label.starts_with(&prefix));
+            let wrong = problems.find(|p| p.grade == Severity::Error && p.label.starts_with(&prefix));
             if let Some(wrong) = wrong {
                 bail!("{}: {}", wrong.label, wrong.text);
             }
@@ -262,7 +266,7 @@ pub async fn middleware(command: &MiddlewareCommand) -> anyhow::Result<()> {
 
 fn print(labels: &BTreeMap<String, String>, format: Format) -> anyhow::Result<()> {
     let shared = labels.iter().filter_map(|(key, value)| {
-        let (name, option) = key.strip_prefix(SHARED)?.split_once('.')?;
+        let (name, option) = key.strip_prefix(MIDDLEWARE_PREFIX)?.split_once('.')?;
         Some((name, option, value.as_str()))
     });
     match format {

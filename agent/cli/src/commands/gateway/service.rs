@@ -6,7 +6,7 @@ use skep_client::json::text;
 use skep_orchestrator::gateway::IMAGE;
 
 /// The gateway's service, if there is one.
-pub async fn known() -> anyhow::Result<Option<Value>> {
+pub async fn find_service() -> anyhow::Result<Option<Value>> {
     let services: Vec<Value> = skep_client::get("/services").await?;
     let image = |service: &Value| text(&service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"]);
     Ok(services.into_iter().find(|service| image(service) == IMAGE))

@@ -1,7 +1,6 @@
 //! `skep gateway stats`: shows what this node's gateway served in the last minute. `gateway/core/tally.rs` does the counting.
 
 use skep_client::output::Output;
-use skep_host::say;
 use skep_model::api::Fallible;
 use skep_network::gateway::core::tally::Row;
 
@@ -9,14 +8,14 @@ use crate::commands::show::table;
 
 pub async fn show(output: &Output) -> anyhow::Result<()> {
     let response: Fallible<Vec<Row>> = skep_client::get("/skep/gateway/stats").await?;
-    output.output.print(response.into_result()?, shown)
+    output.output.print(response.into_result()?, format_stats)
 }
 
-fn shown(rows: Vec<Row>) -> String {
+fn format_stats(rows: Vec<Row>) -> String {
     if rows.is_empty() {
         return "the gateway of this node has had no request".to_string();
     }
-    let mut shown = table(&[
+    let mut output = table(&[
         "SERVICE",
         "ROUTER",
         "REQUESTS",
@@ -29,22 +28,22 @@ fn shown(rows: Vec<Row>) -> String {
     ]);
     for row in rows {
         let name = |name: String| if name.is_empty() { "-".to_string() } else { name };
-        shown.add_row([
+        output.add_row([
             name(row.service),
             name(row.router),
             row.requests.to_string(),
             format!("{:.1}", row.requests_per_second),
             format!("{:.1}%", row.errors * 100.0),
-            duration(row.p50),
-            duration(row.p99),
-            size(row.received_bytes),
-            size(row.sent_bytes),
+            format_duration(row.p50),
+            format_duration(row.p99),
+            format_size(row.received_bytes),
+            format_size(row.sent_bytes),
         ]);
     }
-    format!("{shown}\n\nREQUESTS are all since the agent started, the rest is of the last minute")
+    format!("{output}\n\nREQUESTS are all since the agent started, the rest is of the last minute")
 }
 
-fn duration(seconds: Option<f64>) -> String {
+fn format_duration(seconds: Option<f64>) -> String {
     match seconds {
         None => "-".to_string(),
         Some(seconds) if seconds < 1.0 => format!("{:.1} ms", seconds * 1000.0),
@@ -52,7 +51,7 @@ fn duration(seconds: Option<f64>) -> String {
     }
 }
 
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     let units = ["B", "kB", "MB", "GB", "TB"];
     let (mut size, mut unit) = (bytes as f64, 0);
     while size >= 1000.0 && unit + 1 < units.len() {
@@ -74,7 +73,7 @@ mod tests {
     #[test]
     fn numbers_have_units() {
         let row = json!({"service": "shop", "router": "web", "requests": 90, "requests_per_second": 1.5, "errors": 0.02, "p50": 0.0015, "p99": 2.25, "sent_bytes": 1_234_567});
-        let text = shown(from_json(json!([row, {"requests": 1}])));
+        let text = format_stats(from_json(json!([row, {"requests": 1}])));
         let words: Vec<Vec<&str>> = text
             .lines()
             .map(|line| {
@@ -91,6 +90,6 @@ mod tests {
             ]
         );
         assert_eq!(words[2][..4], ["-", "-", "1", "0.0"]);
-        assert!(shown(from_json(json!([]))).contains("no request"));
+        assert!(format_stats(from_json(json!([]))).contains("no request"));
     }
 }

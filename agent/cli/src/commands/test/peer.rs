@@ -21,18 +21,18 @@ pub const PLAIN: &str = "skep-test-plain";
 pub const ENCRYPTED: &str = "skep-test-encrypted";
 pub const PORT: u16 = 80;
 /// How long to wait until DNS returns all containers.
-const NAMES: Duration = Duration::from_secs(15);
-const LOOK: Duration = Duration::from_millis(250);
+const DNS_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A task's name resolves before its program listens, so failed connections are retried for this long.
 const RETRY_PERIOD: Duration = Duration::from_secs(8);
 /// The published port belongs to the other test service, whose tasks may start later.
-const EGRESS_PERIOD: Duration = Duration::from_secs(16);
-const TRY: Duration = Duration::from_secs(2);
+const EGRESS_RETRY_PERIOD: Duration = Duration::from_secs(16);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Padding after the address, so that a response needs full-size packets.
-const FILLING: usize = 16 << 10;
+const PADDING_BYTES: usize = 16 << 10;
 
 #[derive(Debug, clap::Args)]
-pub struct Peer {
+pub struct PeerOptions {
     /// The service whose containers to connect to
     #[arg(long)]
     service: String,
@@ -48,11 +48,11 @@ pub struct Peer {
 }
 
 /// Environment variable with the name of the container's node.
-pub const NODE: &str = "SKEP_TEST_NODE";
+pub const NODE_ENV: &str = "SKEP_TEST_NODE";
 
 /// The results of one container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
+pub struct PeerReport {
     pub service: String,
     pub node: String,
     /// Maps each container address from DNS to the connection's error. The error is empty on success.
@@ -65,7 +65,7 @@ pub struct Found {
 
 /// The source address of a connection, as each end saw it.
 #[derive(Clone, Copy, Debug)]
-pub struct Source {
+pub struct SourceAddress {
     pub sent: IpAddr,
     pub seen: IpAddr,
 }
@@ -74,7 +74,7 @@ pub struct Source {
 ///
 /// # Errors
 /// The listener cannot be set up.
-pub async fn run(peer: Peer) -> anyhow::Result<()> {
+pub async fn run(peer: PeerOptions) -> anyhow::Result<()> {
     let mut stop = signal(SignalKind::terminate())?;
     // The first address accepts both families. The second is for kernels without IPv6.
     let addresses: [SocketAddr; 2] = [
@@ -84,66 +84,66 @@ pub async fn run(peer: Peer) -> anyhow::Result<()> {
     let listener = TcpListener::bind(&addresses[..])
         .await
         .context("listen on port 80")?;
-    let own = std::env::var(NODE).with_context(|| format!("read {NODE}"))?;
+    let own = std::env::var(NODE_ENV).with_context(|| format!("read {NODE_ENV}"))?;
     tokio::spawn(async move {
-        let talk = |stream, _| answer(stream);
-        accept(&listener, &mut JoinSet::new(), talk).await
+        let handle = |stream, _| respond(stream);
+        accept(&listener, &mut JoinSet::new(), handle).await
     });
     tokio::select! {
         _ = stop.recv() => return Ok(()),
-        found = look(&peer, own) => say!("{}", serde_json::to_string(&found)?),
+        report = run_checks(&peer, own) => say!("{}", serde_json::to_string(&report)?),
     }
     stop.recv().await;
     Ok(())
 }
 
-async fn answer(mut stream: TcpStream) {
+async fn respond(mut stream: TcpStream) {
     // This fails only if the client has reset the connection.
     let Ok(client) = stream.peer_addr() else { return };
-    let text = format!("{}\n{}", client.ip().to_canonical(), ".".repeat(FILLING));
+    let text = format!("{}\n{}", client.ip().to_canonical(), ".".repeat(PADDING_BYTES));
     // Errors are ignored, because the client detects an incomplete response.
     drop(stream.write_all(text.as_bytes()).await);
     drop(stream.shutdown().await);
 }
 
-async fn look(peer: &Peer, node: String) -> Found {
+async fn run_checks(peer: &PeerOptions, node: String) -> PeerReport {
     let began = Instant::now();
     let mut addresses = BTreeSet::new();
-    while addresses.len() < peer.count && began.elapsed() < NAMES {
+    while addresses.len() < peer.count && began.elapsed() < DNS_TIMEOUT {
         addresses.extend(resolve(&format!("tasks.{}", peer.service)).await);
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     let tasks = join_all(addresses.into_iter().map(|address| async move {
-        let error = ask(address).await.err().unwrap_or_default();
+        let error = probe(address).await.err().unwrap_or_default();
         (address.ip().to_string(), error)
     }));
     let (tasks, egress) = tokio::join!(tasks, egress(peer, &node));
     let vip = resolve(&peer.service).await;
     let vip = match vip.first() {
-        Some(vip) => join_all((0..peer.count).map(|_| ask(*vip))).await,
+        Some(vip) => join_all((0..peer.count).map(|_| probe(*vip))).await,
         None => vec![Err(format!("the name {} has no address", peer.service))],
     };
-    Found {
+    PeerReport {
         service: peer.service.clone(),
         node,
         tasks: tasks.into_iter().collect(),
         egress,
         vip: vip
             .into_iter()
-            .map(|answer| answer.err().unwrap_or_default())
+            .map(|result| result.err().unwrap_or_default())
             .collect(),
     }
 }
 
 /// A connection to another node's address leaves this node like a connection to the internet: masqueraded, through the uplink.
-async fn egress(peer: &Peer, node: &str) -> BTreeMap<String, String> {
+async fn egress(peer: &PeerOptions, node: &str) -> BTreeMap<String, String> {
     let mut entries = peer.entry.iter().filter_map(|entry| entry.rsplit_once('='));
     let other = entries
         .find(|(name, _)| *name != node)
         .map(|(_, address)| address);
     let targets = other.into_iter().chain(peer.egress.as_deref());
     let results = targets.map(|target| async move {
-        let result = retry(EGRESS_PERIOD, || TcpStream::connect(target)).await;
+        let result = retry(EGRESS_RETRY_PERIOD, || TcpStream::connect(target)).await;
         (target.to_string(), result.err().unwrap_or_default())
     });
     join_all(results).await.into_iter().collect()
@@ -151,7 +151,7 @@ async fn egress(peer: &Peer, node: &str) -> BTreeMap<String, String> {
 
 /// Returns only IPv4 addresses, so that each container counts once.
 async fn resolve(name: &str) -> Vec<SocketAddr> {
-    match timeout(TRY, lookup_host((name, PORT))).await {
+    match timeout(ATTEMPT_TIMEOUT, lookup_host((name, PORT))).await {
         Ok(Ok(addresses)) => addresses.filter(SocketAddr::is_ipv4).collect(),
         // The caller retries, and finally reports the missing addresses.
         Ok(Err(_)) | Err(_) => Vec::new(),
@@ -159,8 +159,8 @@ async fn resolve(name: &str) -> Vec<SocketAddr> {
 }
 
 /// Reads the response of the test container at `address`.
-pub async fn ask(address: SocketAddr) -> Result<Source, String> {
-    retry(RETRY_PERIOD, || read(address)).await
+pub async fn probe(address: SocketAddr) -> Result<SourceAddress, String> {
+    retry(RETRY_PERIOD, || read_response(address)).await
 }
 
 async fn retry<T, F: Future<Output = std::io::Result<T>>>(
@@ -170,11 +170,11 @@ async fn retry<T, F: Future<Output = std::io::Result<T>>>(
     let deadline = Instant::now() + period;
     let mut last = String::new();
     while Instant::now() < deadline {
-        match timeout(TRY, attempt()).await {
+        match timeout(ATTEMPT_TIMEOUT, attempt()).await {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => {
                 last = error.to_string();
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
             Err(_) => last = "no answer".to_string(),
         }
@@ -182,13 +182,13 @@ async fn retry<T, F: Future<Output = std::io::Result<T>>>(
     Err(last)
 }
 
-async fn read(address: SocketAddr) -> std::io::Result<Source> {
+async fn read_response(address: SocketAddr) -> std::io::Result<SourceAddress> {
     let mut stream = TcpStream::connect(address).await?;
     let sent = stream.local_addr()?.ip();
     let mut text = String::new();
     stream.read_to_string(&mut text).await?;
     match text.split_once('\n') {
-        Some((seen, rest)) if rest.len() == FILLING => Ok(Source {
+        Some((seen, rest)) if rest.len() == PADDING_BYTES => Ok(SourceAddress {
             sent,
             seen: seen.parse().map_err(std::io::Error::other)?,
         }),
@@ -203,10 +203,10 @@ mod tests {
     #[skep_sim_kernel::test]
     async fn a_peer_that_starts_slowly_is_reached() {
         let address = skep_sim::free_address();
-        let request = tokio::spawn(ask(address));
+        let request = tokio::spawn(probe(address));
         sleep(Duration::from_secs(3)).await;
         let listener = TcpListener::bind(address).await.unwrap();
-        tokio::spawn(async move { answer(listener.accept().await.unwrap().0).await });
+        tokio::spawn(async move { respond(listener.accept().await.unwrap().0).await });
         let source = request.await.unwrap().unwrap();
         assert_eq!(source.seen, source.sent);
     }

@@ -6,27 +6,27 @@ use std::net::IpAddr;
 use comfy_table::{Table, presets};
 use skep_network::core::paths::is_public;
 
-use super::peer::{ENCRYPTED, Found, PLAIN, Source};
+use super::peer::{ENCRYPTED, PLAIN, PeerReport, SourceAddress};
 
 /// All results of the test. Nodes are identified by host name.
 #[derive(Debug, Default)]
 pub struct Results {
     pub nodes: Vec<String>,
-    pub found: Vec<Found>,
+    pub reports: Vec<PeerReport>,
     /// Nodes by the address of their container.
     pub addresses: BTreeMap<String, String>,
     /// Why the container of a node has not started.
     pub unstarted: BTreeMap<String, String>,
-    pub entries: Vec<Entry>,
+    pub entries: Vec<PortResult>,
     /// Whether the user has named a server outside of the swarm.
     pub has_egress_target: bool,
     /// The problems that each node has reported to the managers.
-    pub notes: BTreeMap<String, String>,
+    pub problems: BTreeMap<String, String>,
 }
 
 /// The results of the connections to one node's published port.
 #[derive(Debug)]
-pub struct Entry {
+pub struct PortResult {
     pub node: String,
     pub address: String,
     /// One for each connection, and empty on success.
@@ -37,20 +37,20 @@ pub struct Entry {
 /// Whether a task saw its client's address. The worst result is the greatest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClientAddress {
-    Kept,
+    Preserved,
     Untested,
     Replaced(IpAddr),
 }
 
 impl ClientAddress {
     /// Classifies a connection from the node that advertises `own` to the node that advertises `entry`.
-    pub fn of(source: Source, own: IpAddr, entry: IpAddr) -> Self {
+    pub fn classify(source: SourceAddress, own: IpAddr, entry: IpAddr) -> Self {
         let is_masqueraded = !is_public(source.sent) && is_public(source.seen) && source.seen != entry;
         if entry == own {
             // A node's own connections do not pass its uplink.
             Self::Untested
         } else if source.seen == source.sent || source.seen == own {
-            Self::Kept
+            Self::Preserved
         } else if is_masqueraded {
             Self::Untested
         } else {
@@ -60,7 +60,7 @@ impl ClientAddress {
 }
 
 /// Describes the kind of network that a test service uses.
-fn way(service: &str) -> &'static str {
+fn network_kind(service: &str) -> &'static str {
     if service == PLAIN {
         "an overlay network"
     } else {
@@ -69,15 +69,15 @@ fn way(service: &str) -> &'static str {
 }
 
 impl Results {
-    fn found(&self, node: &str, service: &str) -> Option<&Found> {
-        self.found
+    fn report(&self, node: &str, service: &str) -> Option<&PeerReport> {
+        self.reports
             .iter()
-            .find(|found| found.node == node && found.service == service)
+            .find(|report| report.node == node && report.service == service)
     }
 
     /// The nodes whose containers responded to this one.
-    fn reached(&self, found: &Found) -> BTreeSet<&str> {
-        let answered = found.tasks.iter().filter(|(_, error)| error.is_empty());
+    fn reached(&self, report: &PeerReport) -> BTreeSet<&str> {
+        let answered = report.tasks.iter().filter(|(_, error)| error.is_empty());
         answered
             .filter_map(|(address, _)| self.addresses.get(address).map(String::as_str))
             .collect()
@@ -87,14 +87,17 @@ impl Results {
         let mut failures = Vec::new();
         for node in &self.nodes {
             for service in [PLAIN, ENCRYPTED] {
-                match self.found(node, service) {
-                    Some(found) => self.failures_of(found, &mut failures),
+                match self.report(node, service) {
+                    Some(report) => self.failures_of(report, &mut failures),
                     None => {
                         let reason = self
                             .unstarted
                             .get(node)
                             .map_or("it did not say anything", String::as_str);
-                        failures.push(format!("{node}: no container on {}: {reason}", way(service)));
+                        failures.push(format!(
+                            "{node}: no container on {}: {reason}",
+                            network_kind(service)
+                        ));
                     }
                 }
             }
@@ -120,10 +123,10 @@ impl Results {
         failures
     }
 
-    fn failures_of(&self, found: &Found, failures: &mut Vec<String>) {
-        let (node, way) = (&found.node, way(&found.service));
-        let reached = self.reached(found);
-        let named: BTreeMap<&str, &str> = found
+    fn failures_of(&self, report: &PeerReport, failures: &mut Vec<String>) {
+        let (node, network) = (&report.node, network_kind(&report.service));
+        let reached = self.reached(report);
+        let named: BTreeMap<&str, &str> = report
             .tasks
             .iter()
             .filter_map(|(address, error)| Some((self.addresses.get(address)?.as_str(), error.as_str())))
@@ -134,24 +137,24 @@ impl Results {
             .filter(|other| !reached.contains(other.as_str()))
         {
             // A node without a container is reported separately.
-            if self.found(other, &found.service).is_some() {
+            if self.report(other, &report.service).is_some() {
                 let error = named
                     .get(other.as_str())
                     .copied()
                     .unwrap_or("DNS does not know its container");
-                failures.push(format!("{node} does not reach {other} on {way}: {error}"));
+                failures.push(format!("{node} does not reach {other} on {network}: {error}"));
             }
         }
-        for (target, error) in found.egress.iter().filter(|(_, error)| !error.is_empty()) {
+        for (target, error) in report.egress.iter().filter(|(_, error)| !error.is_empty()) {
             failures.push(format!(
                 "{node}: its containers do not reach {target} outside of the node: {error}"
             ));
         }
-        let failed: Vec<&String> = found.vip.iter().filter(|error| !error.is_empty()).collect();
+        let failed: Vec<&String> = report.vip.iter().filter(|error| !error.is_empty()).collect();
         if let Some(error) = failed.first() {
-            let (count, all) = (failed.len(), found.vip.len());
+            let (count, all) = (failed.len(), report.vip.len());
             failures.push(format!(
-                "{node}: {count} of {all} connections to a virtual IP on {way} failed: {error}"
+                "{node}: {count} of {all} connections to a virtual IP on {network} failed: {error}"
             ));
         }
     }
@@ -181,33 +184,33 @@ impl Results {
     }
 
     fn row(&self, node: &str) -> [String; 8] {
-        let share = |good: usize, all: usize| format!("{good}/{all}");
+        let ratio = |good: usize, all: usize| format!("{good}/{all}");
         let good = |errors: &[String]| errors.iter().filter(|error| error.is_empty()).count();
         let reaches = |service: &str| {
-            let found = self.found(node, service);
-            share(
+            let found = self.report(node, service);
+            ratio(
                 found.map_or(0, |found| self.reached(found).len()),
                 self.nodes.len(),
             )
         };
         let vip = |service: &str| {
-            self.found(node, service).map_or_else(
+            self.report(node, service).map_or_else(
                 || "-".to_string(),
-                |found| share(good(&found.vip), found.vip.len()),
+                |found| ratio(good(&found.vip), found.vip.len()),
             )
         };
         let entry = self.entries.iter().find(|entry| entry.node == node);
         let entry = entry.map_or_else(
             || "-".to_string(),
-            |entry| share(good(&entry.errors), entry.errors.len()),
+            |entry| ratio(good(&entry.errors), entry.errors.len()),
         );
         let client = match self.client_address(node) {
-            ClientAddress::Kept => "kept",
+            ClientAddress::Preserved => "kept",
             ClientAddress::Untested => "-",
             ClientAddress::Replaced(_) => "lost",
         };
-        let egress = match self.found(node, ENCRYPTED).map(|found| &found.egress) {
-            Some(egress) if !egress.is_empty() => share(
+        let egress = match self.report(node, ENCRYPTED).map(|found| &found.egress) {
+            Some(egress) if !egress.is_empty() => ratio(
                 egress.values().filter(|error| error.is_empty()).count(),
                 egress.len(),
             ),
@@ -227,16 +230,16 @@ impl Results {
 }
 
 /// Formats the hosts' own diagnoses, and what to do next.
-fn reasons(notes: &BTreeMap<String, String>) -> String {
-    if notes.is_empty() {
+fn format_diagnoses(problems: &BTreeMap<String, String>) -> String {
+    if problems.is_empty() {
         return "the hosts' own tests of the network find nothing wrong: run sudo skep doctor on each host that is named above"
             .to_string();
     }
-    let reasons: Vec<String> = notes
+    let reasons: Vec<String> = problems
         .iter()
         .map(|(node, note)| format!("  {node}: {note}"))
         .collect();
-    let nodes: Vec<&str> = notes.keys().map(String::as_str).collect();
+    let nodes: Vec<&str> = problems.keys().map(String::as_str).collect();
     format!(
         "what the hosts themselves find wrong:\n{}\nnext: run sudo skep doctor on {}",
         reasons.join("\n"),
@@ -244,7 +247,7 @@ fn reasons(notes: &BTreeMap<String, String>) -> String {
     )
 }
 
-pub fn shown(results: &Results) -> String {
+pub fn format_results(results: &Results) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header([
@@ -267,7 +270,7 @@ pub fn shown(results: &Results) -> String {
         return parts.join("\n\n");
     }
     parts.push(failures.join("\n"));
-    parts.push(reasons(&results.notes));
+    parts.push(format_diagnoses(&results.problems));
     parts.join("\n\n")
 }
 
@@ -278,7 +281,7 @@ mod tests {
     fn results(broken: &[(&str, &str)]) -> Results {
         let nodes = ["a", "b", "c"];
         let found = [PLAIN, ENCRYPTED].into_iter().flat_map(|service| {
-            nodes.iter().map(move |node| Found {
+            nodes.iter().map(move |node| PeerReport {
                 service: service.to_string(),
                 node: node.to_string(),
                 tasks: nodes
@@ -297,7 +300,7 @@ mod tests {
         });
         Results {
             nodes: nodes.map(String::from).to_vec(),
-            found: found.collect(),
+            reports: found.collect(),
             addresses: [PLAIN, ENCRYPTED]
                 .iter()
                 .flat_map(|service| nodes.map(|node| (format!("{service}.{node}"), node.to_string())))
@@ -308,7 +311,7 @@ mod tests {
 
     #[test]
     fn a_good_network_is_one_line_a_node() {
-        let text = shown(&results(&[]));
+        let text = format_results(&results(&[]));
         assert!(
             text.ends_with("all tests passed") && text.lines().position(str::is_empty) == Some(4),
             "{text}"
@@ -320,14 +323,14 @@ mod tests {
         let [own, entry] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
         let mut results = results(&[]);
         for (node, seen) in [("a", own), ("b", entry), ("c", [203, 0, 113, 1].into())] {
-            results.entries.push(Entry {
+            results.entries.push(PortResult {
                 node: node.to_string(),
                 address: "10.0.0.2:80".to_string(),
                 errors: Vec::new(),
-                client: ClientAddress::of(Source { sent: own, seen }, own, entry),
+                client: ClientAddress::classify(SourceAddress { sent: own, seen }, own, entry),
             });
         }
-        results.found[3]
+        results.reports[3]
             .egress
             .insert("example.com:443".into(), "no answer".into());
         assert_eq!(
@@ -337,14 +340,14 @@ mod tests {
                 "b: tasks see clients of the published port 10.0.0.2:80 as 10.0.0.2",
             ]
         );
-        assert!(shown(&results).contains("the client's address on c:"));
+        assert!(format_results(&results).contains("the client's address on c:"));
     }
 
     #[test]
     fn what_fails_is_said_with_its_likely_cause() {
         let mut results = results(&[("a", "b")]);
         results
-            .found
+            .reports
             .retain(|found| found.node != "c" || found.service == PLAIN);
         results
             .unstarted
@@ -356,11 +359,11 @@ mod tests {
                 "c: no container on an encrypted network: no suitable node"
             ]
         );
-        assert!(shown(&results).contains("own tests of the network find nothing wrong"));
+        assert!(format_results(&results).contains("own tests of the network find nothing wrong"));
         let closed = "b does not receive UDP 4789 from a".to_string();
-        results.notes = BTreeMap::from([("b".to_string(), closed)]);
+        results.problems = BTreeMap::from([("b".to_string(), closed)]);
         assert!(
-            shown(&results)
+            format_results(&results)
                 .ends_with("  b: b does not receive UDP 4789 from a\nnext: run sudo skep doctor on b")
         );
     }

@@ -8,19 +8,19 @@ use skep_client::prompt::confirm;
 use skep_host::{say, say_error};
 use skep_model::{SECOND, VolumeJobKind};
 use skep_storage::backups::Backup;
-use skep_volume::replication::requests::{Nearest, Request as ReplicationRequest};
-use skep_volume::requests::{Request, Site};
+use skep_volume::replication::requests::{NearestRecoveryPoint, Request as ReplicationRequest};
+use skep_volume::requests::{Request, VolumeLocation};
 
-use super::jobs::{self, Origin, request};
+use super::jobs::{self, DataSource, request};
 use super::replication;
 use crate::commands::show::table;
-use crate::commands::stats::bytes;
+use crate::commands::stats::format_bytes;
 
 /// A backup may be this far ahead of this host's clock.
 const MAX_CLOCK_SKEW_S: i64 = 300;
 
 #[derive(Debug, clap::Args)]
-pub struct Which {
+pub struct VolumeSelector {
     /// The name of a volume, or a folder that the label skep.volume.folders names
     volume: String,
     /// The volume's node; needed if several nodes have a volume of that name, or if no task uses it
@@ -32,7 +32,7 @@ pub struct Which {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Choice {
+pub struct BackupSelector {
     /// Take the last copy or backup up to this time, such as 2026-12-23T14:05. Without an offset, the time is in this host's zone
     /// [default: the newest backup]
     #[arg(long, value_name = "TIME")]
@@ -42,12 +42,12 @@ pub struct Choice {
     backup: Option<String>,
 }
 
-impl Which {
+impl VolumeSelector {
     fn volume(&self) -> &str {
         self.volume.trim_end_matches('/')
     }
 
-    async fn site(&self) -> anyhow::Result<Site> {
+    async fn locate(&self) -> anyhow::Result<VolumeLocation> {
         request(Request::Locate {
             volume: self.volume().to_string(),
             node: self.node.clone(),
@@ -56,18 +56,18 @@ impl Which {
     }
 }
 
-pub async fn save(which: Which) -> anyhow::Result<()> {
+pub async fn save(selector: VolumeSelector) -> anyhow::Result<()> {
     jobs::run(
         VolumeJobKind::Backup,
-        Some(&which.site().await?),
-        Origin::default(),
-        which.detach,
+        Some(&selector.locate().await?),
+        DataSource::default(),
+        selector.detach,
     )
     .await
 }
 
 /// The backups of one volume, or all of them.
-pub async fn all(volume: Option<&str>) -> anyhow::Result<Vec<Backup>> {
+pub async fn fetch_all(volume: Option<&str>) -> anyhow::Result<Vec<Backup>> {
     say_error!("reading the repository");
     let mut backups: Vec<Backup> = request(Request::Backups).await?;
     let volume = volume.map(|volume| volume.trim_end_matches('/'));
@@ -75,27 +75,27 @@ pub async fn all(volume: Option<&str>) -> anyhow::Result<Vec<Backup>> {
     Ok(backups)
 }
 
-pub fn shown(backups: Vec<Backup>) -> String {
+pub fn format_backups(backups: Vec<Backup>) -> String {
     if backups.is_empty() {
         return "there is no such backup".to_string();
     }
-    let mut shown = table(&["ID", "TIME", "NODE", "VOLUMES", "SIZE", "ADDED"]);
+    let mut rows = table(&["ID", "TIME", "NODE", "VOLUMES", "SIZE", "ADDED"]);
     for backup in backups {
         let (id, volumes) = (backup.short_id().to_string(), backup.volumes.join(", "));
-        shown.add_row([
+        rows.add_row([
             id,
-            local(backup.at),
+            format_local_time(backup.at),
             backup.node,
             volumes,
-            bytes(backup.bytes),
-            bytes(backup.added_bytes),
+            format_bytes(backup.bytes),
+            format_bytes(backup.added_bytes),
         ]);
     }
-    shown.to_string()
+    rows.to_string()
 }
 
 /// The backup whose id begins with this text.
-pub fn with_id<'a>(backups: &'a [Backup], id: &str) -> anyhow::Result<Option<&'a Backup>> {
+pub fn find_by_id<'a>(backups: &'a [Backup], id: &str) -> anyhow::Result<Option<&'a Backup>> {
     let mut found = backups.iter().filter(|backup| backup.id.starts_with(id));
     let first = found.next();
     ensure!(
@@ -106,11 +106,11 @@ pub fn with_id<'a>(backups: &'a [Backup], id: &str) -> anyhow::Result<Option<&'a
 }
 
 /// The backups of the volume with this id, oldest first. Another swarm's backups count only if they predate this swarm's first backup of the volume, which excludes those of a restore drill. Backups with a future timestamp never count.
-pub fn of_volume<'a>(oldest_first: &'a [Backup], id: &str, swarm: &str) -> Vec<&'a Backup> {
+pub fn for_volume<'a>(oldest_first: &'a [Backup], id: &str, swarm: &str) -> Vec<&'a Backup> {
     let limit = (Timestamp::now().as_second() + MAX_CLOCK_SKEW_S) * SECOND;
     let mut own: Vec<&Backup> = oldest_first
         .iter()
-        .filter(|backup| backup.has(id) && backup.at <= limit)
+        .filter(|backup| backup.contains_volume(id) && backup.at <= limit)
         .collect();
     let since = own
         .iter()
@@ -121,7 +121,11 @@ pub fn of_volume<'a>(oldest_first: &'a [Backup], id: &str, swarm: &str) -> Vec<&
 }
 
 pub fn show(backup: &Backup, own_swarm: &str) {
-    let (id, when, old) = (backup.short_id(), local(backup.at), replication::since(backup.at));
+    let (id, when, old) = (
+        backup.short_id(),
+        format_local_time(backup.at),
+        replication::since(backup.at),
+    );
     let swarm = if backup.swarm == own_swarm {
         ""
     } else {
@@ -129,38 +133,41 @@ pub fn show(backup: &Backup, own_swarm: &str) {
     };
     say!(
         "Backup {id} of {when} ({old} old, {}) was made on {}{swarm}.",
-        bytes(backup.bytes),
+        format_bytes(backup.bytes),
         backup.node
     );
 }
 
 /// Finds and prints the backup. The returned location keeps only the volumes that the backup contains.
-async fn find(which: &Which, choice: &Choice) -> anyhow::Result<(Site, Origin)> {
+async fn find(
+    selector: &VolumeSelector,
+    choice: &BackupSelector,
+) -> anyhow::Result<(VolumeLocation, DataSource)> {
     let at = choice
         .at
         .as_deref()
         .map(|text| parse_time(text, &TimeZone::system()))
         .transpose()?;
-    let (volume, mut site) = (which.volume(), which.site().await?);
-    let backups = all(Some(volume)).await?;
+    let (volume, mut location) = (selector.volume(), selector.locate().await?);
+    let backups = fetch_all(Some(volume)).await?;
     let found = match &choice.backup {
-        Some(id) => with_id(&backups, id)?,
-        None => nearest(of_volume(&backups, &site.id, &site.swarm), at),
+        Some(id) => find_by_id(&backups, id)?,
+        None => nearest(for_volume(&backups, &location.id, &location.swarm), at),
     };
     let backup = found.with_context(|| {
         format!(
             "{volume} on {} has no such backup. 'skep volume backups' also lists those of other volumes of that name: choose one with --backup",
-            site.node
+            location.node
         )
     })?;
-    show(backup, &site.swarm);
+    show(backup, &location.swarm);
     if at.is_some_and(|at| backup.at > at) {
         say!("This is the oldest backup. It is newer than the time that you gave.");
     }
-    site.volumes.retain(|volume| backup.volumes.contains(volume));
+    location.volumes.retain(|volume| backup.volumes.contains(volume));
     Ok((
-        site,
-        Origin {
+        location,
+        DataSource {
             backup: backup.id.clone(),
             backup_at: backup.at,
             recovery_point: None,
@@ -190,7 +197,7 @@ pub fn parse_time(text: &str, zone: &TimeZone) -> anyhow::Result<i64> {
     nanos.with_context(|| format!("{text:?} is not a time such as 2026-12-23T14:05"))
 }
 
-pub fn local(nanos: i64) -> String {
+pub fn format_local_time(nanos: i64) -> String {
     let time = Timestamp::from_nanosecond(nanos.into()).unwrap_or_default();
     time.to_zoned_datetime(TimeZone::system())
         .strftime("%Y-%m-%dT%H:%M:%S%:z")
@@ -198,14 +205,17 @@ pub fn local(nanos: i64) -> String {
 }
 
 /// Finds and prints the standby's recovery point for `--at`.
-async fn find_recovery_point(which: &Which, choice: &Choice) -> anyhow::Result<Option<(Site, Origin)>> {
+async fn find_recovery_point(
+    selector: &VolumeSelector,
+    choice: &BackupSelector,
+) -> anyhow::Result<Option<(VolumeLocation, DataSource)>> {
     let Some(text) = &choice.at else { return Ok(None) };
-    let (at, mut site) = (parse_time(text, &TimeZone::system())?, which.site().await?);
-    let (node_id, volume) = (site.node_id.clone(), which.volume().to_string());
-    let found: Option<Nearest> =
+    let (at, mut location) = (parse_time(text, &TimeZone::system())?, selector.locate().await?);
+    let (node_id, volume) = (location.node_id.clone(), selector.volume().to_string());
+    let found: Option<NearestRecoveryPoint> =
         replication::request(ReplicationRequest::Nearest { node_id, volume, at }).await?;
     Ok(found.map(
-        |Nearest {
+        |NearestRecoveryPoint {
              recovery_point,
              known_at,
              standby,
@@ -213,15 +223,15 @@ async fn find_recovery_point(which: &Which, choice: &Choice) -> anyhow::Result<O
          }| {
             say!(
                 "The copy on {standby} has the data of {} ({} old).",
-                local(known_at),
+                format_local_time(known_at),
                 replication::since(known_at)
             );
-            site.volumes = volumes;
+            location.volumes = volumes;
             (
-                site,
-                Origin {
+                location,
+                DataSource {
                     recovery_point: Some(recovery_point),
-                    ..Origin::default()
+                    ..DataSource::default()
                 },
             )
         },
@@ -243,35 +253,42 @@ fn ensure_past(text: &str, zone: &TimeZone, now: Timestamp) -> anyhow::Result<()
     Ok(())
 }
 
-pub async fn restore(which: Which, choice: Choice, only: bool, yes: bool) -> anyhow::Result<()> {
+pub async fn restore(
+    selector: VolumeSelector,
+    choice: BackupSelector,
+    only: bool,
+    yes: bool,
+) -> anyhow::Result<()> {
     if let Some(text) = &choice.at {
         ensure_past(text, &TimeZone::system(), Timestamp::now())?;
     }
-    let (mut site, origin) = match find_recovery_point(&which, &choice).await? {
+    let (mut location, origin) = match find_recovery_point(&selector, &choice).await? {
         Some(found) => found,
-        None => find(&which, &choice).await?,
+        None => find(&selector, &choice).await?,
     };
-    site.volumes.retain(|volume| !only || volume == which.volume());
+    location
+        .volumes
+        .retain(|volume| !only || volume == selector.volume());
     say!(
         "It replaces the data of {} on {}.",
-        site.volumes.join(", "),
-        site.node
+        location.volumes.join(", "),
+        location.node
     );
-    if !site.services.is_empty() {
-        let services = Vec::from_iter(site.services.iter().cloned()).join(", ");
+    if !location.services.is_empty() {
+        let services = Vec::from_iter(location.services.iter().cloned()).join(", ");
         say!("When the data has been fetched, these services stop there and start again: {services}");
     }
     say!(
         "The present data is kept on {} under a new name, until you remove it.",
-        site.node
+        location.node
     );
     confirm(yes, "Restore this data?")?;
-    jobs::run(VolumeJobKind::Restore, Some(&site), origin, which.detach).await
+    jobs::run(VolumeJobKind::Restore, Some(&location), origin, selector.detach).await
 }
 
-pub async fn test(which: Which, choice: Choice) -> anyhow::Result<()> {
-    let (site, origin) = find(&which, &choice).await?;
-    jobs::run(VolumeJobKind::Test, Some(&site), origin, which.detach).await
+pub async fn test(selector: VolumeSelector, choice: BackupSelector) -> anyhow::Result<()> {
+    let (location, origin) = find(&selector, &choice).await?;
+    jobs::run(VolumeJobKind::Test, Some(&location), origin, selector.detach).await
 }
 
 #[cfg(test)]
@@ -319,7 +336,7 @@ mod tests {
             }],
             ..Backup::default()
         });
-        assert_eq!(of_volume(&backups, "db", "own"), [&backups[0], &backups[1]]);
+        assert_eq!(for_volume(&backups, "db", "own"), [&backups[0], &backups[1]]);
     }
 
     #[test]

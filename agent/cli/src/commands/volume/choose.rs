@@ -5,7 +5,7 @@ use skep_client::prompt::confirm;
 use skep_host::say;
 use skep_model::BackupRef;
 use skep_orchestrator::volume::records::choice::Choice;
-use skep_volume::identity::requests::{Choose, Description};
+use skep_volume::identity::requests::{ChooseRequest, VolumeDescription};
 use skep_volume::requests::Request;
 
 use super::backups;
@@ -24,7 +24,7 @@ pub struct ChooseOptions {
 
 pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
     let reference = options.volume.trim_end_matches('/').to_string();
-    let volume: Description = request(Request::DescribeVolume(reference)).await?;
+    let volume: VolumeDescription = request(Request::DescribeVolume(reference)).await?;
     if let Some(problem) = &volume.problem {
         say!("Tasks wait: {problem}.");
     }
@@ -67,8 +67,8 @@ pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
     };
     say!("No data is deleted: a node keeps what it replaces under a new name.");
     confirm(options.yes, "Go on?")?;
-    let Description { id, generation, .. } = volume;
-    request::<()>(Request::ChooseVolume(Choose {
+    let VolumeDescription { id, generation, .. } = volume;
+    request::<()>(Request::ChooseVolume(ChooseRequest {
         id,
         generation,
         choice,
@@ -79,11 +79,11 @@ pub async fn run(options: ChooseOptions) -> anyhow::Result<()> {
 }
 
 /// Without an id: the recorded backup, or else the volume's newest one in the repository.
-async fn find_backup(volume: &Description, id: Option<&str>) -> anyhow::Result<Choice> {
-    let all = backups::all(Some(&volume.name)).await?;
+async fn find_backup(volume: &VolumeDescription, id: Option<&str>) -> anyhow::Result<Choice> {
+    let all = backups::fetch_all(Some(&volume.name)).await?;
     let found = match id.or(volume.backup.as_ref().map(|backup| backup.id.as_str())) {
-        Some(id) => backups::with_id(&all, id)?,
-        None => backups::of_volume(&all, &volume.id, &volume.swarm).pop(),
+        Some(id) => backups::find_by_id(&all, id)?,
+        None => backups::for_volume(&all, &volume.id, &volume.swarm).pop(),
     };
     let backup =
         found.with_context(|| format!("{} has no such backup: see 'skep volume backups'", volume.name))?;

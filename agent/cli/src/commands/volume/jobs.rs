@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde::de::DeserializeOwned;
-use skep_host::time::time;
+use skep_host::time::format_time;
 use skep_host::{say, say_error};
 use skep_model::{RecoveryPoint, VolumeJobKind};
-use skep_volume::requests::{JobRow, Request, Site};
+use skep_volume::requests::{JobRow, Request, VolumeLocation};
 use tokio::time::{Instant, sleep};
 
 use crate::commands::show::table;
-use crate::commands::stats::bytes;
+use crate::commands::stats::format_bytes;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a command waits for a manager that does not answer.
@@ -19,34 +19,36 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub async fn request<T: DeserializeOwned>(request: Request) -> anyhow::Result<T> {
     skep_client::decode(
-        &skep_client::post_slowly("/skep/backups", serde_json::to_vec(&request)?.into()).await?,
+        &skep_client::post_long_running("/skep/backups", serde_json::to_vec(&request)?.into()).await?,
     )
 }
 
-pub async fn all() -> anyhow::Result<Vec<JobRow>> {
+pub async fn fetch_all() -> anyhow::Result<Vec<JobRow>> {
     request(Request::Jobs).await
 }
 
 /// The source of the data for a restore or a test: a backup's id, or a standby's recovery point.
 #[derive(Clone, Default)]
-pub struct Origin {
+pub struct DataSource {
     pub backup: String,
     /// The time of that backup, in nanoseconds since 1970.
     pub backup_at: i64,
     pub recovery_point: Option<RecoveryPoint>,
 }
 
-/// Starts a job on the volumes of `site`, or on the repository if that is `None`. Waits for a running backup of these volumes first, unless `detach` is set.
+/// Starts a job on the volumes of `location`, or on the repository if that is `None`. Waits for a running backup of these volumes first, unless `detach` is set.
 pub async fn run(
     kind: VolumeJobKind,
-    site: Option<&Site>,
-    origin: Origin,
+    location: Option<&VolumeLocation>,
+    source: DataSource,
     detach: bool,
 ) -> anyhow::Result<()> {
-    let volumes = site.map(|site| site.volumes.clone()).unwrap_or_default();
-    let is_in_the_way = |row: &JobRow| {
+    let volumes = location
+        .map(|location| location.volumes.clone())
+        .unwrap_or_default();
+    let conflicts = |row: &JobRow| {
         row.is_open
-            && site.is_some_and(|site| site.node == row.node)
+            && location.is_some_and(|location| location.node == row.node)
             && row.volumes.iter().any(|volume| volumes.contains(volume))
     };
     let mut has_failed = false;
@@ -54,15 +56,15 @@ pub async fn run(
         let (
             node_id,
             volumes,
-            Origin {
+            DataSource {
                 backup,
                 backup_at,
                 recovery_point,
             },
         ) = (
-            site.map(|site| site.node_id.clone()),
+            location.map(|location| location.node_id.clone()),
             volumes.clone(),
-            origin.clone(),
+            source.clone(),
         );
         let refusal = match request(Request::Start {
             kind: kind as i32,
@@ -77,7 +79,7 @@ pub async fn run(
             Ok(id) => break id,
             Err(refusal) => refusal,
         };
-        match all().await?.into_iter().find(is_in_the_way) {
+        match fetch_all().await?.into_iter().find(conflicts) {
             Some(row) if row.kind == "backup" && !detach => {
                 say_error!("waiting for a backup that is under way");
                 follow(&row.id).await?;
@@ -88,14 +90,14 @@ pub async fn run(
             _ => return Err(refusal),
         }
     };
-    let goes_on = "'skep volume jobs' shows its progress, and 'skep volume cancel' ends it.";
+    let hint = "'skep volume jobs' shows its progress, and 'skep volume cancel' ends it.";
     if detach {
-        say!("The job has begun. {goes_on}");
+        say!("The job has begun. {hint}");
         return Ok(());
     }
     let row = tokio::select! {
         row = follow(&id) => row?,
-        Ok(()) = tokio::signal::ctrl_c() => bail!("the job goes on without this command. {goes_on}"),
+        Ok(()) = tokio::signal::ctrl_c() => bail!("the job goes on without this command. {hint}"),
     };
     if row.phase != "done" {
         bail!("the {} on {} failed: {}", row.kind, row.node, row.status.error);
@@ -106,9 +108,9 @@ pub async fn run(
 
 /// Shows a job's progress until it has ended. The job outlives a restart of this agent and the election of a new leader.
 async fn follow(id: &str) -> anyhow::Result<JobRow> {
-    let (mut shown, mut last_contact_at) = (String::new(), Instant::now());
+    let (mut last_line, mut last_contact_at) = (String::new(), Instant::now());
     loop {
-        let line = match all().await {
+        let line = match fetch_all().await {
             Ok(rows) => {
                 let row = rows
                     .into_iter()
@@ -125,9 +127,9 @@ async fn follow(id: &str) -> anyhow::Result<JobRow> {
             }
             Err(error) => format!("waiting for the managers: {error:#}"),
         };
-        if line != shown {
+        if line != last_line {
             say_error!("{line}");
-            shown = line;
+            last_line = line;
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -147,19 +149,19 @@ fn progress(row: &JobRow) -> String {
         ("waiting", ..) => "waiting for an earlier job".to_string(),
         (_, "", _) => format!("waiting for {}", row.node),
         (_, text, 0) => text.to_string(),
-        (_, text, done) => format!("{text} ({})", bytes(done)),
+        (_, text, done) => format!("{text} ({})", format_bytes(done)),
     }
 }
 
-pub fn shown(rows: Vec<JobRow>) -> String {
+pub fn format_jobs(rows: Vec<JobRow>) -> String {
     if rows.is_empty() {
         return "no volume has been saved or restored".to_string();
     }
-    let mut shown = table(&["STARTED", "JOB", "NODE", "VOLUMES", "STATE", "DETAILS"]);
+    let mut output = table(&["STARTED", "JOB", "NODE", "VOLUMES", "STATE", "DETAILS"]);
     for row in rows {
         let details = progress(&row);
-        shown.add_row([
-            time(row.created_at),
+        output.add_row([
+            format_time(row.created_at),
             row.kind,
             row.node,
             row.volumes.join(", "),
@@ -167,12 +169,12 @@ pub fn shown(rows: Vec<JobRow>) -> String {
             details,
         ]);
     }
-    shown.to_string()
+    output.to_string()
 }
 
 /// Cancels the open jobs on this volume, or all of them. Returns whether there were any.
 pub async fn cancel(volume: Option<&str>) -> anyhow::Result<bool> {
-    let mut rows = all().await?;
+    let mut rows = fetch_all().await?;
     rows.retain(|row| {
         row.is_open && volume.is_none_or(|volume| row.volumes.iter().any(|name| name == volume))
     });

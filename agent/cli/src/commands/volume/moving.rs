@@ -13,7 +13,7 @@ use super::render;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Progress within a phase is shown at most this often.
-const SHOW: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the command waits for a manager that does not answer, and for tasks to start after a move.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -67,18 +67,18 @@ pub async fn start(options: MoveOptions) -> anyhow::Result<()> {
 
 /// Follows moves that have just begun, unless the user does not want to wait.
 pub async fn watch(ids: &[String], detach: bool) -> anyhow::Result<()> {
-    let goes_on = "'skep volume moves' shows its progress, and 'skep volume cancel' ends it.";
+    let hint = "'skep volume moves' shows its progress, and 'skep volume cancel' ends it.";
     if detach {
-        say!("The move has begun. {goes_on}");
+        say!("The move has begun. {hint}");
         return Ok(());
     }
     tokio::select! {
         followed = follow_all(ids) => followed,
-        Ok(()) = tokio::signal::ctrl_c() => bail!("the move goes on without this command. {goes_on}"),
+        Ok(()) = tokio::signal::ctrl_c() => bail!("the move goes on without this command. {hint}"),
     }
 }
 
-pub async fn all() -> anyhow::Result<Vec<MoveRow>> {
+pub async fn fetch_all() -> anyhow::Result<Vec<MoveRow>> {
     skep_client::get("/skep/moves").await
 }
 
@@ -96,10 +96,14 @@ async fn follow_all(ids: &[String]) -> anyhow::Result<()> {
 
 /// Shows a move's progress until it is over. `None`: the move is over and no longer in the history.
 async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
-    let (mut shown, mut shown_at) = (String::new(), Instant::now());
+    let (mut last_line, mut printed_at) = (String::new(), Instant::now());
     let (mut phase, mut phase_since) = (String::new(), Instant::now());
     loop {
-        let Some(row) = all_with_retries().await?.into_iter().find(|row| row.id == id) else {
+        let Some(row) = fetch_all_with_retries()
+            .await?
+            .into_iter()
+            .find(|row| row.id == id)
+        else {
             return Ok(None);
         };
         let is_new_phase = row.phase != phase;
@@ -109,28 +113,30 @@ async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
         let is_over = match phase.as_str() {
             "moved" => {
                 row.starting.is_empty()
-                    && (row.is_finished || row.is_failover || phase_since.elapsed() > 5 * SHOW)
+                    && (row.is_finished || row.is_failover || phase_since.elapsed() > 5 * PROGRESS_INTERVAL)
             }
-            "failed" => row.starting.is_empty() && row.is_finished || phase_since.elapsed() > 5 * SHOW,
+            "failed" => {
+                row.starting.is_empty() && row.is_finished || phase_since.elapsed() > 5 * PROGRESS_INTERVAL
+            }
             _ => false,
         };
         if is_over || phase == "moved" && phase_since.elapsed() > WAIT_TIMEOUT {
             return Ok(Some(row));
         }
         let line = format!("{}: {}", row.volumes.join(", "), render::progress(&row));
-        if line != shown && (is_new_phase || shown_at.elapsed() >= SHOW) {
+        if line != last_line && (is_new_phase || printed_at.elapsed() >= PROGRESS_INTERVAL) {
             say!("{line}");
-            (shown, shown_at) = (line, Instant::now());
+            (last_line, printed_at) = (line, Instant::now());
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The move outlives a restart of this agent and the election of a new leader, so the command waits for both.
-async fn all_with_retries() -> anyhow::Result<Vec<MoveRow>> {
+async fn fetch_all_with_retries() -> anyhow::Result<Vec<MoveRow>> {
     let (began, mut has_warned) = (Instant::now(), false);
     loop {
-        match all().await {
+        match fetch_all().await {
             Ok(rows) => return Ok(rows),
             Err(error) if began.elapsed() > WAIT_TIMEOUT => {
                 return Err(error.context("the move may go on: 'skep volume moves' shows its state"));
@@ -146,7 +152,7 @@ async fn all_with_retries() -> anyhow::Result<Vec<MoveRow>> {
 
 /// Cancels the undecided moves of this volume, or all of them. Returns whether there were any.
 pub async fn cancel(volume: Option<&str>) -> anyhow::Result<bool> {
-    let mut rows = all().await?;
+    let mut rows = fetch_all().await?;
     rows.retain(|row| volume.is_none_or(|volume| row.volumes.iter().any(|name| name == volume)));
     rows.retain(|row| !matches!(row.phase.as_str(), "moved" | "failed"));
     // Cancel waiting moves first. Otherwise one of them would start when the move before it is cancelled.

@@ -1,14 +1,14 @@
 //! Formats the output of `skep volume move` and `skep volume moves`, and estimates how long a move takes.
 
-use skep_api::{MoveRow, Proposal, Proposed};
+use skep_api::{MoveRow, Proposal, ProposedMove};
 
 use crate::commands::show::table;
-use crate::commands::stats::bytes;
+use crate::commands::stats::format_bytes;
 
 /// The estimate assumes a network of 1 Gbit/s, and disks that keep up with it.
 const BYTES_PER_SECOND: u64 = 100_000_000;
 
-fn duration(size: u64) -> String {
+fn estimate_duration(size: u64) -> String {
     match size.div_ceil(BYTES_PER_SECOND) {
         0..=10 => "a few seconds".to_string(),
         seconds @ 11..=90 => format!("about {seconds} s"),
@@ -20,7 +20,7 @@ fn duration(size: u64) -> String {
 pub fn proposal(proposal: &Proposal) -> String {
     let (from, mut lines) = (&proposal.from, Vec::new());
     for one in &proposal.moves {
-        lines.extend(proposed(from, one));
+        lines.extend(describe_move(from, one));
     }
     for staying in &proposal.stays {
         lines.push(format!(
@@ -36,7 +36,7 @@ pub fn proposal(proposal: &Proposal) -> String {
         let total: u64 = proposal.moves.iter().filter_map(|one| one.bytes).sum();
         let is_known = proposal.moves.iter().all(|one| one.bytes.is_some());
         lines.push(match is_known {
-            true => format!("Copying {} takes {} at 1 Gbit/s.", bytes(total), duration(total)),
+            true => format!("Copying {} takes {} at 1 Gbit/s.", format_bytes(total), estimate_duration(total)),
             false => "Some data has too many files to measure now, so time and room are unknown. If a disk fills up, that move is undone.".to_string(),
         });
         lines.push(format!(
@@ -46,17 +46,17 @@ pub fn proposal(proposal: &Proposal) -> String {
     lines.join("\n")
 }
 
-fn proposed(from: &str, one: &Proposed) -> Vec<String> {
+fn describe_move(from: &str, one: &ProposedMove) -> Vec<String> {
     let (volumes, to) = (one.volumes.join(", "), &one.to);
     let mut lines = vec![match one.bytes {
         Some(size) => format!(
             "{volumes} ({}): {from} -> {to}, where {} stay free",
-            bytes(size),
-            bytes(one.free_after)
+            format_bytes(size),
+            format_bytes(one.free_after)
         ),
         None => format!(
             "{volumes} (size unknown): {from} -> {to}, where {} are free",
-            bytes(one.free_after)
+            format_bytes(one.free_after)
         ),
     }];
     lines.push(match one.stopping.is_empty() {
@@ -76,18 +76,22 @@ fn proposed(from: &str, one: &Proposed) -> Vec<String> {
 
 /// Describes the progress of a move of volumes.
 pub fn progress(row: &MoveRow) -> String {
-    let share = format!("{} of {}", bytes(row.done_bytes), bytes(row.total_bytes));
-    let way = if row.is_relayed { ", through a manager" } else { "" };
+    let share = format!(
+        "{} of {}",
+        format_bytes(row.done_bytes),
+        format_bytes(row.total_bytes)
+    );
+    let route = if row.is_relayed { ", through a manager" } else { "" };
     let mut parts = vec![match row.phase.as_str() {
         "waiting" => "waiting for its turn".to_string(),
         "copying" if row.pass == 0 => "copying".to_string(),
-        "copying" => format!("copying, pass {}: {share}{way}", row.pass),
+        "copying" => format!("copying, pass {}: {share}{route}", row.pass),
         "stopping" => format!("stopping {}", row.services.join(", "))
             .trim_end()
             .to_string(),
         "sending" if row.is_failover => format!("unpacking the copy on {}", row.to),
         "moved" if row.is_failover => "failed over".to_string(),
-        "sending" => format!("sending the rest{way}"),
+        "sending" => format!("sending the rest{route}"),
         "failed" => format!("failed: {}", row.error),
         other => other.to_string(),
     }];
@@ -106,12 +110,12 @@ pub fn outcome(row: &MoveRow) -> Vec<String> {
             row.to
         ));
     } else if row.phase == "moved" {
-        let way = if row.is_relayed { " through a manager" } else { "" };
+        let route = if row.is_relayed { " through a manager" } else { "" };
         lines.push(format!(
-            "{} moved to {}: {} sent{way}, and the last pass took {:.1} s",
+            "{} moved to {}: {} sent{route}, and the last pass took {:.1} s",
             row.volumes.join(", "),
             row.to,
-            bytes(row.sent_bytes),
+            format_bytes(row.sent_bytes),
             row.pause_ms as f64 / 1000.0
         ));
     }
@@ -171,14 +175,14 @@ mod tests {
 
     #[test]
     fn a_proposal_names_size_time_space_and_the_services_that_stop() {
-        let one = Proposed {
+        let one = ProposedMove {
             volumes: vec!["data".into(), "wal".into()],
             to: "n2".into(),
             bytes: Some(20 << 30),
             free_after: 5 << 30,
             stopping: vec!["db".into()],
             replaced: vec!["wal".into()],
-            ..Proposed::default()
+            ..ProposedMove::default()
         };
         let shown = proposal(&Proposal {
             from: "n1".into(),

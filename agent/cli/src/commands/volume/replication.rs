@@ -7,14 +7,14 @@ use skep_client::output::Output;
 use skep_client::prompt::confirm;
 use skep_host::say;
 use skep_model::SECOND;
-use skep_orchestrator::duration::age;
+use skep_orchestrator::duration::format_age;
 use skep_orchestrator::volume::replication::labels::{NODES, parse_interval};
-use skep_volume::replication::requests::{Overview, Proposed, ReplicationRow, Request};
+use skep_volume::replication::requests::{FailoverProposal, Overview, ReplicationRow, Request};
 use skep_volume::requests;
 
 use super::{jobs, moving};
 use crate::commands::show::table;
-use crate::commands::stats::bytes;
+use crate::commands::stats::format_bytes;
 
 #[derive(Debug, clap::Args)]
 pub struct ReplicationOptions {
@@ -67,7 +67,7 @@ pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {
     }
     if let Some(every) = options.every {
         request::<()>(Request::SetInterval(every)).await?;
-        let time = age(every / SECOND);
+        let time = format_age(every / SECOND);
         say!(
             "Each volume gets a copy on another node, every {time}. That takes its room once more, and room for a day of changes."
         );
@@ -84,7 +84,7 @@ pub async fn run(options: ReplicationOptions) -> anyhow::Result<()> {
         options
             .output
             .output
-            .print_unsorted(request::<Overview>(Request::List).await?, shown)?;
+            .print_unsorted(request::<Overview>(Request::List).await?, format_overview)?;
     }
     Ok(())
 }
@@ -107,24 +107,24 @@ fn destinations(nodes: &[String]) -> String {
 
 /// The time since a timestamp in nanoseconds.
 pub fn since(at: i64) -> String {
-    age(Timestamp::now().as_second() - at / SECOND)
+    format_age(Timestamp::now().as_second() - at / SECOND)
 }
 
 /// Describes the actual interval if it is clearly longer than the configured one. Times are in seconds.
-pub fn slowness(every: i64, real: i64) -> Option<String> {
-    (real > every + every / 2 + 5).then(|| format!("the last two copies were {} apart", age(real)))
+pub fn lag_note(every: i64, real: i64) -> Option<String> {
+    (real > every + every / 2 + 5).then(|| format!("the last two copies were {} apart", format_age(real)))
 }
 
-fn shown(Overview { every_s, copies, .. }: Overview) -> String {
+fn format_overview(Overview { every_s, copies, .. }: Overview) -> String {
     let title = match every_s {
         0 => "Copies are off, unless a service has a label for them. Switch them on with --every 1min."
             .to_string(),
-        _ => format!("Volumes are copied every {}.", age(every_s)),
+        _ => format!("Volumes are copied every {}.", format_age(every_s)),
     };
     if copies.is_empty() {
         return title;
     }
-    let mut shown = table(&[
+    let mut rows = table(&[
         "VOLUMES",
         "NODE",
         "COPY ON",
@@ -136,18 +136,19 @@ fn shown(Overview { every_s, copies, .. }: Overview) -> String {
         "NOTE",
     ]);
     for row in copies {
-        shown.add_row(cells(row));
+        rows.add_row(cells(row));
     }
-    format!("{title}\n{shown}")
+    format!("{title}\n{rows}")
 }
 
 fn cells(row: ReplicationRow) -> [String; 9] {
     let (held, is_complete) = (&row.held, row.held.at != 0);
     let if_complete = |text: String| if is_complete { text } else { "-".to_string() };
     let notes = [
-        (row.to.is_some() && !is_complete).then(|| format!("first copy: {} so far", bytes(held.bytes))),
+        (row.to.is_some() && !is_complete)
+            .then(|| format!("first copy: {} so far", format_bytes(held.bytes))),
         row.trouble,
-        slowness(row.every_s, row.real_interval_s),
+        lag_note(row.every_s, row.real_interval_s),
         row.is_relayed
             .then(|| "through a manager, because TCP port 7947 is closed".to_string()),
     ];
@@ -156,17 +157,16 @@ fn cells(row: ReplicationRow) -> [String; 9] {
         row.from,
         row.to.unwrap_or_else(|| "-".to_string()),
         if_complete(since(held.at)),
-        if_complete(bytes(held.bytes)),
+        if_complete(format_bytes(held.bytes)),
         if_complete(format!(
             "{}, {}",
             since(held.oldest_at),
-            bytes(held.history_bytes)
+            format_bytes(held.history_bytes)
         )),
         if_complete(format!("{} ms", held.pause_ms)),
-        if_complete(
-            row.failover_s
-                .map_or("by hand".to_string(), |wait| format!("after {}", age(wait))),
-        ),
+        if_complete(row.failover_s.map_or("by hand".to_string(), |wait| {
+            format!("after {}", format_age(wait))
+        })),
         notes.into_iter().flatten().collect::<Vec<_>>().join("; "),
     ]
 }
@@ -175,33 +175,41 @@ pub async fn fail_over(options: FailoverOptions) -> anyhow::Result<()> {
     let volume = options
         .volume
         .map(|volume| volume.trim_end_matches('/').to_string());
-    let all: Vec<Proposed> = request(Request::ProposeFailover {
+    let all: Vec<FailoverProposal> = request(Request::ProposeFailover {
         volume,
         from: options.from,
     })
     .await?;
-    let (able, unable): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| one.standby.is_ok());
-    let Some(from) = able.first().map(|one| one.from.clone()) else {
-        bail!("{}", unable.iter().map(described).collect::<Vec<_>>().join("\n"));
+    let (eligible, ineligible): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| one.standby.is_ok());
+    let Some(from) = eligible.first().map(|one| one.from.clone()) else {
+        bail!(
+            "{}",
+            ineligible
+                .iter()
+                .map(describe_failover)
+                .collect::<Vec<_>>()
+                .join("\n")
+        );
     };
-    able.iter()
-        .chain(&unable)
-        .for_each(|one| say!("{}", described(one)));
+    eligible
+        .iter()
+        .chain(&ineligible)
+        .for_each(|one| say!("{}", describe_failover(one)));
     say!(
         "Writes since the copy are missing there, and the copy's history ends. If {from} comes back, its data is kept under a new name."
     );
     say!("Make sure that {from} is off. If it is only cut off, its tasks may still take writes.");
     confirm(options.yes, "Go on with the copy?")?;
     moving::watch(
-        &request::<Vec<String>>(Request::StartFailover(able)).await?,
+        &request::<Vec<String>>(Request::StartFailover(eligible)).await?,
         options.detach,
     )
     .await?;
-    ensure!(unable.is_empty(), "some data stays on {from}: see above");
+    ensure!(ineligible.is_empty(), "some data stays on {from}: see above");
     Ok(())
 }
 
-fn described(one: &Proposed) -> String {
+fn describe_failover(one: &FailoverProposal) -> String {
     let (volumes, from) = (one.volumes.join(", "), &one.from);
     match (&one.standby, one.services.join(", ")) {
         (Err(reason), _) => format!("{volumes} cannot fail over from {from}: {reason}"),

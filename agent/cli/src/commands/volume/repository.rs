@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use skep_client::prompt::hidden_answer;
+use skep_client::prompt::prompt_hidden;
 use skep_host::{say, say_error};
 use skep_volume::backups::recovery::NONE;
-use skep_volume::requests::{Found, RepositoryConfig, RepositoryInfo, Request};
+use skep_volume::requests::{ProbeResult, RepositoryConfig, RepositoryInfo, Request};
 
 use super::jobs::request;
 
@@ -51,29 +51,33 @@ pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
     let may_leave = before
         .as_ref()
         .is_none_or(|repository| repository.is_password_confirmed);
-    let keep_first = "first confirm that you have the password of the present backups: skep volume password";
+    let confirm_first =
+        "first confirm that you have the password of the present backups: skep volume password";
     if options.off {
-        ensure!(may_leave, keep_first);
+        ensure!(may_leave, confirm_first);
         request::<()>(Request::RemoveRepository).await?;
     } else if let Some(location) = &options.location {
         let config = config(location, &options)?;
         say_error!("connecting to {}", config.location);
-        let found: Found = request(Request::Probe(config.clone())).await?;
+        let found: ProbeResult = request(Request::Probe(config.clone())).await?;
         let is_present = |repository: RepositoryInfo| {
             repository.location == config.location && repository.endpoint == config.endpoint
         };
-        let is_lost = found == Found::Nothing && before.is_some_and(is_present);
+        let is_lost = found == ProbeResult::Nothing && before.is_some_and(is_present);
         ensure!(
             !is_lost || options.replace_lost,
             "this manager does not find the swarm's backups at {location}. Is a mount missing? If they are gone, add --replace-lost"
         );
-        ensure!(may_leave || is_lost || found == Found::OwnRepository, keep_first);
-        let is_password_new = found == Found::Nothing && options.password_file.is_none();
+        ensure!(
+            may_leave || is_lost || found == ProbeResult::OwnRepository,
+            confirm_first
+        );
+        let is_password_new = found == ProbeResult::Nothing && options.password_file.is_none();
         let password = match (&options.password_file, found) {
             (Some(file), _) => Some(read_password(Some(file))?),
-            (None, Found::Nothing) => Some(new_password()),
-            (None, Found::OtherRepository) => Some(read_password(None)?),
-            (None, Found::OwnRepository) => None,
+            (None, ProbeResult::Nothing) => Some(new_password()),
+            (None, ProbeResult::OtherRepository) => Some(read_password(None)?),
+            (None, ProbeResult::OwnRepository) => None,
         };
         let schedule = options.schedule;
         if !request::<bool>(Request::SetRepository {
@@ -97,11 +101,11 @@ pub async fn run(options: RepositoryOptions) -> anyhow::Result<()> {
             lines.join("\n  ")
         );
     }
-    say!("{}", shown(request(Request::Repository).await?));
+    say!("{}", format_repository(request(Request::Repository).await?));
     Ok(())
 }
 
-fn shown(repository: Option<RepositoryInfo>) -> String {
+fn format_repository(repository: Option<RepositoryInfo>) -> String {
     let Some(repository) = repository else {
         return "The swarm has no repository for backups of volumes.".to_string();
     };
@@ -137,7 +141,7 @@ fn config(location: &str, options: &RepositoryOptions) -> anyhow::Result<Reposit
         if options.instance_role {
             return Ok(String::new());
         }
-        let value = std::env::var(variable).or_else(|_| hidden_answer(&format!("Enter the {name}:")))?;
+        let value = std::env::var(variable).or_else(|_| prompt_hidden(&format!("Enter the {name}:")))?;
         ensure!(
             !value.is_empty(),
             "the {name} is needed: enter it, or set {variable}"
@@ -172,7 +176,7 @@ fn read(file: &Path) -> anyhow::Result<String> {
 fn read_password(file: Option<&Path>) -> anyhow::Result<String> {
     let password = match file {
         Some(file) => read(file)?.trim().to_string(),
-        None => hidden_answer("Enter the password of the backups:")?,
+        None => prompt_hidden("Enter the password of the backups:")?,
     };
     ensure!(
         !password.is_empty(),

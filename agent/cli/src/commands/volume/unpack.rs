@@ -7,10 +7,10 @@ use anyhow::{Context, anyhow};
 use jiff::tz::TimeZone;
 use skep_host::{say, say_error};
 use skep_storage::Options;
-use skep_storage::replication::{held, unpack};
+use skep_storage::replication::{read_status, unpack};
 use skep_volume::replication::store::stored_handshake;
 
-use super::backups::{local, parse_time};
+use super::backups::{format_local_time, parse_time};
 
 #[derive(Debug, clap::Args)]
 pub struct UnpackOptions {
@@ -35,15 +35,15 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
         .canonicalize()
         .context("find the copy")?;
     let (held, names) = (
-        held(&location)?,
+        read_status(&location)?,
         handshake.volumes.iter().map(|volume| volume.name.as_str()),
     );
     let volumes = names.clone().collect::<Vec<_>>().join(", ");
     anyhow::ensure!(held.at != 0, "the first copy of {volumes} has never become whole");
     say!(
         "The copy has {volumes} from {} to {}.",
-        local(held.oldest_at),
-        local(held.at)
+        format_local_time(held.oldest_at),
+        format_local_time(held.at)
     );
     for marker in handshake.volumes.iter().map(|volume| &volume.marker) {
         say!(
@@ -57,15 +57,15 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
         return Ok(());
     };
     fs::create_dir(&target).with_context(|| format!("create {}", target.display()))?;
-    let (target, mut folders) = (target.canonicalize()?, Vec::new());
+    let (target, mut dirs) = (target.canonicalize()?, Vec::new());
     for name in names {
         // Creating the directory also fails for the names `.` and `..`.
-        let folder = target.join(name.trim_start_matches('/').replace('/', "-"));
-        fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
-        folders.push(folder);
+        let dir = target.join(name.trim_start_matches('/').replace('/', "-"));
+        fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
+        dirs.push(dir);
     }
-    say_error!("unpacking {}", crate::commands::stats::bytes(held.bytes));
-    unpack(&location, at, folders, Options::default()).await?;
+    say_error!("unpacking {}", crate::commands::stats::format_bytes(held.bytes));
+    unpack(&location, at, dirs, Options::default()).await?;
     say!("The data is in {}.", target.display());
     Ok(())
 }

@@ -4,7 +4,7 @@ use skep_model::NetworkAttachment;
 use skep_orchestrator::sockets::Sockets;
 use skep_orchestrator::template::spec::ExpandError;
 
-use crate::task_files::Placed;
+use crate::task_files::FileMount;
 
 /// What the node adds to a task.
 #[derive(Clone, Debug, Default)]
@@ -16,23 +16,23 @@ pub struct NodeContext {
     pub api_minor: usize,
     pub sockets: Sockets,
     /// Generated files to mount over /etc/resolv.conf and /etc/hosts.
-    pub etc_files: Vec<Placed>,
+    pub etc_files: Vec<FileMount>,
     /// The task's secrets and configs.
-    pub files: Vec<Placed>,
+    pub files: Vec<FileMount>,
     /// The Engine network for each of the task's networks, in the task's order. Empty means the Engine's default bridge.
     pub networks: Vec<(String, Option<NetworkAttachment>)>,
 }
 
 /// Why a task's container cannot be created. The task is REJECTED with this text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CreationError {
+pub enum CreateError {
     #[error(transparent)]
     Template(#[from] ExpandError),
     #[error("{0}")]
     Mount(String),
     /// An older Engine would silently ignore the option.
     #[error("{option} needs version 1.{since} of the Docker Engine's API, this node has 1.{have}")]
-    Engine {
+    EngineTooOld {
         option: &'static str,
         since: usize,
         have: usize,

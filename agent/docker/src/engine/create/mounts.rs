@@ -6,16 +6,16 @@ use std::path::Path;
 
 use bollard::models::*;
 use skep_model::json::is_empty;
-use skep_model::{ContainerSpec, Mount as MountSpec, MountKind, Propagation, VolumeOptions, Word};
+use skep_model::{ContainerSpec, Mount as MountSpec, MountKind, Propagation, StringEnum, VolumeOptions};
 use skep_orchestrator::sockets;
 
-use super::context::{CreationError, NodeContext};
+use super::context::{CreateError, NodeContext};
 
 /// Fails if the node's Engine is too old for an option of a mount.
-pub fn mounts(spec: &ContainerSpec, context: &NodeContext) -> Result<Vec<Mount>, CreationError> {
+pub fn mounts(spec: &ContainerSpec, context: &NodeContext) -> Result<Vec<Mount>, CreateError> {
     let mut mounts = Vec::with_capacity(spec.mounts.len() + context.files.len() + 1);
-    for wanted in &spec.mounts {
-        mounts.push(mount(wanted, spec, context)?);
+    for requested in &spec.mounts {
+        mounts.push(mount(requested, spec, context)?);
     }
     let files = context.files.iter().map(|(path, target)| Mount {
         read_only: Some(true),
@@ -42,31 +42,31 @@ fn file_mount(path: &Path, target: &str) -> Mount {
     }
 }
 
-fn mount(wanted: &MountSpec, spec: &ContainerSpec, context: &NodeContext) -> Result<Mount, CreationError> {
-    check_engine(wanted, context.api_minor)?;
-    let typ = match wanted.kind() {
+fn mount(requested: &MountSpec, spec: &ContainerSpec, context: &NodeContext) -> Result<Mount, CreateError> {
+    check_engine(requested, context.api_minor)?;
+    let typ = match requested.kind() {
         MountKind::Bind => MountType::BIND,
         MountKind::Volume => MountType::VOLUME,
         MountKind::Tmpfs => MountType::TMPFS,
     };
-    let mut source = wanted.source.clone();
+    let mut source = requested.source.clone();
     let label = spec.labels.get(sockets::LABEL).map(String::as_str);
     if typ == MountType::BIND
-        && let Some(socket) = context.sockets.in_place_of(&source, label)
+        && let Some(socket) = context.sockets.replacement_for(&source, label)
     {
         source = socket.to_string();
     }
     Ok(Mount {
         typ: Some(typ),
         source: (!source.is_empty()).then_some(source),
-        target: Some(wanted.target.clone()),
-        read_only: Some(wanted.read_only),
-        bind_options: (typ == MountType::BIND).then(|| bind_options(wanted)),
-        volume_options: (typ == MountType::VOLUME).then(|| volume_options(wanted)),
+        target: Some(requested.target.clone()),
+        read_only: Some(requested.read_only),
+        bind_options: (typ == MountType::BIND).then(|| bind_options(requested)),
+        volume_options: (typ == MountType::VOLUME).then(|| volume_options(requested)),
         tmpfs_options: (typ == MountType::TMPFS).then(|| MountTmpfsOptions {
-            size_bytes: Some(wanted.tmpfs.size).filter(|size| *size != 0),
-            mode: Some(i64::from(wanted.tmpfs.mode)).filter(|mode| *mode != 0),
-            options: Some(wanted.tmpfs.options.iter().map(|o| o.words.clone()).collect())
+            size_bytes: Some(requested.tmpfs.size).filter(|size| *size != 0),
+            mode: Some(i64::from(requested.tmpfs.mode)).filter(|mode| *mode != 0),
+            options: Some(requested.tmpfs.options.iter().map(|o| o.words.clone()).collect())
                 .filter(|options: &Vec<_>| !options.is_empty()),
         }),
         ..Mount::default()
@@ -74,34 +74,34 @@ fn mount(wanted: &MountSpec, spec: &ContainerSpec, context: &NodeContext) -> Res
 }
 
 /// Fails if the mount is invalid on any node. Uses the Engine's error texts: moby daemon/cluster/executor/container/validate.go and daemon/volume/mounts/linux_parser.go.
-pub fn check(mount: &MountSpec) -> Result<(), CreationError> {
+pub fn check(mount: &MountSpec) -> Result<(), CreateError> {
     let MountSpec { source, target, .. } = mount;
-    let wrong = |text: String| Err(CreationError::Mount(text));
+    let invalid = |text: String| Err(CreateError::Mount(text));
     let config = |reason: &str| {
-        wrong(format!(
+        invalid(format!(
             "invalid mount config for type {:?}: {reason}",
-            mount.kind().word()
+            mount.kind().as_str()
         ))
     };
     if !target.starts_with('/') {
-        return wrong(format!(
+        return invalid(format!(
             "invalid mount target, must be an absolute path: {target}"
         ));
     }
     match mount.kind() {
-        MountKind::Bind if !source.starts_with('/') => wrong(format!(
+        MountKind::Bind if !source.starts_with('/') => invalid(format!(
             "invalid bind mount source, must be an absolute path: {source}"
         )),
-        MountKind::Volume if source.starts_with('/') => wrong(format!(
+        MountKind::Volume if source.starts_with('/') => invalid(format!(
             "invalid volume mount source, must not be an absolute path: {source}"
         )),
         MountKind::Tmpfs if !source.is_empty() => {
-            wrong("invalid tmpfs source, source must be empty".to_string())
+            invalid("invalid tmpfs source, source must be empty".to_string())
         }
         MountKind::Volume if !mount.volume.subpath.is_empty() && source.is_empty() => {
             config("must not set Subpath when using anonymous volumes")
         }
-        kind => match foreign_options(mount, kind) {
+        kind => match mismatched_options(mount, kind) {
             Some(name) => config(&format!("field {name} must not be specified")),
             None => Ok(()),
         },
@@ -109,7 +109,7 @@ pub fn check(mount: &MountSpec) -> Result<(), CreationError> {
 }
 
 /// Finds options that belong to a mount type other than `kind`.
-fn foreign_options(mount: &MountSpec, kind: MountKind) -> Option<&'static str> {
+fn mismatched_options(mount: &MountSpec, kind: MountKind) -> Option<&'static str> {
     let options = [
         (MountKind::Bind, !is_empty(&mount.bind), "BindOptions"),
         (MountKind::Volume, !is_empty(&mount.volume), "VolumeOptions"),
@@ -120,44 +120,48 @@ fn foreign_options(mount: &MountSpec, kind: MountKind) -> Option<&'static str> {
 }
 
 /// Versions: moby api/docs/CHANGELOG.md.
-fn check_engine(wanted: &MountSpec, have: usize) -> Result<(), CreationError> {
+fn check_engine(requested: &MountSpec, have: usize) -> Result<(), CreateError> {
     let options = [
         (
-            wanted.bind.create_mountpoint,
+            requested.bind.create_mountpoint,
             42,
             "making the source of a bind mount",
         ),
         (
-            wanted.bind.read_only_force_recursive,
+            requested.bind.read_only_force_recursive,
             44,
             "a bind mount that is read-only throughout",
         ),
-        (!wanted.volume.subpath.is_empty(), 45, "a subpath of a volume"),
-        (!wanted.tmpfs.options.is_empty(), 46, "an option of a tmpfs mount"),
+        (!requested.volume.subpath.is_empty(), 45, "a subpath of a volume"),
+        (
+            !requested.tmpfs.options.is_empty(),
+            46,
+            "an option of a tmpfs mount",
+        ),
     ];
     match options
         .into_iter()
-        .find(|(asked, since, _)| *asked && have < *since)
+        .find(|(is_used, since, _)| *is_used && have < *since)
     {
-        Some((_, since, option)) => Err(CreationError::Engine { option, since, have }),
+        Some((_, since, option)) => Err(CreateError::EngineTooOld { option, since, have }),
         None => Ok(()),
     }
 }
 
-fn bind_options(wanted: &MountSpec) -> MountBindOptions {
+fn bind_options(requested: &MountSpec) -> MountBindOptions {
     let set = |on: bool| on.then_some(true);
     MountBindOptions {
-        propagation: propagation(wanted.bind.propagation()),
-        non_recursive: set(wanted.bind.non_recursive),
-        create_mountpoint: set(wanted.bind.create_mountpoint),
-        read_only_non_recursive: set(wanted.bind.read_only_non_recursive),
-        read_only_force_recursive: set(wanted.bind.read_only_force_recursive),
+        propagation: propagation(requested.bind.propagation()),
+        non_recursive: set(requested.bind.non_recursive),
+        create_mountpoint: set(requested.bind.create_mountpoint),
+        read_only_non_recursive: set(requested.bind.read_only_non_recursive),
+        read_only_force_recursive: set(requested.bind.read_only_force_recursive),
     }
 }
 
-fn propagation(asked: Propagation) -> Option<MountBindOptionsPropagationEnum> {
+fn propagation(requested: Propagation) -> Option<MountBindOptionsPropagationEnum> {
     use MountBindOptionsPropagationEnum as P;
-    match asked {
+    match requested {
         Propagation::Default => None,
         Propagation::Private => Some(P::PRIVATE),
         Propagation::Rprivate => Some(P::RPRIVATE),
@@ -168,16 +172,16 @@ fn propagation(asked: Propagation) -> Option<MountBindOptionsPropagationEnum> {
     }
 }
 
-fn volume_options(wanted: &MountSpec) -> MountVolumeOptions {
+fn volume_options(requested: &MountSpec) -> MountVolumeOptions {
     let map = |map: &BTreeMap<String, String>| Some(map.clone().into_iter().collect());
-    let VolumeOptions { driver, .. } = &wanted.volume;
+    let VolumeOptions { driver, .. } = &requested.volume;
     MountVolumeOptions {
-        no_copy: Some(wanted.volume.no_copy),
-        labels: map(&wanted.volume.labels),
+        no_copy: Some(requested.volume.no_copy),
+        labels: map(&requested.volume.labels),
         driver_config: (!is_empty(driver)).then(|| MountVolumeOptionsDriverConfig {
             name: Some(driver.name.clone()).filter(|name| !name.is_empty()),
             options: map(&driver.options),
         }),
-        subpath: Some(wanted.volume.subpath.clone()).filter(|path| !path.is_empty()),
+        subpath: Some(requested.volume.subpath.clone()).filter(|path| !path.is_empty()),
     }
 }

@@ -10,7 +10,7 @@ use skep_orchestrator::sockets::{self, Sockets};
 
 use super::*;
 
-fn task() -> TaskItem {
+fn task() -> TaskAssignment {
     let container = ContainerSpec {
         image: "shop/web:1".into(),
         command: vec!["/bin/serve".into()],
@@ -29,7 +29,7 @@ fn task() -> TaskItem {
         }],
         ..ContainerSpec::default()
     };
-    TaskItem {
+    TaskAssignment {
         id: "t1".into(),
         service_id: "s1".into(),
         slot: 2,
@@ -44,7 +44,7 @@ fn task() -> TaskItem {
             ..TaskSpec::default()
         }
         .into(),
-        ..TaskItem::default()
+        ..TaskAssignment::default()
     }
 }
 
@@ -74,7 +74,7 @@ fn context() -> NodeContext {
 
 #[test]
 fn names_labels_and_templates_are_swarm_s() {
-    let made = creation(&task(), &context()).unwrap();
+    let made = create_params(&task(), &context()).unwrap();
     assert_eq!(made.name, "web.2.t1");
     let labels = made.body.labels.unwrap();
     assert_eq!(labels["a"], "b");
@@ -92,7 +92,7 @@ fn names_labels_and_templates_are_swarm_s() {
 
 #[test]
 fn the_first_network_is_in_the_create_and_the_others_follow() {
-    let made = creation(&task(), &context()).unwrap();
+    let made = create_params(&task(), &context()).unwrap();
     assert_eq!(
         made.body.host_config.unwrap().network_mode.as_deref(),
         Some("engine-a")
@@ -112,8 +112,8 @@ fn the_first_network_is_in_the_create_and_the_others_follow() {
 
 #[test]
 fn the_docker_socket_becomes_ours_unless_the_task_wants_the_engine_s() {
-    let source = |task: &TaskItem| {
-        let mounts = creation(task, &context())
+    let source = |task: &TaskAssignment| {
+        let mounts = create_params(task, &context())
             .unwrap()
             .body
             .host_config
@@ -133,8 +133,8 @@ fn the_docker_socket_becomes_ours_unless_the_task_wants_the_engine_s() {
 
 #[test]
 fn resolv_conf_is_mounted_unless_the_task_brings_its_own() {
-    let targets = |task: &TaskItem| -> Vec<String> {
-        let mounts = creation(task, &context())
+    let targets = |task: &TaskAssignment| -> Vec<String> {
+        let mounts = create_params(task, &context())
             .unwrap()
             .body
             .host_config
@@ -154,7 +154,7 @@ fn secrets_are_read_only_files() {
     let mut context = context();
     context.etc_files.clear();
     context.files = vec![("/run/skep/tasks/t1/0".into(), "/run/secrets/key".into())];
-    let made = creation(&task(), &context).unwrap();
+    let made = create_params(&task(), &context).unwrap();
     let mounts = made.body.host_config.unwrap().mounts.unwrap();
     let file = mounts.last().unwrap();
     assert_eq!(file.source.as_deref(), Some("/run/skep/tasks/t1/0"));
@@ -193,7 +193,7 @@ fn options_reach_the_engine() {
         name: "json-file".into(),
         ..Driver::default()
     });
-    let host = |task: &TaskItem| creation(task, &context()).unwrap().body.host_config.unwrap();
+    let host = |task: &TaskAssignment| create_params(task, &context()).unwrap().body.host_config.unwrap();
     let made = host(&task);
     assert_eq!(made.oom_score_adj, Some(100));
     assert_eq!(made.dns.unwrap(), ["9.9.9.9"], "for the Engine's resolver to ask");
@@ -217,7 +217,11 @@ fn reservations_are_the_schedulers_alone() {
     resources.limits.get_or_insert_default().memory = 10 << 20;
     let reserved = resources.reservations.get_or_insert_default();
     (reserved.memory, reserved.nano_cpus) = (5 << 20, 1);
-    let made = creation(&task, &context()).unwrap().body.host_config.unwrap();
+    let made = create_params(&task, &context())
+        .unwrap()
+        .body
+        .host_config
+        .unwrap();
     assert_eq!(
         (made.memory, made.memory_reservation, made.nano_cpus),
         (Some(10 << 20), None, None)
@@ -277,7 +281,7 @@ fn what_the_engine_would_leave_out_is_refused() {
         ..MountSpec::default()
     }];
     let at = |api_minor: usize| {
-        creation(
+        create_params(
             &task,
             &NodeContext {
                 api_minor,
@@ -304,7 +308,7 @@ fn what_cannot_be_made_is_refused_by_name() {
         ..PortConfig::default()
     }];
     host_port.ports[0].published_port = 8081;
-    let body = creation(&host_port, &context()).unwrap().body;
+    let body = create_params(&host_port, &context()).unwrap().body;
     let bound = body.host_config.unwrap().port_bindings.unwrap();
     let binding = bound["80/tcp"].as_ref().unwrap();
     assert_eq!(binding[0].host_port.as_deref(), Some("8081"));
@@ -312,7 +316,7 @@ fn what_cannot_be_made_is_refused_by_name() {
     let mut template = task();
     template.spec.container.env = vec!["A={{.Nothing}}".into()];
     assert!(
-        creation(&template, &context())
+        create_params(&template, &context())
             .unwrap_err()
             .to_string()
             .contains(".Nothing")
@@ -322,7 +326,10 @@ fn what_cannot_be_made_is_refused_by_name() {
 #[test]
 fn the_grace_period_is_the_containers_stop_timeout() {
     let mut task = task();
-    assert_eq!(creation(&task, &context()).unwrap().body.stop_timeout, None);
+    assert_eq!(create_params(&task, &context()).unwrap().body.stop_timeout, None);
     task.spec.container.stop_grace_period = Some(45 * SECOND);
-    assert_eq!(creation(&task, &context()).unwrap().body.stop_timeout, Some(45));
+    assert_eq!(
+        create_params(&task, &context()).unwrap().body.stop_timeout,
+        Some(45)
+    );
 }

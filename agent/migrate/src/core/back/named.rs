@@ -8,13 +8,13 @@ use skep_orchestrator::payload::references;
 use skep_orchestrator::state::{ClusterState, networks_of, uses_ingress};
 
 use crate::core::groups::STACK_LABEL;
-use crate::core::translate::with_chosen_ports;
+use crate::core::translate::with_allocated_ports;
 
 /// A constraint that no node meets. The next `docker stack deploy` removes it.
-pub const HOLD: &str = "node.id==held-by-skep-migrate";
+pub const HOLD_CONSTRAINT: &str = "node.id==held-by-skep-migrate";
 
 #[derive(Default)]
-pub struct Named {
+pub struct NormalizedState {
     pub services: BTreeMap<String, ServiceSpec>,
     pub networks: BTreeMap<String, Network>,
     pub payloads: BTreeMap<(PayloadKind, String), PayloadSpec>,
@@ -22,28 +22,32 @@ pub struct Named {
 
 /// A network, secret or config that a service uses, identified by name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum Dependency {
     Network(String),
     Payload(PayloadKind, String),
 }
 
-impl Part {
+impl Dependency {
     pub fn title(&self) -> String {
         match self {
-            Part::Network(name) => format!("network {name}"),
-            Part::Payload(kind, name) => format!("{} {name}", kind.word()),
+            Dependency::Network(name) => format!("network {name}"),
+            Dependency::Payload(kind, name) => format!("{} {name}", kind.as_str()),
         }
     }
 }
 
-impl Named {
-    pub fn of(state: &ClusterState) -> Named {
-        let mut named = Named::default();
+impl NormalizedState {
+    pub fn from_state(state: &ClusterState) -> NormalizedState {
+        let mut named = NormalizedState::default();
         for own in state.services.values() {
-            named.services.insert(own.spec.name.clone(), service(state, own));
+            named
+                .services
+                .insert(own.spec.name.clone(), normalize_service(state, own));
         }
         for own in state.networks.values() {
-            named.networks.insert(own.spec.name.clone(), network(own));
+            named
+                .networks
+                .insert(own.spec.name.clone(), normalize_network(own));
         }
         for kind in [PayloadKind::Secret, PayloadKind::Config] {
             for Payload { spec, .. } in state.payloads(kind).values().map(AsRef::as_ref) {
@@ -54,15 +58,19 @@ impl Named {
     }
 
     /// Returns the objects that the service uses. A port in the routing mesh counts as a use of the ingress network.
-    pub fn parts(&self, spec: &ServiceSpec) -> BTreeSet<Part> {
-        let networks = spec.task.networks.iter().map(|asked| &asked.target);
+    pub fn dependencies(&self, spec: &ServiceSpec) -> BTreeSet<Dependency> {
+        let networks = spec.task.networks.iter().map(|attachment| &attachment.target);
         let ingress = self.networks.iter().filter(|(_, network)| {
             network.spec.ingress && spec.endpoint.as_ref().is_some_and(|own| uses_ingress(&own.ports))
         });
         let networks = networks.chain(ingress.map(|(name, _)| name));
         let payloads =
-            references(&spec.task.container).map(|(kind, own)| Part::Payload(kind, own.name.clone()));
-        networks.cloned().map(Part::Network).chain(payloads).collect()
+            references(&spec.task.container).map(|(kind, own)| Dependency::Payload(kind, own.name.clone()));
+        networks
+            .cloned()
+            .map(Dependency::Network)
+            .chain(payloads)
+            .collect()
     }
 }
 
@@ -70,17 +78,17 @@ pub fn stack_of(labels: &Labels) -> Option<&String> {
     labels.get(STACK_LABEL)
 }
 
-fn service(state: &ClusterState, service: &Service) -> ServiceSpec {
-    let mut spec = with_chosen_ports(&service.spec, &service.ports);
+fn normalize_service(state: &ClusterState, service: &Service) -> ServiceSpec {
+    let mut spec = with_allocated_ports(&service.spec, &service.ports);
     spec.task.networks = networks_of(&spec).to_vec();
     spec.networks.clear();
-    for asked in &mut spec.task.networks {
+    for attachment in &mut spec.task.networks {
         let stored = state
             .networks
-            .get(&asked.target)
+            .get(&attachment.target)
             .map(|own| own.spec.name.as_str());
-        if let Some(name) = stored.or(predefined_name(&asked.target)) {
-            asked.target = name.to_string();
+        if let Some(name) = stored.or(predefined_name(&attachment.target)) {
+            attachment.target = name.to_string();
         }
     }
     let container = &mut spec.task.container;
@@ -94,7 +102,7 @@ fn service(state: &ClusterState, service: &Service) -> ServiceSpec {
     spec
 }
 
-fn network(network: &Network) -> Network {
+fn normalize_network(network: &Network) -> Network {
     let mut spec = network.spec.clone();
     if spec.driver.is_empty() {
         spec.driver = OVERLAY.to_string();
@@ -116,7 +124,7 @@ fn network(network: &Network) -> Network {
 }
 
 /// Whether two networks are equivalent. Networks are immutable, so equal ids are enough. Otherwise the comparison allows for two things: Docker allocates subnets to a network that specifies none, and it forgets reserved addresses.
-pub fn is_same_network(wanted: &Network, own: &Network) -> bool {
+pub fn is_same_network(wanted: &Network, existing: &Network) -> bool {
     let settings = |network: &Network| NetworkSpec {
         ipam: None,
         ..network.spec.clone()
@@ -128,8 +136,8 @@ pub fn is_same_network(wanted: &Network, own: &Network) -> bool {
         };
         network.spec.subnets().iter().map(without_reserved).collect()
     };
-    let has_subnets = wanted.spec.is_node_local() || subnets(wanted).is_subset(&subnets(own));
-    wanted.id == own.id || (settings(wanted) == settings(own) && has_subnets)
+    let has_subnets = wanted.spec.is_node_local() || subnets(wanted).is_subset(&subnets(existing));
+    wanted.id == existing.id || (settings(wanted) == settings(existing) && has_subnets)
 }
 
 /// Returns `spec` with all defaults filled in. An update cannot remove a registry login, so the login is kept only if `wanted` has one.
@@ -144,18 +152,18 @@ pub fn comparable(spec: &ServiceSpec, wanted: &ServiceSpec) -> ServiceSpec {
 }
 
 /// Returns `spec` with a constraint that prevents all tasks from starting.
-pub fn held(spec: &ServiceSpec) -> ServiceSpec {
+pub fn with_hold_constraint(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     let constraints = &mut spec.task.placement.get_or_insert_default().constraints;
-    if !constraints.iter().any(|own| own == HOLD) {
-        constraints.push(HOLD.to_string());
+    if !constraints.iter().any(|own| own == HOLD_CONSTRAINT) {
+        constraints.push(HOLD_CONSTRAINT.to_string());
     }
     spec
 }
 
 /// Returns a variant of `spec` that runs no tasks. It also releases its ports, networks, secrets and configs, so that these can be replaced.
 pub fn stopped(spec: &ServiceSpec) -> ServiceSpec {
-    let mut spec = held(spec);
+    let mut spec = with_hold_constraint(spec);
     if let Some(ServiceMode::Replicated(mode)) = &mut spec.mode {
         mode.replicas = Some(0);
     }

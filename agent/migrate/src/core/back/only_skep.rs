@@ -6,41 +6,47 @@ use skep_orchestrator::network::{allow, encryption, ingress};
 use skep_orchestrator::state::{ClusterState, node_name};
 use skep_orchestrator::{cron, gateway, placement, ui};
 
-use super::named::Named;
+use super::named::NormalizedState;
 use super::scope::Scope;
 use crate::core::notes::{Loss, Notes};
 use crate::core::old::OldSwarm;
 
 /// The service labels that get a separate note.
-const NAMED_ELSEWHERE: [&str; 4] = [
+const SEPARATELY_REPORTED_LABELS: [&str; 4] = [
     allow::LABEL,
     allow::KEEP_LABEL,
     placement::AFFINITY_LABEL,
-    cron::SCHEDULE,
+    cron::SCHEDULE_LABEL,
 ];
 
-pub fn is_label(key: &str) -> bool {
+pub fn is_skep_label(key: &str) -> bool {
     key.starts_with("skep.")
 }
 
 /// Whether this is one of Skep's own services, whose image the nodes build themselves.
-pub fn is_service(spec: &ServiceSpec) -> bool {
+pub fn is_internal_service(spec: &ServiceSpec) -> bool {
     spec.task.container.image.starts_with("skep-own:")
 }
 
 /// Whether the secret or config is internal to Skep.
-pub fn is_payload(spec: &PayloadSpec) -> bool {
+pub fn is_internal_secret_or_config(spec: &PayloadSpec) -> bool {
     let is_marked = |key: &String| key.starts_with("skep.gateway.") || key.starts_with("skep.alert");
-    spec.name == KEY_SECRET || spec.name == ui::SECRET || spec.labels.keys().any(is_marked)
+    spec.name == KEY_SECRET || spec.name == ui::SECRET_NAME || spec.labels.keys().any(is_marked)
 }
 
-pub fn name(skep: &ClusterState, docker: &OldSwarm, wanted: &Named, scope: &Scope, notes: &mut Notes) {
-    let limits = allow::Limits::read(skep);
+pub fn add_notes(
+    skep: &ClusterState,
+    docker: &OldSwarm,
+    wanted: &NormalizedState,
+    scope: &Scope,
+    notes: &mut Notes,
+) {
+    let limits = allow::AllowLists::from_state(skep);
     let oldest = docker.nodes.iter().filter_map(engine_version).min();
     for (name, spec) in &wanted.services {
-        let mut lose = |kind: Loss, text: String| notes.leave_behind(kind, format!("service {name}: {text}"));
+        let mut lose = |kind: Loss, text: String| notes.add_loss(kind, format!("service {name}: {text}"));
         let has_ports = spec.endpoint.as_ref().is_some_and(|own| !own.ports.is_empty());
-        if has_ports && !limits.of(&spec.labels).is_empty() {
+        if has_ports && !limits.for_labels(&spec.labels).is_empty() {
             lose(
                 Loss::Protection,
                 format!(
@@ -49,7 +55,7 @@ pub fn name(skep: &ClusterState, docker: &OldSwarm, wanted: &Named, scope: &Scop
                 ),
             );
         }
-        if let Some(schedule) = spec.labels.get(cron::SCHEDULE) {
+        if let Some(schedule) = spec.labels.get(cron::SCHEDULE_LABEL) {
             lose(
                 Loss::Features,
                 format!("it no longer runs by the schedule {schedule}"),
@@ -64,43 +70,43 @@ pub fn name(skep: &ClusterState, docker: &OldSwarm, wanted: &Named, scope: &Scop
             }
         }
         let keys = spec.labels.keys().map(String::as_str);
-        let idle: Vec<&str> = keys
-            .filter(|key| is_label(key) && !NAMED_ELSEWHERE.contains(key))
+        let ignored: Vec<&str> = keys
+            .filter(|key| is_skep_label(key) && !SEPARATELY_REPORTED_LABELS.contains(key))
             .collect();
-        if !idle.is_empty() {
+        if !ignored.is_empty() {
             let text = format!(
                 "service {name}: these labels stay, but have no effect: {}",
-                idle.join(", ")
+                ignored.join(", ")
             );
             notes.differences.push(text);
         }
     }
     if let Some(cluster) = skep.cluster.as_ref().filter(|_| scope.settings) {
-        objects(skep, wanted, notes);
-        settings(cluster, &docker.cluster, notes);
+        note_objects(skep, wanted, notes);
+        note_settings(cluster, &docker.cluster, notes);
     }
 }
 
-fn objects(skep: &ClusterState, wanted: &Named, notes: &mut Notes) {
+fn note_objects(skep: &ClusterState, wanted: &NormalizedState, notes: &mut Notes) {
     if gateway::gateway(skep).is_some() {
-        notes.leave_behind(
+        notes.add_loss(
             Loss::Features,
             "the gateway: Docker has none, so its routes do not answer until you run a proxy such as Traefik",
         );
     }
     for address in skep.ingress_addresses.values() {
-        notes.leave_behind(
+        notes.add_loss(
             Loss::Features,
             format!(
                 "ingress address {}: no host answers on it",
-                ingress::bare_text(address)
+                ingress::format_ip(address)
             ),
         );
     }
     for attachment in skep.attachments.values() {
         let node = skep.nodes.get(&attachment.node_id);
         let network = skep.networks.get(&attachment.network.network_id);
-        notes.leave_behind(Loss::Containers, format!(
+        notes.add_loss(Loss::Containers, format!(
             "container {} on {}: it belongs to no service and loses the network {}. Create it again afterwards",
             attachment.names.first().unwrap_or(&attachment.container_id),
             node.map_or(attachment.node_id.as_str(), |node| node_name(node)),
@@ -111,13 +117,13 @@ fn objects(skep: &ClusterState, wanted: &Named, notes: &mut Notes) {
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
         let specs = skep.payloads(kind).values().map(|payload| &payload.spec);
         let stays = |spec: &&PayloadSpec| {
-            is_payload(spec) && !wanted.payloads.contains_key(&(kind, spec.name.clone()))
+            is_internal_secret_or_config(spec) && !wanted.payloads.contains_key(&(kind, spec.name.clone()))
         };
         own.extend(specs.filter(stays).map(|spec| spec.name.as_str()));
     }
     if !own.is_empty() {
         own.sort_unstable();
-        notes.leave_behind(
+        notes.add_loss(
             Loss::Objects,
             format!(
                 "Skep's own secrets and configs, for backups, alerts, certificates or the live page: {}",
@@ -127,8 +133,8 @@ fn objects(skep: &ClusterState, wanted: &Named, notes: &mut Notes) {
     }
 }
 
-fn settings(cluster: &Cluster, docker: &Cluster, notes: &mut Notes) {
-    for key in cluster.spec.labels.keys().filter(|key| is_label(key)) {
+fn note_settings(cluster: &Cluster, docker: &Cluster, notes: &mut Notes) {
+    for key in cluster.spec.labels.keys().filter(|key| is_skep_label(key)) {
         let (kind, text) = match key.as_str() {
             // Each service with an allow list already has its own note.
             allow::LABEL => continue,
@@ -138,11 +144,11 @@ fn settings(cluster: &Cluster, docker: &Cluster, notes: &mut Notes) {
             ),
             _ => (Loss::Features, "Docker has no such setting"),
         };
-        notes.leave_behind(kind, format!("the swarm's label {key}: {text}"));
+        notes.add_loss(kind, format!("the swarm's label {key}: {text}"));
     }
     match (cluster.unlock_key.as_str(), docker.unlock_key.as_str()) {
         ("", _) => {}
-        (_, "") => notes.leave_behind(
+        (_, "") => notes.add_loss(
             Loss::Protection,
             "autolock: run `docker swarm update --autolock=true` afterwards, and keep the new key",
         ),

@@ -12,7 +12,7 @@ use super::named::stack_of;
 pub struct Scope {
     pub services: Services,
     /// Whether to remove objects in the scope that only Docker has. Objects that could not be migrated to Skep are always kept.
-    pub removes: bool,
+    pub prune: bool,
     /// The ids of the Skep nodes whose labels and availability are copied back. Roles are never copied.
     pub nodes: BTreeSet<String>,
     /// Whether the swarm's settings and its ingress network are copied back.
@@ -37,7 +37,7 @@ impl Scope {
     pub fn everything(skep: &ClusterState) -> Scope {
         Scope {
             services: Services::All,
-            removes: true,
+            prune: true,
             nodes: skep.nodes.keys().cloned().collect(),
             settings: true,
             after_restart: false,

@@ -51,11 +51,13 @@ impl fmt::Display for Step {
         match self {
             Step::RemoveService(name) => write!(f, "remove service {name}"),
             Step::StopService(spec) => write!(f, "stop service {}", spec.name),
-            Step::RemovePayload(kind, name) => write!(f, "remove {} {name}", kind.word()),
+            Step::RemovePayload(kind, name) => write!(f, "remove {} {name}", kind.as_str()),
             Step::RemoveNetwork(name) => write!(f, "remove network {name}"),
             Step::CreateNetwork(spec) => write!(f, "create network {}", spec.name),
-            Step::CreatePayload(kind, spec) => write!(f, "create {} {}", kind.word(), spec.name),
-            Step::LabelPayload(kind, spec) => write!(f, "update the labels of {} {}", kind.word(), spec.name),
+            Step::CreatePayload(kind, spec) => write!(f, "create {} {}", kind.as_str(), spec.name),
+            Step::LabelPayload(kind, spec) => {
+                write!(f, "update the labels of {} {}", kind.as_str(), spec.name)
+            }
             Step::UpdateSwarm(_) => write!(f, "update the swarm's settings"),
             Step::UpdateService { spec, .. } => write!(f, "update service {}", spec.name),
             Step::CreateService(spec) => write!(f, "create service {}", spec.name),
@@ -73,7 +75,7 @@ pub struct Difference {
 
 impl Difference {
     /// Describes for users what the steps do and what is lost. The text contains no secret data.
-    pub fn text(&self) -> String {
+    pub fn summary(&self) -> String {
         let steps: Vec<String> = self.steps.iter().map(Step::to_string).collect();
         let mut text = match steps.is_empty() {
             true => "Nothing has to be written into the Docker swarm.".to_string(),
@@ -84,7 +86,7 @@ impl Difference {
         };
         let sections = [
             ("What differs", self.notes.differences.clone()),
-            ("UNCERTAIN", lines(&self.notes.doubts)),
+            ("UNCERTAIN", lines(&self.notes.uncertainties)),
             ("LEFT BEHIND", lines(&self.notes.left_behind)),
         ];
         for (heading, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {

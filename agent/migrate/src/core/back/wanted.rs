@@ -9,7 +9,7 @@ use skep_orchestrator::placement::stays_with_data;
 use skep_orchestrator::state::{ClusterState, has_ended, is_job, is_wanted, mode_of, node_name, replicas_of};
 use skep_orchestrator::{constraint, cron, imported};
 
-use super::named::{Named, Part};
+use super::named::{Dependency, NormalizedState};
 use super::only_skep;
 use super::scope::Scope;
 use crate::core::needs::has_host_data;
@@ -18,53 +18,54 @@ use crate::core::old::OldSwarm;
 use crate::core::translate::node_named;
 
 #[derive(Default)]
-pub struct Wanted {
-    pub objects: Named,
+pub struct DesiredState {
+    pub objects: NormalizedState,
     /// The services that should not run now but that Docker would start, each with the reason.
-    pub resting: BTreeMap<String, &'static str>,
+    pub dormant: BTreeMap<String, &'static str>,
     /// The running services whose tasks Docker would not replace once they have been stopped.
-    pub fragile: BTreeSet<String>,
+    pub non_restarting: BTreeSet<String>,
 }
 
-impl Wanted {
-    /// `has` is the current state of the Docker swarm.
+impl DesiredState {
+    /// `current` is the current state of the Docker swarm.
     pub fn new(
         skep: &ClusterState,
         docker: &OldSwarm,
-        has: &Named,
+        current: &NormalizedState,
         scope: &Scope,
         notes: &mut Notes,
-    ) -> Wanted {
-        let mut objects = Named::of(skep);
-        let goes = |spec: &ServiceSpec| scope.has_service(spec) && !only_skep::is_service(spec);
-        objects.services.retain(|_, spec| goes(spec));
-        let used: BTreeSet<Part> = objects
+    ) -> DesiredState {
+        let mut objects = NormalizedState::from_state(skep);
+        let is_selected =
+            |spec: &ServiceSpec| scope.has_service(spec) && !only_skep::is_internal_service(spec);
+        objects.services.retain(|_, spec| is_selected(spec));
+        let used: BTreeSet<Dependency> = objects
             .services
             .values()
-            .flat_map(|spec| objects.parts(spec))
+            .flat_map(|spec| objects.dependencies(spec))
             .collect();
         objects.networks.retain(|name, network| {
-            let is_used = !network.spec.ingress && used.contains(&Part::Network(name.clone()));
+            let is_used = !network.spec.ingress && used.contains(&Dependency::Network(name.clone()));
             is_used || scope.has_network(&network.spec)
         });
         objects.payloads.retain(|(kind, name), spec| {
-            used.contains(&Part::Payload(*kind, name.clone()))
-                || (scope.has_stack_of(&spec.labels) && !only_skep::is_payload(spec))
+            used.contains(&Dependency::Payload(*kind, name.clone()))
+                || (scope.has_stack_of(&spec.labels) && !only_skep::is_internal_secret_or_config(spec))
         });
-        let mut wanted = Wanted {
+        let mut desired = DesiredState {
             objects,
-            ..Wanted::default()
+            ..DesiredState::default()
         };
         for service in skep.services.values() {
-            if let Some(spec) = wanted.objects.services.get_mut(&service.spec.name) {
-                rename_nodes(skep, docker, spec);
-                keep_with_data(skep, docker, service, spec, notes);
-                wanted.classify(skep, service);
+            if let Some(spec) = desired.objects.services.get_mut(&service.spec.name) {
+                map_node_ids(skep, docker, spec);
+                pin_to_data(skep, docker, service, spec, notes);
+                desired.classify(skep, service);
             }
         }
-        wanted.free_ports(notes);
-        wanted.free_subnets(has, scope, notes);
-        wanted
+        desired.resolve_port_conflicts(notes);
+        desired.resolve_subnet_conflicts(current, scope, notes);
+        desired
     }
 
     fn classify(&mut self, skep: &ClusterState, service: &Service) {
@@ -77,17 +78,17 @@ impl Wanted {
         if mode_of(spec) == "replicated" && replicas_of(spec) == 0 {
             return;
         }
-        if spec.labels.contains_key(cron::SCHEDULE) {
-            self.resting.insert(name, "Docker has no schedules");
+        if spec.labels.contains_key(cron::SCHEDULE_LABEL) {
+            self.dormant.insert(name, "Docker has no schedules");
         } else if may_end && !is_live && tasks().next().is_some() {
-            self.resting.insert(name, "its tasks have finished");
+            self.dormant.insert(name, "its tasks have finished");
         } else if may_end && is_live && !is_job(spec) {
-            self.fragile.insert(name);
+            self.non_restarting.insert(name);
         }
     }
 
     /// Resolves port conflicts. In Skep, services on different floating IPs can publish the same port. The service without a floating IP keeps it.
-    fn free_ports(&mut self, notes: &mut Notes) {
+    fn resolve_port_conflicts(&mut self, notes: &mut Notes) {
         let mut specs: Vec<&mut ServiceSpec> = self.objects.services.values_mut().collect();
         specs.sort_by_key(|spec| spec.labels.contains_key(ingress::ADDRESS_LABEL));
         let mut owners: BTreeMap<(u32, i32), String> = BTreeMap::new();
@@ -102,7 +103,7 @@ impl Wanted {
                 let owner = owners.entry((port.published_port, port.protocol));
                 let owner = owner.or_insert_with(|| spec.name.clone());
                 if *owner != spec.name {
-                    notes.leave_behind(
+                    notes.add_loss(
                         Loss::Settings,
                         format!(
                             "service {}: it loses the port {}, which in Docker only {owner} can publish",
@@ -116,7 +117,7 @@ impl Wanted {
     }
 
     /// Resolves subnet conflicts, which arise because both swarms allocate from the same pool. Docker accepts a network whose subnet is taken, but never starts its tasks.
-    fn free_subnets(&mut self, has: &Named, scope: &Scope, notes: &mut Notes) {
+    fn resolve_subnet_conflicts(&mut self, current: &NormalizedState, scope: &Scope, notes: &mut Notes) {
         let subnets = |network: &Network| -> Vec<IpNet> {
             let configs = network
                 .spec
@@ -125,11 +126,16 @@ impl Wanted {
                 .filter(|_| !network.spec.is_node_local());
             configs.filter_map(|config| config.subnet.parse().ok()).collect()
         };
-        let lasts = |network: &&Network| {
-            let is_removed = scope.removes && scope.has_network(&network.spec);
+        let is_unchanged = |network: &&Network| {
+            let is_removed = scope.prune && scope.has_network(&network.spec);
             !is_removed && !self.objects.networks.contains_key(&network.spec.name)
         };
-        let taken: Vec<IpNet> = has.networks.values().filter(lasts).flat_map(subnets).collect();
+        let taken: Vec<IpNet> = current
+            .networks
+            .values()
+            .filter(is_unchanged)
+            .flat_map(subnets)
+            .collect();
         for (name, network) in &mut self.objects.networks {
             let is_taken = |own: &IpNet| {
                 taken
@@ -154,7 +160,7 @@ pub fn docker_node<'a>(docker: &'a OldSwarm, node: &Node) -> Option<&'a Node> {
     same.filter(is_up).or(named.filter(is_up)).or(same).or(named)
 }
 
-fn rename_nodes(skep: &ClusterState, docker: &OldSwarm, spec: &mut ServiceSpec) {
+fn map_node_ids(skep: &ClusterState, docker: &OldSwarm, spec: &mut ServiceSpec) {
     let constraints = spec
         .task
         .placement
@@ -169,7 +175,7 @@ fn rename_nodes(skep: &ClusterState, docker: &OldSwarm, spec: &mut ServiceSpec) 
 }
 
 /// Adds constraints that restrict the service to the hosts that have its data.
-fn keep_with_data(
+fn pin_to_data(
     skep: &ClusterState,
     docker: &OldSwarm,
     service: &Service,
@@ -193,7 +199,7 @@ fn keep_with_data(
         });
     let with_data: BTreeSet<&str> = nodes.map(|node| node_name(node)).collect();
     // The constraints are checked against the labels that the nodes will have.
-    let asked = service
+    let constraints = service
         .spec
         .task
         .placement
@@ -202,7 +208,7 @@ fn keep_with_data(
     let is_known = |own: &&Node| skep.nodes.values().any(|node| node_name(node) == node_name(own));
     let all = skep.nodes.values().map(AsRef::as_ref);
     let all = all.chain(docker.nodes.iter().filter(|own| !is_known(own)));
-    let fitting = all.filter(|node| constraint::unmet(asked, node).is_none());
+    let fitting = all.filter(|node| constraint::first_unmet(constraints, node).is_none());
     let others: BTreeSet<&str> = fitting
         .map(node_name)
         .filter(|name| !with_data.contains(name))
@@ -212,7 +218,7 @@ fn keep_with_data(
         [_] if others.is_empty() => return,
         [only] => vec![format!("node.hostname=={only}")],
         _ => {
-            notes.doubt(Loss::Data, format!(
+            notes.add_uncertainty(Loss::Data, format!(
                 "service {}: its data is on several hosts, and Docker may start a task on the host of another task",
                 spec.name
             ));

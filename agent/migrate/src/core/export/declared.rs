@@ -6,15 +6,15 @@ use std::net::IpAddr;
 use serde_json::{Value, json};
 use skep_model::{VNI_OPTION, predefined_name};
 
-use super::values::{Setting, items, put, remaining, same, take, take_key, text, translate, unless_zero};
+use super::values::{Setting, identity, items, put, remaining, take, take_key, text, translate, unless_zero};
 
 /// The label with the name of the stack that an object belongs to.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 const NETWORK: &[Setting] = &[
-    ("/Driver", "driver", same),
-    ("/Options", "driver_opts", same),
-    ("/Labels", "labels", same),
+    ("/Driver", "driver", identity),
+    ("/Options", "driver_opts", identity),
+    ("/Labels", "labels", identity),
     ("/Internal", "internal", unless_zero),
     ("/Attachable", "attachable", unless_zero),
 ];
@@ -30,21 +30,21 @@ const NETWORK_STATE: [&str; 7] = [
 ];
 
 const VOLUME: &[Setting] = &[
-    ("/Labels", "labels", same),
-    ("/DriverConfig/Name", "driver", same),
-    ("/DriverConfig/Options", "driver_opts", same),
+    ("/Labels", "labels", identity),
+    ("/DriverConfig/Name", "driver", identity),
+    ("/DriverConfig/Options", "driver_opts", identity),
 ];
 
-pub struct Declared<'a> {
+pub struct Declarations<'a> {
     stack: &'a str,
     networks: &'a [Value],
     sections: Value,
     notes: BTreeSet<String>,
 }
 
-impl<'a> Declared<'a> {
+impl<'a> Declarations<'a> {
     pub fn new(stack: &'a str, networks: &'a [Value]) -> Self {
-        Declared {
+        Declarations {
             stack,
             networks,
             sections: json!({}),
@@ -119,9 +119,9 @@ impl<'a> Declared<'a> {
             if derived != name {
                 named["name"] = json!(name);
             }
-            let place = &mut self.sections[section][&key];
-            if place.is_null() || *place == named {
-                *place = named;
+            let slot = &mut self.sections[section][&key];
+            if slot.is_null() || *slot == named {
+                *slot = named;
                 return key;
             }
             key.push_str("-2");

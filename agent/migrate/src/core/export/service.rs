@@ -2,9 +2,9 @@
 
 use serde_json::{Map, Value, json};
 
-use super::declared::{Declared, STACK_LABEL};
+use super::declared::{Declarations, STACK_LABEL};
 use super::values::{
-    Setting, cpus, duration, items, put, same, size, take, take_key, text, translate, unless_zero,
+    Setting, cpus, duration, identity, items, put, size, take, take_key, text, translate, unless_zero,
 };
 
 /// The label in which the CLI records the image as written in the stack file.
@@ -12,28 +12,28 @@ const IMAGE_LABEL: &str = "com.docker.stack.image";
 
 /// `OomScoreAdj` is missing on purpose: the CLI accepts `oom_score_adj` in a stack file, and ignores it.
 const CONTAINER: &[Setting] = &[
-    ("/Command", "entrypoint", same),
-    ("/Args", "command", same),
-    ("/Labels", "labels", same),
-    ("/Hostname", "hostname", same),
-    ("/Dir", "working_dir", same),
-    ("/User", "user", same),
-    ("/Init", "init", same),
-    ("/StopSignal", "stop_signal", same),
+    ("/Command", "entrypoint", identity),
+    ("/Args", "command", identity),
+    ("/Labels", "labels", identity),
+    ("/Hostname", "hostname", identity),
+    ("/Dir", "working_dir", identity),
+    ("/User", "user", identity),
+    ("/Init", "init", identity),
+    ("/StopSignal", "stop_signal", identity),
     ("/StopGracePeriod", "stop_grace_period", duration),
-    ("/TTY", "tty", same),
-    ("/OpenStdin", "stdin_open", same),
-    ("/ReadOnly", "read_only", same),
-    ("/Sysctls", "sysctls", same),
-    ("/CapabilityAdd", "cap_add", same),
-    ("/CapabilityDrop", "cap_drop", same),
+    ("/TTY", "tty", identity),
+    ("/OpenStdin", "stdin_open", identity),
+    ("/ReadOnly", "read_only", identity),
+    ("/Sysctls", "sysctls", identity),
+    ("/CapabilityAdd", "cap_add", identity),
+    ("/CapabilityDrop", "cap_drop", identity),
     ("/Hosts", "extra_hosts", extra_hosts),
-    ("/DNSConfig/Nameservers", "dns", same),
-    ("/DNSConfig/Search", "dns_search", same),
-    ("/Healthcheck/Test", "healthcheck/test", same),
+    ("/DNSConfig/Nameservers", "dns", identity),
+    ("/DNSConfig/Search", "dns_search", identity),
+    ("/Healthcheck/Test", "healthcheck/test", identity),
     ("/Healthcheck/Interval", "healthcheck/interval", duration),
     ("/Healthcheck/Timeout", "healthcheck/timeout", duration),
-    ("/Healthcheck/Retries", "healthcheck/retries", same),
+    ("/Healthcheck/Retries", "healthcheck/retries", identity),
     ("/Healthcheck/StartPeriod", "healthcheck/start_period", duration),
     (
         "/Healthcheck/StartInterval",
@@ -46,7 +46,7 @@ const CONTAINER: &[Setting] = &[
 const TASK: &[Setting] = &[
     ("/Resources/Limits/NanoCPUs", "resources/limits/cpus", cpus),
     ("/Resources/Limits/MemoryBytes", "resources/limits/memory", size),
-    ("/Resources/Limits/Pids", "resources/limits/pids", same),
+    ("/Resources/Limits/Pids", "resources/limits/pids", identity),
     (
         "/Resources/Reservations/NanoCPUs",
         "resources/reservations/cpus",
@@ -57,7 +57,7 @@ const TASK: &[Setting] = &[
         "resources/reservations/memory",
         size,
     ),
-    ("/RestartPolicy/Condition", "restart_policy/condition", same),
+    ("/RestartPolicy/Condition", "restart_policy/condition", identity),
     ("/RestartPolicy/Delay", "restart_policy/delay", duration),
     (
         "/RestartPolicy/MaxAttempts",
@@ -65,56 +65,64 @@ const TASK: &[Setting] = &[
         unless_zero,
     ),
     ("/RestartPolicy/Window", "restart_policy/window", duration),
-    ("/Placement/Constraints", "placement/constraints", same),
-    ("/Placement/MaxReplicas", "placement/max_replicas_per_node", same),
+    ("/Placement/Constraints", "placement/constraints", identity),
+    (
+        "/Placement/MaxReplicas",
+        "placement/max_replicas_per_node",
+        identity,
+    ),
 ];
 
 const UPDATE: &[Setting] = &[
-    ("/Parallelism", "parallelism", same),
+    ("/Parallelism", "parallelism", identity),
     ("/Delay", "delay", duration),
-    ("/FailureAction", "failure_action", same),
+    ("/FailureAction", "failure_action", identity),
     ("/Monitor", "monitor", duration),
     ("/MaxFailureRatio", "max_failure_ratio", unless_zero),
-    ("/Order", "order", same),
+    ("/Order", "order", identity),
 ];
 
-const LOGGING: &[Setting] = &[("/Name", "driver", same), ("/Options", "options", same)];
-const PREFERENCE: &[Setting] = &[("/Spread/SpreadDescriptor", "spread", same)];
+const LOGGING: &[Setting] = &[("/Name", "driver", identity), ("/Options", "options", identity)];
+const PREFERENCE: &[Setting] = &[("/Spread/SpreadDescriptor", "spread", identity)];
 
 const GENERIC_RESOURCE: &[Setting] = &[
-    ("/DiscreteResourceSpec/Kind", "discrete_resource_spec/kind", same),
+    (
+        "/DiscreteResourceSpec/Kind",
+        "discrete_resource_spec/kind",
+        identity,
+    ),
     (
         "/DiscreteResourceSpec/Value",
         "discrete_resource_spec/value",
-        same,
+        identity,
     ),
 ];
 
 const PORT: &[Setting] = &[
-    ("/TargetPort", "target", same),
-    ("/PublishedPort", "published", same),
-    ("/Protocol", "protocol", same),
-    ("/PublishMode", "mode", same),
+    ("/TargetPort", "target", identity),
+    ("/PublishedPort", "published", identity),
+    ("/Protocol", "protocol", identity),
+    ("/PublishMode", "mode", identity),
 ];
 
 const MOUNT: &[Setting] = &[
-    ("/Type", "type", same),
-    ("/Source", "source", same),
-    ("/Target", "target", same),
-    ("/ReadOnly", "read_only", same),
-    ("/BindOptions/Propagation", "bind/propagation", same),
-    ("/TmpfsOptions/SizeBytes", "tmpfs/size", same),
+    ("/Type", "type", identity),
+    ("/Source", "source", identity),
+    ("/Target", "target", identity),
+    ("/ReadOnly", "read_only", identity),
+    ("/BindOptions/Propagation", "bind/propagation", identity),
+    ("/TmpfsOptions/SizeBytes", "tmpfs/size", identity),
 ];
 
 const FILE: &[Setting] = &[
-    ("/File/Name", "target", same),
-    ("/File/UID", "uid", same),
-    ("/File/GID", "gid", same),
-    ("/File/Mode", "mode", same),
+    ("/File/Name", "target", identity),
+    ("/File/UID", "uid", identity),
+    ("/File/GID", "gid", identity),
+    ("/File/Mode", "mode", identity),
 ];
 
 /// The fields that the CLI or the swarm sets on every deployment, so they are not exported.
-const SET_AGAIN: [&str; 5] = [
+const GENERATED_FIELDS: [&str; 5] = [
     "/Name",
     "/TaskTemplate/ForceUpdate",
     "/TaskTemplate/Runtime",
@@ -123,13 +131,13 @@ const SET_AGAIN: [&str; 5] = [
 ];
 
 /// Moves the settings that a stack file can express out of `spec`, and returns them with notes on what deploying the file would change. `key` is the service's name in the file.
-pub fn write(key: &str, spec: &mut Value, declared: &mut Declared) -> (Value, Vec<String>) {
+pub fn write(key: &str, spec: &mut Value, declared: &mut Declarations) -> (Value, Vec<String>) {
     let mut notes = Vec::new();
     take_key(&mut spec["Labels"], STACK_LABEL);
-    let asked_image = take_key(&mut spec["Labels"], IMAGE_LABEL);
+    let requested_image = take_key(&mut spec["Labels"], IMAGE_LABEL);
     let container_spec = &mut spec["TaskTemplate"]["ContainerSpec"];
     let mut service = container(container_spec, declared, &mut notes);
-    service["image"] = image(take(container_spec, "/Image"), asked_image);
+    service["image"] = image(take(container_spec, "/Image"), requested_image);
     put(
         &mut service,
         "logging",
@@ -146,24 +154,24 @@ pub fn write(key: &str, spec: &mut Value, declared: &mut Declared) -> (Value, Ve
         ports.iter().map(|port| port["PublishedPort"].as_u64()),
         &mut notes,
     );
-    put(&mut service, "ports", each(ports, PORT));
+    put(&mut service, "ports", translate_each(ports, PORT));
     put(&mut service, "deploy", deploy(spec, &mut notes));
-    for pointer in SET_AGAIN {
+    for pointer in GENERATED_FIELDS {
         take(spec, pointer);
     }
     (service, notes)
 }
 
 /// Returns the running image, with its digest. Omits the tag `latest` if the CLI added it.
-fn image(running: Value, asked: Value) -> Value {
-    if text(&running).strip_suffix(":latest") == Some(text(&asked)) {
-        asked
+fn image(running: Value, requested: Value) -> Value {
+    if text(&running).strip_suffix(":latest") == Some(text(&requested)) {
+        requested
     } else {
         running
     }
 }
 
-fn container(spec: &mut Value, declared: &mut Declared, notes: &mut Vec<String>) -> Value {
+fn container(spec: &mut Value, declared: &mut Declarations, notes: &mut Vec<String>) -> Value {
     if take_key(&mut spec["Labels"], STACK_LABEL).is_null() {
         notes.push("a deployment adds the stack's label to the containers, which replaces the tasks".into());
     }
@@ -227,14 +235,14 @@ fn ulimits(spec: &mut Value, notes: &mut Vec<String>) -> Value {
 
 /// Converts entries from `IP name alias` to `name alias:IP`.
 fn extra_hosts(mut lines: Value) -> Value {
-    let turned = |line: &Value| match text(line).split_once(' ') {
+    let convert = |line: &Value| match text(line).split_once(' ') {
         Some((address, names)) => json!(format!("{names}:{address}")),
         None => line.clone(),
     };
-    items(&mut lines, "").iter().map(turned).collect()
+    items(&mut lines, "").iter().map(convert).collect()
 }
 
-fn mount(spec: &mut Value, declared: &mut Declared) -> Value {
+fn mount(spec: &mut Value, declared: &mut Declarations) -> Value {
     let mut mount = translate(spec, MOUNT);
     // The CLI ignores the options of an anonymous volume.
     if mount["type"] == "volume" && mount["source"].is_string() {
@@ -245,7 +253,7 @@ fn mount(spec: &mut Value, declared: &mut Declared) -> Value {
     mount
 }
 
-fn networks(key: &str, spec: &mut Value, declared: &mut Declared, notes: &mut Vec<String>) -> Value {
+fn networks(key: &str, spec: &mut Value, declared: &mut Declarations, notes: &mut Vec<String>) -> Value {
     let (current, deprecated) = (take(spec, "/TaskTemplate/Networks"), take(spec, "/Networks"));
     let mut attachments = if current.is_null() { deprecated } else { current };
     let (mut written, mut names) = (json!({}), Vec::new());
@@ -274,9 +282,9 @@ fn networks(key: &str, spec: &mut Value, declared: &mut Declared, notes: &mut Ve
 fn deploy(spec: &mut Value, notes: &mut Vec<String>) -> Value {
     let task = &mut spec["TaskTemplate"];
     let mut deploy = translate(task, TASK);
-    let preferences = each(items(task, "/Placement/Preferences"), PREFERENCE);
+    let preferences = translate_each(items(task, "/Placement/Preferences"), PREFERENCE);
     put(&mut deploy, "placement/preferences", preferences);
-    let generic = each(
+    let generic = translate_each(
         items(task, "/Resources/Reservations/GenericResources"),
         GENERIC_RESOURCE,
     );
@@ -298,13 +306,13 @@ fn deploy(spec: &mut Value, notes: &mut Vec<String>) -> Value {
     }
     let mode = take(spec, "/Mode");
     put(&mut deploy, "replicas", mode["Replicated"]["Replicas"].clone());
-    for (member, word) in [
+    for (member, name) in [
         ("Global", "global"),
         ("GlobalJob", "global-job"),
         ("ReplicatedJob", "replicated-job"),
     ] {
         if mode[member].is_object() {
-            deploy["mode"] = json!(word);
+            deploy["mode"] = json!(name);
         }
     }
     let job = &mode["ReplicatedJob"];
@@ -316,7 +324,7 @@ fn deploy(spec: &mut Value, notes: &mut Vec<String>) -> Value {
 }
 
 /// Translates each item of a list, and omits the items that end up empty.
-fn each(list: &mut [Value], settings: &[Setting]) -> Value {
+fn translate_each(list: &mut [Value], settings: &[Setting]) -> Value {
     let written = list.iter_mut().map(|item| translate(item, settings));
     written.filter(|item| *item != json!({})).collect()
 }

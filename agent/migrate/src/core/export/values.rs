@@ -29,7 +29,7 @@ pub fn items<'a>(from: &'a mut Value, pointer: &str) -> &'a mut [Value] {
 /// Sets the value at a path such as `deploy/mode`, unless the value is empty.
 pub fn put(to: &mut Value, path: &str, value: Value) {
     if !is_empty(&value) {
-        *path.split('/').fold(to, |place, key| &mut place[key]) = value;
+        *path.split('/').fold(to, |parent, key| &mut parent[key]) = value;
     }
 }
 
@@ -82,7 +82,7 @@ fn paths(value: &Value) -> Vec<String> {
     }
 }
 
-pub fn same(value: Value) -> Value {
+pub fn identity(value: Value) -> Value {
     value
 }
 

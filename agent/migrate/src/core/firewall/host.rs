@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use skep_host::core::iptables::is_dockers;
-use skep_network::core::clients::Clients;
+use skep_host::core::iptables::is_docker_bridge;
+use skep_network::core::clients::AddressSet;
 
-use super::rule::{self, Action, Chains, Fit, Packet, addresses};
+use super::rule::{self, Action, Chains, Packet, RuleMatch, parse_addresses};
 
 const CHAIN: &str = "DOCKER-USER";
 /// The kernel rejects loops, and jumps that nest deeper than this (NFT_JUMP_STACK_SIZE).
-const DEPTH: usize = 16;
+const MAX_JUMP_DEPTH: usize = 16;
 
 /// The firewall and routing configuration of one host, as raw command output.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,56 +52,60 @@ pub struct Port<'a> {
 
 /// The clients that can reach a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Passage {
+pub struct Access {
     /// The clients that are allowed regardless of the ambiguous rules.
-    pub clients: Clients,
+    pub clients: AddressSet,
     /// The rules that affect the result but cannot be translated. Empty if `clients` is exact.
-    pub doubtful: BTreeSet<String>,
+    pub ambiguous: BTreeSet<String>,
 }
 
 /// The parsed rules and routes of one host, for one address family.
 pub struct Filter {
-    all: Clients,
+    all: AddressSet,
     tables: Vec<Chains>,
     /// The clients that are routed through each interface. With equal routes, a client can belong to several interfaces.
-    behind: BTreeMap<String, Clients>,
-    own_addresses: BTreeMap<String, Clients>,
-    bridges: BTreeMap<String, Clients>,
+    clients_by_interface: BTreeMap<String, AddressSet>,
+    own_addresses: BTreeMap<String, AddressSet>,
+    bridges: BTreeMap<String, AddressSet>,
     /// The address of the routing mesh on the gateway bridge.
-    mesh: Option<Clients>,
+    mesh: Option<AddressSet>,
 }
 
 impl Filter {
     /// `all` is the set of all addresses of the family.
-    pub fn read(listings: &Listings, nat: &str, all: Clients) -> Filter {
+    pub fn read(listings: &Listings, nat: &str, all: AddressSet) -> Filter {
         let ingress = nat.lines().filter(|line| line.starts_with("-A DOCKER-INGRESS "));
         let mut destinations =
             ingress.filter_map(|line| line.split_once("--to-destination ")?.1.split(':').next());
         let mut filter = Filter {
             all,
-            tables: listings.filters.iter().map(|saved| rule::chains(saved)).collect(),
-            behind: BTreeMap::new(),
+            tables: listings
+                .filters
+                .iter()
+                .map(|saved| rule::parse_chains(saved))
+                .collect(),
+            clients_by_interface: BTreeMap::new(),
             own_addresses: BTreeMap::new(),
             bridges: BTreeMap::new(),
-            mesh: destinations.find_map(addresses),
+            mesh: destinations.find_map(parse_addresses),
         };
         filter.read_routes(&listings.routes);
         filter
     }
 
     fn read_routes(&mut self, routes: &str) {
-        let add = |sets: &mut BTreeMap<String, Clients>, interface: &str, more: &Clients| {
+        let add = |sets: &mut BTreeMap<String, AddressSet>, interface: &str, more: &AddressSet| {
             let set = sets.entry(interface.to_string()).or_default();
-            *set = set.or(more);
+            *set = set.union(more);
         };
-        let mut by_length: BTreeMap<Reverse<u8>, Vec<(&str, Clients)>> = BTreeMap::new();
+        let mut by_length: BTreeMap<Reverse<u8>, Vec<(&str, AddressSet)>> = BTreeMap::new();
         for line in routes.lines() {
             let words: Vec<&str> = line.split_whitespace().collect();
             let (is_local, network) = match words.as_slice() {
                 ["default", ..] => (false, Some(self.all.clone())),
-                ["local", address, ..] => (true, addresses(address)),
+                ["local", address, ..] => (true, parse_addresses(address)),
                 // Routes such as `broadcast ...` and `unreachable ...` do not start with an address, and are skipped.
-                [network, ..] => (false, addresses(network)),
+                [network, ..] => (false, parse_addresses(network)),
                 [] => continue,
             };
             let Some(network) = network else { continue };
@@ -111,7 +115,7 @@ impl Filter {
                 .filter(|pair| pair[0] == "dev")
                 .map(|pair| pair[1])
             {
-                match (is_local, is_dockers(interface)) {
+                match (is_local, is_docker_bridge(interface)) {
                     _ if interface == "lo"
                         || interface.starts_with("veth")
                         || interface.starts_with("skep") => {}
@@ -127,15 +131,19 @@ impl Filter {
         let mut unrouted = self.all.clone();
         for routes in by_length.values() {
             for (interface, network) in routes {
-                add(&mut self.behind, interface, &network.and(&unrouted));
+                add(
+                    &mut self.clients_by_interface,
+                    interface,
+                    &network.intersection(&unrouted),
+                );
             }
             unrouted = routes
                 .iter()
-                .fold(unrouted, |rest, (_, network)| rest.without(network));
+                .fold(unrouted, |rest, (_, network)| rest.difference(network));
         }
         // Unrouted clients count for every interface, because the host may get a route to them later.
-        for clients in self.behind.values_mut() {
-            *clients = clients.or(&unrouted);
+        for clients in self.clients_by_interface.values_mut() {
+            *clients = clients.union(&unrouted);
         }
     }
 
@@ -156,12 +164,12 @@ impl Filter {
         }
     }
 
-    pub fn passage(&self, port: Port<'_>) -> Passage {
-        let mut doubtful = BTreeSet::new();
-        let (mut least, mut most) = (self.all.clone(), self.all.clone());
+    pub fn access(&self, port: Port<'_>) -> Access {
+        let mut ambiguous = BTreeSet::new();
+        let (mut strict, mut lenient) = (self.all.clone(), self.all.clone());
         let bridge = port.bridge.and_then(|bridge| self.bridges.get(bridge));
         let destination = self.mesh.as_ref().filter(|_| port.target.is_none()).or(bridge);
-        for (interface, behind) in &self.behind {
+        for (interface, behind) in &self.clients_by_interface {
             let packet = Packet {
                 protocol: port.protocol,
                 dialed_port: port.published,
@@ -172,81 +180,85 @@ impl Filter {
                 to_interface: port.bridge,
             };
             for chains in &self.tables {
-                for (is_strict, through) in [(true, &mut least), (false, &mut most)] {
-                    let mut walk = Walk {
+                for (is_strict, through) in [(true, &mut strict), (false, &mut lenient)] {
+                    let mut walk = Evaluator {
                         chains,
                         packet: &packet,
                         is_strict,
-                        doubtful: &mut doubtful,
+                        ambiguous: &mut ambiguous,
                     };
-                    let passed = walk.chain(CHAIN, &Clients::all(), DEPTH);
-                    *through = through.without(&behind.without(&passed));
+                    let passed = walk.evaluate_chain(CHAIN, &AddressSet::all(), MAX_JUMP_DEPTH);
+                    *through = through.difference(&behind.difference(&passed));
                 }
             }
         }
         // Without routes, the rules cannot be evaluated.
-        if self.behind.is_empty() && !self.rules().is_empty() {
-            doubtful.extend(self.rules().into_iter().map(String::from));
-            least = Clients::default();
+        if self.clients_by_interface.is_empty() && !self.rules().is_empty() {
+            ambiguous.extend(self.rules().into_iter().map(String::from));
+            strict = AddressSet::default();
         }
-        if least == most {
-            doubtful.clear();
+        if strict == lenient {
+            ambiguous.clear();
         }
-        Passage {
-            clients: least,
-            doubtful,
+        Access {
+            clients: strict,
+            ambiguous,
         }
     }
 }
 
 /// Evaluates the chains for one packet, for all source addresses at once.
-struct Walk<'a> {
+struct Evaluator<'a> {
     chains: &'a Chains,
     packet: &'a Packet<'a>,
     /// Whether ambiguous rules are assumed to block the client.
     is_strict: bool,
-    doubtful: &'a mut BTreeSet<String>,
+    ambiguous: &'a mut BTreeSet<String>,
 }
 
-impl Walk<'_> {
+impl Evaluator<'_> {
     /// Returns the clients that are finally allowed. `after` holds the clients that are allowed if the chain returns.
-    fn chain(&mut self, name: &str, after: &Clients, depth: usize) -> Clients {
+    fn evaluate_chain(&mut self, name: &str, after: &AddressSet, depth: usize) -> AddressSet {
         let (chains, mut through) = (self.chains, after.clone());
         // Each rule overrides the rules below it.
         for rule in chains.get(name).into_iter().flatten().rev() {
             let (sources, mut fit) = rule.matches(self.packet);
-            if fit == Fit::No || (fit == Fit::Unusual && !self.is_strict) {
+            if fit == RuleMatch::No || (fit == RuleMatch::Unusual && !self.is_strict) {
                 continue;
             }
             let if_matched = match &rule.action {
-                Action::Accept => Clients::all(),
-                Action::Drop => Clients::default(),
+                Action::Accept => AddressSet::all(),
+                Action::Drop => AddressSet::default(),
                 Action::Return => after.clone(),
                 Action::Jump(to) if depth > 0 && chains.contains_key(to) => {
-                    self.chain(to, &through, depth - 1)
+                    self.evaluate_chain(to, &through, depth - 1)
                 }
-                Action::Goto(to) if depth > 0 && chains.contains_key(to) => self.chain(to, after, depth - 1),
+                Action::Goto(to) if depth > 0 && chains.contains_key(to) => {
+                    self.evaluate_chain(to, after, depth - 1)
+                }
                 Action::Jump(_) | Action::Goto(_) => {
-                    fit = fit.min(Fit::Maybe);
+                    fit = fit.min(RuleMatch::Maybe);
                     if self.is_strict {
-                        Clients::default()
+                        AddressSet::default()
                     } else {
-                        Clients::all()
+                        AddressSet::all()
                     }
                 }
             };
-            let matched = through.without(&sources).or(&if_matched.and(&sources));
-            if fit == Fit::Yes {
+            let matched = through
+                .difference(&sources)
+                .union(&if_matched.intersection(&sources));
+            if fit == RuleMatch::Yes {
                 through = matched;
                 continue;
             }
             let assumed = if self.is_strict {
-                through.and(&matched)
+                through.intersection(&matched)
             } else {
-                through.or(&matched)
+                through.union(&matched)
             };
             if assumed != through {
-                self.doubtful.insert(rule.text.clone());
+                self.ambiguous.insert(rule.text.clone());
             }
             through = assumed;
         }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use skep_host::core::iptables::words;
-use skep_network::core::clients::Clients;
+use skep_host::core::iptables::split_words;
+use skep_network::core::clients::AddressSet;
 
 /// The match modules that add no condition beyond their options.
 const PLAIN_MODULES: [&str; 8] = [
@@ -20,7 +20,7 @@ const PLAIN_MODULES: [&str; 8] = [
     "comment",
 ];
 /// The targets after which the packet continues with the next rule.
-const PASSIVE: [&str; 8] = [
+const NON_TERMINATING_TARGETS: [&str; 8] = [
     "LOG", "NFLOG", "MARK", "CONNMARK", "TCPMSS", "TRACE", "AUDIT", "SET",
 ];
 /// The comments that mark Skep's own rules. These rules do not restrict clients.
@@ -35,9 +35,9 @@ pub struct Packet<'a> {
     pub dialed_port: Option<u16>,
     pub port: Option<u16>,
     /// The possible destination addresses before DNAT. The set is empty if they are unknown.
-    pub dialed: Clients,
+    pub dialed: AddressSet,
     /// The possible destination addresses after DNAT. The set is empty if they are unknown.
-    pub destination: Clients,
+    pub destination: AddressSet,
     pub from_interface: &'a str,
     /// The outgoing interface, if known.
     pub to_interface: Option<&'a str>,
@@ -45,7 +45,7 @@ pub struct Packet<'a> {
 
 /// Whether a rule matches a packet. A rule's result is the minimum of the results of its conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fit {
+pub enum RuleMatch {
     No,
     /// Ordinary clients do not match, but a client could, for example by choosing its source port.
     Unusual,
@@ -54,16 +54,16 @@ pub enum Fit {
     Yes,
 }
 
-impl Fit {
-    fn of(is_match: bool) -> Fit {
-        if is_match { Fit::Yes } else { Fit::No }
+impl RuleMatch {
+    fn from_bool(is_match: bool) -> RuleMatch {
+        if is_match { RuleMatch::Yes } else { RuleMatch::No }
     }
 
-    fn inverted(self) -> Fit {
+    fn inverted(self) -> RuleMatch {
         match self {
-            Fit::No => Fit::Yes,
-            Fit::Yes => Fit::No,
-            Fit::Unusual | Fit::Maybe => Fit::Maybe,
+            RuleMatch::No => RuleMatch::Yes,
+            RuleMatch::Yes => RuleMatch::No,
+            RuleMatch::Unusual | RuleMatch::Maybe => RuleMatch::Maybe,
         }
     }
 }
@@ -95,7 +95,7 @@ pub struct Rule {
 /// The rules of each chain, without those that cannot affect the verdict.
 pub type Chains = BTreeMap<String, Vec<Rule>>;
 
-pub fn chains(saved: &str) -> Chains {
+pub fn parse_chains(saved: &str) -> Chains {
     let mut chains = Chains::new();
     for line in saved.lines() {
         let name = |rest: &str| rest.split(' ').next().unwrap_or_default().to_string();
@@ -111,7 +111,7 @@ pub fn chains(saved: &str) -> Chains {
 impl Rule {
     /// Returns `None` for a rule that decides nothing, and for Skep's own rules.
     fn read(line: &str) -> Option<Rule> {
-        let mut words = words(line).into_iter().skip(2);
+        let mut words = split_words(line).into_iter().skip(2);
         let (mut conditions, mut is_inverted) = (Vec::<Condition>::new(), false);
         let action = loop {
             let word = words.next()?;
@@ -125,7 +125,7 @@ impl Rule {
                     "ACCEPT" => break Action::Accept,
                     "DROP" | "REJECT" => break Action::Drop,
                     "RETURN" => break Action::Return,
-                    target if PASSIVE.contains(&target) => return None,
+                    target if NON_TERMINATING_TARGETS.contains(&target) => return None,
                     target => break Action::Jump(target.to_string()),
                 },
                 option if option.starts_with('-') => conditions.push(Condition {
@@ -144,16 +144,19 @@ impl Rule {
     }
 
     /// Returns the source addresses that the rule selects, and whether its other conditions match.
-    pub fn matches(&self, packet: &Packet<'_>) -> (Clients, Fit) {
-        let (mut sources, mut fit) = (Clients::all(), Fit::Yes);
+    pub fn matches(&self, packet: &Packet<'_>) -> (AddressSet, RuleMatch) {
+        let (mut sources, mut fit) = (AddressSet::all(), RuleMatch::Yes);
         for condition in &self.conditions {
             let value = condition.values.first().map_or("", String::as_str);
             let is_source = matches!(condition.option.as_str(), "-s" | "--src-range" | "--ctorigsrc");
-            match (addresses(value).filter(|_| is_source), condition.is_inverted) {
-                (Some(named), false) => sources = sources.and(&named),
-                (Some(named), true) => sources = sources.without(&named),
-                (None, false) => fit = fit.min(condition.fit(value, packet)),
-                (None, true) => fit = fit.min(condition.fit(value, packet).inverted()),
+            match (
+                parse_addresses(value).filter(|_| is_source),
+                condition.is_inverted,
+            ) {
+                (Some(named), false) => sources = sources.intersection(&named),
+                (Some(named), true) => sources = sources.difference(&named),
+                (None, false) => fit = fit.min(condition.evaluate(value, packet)),
+                (None, true) => fit = fit.min(condition.evaluate(value, packet).inverted()),
             }
         }
         (sources, fit)
@@ -161,41 +164,41 @@ impl Rule {
 }
 
 impl Condition {
-    fn fit(&self, value: &str, packet: &Packet<'_>) -> Fit {
+    fn evaluate(&self, value: &str, packet: &Packet<'_>) -> RuleMatch {
         let has = |list: &str, word: &str| list.split(',').any(|other| other == word);
         match self.option.as_str() {
-            "-m" if PLAIN_MODULES.contains(&value) => Fit::Yes,
-            "-p" | "--ctproto" => Fit::of(match value {
+            "-m" if PLAIN_MODULES.contains(&value) => RuleMatch::Yes,
+            "-p" | "--ctproto" => RuleMatch::from_bool(match value {
                 "all" | "0" => true,
                 "6" => packet.protocol == "tcp",
                 "17" => packet.protocol == "udp",
                 "132" => packet.protocol == "sctp",
                 name => packet.protocol == name,
             }),
-            "-i" => Fit::of(is_interface(value, packet.from_interface)),
-            "-o" => packet
-                .to_interface
-                .map_or(Fit::Maybe, |name| Fit::of(is_interface(value, name))),
+            "-i" => RuleMatch::from_bool(is_interface(value, packet.from_interface)),
+            "-o" => packet.to_interface.map_or(RuleMatch::Maybe, |name| {
+                RuleMatch::from_bool(is_interface(value, name))
+            }),
             "-d" | "--dst-range" | "--ctreplsrc" => covers(value, &packet.destination),
             "--ctorigdst" => covers(value, &packet.dialed),
             "--dport" | "--dports" | "--ctreplsrcport" => has_port(value, packet.port),
             "--ctorigdstport" => has_port(value, packet.dialed_port),
             // Clients choose their source ports from 1024 upwards.
             "--sport" | "--sports" | "--ctorigsrcport" if matches!(value, "1024:65535" | "0:65535") => {
-                Fit::Yes
+                RuleMatch::Yes
             }
-            "--sport" | "--sports" | "--ctorigsrcport" | "-f" => Fit::Unusual,
-            "--ctstate" | "--state" => Fit::of(has(value, "NEW") || has(value, "DNAT")),
-            "--ctdir" => Fit::of(value == "ORIGINAL"),
+            "--sport" | "--sports" | "--ctorigsrcport" | "-f" => RuleMatch::Unusual,
+            "--ctstate" | "--state" => RuleMatch::from_bool(has(value, "NEW") || has(value, "DNAT")),
+            "--ctdir" => RuleMatch::from_bool(value == "ORIGINAL"),
             "--tcp-flags" => {
-                let of_first_packet = if has(value, "SYN") || value == "ALL" {
+                let first_packet_flags = if has(value, "SYN") || value == "ALL" {
                     "SYN"
                 } else {
                     "NONE"
                 };
-                Fit::of(self.values.get(1).is_some_and(|set| set == of_first_packet))
+                RuleMatch::from_bool(self.values.get(1).is_some_and(|set| set == first_packet_flags))
             }
-            _ => Fit::Maybe,
+            _ => RuleMatch::Maybe,
         }
     }
 }
@@ -207,33 +210,35 @@ fn is_interface(pattern: &str, name: &str) -> bool {
 }
 
 /// Parses an address, a network or a range. Returns `None` for a mask such as `255.0.255.0`.
-pub fn addresses(text: &str) -> Option<Clients> {
+pub fn parse_addresses(text: &str) -> Option<AddressSet> {
     if let Ok(network) = text.parse::<IpNet>() {
-        return Some(Clients::of([network]));
+        return Some(AddressSet::from_networks([network]));
     }
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last): (IpAddr, IpAddr) = (first.parse().ok()?, last.parse().ok()?);
-    Some(Clients::range(first, last))
+    Some(AddressSet::range(first, last))
 }
 
 /// Returns `Yes` if `text` covers all `possible` addresses, `No` if it covers none, and `Maybe` otherwise.
-fn covers(text: &str, possible: &Clients) -> Fit {
-    match addresses(text) {
-        Some(named) if Clients::all_v4() == named || Clients::all_v6() == named => Fit::Yes,
-        _ if possible.is_empty() => Fit::Maybe,
-        Some(named) if possible.without(&named).is_empty() => Fit::Yes,
-        Some(named) if possible.and(&named).is_empty() => Fit::No,
-        _ => Fit::Maybe,
+fn covers(text: &str, possible: &AddressSet) -> RuleMatch {
+    match parse_addresses(text) {
+        Some(named) if AddressSet::all_v4() == named || AddressSet::all_v6() == named => RuleMatch::Yes,
+        _ if possible.is_empty() => RuleMatch::Maybe,
+        Some(named) if possible.difference(&named).is_empty() => RuleMatch::Yes,
+        Some(named) if possible.intersection(&named).is_empty() => RuleMatch::No,
+        _ => RuleMatch::Maybe,
     }
 }
 
-fn has_port(list: &str, port: Option<u16>) -> Fit {
+fn has_port(list: &str, port: Option<u16>) -> RuleMatch {
     let fit = |range: &str| {
         let (first, last) = range.split_once(':').unwrap_or((range, range));
         match (first.parse::<u16>(), last.parse::<u16>()) {
-            (Ok(first), Ok(last)) => Fit::of(port.is_some_and(|port| (first..=last).contains(&port))),
-            _ => Fit::Maybe,
+            (Ok(first), Ok(last)) => {
+                RuleMatch::from_bool(port.is_some_and(|port| (first..=last).contains(&port)))
+            }
+            _ => RuleMatch::Maybe,
         }
     };
-    list.split(',').map(fit).max().unwrap_or(Fit::No)
+    list.split(',').map(fit).max().unwrap_or(RuleMatch::No)
 }

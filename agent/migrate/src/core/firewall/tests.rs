@@ -72,7 +72,7 @@ fn labels(firewall: &Firewall) -> [&str; 3] {
 fn translates(rules: &str, expected: [&str; 3]) {
     let firewall = combine(&swarm(), &[host("one", rules)], &[]);
     assert_eq!(labels(&firewall), expected, "{rules}");
-    assert!(firewall.unanswered.is_empty(), "{:#?}", firewall.unanswered);
+    assert!(firewall.unresolved.is_empty(), "{:#?}", firewall.unresolved);
 }
 
 #[test]
@@ -179,13 +179,13 @@ fn what_a_list_cannot_express_needs_an_answer_and_opens_nothing() {
         let hosts = [host("one", &format!("-p tcp -m tcp --dport 5432 {rule}"))];
         let firewall = combine(&swarm(), &hosts, &[]);
         assert_eq!(labels(&firewall), ["all", NOBODY, NOBODY], "{rule}");
-        assert!(firewall.unanswered.concat().contains(rule), "{firewall:#?}");
+        assert!(firewall.unresolved.concat().contains(rule), "{firewall:#?}");
         let firewall = combine(&swarm(), &hosts, &["db=10.0.0.0/8".parse().unwrap()]);
         assert_eq!(labels(&firewall), ["all", "10.0.0.0/8", "10.0.0.0/8"]);
-        assert!(firewall.unanswered.is_empty());
+        assert!(firewall.unresolved.is_empty());
         let firewall = combine(&swarm(), &hosts, &["all".parse().unwrap()]);
         assert_eq!(
-            (labels(&firewall), firewall.unanswered.len()),
+            (labels(&firewall), firewall.unresolved.len()),
             (["", "", "all"], 0)
         );
     }
@@ -205,18 +205,18 @@ fn ports_and_hosts_that_differ_need_an_answer() {
     let (wide, narrow) = ("! -s 10.0.0.0/8 -j DROP", "! -s 10.2.0.0/16 -j DROP");
     let firewall = combine(&swarm(), &[host("one", wide), host("two", wide)], &[]);
     assert_eq!(
-        (labels(&firewall), firewall.unanswered.len()),
+        (labels(&firewall), firewall.unresolved.len()),
         (["10.0.0.0/8"; 3], 0)
     );
     let firewall = combine(&swarm(), &[host("one", narrow), host("two", "-j RETURN")], &[]);
     assert_eq!(labels(&firewall), ["10.2.0.0/16"; 3]);
-    let said = firewall.unanswered.join("\n");
-    assert!(said.contains("15432/tcp on two admits everybody"), "{said}");
-    assert!(said.contains("--allow db=10.2.0.0/16"), "{said}");
+    let output = firewall.unresolved.join("\n");
+    assert!(output.contains("15432/tcp on two admits everybody"), "{output}");
+    assert!(output.contains("--allow db=10.2.0.0/16"), "{output}");
     let firewall = combine(&swarm(), &[host("one", "-p tcp -m tcp --dport 80 -j DROP")], &[]);
-    let said = firewall.unanswered.join("\n");
+    let output = firewall.unresolved.join("\n");
     assert!(
-        said.contains("80/tcp on one admits nobody") && !said.contains("db"),
-        "{said}"
+        output.contains("80/tcp on one admits nobody") && !output.contains("db"),
+        "{output}"
     );
 }

@@ -10,22 +10,22 @@ pub fn cluster(cluster: &mut Message) -> Cluster {
     // Skip the root CA with the join tokens, the network keys with their Lamport clock, and the revoked certificates.
     cluster.skip(&[4, 5, 6, 8]);
     if cluster.flag(10) {
-        cluster.refuse("FIPS mode");
+        cluster.mark_unsupported("FIPS mode");
     }
     let mut unlock_keys = cluster.list(9, "UnlockKeys", |key| {
-        let text = seal::unlock_text(key.bytes(3));
+        let text = seal::format_unlock_key(key.bytes(3));
         key.skip_rest();
         text
     });
     let or = |value: u32, default: u32| if value == 0 { default } else { value };
     Cluster {
-        id: cluster.text(1),
+        id: cluster.string(1),
         meta: meta(cluster),
         spec: cluster.message(3, "Spec", spec),
-        default_address_pools: cluster.texts(11),
+        default_address_pools: cluster.strings(11),
         default_address_pools_set: true,
-        subnet_size: or(cluster.small(12), 24),
-        data_path_port: or(cluster.small(13), 4789),
+        subnet_size: or(cluster.uint32(12), 24),
+        data_path_port: or(cluster.uint32(13), 4789),
         unlock_key: unlock_keys.pop().unwrap_or_default(),
         ..Cluster::default()
     }
@@ -39,19 +39,19 @@ fn spec(spec: &mut Message) -> ClusterSpec {
         name,
         labels,
         orchestration: spec.message(3, "Orchestration", |orchestration| Orchestration {
-            task_history_limit: Some(orchestration.signed(1)),
+            task_history_limit: Some(orchestration.int64(1)),
         }),
         raft: spec.message(4, "Raft", |raft| RaftConfig {
-            snapshot_interval: raft.number(1),
-            keep_old_snapshots: Some(raft.number(2)),
-            log_entries_for_slow_followers: raft.number(3),
-            heartbeat_tick: raft.signed(4),
-            election_tick: raft.signed(5),
+            snapshot_interval: raft.uint64(1),
+            keep_old_snapshots: Some(raft.uint64(2)),
+            log_entries_for_slow_followers: raft.uint64(3),
+            heartbeat_tick: raft.int64(4),
+            election_tick: raft.int64(5),
         }),
         dispatcher: spec.message(5, "Dispatcher", |dispatcher| DispatcherConfig {
             heartbeat_period: dispatcher.nanos(1).unwrap_or_default(),
         }),
-        ca: spec.message(6, "CAConfig", authority),
+        ca: spec.message(6, "CAConfig", ca_config),
         task_defaults: spec.message(7, "TaskDefaults", |defaults| TaskDefaults {
             log_driver: defaults.optional(1, "LogDriver", driver),
         }),
@@ -61,13 +61,13 @@ fn spec(spec: &mut Message) -> ClusterSpec {
     }
 }
 
-fn authority(config: &mut Message) -> CaConfig {
-    config.refuse_field(2, "external certificate authorities");
-    config.refuse_field(3, "a root certificate of your own (--ca-cert)");
+fn ca_config(config: &mut Message) -> CaConfig {
+    config.mark_unsupported_if_set(2, "external certificate authorities");
+    config.mark_unsupported_if_set(3, "a root certificate of your own (--ca-cert)");
     // Skip the key of that root certificate.
     config.skip(&[4]);
     CaConfig {
         node_cert_expiry: config.nanos(1).unwrap_or_default(),
-        force_rotate: config.number(5),
+        force_rotate: config.uint64(5),
     }
 }

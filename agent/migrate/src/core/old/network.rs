@@ -13,14 +13,14 @@ pub fn network(network: &mut Message) -> Network {
     let allocated = network.optional(5, "IPAM", ipam);
     if let Some(allocated) = allocated.filter(|_| !spec.is_node_local()) {
         if !matches!(allocated.driver.as_str(), "" | "default") {
-            network.refuse("IPAM plugins for overlay networks");
+            network.mark_unsupported("IPAM plugins for overlay networks");
         }
         spec.ipam.get_or_insert_default().configs = allocated.configs;
     }
     // Skip the driver state, which has only the VNIs that the old swarm allocated.
     network.skip(&[4]);
     Network {
-        id: network.text(1),
+        id: network.string(1),
         meta: meta(network),
         spec,
         ..Network::default()
@@ -34,7 +34,7 @@ fn spec(spec: &mut Message) -> NetworkSpec {
         options,
     } = spec.message(2, "Driver", driver);
     let is_old_ingress = name == "ingress" && labels.contains_key(OLD_INGRESS_LABEL);
-    let known = NetworkSpec {
+    let parsed = NetworkSpec {
         name,
         labels,
         driver: if driver.is_empty() {
@@ -51,13 +51,13 @@ fn spec(spec: &mut Message) -> NetworkSpec {
         ingress: spec.flag(7) || is_old_ingress,
         config_only: false,
         config_from: ConfigFrom {
-            network: spec.text(8),
+            network: spec.string(8),
         },
     };
-    if !known.is_node_local() && !known.config_from.network.is_empty() {
-        spec.refuse("overlay networks with the settings of a configuration network");
+    if !parsed.is_node_local() && !parsed.config_from.network.is_empty() {
+        spec.mark_unsupported("overlay networks with the settings of a configuration network");
     }
-    known
+    parsed
 }
 
 fn ipam(ipam: &mut Message) -> Ipam {
@@ -66,9 +66,9 @@ fn ipam(ipam: &mut Message) -> Ipam {
         // The address family follows from the subnet.
         config.skip(&[1]);
         IpamConfig {
-            subnet: config.text(2),
-            range: config.text(3),
-            gateway: config.text(4),
+            subnet: config.string(2),
+            range: config.string(3),
+            gateway: config.string(4),
             reserved: config.labels(5),
         }
     });

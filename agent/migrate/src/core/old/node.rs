@@ -10,21 +10,21 @@ use crate::core::wire::Message;
 pub fn node(node: &mut Message) -> Node {
     let (state, seen_at) = node.message(5, "Status", |status| {
         use NodeState::*;
-        let known = (
-            status.choice(1, &[Unknown, Down, Ready, Disconnected]),
-            status.text(3),
+        let parsed = (
+            status.enumeration(1, &[Unknown, Down, Ready, Disconnected]),
+            status.string(3),
         );
         status.skip_rest();
-        known
+        parsed
     });
     // The status of a manager often has the address 0.0.0.0 or 127.0.0.1.
     let advertised = node.message(6, "ManagerStatus", |status| {
-        let address = status.text(2).parse::<SocketAddr>().ok();
+        let address = status.string(2).parse::<SocketAddr>().ok();
         status.skip_rest();
         address
     });
-    let known = Node {
-        id: node.text(1),
+    let parsed = Node {
+        id: node.string(1),
         meta: meta(node),
         spec: node.message(3, "Spec", spec),
         description: node.optional(4, "Description", description),
@@ -34,7 +34,7 @@ pub fn node(node: &mut Message) -> Node {
         ..Node::default()
     };
     node.skip_rest();
-    known
+    parsed
 }
 
 fn spec(spec: &mut Message) -> NodeSpec {
@@ -45,20 +45,20 @@ fn spec(spec: &mut Message) -> NodeSpec {
     NodeSpec {
         name,
         labels,
-        role: spec.choice(2, &[Role::Worker, Role::Manager]),
-        availability: spec.choice(4, &[Active, Pause, Drain]),
+        role: spec.enumeration(2, &[Role::Worker, Role::Manager]),
+        availability: spec.enumeration(4, &[Active, Pause, Drain]),
     }
 }
 
 fn description(description: &mut Message) -> NodeDescription {
     let resources = description.message(3, "Resources", resources);
     let (engine_version, engine_labels) = description.message(4, "Engine", |engine| {
-        let known = (engine.text(1), engine.labels(2));
+        let parsed = (engine.string(1), engine.labels(2));
         engine.skip_rest();
-        known
+        parsed
     });
-    let known = NodeDescription {
-        hostname: description.text(1),
+    let parsed = NodeDescription {
+        hostname: description.string(1),
         platform: description.optional(2, "Platform", platform),
         nano_cpus: resources.nano_cpus,
         memory: resources.memory,
@@ -68,5 +68,5 @@ fn description(description: &mut Message) -> NodeDescription {
         ..NodeDescription::default()
     };
     description.skip_rest();
-    known
+    parsed
 }

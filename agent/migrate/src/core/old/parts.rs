@@ -18,42 +18,42 @@ pub fn meta(object: &mut Message) -> Meta {
 
 /// Reads the name and the labels of a spec.
 pub fn annotations(spec: &mut Message) -> (String, Labels) {
-    spec.message(1, "Annotations", |both| (both.text(1), both.labels(2)))
+    spec.message(1, "Annotations", |both| (both.string(1), both.labels(2)))
 }
 
 pub fn driver(driver: &mut Message) -> Driver {
     Driver {
-        name: driver.text(1),
+        name: driver.string(1),
         options: driver.labels(2),
     }
 }
 
 pub fn platform(platform: &mut Message) -> Platform {
     Platform {
-        architecture: platform.text(1),
-        os: platform.text(2),
+        architecture: platform.string(1),
+        os: platform.string(2),
     }
 }
 
 pub fn resources(resources: &mut Message) -> Resources {
     Resources {
-        nano_cpus: resources.signed(1),
-        memory: resources.signed(2),
+        nano_cpus: resources.int64(1),
+        memory: resources.int64(2),
         generic: resources.list(3, "GenericResources", generic),
     }
 }
 
 fn generic(resource: &mut Message) -> GenericResource {
     let named = resource.optional(1, "Named", |named| GenericResource {
-        kind: named.text(1),
-        name: Some(named.text(2)),
+        kind: named.string(1),
+        name: Some(named.string(2)),
         amount: 0,
     });
     named.unwrap_or_else(|| {
         resource.message(2, "Discrete", |discrete| GenericResource {
-            kind: discrete.text(1),
+            kind: discrete.string(1),
             name: None,
-            amount: discrete.signed(2),
+            amount: discrete.int64(2),
         })
     })
 }
@@ -68,11 +68,11 @@ pub fn config(config: &mut Message) -> (PayloadKind, Payload) {
 
 fn payload(payload: &mut Message) -> Payload {
     Payload {
-        id: payload.text(1),
+        id: payload.string(1),
         meta: meta(payload),
         spec: payload.message(3, "Spec", |spec| {
             let (name, labels) = annotations(spec);
-            spec.refuse_field(4, "secret drivers");
+            spec.mark_unsupported_if_set(4, "secret drivers");
             PayloadSpec {
                 name,
                 labels,

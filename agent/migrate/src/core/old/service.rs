@@ -8,7 +8,7 @@ use super::parts::{annotations, driver, meta, platform, resources};
 use crate::core::wire::{self, Message};
 
 /// The values of `UpdateStatus.UpdateState` in which tasks of two versions may run: updating, paused, rolling back, rollback paused.
-const UNFINISHED: [u64; 4] = [1, 2, 4, 5];
+const UNFINISHED_UPDATE_STATES: [u64; 4] = [1, 2, 4, 5];
 
 #[derive(Clone, Debug, Default)]
 pub struct OldService {
@@ -29,7 +29,7 @@ pub fn service(service: &mut Message) -> OldService {
     service.skip(&[10, 11]);
     let previous = service.all_bytes(6).pop().map(|bytes| wire::read(bytes, spec));
     OldService {
-        id: service.text(1),
+        id: service.string(1),
         created_at: meta(service).created_at,
         spec: service.message(3, "Spec", spec),
         previous_spec: previous.and_then(|(spec, remarks)| remarks.is_empty().then_some(spec)),
@@ -39,9 +39,9 @@ pub fn service(service: &mut Message) -> OldService {
             ports
         }),
         is_being_updated: service.message(5, "UpdateStatus", |status| {
-            let state = status.number(1);
+            let state = status.uint64(1);
             status.skip_rest();
-            UNFINISHED.contains(&state)
+            UNFINISHED_UPDATE_STATES.contains(&state)
         }),
         job_iteration: service.message(12, "JobStatus", |status| {
             let iteration = status.wrapped(1);
@@ -62,7 +62,7 @@ fn spec(spec: &mut Message) -> ServiceSpec {
         rollback: spec.optional(9, "RollbackConfig", update),
         networks: spec.list(7, "Networks", network),
         endpoint: spec.optional(8, "EndpointSpec", |endpoint| EndpointSpec {
-            mode: endpoint.choice(1, &[EndpointMode::Vip, EndpointMode::Dnsrr]),
+            mode: endpoint.enumeration(1, &[EndpointMode::Vip, EndpointMode::Dnsrr]),
             ports: endpoint.list(2, "Ports", port),
         }),
     }
@@ -72,29 +72,29 @@ fn mode(spec: &mut Message) -> Option<ServiceMode> {
     let modes = [
         spec.optional(3, "Replicated", |mode| {
             ServiceMode::Replicated(ReplicatedMode {
-                replicas: Some(mode.number(1)),
+                replicas: Some(mode.uint64(1)),
             })
         }),
         spec.optional(4, "Global", |_| ServiceMode::Global(GlobalMode {})),
         spec.optional(10, "ReplicatedJob", |job| {
             ServiceMode::ReplicatedJob(ReplicatedJob {
-                max_concurrent: job.number(1),
-                total_completions: job.number(2),
+                max_concurrent: job.uint64(1),
+                total_completions: job.uint64(2),
             })
         }),
         spec.optional(11, "GlobalJob", |_| ServiceMode::GlobalJob(GlobalJob {})),
     ];
     let mode = modes.into_iter().flatten().next();
     if mode.is_none() {
-        spec.refuse("the mode of this service");
+        spec.mark_unsupported("the mode of this service");
     }
     mode
 }
 
 fn task(task: &mut Message) -> TaskSpec {
-    task.refuse_field(10, "plugin services");
+    task.mark_unsupported_if_set(10, "plugin services");
     // swarmkit stores the PID limit in the container spec, whereas the API has it with the other limits.
-    let (pids, container) = task.message(1, "ContainerSpec", |spec| (spec.signed(25), container(spec)));
+    let (pids, container) = task.message(1, "ContainerSpec", |spec| (spec.int64(25), container(spec)));
     let mut resources = task.optional(2, "Resources", requirements);
     if pids > 0 {
         resources
@@ -110,7 +110,7 @@ fn task(task: &mut Message) -> TaskSpec {
         placement: task.optional(5, "Placement", placement),
         log_driver: task.optional(6, "LogDriver", driver),
         networks: task.list(7, "Networks", network),
-        force_update: task.number(9),
+        force_update: task.uint64(9),
         runtime: "container".to_string(),
     }
 }
@@ -118,8 +118,8 @@ fn task(task: &mut Message) -> TaskSpec {
 fn requirements(requirements: &mut Message) -> ResourceRequirements {
     ResourceRequirements {
         limits: requirements.optional(1, "Limits", |limits| Limit {
-            nano_cpus: limits.signed(1),
-            memory: limits.signed(2),
+            nano_cpus: limits.int64(1),
+            memory: limits.int64(2),
             pids: 0,
         }),
         reservations: requirements.optional(2, "Reservations", resources),
@@ -135,50 +135,52 @@ fn restart(policy: &mut Message) -> RestartPolicy {
         RestartCondition::Any,
     ];
     RestartPolicy {
-        condition: policy.choice(1, &conditions),
+        condition: policy.enumeration(1, &conditions),
         delay: policy.nanos(2),
-        max_attempts: policy.number(3),
+        max_attempts: policy.uint64(3),
         window: policy.nanos(4),
     }
 }
 
 fn placement(placement: &mut Message) -> Placement {
     Placement {
-        constraints: placement.texts(1),
+        constraints: placement.strings(1),
         preferences: placement.list(2, "Preferences", |preference| Preference {
-            spread: preference.message(1, "Spread", |spread| Spread { over: spread.text(1) }),
+            spread: preference.message(1, "Spread", |spread| Spread {
+                descriptor: spread.string(1),
+            }),
         }),
         platforms: placement.list(3, "Platforms", platform),
-        max_replicas: placement.number(4),
+        max_replicas: placement.uint64(4),
     }
 }
 
 fn update(config: &mut Message) -> UpdateConfig {
     use FailureAction::*;
     UpdateConfig {
-        parallelism: config.number(1),
+        parallelism: config.uint64(1),
         delay: config.nanos(2).unwrap_or_default(),
-        failure_action: config.choice(3, &[Pause, Continue, Rollback]),
+        failure_action: config.enumeration(3, &[Pause, Continue, Rollback]),
         monitor: config.nanos(4).unwrap_or_default(),
-        max_failure_ratio: f32::from_bits(config.small(5)),
-        order: config.choice(6, &[UpdateOrder::StopFirst, UpdateOrder::StartFirst]),
+        max_failure_ratio: f32::from_bits(config.uint32(5)),
+        order: config.enumeration(6, &[UpdateOrder::StopFirst, UpdateOrder::StartFirst]),
     }
 }
 
 fn network(network: &mut Message) -> NetworkAttachmentConfig {
     NetworkAttachmentConfig {
-        target: network.text(1),
-        aliases: network.texts(2),
+        target: network.string(1),
+        aliases: network.strings(2),
         driver_opts: network.labels(4),
     }
 }
 
 fn port(port: &mut Message) -> PortConfig {
     PortConfig {
-        name: port.text(1),
-        protocol: port.choice(2, &[Protocol::Tcp, Protocol::Udp, Protocol::Sctp]),
-        target_port: port.small(3),
-        published_port: port.small(4),
-        publish_mode: port.choice(5, &[PublishMode::Ingress, PublishMode::Host]),
+        name: port.string(1),
+        protocol: port.enumeration(2, &[Protocol::Tcp, Protocol::Udp, Protocol::Sctp]),
+        target_port: port.uint32(3),
+        published_port: port.uint32(4),
+        publish_mode: port.enumeration(5, &[PublishMode::Ingress, PublishMode::Host]),
     }
 }

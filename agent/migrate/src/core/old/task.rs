@@ -17,7 +17,7 @@ pub struct OldTask {
     /// The run of a job that the task belongs to.
     pub job_iteration: u64,
     /// The container's id, if the task represents a standalone container on an attachable network.
-    pub plain_container: Option<String>,
+    pub standalone_container: Option<String>,
     /// The names of the task's networks.
     pub networks: Vec<String>,
 }
@@ -31,59 +31,59 @@ impl OldTask {
         has_container && state >= TaskState::Running && state != TaskState::Rejected
     }
 
-    pub fn is_wanted(&self) -> bool {
+    pub fn is_desired(&self) -> bool {
         self.desired_state <= TaskState::Complete
     }
 }
 
 pub fn task(task: &mut Message) -> OldTask {
-    let known = OldTask {
-        id: task.text(1),
+    let parsed = OldTask {
+        id: task.string(1),
         created_at: meta(task).created_at,
-        plain_container: task.message(3, "Spec", |spec| {
-            let container = spec.optional(8, "Attachment", |attachment| attachment.text(1));
+        standalone_container: task.message(3, "Spec", |spec| {
+            let container = spec.optional(8, "Attachment", |attachment| attachment.string(1));
             spec.skip_rest();
             container
         }),
-        service_id: task.text(4),
-        slot: task.number(5),
-        node_id: task.text(6),
+        service_id: task.string(4),
+        slot: task.uint64(5),
+        node_id: task.string(6),
         status: task.message(9, "Status", status),
         desired_state: state(task, 10),
         networks: task.list(11, "Networks", network_name),
         job_iteration: task.wrapped(16).unwrap_or_default(),
     };
     task.skip_rest();
-    known
+    parsed
 }
 
 /// Reads a task state. Skep uses the same numbers as swarmkit.
 fn state(message: &mut Message, tag: u64) -> TaskState {
-    let state = TaskState::try_from(message.small(tag).cast_signed());
+    let state = TaskState::try_from(message.uint32(tag).cast_signed());
     state.unwrap_or_else(|_| {
-        message.unreadable(tag);
+        message.mark_unreadable(tag);
         TaskState::New
     })
 }
 
 fn status(status: &mut Message) -> TaskStatus {
-    let known = TaskStatus {
+    let parsed = TaskStatus {
         timestamp: status.nanos(1).unwrap_or_default(),
         state: state(status, 2).into(),
-        message: status.text(3),
-        err: status.text(4),
+        message: status.string(3),
+        err: status.string(4),
         container: status.optional(5, "Container", |container| {
             container.skip(&[2]);
             ContainerStatus {
-                container_id: container.text(1),
+                container_id: container.string(1),
                 pid: 0,
-                exit_code: Some(container.signed(3)),
+                exit_code: Some(container.int64(3)),
             }
         }),
         ..TaskStatus::default()
     };
     status.skip_rest();
-    known
+    parsed
 }
 
 fn network_name(attachment: &mut Message) -> String {

@@ -5,20 +5,20 @@ use skep_orchestrator::check;
 use skep_orchestrator::network::allow;
 use skep_orchestrator::state::ClusterState;
 
-use crate::core::firewall::{Allowed, HostRules};
+use crate::core::firewall::{AllowRule, HostRules};
 use crate::core::inventory::HostVolumes;
 use crate::core::notes::{Loss, Notes};
 use crate::core::old::OldSwarm;
 
 /// The inputs of the translation that do not come from the old swarm.
 #[derive(Clone, Debug, Default)]
-pub struct Start {
+pub struct TranslateOptions {
     /// A cluster object with the new swarm's root certificate, tokens and keys.
     pub keys: Cluster,
     /// This host's node id: its id in the old swarm, or a new one.
     pub node_id: String,
     /// The user's `--allow` options.
-    pub allowed: Vec<Allowed>,
+    pub allowed: Vec<AllowRule>,
     /// The firewalls of the old swarm's hosts.
     pub firewalls: Vec<HostRules>,
     /// The local volumes of each node, by node id. A node without an entry may have any volume.
@@ -29,9 +29,9 @@ pub struct Start {
 /// The state that is being built, and the notes so far.
 pub struct Builder<'a> {
     pub old: &'a OldSwarm,
-    pub start: &'a Start,
+    pub options: &'a TranslateOptions,
     /// The labels that replace the rules in `DOCKER-USER`.
-    pub allowed: &'a [Allowed],
+    pub allowed: &'a [AllowRule],
     pub state: ClusterState,
     /// A clock that advances by one with each command, because the tasks of a slot are ordered by timestamp.
     pub now: Timestamp,
@@ -41,28 +41,27 @@ pub struct Builder<'a> {
 impl Builder<'_> {
     /// Validates and applies a change. The error is the reason why it was rejected.
     pub fn apply(&mut self, change: Change) -> Result<(), String> {
-        check::change(&change).map_err(|refused| refused.message)?;
+        check::validate_change(&change).map_err(|refused| refused.message)?;
         self.now += 1;
         let command = Command {
             now: self.now,
             change: Some(change),
-            ticket: None,
+            request_id: None,
         };
         let applied = self.state.apply(self.state.index + 1, &command);
-        applied.refused.map_or(Ok(()), |refused| Err(refused.message))
+        applied.rejection.map_or(Ok(()), |refused| Err(refused.message))
     }
 
     pub fn title(&self, id: &str) -> String {
         self.old.titles.get(id).cloned().unwrap_or_else(|| id.to_string())
     }
 
-    pub fn leave_behind(&mut self, kind: Loss, id: &str, reason: &str) {
-        self.notes
-            .leave_behind(kind, format!("{}: {reason}", self.title(id)));
+    pub fn add_loss(&mut self, kind: Loss, id: &str, reason: &str) {
+        self.notes.add_loss(kind, format!("{}: {reason}", self.title(id)));
     }
 
     /// Sets the allow list label for the published ports of `service`, or the swarm's default if `service` is `None`.
-    pub fn allow(&self, service: Option<&str>, labels: &mut Labels) {
+    pub fn set_allow_label(&self, service: Option<&str>, labels: &mut Labels) {
         let mut all = self.allowed.iter();
         if let Some(allowed) = all.rfind(|allowed| allowed.service.as_deref() == service) {
             labels.insert(allow::LABEL.to_string(), allowed.networks.clone());

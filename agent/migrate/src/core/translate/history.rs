@@ -15,11 +15,15 @@ use crate::core::old::{OldService, OldTask};
 
 impl Builder<'_> {
     /// Imports the service's task history. Adds the tasks that must start on their old nodes to `pins`, even if an error is returned.
-    pub(super) fn history(&mut self, service: &OldService, pins: &mut Vec<ImportPin>) -> Result<(), String> {
+    pub(super) fn import_history(
+        &mut self,
+        service: &OldService,
+        pins: &mut Vec<ImportPin>,
+    ) -> Result<(), String> {
         let spec = &service.spec;
         let (mut ended, mut result) = (0, Ok(()));
-        for place in places(&self.old.tasks, service) {
-            if let Some(task) = ended_for_good(spec, &place) {
+        for slot_tasks in tasks_by_slot(&self.old.tasks, service) {
+            if let Some(task) = final_task(spec, &slot_tasks) {
                 ended += 1;
                 result = result.and(self.record(service, task, task.status.clone()).map(drop));
                 continue;
@@ -29,9 +33,11 @@ impl Builder<'_> {
                     "{}: a task of this job has not finished, and starts again",
                     self.title(&service.id)
                 );
-                self.notes.doubt(Loss::Jobs, text);
+                self.notes.add_uncertainty(Loss::Jobs, text);
             }
-            let Some(task) = with_data(&place) else { continue };
+            let Some(task) = task_with_latest_data(&slot_tasks) else {
+                continue;
+            };
             let is_pinned = self.needs_old_node(spec, &task.node_id);
             if is_pinned {
                 let (slot, node_id) = (task.slot, task.node_id.clone());
@@ -74,7 +80,11 @@ impl Builder<'_> {
             ..TaskStatus::default()
         };
         let id = self.record(service, task, stopped)?;
-        self.plan(vec![TaskAction::Create(create(service, task, next_id(&id)))])
+        self.plan(vec![TaskAction::Create(create_task(
+            service,
+            task,
+            derive_id(&id),
+        ))])
     }
 
     /// Records that the task ran on its node, and ended with `status`. Returns the task's new id.
@@ -85,11 +95,11 @@ impl Builder<'_> {
         mut status: TaskStatus,
     ) -> Result<String, String> {
         // The old container has the old id in its name and labels.
-        let id = next_id(&task.id);
-        let create = create(service, task, id.clone());
+        let id = derive_id(&task.id);
+        let create = create_task(service, task, id.clone());
         let node_id = match self.state.nodes.contains_key(&task.node_id) {
             true => task.node_id.clone(),
-            false if create.node_id.is_empty() => self.start.node_id.clone(),
+            false if create.node_id.is_empty() => self.options.node_id.clone(),
             false => return Ok(id),
         };
         let assign = AssignTask {
@@ -104,7 +114,7 @@ impl Builder<'_> {
         };
         self.report(&node_id, &id, running)?;
         if status.state() == TaskState::Shutdown {
-            self.plan(vec![TaskAction::Desire(DesireTask {
+            self.plan(vec![TaskAction::SetDesiredState(SetDesiredState {
                 id: id.clone(),
                 desired_state: TaskState::Shutdown.into(),
             })])?;
@@ -140,37 +150,37 @@ impl Builder<'_> {
 }
 
 /// Groups the service's tasks by slot, or by node if the service is global. Each group is sorted from oldest to newest. For a job, only the tasks of its latest run are included.
-fn places<'a>(tasks: &'a [OldTask], service: &OldService) -> Vec<Vec<&'a OldTask>> {
+fn tasks_by_slot<'a>(tasks: &'a [OldTask], service: &OldService) -> Vec<Vec<&'a OldTask>> {
     let counts = |task: &&OldTask| {
         task.service_id == service.id
             && task.desired_state < TaskState::Remove
             && task.job_iteration == service.job_iteration
     };
-    let mut places: BTreeMap<(u64, &str), Vec<&OldTask>> = BTreeMap::new();
+    let mut slots: BTreeMap<(u64, &str), Vec<&OldTask>> = BTreeMap::new();
     for task in tasks.iter().filter(counts) {
         let node_id = if is_global(&service.spec) {
             task.node_id.as_str()
         } else {
             ""
         };
-        places.entry((task.slot, node_id)).or_default().push(task);
+        slots.entry((task.slot, node_id)).or_default().push(task);
     }
-    let mut places: Vec<_> = places.into_values().collect();
-    for place in &mut places {
-        place.sort_by_key(|task| task.created_at);
+    let mut slots: Vec<_> = slots.into_values().collect();
+    for slot_tasks in &mut slots {
+        slot_tasks.sort_by_key(|task| task.created_at);
     }
     if let Some(ServiceMode::Replicated(_)) = service.spec.mode {
         // Swarm keeps the history of slots that it no longer uses.
-        places.sort_by_key(|place| !place.iter().any(|task| task.is_wanted()));
-        places.truncate(usize::try_from(replicas_of(&service.spec)).unwrap_or(usize::MAX));
+        slots.sort_by_key(|slot_tasks| !slot_tasks.iter().any(|task| task.is_desired()));
+        slots.truncate(usize::try_from(replicas_of(&service.spec)).unwrap_or(usize::MAX));
     }
-    places
+    slots
 }
 
 /// Returns the slot's newest task if it has ended and will not be replaced.
-fn ended_for_good<'a>(spec: &ServiceSpec, place: &[&'a OldTask]) -> Option<&'a OldTask> {
+fn final_task<'a>(spec: &ServiceSpec, slot_tasks: &[&'a OldTask]) -> Option<&'a OldTask> {
     let condition = spec.task.restart.as_ref().map(RestartPolicy::condition);
-    let newest = *place.last()?;
+    let newest = *slot_tasks.last()?;
     let is_over = match (newest.status.state(), condition.unwrap_or(RestartCondition::Any)) {
         (TaskState::Complete, condition) => is_job(spec) || condition != RestartCondition::Any,
         (TaskState::Failed, condition) => condition == RestartCondition::None,
@@ -180,12 +190,12 @@ fn ended_for_good<'a>(spec: &ServiceSpec, place: &[&'a OldTask]) -> Option<&'a O
 }
 
 /// Returns the slot's task whose node has the newest data: the running task, or else the last one that ran.
-fn with_data<'a>(place: &[&'a OldTask]) -> Option<&'a OldTask> {
-    let ran = place.iter().copied().filter(|task| task.has_run());
-    ran.max_by_key(|task| (task.is_wanted(), task.created_at))
+fn task_with_latest_data<'a>(slot_tasks: &[&'a OldTask]) -> Option<&'a OldTask> {
+    let ran = slot_tasks.iter().copied().filter(|task| task.has_run());
+    ran.max_by_key(|task| (task.is_desired(), task.created_at))
 }
 
-fn create(service: &OldService, task: &OldTask, id: String) -> CreateTask {
+fn create_task(service: &OldService, task: &OldTask, id: String) -> CreateTask {
     let node_id = is_global(&service.spec).then(|| task.node_id.clone());
     CreateTask {
         id,
@@ -198,7 +208,7 @@ fn create(service: &OldService, task: &OldTask, id: String) -> CreateTask {
 }
 
 /// Derives a new task id deterministically from `id`.
-fn next_id(id: &str) -> String {
+fn derive_id(id: &str) -> String {
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&digest(&SHA256, id.as_bytes()).as_ref()[..16]);
     object_id(bytes)

@@ -7,7 +7,7 @@ use skep_orchestrator::state::{is_job, node_name};
 use skep_orchestrator::template::{TemplateValues, expand};
 
 use super::builder::Builder;
-use crate::core::needs::{host_data, is_global, meets_constraints, varies};
+use crate::core::needs::{has_variable_source, host_data, is_global, meets_constraints};
 use crate::core::notes::Loss;
 use crate::core::old::OldService;
 
@@ -27,7 +27,7 @@ impl Builder<'_> {
         for slot in 1.. {
             let volumes = volumes(service, slot);
             let has_volume = |node: &Node| {
-                let known = self.start.volumes.get(&node.id)?;
+                let known = self.options.volumes.get(&node.id)?;
                 Some(volumes.iter().any(|volume| known.contains(volume)))
             };
             // Slot 1 is assumed to exist. A higher slot counts only if a host lists one of its volumes.
@@ -39,7 +39,7 @@ impl Builder<'_> {
             }
             match self.current_host(&hosts, &volumes) {
                 Some(node_id) => pins.push(ImportPin { slot, node_id }),
-                None => self.doubt_host(service, &hosts, &volumes),
+                None => self.note_ambiguous_host(service, &hosts, &volumes),
             }
             if volumes == self::volumes(service, slot + 1) {
                 return;
@@ -52,7 +52,7 @@ impl Builder<'_> {
         let is_used_on = |node: &Node| {
             let tasks = self.old.tasks.iter();
             let mut running =
-                tasks.filter(|task| task.node_id == node.id && task.is_wanted() && task.has_run());
+                tasks.filter(|task| task.node_id == node.id && task.is_desired() && task.has_run());
             running.any(|task| {
                 let service = self
                     .old
@@ -73,7 +73,7 @@ impl Builder<'_> {
             .map(|node| node.id.clone())
     }
 
-    fn doubt_host(&mut self, service: &OldService, hosts: &[&Node], volumes: &[String]) {
+    fn note_ambiguous_host(&mut self, service: &OldService, hosts: &[&Node], volumes: &[String]) {
         let mut names: Vec<&str> = hosts.iter().map(|node| node_name(node)).collect();
         names.sort_unstable();
         let text = format!(
@@ -83,7 +83,7 @@ impl Builder<'_> {
             names.join(", "),
             volumes.join(", ")
         );
-        self.notes.doubt(Loss::Data, text);
+        self.notes.add_uncertainty(Loss::Data, text);
     }
 }
 
@@ -96,7 +96,8 @@ fn volumes(service: &OldService, slot: u64) -> Vec<String> {
         task_slot: slot.to_string(),
         ..TemplateValues::default()
     };
-    let local = host_data(&service.spec).filter(|mount| is_local_volume(mount) && !varies(mount));
+    let local =
+        host_data(&service.spec).filter(|mount| is_local_volume(mount) && !has_variable_source(mount));
     // A task with an invalid template never runs, so it has no volume.
     local
         .filter_map(|mount| expand(&mount.source, &values, None).ok())

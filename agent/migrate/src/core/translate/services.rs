@@ -11,48 +11,48 @@ use crate::core::notes::Loss;
 use crate::core::old::OldService;
 
 impl Builder<'_> {
-    pub(super) fn services(&mut self) {
+    pub(super) fn create_services(&mut self) {
         let mut services: Vec<&OldService> = self.old.services.iter().collect();
         services.sort_by_key(|service| &service.spec.name);
         for service in services {
-            if let Err(reason) = self.service(service) {
-                self.leave_behind(Loss::Services, &service.id, &reason);
+            if let Err(reason) = self.create_service(service) {
+                self.add_loss(Loss::Services, &service.id, &reason);
                 continue;
             }
             let title = self.title(&service.id);
             if service.is_being_updated {
-                self.notes.doubt(Loss::Updates, format!(
+                self.notes.add_uncertainty(Loss::Updates, format!(
                     "{title}: its update or rollback is not finished. All its tasks start with the newest settings"
                 ));
             }
             let mut import = ServiceImport::default();
-            if let Err(reason) = self.history(service, &mut import.pins) {
+            if let Err(reason) = self.import_history(service, &mut import.pins) {
                 let text = format!("{title}: Skep cannot remember where its tasks ran: {reason}");
-                self.notes.doubt(Loss::Data, text);
+                self.notes.add_uncertainty(Loss::Data, text);
             }
             self.pin_idle_slots(service, &mut import.pins);
             // Set this after importing the history, because the recorded tasks must not trigger the startup period.
-            if let Some(mut made) = self.state.services.edit(&service.id) {
-                made.import = Some(import);
+            if let Some(mut created) = self.state.services.edit(&service.id) {
+                created.import = Some(import);
             }
         }
     }
 
-    fn service(&mut self, old: &OldService) -> Result<(), String> {
-        let (id, spec) = (old.id.clone(), self.spec(&old.spec));
+    fn create_service(&mut self, old: &OldService) -> Result<(), String> {
+        let (id, spec) = (old.id.clone(), self.translate_spec(&old.spec));
         let networks = networks_of(&spec).iter().map(|network| &network.target);
         let payloads = references(&spec.task.container).map(|(_, reference)| &reference.id);
-        if let Some(missing) = networks.chain(payloads).find(|id| !self.has(id)) {
+        if let Some(missing) = networks.chain(payloads).find(|id| !self.exists(id)) {
             return Err(format!("it needs {}, which is left behind", self.title(missing)));
         }
         // Create the service with its old port numbers, then update it to the real spec. The update keeps allocated ports where the spec names none.
         let create = CreateService {
             id: id.clone(),
-            spec: with_chosen_ports(&spec, &old.ports),
+            spec: with_allocated_ports(&spec, &old.ports),
         };
-        let has_chosen_ports = create.spec != spec;
+        let has_allocated_ports = create.spec != spec;
         self.apply(Change::CreateService(create))?;
-        if has_chosen_ports {
+        if has_allocated_ports {
             self.apply(Change::UpdateService(UpdateService {
                 id: id.clone(),
                 version: self.state.index,
@@ -63,12 +63,12 @@ impl Builder<'_> {
         // Validate the previous spec here, because a rollback checks it only against the state.
         let is_valid = |spec: &ServiceSpec| {
             let (id, spec) = (id.clone(), spec.clone());
-            check::change(&Change::CreateService(CreateService { id, spec })).is_ok()
+            check::validate_change(&Change::CreateService(CreateService { id, spec })).is_ok()
         };
         let previous_spec = old
             .previous_spec
             .as_ref()
-            .map(|spec| self.spec(spec))
+            .map(|spec| self.translate_spec(spec))
             .filter(is_valid);
         if let Some(mut service) = self.state.services.edit(&id) {
             service.meta.created_at = old.created_at;
@@ -77,31 +77,31 @@ impl Builder<'_> {
         Ok(())
     }
 
-    fn has(&self, id: &str) -> bool {
+    fn exists(&self, id: &str) -> bool {
         let state = &self.state;
         let is_payload = state.secrets.contains_key(id) || state.configs.contains_key(id);
         is_payload || state.networks.contains_key(id) || predefined_name(id).is_some()
     }
 
-    fn spec(&self, old: &ServiceSpec) -> ServiceSpec {
+    fn translate_spec(&self, old: &ServiceSpec) -> ServiceSpec {
         let mut spec = old.clone();
-        for asked in spec.networks.iter_mut().chain(&mut spec.task.networks) {
+        for attachment in spec.networks.iter_mut().chain(&mut spec.task.networks) {
             let network = self
                 .old
                 .networks
                 .iter()
-                .find(|network| network.id == asked.target);
+                .find(|network| network.id == attachment.target);
             if let Some(builtin) = network.and_then(builtin) {
-                asked.target = builtin.id;
+                attachment.target = builtin.id;
             }
         }
-        self.allow(Some(&old.name), &mut spec.labels);
+        self.set_allow_label(Some(&old.name), &mut spec.labels);
         spec
     }
 }
 
 /// Returns the spec with its unspecified published ports filled in from `allocated`.
-pub fn with_chosen_ports(spec: &ServiceSpec, allocated: &[PortConfig]) -> ServiceSpec {
+pub fn with_allocated_ports(spec: &ServiceSpec, allocated: &[PortConfig]) -> ServiceSpec {
     let mut spec = spec.clone();
     let Some(endpoint) = &mut spec.endpoint else {
         return spec;

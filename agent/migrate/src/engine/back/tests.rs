@@ -15,8 +15,8 @@ async fn with_engine(
     script: &[Exchange],
     work: impl AsyncFnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("docker.sock");
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("docker.sock");
     let listener = UnixListener::bind(&socket).unwrap();
     let engine = async move {
         for (expected, status, body) in script {
@@ -31,11 +31,11 @@ async fn with_engine(
                 .find_map(|line| line.strip_prefix("content-length: "));
             let mut request = vec![0; length.map_or(0, |length| length.parse().unwrap())];
             stream.read_exact(&mut request).await.unwrap();
-            let answer = format!(
+            let response = format!(
                 "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}",
                 body.len()
             );
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
         }
     };
     let both = async { tokio::join!(work(&socket), engine).0 };
@@ -125,6 +125,6 @@ async fn after_a_time_out_only_the_steps_that_are_left_are_taken() {
         Step::RemoveService("db".to_string()),
     ];
     let compare = || Ok(difference(Vec::from_iter(steps.pop())));
-    let work = async |socket: &Path| write_patiently(socket, compare).await;
+    let work = async |socket: &Path| write_with_retry(socket, compare).await;
     with_engine(&script, work).await.unwrap();
 }

@@ -5,20 +5,20 @@ use std::time::Duration;
 use anyhow::Context;
 use skep_host::say;
 
-use super::mover::{Mover, PATIENCE, World};
-use super::orders::Order;
+use super::mover::{Migrator, ObservedState, SWARM_TIMEOUT};
+use super::orders::HostRequest;
 use super::record::Phase;
 use crate::engine::retry::retry;
 use crate::engine::verify;
 
-impl Mover {
+impl Migrator {
     /// Protects the volumes and images of all hosts, and records the tasks of the services that Docker Swarm still has.
-    pub async fn hold_and_record(&mut self, world: &World) -> anyhow::Result<()> {
-        let docker = &world.docker.backup.state;
+    pub async fn hold_and_record(&mut self, observed: &ObservedState) -> anyhow::Result<()> {
+        let docker = &observed.docker.backup.state;
         let inventories = self.hold(docker).await?;
         self.record.baseline.update(docker, &inventories);
         self.set_volumes(inventories);
-        self.record.store(&self.folder)
+        self.record.store(&self.swarm_dir)
     }
 
     /// Users may remove services between two runs of the command. The services of an unfinished step are in neither swarm.
@@ -26,8 +26,8 @@ impl Mover {
         if matches!(self.record.phase, Phase::Switching { .. }) {
             return Ok(());
         }
-        let world = retry(PATIENCE, async || self.look().await).await?;
-        let (docker, skep) = (&world.docker.backup.state.services, &world.skep.services);
+        let observed = retry(SWARM_TIMEOUT, async || self.observe().await).await?;
+        let (docker, skep) = (&observed.docker.backup.state.services, &observed.skep.services);
         let is_done = self.record.is_done();
         let exists = |id: &String| skep.contains_key(id) || !is_done && docker.contains_key(id);
         self.record.baseline.retain(exists);
@@ -37,14 +37,14 @@ impl Mover {
     /// Waits until all recorded tasks run in Skep, and then ends the protection from pruning.
     pub async fn verify(&mut self, timeout: Duration) -> anyhow::Result<()> {
         let compared = retry(timeout, async || {
-            let skep = self.look().await?.skep;
-            let inventories = self.inventories(|_| Order::Inventory).await?;
+            let skep = self.observe().await?.skep;
+            let inventories = self.inventories(|_| HostRequest::Inventory).await?;
             verify::compare(&self.record.baseline, &skep, &inventories)
         });
         compared.await.context(verify::FAILED)?;
         say!("\n{}", verify::PASSED);
         self.release().await?;
         self.record.baseline = Default::default();
-        self.record.store(&self.folder)
+        self.record.store(&self.swarm_dir)
     }
 }

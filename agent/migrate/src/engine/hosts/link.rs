@@ -12,46 +12,46 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::orders::{ANSWER, Method, Order, Swarm, VERSION};
+use super::orders::{HostRequest, Method, RESPONSE_PREFIX, Swarm, VERSION};
 use super::record::Host;
-use crate::engine::retry::Lost;
+use crate::engine::retry::ConnectionLost;
 
 /// `ssh` disconnects from a host that is silent for 20 s.
-pub const SSH: &str =
+pub const DEFAULT_SSH_COMMAND: &str =
     "ssh -o ConnectTimeout=20 -o ServerAliveInterval=5 -o ServerAliveCountMax=4 root@{address}";
 /// Docker may take minutes to stop its containers.
-const DEADLINE: Duration = Duration::from_secs(900);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(900);
 
-pub struct Link {
+pub struct HostConnection {
     name: String,
     pipes: Mutex<(ChildStdin, Lines<BufReader<ChildStdout>>)>,
     _process: Child,
 }
 
-impl Link {
+impl HostConnection {
     /// `ssh` is the command that reaches the host, or `None` for this host.
-    pub async fn open(host: &Host, ssh: Option<&str>) -> anyhow::Result<Link> {
-        let mut words = match ssh {
+    pub async fn open(host: &Host, ssh: Option<&str>) -> anyhow::Result<HostConnection> {
+        let mut argv = match ssh {
             Some(ssh) => [command_for(ssh, host)?, vec!["skep".to_string()]].concat(),
             None => vec![std::env::current_exe()?.display().to_string()],
         };
-        words.extend(["migrate", "serve"].map(String::from));
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).env_remove("DOCKER_HOST");
+        argv.extend(["migrate", "serve"].map(String::from));
+        let mut command = Command::new(&argv[0]);
+        command.args(&argv[1..]).env_remove("DOCKER_HOST");
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = command.spawn().with_context(|| format!("start {}", words[0]))?;
+        let mut process = command.spawn().with_context(|| format!("start {}", argv[0]))?;
         let pipes = process.stdin.take().zip(process.stdout.take());
         let (input, output) = pipes.context("the process has no pipes")?;
-        let link = Link {
+        let connection = HostConnection {
             name: host.name.clone(),
             pipes: Mutex::new((input, BufReader::new(output).lines())),
             _process: process,
         };
-        let version: String = link.order(&Order::Greet).await.with_context(|| {
+        let version: String = connection.call(&HostRequest::Version).await.with_context(|| {
             format!(
                 "`{}` does not answer. SSH must know the host's key and let root in, Skep must be installed there, and the command must \
                  run without a terminal (see --ssh)",
-                words.join(" ")
+                argv.join(" ")
             )
         })?;
         ensure!(
@@ -59,26 +59,29 @@ impl Link {
             "{} has Skep {version}, and this host has {VERSION}: install the same version everywhere",
             host.name
         );
-        Ok(link)
+        Ok(connection)
     }
 
     /// Sends a request and returns the response. Prints the host's other output meanwhile.
     ///
     /// # Errors
-    /// [`Lost`], or the host's own error.
-    pub async fn order<T: DeserializeOwned>(&self, order: &Order) -> anyhow::Result<T> {
+    /// [`ConnectionLost`], or the host's own error.
+    pub async fn call<T: DeserializeOwned>(&self, order: &HostRequest) -> anyhow::Result<T> {
         let line = serde_json::to_string(order)? + "\n";
-        let answer = timeout(DEADLINE, self.exchange(&line)).await.ok().flatten();
-        let answer = answer.ok_or_else(|| Lost(self.name.clone()))?;
+        let response = timeout(REQUEST_TIMEOUT, self.exchange(&line))
+            .await
+            .ok()
+            .flatten();
+        let response = response.ok_or_else(|| ConnectionLost(self.name.clone()))?;
         // Discard serde's error, because it would quote the response.
-        let answer = serde_json::from_str::<Result<T, String>>(&answer).ok();
-        let answer =
-            answer.with_context(|| format!("{} gives an answer that Skep cannot read", self.name))?;
-        answer.map_err(|error| anyhow!("{}: {error}", self.name))
+        let response = serde_json::from_str::<Result<T, String>>(&response).ok();
+        let response =
+            response.with_context(|| format!("{} gives an answer that Skep cannot read", self.name))?;
+        response.map_err(|error| anyhow!("{}: {error}", self.name))
     }
 
     /// Sends a request of the Docker API to the host's Engine or agent.
-    pub async fn ask(
+    pub async fn call_api(
         &self,
         to: Swarm,
         method: Method,
@@ -86,7 +89,7 @@ impl Link {
         body: Option<Value>,
     ) -> anyhow::Result<Value> {
         let path = path.to_string();
-        self.order(&Order::Ask {
+        self.call(&HostRequest::Api {
             to,
             method,
             path,
@@ -95,15 +98,15 @@ impl Link {
         .await
     }
 
-    async fn exchange(&self, order: &str) -> Option<String> {
+    async fn exchange(&self, request: &str) -> Option<String> {
         let (input, output) = &mut *self.pipes.lock().await;
-        input.write_all(order.as_bytes()).await.ok()?;
+        input.write_all(request.as_bytes()).await.ok()?;
         loop {
             let line = output.next_line().await.ok()??;
-            match line.split_once(ANSWER) {
-                Some((_, answer)) => return Some(answer.to_string()),
+            match line.split_once(RESPONSE_PREFIX) {
+                Some((_, response)) => return Some(response.to_string()),
                 // A terminal echoes the requests, and would show their secrets.
-                None if line.trim() == order.trim() => return None,
+                None if line.trim() == request.trim() => return None,
                 None => say!("    {}: {line}", self.name),
             }
         }
@@ -122,11 +125,11 @@ fn command_for(ssh: &str, host: &Host) -> anyhow::Result<Vec<String>> {
         "{:?} is no host name: use {{address}} in --ssh",
         host.name
     );
-    let fill = |word: &str| {
+    let substitute = |word: &str| {
         word.replace("{address}", &host.address.to_string())
             .replace("{name}", &host.name)
     };
-    Ok(ssh.split_whitespace().map(fill).collect())
+    Ok(ssh.split_whitespace().map(substitute).collect())
 }
 
 #[cfg(test)]

@@ -13,55 +13,55 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use skep_host::say;
 use skep_model::{Node, NodeSpec};
-use skep_network::core::forwarding::table::Passing;
+use skep_network::core::forwarding::table::ForwardingTable;
 use skep_orchestrator::snapshot;
 use skep_orchestrator::state::{ClusterState, is_job};
 use tokio::time::sleep;
 
-use super::link::Link;
-use super::orders::{Facts, Method, Order, Swarm};
-use super::record::{Host, Ids, Phase, Record};
+use super::link::HostConnection;
+use super::orders::{HostRequest, HostStatus, Method, Swarm};
+use super::record::{Host, Ids, MigrationRecord, Phase};
 use crate::core::firewall::{self, HostRules};
 use crate::core::inventory::{Inventory, is_anonymous};
 use crate::core::old::OldSwarm;
 use crate::core::served::{self, Side};
-use crate::core::steps::Sides;
-use crate::core::translate::{Translated, node_named};
+use crate::core::steps::MigrationState;
+use crate::core::translate::{Translation, node_named};
 use crate::engine::holds::images_of;
-use crate::engine::in_place::saved;
-use crate::engine::reading::{Reader, is_in_docker_swarm};
+use crate::engine::in_place::saved_swarm_dir;
+use crate::engine::reading::{SwarmReader, is_in_docker_swarm};
 use crate::engine::retry::retry;
 
 /// How long a swarm may take for an election, a join or a change of roles.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const SWARM_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long tasks may take to stop, or to get their images and start.
-pub const TASK_PATIENCE: Duration = Duration::from_secs(600);
+pub const TASK_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long in-flight requests get to finish after their port has switched to the other swarm.
-pub const LAST_REQUESTS: Duration = Duration::from_secs(2);
+pub const REQUEST_DRAIN_DELAY: Duration = Duration::from_secs(2);
 
-pub struct Mover {
+pub struct Migrator {
     /// Docker's `swarm` directory on this host.
-    pub folder: PathBuf,
-    pub record: Record,
-    pub reader: Reader,
-    links: BTreeMap<String, Link>,
+    pub swarm_dir: PathBuf,
+    pub record: MigrationRecord,
+    pub reader: SwarmReader,
+    connections: BTreeMap<String, HostConnection>,
     /// The port forwarding table that all hosts have.
-    table: Option<Passing>,
+    table: Option<ForwardingTable>,
     warnings: BTreeSet<String>,
 }
 
 /// The state of all hosts and of both swarms, as read in one round.
-pub struct World {
+pub struct ObservedState {
     /// The facts of each host, by node id.
-    pub facts: BTreeMap<String, Facts>,
+    pub facts: BTreeMap<String, HostStatus>,
     pub old: OldSwarm,
     /// The old swarm's objects, as Skep would store them.
-    pub docker: Translated,
+    pub docker: Translation,
     /// Empty until the first host is migrated.
     pub skep: ClusterState,
 }
 
-impl World {
+impl ObservedState {
     /// The node id of a working manager of Skep's swarm.
     pub fn manager(&self) -> Option<&String> {
         manager(&self.facts)
@@ -73,76 +73,80 @@ impl World {
     }
 
     /// Returns the input for planning the next steps.
-    pub fn sides(&self, record: &Record) -> Sides<'_> {
+    pub fn sides(&self, record: &MigrationRecord) -> MigrationState<'_> {
         let node = |host: &Host| {
             let mut node: Node = node_named(&self.old, &host.id)?.clone();
             (node.spec.role, node.spec.availability) = (host.spec.role, host.spec.availability);
             Some(node)
         };
-        Sides {
+        MigrationState {
             state: &self.docker.backup.state,
             tasks: &self.old.tasks,
             nodes: record.hosts.iter().filter_map(node).collect(),
-            moved: record.moved.clone(),
+            migrated: record.moved.clone(),
             imported: self.skep.services.keys().cloned().collect(),
-            last: record.own.clone(),
+            last_node: record.own.clone(),
         }
     }
 }
 
-fn manager(facts: &BTreeMap<String, Facts>) -> Option<&String> {
+fn manager(facts: &BTreeMap<String, HostStatus>) -> Option<&String> {
     let found = facts
         .iter()
-        .find(|(_, facts)| facts.works_in(Swarm::Skep) && facts.is_manager);
+        .find(|(_, facts)| facts.is_active_in(Swarm::Skep) && facts.is_manager);
     found.map(|(id, _)| id)
 }
 
-impl Mover {
+impl Migrator {
     /// Connects to one host after the other, because SSH may ask for a password.
-    pub async fn connect(folder: PathBuf, record: Record, reader: Reader) -> anyhow::Result<Mover> {
-        let mut links = BTreeMap::new();
+    pub async fn connect(
+        swarm_dir: PathBuf,
+        record: MigrationRecord,
+        reader: SwarmReader,
+    ) -> anyhow::Result<Migrator> {
+        let mut connections = BTreeMap::new();
         for host in &record.hosts {
             let ssh = (host.id != record.own).then_some(record.ssh.as_str());
-            links.insert(host.id.clone(), Link::open(host, ssh).await?);
+            connections.insert(host.id.clone(), HostConnection::open(host, ssh).await?);
         }
-        Ok(Mover {
-            folder,
+        Ok(Migrator {
+            swarm_dir,
             record,
             reader,
-            links,
+            connections,
             table: None,
             warnings: BTreeSet::new(),
         })
     }
 
-    pub fn link(&self, id: &str) -> &Link {
-        &self.links[id]
+    pub fn connection(&self, id: &str) -> &HostConnection {
+        &self.connections[id]
     }
 
-    pub fn enter(&mut self, phase: Phase) -> anyhow::Result<()> {
+    pub fn enter_phase(&mut self, phase: Phase) -> anyhow::Result<()> {
         self.record.phase = phase;
-        self.record.store(&self.folder)
+        self.record.store(&self.swarm_dir)
     }
 
     /// Sends a request to these hosts concurrently. Waits for all of them before returning the first error.
-    pub async fn order_all<'a, T: DeserializeOwned>(
+    pub async fn call_all<'a, T: DeserializeOwned>(
         &self,
         hosts: impl IntoIterator<Item = &'a Host>,
-        order: impl Fn(&Host) -> Order,
+        request: impl Fn(&Host) -> HostRequest,
     ) -> anyhow::Result<Vec<T>> {
-        let order = &order;
-        let given = hosts
+        let request = &request;
+        let calls = hosts
             .into_iter()
-            .map(|host| async move { self.link(&host.id).order(&order(host)).await });
-        join_all(given).await.into_iter().collect()
+            .map(|host| async move { self.connection(&host.id).call(&request(host)).await });
+        join_all(calls).await.into_iter().collect()
     }
 
     /// Sends all hosts a request whose response is an inventory. Returns the inventories by node id.
     pub async fn inventories(
         &self,
-        order: impl Fn(&Host) -> Order,
+        request: impl Fn(&Host) -> HostRequest,
     ) -> anyhow::Result<BTreeMap<String, Inventory>> {
-        let all: Vec<Inventory> = self.order_all(&self.record.hosts, order).await?;
+        let all: Vec<Inventory> = self.call_all(&self.record.hosts, request).await?;
         Ok(self
             .record
             .hosts
@@ -155,7 +159,7 @@ impl Mover {
     /// Protects the volumes of all hosts, and the images of the services in `state`. A service stops on all hosts at once.
     pub async fn hold(&self, state: &ClusterState) -> anyhow::Result<BTreeMap<String, Inventory>> {
         let images = images_of(state);
-        self.inventories(|_| Order::Hold(images.clone())).await
+        self.inventories(|_| HostRequest::Hold(images.clone())).await
     }
 
     /// Lets later translations know which host has which named volumes.
@@ -169,13 +173,13 @@ impl Mover {
     }
 
     pub async fn release(&self) -> anyhow::Result<()> {
-        self.order_all::<()>(&self.record.hosts, |_| Order::Release)
+        self.call_all::<()>(&self.record.hosts, |_| HostRequest::Release)
             .await
             .map(drop)
     }
 
-    pub async fn facts(&self) -> anyhow::Result<BTreeMap<String, Facts>> {
-        let all: Vec<Facts> = self.order_all(&self.record.hosts, |_| Order::Look).await?;
+    pub async fn facts(&self) -> anyhow::Result<BTreeMap<String, HostStatus>> {
+        let all: Vec<HostStatus> = self.call_all(&self.record.hosts, |_| HostRequest::Status).await?;
         for (host, facts) in self.record.hosts.iter().zip(&all) {
             ensure!(
                 facts.node_id.is_empty() || facts.node_id == host.id,
@@ -196,17 +200,17 @@ impl Mover {
 
     /// Reads this manager's files, from their saved location once this host has left Docker Swarm.
     pub fn read_old(&mut self) -> anyhow::Result<OldSwarm> {
-        match is_in_docker_swarm(&self.folder) {
-            true => self.reader.read_quietly(&self.folder),
-            false => self.reader.read_quietly(&saved(&self.folder)),
+        match is_in_docker_swarm(&self.swarm_dir) {
+            true => self.reader.read_quietly(&self.swarm_dir),
+            false => self.reader.read_quietly(&saved_swarm_dir(&self.swarm_dir)),
         }
     }
 
-    pub async fn look(&mut self) -> anyhow::Result<World> {
+    pub async fn observe(&mut self) -> anyhow::Result<ObservedState> {
         let facts = self.facts().await?;
         let skep = match manager(&facts) {
             Some(id) => {
-                let state: String = self.link(id).order(&Order::State).await?;
+                let state: String = self.connection(id).call(&HostRequest::State).await?;
                 snapshot::decode(&STANDARD.decode(state)?)?
             }
             None => {
@@ -233,10 +237,10 @@ impl Mover {
         // A finished job counts as migrated, although the old swarm keeps it for an undo.
         let services = &mut docker.backup.state.services;
         services.retain(|id, service| !(is_job(&service.spec) && skep.services.contains_key(id)));
-        for (id, places) in served::places_in_docker(&old) {
-            self.record.places.entry(id).or_default().extend(places);
+        for (id, placements) in served::service_nodes_in_docker(&old) {
+            self.record.places.entry(id).or_default().extend(placements);
         }
-        Ok(World {
+        Ok(ObservedState {
             facts,
             old,
             docker,
@@ -245,25 +249,25 @@ impl Mover {
     }
 
     /// Polls until `missing` returns `None`. `missing` describes what has not happened yet.
-    pub async fn watch(
+    pub async fn wait_until(
         &mut self,
-        patience: Duration,
-        missing: impl Fn(&World, &Record) -> Option<String>,
-    ) -> anyhow::Result<World> {
-        retry(patience, async || {
-            let world = self.look().await?;
-            self.pass_on(&world).await?;
-            match missing(&world, &self.record) {
+        timeout: Duration,
+        missing: impl Fn(&ObservedState, &MigrationRecord) -> Option<String>,
+    ) -> anyhow::Result<ObservedState> {
+        retry(timeout, async || {
+            let observed = self.observe().await?;
+            self.update_forwarding(&observed).await?;
+            match missing(&observed, &self.record) {
                 Some(text) => bail!(text),
-                None => Ok(world),
+                None => Ok(observed),
             }
         })
         .await
     }
 
     /// Observes both swarms, and updates the hosts' port forwarding table.
-    pub async fn world(&mut self) -> anyhow::Result<World> {
-        self.watch(PATIENCE, |_, _| None).await
+    pub async fn refresh(&mut self) -> anyhow::Result<ObservedState> {
+        self.wait_until(SWARM_TIMEOUT, |_, _| None).await
     }
 
     /// Reads `DOCKER-USER` again on the hosts that are still in Docker Swarm. If a host has lost all rules, for example in a reboot, its earlier rules are kept.
@@ -271,44 +275,44 @@ impl Mover {
         let (mut choices, switching) = (self.record.choices.clone(), self.record.switching());
         for (host, known) in self.record.hosts.iter().zip(&mut choices.firewalls) {
             if !self.record.moved.contains(&host.id) && !switching.contains(&host.id) {
-                let now: HostRules = self.link(&host.id).order(&Order::Firewall).await?;
+                let now: HostRules = self.connection(&host.id).call(&HostRequest::Firewall).await?;
                 if firewall::has_rules(&now) {
                     *known = now;
                 }
             }
         }
         self.record.choices = self.reader.follow(choices);
-        self.record.store(&self.folder)
+        self.record.store(&self.swarm_dir)
     }
 
     /// Removes the port forwarding tables, which ends the forwarded connections.
-    pub async fn end_passing(&self) -> anyhow::Result<()> {
-        sleep(LAST_REQUESTS).await;
-        self.order_all::<()>(&self.record.hosts, |_| Order::EndPassing)
+    pub async fn stop_forwarding(&self) -> anyhow::Result<()> {
+        sleep(REQUEST_DRAIN_DELAY).await;
+        self.call_all::<()>(&self.record.hosts, |_| HostRequest::EndPassing)
             .await
             .map(drop)
     }
 
     /// Sends all hosts the port forwarding table for the observed state.
-    pub async fn pass_on(&mut self, world: &World) -> anyhow::Result<()> {
+    pub async fn update_forwarding(&mut self, observed: &ObservedState) -> anyhow::Result<()> {
         let ipv4 = |host: &Host| match host.address {
             IpAddr::V4(address) => Some((host.id.clone(), address)),
             IpAddr::V6(_) => None,
         };
         let addresses: BTreeMap<_, _> = self.record.hosts.iter().filter_map(ipv4).collect();
         let docker = Side {
-            state: &world.docker.backup.state,
-            hosts: &world.hosts_in(Swarm::Docker) - &self.record.switching(),
-            places: served::places_in_docker(&world.old),
+            state: &observed.docker.backup.state,
+            hosts: &observed.hosts_in(Swarm::Docker) - &self.record.switching(),
+            service_nodes: served::service_nodes_in_docker(&observed.old),
         };
         let skep = Side {
-            state: &world.skep,
-            hosts: &world.hosts_in(Swarm::Skep) - &self.record.switching(),
-            places: served::places_in_skep(&world.skep),
+            state: &observed.skep,
+            hosts: &observed.hosts_in(Swarm::Skep) - &self.record.switching(),
+            service_nodes: served::service_nodes_in_skep(&observed.skep),
         };
-        let table = Passing {
+        let table = ForwardingTable {
             steered_from: self.record.own_host()?.name.clone(),
-            ..served::table(&addresses, &docker, &skep, &self.record.places)
+            ..served::forwarding_table(&addresses, &docker, &skep, &self.record.places)
         };
         if self.table.as_ref() == Some(&table) {
             return Ok(());
@@ -319,11 +323,11 @@ impl Mover {
             .hosts
             .iter()
             .filter(|host| addresses.contains_key(&host.id));
-        let order = |host: &Host| Order::Pass {
+        let request = |host: &Host| HostRequest::Pass {
             table: table.clone(),
             own: addresses[&host.id],
         };
-        let warnings: Vec<Vec<String>> = self.order_all(hosts.clone(), order).await?;
+        let warnings: Vec<Vec<String>> = self.call_all(hosts.clone(), request).await?;
         for (host, warnings) in hosts.zip(warnings) {
             for warning in warnings.iter().map(|warning| format!("{}: {warning}", host.name)) {
                 if self.warnings.insert(warning.clone()) {
@@ -342,17 +346,19 @@ impl Mover {
         id: &str,
         change: impl Fn(&mut NodeSpec),
     ) -> anyhow::Result<()> {
-        let link = self.link(manager);
-        retry(PATIENCE, async || {
-            let node = link
-                .ask(swarm, Method::Get, &format!("/nodes/{id}"), None)
+        let connection = self.connection(manager);
+        retry(SWARM_TIMEOUT, async || {
+            let node = connection
+                .call_api(swarm, Method::Get, &format!("/nodes/{id}"), None)
                 .await?;
             let before: NodeSpec = serde_json::from_value(node["Spec"].clone()).context("read a node")?;
             let mut spec = before.clone();
             change(&mut spec);
             if spec != before {
                 let path = format!("/nodes/{id}/update?version={}", node["Version"]["Index"]);
-                link.ask(swarm, Method::Post, &path, Some(json!(spec))).await?;
+                connection
+                    .call_api(swarm, Method::Post, &path, Some(json!(spec)))
+                    .await?;
             }
             Ok(())
         })

@@ -5,19 +5,19 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use skep_network::core::forwarding::table::Passing;
+use skep_network::core::forwarding::table::ForwardingTable;
 
 /// Marks a line that holds a response. All other lines are for the user.
-pub const ANSWER: &str = "skep-answer: ";
+pub const RESPONSE_PREFIX: &str = "skep-answer: ";
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Every request is idempotent. Bytes are in base64.
 #[derive(Serialize, Deserialize)]
-pub enum Order {
+pub enum HostRequest {
     /// Returns [`VERSION`].
-    Greet,
-    /// Returns [`Facts`].
-    Look,
+    Version,
+    /// Returns [`HostStatus`].
+    Status,
     /// Fails if the host cannot be migrated. Returns the host's rules in `DOCKER-USER`.
     Check {
         address: IpAddr,
@@ -35,15 +35,15 @@ pub enum Order {
     SaveFiles,
     RemoveSavedFiles,
     /// Starts Docker and the agent, which an interrupted command may have stopped.
-    Wake,
+    StartServices,
     /// Sets the port forwarding table. Returns warnings.
     Pass {
-        table: Passing,
+        table: ForwardingTable,
         own: Ipv4Addr,
     },
     EndPassing,
     /// A Docker API request. `Get` returns the response's JSON.
-    Ask {
+    Api {
         to: Swarm,
         method: Method,
         path: String,
@@ -59,7 +59,7 @@ pub enum Order {
     },
     LeaveDocker,
     /// Creates Skep's swarm from an encoded state, as the node `node_id`.
-    Found {
+    CreateSwarm {
         state: String,
         node_id: String,
         address: IpAddr,
@@ -87,7 +87,7 @@ pub enum Swarm {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Facts {
+pub struct HostStatus {
     /// `None`: the host is in neither swarm.
     pub swarm: Option<Swarm>,
     /// Empty if the node works. Otherwise its state, such as `pending` or `locked`.
@@ -100,8 +100,8 @@ pub struct Facts {
     pub running: BTreeSet<String>,
 }
 
-impl Facts {
-    pub fn works_in(&self, swarm: Swarm) -> bool {
+impl HostStatus {
+    pub fn is_active_in(&self, swarm: Swarm) -> bool {
         self.swarm == Some(swarm) && self.trouble.is_empty()
     }
 }

@@ -11,26 +11,26 @@ use skep_common::disk;
 use skep_model::{NodeSpec, Role};
 
 use crate::core::baseline::Baseline;
-use crate::core::served::Places;
+use crate::core::served::ServiceNodes;
 use crate::engine::progress::Counts;
-use crate::engine::reading::Choices;
+use crate::engine::reading::TranslationInputs;
 
 pub type Ids = BTreeSet<String>;
 
 #[derive(Serialize, Deserialize)]
-pub struct Record {
+pub struct MigrationRecord {
     pub hosts: Vec<Host>,
     /// The node id of this host.
     pub own: String,
     /// The command that reaches another host.
     pub ssh: String,
-    pub choices: Choices,
+    pub choices: TranslationInputs,
     /// The object counts of the old swarm when the migration began.
     pub before: Counts,
     /// The tasks that must run at the end. Empty once they do.
     pub baseline: Baseline,
     /// Where the services have run in Docker Swarm during the migration.
-    pub places: Places,
+    pub places: ServiceNodes,
     /// The nodes whose steps are done.
     pub moved: Ids,
     pub phase: Phase,
@@ -68,14 +68,14 @@ pub enum Phase {
     },
 }
 
-impl Record {
+impl MigrationRecord {
     /// The record lies next to Docker's `swarm` directory.
-    pub fn path(folder: &Path) -> PathBuf {
-        folder.with_file_name("swarm.move.json")
+    pub fn path(swarm_dir: &Path) -> PathBuf {
+        swarm_dir.with_file_name("swarm.move.json")
     }
 
-    pub fn load(folder: &Path) -> anyhow::Result<Option<Record>> {
-        let path = Record::path(folder);
+    pub fn load(swarm_dir: &Path) -> anyhow::Result<Option<MigrationRecord>> {
+        let path = MigrationRecord::path(swarm_dir);
         let what = || format!("read {}", path.display());
         match disk::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -84,8 +84,8 @@ impl Record {
     }
 
     /// Writes the record durably.
-    pub fn store(&self, folder: &Path) -> anyhow::Result<()> {
-        let path = Record::path(folder);
+    pub fn store(&self, swarm_dir: &Path) -> anyhow::Result<()> {
+        let path = MigrationRecord::path(swarm_dir);
         disk::replace(&path, &serde_json::to_vec_pretty(self)?)
             .with_context(|| format!("write {}", path.display()))
     }

@@ -9,48 +9,53 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::json;
-use skep_host::docker_socket::of_engine;
+use skep_host::docker_socket::engine_socket;
 use skep_host::say;
-use skep_model::{Role, Word};
+use skep_model::{Role, StringEnum};
 use tokio::time::Instant;
 
-use super::mover::{Mover, PATIENCE};
-use super::orders::{Facts, Order, Swarm};
+use super::mover::{Migrator, SWARM_TIMEOUT};
+use super::orders::{HostRequest, HostStatus, Swarm};
 use super::record::Host;
-use crate::engine::engine_api::Api;
+use crate::engine::engine_api::EngineApi;
 use crate::engine::retry::retry;
 
 /// Docker's managers begin an election after 10 to 20 s.
-const ELECTION: Duration = Duration::from_secs(30);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Docker's error texts for a swarm without quorum, and for a demotion that would lose it (swarmkit manager/state/raft/raft.go and manager/controlapi/node.go).
-const NO_MAJORITY: [&str; 2] = ["does not have a leader", "loss of quorum"];
+const NO_QUORUM_ERRORS: [&str; 2] = ["does not have a leader", "loss of quorum"];
 
-impl Mover {
+impl Migrator {
     /// Gives the host this role in Docker Swarm. On return, the host acts in that role, and the swarm has since accepted a write.
     pub async fn set_role(&self, host: &Host, role: Role) -> anyhow::Result<()> {
-        let (socket, path) = (of_engine(None), format!("/nodes/{}", host.id));
+        let (socket, path) = (engine_socket(None), format!("/nodes/{}", host.id));
         let attempt = async || {
-            let facts: Facts = self.link(&host.id).order(&Order::Look).await?;
-            let mut node = Api(&socket).get(&path).await?;
-            node["Spec"]["Role"] = json!(role.word());
+            let facts: HostStatus = self.connection(&host.id).call(&HostRequest::Status).await?;
+            let mut node = EngineApi(&socket).get(&path).await?;
+            node["Spec"]["Role"] = json!(role.as_str());
             // Docker takes the next step of a demotion at once after any update of the node. Otherwise it waits for up to 5 s.
             let update = format!("{path}/update?version={}", node["Version"]["Index"]);
-            Api(&socket).post(&update, &node["Spec"], None).await?;
+            EngineApi(&socket).post(&update, &node["Spec"], None).await?;
             let has_role = match role {
                 Role::Manager => facts.is_manager && node["ManagerStatus"]["Reachability"] == "reachable",
                 Role::Worker => !facts.is_manager && !facts.has_manager_certificate,
             };
-            let is_done = has_role && facts.works_in(Swarm::Docker);
-            ensure!(is_done, "{} is no {} of Docker Swarm yet", host.name, role.word());
+            let is_done = has_role && facts.is_active_in(Swarm::Docker);
+            ensure!(
+                is_done,
+                "{} is no {} of Docker Swarm yet",
+                host.name,
+                role.as_str()
+            );
             Ok(())
         };
-        with_majority(attempt, async || self.force_new_cluster().await).await
+        retry_with_quorum(attempt, async || self.force_new_cluster().await).await
     }
 
     /// Makes this host the only voter of the Docker swarm. Refuses unless every majority includes this host, so no confirmed write is lost.
     async fn force_new_cluster(&self) -> anyhow::Result<()> {
         let (facts, own) = (self.facts().await?, self.record.own_host()?);
-        let may_vote = |(id, facts): &(&String, &Facts)| **id != own.id && facts.has_manager_certificate;
+        let may_vote = |(id, facts): &(&String, &HostStatus)| **id != own.id && facts.has_manager_certificate;
         ensure!(
             facts.iter().filter(may_vote).count() <= 1,
             "the Docker swarm has no majority: look at `journalctl --unit docker` on its managers"
@@ -59,7 +64,7 @@ impl Mover {
         ensure!(
             self.reader
                 .clone()
-                .read_quietly(&self.folder)?
+                .read_quietly(&self.swarm_dir)?
                 .cluster
                 .unlock_key
                 .is_empty(),
@@ -69,25 +74,25 @@ impl Mover {
             "  the Docker swarm has lost its majority: forcing a new cluster on {}",
             own.name
         );
-        let order = Order::ForceNewCluster { address: own.address };
-        self.link(&own.id).order(&order).await
+        let order = HostRequest::ForceNewCluster { address: own.address };
+        self.connection(&own.id).call(&order).await
     }
 }
 
 /// Repeats `attempt` until it succeeds. Calls `regain` whenever Docker has reported a lost quorum for longer than an election takes.
-async fn with_majority(
+async fn retry_with_quorum(
     mut attempt: impl AsyncFnMut() -> anyhow::Result<()>,
     mut regain: impl AsyncFnMut() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut since = None;
-    retry(2 * PATIENCE, async || {
+    retry(2 * SWARM_TIMEOUT, async || {
         let Err(error) = attempt().await else {
             return Ok(());
         };
         let text = format!("{error:#}");
-        if !NO_MAJORITY.iter().any(|words| text.contains(words)) {
+        if !NO_QUORUM_ERRORS.iter().any(|words| text.contains(words)) {
             since = None;
-        } else if since.get_or_insert_with(Instant::now).elapsed() >= ELECTION {
+        } else if since.get_or_insert_with(Instant::now).elapsed() >= ELECTION_TIMEOUT {
             regain().await.context(text)?;
             since = None;
         }
@@ -118,21 +123,27 @@ mod tests {
             assert_eq!(forced.replace(Some(begin.elapsed())), None);
             Ok(())
         };
-        with_majority(attempt, regain).await.unwrap();
+        retry_with_quorum(attempt, regain).await.unwrap();
         forced.get()
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_lasting_lack_of_a_majority_forces_a_new_cluster() {
         assert_eq!(forced_after(NO_LEADER, Duration::from_secs(25)).await, None);
-        assert_eq!(forced_after("context deadline exceeded", PATIENCE).await, None);
+        assert_eq!(
+            forced_after("context deadline exceeded", SWARM_TIMEOUT).await,
+            None
+        );
         let forced = forced_after(NO_LEADER, Duration::MAX).await;
-        assert_eq!(forced.map(|after| after.as_secs()), Some(ELECTION.as_secs()));
+        assert_eq!(
+            forced.map(|after| after.as_secs()),
+            Some(ELECTION_TIMEOUT.as_secs())
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_last_error_says_why_no_cluster_was_forced() {
-        let error = with_majority(async || bail!(NO_LEADER), async || bail!("two other managers")).await;
+        let error = retry_with_quorum(async || bail!(NO_LEADER), async || bail!("two other managers")).await;
         assert!(format!("{:#}", error.unwrap_err()).ends_with("two other managers"));
     }
 }

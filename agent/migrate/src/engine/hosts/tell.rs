@@ -6,24 +6,29 @@ use std::path::Path;
 use skep_model::ServiceSpec;
 use skep_orchestrator::state::ClusterState;
 
-use super::mover::{Mover, World};
+use super::mover::{Migrator, ObservedState};
 use super::orders::Swarm;
-use super::record::{Host, Ids, Phase, Record};
+use super::record::{Host, Ids, MigrationRecord, Phase};
 use crate::core::groups::{Group, groups};
-use crate::core::needs::on_both_sides;
-use crate::core::passing::remarks;
-use crate::core::pause::{self, Container, Measured, Pause};
+use crate::core::needs::in_both_swarms;
+use crate::core::passing::plan_notes;
+use crate::core::pause::{self, Container, Downtime, HostMeasurements};
 use crate::core::served::not_running;
-use crate::core::steps::{Sides, Step};
-use crate::engine::files::backup_of;
-use crate::engine::in_place::saved;
+use crate::core::steps::{MigrationState, Step};
+use crate::engine::files::backup_path;
+use crate::engine::in_place::saved_swarm_dir;
 
 /// The containers of each host, by node id.
-pub type Measures = BTreeMap<String, Measured>;
+pub type Measurements = BTreeMap<String, HostMeasurements>;
 
 /// The plan with its steps, up to the step in which the node `until` moves.
-pub fn plan(mover: &Mover, world: &World, measured: &Measures, until: Option<&str>) -> String {
-    let (sides, state) = (world.sides(&mover.record), &world.docker.backup.state);
+pub fn plan(
+    migrator: &Migrator,
+    observed: &ObservedState,
+    measured: &Measurements,
+    until: Option<&str>,
+) -> String {
+    let (sides, state) = (observed.sides(&migrator.record), &observed.docker.backup.state);
     let mut steps = sides.steps(until);
     let is_last = |step: &Step| matches!(step, Step::Switch { hosts, .. } if until.is_some_and(|id| hosts.contains(id)));
     steps.truncate(steps.iter().position(is_last).map_or(usize::MAX, |at| at + 1));
@@ -33,26 +38,30 @@ pub fn plan(mover: &Mover, world: &World, measured: &Measures, until: Option<&st
             step(&sides, one, Some(measured)).replace('\n', "\n   ")
         )
     });
-    let both = on_both_sides(state);
+    let both = in_both_swarms(state);
     let both = titles(state, |group| group.services.is_subset(&both));
-    let mut meanwhile = remarks(state);
+    let mut meanwhile = plan_notes(state);
     meanwhile.extend(
         both.map(|title| format!("{title}: runs on both sides. Deploy it in Docker Swarm until the end")),
     );
-    let without_ipv4 = mover.record.hosts.iter().filter(|host| !host.address.is_ipv4());
+    let without_ipv4 = migrator
+        .record
+        .hosts
+        .iter()
+        .filter(|host| !host.address.is_ipv4());
     meanwhile.extend(
         without_ipv4.map(|host| format!("{} has an IPv6 address, and passes no ports on", host.name)),
     );
-    let first = steps.first().filter(|_| mover.record.moved.is_empty());
+    let first = steps.first().filter(|_| migrator.record.moved.is_empty());
     if let Some(Step::Switch { hosts, .. }) = first
-        && !mover.record.hosts_of(hosts).any(Host::is_manager)
+        && !migrator.record.hosts_of(hosts).any(Host::is_manager)
     {
         let names = sides.names(hosts);
         meanwhile.push(format!(
             "a worker ({names}) manages Skep's swarm and holds its secrets, until a manager has moved"
         ));
     }
-    mover.reader.plan(&world.old, &world.docker)
+    migrator.reader.plan(&observed.old, &observed.docker)
         + &section("During the move", meanwhile)
         + &section("Steps", numbered.collect())
 }
@@ -64,15 +73,15 @@ fn section(heading: &str, lines: Vec<String>) -> String {
     }
 }
 
-fn titles(state: &ClusterState, is_meant: impl Fn(&Group) -> bool) -> impl Iterator<Item = String> {
+fn titles(state: &ClusterState, predicate: impl Fn(&Group) -> bool) -> impl Iterator<Item = String> {
     groups(state)
         .into_iter()
-        .filter(is_meant)
+        .filter(predicate)
         .map(|group| group.title())
 }
 
 /// Describes a step. With `measured`, each pause includes its estimated duration.
-pub fn step(sides: &Sides, step: &Step, measured: Option<&Measures>) -> String {
+pub fn step(sides: &MigrationState, step: &Step, measured: Option<&Measurements>) -> String {
     let (hosts, groups) = match step {
         Step::Overlap(groups) => {
             let lines = groups.iter().map(|group| format!("\n  {}", group.title()));
@@ -93,16 +102,16 @@ pub fn step(sides: &Sides, step: &Step, measured: Option<&Measures>) -> String {
             names if names.is_empty() => String::new(),
             names => format!("; its data is on {names}"),
         };
-        let time = measured.map(|measured| format!(" for {}", pause(sides, hosts, group, measured)));
+        let time = measured.map(|measured| format!(" for {}", estimate_pause(sides, hosts, group, measured)));
         format!("\n  {} pauses{}{data}", group.title(), time.unwrap_or_default())
     };
     head + &String::from_iter(groups.iter().map(line))
 }
 
 /// The group waits for its own containers, and for those of the `hosts` that move with it.
-fn pause(sides: &Sides, hosts: &Ids, group: &Group, measured: &Measures) -> Pause {
+fn estimate_pause(sides: &MigrationState, hosts: &Ids, group: &Group, measured: &Measurements) -> Downtime {
     let specs: Vec<&ServiceSpec> = sides.services(group).map(|service| &service.spec).collect();
-    let mut all = Measured::default();
+    let mut all = HostMeasurements::default();
     for (id, host) in measured {
         let is_own = |container: &Container| {
             specs
@@ -118,12 +127,12 @@ fn pause(sides: &Sides, hosts: &Ids, group: &Group, measured: &Measures) -> Paus
         all.has_start_interval |= host.has_start_interval;
     }
     match hosts.is_empty() {
-        true => pause::of_services(&specs, &all),
-        false => pause::of_host(&specs, &all, None),
+        true => pause::for_services(&specs, &all),
+        false => pause::for_host(&specs, &all, None),
     }
 }
 
-pub fn phase(record: &Record) -> String {
+pub fn phase(record: &MigrationRecord) -> String {
     let names = |ids: &Ids| Vec::from_iter(record.hosts_of(ids).map(|host| host.name.as_str())).join(", ");
     let count = format!(
         "{} of {} hosts have moved to Skep.",
@@ -149,9 +158,9 @@ pub fn phase(record: &Record) -> String {
 }
 
 /// Describes for the user what runs in Docker Swarm and what runs in Skep. `sealed` has the services of an unfinished step.
-pub fn sides(record: &Record, world: &World, sealed: &ClusterState) -> String {
+pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &ClusterState) -> String {
     let host = |host: &Host| {
-        let facts = &world.facts[&host.id];
+        let facts = &observed.facts[&host.id];
         let role = if facts.is_manager { "manager" } else { "worker" };
         let role = if facts.trouble.is_empty() {
             role
@@ -164,7 +173,7 @@ pub fn sides(record: &Record, world: &World, sealed: &ClusterState) -> String {
             None => format!("{}: between both", host.name),
         }
     };
-    let (docker, skep) = (&world.docker.backup.state, &world.skep);
+    let (docker, skep) = (&observed.docker.backup.state, &observed.skep);
     let is_in = |state: &ClusterState, id: &String| state.services.contains_key(id);
     let is_shared = |group: &Group| {
         group
@@ -209,12 +218,12 @@ pub fn sides(record: &Record, world: &World, sealed: &ClusterState) -> String {
     sections.concat().trim_start().to_string()
 }
 
-pub fn way_back(folder: &Path) -> String {
+pub fn undo_hint(swarm_dir: &Path) -> String {
     format!(
         "`skep migrate undo` on this host goes back to Docker Swarm. When you no longer need that, delete {} on every host: on this \
          host, it has all old secrets. Delete {} too, and {} on the old managers.",
-        saved(folder).display(),
-        Record::path(folder).display(),
-        backup_of(folder).display()
+        saved_swarm_dir(swarm_dir).display(),
+        MigrationRecord::path(swarm_dir).display(),
+        backup_path(swarm_dir).display()
     )
 }

@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use skep_model::api::finding::Finding;
-use skep_orchestrator::faults::Fault;
+use skep_orchestrator::faults::HealthIssue;
 
 /// An issue is resolved once it has been absent for the alert delay divided by this. A service whose tasks keep starting and failing thus counts as one issue.
-const CALM: i64 = 4;
+const RESOLVE_DIVISOR: i64 = 4;
 /// An issue is persisted once it has lasted for the alert delay divided by this. Most issues end sooner.
-const NOTED: i64 = 4;
+const PERSIST_DIVISOR: i64 = 4;
 /// A due alert waits for the alert delay divided by this, so that issues with a common cause are sent together.
-const GATHER: i64 = 12;
+const GROUP_WAIT_DIVISOR: i64 = 12;
 /// Further issues are not tracked until some of the tracked ones have ended.
-const LIMIT: usize = 200;
+const MAX_TRACKED_ISSUES: usize = 200;
 /// Seconds between retries of a failed delivery. The last value repeats.
-const PAUSES: [i64; 5] = [5, 15, 60, 120, 300];
-const ERROR: usize = 300;
+const RETRY_DELAYS: [i64; 5] = [5, 15, 60, 120, 300];
+const MAX_ERROR_CHARS: usize = 300;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Memory {
+pub struct AlertTracker {
     /// By [`key`].
-    pub faults: BTreeMap<String, Known>,
+    pub faults: BTreeMap<String, TrackedIssue>,
     /// Number of consecutive failed deliveries.
     pub failures: u32,
     /// The error of the last failed delivery.
@@ -33,7 +33,7 @@ pub struct Memory {
 
 /// Times are in Unix seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct TrackedIssue {
     /// The finding that was sent, or will be sent.
     pub finding: Finding,
     pub since: i64,
@@ -47,35 +47,35 @@ pub struct Known {
 
 /// The alerts to send now.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Due {
-    pub begun: Vec<(String, Known)>,
-    pub ended: Vec<(String, Known)>,
+pub struct DueAlerts {
+    pub begun: Vec<(String, TrackedIssue)>,
+    pub ended: Vec<(String, TrackedIssue)>,
 }
 
 /// Identifies an issue across polls.
-pub fn key(fault: &Fault) -> String {
+pub fn key(fault: &HealthIssue) -> String {
     format!("{}/{}", fault.finding.id, fault.object)
 }
 
-impl Known {
-    fn new(fault: Fault, now: i64) -> Known {
-        Known {
+impl TrackedIssue {
+    fn new(fault: HealthIssue, now: i64) -> TrackedIssue {
+        TrackedIssue {
             finding: fault.finding,
             since: now,
             gone_at: None,
             sent_at: None,
-            step: fault.step,
+            step: fault.progress,
             worse: None,
         }
     }
 
-    fn again(&mut self, fault: Fault, now: i64) {
+    fn update(&mut self, fault: HealthIssue, now: i64) {
         self.gone_at = None;
         if self.sent_at.is_none() {
-            if self.step != fault.step {
+            if self.step != fault.progress {
                 self.since = now;
             }
-            self.step = fault.step;
+            self.step = fault.progress;
             self.finding = fault.finding;
         } else if fault.finding.severity > self.finding.severity {
             let since = self.worse.take().map_or(now, |(since, _)| since);
@@ -86,8 +86,9 @@ impl Known {
     }
 
     /// Whether the issue has been absent for long enough to count as resolved.
-    fn is_over(&self, now: i64, after: i64) -> bool {
-        self.gone_at.is_some_and(|gone| now - gone >= after / CALM)
+    fn is_resolved(&self, now: i64, after: i64) -> bool {
+        self.gone_at
+            .is_some_and(|gone| now - gone >= after / RESOLVE_DIVISOR)
     }
 
     /// Whether the issue lasted long enough for an alert.
@@ -96,7 +97,7 @@ impl Known {
     }
 
     /// When the alert for this issue, or for its escalation, becomes due.
-    fn due_since(&self, after: i64) -> Option<i64> {
+    fn due_at(&self, after: i64) -> Option<i64> {
         let since = match (self.sent_at, &self.worse) {
             (None, _) => self.since,
             (Some(_), Some((since, _))) => *since,
@@ -106,98 +107,102 @@ impl Known {
     }
 }
 
-impl Memory {
+impl AlertTracker {
     /// Records the current issues. `after` is the alert delay in seconds.
-    pub fn observe(&mut self, found: Vec<Fault>, now: i64, after: i64) {
-        let mut found: BTreeMap<String, Fault> =
+    pub fn observe(&mut self, found: Vec<HealthIssue>, now: i64, after: i64) {
+        let mut found: BTreeMap<String, HealthIssue> =
             found.into_iter().map(|fault| (key(&fault), fault)).collect();
-        for (key, known) in &mut self.faults {
+        for (key, issue) in &mut self.faults {
             match found.remove(key) {
-                Some(fault) => known.again(fault, now),
+                Some(fault) => issue.update(fault, now),
                 None => {
-                    known.gone_at.get_or_insert(now);
+                    issue.gone_at.get_or_insert(now);
                 }
             }
         }
-        self.faults.retain(|_, known| {
-            known.sent_at.is_some() || known.has_lasted(now, after) || !known.is_over(now, after)
+        self.faults.retain(|_, issue| {
+            issue.sent_at.is_some() || issue.has_lasted(now, after) || !issue.is_resolved(now, after)
         });
-        let room = LIMIT.saturating_sub(self.faults.len());
-        let new = found.into_iter().take(room);
+        let free_slots = MAX_TRACKED_ISSUES.saturating_sub(self.faults.len());
+        let new = found.into_iter().take(free_slots);
         self.faults
-            .extend(new.map(|(key, fault)| (key, Known::new(fault, now))));
+            .extend(new.map(|(key, fault)| (key, TrackedIssue::new(fault, now))));
     }
 
     /// Returns the alerts to send now, or `None` if there are none or the retry delay has not passed.
-    pub fn due(&self, now: i64, after: i64) -> Option<Due> {
+    pub fn due(&self, now: i64, after: i64) -> Option<DueAlerts> {
         if now < self.next_at {
             return None;
         }
-        let ready = |known: &Known| known.due_since(after).is_some_and(|due| now >= due);
-        let gathered = |known: &Known| {
-            let due = known.due_since(after);
-            due.is_some_and(|due| now >= due + after / GATHER)
+        let ready = |issue: &TrackedIssue| issue.due_at(after).is_some_and(|due| now >= due);
+        let gathered = |issue: &TrackedIssue| {
+            let due = issue.due_at(after);
+            due.is_some_and(|due| now >= due + after / GROUP_WAIT_DIVISOR)
         };
-        let ended = self.faults.iter().filter(|(_, known)| known.is_over(now, after));
-        let mut due = Due {
+        let ended = self
+            .faults
+            .iter()
+            .filter(|(_, issue)| issue.is_resolved(now, after));
+        let mut due = DueAlerts {
             begun: Vec::new(),
-            ended: ended.map(|(key, known)| (key.clone(), known.clone())).collect(),
+            ended: ended.map(|(key, issue)| (key.clone(), issue.clone())).collect(),
         };
         if self.faults.values().any(gathered) {
-            let begun = self.faults.iter().filter(|(_, known)| ready(known));
-            let newest = |known: &Known| {
-                let finding = known.worse.as_ref().map(|(_, finding)| finding.clone());
-                Known {
-                    finding: finding.unwrap_or_else(|| known.finding.clone()),
-                    ..known.clone()
+            let begun = self.faults.iter().filter(|(_, issue)| ready(issue));
+            let newest = |issue: &TrackedIssue| {
+                let finding = issue.worse.as_ref().map(|(_, finding)| finding.clone());
+                TrackedIssue {
+                    finding: finding.unwrap_or_else(|| issue.finding.clone()),
+                    ..issue.clone()
                 }
             };
-            due.begun = begun.map(|(key, known)| (key.clone(), newest(known))).collect();
+            due.begun = begun.map(|(key, issue)| (key.clone(), newest(issue))).collect();
         }
-        (due != Due::default()).then_some(due)
+        (due != DueAlerts::default()).then_some(due)
     }
 
     /// Records a successful delivery.
-    pub fn sent(&mut self, due: Due, now: i64) {
+    pub fn record_sent(&mut self, due: DueAlerts, now: i64) {
         for (key, _) in due.ended {
             self.faults.remove(&key);
         }
-        for (key, known) in due.begun {
-            let told = Known {
+        for (key, issue) in due.begun {
+            let sent = TrackedIssue {
                 sent_at: Some(now),
                 worse: None,
-                ..known
+                ..issue
             };
-            self.faults.insert(key, told);
+            self.faults.insert(key, sent);
         }
         (self.failures, self.next_at) = (0, 0);
         self.error.clear();
     }
 
-    pub fn failed(&mut self, error: &str, now: i64) {
-        let pause = PAUSES[(self.failures as usize).min(PAUSES.len() - 1)];
+    pub fn record_failure(&mut self, error: &str, now: i64) {
+        let delay = RETRY_DELAYS[(self.failures as usize).min(RETRY_DELAYS.len() - 1)];
         self.failures = self.failures.saturating_add(1);
-        self.error = error.chars().take(ERROR).collect();
-        self.next_at = now + pause;
+        self.error = error.chars().take(MAX_ERROR_CHARS).collect();
+        self.next_at = now + delay;
     }
 
     /// Returns the state that the next leader needs. It omits what that leader can observe itself, so it rarely changes.
-    pub fn kept(&self, now: i64, after: i64) -> Memory {
-        let mut kept = self.clone();
-        kept.faults
-            .retain(|_, known| known.sent_at.is_some() || now - known.since >= after / NOTED);
-        for known in kept.faults.values_mut() {
-            known.worse = None;
-            if known.is_over(now, after) {
+    pub fn persistent_state(&self, now: i64, after: i64) -> AlertTracker {
+        let mut state = self.clone();
+        state
+            .faults
+            .retain(|_, issue| issue.sent_at.is_some() || now - issue.since >= after / PERSIST_DIVISOR);
+        for issue in state.faults.values_mut() {
+            issue.worse = None;
+            if issue.is_resolved(now, after) {
                 continue;
             }
-            known.gone_at = None;
-            if known.sent_at.is_none() {
-                known.finding.text.clear();
-                known.finding.remedy.clear();
+            issue.gone_at = None;
+            if issue.sent_at.is_none() {
+                issue.finding.text.clear();
+                issue.finding.remedy.clear();
             }
         }
-        kept
+        state
     }
 }
 

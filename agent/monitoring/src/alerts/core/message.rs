@@ -2,13 +2,13 @@
 //! programs.
 
 use serde::Serialize;
-use skep_host::time::time;
+use skep_host::time::format_time;
 use skep_model::api::finding::Severity;
 
-use super::memory::{Due, Known};
+use super::memory::{DueAlerts, TrackedIssue};
 
 /// Max alerts listed in `text`. The rest are only counted.
-const LINES: usize = 15;
+const MAX_TEXT_ALERTS: usize = 15;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Message {
@@ -42,25 +42,25 @@ pub enum State {
     Resolved,
 }
 
-pub fn message(due: &Due, swarm: &str) -> Message {
+pub fn message(due: &DueAlerts, swarm: &str) -> Message {
     let begun = due.begun.iter().map(|one| alert(one, State::Firing));
     let ended = due.ended.iter().map(|one| alert(one, State::Resolved));
     let alerts: Vec<Alert> = begun.chain(ended).collect();
-    let lines = alerts.iter().take(LINES).map(line);
+    let lines = alerts.iter().take(MAX_TEXT_ALERTS).map(format_line);
     let mut text = lines.collect::<Vec<_>>().join("\n");
-    if let Some(more @ 1..) = alerts.len().checked_sub(LINES) {
+    if let Some(more @ 1..) = alerts.len().checked_sub(MAX_TEXT_ALERTS) {
         text.push_str(&format!("\nand {more} more: skep alert ls"));
     }
     Message {
-        text: harmless(&text),
+        text: escape_mentions(&text),
         swarm: swarm.to_string(),
         alerts,
     }
 }
 
-pub fn test(swarm: &str, node: &str) -> Message {
+pub fn test_message(swarm: &str, node: &str) -> Message {
     Message {
-        text: harmless(&format!(
+        text: escape_mentions(&format!(
             "Test: alerts of the swarm arrive here. Node {node} sent this."
         )),
         swarm: swarm.to_string(),
@@ -68,21 +68,24 @@ pub fn test(swarm: &str, node: &str) -> Message {
     }
 }
 
-fn alert((key, known): &(String, Known), state: State) -> Alert {
-    let finding = &known.finding;
+fn alert((key, issue): &(String, TrackedIssue), state: State) -> Alert {
+    let finding = &issue.finding;
     Alert {
-        id: format!("{key}/{}", known.since),
+        id: format!("{key}/{}", issue.since),
         state,
         check: finding.id.clone(),
         severity: finding.severity,
         text: finding.text.clone(),
         remedy: finding.remedy.clone(),
-        since: time(known.since),
-        ended: known.gone_at.filter(|_| state == State::Resolved).map(time),
+        since: format_time(issue.since),
+        ended: issue
+            .gone_at
+            .filter(|_| state == State::Resolved)
+            .map(format_time),
     }
 }
 
-fn line(alert: &Alert) -> String {
+fn format_line(alert: &Alert) -> String {
     match &alert.ended {
         Some(ended) => format!("Resolved: {} (from {} to {ended})", alert.text, alert.since),
         None => format!(
@@ -93,23 +96,23 @@ fn line(alert: &Alert) -> String {
 }
 
 /// Chat services treat `<!channel>` as a command to notify everybody, and container errors may contain any text.
-fn harmless(text: &str) -> String {
+fn escape_mentions(text: &str) -> String {
     text.replace('<', "‹").replace('>', "›")
 }
 
 #[cfg(test)]
 mod tests {
     use skep_model::api::finding::Finding;
-    use skep_orchestrator::faults::Fault;
+    use skep_orchestrator::faults::HealthIssue;
 
     use super::*;
-    use crate::alerts::core::memory::Memory;
+    use crate::alerts::core::memory::AlertTracker;
 
-    fn due(count: usize) -> Due {
-        let mut memory = Memory::default();
+    fn due(count: usize) -> DueAlerts {
+        let mut memory = AlertTracker::default();
         let fault = |number| {
             let text = format!("service s{number}: <!channel>");
-            Fault::new(
+            HealthIssue::new(
                 &format!("s{number:02}"),
                 Finding::error("service", text, "mend it"),
             )

@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 use skep_model::Payload;
 use skep_orchestrator::state::ClusterState;
 
-use super::memory::Memory;
+use super::memory::AlertTracker;
 
 /// Label of the secret. Its value is the server's name, which is not confidential.
-pub const WEBHOOK: &str = "skep.alert";
-/// Label of the same secret. Its value is the alert state ([`Memory`]).
-pub const SENT: &str = "skep.alert.sent";
+pub const WEBHOOK_LABEL: &str = "skep.alert";
+/// Label of the same secret. Its value is the alert state ([`AlertTracker`]).
+pub const SENT_LABEL: &str = "skep.alert.sent";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
@@ -43,10 +43,10 @@ pub fn host(url: &str) -> Result<String, String> {
         .parse::<Uri>()
         .map_err(|error| format!("{error}: {expected}"))?;
     match (uri.scheme_str(), uri.authority()) {
-        (Some("http" | "https"), Some(place)) if place.as_str().contains('@') => {
+        (Some("http" | "https"), Some(authority)) if authority.as_str().contains('@') => {
             Err("the address has a password in it, which is not sent: use --secret".to_string())
         }
-        (Some("http" | "https"), Some(place)) => Ok(place.to_string()),
+        (Some("http" | "https"), Some(authority)) => Ok(authority.to_string()),
         _ => Err(format!(
             "it begins neither with http:// nor with https://: {expected}"
         )),
@@ -55,22 +55,22 @@ pub fn host(url: &str) -> Result<String, String> {
 
 /// The webhook and the alert state, as stored in the swarm.
 #[derive(Clone, Debug)]
-pub struct Stored {
+pub struct StoredAlerts {
     pub secret: Arc<Payload>,
     pub webhook: Webhook,
-    pub memory: Memory,
+    pub tracker: AlertTracker,
 }
 
 /// `None`: alerts are off.
-pub fn stored(state: &ClusterState) -> Option<Stored> {
+pub fn stored_alerts(state: &ClusterState) -> Option<StoredAlerts> {
     let secrets = state.secrets.values();
-    let ours = secrets.filter(|secret| secret.spec.labels.contains_key(WEBHOOK));
+    let ours = secrets.filter(|secret| secret.spec.labels.contains_key(WEBHOOK_LABEL));
     // Two secrets exist while the webhook is being replaced.
     let secret = ours.max_by_key(|secret| (secret.meta.created_at, &secret.id))?;
-    let memory = secret.spec.labels.get(SENT);
-    Some(Stored {
+    let memory = secret.spec.labels.get(SENT_LABEL);
+    Some(StoredAlerts {
         webhook: serde_json::from_slice(&secret.spec.data).ok()?,
-        memory: memory
+        tracker: memory
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default(),
         secret: Arc::clone(secret),

@@ -3,17 +3,17 @@
 
 use std::collections::BTreeMap;
 
-use skep_host::core::prometheus::{Label, Text, seconds};
-use skep_model::{Service, TaskMeasure};
-use skep_orchestrator::overview::{self, Counted};
+use skep_host::core::prometheus::{Label, TextEncoder, seconds};
+use skep_model::{Service, TaskUsageStats};
+use skep_orchestrator::overview::{self, ServiceTasks};
 use skep_orchestrator::state::ClusterState;
 
-use super::exporter::Host;
-use super::swarm::{STACK, mode};
+use super::exporter::HostStats;
+use super::swarm::{STACK_LABEL, mode};
 use crate::measure::io::MemoryUse;
 
 /// Labels whose names are generated at run time.
-type Named<'a> = Vec<(String, &'a str)>;
+type OwnedLabels<'a> = Vec<(String, &'a str)>;
 
 /// The container of a task.
 #[derive(Clone, Debug, Default)]
@@ -24,28 +24,28 @@ pub struct Container {
     pub labels: BTreeMap<String, String>,
     /// Unix time.
     pub started_at: i64,
-    pub measure: TaskMeasure,
+    pub measure: TaskUsageStats,
     pub memory: MemoryUse,
 }
 
 /// cAdvisor shows the host as the container `/`.
-pub fn containers(text: &mut Text, containers: &[Container], host: &Host) {
-    let (cards, disks) = (&host.cards, &host.disks);
-    let received = cards.values().map(|card| card.received).sum();
-    let sent = cards.values().map(|card| card.sent).sum();
-    let named: Vec<(Named<'_>, &Container)> = containers
+pub fn containers(text: &mut TextEncoder, containers: &[Container], host: &HostStats) {
+    let (nics, disks) = (&host.interfaces, &host.disks);
+    let received = nics.values().map(|nic| nic.received).sum();
+    let sent = nics.values().map(|nic| nic.sent).sum();
+    let named: Vec<(OwnedLabels<'_>, &Container)> = containers
         .iter()
         .map(|container| (labels(container), container))
         .collect();
     type Value = fn(&Container) -> u64;
     let gauges: [(&str, &str, Value); 5] = [
         ("container_memory_usage_bytes", "Memory with cached files.", |c| {
-            c.memory.all
+            c.memory.total
         }),
         ("container_memory_rss", "Memory of the processes.", |c| {
-            c.memory.processes
+            c.memory.anon
         }),
-        ("container_memory_cache", "Cached files.", |c| c.memory.files),
+        ("container_memory_cache", "Cached files.", |c| c.memory.page_cache),
         (
             "container_memory_working_set_bytes",
             "Memory without files that were not used lately.",
@@ -67,7 +67,7 @@ pub fn containers(text: &mut Text, containers: &[Container], host: &Host) {
     for (labels, container) in &named {
         cpu.add(&borrowed(labels), seconds(container.measure.cpu.unwrap_or(0)));
     }
-    let whole = [("id", "/")];
+    let host_labels = [("id", "/")];
     let counters: [(&str, &str, Value, Option<u64>); 4] = [
         (
             "container_network_receive_bytes_total",
@@ -94,19 +94,19 @@ pub fn containers(text: &mut Text, containers: &[Container], host: &Host) {
             None,
         ),
     ];
-    for (name, help, value, of_host) in counters {
+    for (name, help, value, host_value) in counters {
         let mut family = text.counter(name, help);
         for (labels, container) in &named {
             family.add(&borrowed(labels), value(container));
         }
-        if let Some(value) = of_host {
-            family.add(&whole, value);
+        if let Some(value) = host_value {
+            family.add(&host_labels, value);
         }
     }
     text.counter("container_fs_reads_total", "Reads from disks.")
-        .add(&whole, disks.values().map(|disk| disk.reads).sum::<u64>());
+        .add(&host_labels, disks.values().map(|disk| disk.reads).sum::<u64>());
     text.counter("container_fs_writes_total", "Writes to disks.")
-        .add(&whole, disks.values().map(|disk| disk.writes).sum::<u64>());
+        .add(&host_labels, disks.values().map(|disk| disk.writes).sum::<u64>());
     let mut seen = text.gauge("container_last_seen", "Unix time of this answer.");
     for (labels, _) in &named {
         seen.add(&borrowed(labels), host.now);
@@ -132,7 +132,7 @@ fn borrowed<'a>(labels: &'a [(String, &str)]) -> Vec<Label<'a>> {
 }
 
 /// `id` has the format of hosts without systemd, because many dashboards match `/docker/.*`.
-fn labels(container: &Container) -> Named<'_> {
+fn labels(container: &Container) -> OwnedLabels<'_> {
     let mut labels: BTreeMap<String, &str> = BTreeMap::new();
     for (name, value) in &container.labels {
         let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
@@ -145,7 +145,7 @@ fn labels(container: &Container) -> Named<'_> {
 }
 
 /// Writes `node_meta`. Dashboards join other metrics with it, by `instance` or by the containers' node id label.
-pub fn node(text: &mut Text, id: &str, hostname: &str) {
+pub fn node(text: &mut TextEncoder, id: &str, hostname: &str) {
     let labels = [
         ("node_id", id),
         ("container_label_com_docker_swarm_node_id", id),
@@ -155,41 +155,41 @@ pub fn node(text: &mut Text, id: &str, hostname: &str) {
 }
 
 /// Only one manager may write these metrics, because the dashboards sum them.
-pub fn services(text: &mut Text, state: &ClusterState) {
+pub fn services(text: &mut TextEncoder, state: &ClusterState) {
     let services = overview::services(state);
-    let mut wanted = text.gauge(
+    let mut desired = text.gauge(
         "swarm_service_desired_replicas",
         "Tasks that the service shall have.",
     );
     for one in &services {
-        wanted.add(&of(one.service), one.status.desired_tasks);
+        desired.add(&service_labels(one.service), one.status.desired_tasks);
     }
     let mut running = text.gauge("swarm_service_running_replicas", "Tasks of the service that run.");
     for one in &services {
-        running.add(&of(one.service), one.status.running_tasks);
+        running.add(&service_labels(one.service), one.status.running_tasks);
     }
     let mut tasks: BTreeMap<(&str, String), u64> = BTreeMap::new();
     for task in state.tasks.values() {
-        let word = format!("{:?}", task.status.state()).to_lowercase();
-        *tasks.entry((&task.service_id, word)).or_default() += 1;
+        let state_name = format!("{:?}", task.status.state()).to_lowercase();
+        *tasks.entry((&task.service_id, state_name)).or_default() += 1;
     }
     let mut states = text.gauge(
         "swarm_task_replicas_state",
         "Tasks of the service by their state.",
     );
-    for ((service, word), count) in &tasks {
+    for ((service, state_name), count) in &tasks {
         if let Some(service) = state.services.get(*service) {
-            let [stack, name, mode] = of(service);
-            states.add(&[stack, name, mode, ("state", word)], count);
+            let [stack, name, mode] = service_labels(service);
+            states.add(&[stack, name, mode, ("state", state_name)], count);
         }
     }
     updates(text, &services);
 }
 
-fn updates(text: &mut Text, services: &[Counted]) {
+fn updates(text: &mut TextEncoder, services: &[ServiceTasks]) {
     let updated = || {
         let services = services.iter().map(|one| one.service);
-        services.filter_map(|service| Some((of(service), service.update_status.as_ref()?)))
+        services.filter_map(|service| Some((service_labels(service), service.update_status.as_ref()?)))
     };
     let mut family = text.gauge("swarm_service_update_state_info", "The state of the last update.");
     for ([stack, name, mode], update) in updated() {
@@ -212,9 +212,12 @@ fn updates(text: &mut Text, services: &[Counted]) {
     }
 }
 
-fn of(service: &Service) -> [Label<'_>; 3] {
+fn service_labels(service: &Service) -> [Label<'_>; 3] {
     [
-        ("stack", service.spec.labels.get(STACK).map_or("", String::as_str)),
+        (
+            "stack",
+            service.spec.labels.get(STACK_LABEL).map_or("", String::as_str),
+        ),
         ("service", &service.spec.name),
         ("service_mode", mode(service)),
     ]

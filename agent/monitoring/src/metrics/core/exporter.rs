@@ -3,27 +3,27 @@
 
 use std::collections::BTreeMap;
 
-use skep_host::core::prometheus::Text;
-use skep_model::CardMeasure;
+use skep_host::core::prometheus::TextEncoder;
+use skep_model::InterfaceUsageStats;
 
-use crate::measure::core::Worked;
+use crate::measure::core::DiskStats;
 
 /// The host's raw statistics.
 #[derive(Clone, Debug, Default)]
-pub struct Host {
+pub struct HostStats {
     /// `/proc/stat`, `/proc/meminfo` and `/proc/loadavg`.
     pub stat: String,
     pub memory: String,
     pub load: String,
-    pub disks: BTreeMap<String, Worked>,
-    pub cards: BTreeMap<String, CardMeasure>,
+    pub disks: BTreeMap<String, DiskStats>,
+    pub interfaces: BTreeMap<String, InterfaceUsageStats>,
     /// Size of the root file system, and what is free of it, in bytes.
     pub root: Option<(u64, u64)>,
     /// Unix time.
     pub now: i64,
 }
 
-pub fn write(text: &mut Text, host: &Host) {
+pub fn write(text: &mut TextEncoder, host: &HostStats) {
     processors(text, &host.stat);
     for (name, words) in host.memory.lines().filter_map(|line| line.split_once(':')) {
         let mut words = words.split_ascii_whitespace();
@@ -54,15 +54,15 @@ pub fn write(text: &mut Text, host: &Host) {
         }
     }
     disks(text, &host.disks);
-    type Value = fn(&CardMeasure) -> u64;
-    let cards: [(&str, Value); 2] = [
-        ("node_network_receive_bytes_total", |card| card.received),
-        ("node_network_transmit_bytes_total", |card| card.sent),
+    type Value = fn(&InterfaceUsageStats) -> u64;
+    let families: [(&str, Value); 2] = [
+        ("node_network_receive_bytes_total", |nic| nic.received),
+        ("node_network_transmit_bytes_total", |nic| nic.sent),
     ];
-    for (name, value) in cards {
+    for (name, value) in families {
         let mut family = text.counter(name, "By network interface.");
-        for (card, passed) in &host.cards {
-            family.add(&[("device", card)], value(passed));
+        for (nic, stats) in &host.interfaces {
+            family.add(&[("device", nic)], value(stats));
         }
     }
     let started = host.stat.lines().find_map(|line| line.strip_prefix("btime "));
@@ -74,7 +74,7 @@ pub fn write(text: &mut Text, host: &Host) {
         .add(&[], host.now);
 }
 
-fn processors(text: &mut Text, stat: &str) {
+fn processors(text: &mut TextEncoder, stat: &str) {
     const MODES: [&str; 8] = [
         "user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal",
     ];
@@ -92,8 +92,8 @@ fn processors(text: &mut Text, stat: &str) {
     }
 }
 
-fn disks(text: &mut Text, disks: &BTreeMap<String, Worked>) {
-    type Value = fn(&Worked) -> u64;
+fn disks(text: &mut TextEncoder, disks: &BTreeMap<String, DiskStats>) {
+    type Value = fn(&DiskStats) -> u64;
     let families: [(&str, Value); 4] = [
         ("node_disk_read_bytes_total", |disk| disk.read),
         ("node_disk_reads_completed_total", |disk| disk.reads),
@@ -102,8 +102,8 @@ fn disks(text: &mut Text, disks: &BTreeMap<String, Worked>) {
     ];
     for (name, value) in families {
         let mut family = text.counter(name, "By disk.");
-        for (disk, worked) in disks {
-            family.add(&[("device", disk)], value(worked));
+        for (disk, stats) in disks {
+            family.add(&[("device", disk)], value(stats));
         }
     }
 }

@@ -1,22 +1,22 @@
 //! `/metrics`: the metrics of one node. After adding a metric, run `UPDATE_GOLDEN=1 cargo test` to update `metrics/golden/node.txt`.
 
 use skep_ebpf_loader::FlowUsage;
-use skep_host::core::prometheus::{Text, seconds};
-use skep_model::Measure;
+use skep_host::core::prometheus::{TextEncoder, seconds};
+use skep_model::NodeUsageStats;
 
 use super::usage::Usage;
-use crate::measure::core::Passed;
+use crate::measure::core::InterfaceStats;
 
 /// A certificate's validity period, in Unix seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Life {
+pub struct Validity {
     pub begin: i64,
     pub end: i64,
 }
 
 /// The agent's own resource usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Process {
+pub struct ProcessStats {
     /// Seconds.
     pub cpu: f64,
     /// Bytes.
@@ -26,39 +26,39 @@ pub struct Process {
 
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    pub measure: Measure,
+    pub measure: NodeUsageStats,
     pub flows: Option<FlowUsage>,
     /// Number of queries by outcome.
     pub dns_queries: Vec<(&'static str, u64)>,
     /// Traffic between the nodes: unencrypted, then encrypted.
-    pub overlay: [Option<Passed>; 2],
+    pub overlay: [Option<InterfaceStats>; 2],
     /// Ingress addresses that this node holds, and since when (Unix time in ms).
     pub held: Vec<(String, u64)>,
     /// The node's certificate.
-    pub certificate: Option<Life>,
-    pub process: Process,
+    pub certificate: Option<Validity>,
+    pub process: ProcessStats,
 }
 
-pub fn write(text: &mut Text, facts: &Facts, usage: &Usage) {
+pub fn write(text: &mut TextEncoder, facts: &Facts, usage: &Usage) {
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     text.gauge("skep_build_info", "The version of Skep on this node.")
         .add(&version, 1);
     host(text, facts);
     services(text, usage);
     network(text, facts);
-    if let Some(life) = facts.certificate {
+    if let Some(validity) = facts.certificate {
         let help = "When the life of the node's certificate began.";
         text.gauge("skep_node_certificate_start_timestamp_seconds", help)
-            .add(&[], life.begin);
+            .add(&[], validity.begin);
         let help =
             "When the node's certificate ends. It is renewed when half to four fifths of its life are over.";
         text.gauge("skep_node_certificate_expiry_timestamp_seconds", help)
-            .add(&[], life.end);
+            .add(&[], validity.end);
     }
     process(text, &facts.process);
 }
 
-fn host(text: &mut Text, facts: &Facts) {
+fn host(text: &mut TextEncoder, facts: &Facts) {
     let host = &facts.measure.host;
     text.gauge("skep_node_cpus", "Processors of the host.")
         .add(&[], host.cpus);
@@ -89,13 +89,13 @@ fn host(text: &mut Text, facts: &Facts) {
         .add(&[], host.started_at / 1_000_000_000);
     let help = "Size of the file system where the agent or Docker keeps its files.";
     let mut sizes = text.gauge("skep_node_filesystem_size_bytes", help);
-    for (folder, disk) in &host.disks {
-        sizes.add(&[("folder", folder)], disk.size);
+    for (dir, disk) in &host.disks {
+        sizes.add(&[("folder", dir)], disk.size);
     }
     let help = "What is free where the agent or Docker keeps its files.";
     let mut free = text.gauge("skep_node_filesystem_available_bytes", help);
-    for (folder, disk) in &host.disks {
-        free.add(&[("folder", folder)], disk.available);
+    for (dir, disk) in &host.disks {
+        free.add(&[("folder", dir)], disk.available);
     }
     text.counter("skep_node_disk_read_bytes_total", "Read from the host's disks.")
         .add(&[], host.read);
@@ -106,95 +106,95 @@ fn host(text: &mut Text, facts: &Facts) {
     .add(&[], host.written);
     let help = "Received by the host's network cards.";
     let mut received = text.counter("skep_node_network_receive_bytes_total", help);
-    for (card, passed) in &host.cards {
-        received.add(&[("device", card)], passed.received);
+    for (nic, stats) in &host.cards {
+        received.add(&[("device", nic)], stats.received);
     }
     let help = "Sent by the host's network cards.";
     let mut sent = text.counter("skep_node_network_transmit_bytes_total", help);
-    for (card, passed) in &host.cards {
-        sent.add(&[("device", card)], passed.sent);
+    for (nic, stats) in &host.cards {
+        sent.add(&[("device", nic)], stats.sent);
     }
 }
 
 /// The tasks on this node, by service: a label for each task would make new series with every update.
-fn services(text: &mut Text, usage: &Usage) {
+fn services(text: &mut TextEncoder, usage: &Usage) {
     let mut tasks = text.gauge(
         "skep_service_node_tasks",
         "Tasks of the service that run on this node.",
     );
-    for (service, used) in &usage.services {
-        tasks.add(&[("service", service)], used.tasks);
+    for (service, totals) in &usage.services {
+        tasks.add(&[("service", service)], totals.tasks);
     }
     let help = "Memory of the service's tasks on this node, without cached files.";
     let mut memory = text.gauge("skep_service_memory_bytes", help);
-    for (service, used) in &usage.services {
-        memory.add(&[("service", service)], used.memory);
+    for (service, totals) in &usage.services {
+        memory.add(&[("service", service)], totals.memory);
     }
     let help = "Processor time that the service's tasks used on this node.";
     let mut cpu = text.counter("skep_service_cpu_seconds_total", help);
-    for (service, used) in &usage.services {
-        cpu.add(&[("service", service)], seconds(used.cpu));
+    for (service, totals) in &usage.services {
+        cpu.add(&[("service", service)], seconds(totals.cpu));
     }
-    type Value = fn(&super::usage::Used) -> u64;
+    type Value = fn(&super::usage::ServiceUsage) -> u64;
     let bytes: [(&str, &str, Value); 4] = [
         (
             "skep_service_network_receive_bytes_total",
             "Received by the service's tasks on this node.",
-            |used| used.received,
+            |totals| totals.received,
         ),
         (
             "skep_service_network_transmit_bytes_total",
             "Sent by the service's tasks on this node.",
-            |used| used.sent,
+            |totals| totals.sent,
         ),
         (
             "skep_service_disk_read_bytes_total",
             "Read from disks by the service's tasks on this node.",
-            |used| used.read,
+            |totals| totals.read,
         ),
         (
             "skep_service_disk_written_bytes_total",
             "Written to disks by the service's tasks on this node.",
-            |used| used.written,
+            |totals| totals.written,
         ),
     ];
     for (name, help, value) in bytes {
         let mut family = text.counter(name, help);
-        for (service, used) in &usage.services {
-            family.add(&[("service", service)], value(used));
+        for (service, totals) in &usage.services {
+            family.add(&[("service", service)], value(totals));
         }
     }
 }
 
-fn network(text: &mut Text, facts: &Facts) {
-    type Value = fn(&Passed) -> u64;
+fn network(text: &mut TextEncoder, facts: &Facts) {
+    type Value = fn(&InterfaceStats) -> u64;
     let overlay: [(&str, &str, Value); 4] = [
         (
             "skep_overlay_receive_packets_total",
             "Packets of containers and published ports that came from other nodes.",
-            |passed| passed.received_packets,
+            |stats| stats.received_packets,
         ),
         (
             "skep_overlay_receive_bytes_total",
             "Size of the packets of containers and published ports that came from other nodes.",
-            |passed| passed.received,
+            |stats| stats.received,
         ),
         (
             "skep_overlay_transmit_packets_total",
             "Packets of containers and published ports that went to other nodes.",
-            |passed| passed.sent_packets,
+            |stats| stats.sent_packets,
         ),
         (
             "skep_overlay_transmit_bytes_total",
             "Size of the packets of containers and published ports that went to other nodes.",
-            |passed| passed.sent,
+            |stats| stats.sent,
         ),
     ];
     for (name, help, value) in overlay {
         let mut family = text.counter(name, help);
-        for (is_encrypted, passed) in ["false", "true"].into_iter().zip(facts.overlay) {
-            if let Some(passed) = passed {
-                family.add(&[("encrypted", is_encrypted)], value(&passed));
+        for (is_encrypted, stats) in ["false", "true"].into_iter().zip(facts.overlay) {
+            if let Some(stats) = stats {
+                family.add(&[("encrypted", is_encrypted)], value(&stats));
             }
         }
     }
@@ -232,7 +232,7 @@ fn network(text: &mut Text, facts: &Facts) {
 }
 
 /// Names that client libraries of Prometheus use, too.
-fn process(text: &mut Text, process: &Process) {
+fn process(text: &mut TextEncoder, process: &ProcessStats) {
     text.counter("process_cpu_seconds_total", "Processor time of the agent.")
         .add(&[], process.cpu);
     text.gauge("process_resident_memory_bytes", "Memory of the agent.")

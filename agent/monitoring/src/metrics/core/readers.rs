@@ -5,15 +5,17 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use skep_model::{Items, MetricsItem};
+use skep_model::{Assignments, MetricsAssignment};
 use skep_network::core::fixed::RESOLVER;
 use skep_network::core::paths;
 
 /// Whether a client may read the metrics. The swarm's nodes and containers always may. Local containers connect from their overlay address, and remote ones from their node's address.
-pub fn may_read(client: IpAddr, settings: &MetricsItem, items: &Items) -> bool {
+pub fn may_read(client: IpAddr, settings: &MetricsAssignment, items: &Assignments) -> bool {
     let is_node = || {
         let mut peers = items.peers.values();
-        peers.any(|peer| peer.underlay.parse() == Ok(client) || paths::address(items, peer) == Some(client))
+        peers.any(|peer| {
+            peer.underlay.parse() == Ok(client) || paths::peer_address(items, peer) == Some(client)
+        })
     };
     let is_allowed = || {
         settings
@@ -25,7 +27,7 @@ pub fn may_read(client: IpAddr, settings: &MetricsItem, items: &Items) -> bool {
 }
 
 /// Whether the client is on one of the swarm's networks that this node hosts.
-fn is_container(client: IpAddr, items: &Items) -> bool {
+fn is_container(client: IpAddr, items: &Assignments) -> bool {
     let mut subnets = items.networks.values().flat_map(|network| &network.ipam);
     subnets.any(|ipam| {
         ipam.subnet
@@ -35,7 +37,7 @@ fn is_container(client: IpAddr, items: &Items) -> bool {
 }
 
 /// The message for a client that may not read the metrics.
-pub fn refusal(client: IpAddr) -> String {
+pub fn forbidden_message(client: IpAddr) -> String {
     format!(
         "{client} may not read the metrics of this swarm. On a manager, 'skep metrics on --allow {client}' changes that. Name all networks \
          that may read them, separated by commas.\n"
@@ -43,8 +45,8 @@ pub fn refusal(client: IpAddr) -> String {
 }
 
 /// Lists the scrape targets: `path` on each node, and the swarm's metrics on each manager. A container reaches its own node at the resolver's address, which the firewall always allows.
-pub fn targets(items: &Items, own_id: &str, listen: SocketAddr, client: IpAddr, path: &str) -> Value {
-    let names = unique(
+pub fn targets(items: &Assignments, own_id: &str, listen: SocketAddr, client: IpAddr, path: &str) -> Value {
+    let names = unique_names(
         items
             .peers
             .values()
@@ -76,7 +78,7 @@ pub fn targets(items: &Items, own_id: &str, listen: SocketAddr, client: IpAddr, 
 }
 
 /// Maps node ids to unique names. Duplicate names get the start of the node's id as a suffix.
-pub fn unique<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> BTreeMap<&'a str, String> {
+pub fn unique_names<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> BTreeMap<&'a str, String> {
     let nodes: Vec<(&str, &str)> = nodes.collect();
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for (_, name) in &nodes {

@@ -4,56 +4,56 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_host::core::prometheus::{Label, Text};
-use skep_manager::LogFigures;
+use skep_host::core::prometheus::{Label, TextEncoder};
+use skep_manager::LogStats;
 use skep_model::{Availability, Node, NodeState, Service, ServiceMode, TaskState};
-use skep_orchestrator::faults::{self, Fault};
-use skep_orchestrator::overview::{self, Counted, members, quorum};
+use skep_orchestrator::faults::{self, HealthIssue};
+use skep_orchestrator::overview::{self, ServiceTasks, members, quorum};
 use skep_orchestrator::state::{ClusterState, is_job, node_name};
 
-use super::readers::unique;
+use super::readers::unique_names;
 
 /// The label that `docker stack deploy` sets on a service.
-pub const STACK: &str = "com.docker.stack.namespace";
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// What a manager knows beside the swarm's state.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    pub known: faults::Facts,
-    pub faults: Vec<Fault>,
+    pub health_facts: faults::Observations,
+    pub issues: Vec<HealthIssue>,
     pub is_leader: bool,
     /// This manager is the leader, or is in contact with it.
     pub has_leader: bool,
     /// This manager had a leader recently. The grace period covers elections.
     pub is_current: bool,
-    pub log: LogFigures,
+    pub log: LogStats,
 }
 
 impl Facts {
     /// Whether the rule `id` finds a health issue in the object.
-    fn has(&self, id: &str, object: &str) -> bool {
-        self.faults.iter().any(|fault| fault.is(id, object))
+    fn has_issue(&self, id: &str, object: &str) -> bool {
+        self.issues.iter().any(|fault| fault.matches(id, object))
     }
 }
 
 /// Counts failed tasks. The managers keep only the last tasks of each slot, so it must be updated regularly.
 #[derive(Debug, Default)]
-pub struct Failures {
+pub struct TaskFailures {
     seen: BTreeSet<String>,
     /// By service id.
     counts: BTreeMap<String, u64>,
-    has_begun: bool,
+    is_initialized: bool,
 }
 
-impl Failures {
-    pub fn take(&mut self, state: &ClusterState) {
+impl TaskFailures {
+    pub fn update(&mut self, state: &ClusterState) {
         let tasks = state.tasks.values();
         let failed =
             tasks.filter(|task| [TaskState::Failed, TaskState::Rejected].contains(&task.status.state()));
         let mut seen = BTreeSet::new();
         for task in failed {
             // Failures from before the first update are not counted.
-            if self.has_begun && !self.seen.contains(&task.id) {
+            if self.is_initialized && !self.seen.contains(&task.id) {
                 *self.counts.entry(task.service_id.clone()).or_default() += 1;
             }
             seen.insert(task.id.clone());
@@ -61,52 +61,52 @@ impl Failures {
         self.seen = seen;
         self.counts
             .retain(|service, _| state.services.contains_key(service));
-        self.has_begun = true;
+        self.is_initialized = true;
     }
 }
 
-pub fn write(text: &mut Text, state: &ClusterState, facts: &Facts, failures: &Failures) {
+pub fn write(text: &mut TextEncoder, state: &ClusterState, facts: &Facts, failures: &TaskFailures) {
     if facts.is_current {
-        let names = unique(members(state).map(|node| (node.id.as_str(), node_name(node))));
+        let names = unique_names(members(state).map(|node| (node.id.as_str(), node_name(node))));
         let counted = overview::services(state);
         nodes(text, state, &names, facts);
         services(text, &counted, failures);
-        changes(text, &counted, facts);
+        updates_and_schedules(text, &counted, facts);
         certificates(text, facts);
-        found(text, &facts.faults, &names);
+        health_issues(text, &facts.issues, &names);
     }
     managers(text, state, facts);
 }
 
-fn certificates(text: &mut Text, facts: &Facts) {
+fn certificates(text: &mut TextEncoder, facts: &Facts) {
     let help = "When the life of a certificate of the gateway began.";
     let mut begins = text.gauge("skep_gateway_certificate_start_timestamp_seconds", help);
-    for (names, life) in &facts.known.certificates {
-        begins.add(&[("names", names)], life.begin);
+    for (names, validity) in &facts.health_facts.certificates {
+        begins.add(&[("names", names)], validity.not_before);
     }
     let help = "When a certificate of the gateway ends. Those that Skep ordered are renewed before.";
     let mut ends = text.gauge("skep_gateway_certificate_expiry_timestamp_seconds", help);
-    for (names, life) in &facts.known.certificates {
-        ends.add(&[("names", names)], life.end);
+    for (names, validity) in &facts.health_facts.certificates {
+        ends.add(&[("names", names)], validity.not_after);
     }
 }
 
 /// Writes one series for each health issue. Its text is not a label, because each change of the text would start a new series.
-fn found(text: &mut Text, faults: &[Fault], nodes: &BTreeMap<&str, String>) {
+fn health_issues(text: &mut TextEncoder, issues: &[HealthIssue], nodes: &BTreeMap<&str, String>) {
     let mut family = text.gauge(
         "skep_fault",
         "1: 'skep status' shows this fault, with its remedy.",
     );
-    let series = faults.iter().map(|fault| {
+    let series = issues.iter().map(|fault| {
         let object = nodes.get(fault.object.as_str()).unwrap_or(&fault.object);
-        (&fault.finding.id, object, fault.finding.severity.word())
+        (&fault.finding.id, object, fault.finding.severity.as_str())
     });
     for (id, object, severity) in series.collect::<BTreeSet<_>>() {
         family.add(&[("check", id), ("object", object), ("severity", severity)], 1);
     }
 }
 
-fn nodes(text: &mut Text, state: &ClusterState, names: &BTreeMap<&str, String>, facts: &Facts) {
+fn nodes(text: &mut TextEncoder, state: &ClusterState, names: &BTreeMap<&str, String>, facts: &Facts) {
     let mut gauge = |name: &str, help: &str, value: &dyn Fn(&Node) -> bool| {
         let mut family = text.gauge(name, help);
         for node in members(state) {
@@ -121,28 +121,30 @@ fn nodes(text: &mut Text, state: &ClusterState, names: &BTreeMap<&str, String>, 
     let is_active = |node: &Node| node.spec.availability() == Availability::Active;
     gauge("skep_node_active", help, &is_active);
     let help = "1: something does not work on the node, which is not down. 'skep status' says what.";
-    gauge("skep_node_troubled", help, &|node| facts.has("node", &node.id));
+    gauge("skep_node_troubled", help, &|node| {
+        facts.has_issue("node", &node.id)
+    });
 }
 
-fn services(text: &mut Text, services: &[Counted], failures: &Failures) {
+fn services(text: &mut TextEncoder, services: &[ServiceTasks], failures: &TaskFailures) {
     let help = "Tasks that the service shall have. Jobs and schedules (mode) end theirs.";
-    let mut wanted = text.gauge("skep_service_tasks_wanted", help);
-    for Counted { service, status, .. } in services {
-        wanted.add(&labels(service), status.desired_tasks);
+    let mut desired = text.gauge("skep_service_tasks_wanted", help);
+    for ServiceTasks { service, status, .. } in services {
+        desired.add(&labels(service), status.desired_tasks);
     }
     let mut running = text.gauge("skep_service_tasks_running", "Tasks of the service that run.");
-    for Counted { service, status, .. } in services {
+    for ServiceTasks { service, status, .. } in services {
         running.add(&labels(service), status.running_tasks);
     }
     let help = "Tasks of the service that failed, since somebody reads this.";
     let mut failed = text.counter("skep_service_tasks_failed_total", help);
-    for Counted { service, .. } in services {
+    for ServiceTasks { service, .. } in services {
         let count = failures.counts.get(&service.id).copied().unwrap_or(0);
         failed.add(&labels(service), count);
     }
     let help = "1: the state of the service's last update, such as updating, paused or completed.";
     let mut updates = text.gauge("skep_service_update_state", help);
-    for Counted { service, .. } in services {
+    for ServiceTasks { service, .. } in services {
         if let Some(update) = &service.update_status {
             let [service, stack, _] = labels(service);
             updates.add(&[service, stack, ("state", &update.state)], 1);
@@ -151,7 +153,7 @@ fn services(text: &mut Text, services: &[Counted], failures: &Failures) {
 }
 
 /// Writes the metrics of service updates and schedules.
-fn changes(text: &mut Text, services: &[Counted], facts: &Facts) {
+fn updates_and_schedules(text: &mut TextEncoder, services: &[ServiceTasks], facts: &Facts) {
     let help = "Tasks that the running update has replaced. Meanwhile the service may lack tasks.";
     let mut replaced = text.gauge("skep_service_update_tasks_replaced", help);
     for counted in services {
@@ -161,20 +163,20 @@ fn changes(text: &mut Text, services: &[Counted], facts: &Facts) {
     }
     let help = "1: the last update did not succeed. It is paused, or was rolled back by itself.";
     let mut failed = text.gauge("skep_service_update_failed", help);
-    for Counted { service, .. } in services {
-        let is_failed = facts.has("update", &service.spec.name);
+    for ServiceTasks { service, .. } in services {
+        let is_failed = facts.has_issue("update", &service.spec.name);
         failed.add(&labels(service)[..2], u8::from(is_failed));
     }
     let help = "1: the last run of the service's schedule failed or was missed.";
     let mut failed = text.gauge("skep_service_run_failed", help);
-    for Counted { service, .. } in services.iter().filter(|one| one.service.cron.is_some()) {
-        let is_failed = facts.has("cron", &service.spec.name);
+    for ServiceTasks { service, .. } in services.iter().filter(|one| one.service.cron.is_some()) {
+        let is_failed = facts.has_issue("cron", &service.spec.name);
         failed.add(&labels(service)[..2], u8::from(is_failed));
     }
 }
 
 fn labels(service: &Service) -> [Label<'_>; 3] {
-    let stack = service.spec.labels.get(STACK).map_or("", String::as_str);
+    let stack = service.spec.labels.get(STACK_LABEL).map_or("", String::as_str);
     [
         ("service", &service.spec.name),
         ("stack", stack),
@@ -192,8 +194,8 @@ pub fn mode(service: &Service) -> &'static str {
     }
 }
 
-fn managers(text: &mut Text, state: &ClusterState, facts: &Facts) {
-    let (managers, needed) = quorum(state, &facts.known.answering);
+fn managers(text: &mut TextEncoder, state: &ClusterState, facts: &Facts) {
+    let (managers, needed) = quorum(state, &facts.health_facts.reachable_managers);
     let (all, answering) = (managers.all, managers.good);
     text.gauge("skep_managers", "Managers of the swarm.")
         .add(&[], all);

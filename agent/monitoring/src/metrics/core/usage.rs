@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use skep_model::TaskMeasure;
+use skep_model::TaskUsageStats;
 
 /// Resource usage of all tasks of one service. `cpu` is in nanoseconds, `tasks` is a count, and the rest is in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Used {
+pub struct ServiceUsage {
     pub tasks: u64,
     pub memory: u64,
     pub cpu: u64,
@@ -20,17 +20,17 @@ pub struct Used {
 #[derive(Debug, Default)]
 pub struct Usage {
     /// By task id.
-    last: BTreeMap<String, TaskMeasure>,
+    last: BTreeMap<String, TaskUsageStats>,
     /// By service name. Has only the services with a task on this node.
-    pub services: BTreeMap<String, Used>,
-    has_begun: bool,
+    pub services: BTreeMap<String, ServiceUsage>,
+    is_initialized: bool,
 }
 
 impl Usage {
     /// Adds new measurements. `service_of` returns the name of a task's service.
-    pub fn take<'a>(
+    pub fn update<'a>(
         &mut self,
-        tasks: &BTreeMap<String, TaskMeasure>,
+        tasks: &BTreeMap<String, TaskUsageStats>,
         service_of: impl Fn(&str) -> Option<&'a str>,
     ) {
         for used in self.services.values_mut() {
@@ -43,21 +43,21 @@ impl Usage {
             used.memory += now.memory.unwrap_or(0);
             let before = match self.last.get(task) {
                 Some(before) => *before,
-                None if self.has_begun => TaskMeasure::default(),
+                None if self.is_initialized => TaskUsageStats::default(),
                 None => *now,
             };
-            let grown = |value: fn(&TaskMeasure) -> Option<u64>| {
+            let delta = |value: fn(&TaskUsageStats) -> Option<u64>| {
                 let now = value(now).unwrap_or(0);
                 now.saturating_sub(value(&before).unwrap_or(0))
             };
-            used.cpu += grown(|task| task.cpu);
-            used.received += grown(|task| task.received);
-            used.sent += grown(|task| task.sent);
-            used.read += grown(|task| task.read);
-            used.written += grown(|task| task.written);
+            used.cpu += delta(|task| task.cpu);
+            used.received += delta(|task| task.received);
+            used.sent += delta(|task| task.sent);
+            used.read += delta(|task| task.read);
+            used.written += delta(|task| task.written);
         }
         self.services.retain(|_, used| used.tasks > 0);
         self.last.clone_from(tasks);
-        self.has_begun = true;
+        self.is_initialized = true;
     }
 }

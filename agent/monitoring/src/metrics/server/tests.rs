@@ -12,7 +12,7 @@ async fn start() -> SocketAddr {
     let address = listener.local_addr().unwrap();
     let is_reader = |client| client < IpAddr::from([127, 0, 0, 100]);
     let respond = |_, _| async { Response::new(Full::from("\0")) };
-    tokio::spawn(share(listener, is_reader, respond));
+    tokio::spawn(accept_connections(listener, is_reader, respond));
     address
 }
 
@@ -52,9 +52,9 @@ async fn a_client_that_asks_nothing_goes_and_one_that_has_asked_stays() {
     let (mut silent, mut asking) = (connect(server, 2).await, connect(server, 2).await);
     scrape(&mut asking).await;
     tokio::time::pause();
-    tokio::time::advance(2 * FIRST).await;
+    tokio::time::advance(2 * FIRST_REQUEST_TIMEOUT).await;
     tokio::time::resume();
-    let read = timeout(IDLE / 5, silent.read(&mut [0])).await;
+    let read = timeout(IDLE_TIMEOUT / 5, silent.read(&mut [0])).await;
     assert_eq!(read.unwrap().unwrap(), 0);
     scrape(&mut asking).await;
 }

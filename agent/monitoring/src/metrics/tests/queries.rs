@@ -4,19 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde_json::Value;
-use skep_orchestrator::faults::{CERTIFICATE_PART, CERTIFICATE_S, DISK_BYTES, DISK_PART};
+use skep_orchestrator::faults::{
+    CERT_LIFETIME_DIVISOR, CERT_WARN_SECS, DISK_FREE_DIVISOR, DISK_MIN_FREE_BYTES,
+};
 
 /// Prometheus adds these labels to everything it scrapes. `of` comes from `/targets`.
-const TARGET: [&str; 3] = ["instance", "job", "of"];
-const GROUPS: [&str; 6] = ["by", "without", "on", "ignoring", "group_left", "group_right"];
+const TARGET_LABELS: [&str; 3] = ["instance", "job", "of"];
+const GROUPING_KEYWORDS: [&str; 6] = ["by", "without", "on", "ignoring", "group_left", "group_right"];
 
 /// Labels by metric.
-type Known = BTreeMap<String, BTreeSet<String>>;
+type MetricLabels = BTreeMap<String, BTreeSet<String>>;
 
-fn known() -> Known {
-    let mut known = Known::new();
+fn metric_labels() -> MetricLabels {
+    let mut known = MetricLabels::new();
     for name in ["node.txt", "swarm.txt"] {
-        let text = std::fs::read_to_string(super::folder().join(name)).unwrap();
+        let text = std::fs::read_to_string(super::golden_dir().join(name)).unwrap();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             let (name, labels) = selector(line);
             known.entry(name.to_string()).or_default().extend(labels);
@@ -48,17 +50,17 @@ fn selector(text: &str) -> (&str, Vec<String>) {
 }
 
 /// Empties the string literals of a query, and keeps their quotes.
-fn without_texts(query: &str) -> String {
+fn without_strings(query: &str) -> String {
     let pieces = query.split('"').enumerate();
     let kept = pieces.map(|(number, piece)| if number % 2 == 0 { piece } else { "" });
     kept.collect::<Vec<_>>().join("\"")
 }
 
 /// Returns the errors in a query. `shown` lists the labels that its legends and annotations use.
-fn wrong(known: &Known, query: &str, shown: &[&str]) -> Vec<String> {
-    let query = without_texts(query);
+fn query_errors(known: &MetricLabels, query: &str, shown: &[&str]) -> Vec<String> {
+    let query = without_strings(query);
     let mut wrong = Vec::new();
-    let mut labels: BTreeSet<&str> = TARGET.into();
+    let mut labels: BTreeSet<&str> = TARGET_LABELS.into();
     let mut asked: Vec<String> = shown.iter().map(ToString::to_string).collect();
     let words = query.match_indices(|c: char| c.is_ascii_alphabetic());
     let begins =
@@ -70,13 +72,13 @@ fn wrong(known: &Known, query: &str, shown: &[&str]) -> Vec<String> {
                 Some(has) => {
                     let strange = own
                         .iter()
-                        .filter(|label| !has.contains(*label) && !TARGET.contains(&label.as_str()));
+                        .filter(|label| !has.contains(*label) && !TARGET_LABELS.contains(&label.as_str()));
                     wrong.extend(strange.map(|label| format!("{name} has no label {label}")));
                     labels.extend(has.iter().map(String::as_str));
                 }
                 None => wrong.push(format!("there is no {name}")),
             }
-        } else if GROUPS.contains(&name) {
+        } else if GROUPING_KEYWORDS.contains(&name) {
             let rest = query[at + name.len()..].trim_start();
             let inside = rest.strip_prefix('(').and_then(|rest| rest.split(')').next());
             asked.extend(
@@ -93,7 +95,7 @@ fn wrong(known: &Known, query: &str, shown: &[&str]) -> Vec<String> {
 }
 
 /// Labels between `begin` and ` }}` or `}}`.
-fn shown<'a>(text: &'a str, begin: &str) -> Vec<&'a str> {
+fn template_labels<'a>(text: &'a str, begin: &str) -> Vec<&'a str> {
     let parts = text.split(begin).skip(1);
     let words = parts.filter_map(|part| {
         part.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
@@ -109,20 +111,26 @@ fn packaging(path: &str) -> String {
 
 #[test]
 fn a_wrong_query_is_found() {
-    let known = Known::from([("skep_a".to_string(), BTreeSet::from(["x".to_string()]))]);
+    let known = MetricLabels::from([("skep_a".to_string(), BTreeSet::from(["x".to_string()]))]);
     let none: [String; 0] = [];
     assert_eq!(
-        wrong(&known, "sum by (x, instance) (skep_a{x=~\"a|skep_b\"})", &["x"]),
+        query_errors(&known, "sum by (x, instance) (skep_a{x=~\"a|skep_b\"})", &["x"]),
         none
     );
-    assert_eq!(wrong(&known, "rate(skep_b[5m])", &[]), ["there is no skep_b"]);
-    assert_eq!(wrong(&known, "skep_a{y=\"1\"}", &[]), ["skep_a has no label y"]);
-    assert_eq!(wrong(&known, "max by (y) (skep_a)", &[]).len(), 1);
+    assert_eq!(
+        query_errors(&known, "rate(skep_b[5m])", &[]),
+        ["there is no skep_b"]
+    );
+    assert_eq!(
+        query_errors(&known, "skep_a{y=\"1\"}", &[]),
+        ["skep_a has no label y"]
+    );
+    assert_eq!(query_errors(&known, "max by (y) (skep_a)", &[]).len(), 1);
 }
 
 #[test]
 fn boards_ask_for_what_there_is() {
-    let known = known();
+    let known = metric_labels();
     for board in ["grafana/skep-services.json", "grafana/skep-nodes.json"] {
         let board: Value = serde_json::from_str(&packaging(board)).unwrap();
         let panels = board["panels"].as_array().unwrap();
@@ -133,7 +141,7 @@ fn boards_ask_for_what_there_is() {
         {
             let query = target["expr"].as_str().unwrap();
             let legend = target["legendFormat"].as_str().unwrap();
-            let wrong = wrong(&known, query, &shown(legend, "{{"));
+            let wrong = query_errors(&known, query, &template_labels(legend, "{{"));
             assert!(wrong.is_empty(), "{query}: {wrong:?}");
         }
     }
@@ -141,7 +149,7 @@ fn boards_ask_for_what_there_is() {
 
 #[test]
 fn alerts_ask_for_what_there_is() {
-    let known = known();
+    let known = metric_labels();
     let rules = packaging("prometheus/skep.rules.yml");
     let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
     assert!(alerts.len() > 10);
@@ -151,7 +159,11 @@ fn alerts_ask_for_what_there_is() {
             .iter()
             .filter_map(|next| query.find(next))
             .min();
-        let wrong = wrong(&known, &query[..end.unwrap()], &shown(alert, "$labels."));
+        let wrong = query_errors(
+            &known,
+            &query[..end.unwrap()],
+            &template_labels(alert, "$labels."),
+        );
         assert!(wrong.is_empty(), "{alert}: {wrong:?}");
     }
 }
@@ -161,10 +173,13 @@ fn alerts_ask_for_what_there_is() {
 fn alerts_have_the_thresholds_of_the_rules() {
     let rules = packaging("prometheus/skep.rules.yml");
     for threshold in [
-        format!("_size_bytes / {DISK_PART}, {} * 1024 ^ 3)", DISK_BYTES >> 30),
         format!(
-            "_seconds) / {CERTIFICATE_PART}, {} * 86400)",
-            CERTIFICATE_S / 86400
+            "_size_bytes / {DISK_FREE_DIVISOR}, {} * 1024 ^ 3)",
+            DISK_MIN_FREE_BYTES >> 30
+        ),
+        format!(
+            "_seconds) / {CERT_LIFETIME_DIVISOR}, {} * 86400)",
+            CERT_WARN_SECS / 86400
         ),
     ] {
         assert!(rules.contains(&threshold), "no alert has {threshold}");

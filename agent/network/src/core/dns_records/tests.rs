@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use skep_dns::core::answer::{Answer, Kind, Question, answer};
-use skep_model::{AttachmentItem, DnsConfig};
+use skep_dns::core::answer::{LookupResult, QueryKind, TableQuery, lookup};
+use skep_model::{AttachmentAssignment, DnsConfig};
 
 use super::*;
 
-fn network(id: &str) -> Items {
+fn network(id: &str) -> Assignments {
     let (internal, ingress) = (id.starts_with("internal"), id == "ingress");
     let network_id = id.to_string();
-    Items::of(NetworkItem {
+    Assignments::single(NetworkAssignment {
         network_id,
         name: format!("{id}-name"),
         internal,
@@ -20,8 +20,8 @@ fn network(id: &str) -> Items {
     })
 }
 
-fn service(id: &str, network: &str, vip: &str, aliases: &[&str]) -> Items {
-    Items::of(ServiceItem {
+fn service(id: &str, network: &str, vip: &str, aliases: &[&str]) -> Assignments {
+    Assignments::single(ServiceAssignment {
         service_id: id.into(),
         network_id: network.into(),
         name: format!("shop_{id}"),
@@ -30,8 +30,8 @@ fn service(id: &str, network: &str, vip: &str, aliases: &[&str]) -> Items {
     })
 }
 
-fn endpoint(id: &str, network: &str, service: &str, address: &str) -> EndpointItem {
-    EndpointItem {
+fn endpoint(id: &str, network: &str, service: &str, address: &str) -> EndpointAssignment {
+    EndpointAssignment {
         id: id.into(),
         network_id: network.into(),
         service_id: service.into(),
@@ -49,8 +49,8 @@ fn attached(network: &str, address: &str) -> NetworkAttachment {
     }
 }
 
-fn task(id: &str, state: TaskState, networks: Vec<NetworkAttachment>) -> Items {
-    Items::of(TaskItem {
+fn task(id: &str, state: TaskState, networks: Vec<NetworkAttachment>) -> Assignments {
+    Assignments::single(TaskAssignment {
         id: id.into(),
         observed_state: state as i32,
         networks,
@@ -58,8 +58,8 @@ fn task(id: &str, state: TaskState, networks: Vec<NetworkAttachment>) -> Items {
     })
 }
 
-fn attachment(id: &str, container: &str, network: NetworkAttachment) -> Items {
-    Items::of(AttachmentItem {
+fn attachment(id: &str, container: &str, network: NetworkAttachment) -> Assignments {
+    Assignments::single(AttachmentAssignment {
         id: id.into(),
         network,
         container_id: container.into(),
@@ -71,21 +71,21 @@ fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-fn ask(table: &Table, from: &str, name: &str) -> Answer {
-    answer(
+fn query(table: &Table, from: &str, name: &str) -> LookupResult {
+    lookup(
         table,
         ip(from),
-        &Question::Name {
+        &TableQuery::Name {
             name: name.into(),
-            kind: Kind::A,
+            kind: QueryKind::A,
         },
         0,
     )
 }
 
-fn found(table: &Table, from: &str, name: &str) -> BTreeSet<String> {
-    match ask(table, from, name) {
-        Answer::Addresses(all) => all.iter().map(ToString::to_string).collect(),
+fn resolve(table: &Table, from: &str, name: &str) -> BTreeSet<String> {
+    match query(table, from, name) {
+        LookupResult::Addresses(all) => all.iter().map(ToString::to_string).collect(),
         other => panic!("{name}: {other:?}"),
     }
 }
@@ -95,20 +95,20 @@ fn set(texts: &[&str]) -> BTreeSet<String> {
 }
 
 /// The service `web` has a VIP, two tasks and one draining task. The service `db` has no VIP. The local task 10.0.1.9 sends the queries.
-fn app() -> Items {
-    let draining = EndpointItem {
+fn app() -> Assignments {
+    let draining = EndpointAssignment {
         draining: true,
         ..endpoint("w3", "app", "web", "10.0.1.5")
     };
-    Items::from_iter([
+    Assignments::from_iter([
         network("app"),
         service("web", "app", "10.0.1.2", &["web", "WWW"]),
-        Items::of(endpoint("w1", "app", "web", "10.0.1.3")),
-        Items::of(endpoint("w2", "app", "web", "10.0.1.4/24")),
-        Items::of(draining),
+        Assignments::single(endpoint("w1", "app", "web", "10.0.1.3")),
+        Assignments::single(endpoint("w2", "app", "web", "10.0.1.4/24")),
+        Assignments::single(draining),
         service("db", "app", "", &[]),
-        Items::of(endpoint("d1", "app", "db", "10.0.1.6")),
-        Items::of(endpoint("d2", "app", "db", "10.0.1.7")),
+        Assignments::single(endpoint("d1", "app", "db", "10.0.1.6")),
+        Assignments::single(endpoint("d2", "app", "db", "10.0.1.7")),
         service("gone", "app", "", &[]),
         task("me", TaskState::Starting, vec![attached("app", "10.0.1.9/24")]),
     ])
@@ -117,19 +117,19 @@ fn app() -> Items {
 #[test]
 fn other_services_get_a_starting_task_only_while_none_runs() {
     let starting = |id, service, address| {
-        Items::of(EndpointItem {
+        Assignments::single(EndpointAssignment {
             draining: true,
             resolves_early: true,
             ..endpoint(id, "app", service, address)
         })
     };
-    let peer = Items::of(TaskItem {
+    let peer = Assignments::single(TaskAssignment {
         id: "d3".into(),
         service_id: "db".into(),
         networks: vec![attached("app", "10.0.1.8/24")],
         ..Default::default()
     });
-    let items = Items::from_iter([
+    let items = Assignments::from_iter([
         app(),
         peer,
         starting("d3", "db", "10.0.1.8"),
@@ -137,34 +137,34 @@ fn other_services_get_a_starting_task_only_while_none_runs() {
     ]);
     let table = table(&items, &BTreeMap::new());
     for name in ["shop_db", "tasks.shop_db"] {
-        assert_eq!(found(&table, "10.0.1.9", name), set(&["10.0.1.6", "10.0.1.7"]));
+        assert_eq!(resolve(&table, "10.0.1.9", name), set(&["10.0.1.6", "10.0.1.7"]));
         assert_eq!(
-            found(&table, "10.0.1.8", name),
+            resolve(&table, "10.0.1.8", name),
             set(&["10.0.1.6", "10.0.1.7", "10.0.1.8"])
         );
     }
-    assert_eq!(found(&table, "10.0.1.9", "shortd3"), set(&["10.0.1.8"]));
-    assert_eq!(found(&table, "10.0.1.9", "shop_gone"), set(&["10.0.1.10"]));
+    assert_eq!(resolve(&table, "10.0.1.9", "shortd3"), set(&["10.0.1.8"]));
+    assert_eq!(resolve(&table, "10.0.1.9", "shop_gone"), set(&["10.0.1.10"]));
 }
 
 #[test]
 fn names_have_addresses_of_both_families() {
     let task = |id: &str, last: u8| {
-        Items::of(EndpointItem {
+        Assignments::single(EndpointAssignment {
             addresses: [format!("10.0.1.{last}"), format!("fd00::{last}")]
                 .map(|text| text.parse().unwrap())
                 .into(),
             ..endpoint(id, "app", "web", &format!("10.0.1.{last}"))
         })
     };
-    let service = Items::of(ServiceItem {
+    let service = Assignments::single(ServiceAssignment {
         service_id: "web".into(),
         network_id: "app".into(),
         name: "web".into(),
         vips: ["10.0.1.2", "fd00::2"].map(|text| text.parse().unwrap()).into(),
         ..Default::default()
     });
-    let asking = Items::of(TaskItem {
+    let asking = Assignments::single(TaskAssignment {
         id: "me".into(),
         networks: vec![NetworkAttachment {
             network_id: "app".into(),
@@ -175,35 +175,35 @@ fn names_have_addresses_of_both_families() {
         }],
         ..Default::default()
     });
-    let items = Items::from_iter([network("app"), service, task("w1", 3), task("w2", 4), asking]);
+    let items = Assignments::from_iter([network("app"), service, task("w1", 3), task("w2", 4), asking]);
     let table = table(&items, &BTreeMap::new());
     for (name, kind, expected) in [
-        ("web", Kind::A, &["10.0.1.2"][..]),
-        ("web", Kind::Aaaa, &["fd00::2"]),
-        ("tasks.web", Kind::Aaaa, &["fd00::3", "fd00::4"]),
-        ("Box.w2", Kind::Any, &["10.0.1.4", "fd00::4"]),
+        ("web", QueryKind::A, &["10.0.1.2"][..]),
+        ("web", QueryKind::Aaaa, &["fd00::2"]),
+        ("tasks.web", QueryKind::Aaaa, &["fd00::3", "fd00::4"]),
+        ("Box.w2", QueryKind::Any, &["10.0.1.4", "fd00::4"]),
     ] {
         let name = name.to_string();
-        let question = Question::Name { name, kind };
-        let Answer::Addresses(mut found) = answer(&table, ip("fd00::9"), &question, 0) else {
+        let question = TableQuery::Name { name, kind };
+        let LookupResult::Addresses(mut found) = lookup(&table, ip("fd00::9"), &question, 0) else {
             panic!("{question:?}");
         };
         found.sort();
         assert_eq!(found, expected.iter().map(|text| ip(text)).collect::<Vec<_>>());
     }
-    let name = answer(&table, ip("fd00::9"), &Question::Reverse(ip("fd00::2")), 0);
-    assert_eq!(name, Answer::Name("web.app-name".into()));
+    let name = lookup(&table, ip("fd00::9"), &TableQuery::Reverse(ip("fd00::2")), 0);
+    assert_eq!(name, LookupResult::Name("web.app-name".into()));
 }
 
 #[test]
 fn a_service_and_its_aliases_are_the_vip_and_tasks_are_the_tasks() {
     let table = table(&app(), &BTreeMap::new());
     for name in ["shop_web", "web", "www", "web.app-name", "Shop_Web"] {
-        assert_eq!(found(&table, "10.0.1.9", name), set(&["10.0.1.2"]), "{name}");
+        assert_eq!(resolve(&table, "10.0.1.9", name), set(&["10.0.1.2"]), "{name}");
     }
     for name in ["tasks.shop_web", "tasks.web", "tasks.www"] {
         assert_eq!(
-            found(&table, "10.0.1.9", name),
+            resolve(&table, "10.0.1.9", name),
             set(&["10.0.1.3", "10.0.1.4"]),
             "{name}"
         );
@@ -214,12 +214,12 @@ fn a_service_and_its_aliases_are_the_vip_and_tasks_are_the_tasks() {
 fn without_a_vip_the_name_is_the_tasks() {
     let table = table(&app(), &BTreeMap::new());
     assert_eq!(
-        found(&table, "10.0.1.9", "shop_db"),
+        resolve(&table, "10.0.1.9", "shop_db"),
         set(&["10.0.1.6", "10.0.1.7"])
     );
     assert_eq!(
-        ask(&table, "10.0.1.9", "shop_gone"),
-        Answer::NoData,
+        query(&table, "10.0.1.9", "shop_gone"),
+        LookupResult::NoData,
         "known, but nobody is there"
     );
 }
@@ -227,12 +227,15 @@ fn without_a_vip_the_name_is_the_tasks() {
 #[test]
 fn a_container_has_its_names_until_it_drains_and_addresses_have_names() {
     let table = table(&app(), &BTreeMap::new());
-    assert_eq!(found(&table, "10.0.1.9", "box.w1"), set(&["10.0.1.3"]));
-    assert_eq!(found(&table, "10.0.1.9", "shortw1"), set(&["10.0.1.3"]));
-    assert_eq!(ask(&table, "10.0.1.9", "box.w3"), Answer::Forward);
-    let reverse = |address: &str| answer(&table, ip("10.0.1.9"), &Question::Reverse(ip(address)), 0);
-    assert_eq!(reverse("10.0.1.3"), Answer::Name("Box.w1.app-name".into()));
-    assert_eq!(reverse("10.0.1.2"), Answer::Name("shop_web.app-name".into()));
+    assert_eq!(resolve(&table, "10.0.1.9", "box.w1"), set(&["10.0.1.3"]));
+    assert_eq!(resolve(&table, "10.0.1.9", "shortw1"), set(&["10.0.1.3"]));
+    assert_eq!(query(&table, "10.0.1.9", "box.w3"), LookupResult::Forward);
+    let reverse = |address: &str| lookup(&table, ip("10.0.1.9"), &TableQuery::Reverse(ip(address)), 0);
+    assert_eq!(reverse("10.0.1.3"), LookupResult::Name("Box.w1.app-name".into()));
+    assert_eq!(
+        reverse("10.0.1.2"),
+        LookupResult::Name("shop_web.app-name".into())
+    );
 }
 
 #[test]
@@ -241,10 +244,14 @@ fn only_local_and_living_containers_are_clients() {
         network("app"),
         task("old", TaskState::Failed, vec![attached("app", "10.0.1.8/24")]),
     ];
-    kinds.push(Items::of(endpoint("w1", "app", "web", "10.0.1.3")));
-    let table = table(&Items::from_iter(kinds), &BTreeMap::new());
-    assert_eq!(ask(&table, "10.0.1.8", "x"), Answer::Refused, "ended");
-    assert_eq!(ask(&table, "10.0.1.3", "x"), Answer::Refused, "of another node");
+    kinds.push(Assignments::single(endpoint("w1", "app", "web", "10.0.1.3")));
+    let table = table(&Assignments::from_iter(kinds), &BTreeMap::new());
+    assert_eq!(query(&table, "10.0.1.8", "x"), LookupResult::Refused, "ended");
+    assert_eq!(
+        query(&table, "10.0.1.3", "x"),
+        LookupResult::Refused,
+        "of another node"
+    );
 }
 
 #[test]
@@ -254,7 +261,7 @@ fn ingress_has_no_names_but_its_addresses_may_ask() {
         attached("internal", "10.0.3.3/24"),
     ];
     let table = table(
-        &Items::from_iter([
+        &Assignments::from_iter([
             network("ingress"),
             network("internal"),
             service("web", "ingress", "10.255.0.2", &["web"]),
@@ -264,8 +271,8 @@ fn ingress_has_no_names_but_its_addresses_may_ask() {
         &BTreeMap::new(),
     );
     for from in ["10.255.0.5", "10.0.3.3"] {
-        assert_eq!(found(&table, from, "db"), set(&["10.0.3.2"]));
-        assert_eq!(ask(&table, from, "web"), Answer::Forward);
+        assert_eq!(resolve(&table, from, "db"), set(&["10.0.3.2"]));
+        assert_eq!(query(&table, from, "web"), LookupResult::Forward);
     }
 }
 
@@ -278,18 +285,18 @@ fn internal_networks_alone_never_forward() {
         attachment("a4", "c3", attached("unknown", "10.0.9.4/24")),
     ];
     let table = table(
-        &Items::from_iter([network("app"), network("internal")].into_iter().chain(clients)),
+        &Assignments::from_iter([network("app"), network("internal")].into_iter().chain(clients)),
         &BTreeMap::new(),
     );
-    assert_eq!(ask(&table, "10.0.3.3", "example.com"), Answer::NxDomain);
+    assert_eq!(query(&table, "10.0.3.3", "example.com"), LookupResult::NxDomain);
     assert_eq!(
-        ask(&table, "10.0.3.4", "example.com"),
-        Answer::Forward,
+        query(&table, "10.0.3.4", "example.com"),
+        LookupResult::Forward,
         "the same container is on app too"
     );
     assert_eq!(
-        ask(&table, "10.0.9.4", "example.com"),
-        Answer::NxDomain,
+        query(&table, "10.0.9.4", "example.com"),
+        LookupResult::NxDomain,
         "not known yet"
     );
 }
@@ -322,9 +329,9 @@ fn docker_s_resolver_is_asked_where_it_may_know_more() {
         ("10.0.3.6", "/n/c1"),
     ];
     let namespaces = namespaces.map(|(address, path)| (ip(address), PathBuf::from(path)));
-    let table = table(&Items::from_iter(kinds), &namespaces.into());
+    let table = table(&Assignments::from_iter(kinds), &namespaces.into());
     let asked = |address: &str| {
-        let own = table.clients[&ip(address)].own.as_ref();
+        let own = table.clients[&ip(address)].resolver.as_ref();
         own.map(|own| (own.address.to_string(), own.namespace.display().to_string()))
     };
     let inside = |path: &str| Some(("127.0.0.11:53".to_string(), path.to_string()));
@@ -333,7 +340,7 @@ fn docker_s_resolver_is_asked_where_it_may_know_more() {
     assert_eq!(asked("10.0.1.6"), inside("/n/c1"));
     assert_eq!(asked("10.0.3.6"), inside("/n/c1"));
     // The server may be on the same internal network.
-    assert_eq!(ask(&table, "10.0.3.5", "example.com"), Answer::Forward);
+    assert_eq!(query(&table, "10.0.3.5", "example.com"), LookupResult::Forward);
 }
 
 proptest! {
@@ -342,25 +349,25 @@ proptest! {
         placed in proptest::collection::vec((0u8..3, 0u8..3, any::<bool>()), 0..12), on in 0u8..3,
     ) {
         let networks = ["n0", "n1", "n2"];
-        let mut kinds: Vec<Items> = networks.into_iter().map(network).collect();
+        let mut kinds: Vec<Assignments> = networks.into_iter().map(network).collect();
         for (number, (net, svc, draining)) in placed.iter().enumerate() {
             let net_id = networks[usize::from(*net)];
             kinds.push(service(&format!("s{svc}"), net_id, "", &["alias"]));
             let address = format!("10.0.{net}.{}", number + 10);
             let endpoint = endpoint(&format!("e{number}"), net_id, &format!("s{svc}"), &address);
-            kinds.push(Items::of(EndpointItem { draining: *draining, ..endpoint }));
+            kinds.push(Assignments::single(EndpointAssignment { draining: *draining, ..endpoint }));
         }
         let own = format!("10.0.{on}.2");
         kinds.push(task("me", TaskState::Running, vec![attached(networks[usize::from(on)], &own)]));
-        let table = table(&Items::from_iter(kinds), &BTreeMap::new());
+        let table = table(&Assignments::from_iter(kinds), &BTreeMap::new());
         for name in ["alias", "tasks.alias", "shop_s0", "shop_s1", "tasks.shop_s2"] {
-            if let Answer::Addresses(all) = ask(&table, &own, name) {
+            if let LookupResult::Addresses(all) = query(&table, &own, name) {
                 let prefix = format!("10.0.{on}.");
                 prop_assert!(all.iter().all(|address| address.to_string().starts_with(&prefix)));
             }
         }
         for (number, (net, _, draining)) in placed.iter().enumerate() {
-            let visible = matches!(ask(&table, &own, &format!("box.e{number}")), Answer::Addresses(_));
+            let visible = matches!(query(&table, &own, &format!("box.e{number}")), LookupResult::Addresses(_));
             prop_assert_eq!(visible, *net == on && !draining);
         }
     }

@@ -1,6 +1,6 @@
 //! Tests which addresses a service's name resolves to as ports, nodes and ingress addresses come and go.
 
-use skep_model::{IngressAddressItem, PublishedTask, ZoneItem};
+use skep_model::{IngressAddressAssignment, PublishedTask, ZoneAssignment};
 
 use super::*;
 
@@ -8,13 +8,13 @@ const ZONE: &str = "swarm.lan";
 /// The node whose kernel responds although the probes miss it.
 const SILENT: u32 = 4;
 
-fn node(index: u32, ready: bool) -> Items {
-    Items::of(PeerItem {
+fn node(index: u32, ready: bool) -> Assignments {
+    Assignments::single(PeerAssignment {
         node_id: format!("n{index}"),
         index,
         underlay: format!("192.0.2.{index}"),
         ready,
-        ..PeerItem::default()
+        ..PeerAssignment::default()
     })
 }
 
@@ -28,54 +28,54 @@ fn port(target_port: u32, published_port: u32, mode: PublishMode) -> PortConfig 
 }
 
 /// Three nodes, the last of them down, and a service on node 1 with port 8080.
-fn items() -> Items {
-    let mut items: Items = [node(1, true), node(2, true), node(3, false)]
+fn items() -> Assignments {
+    let mut items: Assignments = [node(1, true), node(2, true), node(3, false)]
         .into_iter()
         .collect();
-    items.put(ZoneItem {
+    items.put(ZoneAssignment {
         name: ZONE.to_string(),
     });
-    items.put(NamedItem {
+    items.put(ServiceDnsAssignment {
         service_id: "web".to_string(),
         names: vec!["shop_web".to_string(), "web.shop".to_string()],
         nodes: vec![1],
-        ..NamedItem::default()
+        ..ServiceDnsAssignment::default()
     });
-    items.put(PublishedItem {
+    items.put(PublishedServiceAssignment {
         service_id: "web".to_string(),
         ports: vec![port(80, 8080, PublishMode::Ingress)],
         tasks: vec![PublishedTask {
             node_index: 1,
             ..PublishedTask::default()
         }],
-        ..PublishedItem::default()
+        ..PublishedServiceAssignment::default()
     });
     items
 }
 
-fn entry(items: &Items, alive: &[(u32, bool)], hosts: &[&str], name: &str) -> Option<Entry> {
-    let scene = Scene {
+fn entry(items: &Assignments, alive: &[(u32, bool)], hosts: &[&str], name: &str) -> Option<Entry> {
+    let scene = ZoneInputs {
         items,
         alive: &alive.iter().copied().collect(),
         silent: &BTreeSet::from([SILENT]),
         self_index: 2,
-        own: &["192.0.2.2".parse().unwrap(), "2001:db8::2".parse().unwrap()],
+        own_addresses: &["192.0.2.2".parse().unwrap(), "2001:db8::2".parse().unwrap()],
         hosts: &hosts.iter().map(ToString::to_string).collect(),
     };
     zones(&scene).get(ZONE, name).cloned()
 }
 
-fn addresses(items: &Items, alive: &[(u32, bool)], name: &str) -> Vec<String> {
+fn addresses(items: &Assignments, alive: &[(u32, bool)], name: &str) -> Vec<String> {
     let entry = entry(items, alive, &[], name).unwrap_or_else(|| panic!("{name} is not there"));
     entry.addresses.iter().map(ToString::to_string).collect()
 }
 
-fn ingress(id: &str, address: &str, dedicated: bool) -> Items {
-    Items::of(IngressAddressItem {
+fn ingress(id: &str, address: &str, dedicated: bool) -> Assignments {
+    Assignments::single(IngressAddressAssignment {
         id: id.to_string(),
         address: address.parse().unwrap(),
         dedicated,
-        ..IngressAddressItem::default()
+        ..IngressAddressAssignment::default()
     })
 }
 
@@ -149,18 +149,18 @@ fn only_nodes_with_a_task_answer_ports_of_the_host() {
 fn hosts_of_routers_lead_to_the_gateway() {
     let mut items = items();
     items.extend([ingress("a", "192.0.2.101/24", true)]);
-    items.put(NamedItem {
+    items.put(ServiceDnsAssignment {
         service_id: "gate".to_string(),
         names: vec!["gate".to_string()],
         nodes: vec![2],
         is_gateway: true,
-        ..NamedItem::default()
+        ..ServiceDnsAssignment::default()
     });
-    items.put(PublishedItem {
+    items.put(PublishedServiceAssignment {
         service_id: "gate".to_string(),
         ports: vec![port(80, 80, PublishMode::Ingress)],
         ingress_address: Some("192.0.2.101/24".parse().unwrap()),
-        ..PublishedItem::default()
+        ..PublishedServiceAssignment::default()
     });
     let hosts = [
         "shop.swarm.lan",
@@ -178,7 +178,12 @@ fn hosts_of_routers_lead_to_the_gateway() {
 
 #[test]
 fn ports_have_names_and_numbers() {
-    let words = |port| words(&port).into_iter().map(|(word, _)| word).collect::<Vec<_>>();
+    let words = |port| {
+        srv_labels(&port)
+            .into_iter()
+            .map(|(word, _)| word)
+            .collect::<Vec<_>>()
+    };
     assert_eq!(words(port(443, 1, PublishMode::Host)), ["443", "https"]);
     assert_eq!(words(port(3000, 1, PublishMode::Host)), ["3000", "http"]);
     let named = PortConfig {

@@ -7,13 +7,13 @@ use ipnet::IpNet;
 use skep_ebpf_loader::{Protocol, PublishedEntry, published};
 
 use super::host::HostTable;
-use crate::core::clients::Clients;
-use crate::core::forwarding::table::{PassedPort, Transport};
+use crate::core::clients::AddressSet;
+use crate::core::forwarding::table::{ForwardedPort, Transport};
 use crate::core::problems::Problem;
 
 /// Changes the IPv4 `entries`. Returns a problem for each port that now refuses forwarded connections.
 pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
-    let mut by_number: BTreeMap<(Protocol, u16), Vec<&PassedPort>> = BTreeMap::new();
+    let mut by_number: BTreeMap<(Protocol, u16), Vec<&ForwardedPort>> = BTreeMap::new();
     for port in &host.table.ports {
         let protocol = match port.protocol {
             Transport::Tcp => Protocol::Tcp,
@@ -21,13 +21,13 @@ pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
         };
         by_number.entry((protocol, port.number)).or_default().push(port);
     }
-    let hosts = Clients::of(host.table.hosts.iter().map(|host| IpNet::from(IpAddr::V4(*host))));
+    let hosts = AddressSet::from_networks(host.table.hosts.iter().map(|host| IpNet::from(IpAddr::V4(*host))));
     let mut problems = Vec::new();
     for entry in entries.iter_mut().filter(|entry| entry.ingress_address.is_none()) {
         let ports = by_number.get(&(entry.protocol, entry.published_port));
         let ports = ports.map_or(&[][..], Vec::as_slice);
         if entry.flags & published::HOST == 0 {
-            entry.flags |= match ports.iter().any(|port| port.leaves(host.own)) {
+            entry.flags |= match ports.iter().any(|port| port.is_forwarded_by(host.own)) {
                 true => published::PASSED,
                 false => published::WAS_PASSED,
             };
@@ -35,12 +35,15 @@ pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
         if ports.is_empty() || entry.allowed.is_empty() {
             continue;
         }
-        let allowed = Clients::allowed_by(&entry.allowed);
-        let admits_more = |port: &&&PassedPort| {
-            !port.needs_address && !Clients::allowed_by(&port.allowed).without(&allowed).is_empty()
+        let allowed = AddressSet::from_allow_list(&entry.allowed);
+        let admits_more = |port: &&&ForwardedPort| {
+            !port.needs_address
+                && !AddressSet::from_allow_list(&port.allowed)
+                    .difference(&allowed)
+                    .is_empty()
         };
         let networks = match ports.iter().find(admits_more) {
-            None => allowed.or(&hosts).networks(),
+            None => allowed.union(&hosts).networks(),
             // The other hosts check an older allow list, and masquerade the client's address.
             Some(port) => {
                 problems.push(Problem::new(
@@ -48,8 +51,8 @@ pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
                     "run `skep migrate status` where the move was started",
                 ));
                 // An empty list would admit everybody.
-                let nobody = Clients::of([IpNet::from(IpAddr::V4(Ipv4Addr::LOCALHOST))]);
-                allowed.without(&hosts).or(&nobody).networks()
+                let nobody = AddressSet::from_networks([IpNet::from(IpAddr::V4(Ipv4Addr::LOCALHOST))]);
+                allowed.difference(&hosts).union(&nobody).networks()
             }
         };
         entry.allowed = networks.into();
@@ -62,9 +65,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::core::samples::passed_ports;
+    use crate::core::samples::forwarding_table;
 
-    fn adapted(published_port: u16, allowed: &str) -> (u32, Clients, usize) {
+    fn adapted(published_port: u16, allowed: &str) -> (u32, AddressSet, usize) {
         let mut entries = [PublishedEntry {
             protocol: Protocol::Tcp,
             published_port,
@@ -78,10 +81,10 @@ mod tests {
             allowed: skep_orchestrator::network::allow::parse(allowed).unwrap().into(),
             tasks: Arc::new([]),
         }];
-        let problems = adapt(&mut entries, &passed_ports());
+        let problems = adapt(&mut entries, &forwarding_table());
         (
             entries[0].flags,
-            Clients::allowed_by(&entries[0].allowed),
+            AddressSet::from_allow_list(&entries[0].allowed),
             problems.len(),
         )
     }
@@ -90,10 +93,10 @@ mod tests {
     fn hosts_are_admitted_while_they_check_the_same_list() {
         let (flags, allowed, problems) = adapted(80, "198.51.100.0/24");
         assert_eq!((flags, problems), (published::PASSED, 0));
-        assert_eq!(allowed.label(), "192.0.2.1,192.0.2.2/31,198.51.100.0/24");
+        assert_eq!(allowed.to_label(), "192.0.2.1,192.0.2.2/31,198.51.100.0/24");
         let (flags, allowed, _) = adapted(81, "198.51.100.0/24");
         assert_eq!(
-            (flags, allowed.label().as_str()),
+            (flags, allowed.to_label().as_str()),
             (published::WAS_PASSED, "198.51.100.0/24")
         );
     }
@@ -102,9 +105,9 @@ mod tests {
     fn a_list_that_became_stricter_is_not_open_through_other_hosts() {
         let (_, allowed, problems) = adapted(80, "192.0.2.0/29");
         assert_eq!(
-            (allowed.label().as_str(), problems),
+            (allowed.to_label().as_str(), problems),
             ("127.0.0.1,192.0.2.0,192.0.2.4/30", 1)
         );
-        assert_eq!(adapted(80, "192.0.2.2").1.label(), "127.0.0.1");
+        assert_eq!(adapted(80, "192.0.2.2").1.to_label(), "127.0.0.1");
     }
 }

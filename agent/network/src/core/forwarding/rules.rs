@@ -10,50 +10,60 @@ use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 use skep_host::core::address::Interface;
-use skep_host::core::iptables::is_dockers;
+use skep_host::core::iptables::is_docker_bridge;
 
-use super::host::{ACCEPTED, HIDDEN, HostTable, SENDER, SENT, TEST_CLIENT, TEST_PORT, sender_mark};
+use super::host::{
+    HostTable, MARK_ACCEPTED, MARK_FORWARDED, MARK_MASQUERADED, SENDER_MASK, TEST_CLIENT, TEST_PORT,
+    sender_mark,
+};
 use crate::core::fixed::RESOLVER;
-use crate::core::forwarding::table::{PassedPort, Transport};
+use crate::core::forwarding::table::{ForwardedPort, Transport};
 use crate::core::links::NAME_PREFIX;
 use crate::core::ports::ranges;
 
 /// The table is in the family `ip`, because Docker Swarm's routing mesh has no IPv6.
 pub const TABLE: &str = "skep_passing";
-const ALL_BITS: u32 = SENT | ACCEPTED | SENDER;
+const MARK_MASK: u32 = MARK_FORWARDED | MARK_ACCEPTED | SENDER_MASK;
 /// The source ports of masqueraded connections. They lie above the ports that a swarm chooses for services.
 const SOURCE_PORTS: &str = "32768-65535";
 /// The routing table for replies through a host has this number plus the host's number.
-const ROUTING_TABLES: u32 = 29_440;
+const ROUTING_TABLE_BASE: u32 = 29_440;
 /// Skep's routing rules come before those of most other programs. No other program is known to use this protocol number.
 const OWN_RULES: &str = "priority 97 protocol 115";
 const OWN_ROUTES: &str = "proto 115";
 
 /// A port that this host forwards, and its current target hosts.
-pub type Way<'a> = (&'a PassedPort, Vec<Ipv4Addr>);
+pub type PortForward<'a> = (&'a ForwardedPort, Vec<Ipv4Addr>);
 
 /// The script for `nft -f` that removes the table if it exists.
-pub fn removal() -> String {
+pub fn removal_script() -> String {
     format!("table ip {TABLE}\ndelete table ip {TABLE}\n")
 }
 
 /// The script for `nft -f` that replaces the table in one transaction. Ports without target hosts get no rules.
-pub fn script(host: &HostTable, ways: &[Way<'_>], interfaces: &[Interface]) -> String {
-    let ways: Vec<&Way<'_>> = ways.iter().filter(|(_, targets)| !targets.is_empty()).collect();
+pub fn script(host: &HostTable, forwards: &[PortForward<'_>], interfaces: &[Interface]) -> String {
+    let forwards: Vec<&PortForward<'_>> = forwards
+        .iter()
+        .filter(|(_, targets)| !targets.is_empty())
+        .collect();
     let chains = [
-        departures(host, &ways, interfaces),
-        arrivals(host),
-        sources(host, interfaces),
-        loopback(host.own, &ways),
-        udp_zones(&ways),
+        outbound_chains(host, &forwards, interfaces),
+        inbound_chains(host),
+        snat_chains(host, interfaces),
+        loopback_chains(host.own, &forwards),
+        udp_zones(&forwards),
     ];
-    format!("{}table ip {TABLE} {{\n{}}}\n", removal(), chains.concat())
+    format!("{}table ip {TABLE} {{\n{}}}\n", removal_script(), chains.concat())
 }
 
 /// The commands for `ip -batch` that route replies back through the host that forwarded the connection transparently.
 pub fn routes(host: &HostTable) -> String {
     let commands = |(number, sender): (u32, Ipv4Addr)| {
-        let (table, mark, mask) = (ROUTING_TABLES + number, sender_mark(number), SENT | SENDER);
+        let (table, mark, mask) = (
+            ROUTING_TABLE_BASE + number,
+            sender_mark(number),
+            MARK_FORWARDED | SENDER_MASK,
+        );
         format!(
             "route replace default via {sender} table {table} {OWN_ROUTES}\n\
              rule add fwmark {mark:#x}/{mask:#x} lookup {table} {OWN_RULES}\n"
@@ -73,14 +83,14 @@ fn chain(name: &str, rules: impl IntoIterator<Item = String>) -> String {
 }
 
 /// Formats a base chain. `hook` is its type, hook and priority.
-fn base_chain(name: &str, place: &str, rules: impl IntoIterator<Item = String>) -> String {
+fn base_chain(name: &str, hook: &str, rules: impl IntoIterator<Item = String>) -> String {
     chain(
         name,
-        [format!("type {place}; policy accept;")].into_iter().chain(rules),
+        [format!("type {hook}; policy accept;")].into_iter().chain(rules),
     )
 }
 
-fn set(elements: impl IntoIterator<Item = impl Display>) -> String {
+fn nft_set(elements: impl IntoIterator<Item = impl Display>) -> String {
     let elements = Vec::from_iter(elements.into_iter().map(|element| element.to_string()));
     format!("{{ {} }}", elements.join(", "))
 }
@@ -90,37 +100,40 @@ fn add_mark(bits: u32) -> String {
 }
 
 /// Returns an nftables match for each protocol that has ports.
-fn port_matches<'a>(ports: impl Iterator<Item = &'a PassedPort> + Clone) -> Vec<String> {
-    let of = |protocol: Transport| {
+fn port_matches<'a>(ports: impl Iterator<Item = &'a ForwardedPort> + Clone) -> Vec<String> {
+    let for_protocol = |protocol: Transport| {
         let ports = ports.clone().filter(|port| port.protocol == protocol);
         let numbers = ranges(ports.map(|port| port.number));
-        (!numbers.is_empty()).then(|| format!("{} dport {}", protocol.word(), set(numbers)))
+        (!numbers.is_empty()).then(|| format!("{} dport {}", protocol.as_str(), nft_set(numbers)))
     };
     [Transport::Tcp, Transport::Udp]
         .into_iter()
-        .filter_map(of)
+        .filter_map(for_protocol)
         .collect()
 }
 
 /// Chooses the destination of each new connection. The swarm's own hosts and containers are always allowed, as they are in Skep.
-fn departures(host: &HostTable, ways: &[&Way<'_>], interfaces: &[Interface]) -> String {
+fn outbound_chains(host: &HostTable, forwards: &[&PortForward<'_>], interfaces: &[Interface]) -> String {
     let bridges = interfaces.iter().map(|interface| interface.name.as_str());
-    let bridges = bridges.filter(|name| is_dockers(name)).chain(["lo"]);
+    let bridges = bridges.filter(|name| is_docker_bridge(name)).chain(["lo"]);
     let own = [
         "meta iif 0".to_string(),
-        format!("iifname {}", set(bridges.map(|name| format!("\"{name}\"")))),
+        format!("iifname {}", nft_set(bridges.map(|name| format!("\"{name}\"")))),
         format!("iifname \"{NAME_PREFIX}*\""),
-        format!("ip saddr {}", set(&host.table.hosts)),
+        format!("ip saddr {}", nft_set(&host.table.hosts)),
     ];
-    let mut text = chain("own", own.map(|is_own| format!("{is_own} {}", add_mark(HIDDEN))));
+    let mut text = chain(
+        "own",
+        own.map(|is_own| format!("{is_own} {}", add_mark(MARK_MASQUERADED))),
+    );
     // Ports with equal rules share a chain.
     let mut bodies: Vec<Vec<String>> = Vec::new();
     let mut entries = Vec::new();
-    for (port, targets) in ways {
-        let body = way_rules(host, port, targets);
+    for (port, targets) in forwards {
+        let body = forward_rules(host, port, targets);
         let index = bodies
             .iter()
-            .position(|known| *known == body)
+            .position(|existing| *existing == body)
             .unwrap_or(bodies.len());
         if index == bodies.len() {
             bodies.push(body);
@@ -134,10 +147,10 @@ fn departures(host: &HostTable, ways: &[&Way<'_>], interfaces: &[Interface]) -> 
         let entries = Vec::from_iter(
             entries
                 .iter()
-                .filter(|(of, _)| *of == protocol)
+                .filter(|(other, _)| *other == protocol)
                 .map(|(_, entry)| entry),
         );
-        (!entries.is_empty()).then(|| format!("{} dport vmap {}", protocol.word(), set(entries)))
+        (!entries.is_empty()).then(|| format!("{} dport vmap {}", protocol.as_str(), nft_set(entries)))
     };
     let ports = [Transport::Tcp, Transport::Udp].into_iter().filter_map(by_port);
     // A service on port 53 must not get the DNS queries of Skep's containers.
@@ -146,49 +159,52 @@ fn departures(host: &HostTable, ways: &[&Way<'_>], interfaces: &[Interface]) -> 
         [format!("ip daddr {RESOLVER} return")].into_iter().chain(ports),
     );
     // Test sockets carry the mark that their connection should get.
-    let marks = [HIDDEN].into_iter().chain(host.kept());
+    let marks = [MARK_MASQUERADED].into_iter().chain(host.transparent_mark());
     let tests = marks.map(|mark| format!("meta mark {mark:#x} ct mark set meta mark"));
     let rules = tests.chain(["fib daddr type local goto skep_ports".to_string()]);
     text + &base_chain("processes", "nat hook output priority -110", rules)
 }
 
 /// All connections of one client go to one host, so that `skep.ingress.affinity` keeps working.
-fn way_rules(host: &HostTable, port: &PassedPort, targets: &[Ipv4Addr]) -> Vec<String> {
-    let is_client = format!("ct mark & {SENT:#x} == 0");
+fn forward_rules(host: &HostTable, port: &ForwardedPort, targets: &[Ipv4Addr]) -> Vec<String> {
+    let is_client = format!("ct mark & {MARK_FORWARDED:#x} == 0");
     let mut rules = vec!["jump skep_own".to_string()];
     if !port.allowed.is_empty() {
         let mut allowed = IpNet::aggregate(&port.allowed);
         allowed.retain(|network| network.addr().is_ipv4());
         rules.push(match allowed.as_slice() {
             [] => format!("{is_client} counter drop"),
-            allowed => format!("{is_client} ip saddr != {} counter drop", set(allowed)),
+            allowed => format!("{is_client} ip saddr != {} counter drop", nft_set(allowed)),
         });
     }
-    let mark = host.kept().filter(|_| port.needs_address).unwrap_or(HIDDEN);
+    let mark = host
+        .transparent_mark()
+        .filter(|_| port.needs_address)
+        .unwrap_or(MARK_MASQUERADED);
     rules.push(format!("{is_client} {}", add_mark(mark)));
-    let places = targets
+    let buckets = targets
         .iter()
         .enumerate()
-        .map(|(place, target)| format!("{place} : {target}"));
+        .map(|(bucket, target)| format!("{bucket} : {target}"));
     let count = targets.len();
     rules.push(format!(
         "counter dnat to jhash ip saddr mod {count} seed 0x1 map {}",
-        set(places)
+        nft_set(buckets)
     ));
     rules
 }
 
 /// Returns the chains that prevent a connection from being forwarded twice, respond to tests, and route replies.
-fn arrivals(host: &HostTable) -> String {
-    let is_hidden = format!("ip saddr {} ip ttl > 128", set(&host.table.hosts));
+fn inbound_chains(host: &HostTable) -> String {
+    let is_masqueraded = format!("ip saddr {} ip ttl > 128", nft_set(&host.table.hosts));
     let mut first = vec!["fib daddr type != local return".to_string()];
     for ports in port_matches(host.table.ports.iter()) {
-        first.push(format!("{is_hidden} {ports} {}", add_mark(ACCEPTED)));
+        first.push(format!("{is_masqueraded} {ports} {}", add_mark(MARK_ACCEPTED)));
     }
-    first.push(format!("{is_hidden} return"));
+    first.push(format!("{is_masqueraded} return"));
     let mut replies = Vec::new();
     for (number, _) in host.senders() {
-        let (mark, mask) = (sender_mark(number), SENT | SENDER);
+        let (mark, mask) = (sender_mark(number), MARK_FORWARDED | SENDER_MASK);
         first.push(format!("ip ttl 255 ip dscp {number} {} return", add_mark(mark)));
         replies.push(format!(
             "ct mark & {mask:#x} == {mark:#x} meta mark set meta mark | {mark:#x}"
@@ -196,11 +212,11 @@ fn arrivals(host: &HostTable) -> String {
     }
     first.push("goto skep_ports".to_string());
     let reply = "ct direction reply jump skep_replies".to_string();
-    let answer =
+    let reject =
         |is_test: &str| format!("{is_test} tcp dport {TEST_PORT} fib daddr type local reject with tcp reset");
-    let answers = [
-        answer(&is_hidden),
-        answer(&format!("ip saddr {TEST_CLIENT} ip ttl 255")),
+    let rejects = [
+        reject(&is_masqueraded),
+        reject(&format!("ip saddr {TEST_CLIENT} ip ttl 255")),
     ];
     [
         base_chain("arrivals", "nat hook prerouting priority dstnat - 10", first),
@@ -213,40 +229,43 @@ fn arrivals(host: &HostTable) -> String {
         base_chain(
             "answers",
             "filter hook prerouting priority dstnat + 10",
-            answers.into_iter().chain([reply]),
+            rejects.into_iter().chain([reply]),
         ),
     ]
     .concat()
 }
 
 /// Sets the source address, TTL and DSCP of forwarded connections. A preserved client address is translated to itself, so that no later rule masquerades it.
-fn sources(host: &HostTable, interfaces: &[Interface]) -> String {
-    let has = |mark: u32| format!("ct mark & {ALL_BITS:#x} == {mark:#x}");
+fn snat_chains(host: &HostTable, interfaces: &[Interface]) -> String {
+    let has = |mark: u32| format!("ct mark & {MARK_MASK:#x} == {mark:#x}");
     let mut addresses = interfaces.iter().flat_map(|interface| &interface.addresses);
     // Behind NAT, other hosts see an address that this host does not have.
-    let hide = match addresses.any(|address| *address == host.own) {
+    let masquerade = match addresses.any(|address| *address == host.own) {
         true => format!("snat to {}:{SOURCE_PORTS}", host.own),
         false => format!("masquerade to :{SOURCE_PORTS}"),
     };
-    let sign =
+    let tag =
         |mark: u32, number: u32| format!("ct state new {} ip ttl set 255 ip dscp set {number}", has(mark));
-    let mut sources = vec![format!("{} meta l4proto {{ tcp, udp }} {hide}", has(HIDDEN))];
-    let mut signs = vec![sign(HIDDEN, 0)];
-    if let Some((kept, number)) = host.kept().zip(host.number()) {
-        sources.push(format!("meta mark {kept:#x} snat to {TEST_CLIENT}"));
-        sources.push(format!("{} snat to ip saddr", has(kept)));
-        signs.push(sign(kept, number));
+    let mut sources = vec![format!(
+        "{} meta l4proto {{ tcp, udp }} {masquerade}",
+        has(MARK_MASQUERADED)
+    )];
+    let mut tags = vec![tag(MARK_MASQUERADED, 0)];
+    if let Some((transparent, number)) = host.transparent_mark().zip(host.number()) {
+        sources.push(format!("meta mark {transparent:#x} snat to {TEST_CLIENT}"));
+        sources.push(format!("{} snat to ip saddr", has(transparent)));
+        tags.push(tag(transparent, number));
     }
     base_chain("sources", "nat hook postrouting priority srcnat - 10", sources)
-        + &base_chain("signs", "filter hook postrouting priority srcnat + 10", signs)
+        + &base_chain("signs", "filter hook postrouting priority srcnat + 10", tags)
 }
 
 /// Lets this host's processes reach forwarded ports on 127.0.0.1. The kernel routes no loopback address to or from other hosts, unless `route_localnet` opens all local ports to the network. So packets carry the host's address while they are routed.
-fn loopback(own: Ipv4Addr, ways: &[&Way<'_>]) -> String {
+fn loopback_chains(own: Ipv4Addr, forwards: &[&PortForward<'_>]) -> String {
     const LOOPBACK: &str = "127.0.0.0/8";
-    let is_sent = format!("ct mark & {SENT:#x} != 0");
+    let is_sent = format!("ct mark & {MARK_FORWARDED:#x} != 0");
     let out = |which: &str| format!("ip saddr {LOOPBACK} {which} ip saddr set {own}");
-    let ports = port_matches(ways.iter().map(|(port, _)| *port));
+    let ports = port_matches(forwards.iter().map(|(port, _)| *port));
     let first = ports
         .iter()
         .map(|ports| out(&format!("ct status & confirmed == 0 {ports}")));
@@ -273,7 +292,7 @@ fn loopback(own: Ipv4Addr, ways: &[&Way<'_>]) -> String {
 }
 
 /// Derives each UDP port's conntrack zone from its target hosts. Otherwise a UDP flow that never pauses would stay with its old host forever. When the zone changes, the kernel treats the flow as new.
-fn udp_zones(ways: &[&Way<'_>]) -> String {
+fn udp_zones(forwards: &[&PortForward<'_>]) -> String {
     let zone = |targets: &[Ipv4Addr]| {
         let mix = |hash: u32, target: &Ipv4Addr| {
             (hash ^ target.to_bits())
@@ -282,14 +301,16 @@ fn udp_zones(ways: &[&Way<'_>]) -> String {
         };
         1 + targets.iter().fold(0, mix) % u32::from(u16::MAX)
     };
-    let udp = ways.iter().filter(|(port, _)| port.protocol == Transport::Udp);
+    let udp = forwards
+        .iter()
+        .filter(|(port, _)| port.protocol == Transport::Udp);
     let zones = Vec::from_iter(udp.map(|(port, targets)| format!("{} : {}", port.number, zone(targets))));
     if zones.is_empty() {
         return String::new();
     }
     let rule = format!(
         "fib daddr type local ct original zone set udp dport map {}",
-        set(zones)
+        nft_set(zones)
     );
     // Packets that the host sends to itself have their zone when they come in through the loopback.
     base_chain(

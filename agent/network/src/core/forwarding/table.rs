@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 /// The port forwarding table, which all hosts of a migration share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Passing {
+pub struct ForwardingTable {
     /// The node addresses of all hosts in both swarms. Hosts identify each other by their position in this set, so the set must not change during a migration.
     pub hosts: BTreeSet<Ipv4Addr>,
-    pub ports: Vec<PassedPort>,
+    pub ports: Vec<ForwardedPort>,
     /// The name of the host on which the user runs `skep migrate`.
     pub steered_from: String,
     /// The ids of the services in Skep, by name. The agents on Docker's managers report any service that has one of these names but a different id.
@@ -27,7 +27,7 @@ pub enum Transport {
 }
 
 impl Transport {
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Transport::Tcp => "tcp",
             Transport::Udp => "udp",
@@ -36,7 +36,7 @@ impl Transport {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PassedPort {
+pub struct ForwardedPort {
     pub protocol: Transport,
     pub number: u16,
     /// The hosts that forward new connections. A host that is also in `to` serves the port itself.
@@ -50,20 +50,20 @@ pub struct PassedPort {
     pub needs_address: bool,
 }
 
-impl PassedPort {
+impl ForwardedPort {
     /// Whether `host` forwards new connections to other hosts.
-    pub fn leaves(&self, host: Ipv4Addr) -> bool {
+    pub fn is_forwarded_by(&self, host: Ipv4Addr) -> bool {
         self.from.contains(&host) && !self.to.contains(&host) && !self.to.is_empty()
     }
 }
 
-impl fmt::Display for PassedPort {
+impl fmt::Display for ForwardedPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.number, self.protocol.word())
+        write!(f, "{}/{}", self.number, self.protocol.as_str())
     }
 }
 
-impl Passing {
+impl ForwardingTable {
     /// Checks that the host with the address `own` can use this table.
     ///
     /// # Errors
@@ -84,8 +84,8 @@ impl Passing {
             return Err(format!("other hosts cannot reach a host at the address {wrong}"));
         }
         let mut seen = BTreeSet::new();
-        let mut leaving = self.ports.iter().filter(|port| port.leaves(own));
-        match leaving.find(|port| !seen.insert((port.protocol, port.number))) {
+        let mut forwarded = self.ports.iter().filter(|port| port.is_forwarded_by(own));
+        match forwarded.find(|port| !seen.insert((port.protocol, port.number))) {
             Some(port) => Err(format!("{own} would pass port {port} on to two services")),
             None => Ok(()),
         }

@@ -4,107 +4,107 @@
 
 use std::time::Duration;
 
-use super::frame::Word;
+use super::frame::TestKind;
 
 /// How many requests must go unanswered before the path counts as broken.
-const ASKS: u32 = 5;
+const MAX_REQUESTS: u32 = 5;
 /// The pause between two requests of a test run.
-const PAUSE: Duration = Duration::from_secs(1);
-/// A broken path is tested again after this time. A working path is tested less often ([`Check::rest`]).
-const AGAIN: Duration = Duration::from_secs(10);
+const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
+/// A broken path is tested again after this time. A working path is tested less often ([`PathCheck::interval`]).
+const RETEST_INTERVAL: Duration = Duration::from_secs(10);
 /// How many extra requests are sent when a working path stops answering. Sending them delays the verdict, so the other node has time
 /// to start its own test. If that node's requests arrive here, only the outgoing direction is broken.
-const DOUBT: u32 = 18;
+const EXTRA_REQUESTS: u32 = 18;
 /// The other node retests a broken path at least this often. So if nothing arrives for this long, the incoming direction is broken.
-const RECENT: Duration = Duration::from_secs(20);
+const INBOUND_TIMEOUT: Duration = Duration::from_secs(20);
 /// If the other node sends the same request this many times, our responses are not reaching it.
-const REPEATS: u32 = 3;
+const REPEAT_THRESHOLD: u32 = 3;
 
 /// The direction in which a path is broken, as seen from this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Broken {
+pub enum PathFailure {
     /// No packets arrive from the other node. The opposite direction may or may not work.
-    NotHere,
-    NotThere,
+    Inbound,
+    Outbound,
     /// Small packets pass, but large ones from the other node do not arrive.
-    LargeNotHere,
-    LargeNotThere,
+    LargeInbound,
+    LargeOutbound,
 }
 
 #[derive(Debug)]
-pub struct Check {
+pub struct PathCheck {
     due: Duration,
     /// The time between two tests while the path works.
-    rest: Duration,
+    interval: Duration,
     /// The time at which the current test run began.
-    begun: Duration,
+    started_at: Duration,
     /// Whether the path was already in use before this node began to test it.
-    is_old: bool,
+    is_established: bool,
     /// The id of the current test run. Responses with another id are ignored.
-    number: u64,
-    asked: u32,
+    run_id: u64,
+    requests_sent: u32,
     /// Whether a small request was answered in the current test run.
-    passes: bool,
+    small_acked: bool,
     /// Whether the other node has confirmed that it received a large request in the current test run.
-    large_came: bool,
-    heard: Option<Duration>,
+    large_acked: bool,
+    last_received: Option<Duration>,
     /// The id of the other node's latest test run, and how many requests of that run have arrived here.
-    theirs: (u64, u32),
+    peer_run: (u64, u32),
     is_done: bool,
-    broken: Option<Broken>,
+    failure: Option<PathFailure>,
 }
 
-impl Check {
+impl PathCheck {
     /// Set `is_established` if the other node has been up for a while. Such a node might not be testing the path at the same time.
-    pub fn new(now: Duration, rest: Duration, is_old: bool) -> Self {
+    pub fn new(now: Duration, interval: Duration, is_established: bool) -> Self {
         Self {
             due: now,
-            rest,
-            begun: now,
-            is_old,
-            number: 0,
-            asked: 0,
-            passes: false,
-            large_came: false,
-            heard: None,
-            theirs: (0, 0),
+            interval,
+            started_at: now,
+            is_established,
+            run_id: 0,
+            requests_sent: 0,
+            small_acked: false,
+            large_acked: false,
+            last_received: None,
+            peer_run: (0, 0),
             is_done: false,
-            broken: None,
+            failure: None,
         }
     }
 
     /// Abandons the current test run, and starts a new one at once.
-    pub fn begin(&mut self, now: Duration) {
-        self.end(now);
+    pub fn restart(&mut self, now: Duration) {
+        self.end_run(now);
     }
 
     /// Starts a new test run at once, unless one is already in progress.
-    pub fn hasten(&mut self, now: Duration) {
-        if self.asked == 0 {
+    pub fn start_if_idle(&mut self, now: Duration) {
+        if self.requests_sent == 0 {
             self.due = self.due.min(now);
         }
     }
 
     /// Discards the latest test result, and restores the earlier result `before`.
-    pub fn forget(&mut self, before: Option<Broken>) {
-        self.broken = before;
+    pub fn restore_result(&mut self, before: Option<PathFailure>) {
+        self.failure = before;
     }
 
     /// Sets the time between two tests of a working path.
-    pub fn rests(&mut self, rest: Duration, now: Duration) {
-        if rest < self.rest && self.asked == 0 {
-            self.due = self.due.min(now + rest);
+    pub fn set_interval(&mut self, interval: Duration, now: Duration) {
+        if interval < self.interval && self.requests_sent == 0 {
+            self.due = self.due.min(now + interval);
         }
-        self.rest = rest;
+        self.interval = interval;
     }
 
-    /// Whether the path is broken, or at least `ASKS` consecutive requests got no response.
+    /// Whether the path is broken, or at least `MAX_REQUESTS` consecutive requests got no response.
     pub fn is_suspect(&self) -> bool {
-        self.broken.is_some() || self.asked >= ASKS
+        self.failure.is_some() || self.requests_sent >= MAX_REQUESTS
     }
 
-    fn end(&mut self, next: Duration) {
-        (self.asked, self.passes, self.large_came) = (0, false, false);
+    fn end_run(&mut self, next: Duration) {
+        (self.requests_sent, self.small_acked, self.large_acked) = (0, false, false);
         self.due = next;
     }
 
@@ -117,83 +117,89 @@ impl Check {
         self.is_done
     }
 
-    pub fn broken(&self) -> Option<Broken> {
-        self.broken
+    pub fn failure(&self) -> Option<PathFailure> {
+        self.failure
     }
 
     /// Returns the request that is due now, with the id of its test run. A new run uses `run_id`, which must never repeat.
-    pub fn poll(&mut self, now: Duration, number: u64) -> Option<(Word, u64)> {
+    pub fn poll(&mut self, now: Duration, run_id: u64) -> Option<(TestKind, u64)> {
         if now < self.due {
             return None;
         }
-        if self.asked >= ASKS && !(self.is_unclear(now) && self.asked < ASKS + DOUBT) {
-            self.broken = Some(self.verdict(now));
+        if self.requests_sent >= MAX_REQUESTS
+            && !(self.is_unclear(now) && self.requests_sent < MAX_REQUESTS + EXTRA_REQUESTS)
+        {
+            self.failure = Some(self.verdict(now));
             self.is_done = true;
-            self.end(now + AGAIN);
+            self.end_run(now + RETEST_INTERVAL);
             return None;
         }
-        if self.asked == 0 && !self.passes {
-            (self.number, self.begun) = (number, now);
+        if self.requests_sent == 0 && !self.small_acked {
+            (self.run_id, self.started_at) = (run_id, now);
         }
-        self.asked += 1;
-        self.due = now + PAUSE;
-        let word = if self.passes { Word::AskLarge } else { Word::Ask };
-        Some((word, self.number))
+        self.requests_sent += 1;
+        self.due = now + REQUEST_INTERVAL;
+        let kind = if self.small_acked {
+            TestKind::LargeRequest
+        } else {
+            TestKind::Request
+        };
+        Some((kind, self.run_id))
     }
 
     fn has_worked(&self) -> bool {
-        self.broken.is_none() && (self.is_done || self.is_old)
+        self.failure.is_none() && (self.is_done || self.is_established)
     }
 
     /// Whether packets arrive from the other node. Packets that arrived before the path broke are ignored.
-    fn hears(&self, now: Duration) -> bool {
+    fn is_receiving(&self, now: Duration) -> bool {
         let since = if self.has_worked() {
-            self.begun
+            self.started_at
         } else {
-            now.saturating_sub(RECENT)
+            now.saturating_sub(INBOUND_TIMEOUT)
         };
-        self.heard.is_some_and(|at| at >= since)
+        self.last_received.is_some_and(|at| at >= since)
     }
 
     fn is_unclear(&self, now: Duration) -> bool {
-        !self.passes && self.has_worked() && !self.hears(now)
+        !self.small_acked && self.has_worked() && !self.is_receiving(now)
     }
 
-    fn verdict(&self, now: Duration) -> Broken {
-        let hears = self.hears(now);
-        match (self.passes, self.large_came) {
-            (false, _) if hears => Broken::NotThere,
-            (false, _) => Broken::NotHere,
-            (true, true) => Broken::LargeNotHere,
-            (true, false) => Broken::LargeNotThere,
+    fn verdict(&self, now: Duration) -> PathFailure {
+        let is_receiving = self.is_receiving(now);
+        match (self.small_acked, self.large_acked) {
+            (false, _) if is_receiving => PathFailure::Outbound,
+            (false, _) => PathFailure::Inbound,
+            (true, true) => PathFailure::LargeInbound,
+            (true, false) => PathFailure::LargeOutbound,
         }
     }
 
     /// Records a packet from the other node.
-    pub fn hear(&mut self, word: Word, number: u64, now: Duration) {
-        self.heard = Some(now);
-        let is_answer = number == self.number && self.asked > 0;
-        match word {
-            Word::Ask | Word::AskLarge => self.count(number, now),
-            Word::Answer if is_answer && !self.passes => {
-                self.passes = true;
-                self.asked = 0;
+    pub fn handle_packet(&mut self, kind: TestKind, run_id: u64, now: Duration) {
+        self.last_received = Some(now);
+        let is_response = run_id == self.run_id && self.requests_sent > 0;
+        match kind {
+            TestKind::Request | TestKind::LargeRequest => self.count_peer_request(run_id, now),
+            TestKind::Response if is_response && !self.small_acked => {
+                self.small_acked = true;
+                self.requests_sent = 0;
                 self.due = now;
             }
-            Word::LargeCame if is_answer => self.large_came = true,
-            Word::AnswerLarge if is_answer && self.passes => {
-                self.broken = None;
+            TestKind::LargeAck if is_response => self.large_acked = true,
+            TestKind::LargeResponse if is_response && self.small_acked => {
+                self.failure = None;
                 self.is_done = true;
-                self.end(now + self.rest);
+                self.end_run(now + self.interval);
             }
-            Word::Answer | Word::LargeCame | Word::AnswerLarge => {}
+            TestKind::Response | TestKind::LargeAck | TestKind::LargeResponse => {}
         }
     }
 
-    fn count(&mut self, number: u64, now: Duration) {
-        let (known, count) = self.theirs;
-        self.theirs = (number, if known == number { count + 1 } else { 1 });
-        if self.theirs.1 == REPEATS && self.asked == 0 {
+    fn count_peer_request(&mut self, run_id: u64, now: Duration) {
+        let (last_id, count) = self.peer_run;
+        self.peer_run = (run_id, if last_id == run_id { count + 1 } else { 1 });
+        if self.peer_run.1 == REPEAT_THRESHOLD && self.requests_sent == 0 {
             self.due = self.due.min(now);
         }
     }

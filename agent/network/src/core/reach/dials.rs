@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A fault is reported after this many failed connections in a row. A single failure may just mean that the manager is restarting.
-const FAILURES: u32 = 2;
-const SOON: Duration = Duration::from_secs(3);
-const AGAIN: Duration = Duration::from_secs(30);
-const LATER: Duration = Duration::from_secs(600);
+const FAILURE_THRESHOLD: u32 = 2;
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+const UNREACHABLE_INTERVAL: Duration = Duration::from_secs(30);
+const REACHABLE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The connection attempts to each manager, by the manager's `host:port`.
 #[derive(Debug, Default)]
-pub struct Dials(BTreeMap<String, Dial>);
+pub struct ManagerDials(BTreeMap<String, Dial>);
 
 #[derive(Debug)]
 struct Dial {
@@ -20,8 +20,8 @@ struct Dial {
     error: String,
 }
 
-impl Dials {
-    pub fn set(&mut self, managers: &[String], now: Duration) {
+impl ManagerDials {
+    pub fn set_managers(&mut self, managers: &[String], now: Duration) {
         self.0.retain(|address, _| managers.contains(address));
         for address in managers {
             self.0.entry(address.clone()).or_insert(Dial {
@@ -36,23 +36,23 @@ impl Dials {
     pub fn poll(&mut self, now: Duration) -> Vec<String> {
         let due = self.0.iter_mut().filter(|(_, dial)| dial.due <= now);
         due.map(|(address, dial)| {
-            dial.due = now + LATER;
+            dial.due = now + REACHABLE_INTERVAL;
             address.clone()
         })
         .collect()
     }
 
     /// Records the result of an attempt. `error` is empty if the attempt succeeded.
-    pub fn hear(&mut self, address: &str, error: String, now: Duration) {
+    pub fn record_result(&mut self, address: &str, error: String, now: Duration) {
         let Some(dial) = self.0.get_mut(address) else {
             return;
         };
         dial.failures = if error.is_empty() { 0 } else { dial.failures + 1 };
         dial.due = now
             + match dial.failures {
-                0 => LATER,
-                failures if failures < FAILURES => SOON,
-                _ => AGAIN,
+                0 => REACHABLE_INTERVAL,
+                failures if failures < FAILURE_THRESHOLD => RETRY_DELAY,
+                _ => UNREACHABLE_INTERVAL,
             };
         dial.error = error;
     }
@@ -63,7 +63,10 @@ impl Dials {
 
     /// Returns the address and last error of each manager that was unreachable several times in a row.
     pub fn failed(&self) -> impl Iterator<Item = (&str, &str)> {
-        let failed = self.0.iter().filter(|(_, dial)| dial.failures >= FAILURES);
+        let failed = self
+            .0
+            .iter()
+            .filter(|(_, dial)| dial.failures >= FAILURE_THRESHOLD);
         failed.map(|(address, dial)| (address.as_str(), dial.error.as_str()))
     }
 }

@@ -1,9 +1,9 @@
 //! Tests the detection of faults with several nodes on a simulated network that drops chosen packets.
 
 use skep_model::api::finding::Finding;
-use skep_model::{ManagerId, SwarmItem};
+use skep_model::{ManagerId, SwarmAssignment};
 
-use super::words::Hosts;
+use super::words::FaultFormatter;
 use super::*;
 
 fn seconds(n: u64) -> Duration {
@@ -14,31 +14,31 @@ fn address(index: u32) -> IpAddr {
     IpAddr::from([10, 0, 0, index as u8])
 }
 
-fn items(count: u32) -> Items {
+fn items(count: u32) -> Assignments {
     let peers = (1..=count).map(|index| {
-        Items::of(PeerItem {
+        Assignments::single(PeerAssignment {
             node_id: format!("id{index}"),
             index,
             underlay: address(index).to_string(),
             hostname: format!("host{index}"),
             ready: true,
             mtu: 1450,
-            ..PeerItem::default()
+            ..PeerAssignment::default()
         })
     });
-    let swarm = SwarmItem {
+    let swarm = SwarmAssignment {
         manager_ids: vec![ManagerId {
             node_id: "id1".to_string(),
             raft_id: 1,
         }],
-        ..SwarmItem::default()
+        ..SwarmAssignment::default()
     };
-    peers.chain([Items::of(swarm)]).collect()
+    peers.chain([Assignments::single(swarm)]).collect()
 }
 
 struct Net {
-    items: Items,
-    nodes: Vec<Reach>,
+    items: Assignments,
+    nodes: Vec<ConnectivityChecker>,
     now: Duration,
     sent: usize,
 }
@@ -46,11 +46,11 @@ struct Net {
 impl Net {
     fn new(count: u32) -> Net {
         let items = items(count);
-        let mut nodes: Vec<Reach> = (1..=count)
-            .map(|own| Reach::new(own, true, u64::from(own) << 32))
+        let mut nodes: Vec<ConnectivityChecker> = (1..=count)
+            .map(|own| ConnectivityChecker::new(own, true, u64::from(own) << 32))
             .collect();
         for node in &mut nodes {
-            node.set(&items, &Ways::new(), 1450, Duration::ZERO);
+            node.set_peers(&items, &TunnelAddresses::new(), 1450, Duration::ZERO);
         }
         Net {
             items,
@@ -75,11 +75,11 @@ impl Net {
                     (packet.to, packet.size),
                     (
                         address(test.receiver),
-                        if test.word.is_large() { 1450 } else { 0 }
+                        if test.kind.is_large() { 1450 } else { 0 }
                     )
                 );
-                if !is_lost(test.sender, test.receiver, test.word.is_large()) {
-                    packets.extend(self.nodes[test.receiver as usize - 1].hear(&test, self.now));
+                if !is_lost(test.sender, test.receiver, test.kind.is_large()) {
+                    packets.extend(self.nodes[test.receiver as usize - 1].handle_packet(&test, self.now));
                 }
             }
             self.now += Duration::from_millis(100);
@@ -87,7 +87,7 @@ impl Net {
     }
 
     fn findings(&self, own: u32) -> Vec<Finding> {
-        let hosts = Hosts {
+        let hosts = FaultFormatter {
             items: &self.items,
             own,
         };
@@ -136,7 +136,7 @@ fn a_port_that_is_closed_later_is_named_within_a_minute_and_never_in_the_wrong_d
         for _ in 0..60 {
             net.run(seconds(1), |from, to, _| is_lost(from, to, is_inward));
             for fault in (1..=12).flat_map(|own| net.nodes[own - 1].faults(net.now)) {
-                let Fault::Way { from, to, .. } = fault else {
+                let ConnectivityFault::Path { from, to, .. } = fault else {
                     panic!("{fault:?}");
                 };
                 assert!(is_lost(from, to, is_inward), "{fault:?} after {:?}", net.now);
@@ -163,8 +163,8 @@ fn a_closed_port_is_named_alike_at_both_ends_until_it_is_open() {
     let mut net = Net::new(3);
     let closed = |_, to, _| to == 3;
     net.run(seconds(8), closed);
-    let said = "host3 (10.0.0.3) does not receive UDP 4789 from host1 (10.0.0.1)";
-    assert_eq!(net.texts(1), [said]);
+    let expected = "host3 (10.0.0.3) does not receive UDP 4789 from host1 (10.0.0.1)";
+    assert_eq!(net.texts(1), [expected]);
     let here = net.findings(3);
     assert_eq!(here.len(), 1);
     assert_eq!(
@@ -179,7 +179,7 @@ fn a_closed_port_is_named_alike_at_both_ends_until_it_is_open() {
         net.run(seconds(1), closed);
         assert_eq!(
             (net.texts(1), net.findings(3)),
-            (vec![said.to_string()], here.clone())
+            (vec![expected.to_string()], here.clone())
         );
     }
     net.run(seconds(12), |_, _, _| false);
@@ -192,13 +192,13 @@ fn a_port_that_is_closed_later_is_noticed_by_both_when_one_tests() {
     net.run(seconds(100), |_, _, _| false);
     let closed = |_, to, _| to == 2;
     // This simulates a restart of the second node's agent.
-    net.nodes[1] = Reach::new(2, false, 7);
-    net.nodes[1].set(&net.items, &Ways::new(), 1450, net.now);
+    net.nodes[1] = ConnectivityChecker::new(2, false, 7);
+    net.nodes[1].set_peers(&net.items, &TunnelAddresses::new(), 1450, net.now);
     net.run(seconds(30), closed);
-    let said = "host2 (10.0.0.2) does not receive UDP 4789 from host1 (10.0.0.1)";
+    let expected = "host2 (10.0.0.2) does not receive UDP 4789 from host1 (10.0.0.1)";
     assert_eq!(
         (net.texts(1), net.texts(2)),
-        (vec![said.to_string()], vec![said.to_string()])
+        (vec![expected.to_string()], vec![expected.to_string()])
     );
 }
 
@@ -226,22 +226,22 @@ fn silent(index: u32, silence: Silence) -> BTreeMap<u32, PathFault> {
 
 #[test]
 fn an_agent_that_restarts_is_no_fault_but_a_new_node_that_is_not_heard_is() {
-    let said = "host1 (10.0.0.1) does not receive UDP 7946 from host2 (10.0.0.2)";
+    let expected = "host1 (10.0.0.1) does not receive UDP 7946 from host2 (10.0.0.2)";
     let mut net = Net::new(2);
     net.run(seconds(1), |_, _, _| false);
-    net.nodes[0].hear_probes(&silent(2, Silence::Inbound), net.now);
+    net.nodes[0].handle_probe_faults(&silent(2, Silence::Inbound), net.now);
     net.run(seconds(1), |_, _, _| true);
     assert!(net.findings(1).is_empty());
     net.run(seconds(2), |_, _, _| true);
-    assert_eq!(net.texts(1), [said]);
+    assert_eq!(net.texts(1), [expected]);
     // An established node may be silent for longer than a new one. During that grace period, no fault at all is reported for it.
-    net.nodes[0].hear_probes(&BTreeMap::new(), net.now);
+    net.nodes[0].handle_probe_faults(&BTreeMap::new(), net.now);
     net.run(seconds(100), |_, _, _| false);
-    net.nodes[0].hear_probes(&silent(2, Silence::Inbound), net.now);
+    net.nodes[0].handle_probe_faults(&silent(2, Silence::Inbound), net.now);
     net.run(seconds(14), |_, _, _| true);
     assert!(net.findings(1).is_empty());
     net.run(seconds(2), |_, _, _| true);
-    assert_eq!(net.texts(1), [said]);
+    assert_eq!(net.texts(1), [expected]);
 }
 
 #[test]
@@ -251,34 +251,34 @@ fn a_node_that_is_down_is_not_blamed() {
     assert!(!net.findings(2).is_empty());
     let mut down = net.items.clone();
     down.peers.get_mut("id1").unwrap().ready = false;
-    net.nodes[1].set(&down, &Ways::new(), 1450, net.now);
+    net.nodes[1].set_peers(&down, &TunnelAddresses::new(), 1450, net.now);
     assert!(net.findings(2).is_empty());
 }
 
 #[test]
 fn other_faults_in_words() {
     let net = Net::new(9);
-    let hosts = Hosts {
+    let hosts = FaultFormatter {
         items: &net.items,
         own: 1,
     };
     let away = IpAddr::from([203, 0, 113, 7]);
-    let ways = (2..=9).map(|to| Fault::Way {
-        kind: Kind::Tunnel,
+    let ways = (2..=9).map(|to| ConnectivityFault::Path {
+        kind: TrafficKind::Tunnel,
         from: 1,
         to,
     });
-    let manager = Fault::Manager {
+    let manager = ConnectivityFault::Manager {
         node: 2,
         address: "10.0.0.2:2377".to_string(),
         error: "connection timed out".to_string(),
     };
     let others = [
-        Fault::Nat {
+        ConnectivityFault::Nat {
             node: 2,
             address: away,
         },
-        Fault::Copy {
+        ConnectivityFault::DuplicateNode {
             node: 3,
             address: away,
         },

@@ -9,19 +9,19 @@ use std::net::IpAddr;
 
 use skep_failover::DEFAULT_PORT as PROBE_PORT;
 use skep_model::api::finding::Finding;
-use skep_model::{Items, PeerItem, ip_of};
+use skep_model::{Assignments, PeerAssignment, parse_ip};
 
 use crate::core::fixed::VXLAN_PORT;
 use crate::core::paths;
 
 /// The maximum number of nodes that one message lists by name.
-const NAMED: usize = 3;
-const OTHER_NAT: &str =
+const MAX_LISTED_NODES: usize = 3;
+const OTHER_NAT_REMEDY: &str =
     "Any other NAT needs a VPN between the hosts, such as WireGuard: join with --advertise-addr wg0";
 
 /// The kind of packets that are lost between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum TrafficKind {
     /// The packets of the liveness probes are lost.
     Probes,
     Overlay,
@@ -33,9 +33,9 @@ pub enum Kind {
 
 /// A network fault between nodes. The variants identify nodes by their index.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
-    Way {
-        kind: Kind,
+pub enum ConnectivityFault {
+    Path {
+        kind: TrafficKind,
         from: u32,
         to: u32,
     },
@@ -43,7 +43,7 @@ pub enum Fault {
         node: u32,
         address: IpAddr,
     },
-    Copy {
+    DuplicateNode {
         node: u32,
         address: IpAddr,
     },
@@ -55,11 +55,11 @@ pub enum Fault {
     },
 }
 
-impl Fault {
+impl ConnectivityFault {
     /// If this fault interrupts container traffic between this node and another node, returns the other node.
-    pub fn cuts(&self, own: u32) -> Option<u32> {
+    pub fn disconnected_peer(&self, own: u32) -> Option<u32> {
         match self {
-            Self::Way { kind, from, to } if *kind != Kind::Tunnel => {
+            Self::Path { kind, from, to } if *kind != TrafficKind::Tunnel => {
                 Some(if *from == own { *to } else { *from })
             }
             _ => None,
@@ -69,7 +69,7 @@ impl Fault {
     /// Returns the destination node if the lost packets are sent by node `own`. The destination reports such a fault itself.
     pub fn receiver(&self, own: u32) -> Option<u32> {
         match self {
-            Self::Way { kind, from, to } if *kind != Kind::Tunnel && *from == own => Some(*to),
+            Self::Path { kind, from, to } if *kind != TrafficKind::Tunnel && *from == own => Some(*to),
             _ => None,
         }
     }
@@ -77,13 +77,13 @@ impl Fault {
 
 /// Formats the fault messages, and looks up the host names and addresses for them.
 #[derive(Debug, Clone, Copy)]
-pub struct Hosts<'a> {
-    pub items: &'a Items,
+pub struct FaultFormatter<'a> {
+    pub items: &'a Assignments,
     pub own: u32,
 }
 
 /// The UDP port of the swarm's overlay networks.
-pub fn data_path_port(items: &Items) -> u16 {
+pub fn data_path_port(items: &Assignments) -> u16 {
     let port = items.swarm.as_ref().map_or(0, |swarm| swarm.data_path_port);
     u16::try_from(port)
         .ok()
@@ -91,40 +91,49 @@ pub fn data_path_port(items: &Items) -> u16 {
         .unwrap_or(VXLAN_PORT)
 }
 
-impl Hosts<'_> {
-    pub fn findings(&self, faults: &BTreeSet<Fault>) -> Vec<Finding> {
+impl FaultFormatter<'_> {
+    pub fn findings(&self, faults: &BTreeSet<ConnectivityFault>) -> Vec<Finding> {
         let mut findings = Vec::new();
-        for kind in [Kind::Probes, Kind::Overlay, Kind::Large, Kind::Tunnel] {
-            let ways = faults.iter().filter_map(|fault| match fault {
-                Fault::Way { kind: of, from, to } if *of == kind => Some((*from, *to)),
+        for kind in [
+            TrafficKind::Probes,
+            TrafficKind::Overlay,
+            TrafficKind::Large,
+            TrafficKind::Tunnel,
+        ] {
+            let paths = faults.iter().filter_map(|fault| match fault {
+                ConnectivityFault::Path {
+                    kind: other,
+                    from,
+                    to,
+                } if *other == kind => Some((*from, *to)),
                 _ => None,
             });
-            let (here, there): (Vec<_>, Vec<_>) = ways.partition(|(_, to)| *to == self.own);
-            let here: Vec<u32> = here.into_iter().map(|(from, _)| from).collect();
-            let there: Vec<u32> = there.into_iter().map(|(_, to)| to).collect();
-            findings.extend((!here.is_empty()).then(|| self.way(kind, &here, &[self.own])));
-            findings.extend((!there.is_empty()).then(|| self.way(kind, &[self.own], &there)));
+            let (inbound, outbound): (Vec<_>, Vec<_>) = paths.partition(|(_, to)| *to == self.own);
+            let inbound: Vec<u32> = inbound.into_iter().map(|(from, _)| from).collect();
+            let outbound: Vec<u32> = outbound.into_iter().map(|(_, to)| to).collect();
+            findings.extend((!inbound.is_empty()).then(|| self.path_finding(kind, &inbound, &[self.own])));
+            findings.extend((!outbound.is_empty()).then(|| self.path_finding(kind, &[self.own], &outbound)));
         }
-        findings.extend(faults.iter().filter_map(|fault| self.other(fault)));
+        findings.extend(faults.iter().filter_map(|fault| self.node_finding(fault)));
         findings
     }
 
-    fn way(&self, kind: Kind, from: &[u32], to: &[u32]) -> Finding {
+    fn path_finding(&self, kind: TrafficKind, from: &[u32], to: &[u32]) -> Finding {
         let (senders, receivers) = (self.names(from), self.names(to));
         let port = match kind {
-            Kind::Probes => PROBE_PORT,
+            TrafficKind::Probes => PROBE_PORT,
             _ => data_path_port(self.items),
         };
         let (id, text, remedy) = match kind {
-            Kind::Probes | Kind::Overlay => (
-                if kind == Kind::Probes { "peer-probes" } else { "peer-vxlan" },
+            TrafficKind::Probes | TrafficKind::Overlay => (
+                if kind == TrafficKind::Probes { "peer-probes" } else { "peer-vxlan" },
                 format!(
                     "{receivers} {} not receive UDP {port} from {senders}",
                     if to.len() == 1 { "does" } else { "do" }
                 ),
-                self.open(&port.to_string(), "udp", from, to) + &self.nat_hint(from, to),
+                self.open_port_remedy(&port.to_string(), "udp", from, to) + &self.nat_hint(from, to),
             ),
-            Kind::Large => (
+            TrafficKind::Large => (
                 "peer-mtu",
                 format!(
                     "full-size packets from {senders} do not arrive on {receivers}, small ones do: the network between them has a smaller MTU than the hosts' interfaces"
@@ -132,23 +141,23 @@ impl Hosts<'_> {
                 "set the MTU of that network on the interface of every host, for example: ip link set dev eth0 mtu 1400"
                     .to_string(),
             ),
-            Kind::Tunnel => (
+            TrafficKind::Tunnel => (
                 "peer-wireguard",
                 format!("packets of encrypted networks (UDP 7947 and 7948) do not pass between {senders} and {receivers}"),
-                format!("{}, and the same the other way round", self.open("7947:7948", "udp", from, to)),
+                format!("{}, and the same the other way round", self.open_port_remedy("7947:7948", "udp", from, to)),
             ),
         };
-        let is_closed_here = matches!(kind, Kind::Probes | Kind::Overlay) && *to == [self.own];
+        let is_closed_here = matches!(kind, TrafficKind::Probes | TrafficKind::Overlay) && *to == [self.own];
         Finding {
             ports: is_closed_here.then_some(port).into_iter().collect(),
             ..Finding::error(id, text, remedy)
         }
     }
 
-    fn other(&self, fault: &Fault) -> Option<Finding> {
+    fn node_finding(&self, fault: &ConnectivityFault) -> Option<Finding> {
         let (id, text, remedy) = match fault {
-            Fault::Way { .. } => return None,
-            Fault::Nat { node, address } => (
+            ConnectivityFault::Path { .. } => return None,
+            ConnectivityFault::Nat { node, address } => (
                 "peer-nat",
                 format!(
                     "packets of {} come to {} from {address}: something between them translates addresses (NAT)",
@@ -156,16 +165,16 @@ impl Hosts<'_> {
                     self.name(self.own)
                 ),
                 format!(
-                    "if {address} belongs to {} alone (one-to-one NAT), have it join with --advertise-addr {address}. {OTHER_NAT}",
+                    "if {address} belongs to {} alone (one-to-one NAT), have it join with --advertise-addr {address}. {OTHER_NAT_REMEDY}",
                     self.host(*node)
                 ),
             ),
-            Fault::Copy { node, address } => (
+            ConnectivityFault::DuplicateNode { node, address } => (
                 "peer-copy",
                 format!("two hosts take themselves for {}: one of them is at {address}", self.name(*node)),
                 "on the host that has a copy of the other's disk, run docker swarm leave --force, and join again".to_string(),
             ),
-            Fault::Manager { node, address, error } => {
+            ConnectivityFault::Manager { node, address, error } => {
                 let port = address.rsplit_once(':').map_or("2377", |(_, port)| port);
                 (
                     "peer-manager",
@@ -174,7 +183,7 @@ impl Hosts<'_> {
                         self.name(self.own),
                         self.name(*node)
                     ),
-                    self.open(port, "tcp", &[self.own], &[*node]),
+                    self.open_port_remedy(port, "tcp", &[self.own], &[*node]),
                 )
             }
         };
@@ -182,7 +191,7 @@ impl Hosts<'_> {
     }
 
     /// Returns the remedy text that tells the user to open a port on the nodes `to` for traffic from the nodes `from`.
-    fn open(&self, port: &str, protocol: &str, from: &[u32], to: &[u32]) -> String {
+    fn open_port_remedy(&self, port: &str, protocol: &str, from: &[u32], to: &[u32]) -> String {
         // Only UDP uses local addresses: managers are always dialed at their advertised address.
         let receivers = to
             .iter()
@@ -197,16 +206,16 @@ impl Hosts<'_> {
             "open {} {port} from {} on {}. sudo skep doctor there names the command; if it finds nothing, a firewall between the hosts \
              closes the port, such as a cloud's security group",
             protocol.to_uppercase(),
-            listed(&addresses),
-            listed(&hosts),
+            format_list(&addresses),
+            format_list(&hosts),
         )
     }
 
     /// The source address with which the packets of `node` arrive at `receiver`.
-    fn source(&self, node: u32, receiver: Option<&PeerItem>) -> String {
+    fn source(&self, node: u32, receiver: Option<&PeerAssignment>) -> String {
         let source = receiver
             .zip(self.peer(node))
-            .and_then(|(receiver, sender)| paths::between(receiver, sender));
+            .and_then(|(receiver, sender)| paths::address_between(receiver, sender));
         source.map_or_else(|| self.address(node), |address| address.to_string())
     }
 
@@ -215,7 +224,7 @@ impl Hosts<'_> {
         let peers = || from.iter().chain(to).filter_map(|node| self.peer(*node));
         let is_mixed = peers().any(paths::advertises_public) && !peers().all(paths::advertises_public);
         if is_mixed || peers().any(|peer| peer.local_address.is_some()) {
-            format!(". A host behind one-to-one NAT must advertise its public address. {OTHER_NAT}")
+            format!(". A host behind one-to-one NAT must advertise its public address. {OTHER_NAT_REMEDY}")
         } else {
             String::new()
         }
@@ -236,7 +245,7 @@ impl Hosts<'_> {
         Some(Finding::warning("unencrypted", text, remedy))
     }
 
-    fn peer(&self, node: u32) -> Option<&PeerItem> {
+    fn peer(&self, node: u32) -> Option<&PeerAssignment> {
         self.items.peers.values().find(|peer| peer.index == node)
     }
 
@@ -246,7 +255,7 @@ impl Hosts<'_> {
     }
 
     fn address(&self, node: u32) -> String {
-        let address = self.peer(node).and_then(|peer| ip_of(&peer.underlay));
+        let address = self.peer(node).and_then(|peer| parse_ip(&peer.underlay));
         address.map_or_else(|| "an unknown address".to_string(), |address| address.to_string())
     }
 
@@ -256,14 +265,14 @@ impl Hosts<'_> {
 
     fn names(&self, nodes: &[u32]) -> String {
         let names: Vec<String> = nodes.iter().map(|node| self.name(*node)).collect();
-        listed(&names)
+        format_list(&names)
     }
 }
 
 /// Joins the first few names into a phrase such as "a, b, c and 2 more".
-fn listed(names: &[impl AsRef<str>]) -> String {
-    let named: Vec<&str> = names.iter().take(NAMED).map(AsRef::as_ref).collect();
-    match (named.split_last(), names.len().saturating_sub(NAMED)) {
+fn format_list(names: &[impl AsRef<str>]) -> String {
+    let named: Vec<&str> = names.iter().take(MAX_LISTED_NODES).map(AsRef::as_ref).collect();
+    match (named.split_last(), names.len().saturating_sub(MAX_LISTED_NODES)) {
         (None, _) => String::new(),
         (Some((last, [])), _) => (*last).to_string(),
         (Some((last, others)), 0) => format!("{} and {last}", others.join(", ")),

@@ -1,6 +1,6 @@
 //! Tests of the driver's records.
 
-use skep_model::{AttachmentItem, NetworkItem, TaskItem};
+use skep_model::{AttachmentAssignment, NetworkAssignment, TaskAssignment};
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn create_network(id: &str, vni: &str, internal: bool) -> driver_protocol::Creat
     serde_json::from_value(serde_json::json!({
         "NetworkID": id,
         "Options": {
-            "com.docker.network.generic": { TWIN_NETWORK: format!("swarm-{id}"), TWIN_VNI: vni },
+            "com.docker.network.generic": { NETWORK_ID_OPTION: format!("swarm-{id}"), VNI_OPTION: vni },
             "com.docker.network.internal": internal,
         },
         "IPv4Data": [{ "Pool": "10.0.1.0/24", "Gateway": "10.0.1.1/24" }],
@@ -39,24 +39,24 @@ fn join(network: &str, endpoint: &str, sandbox: &str) -> driver_protocol::Join {
 }
 
 /// Returns a task that has one address on each of two networks, and an attachment for a standalone container.
-fn items() -> Items {
+fn items() -> Assignments {
     let on = |network: &str, address: &str| NetworkAttachment {
         network_id: network.to_string(),
         addresses: vec![address.parse().unwrap()],
         aliases: Vec::new(),
     };
-    let task = TaskItem {
+    let task = TaskAssignment {
         id: "t1".to_string(),
         networks: vec![on("swarm-n1", "10.0.1.3/24"), on("swarm-n2", "10.0.1.4/24")],
         ..Default::default()
     };
-    let attachment = AttachmentItem {
+    let attachment = AttachmentAssignment {
         id: "a1".to_string(),
         network: on("swarm-n1", "10.0.1.9/24"),
         container_id: String::new(),
         ..Default::default()
     };
-    Items::from_iter([Items::of(task), Items::of(attachment)])
+    Assignments::from_iter([Assignments::single(task), Assignments::single(attachment)])
 }
 
 fn records() -> DriverRecords {
@@ -76,10 +76,13 @@ fn only_twins_become_networks() {
     request.options = None;
     assert_eq!(
         DriverRecords::default().create_network(&request),
-        Err(Refusal::NotATwin)
+        Err(RequestError::NotAnOverlay)
     );
     let refused = DriverRecords::default().create_network(&create_network("n1", "x", false));
-    assert!(matches!(refused, Err(Refusal::BadOption { what: "VNI", .. })));
+    assert!(matches!(
+        refused,
+        Err(RequestError::BadOption { what: "VNI", .. })
+    ));
 }
 
 #[test]
@@ -96,12 +99,12 @@ fn only_assigned_addresses_become_endpoints() {
     for (network, address) in [("n1", "10.0.1.77/24"), ("n2", "10.0.1.3/24"), ("n1", "")] {
         let refused = records.create_endpoint(&items(), &create_endpoint(network, "e3", address));
         assert!(
-            matches!(refused, Err(Refusal::NotAssigned { .. })),
+            matches!(refused, Err(RequestError::NotAssigned { .. })),
             "{network} {address}: {refused:?}"
         );
     }
     let refused = records.create_endpoint(&items(), &create_endpoint("n9", "e3", "10.0.1.3/24"));
-    assert_eq!(refused, Err(Refusal::UnknownNetwork("n9".to_string())));
+    assert_eq!(refused, Err(RequestError::UnknownNetwork("n9".to_string())));
 }
 
 #[test]
@@ -111,11 +114,11 @@ fn an_address_in_use_is_refused_and_a_left_one_given_again() {
         .create_endpoint(&items(), &create_endpoint("n1", "e1", "10.0.1.3/24"))
         .unwrap();
     records.join(&join("n1", "e1", "/s1"), RESOLVER).unwrap();
-    records.plugged("e1", 7);
+    records.set_ifindex("e1", 7);
     let again = create_endpoint("n1", "e2", "10.0.1.3/24");
     assert!(matches!(
         records.create_endpoint(&items(), &again),
-        Err(Refusal::InUse { .. })
+        Err(RequestError::InUse { .. })
     ));
     assert!(records.prune(|_, index| index != 7));
     records.create_endpoint(&items(), &again).unwrap();
@@ -137,19 +140,19 @@ fn endpoints_of_a_container_share_its_number_and_lead_to_the_resolver() {
     let first = records.join(&join("n1", "e1", "/s1"), RESOLVER).unwrap();
     let second = records.join(&join("n2", "e2", "/s1"), RESOLVER).unwrap();
     records.join(&join("n1", "e3", "/s2"), RESOLVER).unwrap();
-    let route = |plan: &JoinPlan| plan.answer.static_routes[0].destination.clone();
+    let route = |plan: &JoinPlan| plan.response.static_routes[0].destination.clone();
     // The two routes to the resolver differ, so one remains when the container leaves either network.
     assert_eq!(
         (&*route(&first), &*route(&second)),
         ("169.254.1.53/32", "169.254.1.52/31")
     );
-    assert_eq!(first.answer.gateway, "10.0.1.1");
-    assert!(second.answer.gateway.is_empty() && second.answer.disable_gateway_service);
-    assert!(records.locals().is_empty(), "no veth yet");
+    assert_eq!(first.response.gateway, "10.0.1.1");
+    assert!(second.response.gateway.is_empty() && second.response.disable_gateway_service);
+    assert!(records.connected_endpoints().is_empty(), "no veth yet");
     for (index, id) in ["e1", "e2", "e3"].into_iter().enumerate() {
-        records.plugged(id, 10 + index as u32);
+        records.set_ifindex(id, 10 + index as u32);
     }
-    let locals = records.locals();
+    let locals = records.connected_endpoints();
     assert_eq!(locals["e1"].container, locals["e2"].container);
     assert_ne!(locals["e1"].container, locals["e3"].container);
     assert_eq!((locals["e2"].vni, locals["e2"].ifindex), (4098, 11));
@@ -166,7 +169,7 @@ fn subnets_of_a_network_are_neighbours() {
     pools.extend([pool("10.0.7.0/24"), pool("10.0.8.0/24")]);
     let mut records = DriverRecords::default();
     records.create_network(&request).unwrap();
-    let task = TaskItem {
+    let task = TaskAssignment {
         networks: vec![NetworkAttachment {
             network_id: "swarm-n1".to_string(),
             addresses: vec!["10.0.7.3/24".parse().unwrap()],
@@ -174,20 +177,20 @@ fn subnets_of_a_network_are_neighbours() {
         }],
         ..Default::default()
     };
-    let items = Items::of(task);
+    let items = Assignments::single(task);
     records
         .create_endpoint(&items, &create_endpoint("n1", "e1", "10.0.7.3/24"))
         .unwrap();
-    let answer = records.join(&join("n1", "e1", "/s1"), RESOLVER).unwrap().answer;
-    let routes: Vec<&str> = answer.static_routes.iter().map(|r| &*r.destination).collect();
+    let response = records.join(&join("n1", "e1", "/s1"), RESOLVER).unwrap().response;
+    let routes: Vec<&str> = response.static_routes.iter().map(|r| &*r.destination).collect();
     assert_eq!(routes, ["10.0.1.0/24", "10.0.8.0/24", "169.254.1.53/32"]);
-    assert_eq!(answer.gateway, "10.0.1.1");
+    assert_eq!(response.gateway, "10.0.1.1");
 }
 
 #[test]
 fn each_ipv6_endpoint_gets_a_default_route() {
     let mut records = DriverRecords::default();
-    let mut items = Items::default();
+    let mut items = Assignments::default();
     for (id, ingress) in [("n1", false), ("n2", true)] {
         let mut request = create_network(id, "4097", false);
         request.ipv6_data = Some(vec![driver_protocol::IpamData {
@@ -195,12 +198,12 @@ fn each_ipv6_endpoint_gets_a_default_route() {
             gateway: "fd00:1::1/64".to_string(),
         }]);
         records.create_network(&request).unwrap();
-        items.put(NetworkItem {
+        items.put(NetworkAssignment {
             network_id: format!("swarm-{id}"),
             ingress,
             ..Default::default()
         });
-        items.put(TaskItem {
+        items.put(TaskAssignment {
             id: id.to_string(),
             networks: vec![NetworkAttachment {
                 network_id: format!("swarm-{id}"),
@@ -218,15 +221,18 @@ fn each_ipv6_endpoint_gets_a_default_route() {
         let interface = request.interface.get_or_insert_default();
         interface.address_ipv6 = "fd00:1::4/64".to_string();
         let refused = records.create_endpoint(&items, &request);
-        assert!(matches!(refused, Err(Refusal::NotAssigned { .. })), "{refused:?}");
+        assert!(
+            matches!(refused, Err(RequestError::NotAssigned { .. })),
+            "{refused:?}"
+        );
         let interface = request.interface.get_or_insert_default();
         interface.address_ipv6 = "fd00:1::3/64".to_string();
         records.create_endpoint(&items, &request).unwrap();
         let plan = records.join(&join(id, id, "/s1"), RESOLVER).unwrap();
         assert!(plan.has_v6);
-        records.plugged(id, 7);
-        assert_eq!(records.locals()[id].addresses().count(), 2);
-        let found = plan.answer.static_routes.into_iter();
+        records.set_ifindex(id, 7);
+        assert_eq!(records.connected_endpoints()[id].addresses().count(), 2);
+        let found = plan.response.static_routes.into_iter();
         routes.extend(found.map(|route| (id, route.destination, route.next_hop)));
     }
     let route = |id, destination: &str, next_hop: &str| (id, destination.to_string(), next_hop.to_string());
@@ -261,7 +267,7 @@ fn what_is_left_or_deleted_is_forgotten() {
         .create_endpoint(&items(), &create_endpoint("n1", "e1", "10.0.1.3/24"))
         .unwrap();
     let plan = records.join(&join("n1", "e1", "/s1"), RESOLVER).unwrap();
-    records.plugged("e1", 7);
+    records.set_ifindex("e1", 7);
     assert!(records.is_joined("/s1"));
     let left = records.leave("e1").unwrap();
     assert_eq!(
@@ -270,8 +276,11 @@ fn what_is_left_or_deleted_is_forgotten() {
     );
     assert!(!records.is_joined("/s1"));
     assert_eq!(records.leave("e1"), None);
-    assert!(records.locals().is_empty());
+    assert!(records.connected_endpoints().is_empty());
     assert_eq!(records.delete_endpoint("e1"), None);
     records.delete_network("n1");
-    assert_eq!(records.twin_ids().into_keys().collect::<Vec<_>>(), ["n2"]);
+    assert_eq!(
+        records.local_network_ids().into_keys().collect::<Vec<_>>(),
+        ["n2"]
+    );
 }

@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use proptest::prelude::*;
 use skep_ebpf_loader::Protocol;
 use skep_model::{
-    IpamConfig, MetricsItem, PeerItem, Protocol as ModelProtocol, PublishedTask as ModelTask, RowsSpec,
-    ServiceItem, SwarmItem,
+    IpamConfig, MetricsAssignment, PeerAssignment, Protocol as ModelProtocol, PublishedTask as ModelTask,
+    RowsSpec, ServiceAssignment, SwarmAssignment,
 };
 
 use super::*;
 
 const SELF: u32 = 1;
 
-fn network() -> Items {
-    Items::of(NetworkItem {
+fn network() -> Assignments {
+    Assignments::single(NetworkAssignment {
         network_id: "net".to_string(),
         name: "app".to_string(),
         vni: 4097,
@@ -27,8 +27,8 @@ fn network() -> Items {
     })
 }
 
-fn peer(index: u32) -> Items {
-    Items::of(PeerItem {
+fn peer(index: u32) -> Assignments {
+    Assignments::single(PeerAssignment {
         node_id: format!("node{index}"),
         index,
         underlay: format!("192.0.2.{index}"),
@@ -37,8 +37,8 @@ fn peer(index: u32) -> Items {
     })
 }
 
-fn service() -> Items {
-    Items::of(ServiceItem {
+fn service() -> Assignments {
+    Assignments::single(ServiceAssignment {
         service_id: "web".to_string(),
         network_id: "net".to_string(),
         name: "web".to_string(),
@@ -47,8 +47,8 @@ fn service() -> Items {
     })
 }
 
-fn endpoint(host: u8, node: u32, draining: bool) -> Items {
-    Items::of(EndpointItem {
+fn endpoint(host: u8, node: u32, draining: bool) -> Assignments {
+    Assignments::single(EndpointAssignment {
         id: format!("task{host}"),
         network_id: "net".to_string(),
         service_id: "web".to_string(),
@@ -59,14 +59,14 @@ fn endpoint(host: u8, node: u32, draining: bool) -> Items {
     })
 }
 
-fn published(port: u32) -> Items {
+fn published(port: u32) -> Assignments {
     let task = |id: &str, node| ModelTask {
         task_id: id.to_string(),
         addresses: vec!["10.255.0.3".parse().unwrap()],
         node_index: node,
         draining: node == 3,
     };
-    Items::of(PublishedItem {
+    Assignments::single(PublishedServiceAssignment {
         service_id: "web".to_string(),
         service_name: "web".to_string(),
         ports: vec![PortConfig {
@@ -86,8 +86,8 @@ fn published(port: u32) -> Items {
     })
 }
 
-fn local(host: u8, ifindex: u32) -> Local {
-    Local {
+fn local(host: u8, ifindex: u32) -> ConnectedEndpoint {
+    ConnectedEndpoint {
         alias_index: None,
         network_id: "net".to_string(),
         vni: 4097,
@@ -107,9 +107,9 @@ fn address(host: u8) -> IpAddr {
 
 /// Builds `Inputs` from the given arguments, with defaults for all other fields, and passes them to `then`.
 fn with<T>(
-    items: &Items,
+    items: &Assignments,
     dead: &[u32],
-    locals: &[Local],
+    locals: &[ConnectedEndpoint],
     held: &BTreeSet<Port>,
     then: impl FnOnce(&Inputs<'_>) -> T,
 ) -> T {
@@ -124,17 +124,21 @@ fn with<T>(
         silent: &BTreeSet::new(),
         locals: &locals,
         uplinks: &[],
-        held,
+        occupied_ports: held,
         withdrawn: &BTreeMap::new(),
-        homes: &Homes::new(),
-        ways: &BTreeMap::new(),
+        floating_ip_interfaces: &Placements::new(),
+        tunnel_addresses: &BTreeMap::new(),
         self_index: SELF,
         mtu: 1450,
     })
 }
 
 /// Builds the tables as if the nodes had reported the tasks in `withdrawn` as ended.
-fn build_without(items: &Items, withdrawn: &[(u32, &str)], locals: &[Local]) -> (Built, Items) {
+fn build_without(
+    items: &Assignments,
+    withdrawn: &[(u32, &str)],
+    locals: &[ConnectedEndpoint],
+) -> (BuildOutput, Assignments) {
     let mut hashes: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
     for &(node, task) in withdrawn {
         hashes.entry(node).or_default().insert(task_hash(task));
@@ -144,11 +148,11 @@ fn build_without(items: &Items, withdrawn: &[(u32, &str)], locals: &[Local]) -> 
             withdrawn: &hashes,
             ..*inputs
         };
-        (build(&inputs), visible(&inputs))
+        (build(&inputs), effective_assignments(&inputs))
     })
 }
 
-fn build_with(items: &Items, dead: &[u32], locals: &[Local]) -> Built {
+fn build_with(items: &Assignments, dead: &[u32], locals: &[ConnectedEndpoint]) -> BuildOutput {
     with(items, dead, locals, &BTreeSet::new(), build)
 }
 
@@ -161,7 +165,7 @@ fn task_hash_is_golden() {
 
 #[test]
 fn a_vip_without_tasks_stands_in_the_tables() {
-    let built = build_with(&Items::from_iter([network(), service()]), &[], &[]);
+    let built = build_with(&Assignments::from_iter([network(), service()]), &[], &[]);
     assert_eq!(
         built.tables.services,
         [ServiceEntry {
@@ -181,7 +185,7 @@ fn the_smaller_end_of_a_tunnel_counts() {
         items
     };
     // Node 2's MTU is unknown, node 3 has jumbo frames, and node 4's underlay is itself a tunnel.
-    let all = Items::from_iter([with_mtu(2, 0), with_mtu(3, 8950), with_mtu(4, 1230)]);
+    let all = Assignments::from_iter([with_mtu(2, 0), with_mtu(3, 8950), with_mtu(4, 1230)]);
     let built = build_with(&all, &[], &[]);
     let mtus: Vec<u32> = built.tables.nodes.iter().map(|node| node.mtu).collect();
     assert_eq!(mtus, [1450, 1450, 1230]);
@@ -189,7 +193,7 @@ fn the_smaller_end_of_a_tunnel_counts() {
 
 #[test]
 fn a_node_whose_agent_is_away_is_the_second_choice() {
-    let all = Items::from_iter([
+    let all = Assignments::from_iter([
         network(),
         service(),
         endpoint(5, 2, false),
@@ -206,7 +210,7 @@ fn a_node_whose_agent_is_away_is_the_second_choice() {
         let silent = &silent.iter().copied().collect();
         let (built, visible) = with(&all, marked, &[], &BTreeSet::new(), |inputs| {
             let inputs = Inputs { silent, ..*inputs };
-            (build(&inputs), visible(&inputs))
+            (build(&inputs), effective_assignments(&inputs))
         });
         let expected: Vec<IpAddr> = hosts.iter().copied().map(address).collect();
         assert_eq!(built.tables.services[0].backends, expected);
@@ -219,7 +223,7 @@ fn a_node_whose_agent_is_away_is_the_second_choice() {
 
 #[test]
 fn backends_run_and_answer() {
-    let all = Items::from_iter([
+    let all = Assignments::from_iter([
         network(),
         service(),
         peer(1),
@@ -248,14 +252,20 @@ fn backends_run_and_answer() {
 
 #[test]
 fn names_follow_the_same_rule_as_backends() {
-    let all = Items::from_iter([
+    let all = Assignments::from_iter([
         network(),
         service(),
         endpoint(3, 1, false),
         endpoint(5, 2, false),
         endpoint(7, 3, false),
     ]);
-    let seen = with(&all, &[3], &[local(3, 30)], &BTreeSet::new(), visible);
+    let seen = with(
+        &all,
+        &[3],
+        &[local(3, 30)],
+        &BTreeSet::new(),
+        effective_assignments,
+    );
     let draining: Vec<bool> = seen
         .endpoints
         .values()
@@ -266,7 +276,7 @@ fn names_follow_the_same_rule_as_backends() {
 
 #[test]
 fn local_endpoints_stand_before_any_manager_knows() {
-    let built = build_with(&Items::from_iter([network()]), &[], &[local(9, 31)]);
+    let built = build_with(&Assignments::from_iter([network()]), &[], &[local(9, 31)]);
     let plugged = LocalEndpoint {
         ifindex: 31,
         container: 31,
@@ -282,7 +292,7 @@ fn local_endpoints_stand_before_any_manager_knows() {
 
 #[test]
 fn published_ports_keep_dead_and_draining_tasks_in_their_rows() {
-    let built = build_with(&Items::from_iter([published(8080)]), &[2], &[]);
+    let built = build_with(&Assignments::from_iter([published(8080)]), &[2], &[]);
     let entry = &built.tables.published[0];
     assert_eq!(
         (entry.published_port, entry.target_port, entry.protocol),
@@ -304,7 +314,7 @@ fn a_held_port_is_left_out() {
             number,
         }])
     };
-    let all = Items::from_iter([published(8080)]);
+    let all = Assignments::from_iter([published(8080)]);
     assert!(
         with(&all, &[], &[], &port(8080), build)
             .tables
@@ -324,7 +334,7 @@ fn what_cannot_be_done_is_said() {
     for network in broken.networks.values_mut() {
         network.ipam[0].subnet = "x".to_string();
     }
-    let built = build_with(&Items::from_iter([kind, broken]), &[], &[]);
+    let built = build_with(&Assignments::from_iter([kind, broken]), &[], &[]);
     assert!(built.tables.published.is_empty() && built.tables.networks.is_empty());
     assert_eq!(built.problems.len(), 2);
 }
@@ -339,8 +349,8 @@ proptest! {
     ) {
         let mut kinds = vec![network(), service()];
         kinds.extend(tasks.iter().map(|&(host, node, draining)| endpoint(host, node, draining)));
-        let all = Items::from_iter(kinds);
-        let locals: Vec<Local> = plugged.iter().map(|&host| local(host, u32::from(host))).collect();
+        let all = Assignments::from_iter(kinds);
+        let locals: Vec<ConnectedEndpoint> = plugged.iter().map(|&host| local(host, u32::from(host))).collect();
         let built = build_with(&all, &dead, &locals);
         for backend in &built.tables.services[0].backends {
             let item = all.endpoints.values().find(|item| item.addresses[0].ip() == *backend).unwrap();
@@ -357,7 +367,7 @@ proptest! {
 
 #[test]
 fn tasks_that_ended_are_nowhere() {
-    let all = Items::from_iter([
+    let all = Assignments::from_iter([
         network(),
         service(),
         endpoint(3, SELF, false),
@@ -402,7 +412,7 @@ fn a_local_port_has_the_tasks_of_this_node_only() {
 fn the_ports_of_a_service_share_their_lists() {
     let mut items = published(8080);
     let item = items.published.get_mut("web").unwrap();
-    (item.has_ipv6, item.by_client) = (true, true);
+    (item.has_ipv6, item.client_affinity) = (true, true);
     item.ports.push(PortConfig {
         published_port: 8081,
         ..item.ports[0].clone()
@@ -423,11 +433,11 @@ fn containers_reach_the_port_of_the_metrics_only_while_these_listen_there() {
         (Some("[::]:9100"), Some(9100)),
         (Some("127.0.0.1:7946"), None),
     ] {
-        let metrics = listen.map(|listen| MetricsItem {
+        let metrics = listen.map(|listen| MetricsAssignment {
             listen: listen.to_string(),
             allowed: Vec::new(),
         });
-        let items = Items::of(SwarmItem {
+        let items = Assignments::single(SwarmAssignment {
             metrics,
             ..Default::default()
         });

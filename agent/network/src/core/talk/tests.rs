@@ -1,7 +1,10 @@
 //! Tests the service, task and node names that `skep flows` shows for packets.
 
 use skep_ebpf_loader::DropReason;
-use skep_model::{Address, EndpointItem, PeerItem, PortConfig, PublishedItem, ServiceItem, SwarmItem};
+use skep_model::{
+    Address, EndpointAssignment, PeerAssignment, PortConfig, PublishedServiceAssignment, ServiceAssignment,
+    SwarmAssignment,
+};
 
 use super::*;
 
@@ -9,19 +12,19 @@ fn address(text: &str) -> Address {
     text.parse().unwrap()
 }
 
-fn items() -> Items {
-    let mut items = Items::of(SwarmItem {
+fn items() -> Assignments {
+    let mut items = Assignments::single(SwarmAssignment {
         self_index: 1,
         self_node_id: "node1".to_string(),
-        ..SwarmItem::default()
+        ..SwarmAssignment::default()
     });
     for (index, name) in [(1, "n1"), (2, "n2")] {
-        items.put(PeerItem {
+        items.put(PeerAssignment {
             node_id: format!("node{index}"),
             index,
             hostname: name.to_string(),
             underlay: format!("192.0.2.{index}"),
-            ..PeerItem::default()
+            ..PeerAssignment::default()
         });
     }
     for (network_id, name, vni, ingress) in [
@@ -29,26 +32,26 @@ fn items() -> Items {
         ("other", "front", 4098, false),
         ("mesh", "ingress", 4096, true),
     ] {
-        items.put(NetworkItem {
+        items.put(NetworkAssignment {
             network_id: network_id.to_string(),
             name: name.to_string(),
             vni,
             ingress,
-            ..NetworkItem::default()
+            ..NetworkAssignment::default()
         });
     }
-    items.put(ServiceItem {
+    items.put(ServiceAssignment {
         service_id: "s".to_string(),
         network_id: "net".to_string(),
         name: "db".to_string(),
         vips: vec![address("10.0.1.2/24")],
-        ..ServiceItem::default()
+        ..ServiceAssignment::default()
     });
     for (id, address_of, name, service_id) in [
         ("t1", "10.0.1.10/24", "db.1.t1", "s"),
         ("a1", "10.0.1.11/24", "tool", ""),
     ] {
-        items.put(EndpointItem {
+        items.put(EndpointAssignment {
             sources: Vec::new(),
             id: id.to_string(),
             network_id: "net".to_string(),
@@ -60,7 +63,7 @@ fn items() -> Items {
             ..Default::default()
         });
     }
-    items.put(PublishedItem {
+    items.put(PublishedServiceAssignment {
         service_id: "w".to_string(),
         service_name: "web".to_string(),
         ports: vec![PortConfig {
@@ -68,12 +71,12 @@ fn items() -> Items {
             published_port: 8080,
             ..PortConfig::default()
         }],
-        ..PublishedItem::default()
+        ..PublishedServiceAssignment::default()
     });
     items
 }
 
-fn seen(source: &str, destination: &str, network: u32) -> FlowSample {
+fn flow_sample(source: &str, destination: &str, network: u32) -> FlowSample {
     FlowSample {
         ends: Some((source.parse().unwrap(), destination.parse().unwrap())),
         task: None,
@@ -89,10 +92,10 @@ fn seen(source: &str, destination: &str, network: u32) -> FlowSample {
 }
 
 fn one(seen: FlowSample) -> Flow {
-    let mut sums = Sums::default();
+    let mut sums = FlowAggregator::default();
     sums.add(seen.clone());
     sums.add(seen);
-    let mut flows = sums.flows(&items(), &BTreeMap::new(), 7);
+    let mut flows = sums.take_flows(&items(), &BTreeMap::new(), 7);
     assert!(sums.is_empty());
     assert_eq!(flows.len(), 1, "{flows:?}");
     flows.remove(0)
@@ -102,7 +105,7 @@ fn one(seen: FlowSample) -> Flow {
 fn a_container_calls_a_service() {
     let flow = one(FlowSample {
         task: Some("10.0.1.10:5432".parse().unwrap()),
-        ..seen("10.0.1.11:4000", "10.0.1.2:5432", 4097)
+        ..flow_sample("10.0.1.11:4000", "10.0.1.2:5432", 4097)
     });
     assert_eq!((flow.node.as_str(), flow.network.as_str()), ("n1", "app"));
     assert_eq!((flow.packets, flow.bytes, flow.at), (2, 120, 7));
@@ -121,7 +124,7 @@ fn a_container_calls_a_service() {
 fn a_refusal_names_the_service_and_the_reason() {
     let flow = one(FlowSample {
         dropped: Some(DropReason::NoBackend),
-        ..seen("10.0.1.10:4000", "10.0.1.2:80", 4097)
+        ..flow_sample("10.0.1.10:4000", "10.0.1.2:80", 4097)
     });
     assert_eq!(
         (flow.from.task.as_str(), flow.to.service.as_str()),
@@ -134,7 +137,7 @@ fn a_refusal_names_the_service_and_the_reason() {
 fn a_port_where_nobody_listens_is_told_as_the_call() {
     let flow = one(FlowSample {
         refuses: true,
-        ..seen("10.0.1.10:5433", "10.0.1.11:4000", 4097)
+        ..flow_sample("10.0.1.10:5433", "10.0.1.11:4000", 4097)
     });
     assert_eq!((flow.from.task.as_str(), flow.from.port), ("tool", 4000));
     assert_eq!((flow.to.task.as_str(), flow.to.port), ("db.1", 5433));
@@ -146,7 +149,7 @@ fn who_is_in_another_network_has_a_name_too() {
     let to_db = |dropped| {
         let flow = one(FlowSample {
             dropped,
-            ..seen("10.0.2.9:4000", "10.0.1.10:5432", 4098)
+            ..flow_sample("10.0.2.9:4000", "10.0.1.10:5432", 4098)
         });
         (flow.network, flow.to.task)
     };
@@ -158,12 +161,12 @@ fn who_is_in_another_network_has_a_name_too() {
 
 #[test]
 fn clients_of_published_ports_are_strangers_or_nodes() {
-    let flow = one(seen("198.51.100.7:4000", "192.0.2.1:8080", 4096));
+    let flow = one(flow_sample("198.51.100.7:4000", "192.0.2.1:8080", 4096));
     assert_eq!((flow.to.service.as_str(), flow.to.node.as_str()), ("web", "n1"));
     assert_eq!((flow.from.node.as_str(), flow.network.as_str()), ("", ""));
     let own = one(FlowSample {
         entry: 2,
-        ..seen("169.254.1.1:4000", "169.254.1.1:8080", 4096)
+        ..flow_sample("169.254.1.1:4000", "169.254.1.1:8080", 4096)
     });
     assert_eq!(own.from.node, "n2");
 }
@@ -173,9 +176,9 @@ fn questions_for_mac_addresses_are_not_shown() {
     let arp = |dropped| FlowSample {
         ends: None,
         dropped,
-        ..seen("10.0.1.10:0", "10.0.1.2:0", 4097)
+        ..flow_sample("10.0.1.10:0", "10.0.1.2:0", 4097)
     };
-    let mut sums = Sums::default();
+    let mut sums = FlowAggregator::default();
     sums.add(arp(None));
     assert!(sums.is_empty());
     sums.add(arp(Some(DropReason::SpoofedArp)));

@@ -6,18 +6,18 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 /// Ethernet header and ARP packet for IPv4.
-pub const LENGTH: usize = 42;
+pub const ARP_FRAME_LEN: usize = 42;
 const BROADCAST: [u8; 6] = [0xff; 6];
-const NOBODY: [u8; 6] = [0; 6];
+const ZERO_MAC: [u8; 6] = [0; 6];
 /// The EtherType of ARP.
-pub const ETHERTYPE: u16 = 0x0806;
+pub const ETHERTYPE_ARP: u16 = 0x0806;
 /// Hardware type (Ethernet), protocol type (IPv4), and their address lengths.
-const KINDS: [u8; 6] = [0, 1, 8, 0, 6, 4];
+const ARP_HEADER_PREFIX: [u8; 6] = [0, 1, 8, 0, 6, 4];
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
 
 /// A takeover is announced at once, and repeated for receivers that missed it or were not ready.
-const FIRST: [Duration; 5] = [
+const INITIAL_SCHEDULE: [Duration; 5] = [
     Duration::ZERO,
     Duration::from_millis(20),
     Duration::from_millis(100),
@@ -25,23 +25,23 @@ const FIRST: [Duration; 5] = [
     Duration::from_millis(1000),
 ];
 /// Interval of later announcements, for switches and hosts that come back late.
-const LATER: Duration = Duration::from_secs(4);
-const LAST: Duration = Duration::from_secs(60);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(4);
+const REPEAT_DURATION: Duration = Duration::from_secs(60);
 
 /// How long after the takeover the `nth` announcement (zero-based) is due.
-pub fn due(nth: usize) -> Option<Duration> {
-    if let Some(&after) = FIRST.get(nth) {
+pub fn announcement_delay(nth: usize) -> Option<Duration> {
+    if let Some(&after) = INITIAL_SCHEDULE.get(nth) {
         return Some(after);
     }
-    let steps = u32::try_from(nth - FIRST.len() + 1).ok()?;
-    let after = LATER.checked_mul(steps)?;
-    (after <= LAST).then_some(after)
+    let steps = u32::try_from(nth - INITIAL_SCHEDULE.len() + 1).ok()?;
+    let after = REPEAT_INTERVAL.checked_mul(steps)?;
+    (after <= REPEAT_DURATION).then_some(after)
 }
 
 /// Returns the frames that tell all neighbours that `address` is now at `mac`.
 pub fn announcements(mac: [u8; 6], address: IpAddr) -> Vec<Vec<u8>> {
     match address {
-        IpAddr::V4(address) => announcement(mac, address).map(Vec::from).into(),
+        IpAddr::V4(address) => gratuitous_arp(mac, address).map(Vec::from).into(),
         IpAddr::V6(address) => vec![advertisement(mac, address)],
     }
 }
@@ -84,23 +84,34 @@ fn checksum(bytes: &[u8]) -> u16 {
 }
 
 /// Builds a gratuitous ARP in both forms: some receivers update their cache on a request, some on a reply (RFC 5944, 4.6).
-fn announcement(mac: [u8; 6], address: Ipv4Addr) -> [[u8; LENGTH]; 2] {
+fn gratuitous_arp(mac: [u8; 6], address: Ipv4Addr) -> [[u8; ARP_FRAME_LEN]; 2] {
     [
-        frame(BROADCAST, REQUEST, (mac, address), (NOBODY, address)),
+        frame(BROADCAST, REQUEST, (mac, address), (ZERO_MAC, address)),
         frame(BROADCAST, REPLY, (mac, address), (mac, address)),
     ]
 }
 
 /// Builds an ARP request for `target`. It is unicast to the last known MAC, or else broadcast.
-pub fn question(mac: [u8; 6], own: Ipv4Addr, target: Ipv4Addr, known: Option<[u8; 6]>) -> [u8; LENGTH] {
-    frame(known.unwrap_or(BROADCAST), REQUEST, (mac, own), (NOBODY, target))
+pub fn arp_request(
+    mac: [u8; 6],
+    own: Ipv4Addr,
+    target: Ipv4Addr,
+    known: Option<[u8; 6]>,
+) -> [u8; ARP_FRAME_LEN] {
+    frame(
+        known.unwrap_or(BROADCAST),
+        REQUEST,
+        (mac, own),
+        (ZERO_MAC, target),
+    )
 }
 
 /// Returns the sender's addresses if the frame is an ARP reply.
-pub fn answerer(frame: &[u8]) -> Option<(Ipv4Addr, [u8; 6])> {
-    let frame: &[u8; LENGTH] = frame.get(..LENGTH)?.try_into().ok()?;
-    let is_reply =
-        frame[12..14] == ETHERTYPE.to_be_bytes() && frame[14..20] == KINDS && frame[20..22] == [0, REPLY];
+pub fn parse_arp_reply(frame: &[u8]) -> Option<(Ipv4Addr, [u8; 6])> {
+    let frame: &[u8; ARP_FRAME_LEN] = frame.get(..ARP_FRAME_LEN)?.try_into().ok()?;
+    let is_reply = frame[12..14] == ETHERTYPE_ARP.to_be_bytes()
+        && frame[14..20] == ARP_HEADER_PREFIX
+        && frame[20..22] == [0, REPLY];
     let address: [u8; 4] = frame[28..32].try_into().ok()?;
     is_reply.then_some((address.into(), frame[22..28].try_into().ok()?))
 }
@@ -110,12 +121,12 @@ fn frame(
     operation: u8,
     sender: ([u8; 6], Ipv4Addr),
     target: ([u8; 6], Ipv4Addr),
-) -> [u8; LENGTH] {
-    let mut frame = [0; LENGTH];
+) -> [u8; ARP_FRAME_LEN] {
+    let mut frame = [0; ARP_FRAME_LEN];
     frame[..6].copy_from_slice(&to);
     frame[6..12].copy_from_slice(&sender.0);
-    frame[12..14].copy_from_slice(&ETHERTYPE.to_be_bytes());
-    frame[14..20].copy_from_slice(&KINDS);
+    frame[12..14].copy_from_slice(&ETHERTYPE_ARP.to_be_bytes());
+    frame[14..20].copy_from_slice(&ARP_HEADER_PREFIX);
     frame[21] = operation;
     frame[22..28].copy_from_slice(&sender.0);
     frame[28..32].copy_from_slice(&sender.1.octets());
@@ -135,7 +146,7 @@ mod tests {
 
     #[test]
     fn both_forms_are_as_the_standard_says() {
-        let [request, reply] = announcement(MAC, ADDRESS);
+        let [request, reply] = gratuitous_arp(MAC, ADDRESS);
         let golden = [
             0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0, 0, 0, 1, 8, 6, 0, 1, 8, 0, 6, 4, 0, 1, 2, 0, 0, 0,
             0, 1, 192, 168, 50, 100, 0, 0, 0, 0, 0, 0, 192, 168, 50, 100,
@@ -149,26 +160,29 @@ mod tests {
 
     #[test]
     fn told_at_once_and_then_for_a_minute() {
-        let times: Vec<u128> = (0..).map_while(due).map(|after| after.as_millis()).collect();
+        let times: Vec<u128> = (0..)
+            .map_while(announcement_delay)
+            .map(|after| after.as_millis())
+            .collect();
         assert_eq!(times[..7], [0, 20, 100, 300, 1000, 4000, 8000]);
         assert_eq!(times.last(), Some(&60_000));
         assert!(times.is_sorted());
-        assert_eq!(due(usize::MAX), None);
+        assert_eq!(announcement_delay(usize::MAX), None);
     }
 
     proptest! {
         #[test]
         fn an_answer_names_its_sender(mac: [u8; 6], address: [u8; 4], tail in prop::collection::vec(any::<u8>(), 0..20)) {
-            let mut bytes = announcement(mac, address.into())[1].to_vec();
+            let mut bytes = gratuitous_arp(mac, address.into())[1].to_vec();
             bytes.extend(tail);
-            prop_assert_eq!(answerer(&bytes), Some((address.into(), mac)));
+            prop_assert_eq!(parse_arp_reply(&bytes), Some((address.into(), mac)));
             // An ARP request is not a reply.
-            prop_assert_eq!(answerer(&question(mac, address.into(), ADDRESS, None)), None);
+            prop_assert_eq!(parse_arp_reply(&arp_request(mac, address.into(), ADDRESS, None)), None);
         }
 
         #[test]
         fn noise_is_no_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
-            if let Some((address, mac)) = answerer(&bytes) {
+            if let Some((address, mac)) = parse_arp_reply(&bytes) {
                 prop_assert_eq!(&bytes[22..28], &mac);
                 prop_assert_eq!(&bytes[28..32], &address.octets());
             }

@@ -7,11 +7,11 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::core::floating_ips::Homes;
+use crate::core::floating_ips::Placements;
 
 /// Skep's addresses and routes on this node, each with its interface index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct Installed {
     pub addresses: BTreeSet<(u32, IpAddr)>,
     pub routes: BTreeSet<(u32, IpNet)>,
 }
@@ -21,37 +21,37 @@ pub struct Standing {
 pub enum Change {
     AddRoute(u32, IpNet),
     /// Adds the address or extends its lifetime.
-    Carry(u32, IpAddr),
-    PutDown(u32, IpAddr),
+    AddAddress(u32, IpAddr),
+    RemoveAddress(u32, IpAddr),
     RemoveRoute(u32, IpNet),
 }
 
 /// Plans the changes that give this node exactly the addresses of `held` (lease indexes). Existing addresses are renewed. They expire otherwise, so that a dead agent's address does not stay.
-pub fn changes(homes: &Homes, held: &BTreeSet<u32>, standing: &Standing) -> Vec<Change> {
-    let mut wanted = Standing::default();
-    for (index, home) in homes {
-        let Some(interface) = &home.interface else {
+pub fn plan_changes(placements: &Placements, held: &BTreeSet<u32>, installed: &Installed) -> Vec<Change> {
+    let mut desired = Installed::default();
+    for (index, placement) in placements {
+        let Some(interface) = &placement.interface else {
             continue;
         };
         if held.contains(index) {
-            wanted.addresses.insert((interface.index, home.address));
+            desired.addresses.insert((interface.index, placement.address));
         }
         // Every node installs the route in advance, because replies need it right at the takeover.
-        wanted
+        desired
             .routes
             .extend(interface.route.map(|subnet| (interface.index, subnet)));
     }
-    let routes = wanted.routes.difference(&standing.routes);
-    let old_addresses = standing.addresses.difference(&wanted.addresses);
-    let old_routes = standing.routes.difference(&wanted.routes);
+    let routes = desired.routes.difference(&installed.routes);
+    let old_addresses = installed.addresses.difference(&desired.addresses);
+    let old_routes = installed.routes.difference(&desired.routes);
     let mut changes: Vec<Change> = routes.map(|&(at, subnet)| Change::AddRoute(at, subnet)).collect();
     changes.extend(
-        wanted
+        desired
             .addresses
             .iter()
-            .map(|&(at, address)| Change::Carry(at, address)),
+            .map(|&(at, address)| Change::AddAddress(at, address)),
     );
-    changes.extend(old_addresses.map(|&(at, address)| Change::PutDown(at, address)));
+    changes.extend(old_addresses.map(|&(at, address)| Change::RemoveAddress(at, address)));
     changes.extend(old_routes.map(|&(at, subnet)| Change::RemoveRoute(at, subnet)));
     changes
 }
@@ -63,9 +63,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::core::floating_ips::{Home, Interface};
+    use crate::core::floating_ips::{Interface, Placement};
 
-    fn homes(routed: &[bool]) -> Homes {
+    fn homes(routed: &[bool]) -> Placements {
         let home = |(n, &routed): (usize, &bool)| {
             let n = n as u8;
             let interface = Interface {
@@ -73,15 +73,15 @@ mod tests {
                 name: String::new(),
                 mac: [0; 6],
                 carrier: true,
-                own: None,
+                own_address: None,
                 router: None,
                 route: routed.then(|| IpNet::new(Ipv4Addr::new(10, n, 0, 0).into(), 24).unwrap()),
             };
-            let home = Home {
+            let home = Placement {
                 address: IpAddr::from([10, n, 0, 9]),
                 dedicated: false,
                 interface: Some(interface),
-                pair: false,
+                is_two_node: false,
                 unconfirmed: BTreeSet::new(),
             };
             (u32::from(n), home)
@@ -89,14 +89,14 @@ mod tests {
         routed.iter().enumerate().map(home).collect()
     }
 
-    fn apply(standing: &mut Standing, changes: &[Change]) {
+    fn apply(standing: &mut Installed, changes: &[Change]) {
         for change in changes {
             match *change {
                 Change::AddRoute(at, subnet) => assert!(standing.routes.insert((at, subnet))),
-                Change::Carry(at, address) => {
+                Change::AddAddress(at, address) => {
                     standing.addresses.insert((at, address));
                 }
-                Change::PutDown(at, address) => assert!(standing.addresses.remove(&(at, address))),
+                Change::RemoveAddress(at, address) => assert!(standing.addresses.remove(&(at, address))),
                 Change::RemoveRoute(at, subnet) => assert!(standing.routes.remove(&(at, subnet))),
             }
         }
@@ -110,17 +110,17 @@ mod tests {
             held_before: BTreeSet<u32>,
             held in prop::collection::btree_set(0u32..6, 0..6),
         ) {
-            let mut standing = Standing::default();
-            apply(&mut standing, &changes(&homes(&before), &held_before, &Standing::default()));
+            let mut standing = Installed::default();
+            apply(&mut standing, &plan_changes(&homes(&before), &held_before, &Installed::default()));
             let wanted = homes(&after);
-            let now = changes(&wanted, &held, &standing);
+            let now = plan_changes(&wanted, &held, &standing);
             apply(&mut standing, &now);
-            let mut fresh = Standing::default();
-            apply(&mut fresh, &changes(&wanted, &held, &Standing::default()));
+            let mut fresh = Installed::default();
+            apply(&mut fresh, &plan_changes(&wanted, &held, &Installed::default()));
             prop_assert_eq!(&standing, &fresh);
             // A second run only extends the lifetimes.
-            let again = changes(&wanted, &held, &standing);
-            prop_assert!(again.iter().all(|change| matches!(change, Change::Carry(..))));
+            let again = plan_changes(&wanted, &held, &standing);
+            prop_assert!(again.iter().all(|change| matches!(change, Change::AddAddress(..))));
             prop_assert_eq!(again.len(), standing.addresses.len());
         }
     }

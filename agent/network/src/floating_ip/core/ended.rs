@@ -3,12 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_model::{Items, TaskState, TaskStatus};
+use skep_model::{Assignments, TaskState, TaskStatus};
 
 use crate::core::tables::task_hash;
 
 /// Returns the hashes of those tasks. The managers remove a task from the assignments once they know that it has ended. Tasks that are being stopped count too, because packets of their connections are sent to them until they are gone.
-pub fn ended(items: &Items, statuses: &BTreeMap<String, TaskStatus>, is_going_down: bool) -> BTreeSet<u64> {
+pub fn ended_task_hashes(
+    items: &Assignments,
+    statuses: &BTreeMap<String, TaskStatus>,
+    is_going_down: bool,
+) -> BTreeSet<u64> {
     let running = TaskState::Running as i32;
     let ended = items.tasks.values().filter(|task| {
         let status = statuses.get(&task.id);
@@ -19,21 +23,21 @@ pub fn ended(items: &Items, statuses: &BTreeMap<String, TaskStatus>, is_going_do
 
 #[cfg(test)]
 mod tests {
-    use skep_model::TaskItem;
+    use skep_model::TaskAssignment;
 
     use super::*;
 
-    fn task(id: &str, desired: TaskState) -> Items {
-        Items::of(TaskItem {
+    fn task(id: &str, desired: TaskState) -> Assignments {
+        Assignments::single(TaskAssignment {
             id: id.to_string(),
             desired_state: desired as i32,
-            ..TaskItem::default()
+            ..TaskAssignment::default()
         })
     }
 
     #[test]
     fn what_ended_and_is_still_among_the_items() {
-        let items = Items::from_iter([
+        let items = Assignments::from_iter([
             task("runs", TaskState::Running),
             task("failed", TaskState::Running),
             task("starts", TaskState::Running),
@@ -57,9 +61,12 @@ mod tests {
         });
         let statuses = BTreeMap::from(statuses);
         assert_eq!(
-            ended(&items, &statuses, false),
+            ended_task_hashes(&items, &statuses, false),
             BTreeSet::from(["failed", "stopped", "unhealthy"].map(task_hash))
         );
-        assert_eq!(ended(&items, &statuses, true).len(), items.tasks.len());
+        assert_eq!(
+            ended_task_hashes(&items, &statuses, true).len(),
+            items.tasks.len()
+        );
     }
 }

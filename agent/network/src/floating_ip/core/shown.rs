@@ -6,19 +6,23 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use skep_failover::Held;
 use skep_model::api::ingress::{AddressStatus, ProviderInfo};
-use skep_model::{IngressAddressItem, Items, ProviderState};
+use skep_model::{Assignments, IngressAddressAssignment, ProviderState};
 
-use crate::core::floating_ips::Homes;
+use crate::core::floating_ips::Placements;
 
 /// One object per address, sorted by address as it was given.
-pub fn shown(items: &Items, homes: &Homes, held: &BTreeMap<u32, Held>) -> Vec<AddressStatus> {
+pub fn status_rows(
+    items: &Assignments,
+    placements: &Placements,
+    held: &BTreeMap<u32, Held>,
+) -> Vec<AddressStatus> {
     let name = |node: u32| node_name(items, node).unwrap_or_else(|| format!("node {node}"));
     let mut rows: Vec<AddressStatus> = items
         .ingress_addresses
         .values()
         .map(|item| {
-            let home = homes.get(&item.index);
-            let interface = home.and_then(|home| home.interface.as_ref());
+            let placement = placements.get(&item.index);
+            let interface = placement.and_then(|placement| placement.interface.as_ref());
             let held = held.get(&item.index);
             AddressStatus {
                 address: item.address.to_string(),
@@ -40,7 +44,7 @@ pub fn shown(items: &Items, homes: &Homes, held: &BTreeMap<u32, Held>) -> Vec<Ad
 }
 
 /// The provider's status, as the active node reported it. `None` if no owner has an ingress hook.
-fn provider(item: &IngressAddressItem, holder: u32) -> Option<ProviderInfo> {
+fn provider(item: &IngressAddressAssignment, holder: u32) -> Option<ProviderInfo> {
     if item.provider.is_empty() {
         return None;
     }
@@ -65,7 +69,7 @@ fn since(held: &Held) -> Option<String> {
 }
 
 /// Hostname of a node.
-pub fn node_name(items: &Items, node: u32) -> Option<String> {
+pub fn node_name(items: &Assignments, node: u32) -> Option<String> {
     let peer = items.peers.values().find(|peer| peer.index == node);
     peer.map(|peer| peer.hostname.clone())
 }
@@ -74,31 +78,31 @@ pub fn node_name(items: &Items, node: u32) -> Option<String> {
 mod tests {
     use serde_json::json;
     use skep_failover::Reason;
-    use skep_model::PeerItem;
+    use skep_model::PeerAssignment;
 
     use super::*;
 
-    fn items() -> Items {
+    fn items() -> Assignments {
         let peer = |index: u32| {
-            Items::of(PeerItem {
+            Assignments::single(PeerAssignment {
                 node_id: format!("id{index}"),
                 index,
                 hostname: format!("host{index}"),
-                ..PeerItem::default()
+                ..PeerAssignment::default()
             })
         };
         let address = |id: &str, index, address: &str| {
-            Items::of(IngressAddressItem {
+            Assignments::single(IngressAddressAssignment {
                 id: id.to_string(),
                 index,
                 address: address.parse().unwrap(),
                 interface: "eth1".to_string(),
                 epoch: 4,
                 owners: vec![2, 1],
-                ..IngressAddressItem::default()
+                ..IngressAddressAssignment::default()
             })
         };
-        Items::from_iter([
+        Assignments::from_iter([
             peer(1),
             peer(2),
             address("a", 9, "192.168.50.101/24"),
@@ -114,7 +118,7 @@ mod tests {
             previous: Some(3),
             reason: Reason::LeaseEnded(3),
         };
-        let rows = shown(&items(), &Homes::new(), &BTreeMap::from([(9, held)]));
+        let rows = status_rows(&items(), &Placements::new(), &BTreeMap::from([(9, held)]));
         let expected = json!([
             {
                 "address": "192.168.50.100/24", "holder": null, "since": null, "reason": null, "previous": null,

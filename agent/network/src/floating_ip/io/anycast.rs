@@ -9,12 +9,12 @@ use netlink_packet_route::address::AddressScope;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder, new_connection};
 
-use crate::core::fixed::PROTOCOL;
+use crate::core::fixed::ROUTE_PROTOCOL;
 use crate::io::links::read::read_subnet;
-use crate::io::links::{LinkError, change};
+use crate::io::links::{LinkError, netlink_error};
 
 /// Users write this number into the configuration of their BGP daemon.
-const TABLE: u32 = 7946;
+const ROUTE_TABLE: u32 = 7946;
 const LOOPBACK: u32 = 1;
 
 pub struct AnycastRoutes(Handle);
@@ -38,7 +38,7 @@ impl AnycastRoutes {
             .execute()
             .try_collect()
             .await
-            .map_err(change("list", "addresses"))?;
+            .map_err(netlink_error("list", "addresses"))?;
         let global = messages
             .iter()
             .filter(|message| message.header.scope == AddressScope::Universe);
@@ -60,14 +60,17 @@ impl AnycastRoutes {
             .get(RouteMessageBuilder::<Ipv4Addr>::new().build())
             .execute();
         let ours = all.try_filter_map(|route| std::future::ready(Ok(destination(&route))));
-        let present: BTreeSet<Ipv4Addr> = ours.try_collect().await.map_err(change("list", "routes"))?;
+        let present: BTreeSet<Ipv4Addr> = ours
+            .try_collect()
+            .await
+            .map_err(netlink_error("list", "routes"))?;
         for address in present.difference(wanted) {
             let removed = self.0.route().del(route(*address)).execute().await;
-            removed.map_err(change("remove the anycast route to", &address.to_string()))?;
+            removed.map_err(netlink_error("remove the anycast route to", &address.to_string()))?;
         }
         for address in wanted.difference(&present) {
             let added = self.0.route().add(route(*address)).execute().await;
-            added.map_err(change("add the anycast route to", &address.to_string()))?;
+            added.map_err(netlink_error("add the anycast route to", &address.to_string()))?;
         }
         Ok(())
     }
@@ -85,16 +88,16 @@ pub async fn remove() -> Result<(), LinkError> {
 fn route(address: Ipv4Addr) -> RouteMessage {
     RouteMessageBuilder::<Ipv4Addr>::new()
         .destination_prefix(address, 32)
-        .table_id(TABLE)
+        .table_id(ROUTE_TABLE)
         .kind(RouteType::BlackHole)
-        .protocol(RouteProtocol::Other(PROTOCOL))
+        .protocol(RouteProtocol::Other(ROUTE_PROTOCOL))
         .build()
 }
 
 /// Returns the destination of a route built by [`route`], and `None` for any other route.
 fn destination(route: &RouteMessage) -> Option<Ipv4Addr> {
-    let is_ours = route.header.protocol == RouteProtocol::Other(PROTOCOL)
-        && route.attributes.contains(&RouteAttribute::Table(TABLE));
+    let is_ours = route.header.protocol == RouteProtocol::Other(ROUTE_PROTOCOL)
+        && route.attributes.contains(&RouteAttribute::Table(ROUTE_TABLE));
     route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Destination(RouteAddress::Inet(address)) if is_ours => Some(*address),
         _ => None,

@@ -11,16 +11,16 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::core::floating_ips::Homes;
+use crate::core::floating_ips::Placements;
 use crate::floating_ip::LocalIngress;
-use crate::floating_ip::core::carry::{Change, changes};
+use crate::floating_ip::core::carry::{Change, plan_changes};
 use crate::floating_ip::io::interfaces::Interfaces;
 use crate::io::links::LinkError;
 
 /// An address's lifetime is about three times this interval.
-const RENEW: Duration = Duration::from_secs(3);
+const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 /// The kernel responds at once unless something is badly wrong.
-const GOODBYE: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The channels that the task reads.
 pub struct Sources {
@@ -29,92 +29,98 @@ pub struct Sources {
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
     /// Error messages from the sink.
-    pub faults: mpsc::Receiver<String>,
+    pub errors: mpsc::Receiver<String>,
 }
 
 /// Handle of the running task.
 #[derive(Debug)]
-pub struct Caretaker {
+pub struct AddressReconciler {
     stop: oneshot::Sender<bool>,
     task: JoinHandle<()>,
 }
 
-impl Caretaker {
+impl AddressReconciler {
     /// # Errors
     /// The netlink socket cannot be opened, or the dead-node marks cannot be read.
     pub fn start(self_index: u32, sources: Sources, liveness: Liveness) -> Result<Self, crate::NetworkError> {
         let (stop, stopped) = oneshot::channel();
-        let care = Care {
+        let worker = Worker {
             self_index,
-            stale: liveness.marked()?,
+            stale_marks: liveness.marked()?,
             sources,
             liveness,
             interfaces: Interfaces::open()?,
-            known: Homes::new(),
-            own: BTreeSet::new(),
+            placements: Placements::new(),
+            own_leases: BTreeSet::new(),
         };
-        let task = tokio::spawn(care.run(stopped));
+        let task = tokio::spawn(worker.run(stopped));
         Ok(Self { stop, task })
     }
 
     /// Removes all addresses. With `remove`, removes the routes as well.
     pub async fn stop(mut self, remove: bool) {
-        if self.stop.send(remove).is_err() || timeout(GOODBYE, &mut self.task).await.is_err() {
+        if self.stop.send(remove).is_err() || timeout(STOP_TIMEOUT, &mut self.task).await.is_err() {
             tracing::warn!("ingress addresses stay on the interfaces until they expire");
             self.task.abort();
         }
     }
 }
 
-struct Care {
+struct Worker {
     self_index: u32,
     sources: Sources,
     liveness: Liveness,
     interfaces: Interfaces,
     /// All placements at the last refresh. The kernel's map may still have entries for their addresses.
-    known: Homes,
+    placements: Placements,
     /// Indexes of the leases that this node held at the last refresh.
-    own: BTreeSet<u32>,
+    own_leases: BTreeSet<u32>,
     /// Nodes that a previous agent process marked as dead, and for which the probes have no result yet.
-    stale: BTreeSet<u32>,
+    stale_marks: BTreeSet<u32>,
 }
 
-impl Care {
+impl Worker {
     async fn run(mut self, mut stopped: oneshot::Receiver<bool>) {
-        let mut renew = interval(RENEW);
+        let mut renew = interval(RENEW_INTERVAL);
         renew.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // If a channel closes, its last value stays in force.
-        let (mut holding, mut grounded) = (true, true);
+        let (mut is_held_open, mut is_ingress_open) = (true, true);
         let remove = loop {
             tokio::select! {
                 stop = &mut stopped => break stop.unwrap_or(false),
-                changed = self.sources.held.changed(), if holding => holding = changed.is_ok(),
-                changed = self.sources.local_ingress.changed(), if grounded => grounded = changed.is_ok(),
-                Some(fault) = self.sources.faults.recv() => {
+                changed = self.sources.held.changed(), if is_held_open => is_held_open = changed.is_ok(),
+                changed = self.sources.local_ingress.changed(), if is_ingress_open => is_ingress_open = changed.is_ok(),
+                Some(fault) = self.sources.errors.recv() => {
                     tracing::warn!(fault, "ingress");
                     continue;
                 }
-                changed = self.sources.rtt.changed(), if !self.stale.is_empty() => {
+                changed = self.sources.rtt.changed(), if !self.stale_marks.is_empty() => {
                     if changed.is_err() {
-                        self.stale.clear();
+                        self.stale_marks.clear();
                     }
-                    self.take_marks_back();
+                    self.clear_stale_marks();
                     continue;
                 }
                 _ = renew.tick() => {}
             }
-            self.look();
-            self.carry(&self.known, &self.own).await;
+            self.refresh();
+            self.reconcile(&self.placements, &self.own_leases).await;
         };
-        let homes = if remove { Homes::new() } else { self.known.clone() };
-        self.carry(&homes, &BTreeSet::new()).await;
+        let placements = if remove {
+            Placements::new()
+        } else {
+            self.placements.clone()
+        };
+        self.reconcile(&placements, &BTreeSet::new()).await;
     }
 
     /// Reads which addresses this node holds, and logs the changes.
-    fn look(&mut self) {
-        let homes = self.sources.local_ingress.borrow_and_update().homes.clone();
-        for (index, old) in &self.known {
-            if homes.get(index).is_none_or(|home| home.address != old.address)
+    fn refresh(&mut self) {
+        let placements = self.sources.local_ingress.borrow_and_update().placements.clone();
+        for (index, old) in &self.placements {
+            if placements
+                .get(index)
+                .is_none_or(|placement| placement.address != old.address)
                 && let Err(error) = self.liveness.forget(old.address)
             {
                 tracing::warn!(error = %chain(&error), address = %old.address, "holder not forgotten");
@@ -122,7 +128,7 @@ impl Care {
         }
         let held = self.sources.held.borrow_and_update().clone();
         let mut own = BTreeSet::new();
-        for (&index, home) in &homes {
+        for (&index, placement) in &placements {
             let Some(held) = held
                 .get(&index)
                 .filter(|held| held.holder == Some(self.self_index))
@@ -130,52 +136,52 @@ impl Care {
                 continue;
             };
             own.insert(index);
-            if !self.own.contains(&index) {
-                tracing::info!(address = %home.address, reason = %held.reason, "this node holds the address now");
+            if !self.own_leases.contains(&index) {
+                tracing::info!(address = %placement.address, reason = %held.reason, "this node holds the address now");
             }
         }
-        for index in self.own.difference(&own) {
-            if let Some(home) = homes.get(index) {
+        for index in self.own_leases.difference(&own) {
+            if let Some(placement) = placements.get(index) {
                 let reason = held.get(index).map(|held| held.reason.to_string());
-                tracing::info!(address = %home.address, reason, "this node holds the address no more");
+                tracing::info!(address = %placement.address, reason, "this node holds the address no more");
             }
         }
-        (self.known, self.own) = (homes, own);
+        (self.placements, self.own_leases) = (placements, own);
     }
 
-    async fn carry(&self, homes: &Homes, own: &BTreeSet<u32>) {
-        if let Err(error) = self.try_carry(homes, own).await {
+    async fn reconcile(&self, placements: &Placements, own: &BTreeSet<u32>) {
+        if let Err(error) = self.try_reconcile(placements, own).await {
             tracing::warn!(error = %chain(&error), "ingress addresses on the interfaces");
         }
     }
 
     /// # Errors
     /// The first change that the kernel refused. The other changes are still applied.
-    async fn try_carry(&self, homes: &Homes, own: &BTreeSet<u32>) -> Result<(), LinkError> {
-        let standing = self.interfaces.standing().await?;
+    async fn try_reconcile(&self, placements: &Placements, own: &BTreeSet<u32>) -> Result<(), LinkError> {
+        let installed = self.interfaces.installed().await?;
         let mut result = Ok(());
-        for change in changes(homes, own, &standing) {
-            let is_news = match change {
-                Change::Carry(at, address) => !standing.addresses.contains(&(at, address)),
+        for change in plan_changes(placements, own, &installed) {
+            let is_new = match change {
+                Change::AddAddress(at, address) => !installed.addresses.contains(&(at, address)),
                 _ => true,
             };
-            if is_news {
+            if is_new {
                 tracing::debug!(?change, "ingress");
             }
-            result = result.and(self.interfaces.make(change).await);
+            result = result.and(self.interfaces.apply(change).await);
         }
         result
     }
 
     /// A dead-node mark in the kernel outlives the agent. Clears it once the node responds, and keeps it if our own probes also find the node dead.
-    fn take_marks_back(&mut self) {
+    fn clear_stale_marks(&mut self) {
         let rtt = self.sources.rtt.borrow_and_update().clone();
         let alive = self.sources.alive.borrow().clone();
-        for node in self.stale.clone() {
+        for node in self.stale_marks.clone() {
             if alive.get(&node) == Some(&false) {
-                self.stale.remove(&node);
+                self.stale_marks.remove(&node);
             } else if rtt.contains_key(&node) {
-                self.stale.remove(&node);
+                self.stale_marks.remove(&node);
                 if let Err(error) = self.liveness.mark(node, true) {
                     tracing::warn!(node, error = %chain(&error), "an old mark stays");
                 }

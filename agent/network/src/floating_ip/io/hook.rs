@@ -55,7 +55,7 @@ impl Provider for Hook {
         let line = self.run("status", address).await?;
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("here", _) => Ok(Location::Here),
-            ("elsewhere", place) => Ok(Location::Elsewhere(place.to_string())),
+            ("elsewhere", location) => Ok(Location::Elsewhere(location.to_string())),
             _ => Err(HookError::Output(line)),
         }
     }

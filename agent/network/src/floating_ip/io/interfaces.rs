@@ -13,15 +13,15 @@ use netlink_packet_route::route::{
 };
 use rtnetlink::{Handle, RouteMessageBuilder, new_connection};
 
-use crate::core::fixed::PROTOCOL;
-use crate::floating_ip::core::carry::{Change, Standing};
-use crate::io::links::read::{is_of_the_swarm, read_subnet};
+use crate::core::fixed::ROUTE_PROTOCOL;
+use crate::floating_ip::core::carry::{Change, Installed};
+use crate::io::links::read::{is_floating_ip, read_subnet};
 use crate::io::links::{self, LinkError};
 
 /// An address expires after this many seconds unless it is renewed.
-const LIFE_S: u32 = 10;
+const ADDRESS_LIFETIME_S: u32 = 10;
 /// A high metric, so that any other route to the subnet takes precedence.
-const METRIC: u32 = 4096;
+const ROUTE_METRIC: u32 = 4096;
 
 /// An rtnetlink connection.
 #[derive(Debug, Clone)]
@@ -42,19 +42,21 @@ impl Interfaces {
     ///
     /// # Errors
     /// The addresses or routes cannot be listed.
-    pub async fn standing(&self) -> Result<Standing, LinkError> {
+    pub async fn installed(&self) -> Result<Installed, LinkError> {
         let addresses = self.0.address().get().execute().try_collect::<Vec<_>>();
-        let addresses = addresses.await.map_err(links::change("list", "addresses"))?;
+        let addresses = addresses
+            .await
+            .map_err(links::netlink_error("list", "addresses"))?;
         let mut routes = Vec::new();
         for all in [
             RouteMessageBuilder::<Ipv4Addr>::new().build(),
             RouteMessageBuilder::<Ipv6Addr>::new().build(),
         ] {
             let found = self.0.route().get(all).execute().try_collect::<Vec<_>>();
-            routes.extend(found.await.map_err(links::change("list", "routes"))?);
+            routes.extend(found.await.map_err(links::netlink_error("list", "routes"))?);
         }
-        let ours = addresses.iter().filter(|message| is_of_the_swarm(message));
-        Ok(Standing {
+        let ours = addresses.iter().filter(|message| is_floating_ip(message));
+        Ok(Installed {
             addresses: ours
                 .filter_map(|message| Some((message.header.index, read_subnet(message)?.addr())))
                 .collect(),
@@ -66,67 +68,76 @@ impl Interfaces {
     ///
     /// # Errors
     /// The kernel refuses the change.
-    pub async fn make(&self, change: Change) -> Result<(), LinkError> {
+    pub async fn apply(&self, change: Change) -> Result<(), LinkError> {
         let (operation, object, interface, result) = match change {
-            Change::AddRoute(at, subnet) => (
+            Change::AddRoute(ifindex, subnet) => (
                 "add route to",
                 subnet.to_string(),
-                at,
-                self.add_route(at, subnet).await,
+                ifindex,
+                self.add_route(ifindex, subnet).await,
             ),
-            Change::Carry(at, address) => (
+            Change::AddAddress(ifindex, address) => (
                 "add address",
                 address.to_string(),
-                at,
-                self.carry(at, address).await,
+                ifindex,
+                self.add_address(ifindex, address).await,
             ),
-            Change::PutDown(at, address) => {
-                let message = message(at, address);
+            Change::RemoveAddress(ifindex, address) => {
+                let message = address_message(ifindex, address);
                 let result = self.0.address().del(message).execute().await;
                 (
                     "remove address",
                     address.to_string(),
-                    at,
-                    gone(result, libc::EADDRNOTAVAIL),
+                    ifindex,
+                    ignore_errno(result, libc::EADDRNOTAVAIL),
                 )
             }
-            Change::RemoveRoute(at, subnet) => {
-                let result = self.0.route().del(route(at, subnet)).execute().await;
+            Change::RemoveRoute(ifindex, subnet) => {
+                let result = self.0.route().del(route(ifindex, subnet)).execute().await;
                 (
                     "remove route to",
                     subnet.to_string(),
-                    at,
-                    gone(result, libc::ESRCH),
+                    ifindex,
+                    ignore_errno(result, libc::ESRCH),
                 )
             }
         };
         // If the interface is gone, so are its addresses and routes.
         let object = format!("{object} on interface {interface}");
-        gone(result, libc::ENODEV).map_err(links::change(operation, &object))
+        ignore_errno(result, libc::ENODEV).map_err(links::netlink_error(operation, &object))
     }
 
-    async fn carry(&self, at: u32, address: IpAddr) -> Result<(), rtnetlink::Error> {
-        let mut request = self.0.address().add(at, address, length(address)).replace();
-        *request.message_mut() = message(at, address);
+    async fn add_address(&self, ifindex: u32, address: IpAddr) -> Result<(), rtnetlink::Error> {
+        let mut request = self
+            .0
+            .address()
+            .add(ifindex, address, host_prefix_len(address))
+            .replace();
+        *request.message_mut() = address_message(ifindex, address);
         request.execute().await
     }
 
-    async fn add_route(&self, at: u32, subnet: IpNet) -> Result<(), rtnetlink::Error> {
-        self.0.route().add(route(at, subnet)).replace().execute().await
+    async fn add_route(&self, ifindex: u32, subnet: IpNet) -> Result<(), rtnetlink::Error> {
+        self.0
+            .route()
+            .add(route(ifindex, subnet))
+            .replace()
+            .execute()
+            .await
     }
 }
 
 /// Uses a host prefix instead of the subnet's, so that the address is never the subnet's primary address. Removing a primary address would also remove the node's own addresses (net/ipv4/devinet.c, __inet_del_ifa).
-fn message(at: u32, address: IpAddr) -> AddressMessage {
+fn address_message(ifindex: u32, address: IpAddr) -> AddressMessage {
     let mut message = AddressMessage::default();
     message.header.family = match address {
         IpAddr::V4(_) => netlink_packet_route::AddressFamily::Inet,
         IpAddr::V6(_) => netlink_packet_route::AddressFamily::Inet6,
     };
-    message.header.prefix_len = length(address);
-    message.header.index = at;
+    message.header.prefix_len = host_prefix_len(address);
+    message.header.index = ifindex;
     let mut life = CacheInfo::default();
-    life.ifa_valid = LIFE_S;
+    life.ifa_valid = ADDRESS_LIFETIME_S;
     // Deprecated from the start, so that the node's own connections do not use it as their source.
     life.ifa_preferred = 0;
     // Duplicate address detection would delay a takeover, and fail while the previous active node still has the address.
@@ -137,19 +148,19 @@ fn message(at: u32, address: IpAddr) -> AddressMessage {
         AddressAttribute::Address(address),
         AddressAttribute::Flags(flags),
         AddressAttribute::CacheInfo(life),
-        AddressAttribute::Protocol(AddressProtocol::Other(PROTOCOL)),
+        AddressAttribute::Protocol(AddressProtocol::Other(ROUTE_PROTOCOL)),
     ];
     message
 }
 
-const fn length(address: IpAddr) -> u8 {
+const fn host_prefix_len(address: IpAddr) -> u8 {
     match address {
         IpAddr::V4(_) => 32,
         IpAddr::V6(_) => 128,
     }
 }
 
-fn route(at: u32, subnet: IpNet) -> RouteMessage {
+fn route(ifindex: u32, subnet: IpNet) -> RouteMessage {
     let mut route = match subnet {
         IpNet::V4(subnet) => RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(subnet.network(), subnet.prefix_len())
@@ -159,19 +170,22 @@ fn route(at: u32, subnet: IpNet) -> RouteMessage {
             .destination_prefix(subnet.network(), subnet.prefix_len())
             .build(),
     };
-    route.header.protocol = RouteProtocol::Other(PROTOCOL);
-    route
-        .attributes
-        .extend([RouteAttribute::Oif(at), RouteAttribute::Priority(METRIC)]);
+    route.header.protocol = RouteProtocol::Other(ROUTE_PROTOCOL);
+    route.attributes.extend([
+        RouteAttribute::Oif(ifindex),
+        RouteAttribute::Priority(ROUTE_METRIC),
+    ]);
     route
 }
 
 /// Parses a floating IP's route. The metric distinguishes it from Skep's routes to containers.
 fn read_route(message: &RouteMessage) -> Option<(u32, IpNet)> {
     let length = message.header.destination_prefix_length;
-    let is_ours = message.header.protocol == RouteProtocol::Other(PROTOCOL)
+    let is_ours = message.header.protocol == RouteProtocol::Other(ROUTE_PROTOCOL)
         && message.header.kind == RouteType::Unicast
-        && message.attributes.contains(&RouteAttribute::Priority(METRIC));
+        && message
+            .attributes
+            .contains(&RouteAttribute::Priority(ROUTE_METRIC));
     let (mut at, mut subnet) = (None, None);
     for attribute in &message.attributes {
         match attribute {
@@ -184,7 +198,7 @@ fn read_route(message: &RouteMessage) -> Option<(u32, IpNet)> {
     is_ours.then_some((at?, IpNet::new(subnet?, length).ok()?))
 }
 
-fn gone(result: Result<(), rtnetlink::Error>, code: i32) -> Result<(), rtnetlink::Error> {
+fn ignore_errno(result: Result<(), rtnetlink::Error>, code: i32) -> Result<(), rtnetlink::Error> {
     match result {
         Err(rtnetlink::Error::NetlinkError(message)) if message.raw_code() == -code => Ok(()),
         result => result,

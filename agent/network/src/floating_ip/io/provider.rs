@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::floating_ip::io::hook::{HookError, Location, Provider};
 
-const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Delays between the checks after an accepted request, in seconds. The request counts as failed after the last check.
 const VERIFY_DELAYS_S: [u64; 5] = [0, 1, 2, 3, 4];
 /// A request of the previous active node may still take effect during this time after a move.
@@ -127,7 +127,7 @@ struct Reconciler {
 
 impl Reconciler {
     async fn run(mut self) {
-        let mut backoff = RETRY;
+        let mut backoff = RETRY_BACKOFF;
         let mut settles_at = Instant::now() + SETTLE_TIME;
         let mut recent_moves = 0;
         loop {
@@ -161,13 +161,13 @@ impl Reconciler {
     /// Returns whether the address had to be moved.
     async fn reconcile(&mut self) -> Result<bool, Error> {
         let address = self.lease.address;
-        let Location::Elsewhere(place) = self.leased().await.locate(address).await? else {
+        let Location::Elsewhere(location) = self.leased().await.locate(address).await? else {
             return Ok(false);
         };
-        tracing::info!(%address, from = place, "requesting the address from the provider");
+        tracing::info!(%address, from = location, "requesting the address from the provider");
         // An error stays visible until a retry succeeds.
         if !self.is_failing {
-            self.report(ProviderState::Moving, &place).await;
+            self.report(ProviderState::Moving, &location).await;
         }
         self.leased().await.assign(address).await?;
         for delay in VERIFY_DELAYS_S {

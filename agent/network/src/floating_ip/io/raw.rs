@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 use nix::sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::floating_ip::core::announce::ETHERTYPE;
+use crate::floating_ip::core::announce::ETHERTYPE_ARP;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RawError {
@@ -39,7 +39,7 @@ impl RawSocket {
     /// # Errors
     /// The socket cannot be opened.
     pub fn receiver() -> Result<Self, RawError> {
-        Self::open(Some(Protocol::from(i32::from(ETHERTYPE.to_be()))))
+        Self::open(Some(Protocol::from(i32::from(ETHERTYPE_ARP.to_be()))))
     }
 
     fn open(protocol: Option<Protocol>) -> Result<Self, RawError> {

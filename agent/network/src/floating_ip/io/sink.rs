@@ -18,24 +18,24 @@ use tokio::time::Instant;
 
 use crate::core::floating_ips::Interface;
 use crate::floating_ip::LocalIngress;
-use crate::floating_ip::core::announce::{announcements, due};
+use crate::floating_ip::core::announce::{announcement_delay, announcements};
 use crate::floating_ip::io::provider::{Lease, Leases};
 use crate::floating_ip::io::raw::RawSocket;
-use crate::floating_ip::io::router::Answers;
+use crate::floating_ip::io::router::LastReplies;
 
 /// A router that has not replied for this long counts as unreachable. Spans several requests.
-const ROUTER_SILENCE: Duration = Duration::from_millis(650);
+const ROUTER_TIMEOUT: Duration = Duration::from_millis(650);
 
 /// Applies the failure detector's decisions on this node.
 pub struct NodeSink {
     pub liveness: Liveness,
     pub socket: RawSocket,
     pub local_ingress: watch::Receiver<Arc<LocalIngress>>,
-    pub routers: watch::Receiver<Arc<Answers>>,
+    pub routers: watch::Receiver<Arc<LastReplies>>,
     /// Error messages for the log.
-    pub faults: mpsc::Sender<String>,
+    pub errors: mpsc::Sender<String>,
     /// Addresses that this node holds.
-    pub announced: BTreeMap<u32, Announced>,
+    pub announced: BTreeMap<u32, AnnounceProgress>,
     /// The leases of this node, for `provider.rs`.
     pub leases: watch::Sender<Leases>,
     /// Nodes whose kernel no longer forwards packets.
@@ -44,9 +44,9 @@ pub struct NodeSink {
 
 /// Progress of a takeover's announcements.
 #[derive(Debug, Clone, Copy)]
-pub struct Announced {
+pub struct AnnounceProgress {
     since: Instant,
-    times: usize,
+    count: usize,
 }
 
 impl Sink for NodeSink {
@@ -57,38 +57,38 @@ impl Sink for NodeSink {
             self.dead.insert(node);
         }
         if let Err(error) = self.liveness.mark(node, alive) {
-            self.fault(format!("node {node} not marked: {error}"));
+            self.report_error(format!("node {node} not marked: {error}"));
         }
     }
 
     fn silent(&mut self, node: u32) {
         self.dead.remove(&node);
         if let Err(error) = self.liveness.silent(node) {
-            self.fault(format!("node {node} not marked as silent: {error}"));
+            self.report_error(format!("node {node} not marked as silent: {error}"));
         }
     }
 
     fn lease(&mut self, index: u32, held: &Held, own_until_ns: Option<u64>) {
         let local_ingress = self.local_ingress.borrow().clone();
-        let Some(home) = local_ingress.homes.get(&index) else {
+        let Some(placement) = local_ingress.placements.get(&index) else {
             // The managers have removed the address, and the address reconciler has removed it from the kernel's map.
             self.end_lease(index);
             self.announced.remove(&index);
             return;
         };
         match own_until_ns {
-            Some(until_ns) => self.renew_lease(index, home.address, until_ns),
+            Some(until_ns) => self.renew_lease(index, placement.address, until_ns),
             None => self.end_lease(index),
         }
-        let written = if home.awaits_provider(held, &self.dead) {
-            self.liveness.hold_in_transit(home.address, own_until_ns)
+        let written = if placement.awaits_provider(held, &self.dead) {
+            self.liveness.hold_in_transit(placement.address, own_until_ns)
         } else {
-            self.liveness.hold(home.address, held.holder, own_until_ns)
+            self.liveness.hold(placement.address, held.holder, own_until_ns)
         };
         if let Err(error) = written {
-            self.fault(format!("holder of {} not told: {error}", home.address));
+            self.report_error(format!("holder of {} not told: {error}", placement.address));
         }
-        let Some(interface) = &home.interface else {
+        let Some(interface) = &placement.interface else {
             return;
         };
         if own_until_ns.is_none() {
@@ -96,35 +96,35 @@ impl Sink for NodeSink {
             return;
         }
         let now = Instant::now();
-        let told = self
+        let progress = self
             .announced
             .entry(index)
-            .or_insert(Announced { since: now, times: 0 });
-        let times = told.times;
+            .or_insert(AnnounceProgress { since: now, count: 0 });
+        let times = progress.count;
         // One announcement covers all that are due by now.
-        while due(told.times).is_some_and(|after| told.since + after <= now) {
-            told.times += 1;
+        while announcement_delay(progress.count).is_some_and(|after| progress.since + after <= now) {
+            progress.count += 1;
         }
-        if told.times != times {
-            self.announce(&local_ingress, interface, home.address);
+        if progress.count != times {
+            self.announce(&local_ingress, interface, placement.address);
         }
     }
 
-    fn may_hold(&mut self, index: u32, alone: bool) -> bool {
+    fn may_hold(&mut self, index: u32, is_isolated: bool) -> bool {
         let local_ingress = self.local_ingress.borrow();
         let interface = local_ingress
-            .homes
+            .placements
             .get(&index)
             .and_then(|home| home.interface.as_ref());
         let Some(interface) = interface.filter(|interface| interface.carrier) else {
             return false;
         };
-        let Some(router) = interface.router.filter(|_| alone) else {
+        let Some(router) = interface.router.filter(|_| is_isolated) else {
             return true;
         };
-        let answers = self.routers.borrow();
-        let answered = answers.get(&(interface.index, router));
-        answered.is_some_and(|at| at.elapsed() < ROUTER_SILENCE)
+        let replies = self.routers.borrow();
+        let last_reply = replies.get(&(interface.index, router));
+        last_reply.is_some_and(|at| at.elapsed() < ROUTER_TIMEOUT)
     }
 }
 
@@ -134,7 +134,7 @@ impl NodeSink {
         let now = Instant::now();
         let expires = match monotonic() {
             Ok(uptime) => now + Duration::from_nanos(until_ns).saturating_sub(uptime),
-            Err(error) => return self.fault(format!("cannot read the clock: {error}")),
+            Err(error) => return self.report_error(format!("cannot read the clock: {error}")),
         };
         self.leases.send_if_modified(|leases| {
             let old = leases.get(&index).copied();
@@ -159,20 +159,20 @@ impl NodeSink {
 
     fn announce(&self, local_ingress: &LocalIngress, interface: &Interface, address: IpAddr) {
         let Some(device) = local_ingress.devices.get(&interface.index) else {
-            return self.fault(format!(
+            return self.report_error(format!(
                 "{address} not announced: interface {} is gone",
                 interface.name
             ));
         };
         for frame in announcements(interface.mac, address) {
             if let Err(error) = self.socket.send(device, &frame) {
-                self.fault(format!("{address} not announced: {error}"));
+                self.report_error(format!("{address} not announced: {error}"));
             }
         }
     }
 
-    fn fault(&self, text: String) {
+    fn report_error(&self, text: String) {
         // If the queue is full, it already has enough errors to show the problem.
-        drop(self.faults.try_send(text));
+        drop(self.errors.try_send(text));
     }
 }

@@ -5,28 +5,28 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skep_gateway::feed::{BOUNDS, Counted, Counts};
+use skep_gateway::feed::{Counts, DURATION_BUCKETS, RouterCounts};
 
 mod metrics;
 
 /// Length of the sliding window for recent requests.
-const MINUTE: Duration = Duration::from_secs(60);
+const WINDOW: Duration = Duration::from_secs(60);
 /// The window advances in steps of this length.
-const STEP: Duration = Duration::from_secs(5);
+const WINDOW_STEP: Duration = Duration::from_secs(5);
 /// Max number of tracked routers. At the limit, routers without a request in the window are evicted. If that is not enough, new routers are not counted.
-const ROUTERS: usize = 10_000;
+const MAX_ROUTERS: usize = 10_000;
 
 /// The gateway's request statistics since the agent started.
 #[derive(Debug, Default)]
-pub struct Tally {
-    all: BTreeMap<Router, Counts>,
+pub struct GatewayStats {
+    totals: BTreeMap<RouterKey, Counts>,
     /// The steps of the sliding window, oldest first, each with its start time.
-    recent: VecDeque<(Duration, BTreeMap<Router, Counts>)>,
+    recent: VecDeque<(Duration, BTreeMap<RouterKey, Counts>)>,
 }
 
 /// Both fields are empty for requests that match no router.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Router {
+struct RouterKey {
     service: String,
     name: String,
 }
@@ -51,44 +51,44 @@ pub struct Row {
     pub sent_bytes: u64,
 }
 
-impl Tally {
-    /// Adds increments. `now` is the time since boot, here and in [`Tally::rows`].
-    pub fn add(&mut self, now: Duration, counted: Vec<Counted>) {
+impl GatewayStats {
+    /// Adds increments. `now` is the time since boot, here and in [`GatewayStats::rows`].
+    pub fn add(&mut self, now: Duration, counted: Vec<RouterCounts>) {
         self.recent
-            .retain(|(start, _)| now.saturating_sub(*start) < MINUTE);
-        if self.all.len() >= ROUTERS {
+            .retain(|(start, _)| now.saturating_sub(*start) < WINDOW);
+        if self.totals.len() >= MAX_ROUTERS {
             let recent = &self.recent;
-            self.all
+            self.totals
                 .retain(|router, _| recent.iter().any(|(_, routers)| routers.contains_key(router)));
         }
         let last = self.recent.back();
-        if last.is_none_or(|(start, _)| now.saturating_sub(*start) >= STEP) {
+        if last.is_none_or(|(start, _)| now.saturating_sub(*start) >= WINDOW_STEP) {
             self.recent.push_back((now, BTreeMap::new()));
         }
         let Some((_, last)) = self.recent.back_mut() else {
             return;
         };
         for one in counted {
-            let router = Router {
+            let router = RouterKey {
                 service: one.service,
                 name: one.router,
             };
-            if self.all.len() < ROUTERS || self.all.contains_key(&router) {
+            if self.totals.len() < MAX_ROUTERS || self.totals.contains_key(&router) {
                 last.entry(router.clone()).or_default().add(&one.counts);
-                self.all.entry(router).or_default().add(&one.counts);
+                self.totals.entry(router).or_default().add(&one.counts);
             }
         }
     }
 
     /// Returns one row per router, sorted by service and router.
     pub fn rows(&self, now: Duration) -> Vec<Row> {
-        let mut minute: BTreeMap<&Router, Counts> = BTreeMap::new();
+        let mut minute: BTreeMap<&RouterKey, Counts> = BTreeMap::new();
         let recent = self.recent.iter();
-        let recent = recent.filter(|(start, _)| now.saturating_sub(*start) < MINUTE);
+        let recent = recent.filter(|(start, _)| now.saturating_sub(*start) < WINDOW);
         for (router, counts) in recent.flat_map(|(_, routers)| routers) {
             minute.entry(router).or_default().add(counts);
         }
-        let rows = self.all.iter().map(|(router, all)| {
+        let rows = self.totals.iter().map(|(router, all)| {
             let minute = minute.remove(router).unwrap_or_default();
             row(router, all, &minute)
         });
@@ -96,13 +96,13 @@ impl Tally {
     }
 }
 
-fn row(router: &Router, all: &Counts, minute: &Counts) -> Row {
+fn row(router: &RouterKey, all: &Counts, minute: &Counts) -> Row {
     let requests = sum(&minute.answers) as f64;
     Row {
         router: router.name.clone(),
         service: router.service.clone(),
         requests: sum(&all.answers),
-        requests_per_second: requests / MINUTE.as_secs_f64(),
+        requests_per_second: requests / WINDOW.as_secs_f64(),
         errors: minute.answers[4] as f64 / requests.max(1.0),
         p50: quantile(minute, 0.5),
         p99: quantile(minute, 0.99),
@@ -114,12 +114,12 @@ fn row(router: &Router, all: &Counts, minute: &Counts) -> Row {
 /// Estimates a quantile in seconds, like Prometheus's `histogram_quantile`: durations are assumed to be spread evenly within a bucket, and are capped at the last bound.
 fn quantile(counts: &Counts, share: f64) -> Option<f64> {
     let total = sum(&counts.durations);
-    let wanted = share * total as f64;
+    let rank = share * total as f64;
     let (mut before, mut lower) = (0.0, 0.0);
-    for (count, upper) in counts.durations.iter().zip(BOUNDS.map(seconds)) {
+    for (count, upper) in counts.durations.iter().zip(DURATION_BUCKETS.map(seconds)) {
         let count = *count as f64;
-        if count > 0.0 && before + count >= wanted {
-            return Some(lower + (upper - lower) * (wanted - before) / count);
+        if count > 0.0 && before + count >= rank {
+            return Some(lower + (upper - lower) * (rank - before) / count);
         }
         (before, lower) = (before + count, upper);
     }

@@ -5,27 +5,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use skep_gateway::feed::{Backend, Certificate, Challenge, Exposed, Feed, Host, Hosts};
-use skep_model::{HostItem, Items, OnHost, v4, v6};
-use skep_orchestrator::gateway::no_network;
+use skep_gateway::feed::{Backend, Certificate, Challenge, ExposedService, Feed, Host, Hosts};
+use skep_model::{Assignments, HostNetworkBackends, HostResolution, v4, v6};
+use skep_orchestrator::gateway::no_network_error;
 
-use crate::core::records::Local;
+use crate::core::records::ConnectedEndpoint;
 
 /// Builds the gateway's configuration, or returns `None` if this node has no gateway task. In `items`, unreachable endpoints must be marked as draining. `locals` has this node's endpoints, by Engine id.
-pub fn told(items: &Items, locals: &BTreeMap<String, Local>) -> Option<Feed> {
+pub fn build_config(items: &Assignments, locals: &BTreeMap<String, ConnectedEndpoint>) -> Option<Feed> {
     let gateway = items.gateways.values().next()?;
-    let reach = Reach {
+    let reach = Reachability {
         items,
-        plugged: plugged(items, &gateway.service_id, locals),
+        connected_networks: connected_networks(items, &gateway.service_id, locals),
         endpoints: endpoints(items),
     };
     let services = items.exposed.values().map(|service| {
         let (id, network) = (service.service_id.as_str(), service.network_id.as_str());
         let (tasks, obstacle) = match &service.on_host {
-            Some(on_host) => (on_nodes(on_host), on_host.obstacle.clone()),
-            None => (reach.tasks(id, network), reach.obstacle(&service.name, network)),
+            Some(on_host) => (host_backends(on_host), on_host.error.clone()),
+            None => (
+                reach.tasks(id, network),
+                reach.unreachable_reason(&service.name, network),
+            ),
         };
-        Exposed {
+        ExposedService {
             id: service.service_id.clone(),
             name: service.name.clone(),
             stack: service.stack.clone(),
@@ -68,13 +71,13 @@ pub fn told(items: &Items, locals: &BTreeMap<String, Local>) -> Option<Feed> {
 }
 
 /// What the gateway of this node can reach.
-struct Reach<'a> {
-    items: &'a Items,
-    plugged: BTreeSet<&'a str>,
+struct Reachability<'a> {
+    items: &'a Assignments,
+    connected_networks: BTreeSet<&'a str>,
     endpoints: BTreeMap<(&'a str, &'a str), Vec<Backend>>,
 }
 
-impl Reach<'_> {
+impl Reachability<'_> {
     fn tasks(&self, id: &str, network: &str) -> Vec<Backend> {
         self.endpoints.get(&(id, network)).cloned().unwrap_or_default()
     }
@@ -85,12 +88,12 @@ impl Reach<'_> {
     }
 
     /// Why the gateway cannot reach a service on this network. Empty if it can.
-    fn obstacle(&self, name: &str, network: &str) -> String {
-        if self.plugged.contains(network) {
+    fn unreachable_reason(&self, name: &str, network: &str) -> String {
+        if self.connected_networks.contains(network) {
             return String::new();
         }
         if network.is_empty() {
-            return no_network(name);
+            return no_network_error(name);
         }
         match self.items.networks.get(network) {
             Some(network) => format!("the gateway is about to join network {}", network.name),
@@ -98,29 +101,29 @@ impl Reach<'_> {
         }
     }
 
-    fn hosts(&self, hosts: &BTreeMap<String, HostItem>) -> Hosts {
+    fn hosts(&self, hosts: &BTreeMap<String, HostResolution>) -> Hosts {
         let hosts = hosts.iter();
         hosts
             .map(|(name, host)| (name.clone(), self.host(host)))
             .collect()
     }
 
-    fn host(&self, host: &HostItem) -> Host {
+    fn host(&self, host: &HostResolution) -> Host {
         let network = host.network_id.as_str();
         let addresses = host.ids.iter().flat_map(|id| match self.vip(id, network) {
             Some(vip) => vec![vip],
             None => self.tasks(id, network).iter().map(|task| task.address).collect(),
         });
         let addresses: Vec<IpAddr> = addresses.collect();
-        let mut obstacle = host.obstacle.clone();
+        let mut obstacle = host.error.clone();
         if obstacle.is_empty() {
-            obstacle = self.obstacle(&host.meant, network);
+            obstacle = self.unreachable_reason(&host.display_names, network);
         }
         if obstacle.is_empty() && addresses.is_empty() {
-            obstacle = format!("no task of {} runs", host.meant);
+            obstacle = format!("no task of {} runs", host.display_names);
         }
         Host {
-            meant: host.meant.clone(),
+            meant: host.display_names.clone(),
             addresses,
             obstacle,
         }
@@ -128,7 +131,11 @@ impl Reach<'_> {
 }
 
 /// Networks that a container of the gateway is on.
-fn plugged<'a>(items: &'a Items, gateway: &str, locals: &'a BTreeMap<String, Local>) -> BTreeSet<&'a str> {
+fn connected_networks<'a>(
+    items: &'a Assignments,
+    gateway: &str,
+    locals: &'a BTreeMap<String, ConnectedEndpoint>,
+) -> BTreeSet<&'a str> {
     let locals = locals.values();
     let locals: BTreeSet<_> = locals
         .map(|local| (local.network_id.as_str(), Some(local.address)))
@@ -142,7 +149,7 @@ fn plugged<'a>(items: &'a Items, gateway: &str, locals: &'a BTreeMap<String, Loc
 }
 
 /// Tasks and plain containers that accept new requests, keyed by service or attachment id, and by network.
-fn endpoints(items: &Items) -> BTreeMap<(&str, &str), Vec<Backend>> {
+fn endpoints(items: &Assignments) -> BTreeMap<(&str, &str), Vec<Backend>> {
     let mut all: BTreeMap<_, Vec<Backend>> = BTreeMap::new();
     for endpoint in items.endpoints.values().filter(|endpoint| !endpoint.draining) {
         let address = v4(&endpoint.addresses).map(Into::into);
@@ -163,7 +170,7 @@ fn endpoints(items: &Items) -> BTreeMap<(&str, &str), Vec<Backend>> {
     all
 }
 
-fn on_nodes(on_host: &OnHost) -> Vec<Backend> {
+fn host_backends(on_host: &HostNetworkBackends) -> Vec<Backend> {
     let tasks = on_host.tasks.iter().map(|task| Backend {
         task_id: task.task_id.clone(),
         address: task.address.ip(),
@@ -180,29 +187,29 @@ mod tests {
 
     use super::*;
 
-    fn items() -> Items {
+    fn items() -> Assignments {
         let address = |last| Address::from(std::net::IpAddr::from([10, 0, 1, last]));
-        let mut items = Items::of(GatewayItem {
+        let mut items = Assignments::single(GatewayAssignment {
             service_id: "gate".into(),
             labels: Labels::from([("skep.gateway.email".into(), "ops@example.com".into())]),
             hosts: BTreeMap::from([(
                 "auth".into(),
-                HostItem {
+                HostResolution {
                     network_id: "app".into(),
                     ids: vec!["web".into()],
-                    meant: "shop_web".into(),
-                    obstacle: String::new(),
+                    display_names: "shop_web".into(),
+                    error: String::new(),
                 },
             )]),
         });
-        items.put(ExposedItem {
+        items.put(ExposedServiceAssignment {
             service_id: "web".into(),
             name: "shop_web".into(),
             labels: Labels::from([("traefik.enable".into(), "true".into())]),
             network_id: "app".into(),
-            ..ExposedItem::default()
+            ..ExposedServiceAssignment::default()
         });
-        items.put(TaskItem {
+        items.put(TaskAssignment {
             id: "gate.1".into(),
             service_id: "gate".into(),
             networks: vec![NetworkAttachment {
@@ -210,23 +217,23 @@ mod tests {
                 addresses: vec![address(9)],
                 ..NetworkAttachment::default()
             }],
-            ..TaskItem::default()
+            ..TaskAssignment::default()
         });
         for (id, last, draining) in [("web.1", 3, false), ("web.2", 4, true)] {
-            items.put(EndpointItem {
+            items.put(EndpointAssignment {
                 id: id.into(),
                 network_id: "app".into(),
                 service_id: "web".into(),
                 addresses: vec![address(last)],
                 draining,
-                ..EndpointItem::default()
+                ..EndpointAssignment::default()
             });
         }
         items
     }
 
-    fn plugged() -> BTreeMap<String, Local> {
-        let local = Local {
+    fn plugged() -> BTreeMap<String, ConnectedEndpoint> {
+        let local = ConnectedEndpoint {
             alias_index: None,
             network_id: "app".into(),
             vni: 4097,
@@ -243,7 +250,7 @@ mod tests {
 
     #[test]
     fn tasks_that_leave_get_no_new_requests() {
-        let feed = told(&items(), &plugged()).unwrap();
+        let feed = build_config(&items(), &plugged()).unwrap();
         let service = &feed.services[0];
         assert_eq!(
             (service.name.as_str(), service.obstacle.as_str()),
@@ -257,7 +264,7 @@ mod tests {
     /// Packets to a network that the container is not on yet would leave the node.
     #[test]
     fn no_task_is_told_before_the_gateway_is_on_its_network() {
-        let feed = told(&items(), &BTreeMap::new()).unwrap();
+        let feed = build_config(&items(), &BTreeMap::new()).unwrap();
         assert!(feed.services[0].tasks.is_empty());
         assert!(!feed.services[0].obstacle.is_empty());
         assert!(!feed.hosts["auth"].obstacle.is_empty());
@@ -265,15 +272,19 @@ mod tests {
 
     #[test]
     fn a_host_name_leads_to_the_virtual_ip_or_else_to_the_tasks() {
-        let addresses = |items: &Items| told(items, &plugged()).unwrap().hosts["auth"].addresses.clone();
+        let addresses = |items: &Assignments| {
+            build_config(items, &plugged()).unwrap().hosts["auth"]
+                .addresses
+                .clone()
+        };
         let mut items = items();
         assert_eq!(addresses(&items), [IpAddr::from([10, 0, 1, 3])]);
         let vip = IpAddr::from([10, 0, 1, 2]);
-        items.put(ServiceItem {
+        items.put(ServiceAssignment {
             service_id: "web".into(),
             network_id: "app".into(),
             vips: vec![vip.into()],
-            ..ServiceItem::default()
+            ..ServiceAssignment::default()
         });
         assert_eq!(addresses(&items), [vip]);
     }

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_common::{FileError, json_lines, next_connection, or_empty};
+use skep_common::{FileError, default_if_not_found, json_lines, next_connection};
 use skep_docker::gateway_files::GatewayFiles;
 use skep_failover::io::clock::monotonic;
-use skep_gateway::feed::{Feed, Word};
+use skep_gateway::feed::{Feed, GatewayMessage};
 use skep_host::causes::chain;
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -20,17 +20,17 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{sleep, timeout};
 
-use crate::gateway::core::tally::Tally;
+use crate::gateway::core::tally::GatewayStats;
 
 /// Max number of connected gateway processes. During a handover there are two for each container.
-const CLIENTS: usize = 16;
+const MAX_CLIENTS: usize = 16;
 /// A process that does not acknowledge a message within this time is considered hung.
-const DEADLINE: Duration = Duration::from_secs(10);
+const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Changes come in bursts.
-const GATHER: Duration = Duration::from_millis(10);
-const RETRY: Duration = Duration::from_secs(5);
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Max length of a line from the gateway, in bytes. The counters of 10,000 routers take a fifth of this.
-const LONGEST: usize = 16 << 20;
+const MAX_LINE_LENGTH: usize = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
 enum SocketError {
@@ -43,41 +43,41 @@ enum SocketError {
 /// Serves the socket while this node has a task of the gateway.
 pub async fn run(
     files: GatewayFiles,
-    mut told: watch::Receiver<Option<Arc<Feed>>>,
-    tally: watch::Sender<Tally>,
+    mut config: watch::Receiver<Option<Arc<Feed>>>,
+    stats: watch::Sender<GatewayStats>,
 ) {
     loop {
-        if told.wait_for(Option::is_some).await.is_err() {
+        if config.wait_for(Option::is_some).await.is_err() {
             return;
         }
-        if let Err(error) = serve(&files, told.clone(), &tally).await {
+        if let Err(error) = serve(&files, config.clone(), &stats).await {
             tracing::warn!(error = %chain(&error), "cannot send configuration changes to this node's gateway");
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }
 
 async fn serve(
     files: &GatewayFiles,
-    mut told: watch::Receiver<Option<Arc<Feed>>>,
-    tally: &watch::Sender<Tally>,
+    mut config: watch::Receiver<Option<Arc<Feed>>>,
+    stats: &watch::Sender<GatewayStats>,
 ) -> Result<(), SocketError> {
     block_in_place(|| files.prepare())?;
     let path = files.socket();
     let listener = block_in_place(|| listen(&path)).map_err(|source| SocketError::Listen { path, source })?;
     let mut clients = JoinSet::new();
-    let news = told.clone();
+    let updates = config.clone();
     loop {
         tokio::select! {
             stream = next_connection(&listener) => {
-                if clients.len() < CLIENTS {
-                    clients.spawn(tell(stream, news.clone(), tally.clone()));
+                if clients.len() < MAX_CLIENTS {
+                    clients.spawn(serve_client(stream, updates.clone(), stats.clone()));
                 } else {
                     tracing::warn!("too many connections to the gateway's configuration socket");
                 }
             }
             Some(_) = clients.join_next() => {}
-            gone = told.wait_for(Option::is_none) => {
+            gone = config.wait_for(Option::is_none) => {
                 // The node has no gateway any more, or its network is shutting down.
                 drop(gone);
                 return Ok(());
@@ -87,7 +87,7 @@ async fn serve(
 }
 
 fn listen(path: &PathBuf) -> io::Result<UnixListener> {
-    or_empty(std::fs::remove_file(path))?;
+    default_if_not_found(std::fs::remove_file(path))?;
     let listener = UnixListener::bind(path)?;
     // The gateway does not run as root. The parent directory keeps other users out.
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))?;
@@ -95,18 +95,22 @@ fn listen(path: &PathBuf) -> io::Result<UnixListener> {
 }
 
 /// Sends the configuration to one gateway process, and receives its counters.
-async fn tell(stream: UnixStream, mut told: watch::Receiver<Option<Arc<Feed>>>, tally: watch::Sender<Tally>) {
+async fn serve_client(
+    stream: UnixStream,
+    mut config: watch::Receiver<Option<Arc<Feed>>>,
+    stats: watch::Sender<GatewayStats>,
+) {
     let (reader, writer) = stream.into_split();
     let mut client = Client {
-        reader: json_lines::Reader::with_max_len(reader, LONGEST),
+        reader: json_lines::Reader::with_max_len(reader, MAX_LINE_LENGTH),
         writer,
-        tally,
+        stats,
     };
     loop {
-        let Some(feed) = told.borrow_and_update().clone() else {
+        let Some(feed) = config.borrow_and_update().clone() else {
             return;
         };
-        match timeout(DEADLINE, client.send(&feed)).await {
+        match timeout(ACK_TIMEOUT, client.send(&feed)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 return tracing::debug!(error = %chain(&error), "a process of the gateway has gone");
@@ -115,21 +119,21 @@ async fn tell(stream: UnixStream, mut told: watch::Receiver<Option<Arc<Feed>>>, 
         }
         loop {
             tokio::select! {
-                changed = told.changed() => match changed {
+                changed = config.changed() => match changed {
                     Ok(()) => break,
                     Err(_) => return,
                 },
-                heard = client.hear() => if heard.is_err() { return },
+                received = client.receive() => if received.is_err() { return },
             }
         }
-        sleep(GATHER).await;
+        sleep(DEBOUNCE_DELAY).await;
     }
 }
 
 struct Client {
     reader: json_lines::Reader<OwnedReadHalf>,
     writer: OwnedWriteHalf,
-    tally: watch::Sender<Tally>,
+    stats: watch::Sender<GatewayStats>,
 }
 
 impl Client {
@@ -139,18 +143,18 @@ impl Client {
         let length = u32::try_from(body.len()).map_err(io::Error::other)?;
         self.writer.write_all(&length.to_be_bytes()).await?;
         self.writer.write_all(&body).await?;
-        while !self.hear().await?.applied {}
+        while !self.receive().await?.applied {}
         Ok(())
     }
 
     /// Receives the next message and records its counters. Cancel safe.
-    async fn hear(&mut self) -> io::Result<Word> {
-        let mut word: Word = self.reader.read().await?;
-        if !word.counted.is_empty() {
-            let counted = std::mem::take(&mut word.counted);
+    async fn receive(&mut self) -> io::Result<GatewayMessage> {
+        let mut message: GatewayMessage = self.reader.read().await?;
+        if !message.counted.is_empty() {
+            let counted = std::mem::take(&mut message.counted);
             let now = monotonic()?;
-            self.tally.send_modify(|tally| tally.add(now, counted));
+            self.stats.send_modify(|tally| tally.add(now, counted));
         }
-        Ok(word)
+        Ok(message)
     }
 }

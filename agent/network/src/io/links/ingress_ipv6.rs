@@ -6,9 +6,9 @@ use netlink_packet_route::address::{AddressAttribute, AddressFlags};
 use rtnetlink::{LinkUnspec, RouteMessageBuilder};
 use skep_orchestrator::network::ingress_ipv6::{GATEWAY, SUBNET, derive};
 
-use super::{LinkError, Links, change};
+use super::{LinkError, Links, netlink_error};
 use crate::core::fixed::MIN_MTU_V6;
-use crate::core::records::{Local, mac};
+use crate::core::records::{ConnectedEndpoint, mac};
 use crate::io::{namespace, sysctl};
 
 /// Any other default route of the container takes precedence, such as that of a VPN client.
@@ -19,8 +19,8 @@ impl Links {
     ///
     /// # Errors
     /// When the namespace cannot be entered, or the kernel refuses a change. Another call completes the work.
-    pub async fn set_ingress_ipv6(&self, local: &Local, enabled: bool) -> Result<(), LinkError> {
-        let inside = namespace::inside(&local.namespace, Links::open)??;
+    pub async fn set_ingress_ipv6(&self, local: &ConnectedEndpoint, enabled: bool) -> Result<(), LinkError> {
+        let inside = namespace::run_at_path(&local.namespace, Links::open)??;
         let snapshot = inside.snapshot().await?;
         let Some(link) = snapshot.links.iter().find(|link| link.mac == mac(local.address)) else {
             return Ok(());
@@ -36,7 +36,7 @@ impl Links {
             }
         }
         // Disabling IPv6 removes the address and the route.
-        namespace::inside(&local.namespace, || sysctl::set_ipv6(&link.name, enabled))??;
+        namespace::run_at_path(&local.namespace, || sysctl::set_ipv6(&link.name, enabled))??;
         if enabled {
             inside.add_address_and_route(link.index, address).await?;
         }
@@ -53,12 +53,18 @@ impl Links {
             .message_mut()
             .attributes
             .push(AddressAttribute::Flags(AddressFlags::Nodad));
-        request.execute().await.map_err(change("add address", &address))?;
+        request
+            .execute()
+            .await
+            .map_err(netlink_error("add address", &address))?;
         let route = RouteMessageBuilder::<Ipv6Addr>::new()
             .output_interface(index)
             .gateway(GATEWAY)
             .priority(ROUTE_METRIC);
         let request = self.handle.route().add(route.build()).replace();
-        request.execute().await.map_err(change("add route via", &GATEWAY))
+        request
+            .execute()
+            .await
+            .map_err(netlink_error("add route via", &GATEWAY))
     }
 }

@@ -5,8 +5,8 @@ use std::net::Ipv6Addr;
 use netlink_packet_route::route::RouteProtocol;
 use rtnetlink::RouteMessageBuilder;
 
-use super::{LinkError, Links, change};
-use crate::core::fixed::PROTOCOL;
+use super::{LinkError, Links, netlink_error};
+use crate::core::fixed::ROUTE_PROTOCOL;
 use crate::core::links::Link;
 use crate::io::sysctl;
 
@@ -23,16 +23,19 @@ impl Links {
             request
                 .execute()
                 .await
-                .map_err(change("add neighbour", &address))?;
+                .map_err(netlink_error("add neighbour", &address))?;
             let route = RouteMessageBuilder::<Ipv6Addr>::new()
                 .destination_prefix(address, 128)
                 .output_interface(link.index)
-                .protocol(RouteProtocol::Other(PROTOCOL));
+                .protocol(RouteProtocol::Other(ROUTE_PROTOCOL));
             let request = self.handle.route().add(route.build()).replace();
-            request.execute().await.map_err(change("add route to", &address))
+            request
+                .execute()
+                .await
+                .map_err(netlink_error("add route to", &address))
         };
         match result.await {
-            Err(_) if self.named(&link.name).await?.is_none() => Ok(()),
+            Err(_) if self.find_by_name(&link.name).await?.is_none() => Ok(()),
             result => result,
         }
     }

@@ -12,7 +12,7 @@ use netlink_packet_route::link::{
 };
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
 
-use crate::core::fixed::PROTOCOL;
+use crate::core::fixed::ROUTE_PROTOCOL;
 use crate::core::links::{Link, LinkLayer, Route, Snapshot, Vxlan};
 
 /// Reads an address and its prefix. Prefers IFA_LOCAL, because IFA_ADDRESS may be the address of a point-to-point peer. Falls back to
@@ -30,8 +30,8 @@ pub fn read_subnet(message: &AddressMessage) -> Option<IpNet> {
 }
 
 /// Whether Skep added this address to the interface as an ingress address.
-pub fn is_of_the_swarm(message: &AddressMessage) -> bool {
-    let ours = AddressAttribute::Protocol(AddressProtocol::Other(PROTOCOL));
+pub fn is_floating_ip(message: &AddressMessage) -> bool {
+    let ours = AddressAttribute::Protocol(AddressProtocol::Other(ROUTE_PROTOCOL));
     message.attributes.contains(&ours)
 }
 
@@ -61,10 +61,10 @@ pub fn read_route(route: &RouteMessage, snapshot: &mut Snapshot) {
     }
     let Some(destination) = destination else { return };
     match (header.table, header.protocol) {
-        (libc::RT_TABLE_MAIN, RouteProtocol::Other(PROTOCOL)) => {
+        (libc::RT_TABLE_MAIN, RouteProtocol::Other(ROUTE_PROTOCOL)) => {
             snapshot.own_routes.insert(destination, Route { ifindex, source });
         }
-        (_, RouteProtocol::Kernel | RouteProtocol::Other(PROTOCOL)) => {}
+        (_, RouteProtocol::Kernel | RouteProtocol::Other(ROUTE_PROTOCOL)) => {}
         (libc::RT_TABLE_LOCAL, _) if header.kind == RouteType::Local && destination.prefix_len() == 32 => {
             if let Some(link) = snapshot.links.iter_mut().find(|link| link.index == ifindex) {
                 link.local_routes.push(destination.addr().into());
@@ -85,7 +85,7 @@ pub fn read_route_v6(route: &RouteMessage, snapshot: &mut Snapshot) {
         let interfaces = read_hops(route).into_iter().map(|(interface, _)| interface);
         snapshot.default_routes_v6.extend(interfaces);
     }
-    if header.protocol == RouteProtocol::Other(PROTOCOL) {
+    if header.protocol == RouteProtocol::Other(ROUTE_PROTOCOL) {
         let destinations = route.attributes.iter().filter_map(|attribute| match attribute {
             RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(*address),
             _ => None,

@@ -12,10 +12,10 @@ use netlink_packet_route::neighbour::{
 use rtnetlink::LinkUnspec;
 use skep_ebpf_loader::{GATEWAY_MAC, PLACEHOLDERS, PLACEHOLDERS_PREFIX};
 
-use super::{LinkError, Links, change, set_node_sysctls};
+use super::{LinkError, Links, netlink_error, set_node_sysctls};
 use crate::core::fixed::MESH_ADDRESS;
 use crate::core::links::{ENDPOINT_GROUP, Route, Snapshot};
-use crate::core::records::{Local, mac};
+use crate::core::records::{ConnectedEndpoint, mac};
 use crate::io::sysctl;
 
 /// The destinations of the node's own connections to published ports.
@@ -39,15 +39,15 @@ impl Links {
         host: u32,
         source: Option<Ipv4Addr>,
     ) -> Result<(), LinkError> {
-        let wanted = Route {
+        let desired = Route {
             ifindex: host,
             source,
         };
         for prefix in MESH_PREFIXES {
-            if snapshot.own_routes.get(&prefix) != Some(&wanted) {
-                self.route_to(prefix.addr(), prefix.prefix_len(), host, source)
+            if snapshot.own_routes.get(&prefix) != Some(&desired) {
+                self.add_route(prefix.addr(), prefix.prefix_len(), host, source)
                     .await?;
-                self.neighbour(MESH_ADDRESS, host, &GATEWAY_MAC).await?;
+                self.add_neighbour(MESH_ADDRESS, host, &GATEWAY_MAC).await?;
             }
         }
         Ok(())
@@ -57,7 +57,7 @@ impl Links {
     pub async fn repair_endpoints(
         &self,
         snapshot: &Snapshot,
-        locals: &[&Local],
+        locals: &[&ConnectedEndpoint],
         full: bool,
     ) -> Vec<LinkError> {
         let mut errors = Vec::new();
@@ -84,12 +84,12 @@ impl Links {
                     self.configure_endpoint(&link.name, link.index, local.address)
                         .await
                 }
-                (true, true) => sysctl::container_facing(&link.name).map_err(Into::into),
+                (true, true) => sysctl::configure_container_facing(&link.name).map_err(Into::into),
                 (true, false) => Ok(()),
             };
             // The container may have stopped since the snapshot.
             if let Err(error) = result
-                && !matches!(self.named(&link.name).await, Ok(None))
+                && !matches!(self.find_by_name(&link.name).await, Ok(None))
             {
                 errors.push(error);
             }
@@ -104,11 +104,11 @@ impl Links {
         index: u32,
         address: Ipv4Addr,
     ) -> Result<(), LinkError> {
-        sysctl::container_facing(name)?;
+        sysctl::configure_container_facing(name)?;
         let up = LinkUnspec::new_with_index(index).link_group(ENDPOINT_GROUP).up();
         self.set("set up", name, up.build()).await?;
-        self.route_to(address, 32, index, None).await?;
-        self.neighbour(address, index, &mac(address)).await
+        self.add_route(address, 32, index, None).await?;
+        self.add_neighbour(address, index, &mac(address)).await
     }
 
     /// Returns pairs of interface index and address.
@@ -116,9 +116,9 @@ impl Links {
     /// # Errors
     /// When the kernel does not list the neighbours.
     pub async fn permanent_neighbours(&self) -> Result<BTreeSet<(u32, IpAddr)>, LinkError> {
-        let _listing = self.listing.lock().await;
+        let _guard = self.dump_lock.lock().await;
         let messages = self.handle.neighbours().get().execute().try_collect().await;
-        let messages: Vec<NeighbourMessage> = messages.map_err(change("list", "neighbours"))?;
+        let messages: Vec<NeighbourMessage> = messages.map_err(netlink_error("list", "neighbours"))?;
         let permanent = messages
             .iter()
             .filter(|message| message.header.state == NeighbourState::Permanent);

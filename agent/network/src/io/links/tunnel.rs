@@ -9,23 +9,23 @@ use std::os::fd::AsRawFd;
 use rtnetlink::{LinkUnspec, LinkWireguard};
 use skep_ebpf_loader::TUNNEL_ADDRESSES;
 
-use super::{LinkError, Links, change};
+use super::{LinkError, Links, netlink_error};
 use crate::core::links::TUNNEL_NAME;
 use crate::io::namespace::Namespace;
 
 /// The prefix length of the subnet that holds all tunnel addresses.
-const PREFIX: u8 = 4;
+const TUNNEL_PREFIX_LEN: u8 = 4;
 
 impl Links {
     /// Makes the VXLAN device of encrypted networks in the tunnel's namespace (`inside`), and moves it to the node's namespace. Does
     /// nothing if the device exists.
     pub(super) async fn ensure_tunnel(&self, inside: &Links, port: u16) -> Result<(), LinkError> {
-        if self.named(TUNNEL_NAME).await?.is_some() {
+        if self.find_by_name(TUNNEL_NAME).await?.is_some() {
             return Ok(());
         }
 
         inside.remove(TUNNEL_NAME).await?;
-        inside.make_vxlan(TUNNEL_NAME, port).await?;
+        inside.create_vxlan(TUNNEL_NAME, port).await?;
         let index = inside.index_of(TUNNEL_NAME).await?;
         // The device's socket stays in the namespace where the device was made.
         let node = File::open("/proc/thread-self/ns/net").map_err(LinkError::Open)?;
@@ -38,7 +38,7 @@ impl Links {
     ///
     /// # Errors
     /// When the kernel refuses.
-    pub async fn make_wireguard(&self, name: &str, inside: &Namespace) -> Result<(), LinkError> {
+    pub async fn create_wireguard(&self, name: &str, inside: &Namespace) -> Result<(), LinkError> {
         let device = LinkWireguard::new(name).setns_by_fd(inside.fd());
         self.add(name, device.build()).await
     }
@@ -50,7 +50,10 @@ impl Links {
     pub async fn set_up_wireguard(&self, name: &str, address: Ipv4Addr, mtu: u32) -> Result<(), LinkError> {
         let index = self.index_of(name).await?;
         let request = self.handle.address().add(index, address.into(), 32).replace();
-        request.execute().await.map_err(change("add address", &address))?;
+        request
+            .execute()
+            .await
+            .map_err(netlink_error("add address", &address))?;
         let up = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
         self.set("set up", name, up).await
     }
@@ -59,9 +62,14 @@ impl Links {
     ///
     /// # Errors
     /// When the kernel refuses.
-    pub async fn lead_through(&self, name: &str, address: Ipv4Addr) -> Result<(), LinkError> {
+    pub async fn route_through_wireguard(&self, name: &str, address: Ipv4Addr) -> Result<(), LinkError> {
         let index = self.index_of(name).await?;
-        self.route_to(Ipv4Addr::from(TUNNEL_ADDRESSES), PREFIX, index, Some(address))
-            .await
+        self.add_route(
+            Ipv4Addr::from(TUNNEL_ADDRESSES),
+            TUNNEL_PREFIX_LEN,
+            index,
+            Some(address),
+        )
+        .await
     }
 }

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use skep_model::{Annotations, ContainerSpec, EndedItem, Items, NetworkAttachment, PortConfig, TaskSpec};
+use skep_model::{
+    Annotations, Assignments, ContainerSpec, EndedTaskAssignment, NetworkAttachment, PortConfig, TaskSpec,
+};
 
 use super::*;
 
-fn task(id: &str, desired: TaskState) -> TaskItem {
-    TaskItem {
+fn task(id: &str, desired: TaskState) -> TaskAssignment {
+    TaskAssignment {
         id: id.to_string(),
         service: Annotations {
             name: "web".into(),
@@ -23,24 +25,24 @@ fn task(id: &str, desired: TaskState) -> TaskItem {
         .into(),
         desired_state: desired as i32,
         observed_state: TaskState::Assigned as i32,
-        ..TaskItem::default()
+        ..TaskAssignment::default()
     }
 }
 
-fn desired(tasks: Vec<TaskItem>) -> Desired {
-    Desired {
+fn desired(tasks: Vec<TaskAssignment>) -> DesiredState {
+    DesiredState {
         node_id: "n1".into(),
-        items: Arc::new(tasks.into_iter().map(Items::of).collect()),
+        items: Arc::new(tasks.into_iter().map(Assignments::single).collect()),
         index: 1,
         complete: true,
     }
 }
 
 /// The managers know that these tasks have ended, and keep them in their history.
-fn with_history(mut desired: Desired, ids: &[&str]) -> Desired {
+fn with_history(mut desired: DesiredState, ids: &[&str]) -> DesiredState {
     let items = Arc::make_mut(&mut desired.items);
     for id in ids {
-        items.put(EndedItem {
+        items.put(EndedTaskAssignment {
             task_id: (*id).to_string(),
         });
     }
@@ -104,7 +106,11 @@ impl Engine {
             Action::AwaitListening { task_id, .. } => {
                 self.observed.listening.insert(task_id.clone());
             }
-            Action::Drain { task_id, left, .. } => {
+            Action::Drain {
+                task_id,
+                remaining: left,
+                ..
+            } => {
                 self.now += self.connected.min(*left);
                 self.observed.drained.insert(task_id.clone());
             }
@@ -131,15 +137,15 @@ impl Engine {
         }
     }
 
-    fn plan(&mut self, desired: &Desired) -> Plan {
-        self.observed.note(desired, self.now);
+    fn plan(&mut self, desired: &DesiredState) -> Plan {
+        self.observed.sync_with_desired(desired, self.now);
         let tasks = desired.items.tasks.values();
         self.networks = tasks.map(|task| (task.id.clone(), task.network_ids())).collect();
         plan(desired, &self.observed, self.now, 1)
     }
 
     /// Runs until nothing is left to do. Advances the clock whenever the plan waits.
-    fn settle(&mut self, desired: &Desired) {
+    fn settle(&mut self, desired: &DesiredState) {
         for _ in 0..200 {
             let plan = self.plan(desired);
             if plan.actions.is_empty() {
@@ -156,7 +162,7 @@ impl Engine {
     }
 
     /// Runs at most `steps` actions. Then the agent crashes and loses its in-memory state.
-    fn interrupted(&mut self, desired: &Desired, mut steps: usize) {
+    fn interrupted(&mut self, desired: &DesiredState, mut steps: usize) {
         while steps > 0 {
             let plan = self.plan(desired);
             if plan.actions.is_empty() {
@@ -193,9 +199,9 @@ fn states() -> impl Strategy<Value = TaskState> {
     ])
 }
 
-fn sets() -> impl Strategy<Value = Vec<TaskItem>> {
+fn sets() -> impl Strategy<Value = Vec<TaskAssignment>> {
     prop::collection::btree_map(0u8..6, (states(), any::<bool>()), 0..6).prop_map(|tasks| {
-        let make = |(n, (state, released)): (u8, (TaskState, bool))| TaskItem {
+        let make = |(n, (state, released)): (u8, (TaskState, bool))| TaskAssignment {
             released,
             ..task(&format!("t{n}"), state)
         };
@@ -207,7 +213,7 @@ fn sets() -> impl Strategy<Value = Vec<TaskItem>> {
 fn the_gateway_joins_networks_while_it_runs() {
     let mut gateway = task("a", TaskState::Running);
     gateway.spec.container.image = gateway::IMAGE.into();
-    let on = |task: &TaskItem, networks: &[&str]| {
+    let on = |task: &TaskAssignment, networks: &[&str]| {
         let mut task = task.clone();
         let networks = networks.iter().map(|id| NetworkAttachment {
             network_id: (*id).to_string(),
@@ -259,7 +265,7 @@ proptest! {
         let mut engine = Engine::default();
         engine.settle(&set);
         let before = engine.phases();
-        let silent = Desired { complete: false, items: Arc::default(), ..set };
+        let silent = DesiredState { complete: false, items: Arc::default(), ..set };
         engine.settle(&silent);
         prop_assert_eq!(engine.phases(), before);
     }
@@ -268,7 +274,7 @@ proptest! {
     fn a_stop_waits_for_release_or_the_deadline(released in any::<bool>()) {
         let mut engine = Engine { now: 1000, ..Engine::default() };
         engine.settle(&desired(vec![task("t", TaskState::Running)]));
-        let leaves = TaskItem { released, ports: vec![PortConfig::default()], ..task("t", TaskState::Shutdown) };
+        let leaves = TaskAssignment { released, ports: vec![PortConfig::default()], ..task("t", TaskState::Shutdown) };
         engine.settle(&desired(vec![leaves]));
         let at = if released { 1000 } else { 1000 + WITHDRAW_DEADLINE_MS };
         prop_assert_eq!(engine.stopped, vec![("t".to_string(), at)]);
@@ -278,15 +284,15 @@ proptest! {
 proptest! {
     /// The stop signal is sent once the task has left the tables and its last client has disconnected, or when the drain time expires.
     #[test]
-    fn a_stop_waits_for_the_clients(connected in 0u64..9000, patience in 0u64..9000, released in any::<bool>()) {
+    fn a_stop_waits_for_the_clients(connected in 0u64..9000, drain_time in 0u64..9000, released in any::<bool>()) {
         let mut engine = Engine { now: 1000, connected, ..Engine::default() };
         engine.settle(&desired(vec![task("t", TaskState::Running)]));
-        let drain = patience as i64 * 1_000_000;
+        let drain = drain_time as i64 * 1_000_000;
         let ports = vec![PortConfig::default()];
-        let leaves = TaskItem { released, drain, ports, ..task("t", TaskState::Shutdown) };
+        let leaves = TaskAssignment { released, drain, ports, ..task("t", TaskState::Shutdown) };
         engine.settle(&desired(vec![leaves]));
         let withdrawn = if released { 1000 } else { 1000 + WITHDRAW_DEADLINE_MS };
-        let at = (withdrawn + connected).min((1000 + patience).max(withdrawn));
+        let at = (withdrawn + connected).min((1000 + drain_time).max(withdrawn));
         prop_assert_eq!(engine.stopped, vec![("t".to_string(), at)]);
     }
 }
@@ -299,7 +305,7 @@ fn who_is_in_no_table_stops_at_once() {
         ..Engine::default()
     };
     engine.settle(&desired(vec![task("t", TaskState::Running)]));
-    let leaves = TaskItem {
+    let leaves = TaskAssignment {
         drain: 1_000_000_000,
         ..task("t", TaskState::Shutdown)
     };
@@ -314,14 +320,14 @@ fn the_engines_word_for_a_containers_end_is_enough_but_for_ports_of_the_node() {
             publish_mode: mode as i32,
             ..PortConfig::default()
         };
-        let set = desired(vec![TaskItem {
+        let set = desired(vec![TaskAssignment {
             ports: vec![port],
             ..task("t", TaskState::Running)
         }]);
         let mut engine = Engine::default();
         engine.settle(&set);
         let id = engine.observed.containers.keys().next().unwrap().clone();
-        assert_eq!(engine.observed.end(&id, 137, &set), enough);
+        assert_eq!(engine.observed.record_exit(&id, 137, &set), enough);
         engine.settle(&set);
         let ended = last(&engine).0 == TaskState::Failed as i32;
         assert_eq!(ended, enough);
@@ -382,7 +388,7 @@ fn an_unhealthy_exit_is_told_with_its_code() {
 
 #[test]
 fn a_task_that_takes_another_s_place_runs_when_it_listens() {
-    let beside = TaskItem {
+    let beside = TaskAssignment {
         runs_when_listening: true,
         ..task("t", TaskState::Running)
     };
@@ -444,7 +450,7 @@ fn the_container_of_an_ended_task_stays_until_the_task_leaves_the_history() {
     assert_eq!(engine.phases(), ended);
     // The agent was down, and has not received a complete assignment set yet.
     engine.interrupted(&history, 1);
-    engine.settle(&Desired {
+    engine.settle(&DesiredState {
         complete: false,
         ..desired(vec![])
     });

@@ -6,8 +6,8 @@ use std::path::Path;
 use skep_manager::{Clock, InitParams, JoinParams, Manager};
 use skep_model::id::object_id;
 use skep_model::{
-    Availability, CaConfig, Change, ClusterSpec, CreateNetwork, Items, Managers, NetworkSpec,
-    NodeDescription, SwarmItem,
+    Assignments, Availability, CaConfig, Change, ClusterSpec, CreateNetwork, Managers, NetworkSpec,
+    NodeDescription, SwarmAssignment,
 };
 use skep_orchestrator::level;
 use skep_orchestrator::trust::roster;
@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::*;
 
 /// The lifetime of a certificate. The API accepts no less than an hour.
-const LIFE: Duration = Duration::from_secs(12);
+const CERT_LIFETIME: Duration = Duration::from_secs(12);
 
 /// A manager with the task under test.
 struct Node {
@@ -44,10 +44,10 @@ impl Node {
                 view,
                 state_dir: directory.path().to_path_buf(),
                 running: Arc::new(Mutex::new(Some(running))),
-                stored: None,
-                lock: None,
+                stored_raft_id: None,
+                unlock_key: None,
                 is_unsaved: false,
-                newest_level: level::NEWEST,
+                newest_level: level::LATEST,
             }))),
             directory,
         }
@@ -68,7 +68,7 @@ async fn first(directory: &Path, listen: SocketAddr) -> RunningManager {
     let params = InitParams {
         spec: ClusterSpec {
             ca: CaConfig {
-                node_cert_expiry: i64::try_from(LIFE.as_nanos()).unwrap(),
+                node_cert_expiry: i64::try_from(CERT_LIFETIME.as_nanos()).unwrap(),
                 ..Default::default()
             },
             ..Default::default()
@@ -80,7 +80,7 @@ async fn first(directory: &Path, listen: SocketAddr) -> RunningManager {
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Active,
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         clock: Clock::default(),
     };
     let made = skep_manager::init(directory, listen, &listen.to_string(), params).await;
@@ -94,7 +94,7 @@ async fn second(directory: &Path, listen: SocketAddr, first: &RunningManager) ->
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Active,
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         clock: Clock::default(),
     };
     let remotes = [first.advertise.clone()];
@@ -124,7 +124,7 @@ async fn outlive_their_first_certificates(ahead_days: i64) {
     // A new certificate is written to this temporary path first.
     let in_the_way = nodes[1].directory.path().join("node.crt.new");
     std::fs::create_dir(&in_the_way).unwrap();
-    tokio::time::sleep(LIFE.mul_f64(0.85)).await;
+    tokio::time::sleep(CERT_LIFETIME.mul_f64(0.85)).await;
     let stored = Identity::load(nodes[1].directory.path(), None).unwrap().unwrap();
     assert_eq!(stored.cert_pem, first_certificates[1]);
     assert_ne!(nodes[1].identity.borrow().cert_pem, first_certificates[1]);
@@ -142,7 +142,7 @@ async fn outlive_their_first_certificates(ahead_days: i64) {
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    tokio::time::sleep(LIFE.mul_f64(0.25)).await;
+    tokio::time::sleep(CERT_LIFETIME.mul_f64(0.25)).await;
     assert!(index() - before < 20, "they renew now and then, not all the time");
     for (node, first) in nodes.iter().zip(first_certificates) {
         assert_ne!(node.identity.borrow().cert_pem, first);
@@ -180,21 +180,21 @@ async fn a_manager_that_is_demoted_while_it_asks_to_vote_stops_asking() {
         view: view.clone(),
         state_dir: directory.path().to_path_buf(),
         running: Arc::new(Mutex::new(Some(running))),
-        stored: None,
-        lock: None,
+        stored_raft_id: None,
+        unlock_key: None,
         is_unsaved: false,
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
     };
     let demote = async {
         tokio::task::yield_now().await;
-        let worker = SwarmItem {
+        let worker = SwarmAssignment {
             raft_id: 0,
-            ..SwarmItem::default()
+            ..SwarmAssignment::default()
         };
         view.desired
-            .send_modify(|desired| desired.items = Arc::new(Items::of(worker)));
+            .send_modify(|desired| desired.items = Arc::new(Assignments::single(worker)));
     };
-    let (entered, ()) = tokio::join!(setup.enter(), demote);
+    let (entered, ()) = tokio::join!(setup.join_raft(), demote);
     entered.unwrap();
     assert!(view.manager().is_none());
 }

@@ -9,7 +9,7 @@ async fn a_create_whose_answer_is_lost_makes_no_second_container() {
     let node = Node::start(&[]);
     node.engine.script().late.insert(CREATE.into());
     node.assign("web", Assigned, None);
-    node.reaches("web", Running, SOME_LISTS * 2).await;
+    node.reaches("web", Running, SEVERAL_LIST_INTERVALS * 2).await;
     assert_eq!(node.engine.changes(), [CREATE, START]);
 }
 
@@ -17,7 +17,7 @@ async fn a_create_whose_answer_is_lost_makes_no_second_container() {
 async fn the_container_of_an_interrupted_create_is_adopted() {
     let node = Node::start(&[]);
     node.assign("web", Assigned, Some(Fault::WasCreatedBefore));
-    node.reaches("web", Running, AT_ONCE).await;
+    node.reaches("web", Running, SHORT_TIMEOUT).await;
     assert_eq!(node.engine.changes(), [CREATE, START]);
 }
 
@@ -25,9 +25,9 @@ async fn the_container_of_an_interrupted_create_is_adopted() {
 async fn a_container_of_another_task_with_the_same_name_is_not_adopted() {
     let node = Node::start(&[]);
     node.assign("web", Assigned, Some(Fault::NameIsTaken));
-    let status = node.reaches("web", TaskState::Rejected, AT_ONCE).await;
+    let status = node.reaches("web", TaskState::Rejected, SHORT_TIMEOUT).await;
     assert_eq!(status.err, "the name is already in use");
-    sleep(SOME_LISTS).await;
+    sleep(SEVERAL_LIST_INTERVALS).await;
     assert_eq!(node.engine.changes(), [CREATE]);
 }
 
@@ -36,12 +36,12 @@ async fn a_task_that_is_withdrawn_during_its_create_never_starts() {
     let node = Node::start(&[]);
     node.engine.script().held.insert(CREATE.into());
     node.assign("web", Assigned, None);
-    sleep(MOMENT).await;
-    node.want("web", TaskState::Remove);
-    sleep(MOMENT).await;
+    sleep(SETTLE_TIME).await;
+    node.set_desired_state("web", TaskState::Remove);
+    sleep(SETTLE_TIME).await;
     node.engine.script().held.clear();
-    node.reaches("web", TaskState::Shutdown, AT_ONCE).await;
-    sleep(MOMENT).await;
+    node.reaches("web", TaskState::Shutdown, SHORT_TIMEOUT).await;
+    sleep(SETTLE_TIME).await;
     assert_eq!(node.engine.changes(), [CREATE, "DELETE /containers/web"]);
 }
 
@@ -50,11 +50,11 @@ async fn a_task_that_is_deleted_during_its_start_is_stopped_before_it_is_removed
     let node = Node::start(&[]);
     node.engine.script().held.insert(START.into());
     node.assign("web", Assigned, None);
-    node.reaches("web", Starting, AT_ONCE).await;
+    node.reaches("web", Starting, SHORT_TIMEOUT).await;
     node.change(|items| items.tasks.clear());
-    sleep(MOMENT).await;
+    sleep(SETTLE_TIME).await;
     node.engine.script().held.clear();
-    sleep(AT_ONCE).await;
+    sleep(SHORT_TIMEOUT).await;
     let (stop, remove) = ("POST /containers/web/stop", "DELETE /containers/web");
     assert_eq!(node.engine.changes(), [CREATE, START, stop, remove]);
 }
@@ -66,15 +66,15 @@ async fn creates_are_limited_and_a_shutdown_awaits_those_under_way_but_begins_no
     for n in 0..parallel_starts() + 3 {
         node.assign(&format!("web{n}"), Assigned, None);
     }
-    sleep(AT_ONCE).await;
+    sleep(SHORT_TIMEOUT).await;
     assert_eq!(node.engine.count(CREATE), parallel_starts());
     node.view.shutdown.cancel();
-    sleep(MOMENT).await;
+    sleep(SETTLE_TIME).await;
     assert!(!node.has_ended());
     node.engine.script().held.clear();
-    sleep(MOMENT).await;
+    sleep(SETTLE_TIME).await;
     assert!(node.has_ended());
-    sleep(SOME_LISTS).await;
+    sleep(SEVERAL_LIST_INTERVALS).await;
     assert_eq!(node.engine.changes(), vec![CREATE; parallel_starts()]);
 }
 
@@ -82,11 +82,11 @@ async fn creates_are_limited_and_a_shutdown_awaits_those_under_way_but_begins_no
 async fn a_shutdown_gives_up_on_a_start_that_hangs_and_stops_no_container() {
     let node = Node::start(&[("stays", None)]);
     node.assign("web", Assigned, Some(Fault::StartHangs));
-    sleep(AT_ONCE).await;
+    sleep(SHORT_TIMEOUT).await;
     node.view.shutdown.cancel();
-    sleep(MOMENT).await;
+    sleep(SETTLE_TIME).await;
     assert!(!node.has_ended());
-    sleep(LAST_CALLS).await;
+    sleep(SHUTDOWN_TIMEOUT).await;
     assert!(node.has_ended());
     assert_eq!(node.engine.changes(), [CREATE, START]);
 }

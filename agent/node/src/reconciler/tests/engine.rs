@@ -22,11 +22,11 @@ use skep_docker::engine::create::label;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 
-use crate::reconciler::work::ADDRESS_TAKEN;
+use crate::reconciler::work::ADDRESS_IN_USE;
 
 pub const MISSING_IMAGE: &str = "missing";
 
-type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
+type HttpResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
@@ -77,7 +77,7 @@ impl ScriptedEngine {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let engine = engine.clone();
-                let service = service_fn(move |request| engine.clone().answer(request));
+                let service = service_fn(move |request| engine.clone().handle(request));
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
             }
         });
@@ -104,7 +104,7 @@ impl ScriptedEngine {
         }
     }
 
-    async fn answer(self, request: Request<Incoming>) -> Result<Answer, Infallible> {
+    async fn handle(self, request: Request<Incoming>) -> Result<HttpResponse, Infallible> {
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let body = request.into_body().collect().await.unwrap().to_bytes();
         let words: Vec<&str> = uri
@@ -118,7 +118,7 @@ impl ScriptedEngine {
         self.script().calls.push(call.clone());
         self.script().queries.insert(call.clone(), query);
         self.wait_while(|script| script.held.contains(&call)).await;
-        let answer = self.script().answer(&words, &body);
+        let answer = self.script().respond(&words, &body);
         self.wait_while(|script| script.late.contains(&call)).await;
         match answer {
             Some(answer) => Ok(answer),
@@ -138,11 +138,11 @@ impl Script {
     }
 
     /// `None`: the call hangs.
-    fn answer(&mut self, path: &[&str], body: &[u8]) -> Option<Answer> {
+    fn respond(&mut self, path: &[&str], body: &[u8]) -> Option<HttpResponse> {
         Some(match path {
             _ if self.is_down => reply(503, json!({"message": "shutting down"})),
             ["version"] => reply(200, json!({"ApiVersion": "1.41"})),
-            ["events"] => self.follow(),
+            ["events"] => self.event_stream(),
             ["images", "json"] => reply(200, json!([])),
             ["images", MISSING_IMAGE, "json"] => reply(404, json!({"message": "No such image"})),
             ["images", "create"] => reply(404, json!({"message": "pull access denied"})),
@@ -152,12 +152,14 @@ impl Script {
                 self.create(body["Labels"][label::TASK_ID].as_str().unwrap())
             }
             // A container's name ends with the id of its task.
-            ["containers", name, verb @ ..] => return self.about(name.rsplit('.').next().unwrap(), verb),
+            ["containers", name, verb @ ..] => {
+                return self.handle_container_request(name.rsplit('.').next().unwrap(), verb);
+            }
             _ => reply(200, json!({})),
         })
     }
 
-    fn create(&mut self, id: &str) -> Answer {
+    fn create(&mut self, id: &str) -> HttpResponse {
         match self.faults.get(id) {
             Some(Fault::WasCreatedBefore) => {
                 self.states.insert(id.to_string(), "created");
@@ -171,7 +173,7 @@ impl Script {
         reply(409, json!({"message": "the name is already in use"}))
     }
 
-    fn about(&mut self, id: &str, verb: &[&str]) -> Option<Answer> {
+    fn handle_container_request(&mut self, id: &str, verb: &[&str]) -> Option<HttpResponse> {
         if self.faults.get(id) == Some(&Fault::NameIsTaken) {
             return Some(inspection("other", "created"));
         }
@@ -191,7 +193,7 @@ impl Script {
                 return Some(reply(404, json!({"message": "network n1 not found"})));
             }
             (["start"], Some(Fault::AddressIsTaken)) => {
-                return Some(reply(403, json!({"message": ADDRESS_TAKEN})));
+                return Some(reply(403, json!({"message": ADDRESS_IN_USE})));
             }
             ([], Some(Fault::RemoveFails)) => {
                 return Some(reply(500, json!({"message": "device or resource busy"})));
@@ -204,7 +206,7 @@ impl Script {
         Some(reply(200, json!({})))
     }
 
-    fn follow(&mut self) -> Answer {
+    fn event_stream(&mut self) -> HttpResponse {
         let (follower, mut events) = mpsc::unbounded_channel::<Value>();
         self.followers.push(follower);
         let frame = |event| Ok(Frame::data(Bytes::from(format!("{event}\n"))));
@@ -213,7 +215,7 @@ impl Script {
     }
 }
 
-fn inspection(id: &str, state: &str) -> Answer {
+fn inspection(id: &str, state: &str) -> HttpResponse {
     let state = json!({"Status": state, "Pid": 7, "ExitCode": 137});
     let config = json!({"Labels": {label::TASK_ID: id}});
     reply(200, json!({"Id": id, "State": state, "Config": config}))
@@ -228,7 +230,7 @@ fn row((id, state): (&String, &&str)) -> Value {
     json!({"Id": id, "State": state, "Status": status, "Labels": {label::TASK_ID: id}})
 }
 
-fn reply(status: u16, body: Value) -> Answer {
+fn reply(status: u16, body: Value) -> HttpResponse {
     let body = Full::new(Bytes::from(body.to_string())).boxed_unsync();
     let head = Response::builder().status(status);
     head.header("Content-Type", "application/json")

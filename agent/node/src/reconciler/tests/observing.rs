@@ -9,34 +9,34 @@ const INSPECT: &str = "GET /containers/web/json";
 #[tokio::test(start_paused = true)]
 async fn the_event_of_an_exit_ends_the_task_while_the_engine_answers_no_inspection() {
     let node = Node::start(&[("web", None)]);
-    sleep(MOMENT).await;
+    sleep(SETTLE_TIME).await;
     node.engine.script().held.insert(INSPECT.into());
     node.engine.script().set("web", "exited", "die");
-    let status = node.reaches("web", Failed, AT_ONCE).await;
+    let status = node.reaches("web", Failed, SHORT_TIMEOUT).await;
     assert_eq!(status.err, "task: non-zero exit (137)");
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_outdated_answer_to_an_inspection_does_not_hide_an_exit() {
     let node = Node::start(&[("web", None)]);
-    sleep(MOMENT).await;
+    sleep(SETTLE_TIME).await;
     node.engine.script().late.insert(INSPECT.into());
     node.engine.script().set("web", "running", "rename");
-    sleep(MOMENT).await;
+    sleep(SETTLE_TIME).await;
     node.engine.script().set("web", "exited", "die");
-    sleep(MOMENT).await;
+    sleep(SETTLE_TIME).await;
     node.engine.script().late.clear();
     // The next list comes too late to reveal the exit.
-    node.reaches("web", Failed, AT_ONCE).await;
+    node.reaches("web", Failed, SHORT_TIMEOUT).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn containers_of_no_task_are_neither_listed_nor_inspected() {
     let node = Node::start(&[]);
-    sleep(MOMENT).await;
+    sleep(SETTLE_TIME).await;
     let event = json!({"Type": "container", "Action": "start", "Actor": {"ID": "plain"}});
     node.engine.script().followers[0].send(event).unwrap();
-    sleep(MOMENT).await;
+    sleep(SETTLE_TIME).await;
     assert_eq!(node.engine.count("GET /containers/plain/json"), 0);
     assert_eq!(node.engine.count("GET /events"), 1);
     let query = node.engine.script().queries["GET /containers/json"].clone();

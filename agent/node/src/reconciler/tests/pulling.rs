@@ -14,9 +14,9 @@ fn assign_image(node: &Node, id: &str, image: &str) {
 async fn a_refused_pull_of_a_missing_image_rejects_the_task_with_the_reason() {
     let node = Node::start(&[]);
     assign_image(&node, "web", MISSING_IMAGE);
-    let status = node.reaches("web", TaskState::Rejected, AT_ONCE).await;
+    let status = node.reaches("web", TaskState::Rejected, SHORT_TIMEOUT).await;
     assert_eq!(status.err, "No such image: missing:latest (pull access denied)");
-    sleep(SOME_LISTS).await;
+    sleep(SEVERAL_LIST_INTERVALS).await;
     assert_eq!(node.engine.changes(), [PULL]);
 }
 
@@ -24,10 +24,10 @@ async fn a_refused_pull_of_a_missing_image_rejects_the_task_with_the_reason() {
 async fn only_a_tag_is_pulled_again_and_a_refusal_leaves_the_local_image_in_use() {
     let node = Node::start(&[]);
     node.assign("pinned", Assigned, None);
-    node.reaches("pinned", Running, AT_ONCE).await;
+    node.reaches("pinned", Running, SHORT_TIMEOUT).await;
     assert_eq!(node.engine.count(PULL), 0);
     assign_image(&node, "tagged", "local");
-    node.reaches("tagged", Running, AT_ONCE).await;
+    node.reaches("tagged", Running, SHORT_TIMEOUT).await;
     assert_eq!(node.engine.count(PULL), 1);
 }
 
@@ -37,10 +37,12 @@ async fn a_silent_registry_is_given_up_sooner_for_an_image_that_the_node_has() {
     node.engine.script().held.insert(PULL.into());
     assign_image(&node, "has", "local");
     assign_image(&node, "lacks", MISSING_IMAGE);
-    sleep(SOME_LISTS).await;
-    node.reaches("has", Running, MOMENT).await;
-    node.reaches("lacks", TaskState::Preparing, MOMENT).await;
-    let status = node.reaches("lacks", TaskState::Rejected, SOME_LISTS).await;
+    sleep(SEVERAL_LIST_INTERVALS).await;
+    node.reaches("has", Running, SETTLE_TIME).await;
+    node.reaches("lacks", TaskState::Preparing, SETTLE_TIME).await;
+    let status = node
+        .reaches("lacks", TaskState::Rejected, SEVERAL_LIST_INTERVALS)
+        .await;
     let reason = "No such image: missing:latest (the pull made no progress for 60 s)";
     assert_eq!(status.err, reason);
     assert_eq!(node.engine.count(CREATE), 1);
@@ -52,11 +54,12 @@ async fn a_pull_that_hangs_is_given_up_when_its_task_is_withdrawn_or_deleted() {
     node.engine.script().held.insert(PULL.into());
     assign_image(&node, "withdrawn", MISSING_IMAGE);
     assign_image(&node, "deleted", MISSING_IMAGE);
-    sleep(AT_ONCE).await;
-    node.want("withdrawn", TaskState::Shutdown);
+    sleep(SHORT_TIMEOUT).await;
+    node.set_desired_state("withdrawn", TaskState::Shutdown);
     node.change(|items| items.tasks.retain(|id, _| id != "deleted"));
-    node.reaches("withdrawn", TaskState::Shutdown, AT_ONCE).await;
-    sleep(SOME_LISTS * 2).await;
+    node.reaches("withdrawn", TaskState::Shutdown, SHORT_TIMEOUT)
+        .await;
+    sleep(SEVERAL_LIST_INTERVALS * 2).await;
     assert_eq!(node.engine.changes(), [PULL]);
 }
 
@@ -67,8 +70,8 @@ async fn pulls_that_hang_do_not_delay_a_task_whose_image_is_there() {
     for n in 0..parallel_starts() {
         assign_image(&node, &format!("stuck{n}"), MISSING_IMAGE);
     }
-    sleep(MOMENT).await;
+    sleep(SETTLE_TIME).await;
     node.assign("new", Assigned, None);
-    node.reaches("new", Running, AT_ONCE).await;
+    node.reaches("new", Running, SHORT_TIMEOUT).await;
     assert_eq!(node.engine.count(PULL), 1);
 }

@@ -9,15 +9,15 @@ const REMOVE: &str = "DELETE /containers/web";
 async fn a_stop_that_hangs_is_repeated_and_its_task_does_not_count_as_shut_down() {
     let node = Node::start(&[("web", None), ("other", None)]);
     node.engine.script().held.insert(STOP.into());
-    node.want("web", TaskState::Shutdown);
-    sleep(MOMENT).await;
-    node.want("other", TaskState::Shutdown);
-    node.reaches("other", TaskState::Shutdown, AT_ONCE).await;
-    sleep(SOME_LISTS * 2).await;
+    node.set_desired_state("web", TaskState::Shutdown);
+    sleep(SETTLE_TIME).await;
+    node.set_desired_state("other", TaskState::Shutdown);
+    node.reaches("other", TaskState::Shutdown, SHORT_TIMEOUT).await;
+    sleep(SEVERAL_LIST_INTERVALS * 2).await;
     assert_eq!(node.engine.count(STOP), 2);
     assert!(!node.view.statuses.borrow().contains_key("web"));
     node.engine.script().held.clear();
-    node.reaches("web", TaskState::Shutdown, AT_ONCE).await;
+    node.reaches("web", TaskState::Shutdown, SHORT_TIMEOUT).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -27,8 +27,8 @@ async fn a_stop_gets_the_whole_grace_period_of_its_task_or_ten_seconds() {
     node.edit("web", |task| {
         task.spec.container.stop_grace_period = Some(120_000_000_000)
     });
-    node.want("web", TaskState::Shutdown);
-    node.want("default", TaskState::Shutdown);
+    node.set_desired_state("web", TaskState::Shutdown);
+    node.set_desired_state("default", TaskState::Shutdown);
     sleep(Duration::from_secs(120)).await;
     assert_eq!(node.engine.count(STOP), 1);
     let queries = node.engine.script().queries.clone();
@@ -41,11 +41,11 @@ async fn a_stop_gets_the_whole_grace_period_of_its_task_or_ten_seconds() {
 async fn a_removal_that_fails_is_repeated_with_growing_pauses_after_the_task_is_gone() {
     let node = Node::start(&[("web", Some(Fault::RemoveFails))]);
     node.change(|items| items.tasks.clear());
-    sleep(SOME_LISTS).await;
+    sleep(SEVERAL_LIST_INTERVALS).await;
     let removals = node.engine.count(REMOVE);
     assert!((2..30).contains(&removals), "{removals} removals");
     node.engine.script().faults.clear();
-    sleep(SOME_LISTS).await;
+    sleep(SEVERAL_LIST_INTERVALS).await;
     assert!(node.engine.script().states.is_empty());
 }
 
@@ -54,9 +54,9 @@ async fn an_unknown_container_stays_until_the_list_of_tasks_is_complete() {
     let node = Node::start(&[("web", None)]);
     node.view.desired.send_modify(|desired| desired.complete = false);
     node.change(|items| items.tasks.clear());
-    sleep(SOME_LISTS).await;
+    sleep(SEVERAL_LIST_INTERVALS).await;
     assert_eq!(node.engine.changes(), Vec::<String>::new());
     node.view.desired.send_modify(|desired| desired.complete = true);
-    sleep(MOMENT * 2).await;
+    sleep(SETTLE_TIME * 2).await;
     assert_eq!(node.engine.changes(), [STOP, REMOVE]);
 }

@@ -5,23 +5,23 @@ use std::fs::File;
 use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::core::blocks::SPAN;
+use crate::core::blocks::SPAN_SIZE;
 use crate::core::index::{Id, Index};
 use crate::core::wire::Body;
 use crate::error::Error;
-use crate::io::content::data_in;
-use crate::io::folder::Folder;
+use crate::io::content::data_ranges;
+use crate::io::folder::RootDir;
 use crate::io::size::disk_space_of;
 use crate::options::Options;
 use crate::replication::journal::Journal;
-use crate::replication::layout::{Head, Layout, Past, failed, remove};
+use crate::replication::layout::{Head, HistoryEntry, Layout, file_error, remove};
 
 /// An upper bound for the size of a journal frame without its data, in bytes.
 const FRAME_OVERHEAD: u64 = 64;
 
 pub struct History<'a> {
     layout: &'a Layout,
-    /// The oldest state's number and [`Past::ended_s`], cached so that each check does not have to read them.
+    /// The oldest state's number and [`HistoryEntry::ended_secs`], cached so that each check does not have to read them.
     oldest: Option<(u64, u64)>,
 }
 
@@ -35,11 +35,12 @@ impl<'a> History<'a> {
         let mut bytes = 0;
         for (id, ranges) in overwritten {
             let path = self.layout.file(*id);
-            let file = File::open(&path).map_err(failed("open", &path))?;
+            let file = File::open(&path).map_err(file_error("open", &path))?;
             let size = old.files.get(id).map_or(0, |file| file.size);
             bytes += FRAME_OVERHEAD;
-            for range in merged(ranges.clone(), size) {
-                let runs = data_in(&file, range).map_err(|errno| failed("read", &path)(errno.into()))?;
+            for range in merge_ranges(ranges.clone(), size) {
+                let runs =
+                    data_ranges(&file, range).map_err(|errno| file_error("read", &path)(errno.into()))?;
                 bytes += FRAME_OVERHEAD + runs.iter().map(journal_bytes).sum::<u64>();
             }
         }
@@ -61,18 +62,18 @@ impl<'a> History<'a> {
                 self.layout.file(id),
                 old.files.get(&id).map_or(0, |file| file.size),
             );
-            let file = File::open(&path).map_err(failed("open", &path))?;
-            undo.add(id, Body::Resize(size))?;
-            for range in merged(ranges, size) {
-                undo.add_present(id, (&file, &path), range)?;
+            let file = File::open(&path).map_err(file_error("open", &path))?;
+            undo.append(id, Body::Resize(size))?;
+            for range in merge_ranges(ranges, size) {
+                undo.append_current(id, (&file, &path), range)?;
             }
         }
         let files = old.files.iter().filter(|(_, file)| file.kind.is_file());
         let removed = files.filter(|(id, _)| !new.files.contains_key(id));
-        let past = Past {
-            at: head.held.changed_at,
-            ended_s: now_s(),
-            back: new.difference_to(old),
+        let entry = HistoryEntry {
+            at: head.status.changed_at,
+            ended_secs: now_secs(),
+            reverse_diff: new.diff_to(old),
             overwritten: ids,
             bytes: removed
                 .clone()
@@ -80,21 +81,21 @@ impl<'a> History<'a> {
             removed: removed.map(|(id, _)| *id).collect(),
         };
         undo.finish()?;
-        self.layout.write_past(head.number, &past)?;
-        Ok(past.bytes)
+        self.layout.write_history_entry(head.number, &entry)?;
+        Ok(entry.bytes)
     }
 
     /// Drops the oldest states while they are too old, or while the disk is short of space.
-    pub fn expire(&mut self, head: &mut Head, files: &Folder, options: Options) -> Result<(), Error> {
+    pub fn expire(&mut self, head: &mut Head, files: &RootDir, options: Options) -> Result<(), Error> {
         while head.oldest < head.number {
-            let ended_s = match self.oldest.filter(|(number, _)| *number == head.oldest) {
-                Some((_, ended_s)) => ended_s,
-                None => self.layout.past(head.oldest)?.ended_s,
+            let ended_secs = match self.oldest.filter(|(number, _)| *number == head.oldest) {
+                Some((_, ended_secs)) => ended_secs,
+                None => self.layout.history_entry(head.oldest)?.ended_secs,
             };
-            self.oldest = Some((head.oldest, ended_s));
+            self.oldest = Some((head.oldest, ended_secs));
             // History is dropped early, so that it never makes the disk count as nearly full.
-            let is_short = disk_space_of(files)?.spare(options.keep_free.saturating_mul(2)) == 0;
-            if !is_short && now_s() < ended_s.saturating_add(options.history.as_secs()) {
+            let is_low_on_space = disk_space_of(files)?.available(options.keep_free.saturating_mul(2)) == 0;
+            if !is_low_on_space && now_secs() < ended_secs.saturating_add(options.history.as_secs()) {
                 break;
             }
             self.drop_oldest(head)?;
@@ -105,14 +106,15 @@ impl<'a> History<'a> {
     /// Lowers all times after `max` to `max`, so that the states stay in order. The caller writes the head.
     pub fn clamp_times(&self, head: &mut Head, max: i64) -> Result<(), Error> {
         for number in (head.oldest..head.number).rev() {
-            let past = self.layout.past(number)?;
-            if past.at <= max {
+            let entry = self.layout.history_entry(number)?;
+            if entry.at <= max {
                 break;
             }
-            self.layout.write_past(number, &Past { at: max, ..past })?;
+            self.layout
+                .write_history_entry(number, &HistoryEntry { at: max, ..entry })?;
         }
-        head.held.changed_at = head.held.changed_at.min(max);
-        head.held.oldest_at = head.held.oldest_at.min(max);
+        head.status.changed_at = head.status.changed_at.min(max);
+        head.status.oldest_at = head.status.oldest_at.min(max);
         Ok(())
     }
 
@@ -125,20 +127,20 @@ impl<'a> History<'a> {
     }
 
     fn drop_oldest(&self, head: &mut Head) -> Result<(), Error> {
-        let (number, past) = (head.oldest, self.layout.past(head.oldest)?);
+        let (number, entry) = (head.oldest, self.layout.history_entry(head.oldest)?);
         head.oldest += 1;
-        head.held.history_bytes = head.held.history_bytes.saturating_sub(past.bytes);
-        head.held.oldest_at = match head.oldest < head.number {
-            true => self.layout.past(head.oldest)?.at,
-            false => head.held.changed_at,
+        head.status.history_bytes = head.status.history_bytes.saturating_sub(entry.bytes);
+        head.status.oldest_at = match head.oldest < head.number {
+            true => self.layout.history_entry(head.oldest)?.at,
+            false => head.status.changed_at,
         };
         // Write the head first, so that it never refers to a state whose files are gone. Only on a completely full disk is space freed before that.
         let undo = self.layout.numbered("undo", number);
         match self.layout.write_head(head) {
-            Err(Error::Full { .. }) => remove(&undo).and_then(|()| self.layout.write_head(head))?,
+            Err(Error::DiskFull { .. }) => remove(&undo).and_then(|()| self.layout.write_head(head))?,
             other => other?,
         }
-        let files = past.removed.iter().map(|id| self.layout.file(*id));
+        let files = entry.removed.iter().map(|id| self.layout.file(*id));
         files
             .chain([undo, self.layout.numbered("past", number)])
             .try_for_each(|path| remove(&path))
@@ -148,7 +150,7 @@ impl<'a> History<'a> {
 /// The bytes that a run of data takes in a journal: a frame for each span, and one for the hole before the run.
 fn journal_bytes(run: &Range<u64>) -> u64 {
     let length = run.end - run.start;
-    length + FRAME_OVERHEAD * (length.div_ceil(SPAN) + 1)
+    length + FRAME_OVERHEAD * (length.div_ceil(SPAN_SIZE) + 1)
 }
 
 /// The standby's clock, in nanoseconds since 1970.
@@ -157,14 +159,14 @@ pub fn now_ns() -> i64 {
     elapsed.map_or(0, |time| time.as_nanos().try_into().unwrap_or(i64::MAX))
 }
 
-fn now_s() -> u64 {
+fn now_secs() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |time| time.as_secs())
 }
 
 /// Returns the ranges clipped to `size`, sorted and merged.
-fn merged(mut ranges: Vec<Range<u64>>, size: u64) -> Vec<Range<u64>> {
+fn merge_ranges(mut ranges: Vec<Range<u64>>, size: u64) -> Vec<Range<u64>> {
     ranges.sort_by_key(|range| range.start);
     let mut merged: Vec<Range<u64>> = Vec::new();
     for range in ranges.into_iter().map(|range| range.start..range.end.min(size)) {

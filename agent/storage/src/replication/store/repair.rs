@@ -10,89 +10,100 @@ use skep_common::{disk, if_found};
 
 use crate::core::index::Index;
 use crate::error::Error;
-use crate::io::content::data_in;
-use crate::io::folder::Folder;
-use crate::io::link::GoOn;
+use crate::io::content::data_ranges;
+use crate::io::folder::RootDir;
+use crate::io::link::CancelCheck;
 use crate::receiver::apply::Target;
 use crate::replication::journal::replay;
-use crate::replication::layout::{Head, Layout, failed, remove};
+use crate::replication::layout::{Head, Layout, file_error, remove};
 
 /// Replays the redo journal of the head's state, if that has not been done yet. `target` is the `files/` directory.
 pub fn redo(layout: &Layout, head: &Head, index: &Index, target: &mut Target) -> Result<(), Error> {
     let path = layout.numbered("redo", head.number);
     if if_found(fs::metadata(&path))
-        .map_err(failed("look for", &path))?
+        .map_err(file_error("look for", &path))?
         .is_some()
     {
         // Skip the files that this state has removed, because the history needs them unchanged.
         replay(&path, target, |id| Ok(index.files.contains_key(&id)))?;
         target.sync()?;
-        disk::remove(&path).map_err(failed("remove", &path))?;
+        disk::remove(&path).map_err(file_error("remove", &path))?;
     }
     Ok(())
 }
 
 /// Returns the newest state, and ensures that `files/` has its contents. The caller must have locked the copy.
-pub fn for_reading(layout: &Layout, go_on: GoOn) -> Result<(Head, Index), Error> {
+pub fn prepare_for_reading(layout: &Layout, check_cancelled: CancelCheck) -> Result<(Head, Index), Error> {
     let head = layout.head()?;
-    let (index, files) = (layout.index(&head)?, Folder::open(&layout.files(), "target")?);
-    redo(layout, &head, &index, &mut Target::new(&files, go_on, 0).synced())?;
+    let (index, files) = (layout.index(&head)?, RootDir::open(&layout.files(), "target")?);
+    redo(
+        layout,
+        &head,
+        &index,
+        &mut Target::new(&files, check_cancelled, 0).assume_synced(),
+    )?;
     Ok((head, index))
 }
 
 /// Prepares the copy for a session with its source. A damaged copy is reset, because the source has all the data.
-pub fn for_changes(layout: &Layout, go_on: GoOn) -> Result<(), Error> {
-    disk::make_folder(&layout.files()).map_err(failed("create", &layout.files()))?;
-    match check(layout, go_on) {
+pub fn prepare_for_writing(layout: &Layout, check_cancelled: CancelCheck) -> Result<(), Error> {
+    disk::create_dir_all(&layout.files()).map_err(file_error("create", &layout.files()))?;
+    match check(layout, check_cancelled) {
         Err(Error::Damaged(reason)) => {
             tracing::warn!(reason, "a copy of volumes is damaged, and starts afresh");
             layout.write_head(&Head::default())?;
-            check(layout, go_on)
+            check(layout, check_cancelled)
         }
         other => other,
     }
 }
 
-fn check(layout: &Layout, go_on: GoOn) -> Result<(), Error> {
-    let (head, index) = for_reading(layout, go_on)?;
-    let head = without_damaged_history(layout, head)?;
+fn check(layout: &Layout, check_cancelled: CancelCheck) -> Result<(), Error> {
+    let (head, index) = prepare_for_reading(layout, check_cancelled)?;
+    let head = drop_damaged_history(layout, head)?;
     let mut needed = BTreeSet::from([
         layout.0.join("head"),
         layout.files(),
         layout.numbered("index", head.number),
     ]);
     for number in head.oldest..head.number {
-        go_on()?;
-        needed.extend(layout.past(number)?.removed.iter().map(|id| layout.file(*id)));
+        check_cancelled()?;
+        needed.extend(
+            layout
+                .history_entry(number)?
+                .removed
+                .iter()
+                .map(|id| layout.file(*id)),
+        );
         needed.extend(["past", "undo"].map(|kind| layout.numbered(kind, number)));
     }
     let files = || index.files.iter().filter(|(_, file)| file.kind.is_file());
     needed.extend(files().map(|(id, _)| layout.file(*id)));
-    for folder in [&layout.0, &layout.files()] {
-        let present = disk::list(folder).map_err(failed("list", folder))?;
+    for dir in [&layout.0, &layout.files()] {
+        let present = disk::list(dir).map_err(file_error("list", dir))?;
         present
             .iter()
             .filter(|path| !needed.contains(*path))
             .try_for_each(|path| remove(path))?;
     }
     files().try_for_each(|(id, file)| {
-        go_on()?;
+        check_cancelled()?;
         check_file(layout, layout.file(*id), file.size, head.is_complete())
     })
 }
 
 /// Drops the damaged part of the history. A state can only be restored through all later ones, so all states before a damaged one are dropped too.
-fn without_damaged_history(layout: &Layout, head: Head) -> Result<Head, Error> {
+fn drop_damaged_history(layout: &Layout, head: Head) -> Result<Head, Error> {
     let mut kept = Head {
         oldest: head.number,
         ..head
     };
-    (kept.held.oldest_at, kept.held.history_bytes) = (head.held.changed_at, 0);
+    (kept.status.oldest_at, kept.status.history_bytes) = (head.status.changed_at, 0);
     while kept.oldest > head.oldest {
-        match layout.past(kept.oldest - 1) {
+        match layout.history_entry(kept.oldest - 1) {
             Ok(past) => {
-                (kept.oldest, kept.held.oldest_at) = (kept.oldest - 1, past.at);
-                kept.held.history_bytes = kept.held.history_bytes.saturating_add(past.bytes);
+                (kept.oldest, kept.status.oldest_at) = (kept.oldest - 1, past.at);
+                kept.status.history_bytes = kept.status.history_bytes.saturating_add(past.bytes);
             }
             Err(Error::Damaged(reason)) => {
                 tracing::warn!(reason, "a copy of volumes loses a part of its history");
@@ -105,7 +116,7 @@ fn without_damaged_history(layout: &Layout, head: Head) -> Result<Head, Error> {
 }
 
 fn check_file(layout: &Layout, path: PathBuf, size: u64, is_complete: bool) -> Result<(), Error> {
-    let found = if_found(fs::metadata(&path)).map_err(failed("look at", &path))?;
+    let found = if_found(fs::metadata(&path)).map_err(file_error("look at", &path))?;
     match found.filter(|found| found.len() == size) {
         // `unpack` has hard-linked the file into a volume, whose data must not change. Replace the link with a copy.
         Some(found) if found.nlink() > 1 => {
@@ -113,7 +124,7 @@ fn check_file(layout: &Layout, path: PathBuf, size: u64, is_complete: bool) -> R
             let copied = duplicate(&path, &draft).and_then(|file| file.sync_all());
             copied
                 .and_then(|()| disk::rename(&draft, &path))
-                .map_err(failed("copy", &path))
+                .map_err(file_error("copy", &path))
         }
         Some(_) => Ok(()),
         None if is_complete => Err(Error::Damaged(format!(
@@ -128,7 +139,7 @@ fn check_file(layout: &Layout, path: PathBuf, size: u64, is_complete: bool) -> R
                 .truncate(false)
                 .open(&path);
             file.and_then(|file| file.set_len(size))
-                .map_err(failed("resize", &path))
+                .map_err(file_error("resize", &path))
         }
     }
 }
@@ -145,7 +156,7 @@ pub fn copy_contents(from: &Path, mut copy: &File) -> io::Result<()> {
     let mut original = &File::open(from)?;
     let size = original.metadata()?.len();
     copy.set_len(size)?;
-    for run in data_in(original, 0..size)? {
+    for run in data_ranges(original, 0..size)? {
         original.seek(SeekFrom::Start(run.start))?;
         copy.seek(SeekFrom::Start(run.start))?;
         io::copy(&mut original.take(run.end - run.start), &mut copy)?;

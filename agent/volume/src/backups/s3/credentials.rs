@@ -5,8 +5,8 @@ use std::time::Duration;
 use rusty_s3::Credentials;
 use serde::Deserialize;
 use skep_host::causes::chain;
-use skep_host::io::http_client::{self, WebError};
-use skep_model::RepositoryItem;
+use skep_host::io::http_client::{self, HttpError};
+use skep_model::RepositoryAssignment;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -32,7 +32,7 @@ struct RoleKey {
 }
 
 impl Provider {
-    pub fn new(item: &RepositoryItem) -> Provider {
+    pub fn new(item: &RepositoryAssignment) -> Provider {
         if item.key_id.is_empty() {
             return Provider::InstanceRole {
                 endpoint: METADATA_ENDPOINT.to_string(),
@@ -69,7 +69,7 @@ impl Provider {
 }
 
 /// Queries the instance metadata service (IMDSv2). A proxy would return the role of its own instance.
-async fn fetch_role_key(endpoint: &str) -> Result<String, WebError> {
+async fn fetch_role_key(endpoint: &str) -> Result<String, HttpError> {
     let client = http_client::client(None)?
         .no_proxy()
         .timeout(METADATA_TIMEOUT)

@@ -17,7 +17,7 @@ use super::*;
 fn a_location_names_a_bucket_and_a_prefix() {
     let ranges = |bucket: &str, prefix: &str| Some((bucket.to_string(), prefix.to_string()));
     assert_eq!(
-        (split("s3://b"), split("s3://b/x/y")),
+        (parse_location("s3://b"), parse_location("s3://b/x/y")),
         (ranges("b", ""), ranges("b", "x/y/"))
     );
     for wrong in [
@@ -28,7 +28,7 @@ fn a_location_names_a_bucket_and_a_prefix() {
         "s3://key:secret@b",
         "b/x",
     ] {
-        assert_eq!(split(wrong), None, "{wrong}");
+        assert_eq!(parse_location(wrong), None, "{wrong}");
     }
 }
 
@@ -36,7 +36,7 @@ fn a_location_names_a_bucket_and_a_prefix() {
 #[test]
 fn only_a_complete_list_counts() {
     let list = |end: &str| {
-        page(&format!(
+        parse_page(&format!(
             "<ListBucketResult><Contents><Key>p/data/ab</Key><Size>7</Size></Contents>{end}"
         ))
     };
@@ -49,17 +49,17 @@ fn only_a_complete_list_counts() {
     assert_eq!(list(more), Some((files(), Some("a&b".to_string()))));
     assert_eq!(list("<IsTruncated>true</IsTruncated></ListBucketResult>"), None);
     assert_eq!(list("<IsTruncated>false</IsTruncated>"), None);
-    assert_eq!(page("<html>Welcome</html>"), None);
+    assert_eq!(parse_page("<html>Welcome</html>"), None);
 }
 
-fn item(endpoint: &str) -> RepositoryItem {
-    RepositoryItem {
+fn item(endpoint: &str) -> RepositoryAssignment {
+    RepositoryAssignment {
         location: "s3://swarm/a/b".to_string(),
         endpoint: endpoint.to_string(),
         region: "us-east-1".to_string(),
         key_id: "admin".to_string(),
         secret_key: "se/cr+et".to_string(),
-        ..RepositoryItem::default()
+        ..RepositoryAssignment::default()
     }
 }
 
@@ -163,7 +163,7 @@ fn a_real_server_stores_files_and_refuses_wrong_keys() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
     let runtime = Runtime::new().unwrap();
-    let connect = |change: fn(&mut RepositoryItem)| {
+    let connect = |change: fn(&mut RepositoryAssignment)| {
         let mut item = item(&server.endpoint);
         change(&mut item);
         S3::new(&item, runtime.handle().clone()).unwrap()
@@ -175,7 +175,7 @@ fn a_real_server_stores_files_and_refuses_wrong_keys() {
     };
     // Each call retries for 10 s while the server starts.
     let is_created = (0..12).any(|_| {
-        s3.call(&create_bucket)
+        s3.send_with_retry(&create_bucket)
             .is_ok_and(|(status, _)| status.is_success())
     });
     assert!(

@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skep_model::LeaseItem;
+use skep_model::LeaseAssignment;
 
 use super::message::{Kind, Message};
 
 /// The tasks freeze this long before a witness may vote, plus 1 % of the failover delay for clock drift.
-const MARGIN: Duration = Duration::from_secs(10);
+const FREEZE_MARGIN: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -21,8 +21,8 @@ pub enum Verdict {
 }
 
 pub struct LeaseClient {
-    item: LeaseItem,
-    run: u64,
+    item: LeaseAssignment,
+    run_id: u64,
     /// The newest epoch that the witnesses have granted, in this or an earlier run. Before the first, the tasks run without a lease,
     /// and no vote counts.
     armed: Option<u64>,
@@ -34,11 +34,11 @@ pub struct LeaseClient {
 }
 
 impl LeaseClient {
-    pub fn new(item: LeaseItem, run: u64, armed: Option<u64>) -> LeaseClient {
+    pub fn new(item: LeaseAssignment, run_id: u64, armed: Option<u64>) -> LeaseClient {
         let (grants, refusals) = Default::default();
         LeaseClient {
             item,
-            run,
+            run_id,
             armed,
             grants,
             refusals,
@@ -46,7 +46,7 @@ impl LeaseClient {
         }
     }
 
-    pub fn item(&self) -> &LeaseItem {
+    pub fn item(&self) -> &LeaseAssignment {
         &self.item
     }
 
@@ -56,9 +56,9 @@ impl LeaseClient {
     }
 
     /// Applies the lease's assignment from the managers. An older epoch is ignored.
-    pub fn adopt(&mut self, item: &LeaseItem) {
+    pub fn adopt(&mut self, item: &LeaseAssignment) {
         if item.terms.epoch > self.item.terms.epoch {
-            self.inherited = self.until();
+            self.inherited = self.expires_at();
             self.grants.clear();
             self.refusals.clear();
         }
@@ -72,7 +72,7 @@ impl LeaseClient {
             witness_id: witness_id.to_string(),
             lease_id: self.item.terms.id.clone(),
             epoch: self.item.terms.epoch,
-            run: self.run,
+            run_id: self.run_id,
             sent_ms: now.as_millis() as u64,
             ..Message::default()
         }
@@ -80,7 +80,7 @@ impl LeaseClient {
 
     pub fn handle_response(&mut self, response: Message, now: Duration) {
         let epoch = self.item.terms.epoch;
-        let is_current = (response.run, response.epoch) == (self.run, epoch)
+        let is_current = (response.run_id, response.epoch) == (self.run_id, epoch)
             && self.armed.is_none_or(|armed| armed <= epoch);
         match response.kind() {
             _ if !is_current || !self.item.witnesses.contains_key(&response.witness_id) => {}
@@ -105,7 +105,7 @@ impl LeaseClient {
             .copied()
     }
 
-    fn until(&self) -> Option<Duration> {
+    fn expires_at(&self) -> Option<Duration> {
         // A machine whose clock stood still during a pause learns from the refusals that its lease is over.
         if self.refusals.len() > self.item.witnesses.len() / 2 {
             return None;
@@ -113,19 +113,19 @@ impl LeaseClient {
         let wait = Duration::from_nanos(self.item.terms.after.unsigned_abs());
         let own = self
             .renewed_at()
-            .map(|sent| sent + wait.saturating_sub(MARGIN + wait / 100));
+            .map(|sent| sent + wait.saturating_sub(FREEZE_MARGIN + wait / 100));
         own.or(self.inherited)
     }
 
     /// Whether the tasks are frozen, or soon will be.
     pub fn is_expiring(&self, now: Duration) -> bool {
-        self.verdict(now + MARGIN / 2) == Verdict::Freeze
+        self.verdict(now + FREEZE_MARGIN / 2) == Verdict::Freeze
     }
 
     pub fn verdict(&self, now: Duration) -> Verdict {
         if self.item.is_lost {
             Verdict::Kill
-        } else if self.armed.is_none() || self.until().is_some_and(|until| now < until) {
+        } else if self.armed.is_none() || self.expires_at().is_some_and(|until| now < until) {
             Verdict::Run
         } else {
             Verdict::Freeze

@@ -7,7 +7,7 @@ use ring::hmac;
 pub const PORT: u16 = 7949;
 /// No packet is longer, in bytes.
 pub const MAX_PACKET_BYTES: usize = 512;
-const SIGNATURE: usize = 32;
+const SIGNATURE_LEN: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
@@ -29,7 +29,7 @@ pub struct Message {
     pub epoch: u64,
     /// A random number for each run of the watchdog, so that a response to an earlier run does not count.
     #[prost(fixed64, tag = "4")]
-    pub run: u64,
+    pub run_id: u64,
     /// When the request was sent, in milliseconds by the watchdog's clock.
     #[prost(uint64, tag = "5")]
     pub sent_ms: u64,
@@ -49,7 +49,7 @@ impl Message {
 
     /// `None` unless `key_of` knows a key for the message, and that key has signed the packet.
     pub fn open(packet: &[u8], key_of: impl FnOnce(&Message) -> Option<String>) -> Option<Message> {
-        let (bytes, signature) = packet.split_last_chunk::<SIGNATURE>()?;
+        let (bytes, signature) = packet.split_last_chunk::<SIGNATURE_LEN>()?;
         let message = Message::decode(bytes).ok()?;
         hmac::verify(&signer(&key_of(&message)?), bytes, signature).ok()?;
         Kind::try_from(message.kind).is_ok().then_some(message)

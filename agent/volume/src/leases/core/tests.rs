@@ -9,7 +9,7 @@ use std::time::Duration;
 use skep_model::*;
 use skep_orchestrator::state::ClusterState;
 use skep_orchestrator::volume::replication::{failover, items, labels, plan};
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 
 use super::client::{LeaseClient, Verdict};
 use super::message::Message;
@@ -28,15 +28,15 @@ enum Bug {
     WitnessSkipsItsWait,
 }
 
-enum Post {
+enum Delivery {
     Packet {
         to: usize,
         message: Message,
     },
-    Items {
+    Assignments {
         to: usize,
         index: u64,
-        item: Option<LeaseItem>,
+        item: Option<LeaseAssignment>,
     },
     Report(ReportLease),
 }
@@ -47,12 +47,12 @@ struct Host {
     speed: u32,
     /// The step at which a pause ends, and whether the clock is stopped until then.
     pause: Option<(usize, bool)>,
-    item: (u64, Option<LeaseItem>),
+    item: (u64, Option<LeaseAssignment>),
     witness: Witness,
 }
 
 struct Sim {
-    chance: Chance,
+    chance: SeededRng,
     bug: Bug,
     step: usize,
     state: ClusterState,
@@ -62,7 +62,7 @@ struct Sim {
     hosts: Vec<Host>,
     /// Packets from the first node to the second are lost. The managers have the number after the last node.
     cuts: BTreeSet<(usize, usize)>,
-    posts: BTreeMap<(usize, u64), Post>,
+    posts: BTreeMap<(usize, u64), Delivery>,
     client: Option<LeaseClient>,
     /// The source's clock has stopped, and the source has not yet been in contact with all witnesses for a second since then.
     excuse: Option<usize>,
@@ -116,7 +116,7 @@ fn swarm(nodes: usize) -> ClusterState {
 
 impl Sim {
     fn new(seed: u64, bug: Bug) -> Sim {
-        let mut chance = Chance::new(seed);
+        let mut chance = SeededRng::new(seed);
         let nodes = *chance.pick(&[3, 3, 4, 6]);
         let host = |number| Host {
             clock: Duration::from_secs(chance.below(1000) as u64),
@@ -152,9 +152,9 @@ impl Sim {
         let command = Command {
             now: self.now,
             change: Some(change),
-            ticket: None,
+            request_id: None,
         };
-        assert_eq!(self.state.apply(self.state.index + 1, &command).refused, None);
+        assert_eq!(self.state.apply(self.state.index + 1, &command).rejection, None);
         self.is_planned &= before
             == (
                 self.state.volume_leases.clone(),
@@ -162,11 +162,11 @@ impl Sim {
             );
     }
 
-    fn send(&mut self, from: usize, to: usize, post: Post) {
+    fn send(&mut self, from: usize, to: usize, post: Delivery) {
         let is_late = !self.is_calm && self.excuse.is_none() && self.chance.one_in(20);
         let at = self.step + if is_late { self.chance.below(100) } else { 0 };
         if !self.cuts.contains(&(from, to)) {
-            self.posts.insert((at, self.chance.number()), post);
+            self.posts.insert((at, self.chance.next_u64()), post);
         }
     }
 
@@ -181,7 +181,7 @@ impl Sim {
     }
 
     /// Cuts these nodes off from all others, and from the managers.
-    fn part(&mut self, inside: &[usize]) {
+    fn partition(&mut self, inside: &[usize]) {
         for (one, other) in inside
             .iter()
             .flat_map(|one| (0..=self.hosts.len()).map(move |other| (*one, other)))
@@ -194,7 +194,7 @@ impl Sim {
         }
     }
 
-    fn befall(&mut self) {
+    fn inject_random_event(&mut self) {
         let (count, is_source) = (self.hosts.len(), self.chance.one_in(2));
         let number = if is_source {
             SOURCE
@@ -204,7 +204,7 @@ impl Sim {
         match self.chance.below(13) {
             0 | 1 => {
                 let friend = *self.chance.pick(&[SOURCE, SOURCE, 1, 2]);
-                self.part(&[number, friend]);
+                self.partition(&[number, friend]);
                 self.set_down(number, true);
             }
             2 => drop(self.cuts.insert((number, self.chance.below(count + 1)))),
@@ -244,18 +244,22 @@ impl Sim {
         let votes = Some(host.witness.votes.clone()).filter(|_| self.bug != Bug::WitnessForgetsVotes);
         host.witness = Witness::new(name(number), votes.unwrap_or_default());
         if let (Bug::WitnessSkipsItsWait, Some(item)) = (self.bug, &host.item.1) {
-            host.witness.consider(item, Duration::ZERO);
+            host.witness.vote_if_due(item, Duration::ZERO);
         }
         if let Some(old) = self.client.as_ref().filter(|_| number == SOURCE) {
             let armed = old.armed().filter(|_| self.bug != Bug::WatchdogForgetsArming);
-            self.client = Some(LeaseClient::new(old.item().clone(), self.chance.number(), armed));
+            self.client = Some(LeaseClient::new(
+                old.item().clone(),
+                self.chance.next_u64(),
+                armed,
+            ));
         }
     }
 
     fn lead(&mut self) {
         while !std::mem::replace(&mut self.is_planned, true) {
-            let chance = &mut self.chance;
-            if let Some(planned) = plan::plan(&self.state, self.now, &mut || chance.number().to_string()) {
+            let rng = &mut self.chance;
+            if let Some(planned) = plan::plan(&self.state, self.now, &mut || rng.next_u64().to_string()) {
                 self.apply(Change::PlanReplication(planned));
             }
         }
@@ -281,8 +285,11 @@ impl Sim {
         // Each node occasionally gets its assignments again, as after a new session.
         let (managers, index) = (self.hosts.len(), self.step as u64 + 1);
         let to = self.step % managers;
-        let item = items::items(&self.state, &name(to)).leases.into_values().next();
-        self.send(managers, to, Post::Items { to, index, item });
+        let item = items::assignments(&self.state, &name(to))
+            .leases
+            .into_values()
+            .next();
+        self.send(managers, to, Delivery::Assignments { to, index, item });
     }
 
     fn act(&mut self, number: usize) {
@@ -299,7 +306,7 @@ impl Sim {
         let epoch = match &self.client {
             Some(client) if number == SOURCE => client.armed(),
             _ => {
-                host.witness.consider(&item, clock);
+                host.witness.vote_if_due(&item, clock);
                 host.witness.votes.get(&item.terms.id).copied()
             }
         };
@@ -313,7 +320,7 @@ impl Sim {
         {
             let silence = self.hosts[number]
                 .witness
-                .silence(&item.terms.id, clock)
+                .time_since_grant(&item.terms.id, clock)
                 .as_nanos() as i64;
             let (id, epoch) = (item.terms.id.clone(), item.terms.epoch);
             let report = ReportLease {
@@ -323,7 +330,7 @@ impl Sim {
                 silence,
                 is_expiring,
             };
-            self.send(number, managers, Post::Report(report));
+            self.send(number, managers, Delivery::Report(report));
         }
         for to in (0..managers).filter(|to| item.witnesses.contains_key(&name(*to))) {
             if let Some(message) = self
@@ -331,20 +338,21 @@ impl Sim {
                 .as_ref()
                 .map(|client| client.renewal(&name(to), clock))
             {
-                self.send(SOURCE, to, Post::Packet { to, message });
+                self.send(SOURCE, to, Delivery::Packet { to, message });
             }
         }
     }
 
-    fn deliver(&mut self, post: Post) {
+    fn deliver(&mut self, post: Delivery) {
         match post {
-            Post::Report(report) => self.apply(Change::ReportLease(report)),
-            Post::Packet { to, .. } | Post::Items { to, .. } if self.hosts[to].pause.is_some() => {}
-            Post::Packet { to: SOURCE, message } => self
+            Delivery::Report(report) => self.apply(Change::ReportLease(report)),
+            Delivery::Packet { to, .. } | Delivery::Assignments { to, .. }
+                if self.hosts[to].pause.is_some() => {}
+            Delivery::Packet { to: SOURCE, message } => self
                 .client
                 .iter_mut()
                 .for_each(|client| client.handle_response(message.clone(), self.hosts[SOURCE].clock)),
-            Post::Packet { to, message } => {
+            Delivery::Packet { to, message } => {
                 let host = &mut self.hosts[to];
                 let item = host
                     .item
@@ -352,11 +360,11 @@ impl Sim {
                     .as_ref()
                     .filter(|item| item.terms.id == message.lease_id);
                 if let Some(message) = item.and_then(|_| host.witness.handle_request(message, host.clock)) {
-                    self.send(to, SOURCE, Post::Packet { to: SOURCE, message });
+                    self.send(to, SOURCE, Delivery::Packet { to: SOURCE, message });
                 }
             }
-            Post::Items { to, index, .. } if index < self.hosts[to].item.0 => {}
-            Post::Items { to, index, item } => {
+            Delivery::Assignments { to, index, .. } if index < self.hosts[to].item.0 => {}
+            Delivery::Assignments { to, index, item } => {
                 let is_current = |id: &str| item.as_ref().is_some_and(|item| item.terms.id == id);
                 self.hosts[to].witness.retain(is_current);
                 self.client
@@ -372,7 +380,7 @@ impl Sim {
     }
 
     fn is_taken_over(&self) -> bool {
-        failover::under_way(&self.state, &name(SOURCE), &["data".to_string()]).is_some()
+        failover::in_progress(&self.state, &name(SOURCE), &["data".to_string()]).is_some()
     }
 
     fn runs(&self) -> bool {
@@ -420,7 +428,7 @@ fn run(seed: u64, bug: Bug) -> Result<bool, usize> {
     sim.is_calm = false;
     for step in 0..STEPS {
         if sim.chance.one_in(12) {
-            sim.befall();
+            sim.inject_random_event();
         }
         if !sim.advance() {
             return Err(step);
@@ -462,7 +470,7 @@ fn the_tasks_run_on_without_managers_and_on_the_side_of_a_witness() {
             .collect();
         side.truncate(witnesses.len() / 2);
         side.push(SOURCE);
-        sim.part(&side);
+        sim.partition(&side);
         side.into_iter().for_each(|number| sim.set_down(number, true));
         for _ in 0..300 {
             assert!(sim.advance() && sim.runs() && !sim.is_taken_over(), "seed {seed}");
@@ -473,14 +481,14 @@ fn the_tasks_run_on_without_managers_and_on_the_side_of_a_witness() {
 #[test]
 fn a_node_that_is_cut_off_freezes_first_and_thaws_if_it_is_back_in_time() {
     let mut sim = Sim::armed(1);
-    sim.part(&[SOURCE]);
+    sim.partition(&[SOURCE]);
     sim.set_down(SOURCE, true);
     sim.wait(12);
     assert!(!sim.runs() && !sim.is_taken_over());
     sim.cuts.clear();
     sim.wait(1);
     assert!(sim.runs());
-    sim.part(&[SOURCE]);
+    sim.partition(&[SOURCE]);
     sim.wait(24);
     assert!(!sim.runs() && sim.is_taken_over());
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skep_model::LeaseItem;
+use skep_model::LeaseAssignment;
 
 use super::message::{Kind, Message};
 
@@ -43,7 +43,7 @@ impl Witness {
     }
 
     /// Votes if the managers request it and the lease was not granted for the whole failover delay. Also refuses a lease that is lost.
-    pub fn consider(&mut self, item: &LeaseItem, now: Duration) {
+    pub fn vote_if_due(&mut self, item: &LeaseAssignment, now: Duration) {
         let granted_at = *self.granted_at.entry(item.terms.id.clone()).or_insert(now);
         let is_silent =
             now.saturating_sub(granted_at) >= Duration::from_nanos(item.terms.after.unsigned_abs());
@@ -54,7 +54,7 @@ impl Witness {
     }
 
     /// A lower bound for the time since this witness last granted the lease.
-    pub fn silence(&self, id: &str, now: Duration) -> Duration {
+    pub fn time_since_grant(&self, id: &str, now: Duration) -> Duration {
         self.granted_at
             .get(id)
             .map_or(Duration::ZERO, |at| now.saturating_sub(*at))

@@ -30,7 +30,7 @@ impl Scripted {
             key: key_for(&lease.item.terms, "witness"),
             response: RefCell::default(),
         };
-        let mut config = WatchdogConfig::of_this_version(Path::new(""));
+        let mut config = WatchdogConfig::for_current_version(Path::new(""));
         config.leases.insert(lease.item.terms.id.clone(), lease);
         host.files().write_config(&config).unwrap();
         fs::write(host.freezer(), "0").unwrap();
@@ -92,7 +92,7 @@ async fn tasks_stay_frozen_from_the_expiry_until_a_renewal_although_docker_hangs
     let host = Scripted::new();
     let script = async {
         assert!(!host.is_frozen_at(58).await);
-        assert!(!host.files().notes().unwrap().expiring.is_empty());
+        assert!(!host.files().state().unwrap().expiring.is_empty());
         assert!(host.is_frozen_at(60).await);
         // The end of a backup thaws the container.
         fs::write(host.freezer(), "0").unwrap();

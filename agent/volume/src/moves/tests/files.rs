@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, Ordering};
 
 use skep_docker::engine::Engine;
-use skep_model::MoveItem;
+use skep_model::MoveAssignment;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
@@ -21,7 +21,7 @@ const NO_CONTAINERS: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnectio
 struct Node {
     root: TempDir,
     store: Store,
-    item: MoveItem,
+    item: MoveAssignment,
     /// One Docker request fails when this reaches 0.
     answers: Arc<AtomicIsize>,
 }
@@ -39,15 +39,12 @@ impl Node {
                 }
             }
         });
-        let folders = ["a", "b"].map(|name| root.path().join("data").join(name));
-        folders.iter().for_each(|folder| fill(folder.clone(), "old"));
-        let item = MoveItem {
+        let dirs = ["a", "b"].map(|name| root.path().join("data").join(name));
+        dirs.iter().for_each(|folder| fill(folder.clone(), "old"));
+        let item = MoveAssignment {
             id: "m".into(),
-            volumes: folders
-                .iter()
-                .map(|folder| folder.display().to_string())
-                .collect(),
-            ..MoveItem::default()
+            volumes: dirs.iter().map(|folder| folder.display().to_string()).collect(),
+            ..MoveAssignment::default()
         };
         let store = Store {
             engine: Engine::new(socket),
@@ -65,13 +62,13 @@ impl Node {
     fn target() -> Node {
         let node = Node::new();
         for (number, volume) in node.item.volumes.iter().enumerate() {
-            fill(VolumePaths::new(volume.into(), "m", number).incoming(), "new");
+            fill(VolumePaths::new(volume.into(), "m", number).incoming_dir(), "new");
         }
         node
     }
 
-    fn break_after(&self, answers: isize) {
-        self.answers.store(answers, Ordering::Relaxed);
+    fn break_after(&self, requests: isize) {
+        self.answers.store(requests, Ordering::Relaxed);
     }
 
     /// Each folder as `NAME=CONTENT`, without the time in the name.
@@ -99,9 +96,9 @@ impl Node {
     }
 }
 
-fn fill(folder: PathBuf, content: &str) {
-    fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join("file"), content).unwrap();
+fn fill(dir: PathBuf, content: &str) {
+    fs::create_dir_all(&dir).unwrap();
+    fs::write(dir.join("file"), content).unwrap();
 }
 
 #[tokio::test]
@@ -174,8 +171,8 @@ async fn a_copy_with_a_link_where_a_task_mounts_is_not_put_in_place() {
     let mut node = Node::new();
     let live = PathBuf::from(&node.item.volumes[0]);
     let paths = VolumePaths::new(live.clone(), "m", 0);
-    fs::create_dir_all(paths.incoming()).unwrap();
-    std::os::unix::fs::symlink("/", paths.incoming().join("db")).unwrap();
+    fs::create_dir_all(paths.incoming_dir()).unwrap();
+    std::os::unix::fs::symlink("/", paths.incoming_dir().join("db")).unwrap();
     node.item.needed_paths = vec![format!("{}/db", live.display())];
     let refused = node.store.install(&node.item).await.unwrap_err();
     assert!(
@@ -184,5 +181,5 @@ async fn a_copy_with_a_link_where_a_task_mounts_is_not_put_in_place() {
             .ends_with("/a/db, which leads through a symbolic link"),
         "{refused:?}"
     );
-    assert!(!paths.complete().exists() && !live.join("db").exists());
+    assert!(!paths.complete_marker().exists() && !live.join("db").exists());
 }

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use super::*;
 
 const LIMITS: Limits = Limits {
-    in_all: 16,
-    of_one: 4,
+    max_total: 16,
+    max_per_client: 4,
     grace: Duration::ZERO,
 };
 const START: Duration = Duration::ZERO;
@@ -21,36 +21,36 @@ fn source(number: u32) -> Source {
 #[test]
 fn a_client_over_its_share_loses_the_place_that_waited_longest() {
     let mut table = Table::new(LIMITS);
-    let (first, _) = table.enter(source(1), START, 0);
+    let (first, _) = table.insert(source(1), START, 0);
     for handle in 1..4 {
-        assert_eq!(table.enter(source(1), START, handle).1, None);
+        assert_eq!(table.insert(source(1), START, handle).1, None);
     }
     table.renew(first, SECOND);
-    assert_eq!(table.enter(source(1), SECOND, 4).1, Some(1));
-    assert_eq!(table.enter(source(2), SECOND, 5).1, None);
+    assert_eq!(table.insert(source(1), SECOND, 4).1, Some(1));
+    assert_eq!(table.insert(source(2), SECOND, 5).1, None);
 }
 
 #[test]
 fn the_client_with_most_places_makes_room() {
     let mut table = Table::new(LIMITS);
-    let (first, _) = table.enter(source(9), START, 0);
+    let (first, _) = table.insert(source(9), START, 0);
     for handle in 1..16 {
-        assert_eq!(table.enter(source(handle % 5), START, handle).1, None);
+        assert_eq!(table.insert(source(handle % 5), START, handle).1, None);
     }
-    assert_eq!(table.enter(source(10), START, 16).1, Some(1));
-    table.leave(first);
-    assert_eq!(table.enter(source(11), START, 17).1, None);
+    assert_eq!(table.insert(source(10), START, 16).1, Some(1));
+    table.remove(first);
+    assert_eq!(table.insert(source(11), START, 17).1, None);
 }
 
 #[test]
 fn a_whole_ipv6_prefix_pushes_out_only_itself() {
     let mut table = Table::new(LIMITS);
     for _ in 0..2 {
-        table.enter(source(1), START, "honest");
+        table.insert(source(1), START, "honest");
     }
     for subnet in 0..1000 {
         let address = Ipv6Addr::new(0x2001, 0xdb8, 0, subnet, 0, 0, 0, 1);
-        let (_, lost) = table.enter(IpAddr::from(address).into(), START, "flood");
+        let (_, lost) = table.insert(IpAddr::from(address).into(), START, "flood");
         assert_ne!(lost, Some("honest"));
     }
 }
@@ -62,21 +62,21 @@ fn a_young_place_gives_way_only_to_a_client_with_fewer_places() {
         ..LIMITS
     });
     for handle in 0..16 {
-        table.enter(source(handle / 4), START, handle);
+        table.insert(source(handle / 4), START, handle);
     }
-    assert_eq!(table.enter(source(0), START, 16).1, Some(16));
-    assert_eq!(table.enter(source(9), START, 17).1, Some(0));
-    assert_eq!(table.enter(source(1), SECOND, 18).1, Some(4));
+    assert_eq!(table.insert(source(0), START, 16).1, Some(16));
+    assert_eq!(table.insert(source(9), START, 17).1, Some(0));
+    assert_eq!(table.insert(source(1), SECOND, 18).1, Some(4));
 }
 
 #[test]
 fn a_pinned_place_stays() {
     let mut table = Table::new(LIMITS);
     for handle in 0..4 {
-        let (number, _) = table.enter(source(1), START, handle);
+        let (number, _) = table.insert(source(1), START, handle);
         table.pin(number);
     }
-    assert_eq!(table.enter(source(1), SECOND, 4).1, Some(4));
+    assert_eq!(table.insert(source(1), SECOND, 4).1, Some(4));
 }
 
 proptest! {
@@ -88,17 +88,17 @@ proptest! {
         let mut table = Table::new(Limits { grace: SECOND * grace, ..LIMITS });
         for (time, (from, act)) in (0..).zip(steps) {
             let from = source(from * 100);
-            let (number, _) = table.enter(from, SECOND * time, ());
+            let (number, _) = table.insert(from, SECOND * time, ());
             let own = table.entries.values().filter(|entry| entry.source == from);
-            prop_assert!(own.count() <= LIMITS.of_one && table.entries.len() <= LIMITS.in_all);
+            prop_assert!(own.count() <= LIMITS.max_per_client && table.entries.len() <= LIMITS.max_total);
             match act {
-                0 => table.leave(number).unwrap_or_default(),
+                0 => table.remove(number).unwrap_or_default(),
                 1 => table.pin(number),
                 _ => {}
             }
         }
-        for number in 0..=table.last {
-            table.leave(number);
+        for number in 0..=table.last_id {
+            table.remove(number);
         }
         prop_assert!(table.clients.0.is_empty() && table.networks.0.is_empty());
     }

@@ -40,10 +40,10 @@ fn state(services: Vec<Service>, tasks: Vec<Task>) -> Arc<ClusterState> {
     })
 }
 
-fn scene(state: &Arc<ClusterState>) -> Scene {
-    Scene {
+fn scene(state: &Arc<ClusterState>) -> SnapshotInput {
+    SnapshotInput {
         state: Arc::clone(state),
-        ..Scene::default()
+        ..SnapshotInput::default()
     }
 }
 
@@ -62,22 +62,22 @@ fn only_what_changed_is_told() {
         .insert("web-id".to_string(), Arc::new(service("web", 2)));
     new.services.remove("db-id");
     let new = Arc::new(new);
-    let before = draw(&scene(&old), None);
-    let whole = read(&all(&before, 5_000_000, "node1", true));
+    let before = build_snapshot(&scene(&old), None);
+    let whole = read(&full_event(&before, 5_000_000, "node1", true));
     assert_eq!(whole["at"], 5);
     assert_eq!(whole["self"], "node1");
     assert_eq!(whole["can_change"], true);
     assert_eq!(whole["tasks"]["t1"]["name"], "web.1");
     assert_eq!(whole["services"]["web-id"]["running"], 1);
 
-    let after = draw(&scene(&new), Some((&scene(&old), &before)));
-    let told = read(&change(&before, &after, 0).unwrap());
+    let after = build_snapshot(&scene(&new), Some((&scene(&old), &before)));
+    let told = read(&delta_event(&before, &after, 0).unwrap());
     assert_eq!(told["services"]["web-id"]["wanted"], 2);
     assert!(told["services"].as_object().unwrap().contains_key("db-id"));
     assert_eq!(told["services"]["db-id"], Value::Null);
     assert_eq!(told.as_object().unwrap().len(), 2, "{told}");
-    let same = draw(&scene(&new), Some((&scene(&new), &after)));
-    assert_eq!(change(&after, &same, 0), None);
+    let same = build_snapshot(&scene(&new), Some((&scene(&new), &after)));
+    assert_eq!(delta_event(&after, &same, 0), None);
     assert!(Arc::ptr_eq(&same.tasks["t1"], &before.tasks["t1"]));
 }
 
@@ -92,7 +92,7 @@ fn of_the_past_of_a_slot_only_the_last_task_is_shown() {
             task("other", 2, TaskState::Failed, 1),
         ],
     );
-    let picture = draw(&scene(&state), None);
+    let picture = build_snapshot(&scene(&state), None);
     let shown: Vec<&str> = picture.tasks.keys().map(String::as_str).collect();
     assert_eq!(shown, ["other", "runs", "second"]);
 }

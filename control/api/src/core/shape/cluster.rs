@@ -9,7 +9,7 @@ use skep_model::ClusterSpec;
 use skep_orchestrator::address::DEFAULT_POOL;
 use skep_orchestrator::root;
 
-use super::MetaShape;
+use super::MetaDto;
 
 /// moby api/types/swarm/swarm.go ClusterInfo.
 #[derive(Clone, Debug, Serialize)]
@@ -18,7 +18,7 @@ pub struct ClusterInfo {
     #[serde(rename = "ID")]
     pub id: String,
     #[serde(flatten)]
-    pub meta: MetaShape,
+    pub meta: MetaDto,
     pub spec: ClusterSpec,
     #[serde(rename = "TLSInfo")]
     pub tls_info: Value,
@@ -32,7 +32,7 @@ impl From<&skep_model::Cluster> for ClusterInfo {
     fn from(cluster: &skep_model::Cluster) -> ClusterInfo {
         ClusterInfo {
             id: cluster.id.clone(),
-            meta: MetaShape::from(&cluster.meta),
+            meta: MetaDto::from(&cluster.meta),
             spec: cluster.spec.with_defaults(),
             // During a rotation the old root is trusted and the new one signs (moby daemon/cluster/convert/swarm.go).
             tls_info: tls_info(&cluster.root_ca_cert, root::signing(cluster)),

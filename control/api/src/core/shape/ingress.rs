@@ -2,19 +2,19 @@
 
 use skep_model::api::ingress::AddressInfo;
 use skep_model::{IngressAddress, Service};
-use skep_orchestrator::network::ingress::Behind;
+use skep_orchestrator::network::ingress::ServiceIndex;
 use skep_orchestrator::state::{ClusterState, node_name};
 
-use super::time;
+use super::format_time;
 
 /// All addresses, in order of creation.
 pub fn addresses(state: &ClusterState) -> Vec<AddressInfo> {
-    let behind = Behind::read(state);
+    let behind = ServiceIndex::new(state);
     let mut records: Vec<&IngressAddress> = state.ingress_addresses.values().map(|a| &**a).collect();
     records.sort_by_key(|a| a.index);
-    let names = |indexes: &[u32]| indexes.iter().map(|i| name_of(state, *i)).collect();
+    let names = |indexes: &[u32]| indexes.iter().map(|i| node_name_by_index(state, *i)).collect();
     let service = |service: &&Service| service.spec.name.clone();
-    let shape = |a: &IngressAddress| AddressInfo {
+    let to_dto = |a: &IngressAddress| AddressInfo {
         id: a.id.clone(),
         address: a.spec.address.clone(),
         interface: a.spec.interface.clone(),
@@ -26,16 +26,16 @@ pub fn addresses(state: &ClusterState) -> Vec<AddressInfo> {
         moved_to: if a.moved_to == 0 {
             String::new()
         } else {
-            name_of(state, a.moved_to)
+            node_name_by_index(state, a.moved_to)
         },
-        services: behind.named(a).iter().map(service).collect(),
-        created_at: time(a.meta.created_at),
-        updated_at: time(a.meta.updated_at),
+        services: behind.dedicated_services(a).iter().map(service).collect(),
+        created_at: format_time(a.meta.created_at),
+        updated_at: format_time(a.meta.updated_at),
     };
-    records.into_iter().map(shape).collect()
+    records.into_iter().map(to_dto).collect()
 }
 
-fn name_of(state: &ClusterState, index: u32) -> String {
+fn node_name_by_index(state: &ClusterState, index: u32) -> String {
     let node = state.nodes.values().find(|n| n.index == index);
     node.map_or_else(|| format!("#{index}"), |n| node_name(n).to_string())
 }

@@ -7,24 +7,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 use skep_model::{Address, Network, Node, NodeState, PublishMode, Service, Task, TaskState, Timestamp};
-use skep_orchestrator::address::AddressBook;
+use skep_orchestrator::address::AddressAllocator;
 use skep_orchestrator::state::{ClusterState, has_ended, is_assigned, task_name, uses_ingress};
 
 /// Adds the network's members to its inspect response.
-pub fn add(state: &ClusterState, network: &Network, verbose: bool, answer: &mut Value) {
+pub fn add(state: &ClusterState, network: &Network, verbose: bool, response: &mut Value) {
     let peers = peers(state, network);
     if !peers.is_empty() {
-        answer["Peers"] = Value::Array(peers);
+        response["Peers"] = Value::Array(peers);
     }
     let services = services(state, network);
     if verbose && !services.is_empty() {
-        answer["Services"] = Value::Object(services);
+        response["Services"] = Value::Object(services);
     }
 }
 
 /// Counts the used or reserved addresses of each subnet, and the available ones. Quarantined addresses count as available.
 pub fn status(state: &ClusterState, network: &Network) -> Value {
-    let mut book = AddressBook::new(state, Timestamp::MAX);
+    let mut book = AddressAllocator::new(state, Timestamp::MAX);
     let subnets = book.usage(network).into_iter().map(|usage| {
         let status = json!({"IPsInUse": usage.used, "DynamicIPsAvailable": usage.free});
         (usage.subnet, status)
@@ -32,11 +32,11 @@ pub fn status(state: &ClusterState, network: &Network) -> Value {
     json!({"IPAM": {"Subnets": subnets.collect::<Map<_, _>>()}})
 }
 
-fn is_on(task: &Task, network_id: &str) -> bool {
+fn is_attached(task: &Task, network_id: &str) -> bool {
     task.networks.iter().any(|n| n.network_id == network_id)
 }
 
-fn underlay(node: &Node) -> &str {
+fn underlay_address(node: &Node) -> &str {
     match node.data_path_address.as_str() {
         "" => &node.address,
         address => address,
@@ -47,19 +47,19 @@ fn underlay(node: &Node) -> &str {
 fn peers(state: &ClusterState, network: &Network) -> Vec<Value> {
     let network_id = network.id.as_str();
     let tasks = state.tasks.values();
-    let of_tasks = tasks.filter(|t| is_assigned(t) && !has_ended(t) && is_on(t, network_id));
+    let active_tasks = tasks.filter(|t| is_assigned(t) && !has_ended(t) && is_attached(t, network_id));
     let attachments = state.attachments.values();
-    let of_attachments = attachments.filter(|a| a.network.network_id == network_id);
+    let on_network = attachments.filter(|a| a.network.network_id == network_id);
     let all = state.nodes.keys().filter(|_| network.spec.ingress);
-    let nodes: BTreeSet<&String> = of_tasks
+    let nodes: BTreeSet<&String> = active_tasks
         .map(|t| &t.node_id)
-        .chain(of_attachments.map(|a| &a.node_id))
+        .chain(on_network.map(|a| &a.node_id))
         .chain(all)
         .collect();
     let nodes = nodes.into_iter().filter_map(|id| state.nodes.get(id));
     nodes
         .filter(|node| node.state() != NodeState::Down)
-        .map(|node| json!({"Name": node.id.get(..12).unwrap_or(&node.id), "IP": underlay(node)}))
+        .map(|node| json!({"Name": node.id.get(..12).unwrap_or(&node.id), "IP": underlay_address(node)}))
         .collect()
 }
 
@@ -69,7 +69,7 @@ fn services(state: &ClusterState, network: &Network) -> Map<String, Value> {
     let mut tasks: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
     let mut add = |service: &'_ str, name: &str, id: &str, addresses: &[Address], node_id: &str| {
         let service = state.services.get(service).map_or("", |s| s.id.as_str());
-        let host = state.nodes.get(node_id).map_or("", |n| underlay(n));
+        let host = state.nodes.get(node_id).map_or("", |n| underlay_address(n));
         tasks.entry(service).or_default().push(json!({
             "Name": name,
             "EndpointID": id,
@@ -101,13 +101,13 @@ fn services(state: &ClusterState, network: &Network) -> Map<String, Value> {
     let described = tasks.into_iter().map(|(id, tasks)| {
         let service = state.services.get(id);
         let vip = service.and_then(|s| s.vips.iter().find(|v| v.network_id == network.id));
-        let answer = json!({
+        let info = json!({
             "VIP": vip.map(|v| bare(&v.address)).unwrap_or_default(),
             "Ports": service.map(|s| ports(s, network)).unwrap_or_default(),
             "LocalLBIndex": 0,
             "Tasks": tasks,
         });
-        (service.map_or(String::new(), |s| s.spec.name.clone()), answer)
+        (service.map_or(String::new(), |s| s.spec.name.clone()), info)
     });
     described.collect()
 }

@@ -3,12 +3,12 @@
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use skep_model::{Driver, IpamConfig, Network, NetworkItem, OVERLAY, VNI_OPTION};
-use skep_orchestrator::network::encryption::OPTION;
+use skep_model::{Driver, IpamConfig, Network, NetworkAssignment, OVERLAY, VNI_OPTION};
+use skep_orchestrator::network::encryption::ENCRYPTED_OPTION;
 
-use super::{Labels, MetaShape, is_empty, time};
+use super::{Labels, MetaDto, format_time, is_empty};
 
-pub fn driver_of(network: &NetworkItem) -> &str {
+pub fn driver_name(network: &NetworkAssignment) -> &str {
     match network.driver.as_str() {
         "" => OVERLAY,
         driver => driver,
@@ -16,7 +16,7 @@ pub fn driver_of(network: &NetworkItem) -> &str {
 }
 
 /// The response of `/networks` (moby api/types/network Inspect). `containers` are those on this node, as the Engine lists them.
-pub fn inspect(network: &NetworkItem, containers: Option<&Value>) -> Value {
+pub fn inspect(network: &NetworkAssignment, containers: Option<&Value>) -> Value {
     let is_overlay = !network.is_node_local();
     // A node-local network has its options and subnets on each node, not in the swarm.
     let options = is_overlay.then(|| driver_options(&network.options, network.vni, network.encrypted));
@@ -25,9 +25,9 @@ pub fn inspect(network: &NetworkItem, containers: Option<&Value>) -> Value {
     json!({
         "Name": network.name,
         "Id": network.network_id,
-        "Created": time(network.created_at),
+        "Created": format_time(network.created_at),
         "Scope": "swarm",
-        "Driver": driver_of(network),
+        "Driver": driver_name(network),
         "EnableIPv4": true,
         "EnableIPv6": configs.iter().any(IpamConfig::is_ipv6),
         "IPAM": {"Driver": if is_overlay { "default" } else { "" }, "Options": ipam_options, "Config": configs},
@@ -43,11 +43,11 @@ pub fn inspect(network: &NetworkItem, containers: Option<&Value>) -> Value {
 }
 
 /// An encrypted network has the option, even if only the swarm's own setting encrypts it.
-fn driver_options(asked: &Labels, vni: u32, is_encrypted: bool) -> Labels {
-    let mut options = asked.clone();
+fn driver_options(requested: &Labels, vni: u32, is_encrypted: bool) -> Labels {
+    let mut options = requested.clone();
     options.insert(VNI_OPTION.to_string(), vni.to_string());
     if is_encrypted {
-        options.entry(OPTION.to_string()).or_default();
+        options.entry(ENCRYPTED_OPTION.to_string()).or_default();
     }
     options
 }
@@ -59,7 +59,7 @@ pub struct SwarmNetwork {
     #[serde(rename = "ID")]
     id: String,
     #[serde(flatten)]
-    meta: MetaShape,
+    meta: MetaDto,
     spec: Spec,
     driver_state: Driver,
     #[serde(rename = "IPAMOptions")]
@@ -127,7 +127,7 @@ impl From<&Network> for SwarmNetwork {
         let from = Some(&spec.config_from.network).filter(|name| !name.is_empty());
         SwarmNetwork {
             id: network.id.clone(),
-            meta: MetaShape::from(&network.meta),
+            meta: MetaDto::from(&network.meta),
             spec: Spec {
                 name: spec.name.clone(),
                 labels: spec.labels.clone(),
@@ -141,7 +141,7 @@ impl From<&Network> for SwarmNetwork {
                 attachable: spec.attachable,
                 ingress: spec.ingress,
                 config_from: from.map(|name| json!({"Network": name})),
-                ipam: spec.ipam.as_ref().map(|asked| ipam(&asked.configs)),
+                ipam: spec.ipam.as_ref().map(|requested| ipam(&requested.configs)),
             },
             driver_state: match is_overlay {
                 true => Driver {

@@ -3,20 +3,20 @@
 
 use serde::Serialize;
 use serde_json::Value;
-use skep_model::{NodeSpec, Platform, Resources, Word};
+use skep_model::{NodeSpec, Platform, Resources, StringEnum};
 use skep_orchestrator::network::reach;
 use skep_orchestrator::{awaited, clock, root};
 
 use super::cluster::tls_info;
-use super::{Labels, MetaShape, is_empty};
+use super::{Labels, MetaDto, is_empty};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct NodeShape<'a> {
+pub struct NodeDto<'a> {
     #[serde(rename = "ID")]
     id: String,
     #[serde(flatten)]
-    meta: MetaShape,
+    meta: MetaDto,
     spec: NodeSpec,
     description: Description<'a>,
     status: Status,
@@ -89,7 +89,7 @@ pub struct TlsInfos {
 }
 
 impl TlsInfos {
-    pub fn of(cluster: &skep_model::Cluster) -> TlsInfos {
+    pub fn new(cluster: &skep_model::Cluster) -> TlsInfos {
         let current = cluster.root_ca_cert.as_str();
         let rotation = cluster.root_rotation.as_ref();
         TlsInfos {
@@ -101,7 +101,7 @@ impl TlsInfos {
     }
 
     /// The node's trusted root and issuer. `node ls` shows the node as ready when both are the swarm's.
-    fn of_node(&self, node: &skep_model::Node) -> &Value {
+    fn for_node(&self, node: &skep_model::Node) -> &Value {
         match &self.rotated {
             Some((digest, info)) if *digest == node.issuer_digest => info,
             None if !node.trust_digest.is_empty() && node.trust_digest != self.root_digest => &self.outdated,
@@ -112,20 +112,20 @@ impl TlsInfos {
 
 /// Describes the node's problems.
 pub fn message(node: &skep_model::Node, overlaps: Vec<String>) -> String {
-    let said = (!node.message.is_empty()).then(|| node.message.clone());
-    let clock = clock::text(node.clock_ahead_s).map(|text| format!("its clock is {text}"));
-    let cut_off = node.is_cut_off.then(|| reach::CUT_OFF.to_string());
-    let wrong = said.into_iter().chain(clock).chain(cut_off).chain(overlaps);
-    wrong.collect::<Vec<_>>().join("; ")
+    let reported = (!node.message.is_empty()).then(|| node.message.clone());
+    let clock = clock::format_skew(node.clock_ahead_s).map(|text| format!("its clock is {text}"));
+    let cut_off = node.is_isolated.then(|| reach::CUT_OFF_WARNING.to_string());
+    let problems = reported.into_iter().chain(clock).chain(cut_off).chain(overlaps);
+    problems.collect::<Vec<_>>().join("; ")
 }
 
 /// `manager` is the Raft status of a manager node. `notes` are appended to the node's message.
-pub fn node_shape<'a>(
+pub fn node_dto<'a>(
     node: &skep_model::Node,
     tls: Option<&'a TlsInfos>,
     manager: Option<ManagerStatus>,
     notes: Vec<String>,
-) -> NodeShape<'a> {
+) -> NodeDto<'a> {
     let description = node.description.clone().unwrap_or_default();
     let plugins = description.plugins.iter().filter_map(|text| {
         let (kind, name) = text.split_once('/')?;
@@ -134,11 +134,11 @@ pub fn node_shape<'a>(
             name: name.to_string(),
         })
     });
-    NodeShape {
+    NodeDto {
         id: node.id.clone(),
-        meta: MetaShape::from(&node.meta),
+        meta: MetaDto::from(&node.meta),
         spec: node.spec.clone(),
-        awaited_as: awaited::open_role(node).map(Word::word),
+        awaited_as: awaited::claimable_role(node).map(StringEnum::as_str),
         description: Description {
             hostname: description.hostname,
             platform: description.platform.unwrap_or_default(),
@@ -152,10 +152,10 @@ pub fn node_shape<'a>(
                 labels: description.engine_labels,
                 plugins: plugins.collect(),
             },
-            tls_info: tls.map(|tls| tls.of_node(node)),
+            tls_info: tls.map(|tls| tls.for_node(node)),
         },
         status: Status {
-            state: node.state().word(),
+            state: node.state().as_str(),
             message: message(node, notes),
             addr: node.address.clone(),
         },

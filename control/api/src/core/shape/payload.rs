@@ -4,23 +4,23 @@ use bytes::Bytes;
 use serde::Serialize;
 use skep_model::{Payload, PayloadKind, PayloadSpec};
 
-use super::MetaShape;
+use super::MetaDto;
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct PayloadShape {
+pub struct PayloadDto {
     #[serde(rename = "ID")]
     id: String,
     #[serde(flatten)]
-    meta: MetaShape,
+    meta: MetaDto,
     spec: PayloadSpec,
 }
 
-pub fn payload_shape(kind: PayloadKind, payload: &Payload) -> PayloadShape {
+pub fn payload_dto(kind: PayloadKind, payload: &Payload) -> PayloadDto {
     let spec = payload.spec.clone();
-    PayloadShape {
+    PayloadDto {
         id: payload.id.clone(),
-        meta: MetaShape::from(&payload.meta),
+        meta: MetaDto::from(&payload.meta),
         spec: match kind {
             PayloadKind::Secret => PayloadSpec {
                 data: Bytes::new(),

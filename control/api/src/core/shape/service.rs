@@ -9,15 +9,15 @@ use skep_model::{CronStatus, PortConfig, ServiceSpec};
 use skep_orchestrator::overview::ServiceStatus;
 use skep_orchestrator::state::{is_job, is_vip_mode, networks_of};
 
-use super::{MetaShape, VersionShape, is_empty, time};
+use super::{MetaDto, VersionDto, format_time, is_empty};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct ServiceShape<'a> {
+pub struct ServiceDto<'a> {
     #[serde(rename = "ID")]
     pub id: String,
     #[serde(flatten)]
-    pub meta: MetaShape,
+    pub meta: MetaDto,
     pub spec: Cow<'a, ServiceSpec>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub previous_spec: Option<&'a ServiceSpec>,
@@ -33,7 +33,7 @@ pub struct ServiceShape<'a> {
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct JobStatus {
-    job_iteration: VersionShape,
+    job_iteration: VersionDto,
     last_execution: String,
 }
 
@@ -69,14 +69,14 @@ pub struct UpdateStatus {
     message: String,
 }
 
-impl<'a> From<&'a skep_model::Service> for ServiceShape<'a> {
-    fn from(service: &'a skep_model::Service) -> ServiceShape<'a> {
+impl<'a> From<&'a skep_model::Service> for ServiceDto<'a> {
+    fn from(service: &'a skep_model::Service) -> ServiceDto<'a> {
         // A service without ports or virtual IPs has no endpoint to allocate (swarmkit manager/allocator/network.go). Swarm shows an empty one, whatever its mode.
         let has_vips = is_vip_mode(service.spec.endpoint.as_ref()) && !networks_of(&service.spec).is_empty();
         let allocated = !service.ports.is_empty() || has_vips;
-        ServiceShape {
+        ServiceDto {
             id: service.id.clone(),
-            meta: MetaShape::from(&service.meta),
+            meta: MetaDto::from(&service.meta),
             spec: Cow::Borrowed(&service.spec),
             previous_spec: service.previous_spec.as_ref(),
             endpoint: Endpoint {
@@ -95,11 +95,11 @@ impl<'a> From<&'a skep_model::Service> for ServiceShape<'a> {
                     .collect(),
             },
             update_status: match &service.cron {
-                Some(cron) => Some(scheduled(service, cron)),
+                Some(cron) => Some(cron_update_status(service, cron)),
                 None => service.update_status.as_ref().map(|status| UpdateStatus {
                     state: status.state.clone(),
-                    started_at: status.started_at.map(time),
-                    completed_at: status.completed_at.map(time),
+                    started_at: status.started_at.map(format_time),
+                    completed_at: status.completed_at.map(format_time),
                     message: status.message.clone(),
                 }),
             },
@@ -108,16 +108,16 @@ impl<'a> From<&'a skep_model::Service> for ServiceShape<'a> {
                 .job
                 .filter(|_| is_job(&service.spec))
                 .map(|job| JobStatus {
-                    job_iteration: VersionShape { index: job.iteration },
-                    last_execution: time(job.last_execution),
+                    job_iteration: VersionDto { index: job.iteration },
+                    last_execution: format_time(job.last_execution),
                 }),
         }
     }
 }
 
 /// The update status of a scheduled service, which is always "completed". Otherwise the docker CLI would wait until the service runs or the job is done, that is, until the next run.
-fn scheduled(service: &skep_model::Service, cron: &CronStatus) -> UpdateStatus {
-    let since = time(service.meta.created_at);
+fn cron_update_status(service: &skep_model::Service, cron: &CronStatus) -> UpdateStatus {
+    let since = format_time(service.meta.created_at);
     let runs = cron.running().next().map_or("does not run now", |_| "runs now");
     UpdateStatus {
         state: "completed".to_string(),

@@ -2,19 +2,19 @@
 //! left data in local volumes on another node, the message names that node.
 
 use serde::Serialize;
-use skep_model::{GenericResource, PortConfig, TaskSpec, TaskState, Word};
+use skep_model::{GenericResource, PortConfig, StringEnum, TaskSpec, TaskState};
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::network::SwarmNetwork;
-use super::{Labels, MetaShape, VersionShape, is_empty, time};
+use super::{Labels, MetaDto, VersionDto, format_time, is_empty};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct TaskShape {
+pub struct TaskDto {
     #[serde(rename = "ID")]
     id: String,
     #[serde(flatten)]
-    meta: MetaShape,
+    meta: MetaDto,
     labels: Labels,
     spec: TaskSpec,
     #[serde(rename = "ServiceID", skip_serializing_if = "is_empty")]
@@ -28,7 +28,7 @@ pub struct TaskShape {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     networks_attachments: Vec<NetworkAttachment>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    job_iteration: Option<VersionShape>,
+    job_iteration: Option<VersionDto>,
     #[serde(rename = "GenericResources", skip_serializing_if = "is_empty")]
     generic: Vec<GenericResource>,
 }
@@ -74,11 +74,11 @@ struct NetworkAttachment {
 
 /// Whether the filter `desired-state` accepts this value. `allocated` exists only in the API.
 pub fn is_task_state(text: &str) -> bool {
-    text == "allocated" || TaskState::WORDS.iter().any(|(_, word)| *word == text)
+    text == "allocated" || TaskState::VARIANTS.iter().any(|(_, word)| *word == text)
 }
 
 /// Omits attachments whose network has been removed.
-pub fn task_shape(state: &ClusterState, task: &skep_model::Task) -> TaskShape {
+pub fn task_dto(state: &ClusterState, task: &skep_model::Task) -> TaskDto {
     let attachments = task.networks.iter().filter_map(|attachment| {
         let id = &attachment.network_id;
         let network = match state.networks.get(id) {
@@ -90,9 +90,9 @@ pub fn task_shape(state: &ClusterState, task: &skep_model::Task) -> TaskShape {
             addresses: attachment.addresses.iter().map(ToString::to_string).collect(),
         })
     });
-    TaskShape {
+    TaskDto {
         id: task.id.clone(),
-        meta: MetaShape::from(&task.meta),
+        meta: MetaDto::from(&task.meta),
         labels: Labels::new(),
         // Swarm shows the runtime for a service, but not for a task (moby daemon/cluster/convert/task.go).
         spec: TaskSpec {
@@ -103,8 +103,8 @@ pub fn task_shape(state: &ClusterState, task: &skep_model::Task) -> TaskShape {
         slot: task.slot,
         node_id: task.node_id.clone(),
         status: TaskStatus {
-            timestamp: time(task.status.timestamp),
-            state: task.status.state().word(),
+            timestamp: format_time(task.status.timestamp),
+            state: task.status.state().as_str(),
             message: message(state, task),
             err: task.status.err.clone(),
             container_status: container_status(&task.status),
@@ -112,9 +112,9 @@ pub fn task_shape(state: &ClusterState, task: &skep_model::Task) -> TaskShape {
                 ports: task.status.ports.clone(),
             },
         },
-        desired_state: task.desired_state().word(),
+        desired_state: task.desired_state().as_str(),
         networks_attachments: attachments.collect(),
-        job_iteration: task.job_iteration.map(|index| VersionShape { index }),
+        job_iteration: task.job_iteration.map(|index| VersionDto { index }),
         generic: task.generic.clone(),
     }
 }
@@ -154,7 +154,7 @@ mod tests {
         let shown = |state: TaskState| {
             let mut task = skep_model::Task::default();
             task.status.state = state as i32;
-            json!(task_shape(&ClusterState::default(), &task))["Status"]["ContainerStatus"].clone()
+            json!(task_dto(&ClusterState::default(), &task))["Status"]["ContainerStatus"].clone()
         };
         assert_eq!(
             shown(TaskState::Rejected),

@@ -16,20 +16,20 @@ use crate::leader::progress::release;
 use crate::rpc::wire::ManagerMessage;
 
 /// The delay before retrying a node that had to wait.
-const RETRY: Duration = Duration::from_millis(50);
-/// A round is followed by a pause of this length for each session, and by [`PAUSE_OF_MESSAGE`] for each message. In a large and busy
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// A round is followed by a pause of this length for each session, and by [`PAUSE_PER_MESSAGE`] for each message. In a large and busy
 /// swarm, changes then gather into fewer messages, and the leader keeps time for its other work.
-const PAUSE_OF_SESSION: Duration = Duration::from_micros(20);
-const PAUSE_OF_MESSAGE: Duration = Duration::from_micros(150);
+const PAUSE_PER_SESSION: Duration = Duration::from_micros(20);
+const PAUSE_PER_MESSAGE: Duration = Duration::from_micros(150);
 /// A shorter pause is skipped, so a small swarm never waits.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(25);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MIN_PAUSE: Duration = Duration::from_millis(25);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// A round yields its thread after serving this many nodes. On a busy leader, each yield waits for all other work that is due.
-const NODES_OF_TURN: usize = 16;
+const NODES_PER_YIELD: usize = 16;
 /// The max number of complete sets in flight. A set lists all nodes, and stays in the leader's memory until its node has read it.
-pub const COMPLETE_SETS: usize = 128;
+pub const MAX_COMPLETE_SETS_IN_FLIGHT: usize = 128;
 /// A complete set that is not acknowledged after this time no longer counts, because its node may never acknowledge it.
-const ON_ITS_WAY: Duration = Duration::from_millis(500);
+const IN_FLIGHT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 struct Feed {
@@ -37,25 +37,25 @@ struct Feed {
     catalog: Catalog,
     released: BTreeSet<String>,
     /// The assignments sent to each session, by session id. A session is absent until its complete set has been sent.
-    sent: BTreeMap<u64, Sent>,
+    sent: BTreeMap<u64, SentAssignments>,
 }
 
-struct Sent {
+struct SentAssignments {
     view: View,
     /// The Raft index in the last message.
     index: u64,
     /// When the complete set was sent.
-    began: Instant,
+    started_at: Instant,
 }
 
 /// A session at the beginning of a round.
-struct Listener {
+struct Subscriber {
     node_id: String,
     session: u64,
     /// See [`crate::leader::progress::Progress::clean`].
-    clean: u64,
+    applied_index: u64,
     /// False if the session's message queue is full.
-    has_room: bool,
+    has_capacity: bool,
 }
 
 /// The result of one round of messages to the nodes.
@@ -72,66 +72,66 @@ pub async fn dispatch(dispatcher: Arc<Dispatcher>, mut state: watch::Receiver<Ar
     let mut feed = Feed::default();
     loop {
         let now = state.borrow_and_update().clone();
-        let round = feed.round(&dispatcher, now).await;
-        let pause = PAUSE_OF_SESSION * round.sessions + PAUSE_OF_MESSAGE * round.messages;
-        if pause >= SHORTEST_PAUSE {
-            sleep(pause.min(LONGEST_PAUSE)).await;
+        let round = feed.run_round(&dispatcher, now).await;
+        let pause = PAUSE_PER_SESSION * round.sessions + PAUSE_PER_MESSAGE * round.messages;
+        if pause >= MIN_PAUSE {
+            sleep(pause.min(MAX_PAUSE)).await;
         }
         tokio::select! {
             changed = state.changed() => if changed.is_err() {
                 return;
             },
             () = dispatcher.wake.notified() => {}
-            () = sleep(RETRY), if round.is_unfinished => {}
+            () = sleep(RETRY_DELAY), if round.is_unfinished => {}
         }
     }
 }
 
 impl Feed {
-    async fn round(&mut self, dispatcher: &Dispatcher, state: Arc<ClusterState>) -> Round {
+    async fn run_round(&mut self, dispatcher: &Dispatcher, state: Arc<ClusterState>) -> Round {
         if !Arc::ptr_eq(&self.state, &state) {
-            dispatcher.follow(&self.state, &state);
-            self.catalog.follow(&state);
+            dispatcher.sync_with_state(&self.state, &state);
+            self.catalog.sync(&state);
             self.state = state;
         }
-        let listeners = dispatcher.listeners();
-        let open: BTreeSet<u64> = listeners.iter().map(|listener| listener.session).collect();
+        let subscribers = dispatcher.subscribers();
+        let open: BTreeSet<u64> = subscribers.iter().map(|subscriber| subscriber.session).collect();
         self.sent.retain(|session, _| open.contains(session));
-        self.release(listeners.iter().map(|listener| listener.clean));
-        let is_on_its_way = |listener: &&Listener| {
-            listener.clean == 0
+        self.release(subscribers.iter().map(|subscriber| subscriber.applied_index));
+        let is_in_flight = |subscriber: &&Subscriber| {
+            subscriber.applied_index == 0
                 && self
                     .sent
-                    .get(&listener.session)
-                    .is_some_and(|sent| sent.began.elapsed() < ON_ITS_WAY)
+                    .get(&subscriber.session)
+                    .is_some_and(|sent| sent.started_at.elapsed() < IN_FLIGHT_TIMEOUT)
         };
-        let mut complete_sets = listeners.iter().filter(is_on_its_way).count();
+        let mut complete_sets = subscribers.iter().filter(is_in_flight).count();
         let (mut round, mut served) = (Round::default(), 0);
-        for listener in &listeners {
+        for subscriber in &subscribers {
             round.sessions += 1;
-            let sent = self.sent.get(&listener.session);
-            if sent.is_some_and(|sent| self.catalog.is_current(&listener.node_id, &sent.view)) {
-                dispatcher.send(listener, self.state.index, None);
+            let sent = self.sent.get(&subscriber.session);
+            if sent.is_some_and(|sent| self.catalog.is_current(&subscriber.node_id, &sent.view)) {
+                dispatcher.send(subscriber, self.state.index, None);
                 continue;
             }
             // Skip a node that was removed from the state: an empty set would make it stop everything. Also skip a node whose first session is not in the state yet: if it then left, nobody would know that it has the keys.
             if !self
                 .state
                 .nodes
-                .get(&listener.node_id)
+                .get(&subscriber.node_id)
                 .is_some_and(|node| node.had_session)
             {
                 continue;
             }
-            if !listener.has_room || sent.is_none() && complete_sets >= COMPLETE_SETS {
+            if !subscriber.has_capacity || sent.is_none() && complete_sets >= MAX_COMPLETE_SETS_IN_FLIGHT {
                 round.is_unfinished = true;
                 continue;
             }
             complete_sets += usize::from(sent.is_none());
             // Always yield after a complete set.
-            served += if sent.is_none() { NODES_OF_TURN } else { 1 };
-            self.tell(dispatcher, listener, &mut round);
-            if served >= NODES_OF_TURN {
+            served += if sent.is_none() { NODES_PER_YIELD } else { 1 };
+            self.send_changes(dispatcher, subscriber, &mut round);
+            if served >= NODES_PER_YIELD {
                 served = 0;
                 // Lets the connections take the messages, and lets heartbeats and Raft use this thread.
                 tokio::task::yield_now().await;
@@ -139,7 +139,12 @@ impl Feed {
         }
         // A node that was sent nothing has just caught up without an acknowledgement.
         if !self.catalog.withdrawn().is_empty()
-            && self.release(dispatcher.listeners().iter().map(|listener| listener.clean))
+            && self.release(
+                dispatcher
+                    .subscribers()
+                    .iter()
+                    .map(|subscriber| subscriber.applied_index),
+            )
         {
             dispatcher.wake.notify_one();
         }
@@ -147,47 +152,47 @@ impl Feed {
     }
 
     /// Releases the tasks that all nodes have removed from their tables. Returns whether anything has changed.
-    fn release(&mut self, clean: impl Iterator<Item = u64>) -> bool {
+    fn release(&mut self, applied_indexes: impl Iterator<Item = u64>) -> bool {
         let withdrawn = self.catalog.withdrawn().iter().map(|(id, at)| (id.clone(), *at));
-        let has_changed = release(&mut self.released, withdrawn, clean);
+        let has_changed = release(&mut self.released, withdrawn, applied_indexes);
         if has_changed {
-            self.catalog.release(&self.released);
+            self.catalog.set_released(&self.released);
         }
         has_changed
     }
 
     /// Sends the difference to what the node was sent before.
-    fn tell(&mut self, dispatcher: &Dispatcher, listener: &Listener, round: &mut Round) {
-        let (view, index) = (self.catalog.view(&listener.node_id), self.state.index);
-        let sent = self.sent.get(&listener.session);
-        let mut message = Assignments {
+    fn send_changes(&mut self, dispatcher: &Dispatcher, subscriber: &Subscriber, round: &mut Round) {
+        let (view, index) = (self.catalog.view(&subscriber.node_id), self.state.index);
+        let sent = self.sent.get(&subscriber.session);
+        let mut message = AssignmentsMessage {
             results_in: index,
             peers_digest: view.peers_digest(),
-            ..Assignments::default()
+            ..AssignmentsMessage::default()
         };
         if let Some(sent) = sent {
             message.set_kind(AssignmentsKind::Incremental);
             message.applies_to = sent.index;
             message.changes = sent.view.changes_to(&view);
         } else {
-            let kept = self.catalog.kept_peers(&dispatcher.peers_digest(listener));
+            let kept = self.catalog.cached_peers(&dispatcher.peers_digest(subscriber));
             message.set_kind(AssignmentsKind::Complete);
             message.keeps_peers = kept.is_some();
             message.changes = kept.unwrap_or_default().changes_to(&view);
         }
-        let began = sent.map_or_else(Instant::now, |sent| sent.began);
-        let (message, told) = match sent {
+        let began = sent.map_or_else(Instant::now, |sent| sent.started_at);
+        let (message, sent_index) = match sent {
             Some(sent) if message.changes.is_empty() => (None, sent.index),
             _ => (Some(message), index),
         };
         round.messages += u32::from(message.is_some());
-        if dispatcher.send(listener, index, message) {
+        if dispatcher.send(subscriber, index, message) {
             self.sent.insert(
-                listener.session,
-                Sent {
+                subscriber.session,
+                SentAssignments {
                     view,
-                    index: told,
-                    began,
+                    index: sent_index,
+                    started_at: began,
                 },
             );
         } else {
@@ -198,56 +203,60 @@ impl Feed {
 
 impl Dispatcher {
     /// Adopts the state's heartbeat period, and forgets the nodes that were removed.
-    fn follow(&self, old: &ClusterState, state: &ClusterState) {
+    fn sync_with_state(&self, old: &ClusterState, state: &ClusterState) {
         let mut inner = self.inner.lock();
-        inner.beat(heartbeat_period(state));
+        inner.set_heartbeat_period(heartbeat_period(state));
         // A removed node can still send heartbeats for a moment, so the numbers are compared too.
-        if old.nodes.changes_to(&state.nodes).next().is_some() || inner.heard.len() > state.nodes.len() {
-            inner.heard.retain(|node_id, _| state.nodes.contains_key(node_id));
+        if old.nodes.changes_to(&state.nodes).next().is_some()
+            || inner.last_heartbeats.len() > state.nodes.len()
+        {
             inner
-                .clocks
+                .last_heartbeats
+                .retain(|node_id, _| state.nodes.contains_key(node_id));
+            inner
+                .clock_offsets
                 .retain(|node_id, _| state.nodes.contains_key(node_id));
         }
     }
 
-    fn listeners(&self) -> Vec<Listener> {
+    fn subscribers(&self) -> Vec<Subscriber> {
         let inner = self.inner.lock();
-        let listeners = inner.sessions.iter().map(|(node_id, session)| Listener {
+        let listeners = inner.sessions.iter().map(|(node_id, session)| Subscriber {
             node_id: node_id.clone(),
             session: session.id,
-            clean: session.progress.clean(),
-            has_room: session.words.capacity() > 0,
+            applied_index: session.progress.applied_index(),
+            has_capacity: session.messages.capacity() > 0,
         });
         listeners.collect()
     }
 
     /// The digest in the session's first status. Empty if the session has ended.
-    fn peers_digest(&self, listener: &Listener) -> Vec<u8> {
+    fn peers_digest(&self, subscriber: &Subscriber) -> Vec<u8> {
         let inner = self.inner.lock();
         let session = inner
             .sessions
-            .get(&listener.node_id)
-            .filter(|session| session.id == listener.session);
+            .get(&subscriber.node_id)
+            .filter(|session| session.id == subscriber.session);
         session.map_or_else(Vec::new, |session| session.peers_digest.clone())
     }
 
     /// Sends the message, if there is one, and records that the node was sent the state at `index`. Returns false if the session has ended or its queue is full.
-    fn send(&self, listener: &Listener, index: u64, message: Option<Assignments>) -> bool {
+    fn send(&self, subscriber: &Subscriber, index: u64, message: Option<AssignmentsMessage>) -> bool {
         let mut inner = self.inner.lock();
-        let session = inner.sessions.get_mut(&listener.node_id);
-        let Some(session) = session.filter(|session| session.id == listener.session) else {
+        let session = inner.sessions.get_mut(&subscriber.node_id);
+        let Some(session) = session.filter(|session| session.id == subscriber.session) else {
             return false;
         };
         let is_sent = message.is_some();
         if message.is_some_and(|message| {
             session
-                .words
+                .messages
                 .try_send(ManagerMessage::Assignments(message.into()))
                 .is_err()
         }) {
             return false;
         }
-        session.progress.compute(index, is_sent);
+        session.progress.record_computed(index, is_sent);
         true
     }
 }

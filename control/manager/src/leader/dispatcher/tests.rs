@@ -7,14 +7,14 @@ use super::*;
 use crate::clock::Clock;
 use crate::rpc::wire::LogRequest;
 
-fn leading(places: usize) -> (Dispatcher, mpsc::Receiver<News>) {
-    let (sender, mut news) = mpsc::channel(places);
+fn leading(capacity: usize) -> (Dispatcher, mpsc::Receiver<NodeEvent>) {
+    let (sender, mut news) = mpsc::channel(capacity);
     let dispatcher = Dispatcher::new(sender, Arc::new(SwarmClock::new(Clock::default())));
     dispatcher.begin(&mut news);
     (dispatcher, news)
 }
 
-fn open(dispatcher: &Dispatcher) -> Opened {
+fn open(dispatcher: &Dispatcher) -> OpenedSession {
     dispatcher
         .open("n1", None, NodeStatus::default())
         .unwrap()
@@ -22,7 +22,7 @@ fn open(dispatcher: &Dispatcher) -> Opened {
 }
 
 fn orders(dispatcher: &Dispatcher, count: usize) -> impl Future<Output = Vec<bool>> {
-    join_all((0..count).map(|_| dispatcher.order("n1", ManagerMessage::Log(LogRequest::default()))))
+    join_all((0..count).map(|_| dispatcher.send_request("n1", ManagerMessage::Log(LogRequest::default()))))
 }
 
 #[test]
@@ -57,7 +57,7 @@ async fn a_slow_node_gets_every_order() {
         for _ in 0..200 {
             tokio::time::sleep(Duration::from_millis(10)).await;
             assert!(matches!(
-                session.orders.recv().await,
+                session.requests.recv().await,
                 Some(ManagerMessage::Log(_))
             ));
         }
@@ -70,11 +70,14 @@ async fn a_slow_node_gets_every_order() {
 async fn orders_that_wait_delay_no_other_word_and_end_with_the_session() {
     let (dispatcher, _news) = leading(16);
     let mut session = open(&dispatcher);
-    let mut told = std::pin::pin!(orders(&dispatcher, ORDERS + 1));
+    let mut told = std::pin::pin!(orders(&dispatcher, REQUEST_QUEUE_CAPACITY + 1));
     assert!(told.as_mut().now_or_never().is_none());
-    dispatcher.tell_seen(&Seen::default());
-    assert!(matches!(session.words.try_recv(), Ok(ManagerMessage::Welcome(_))));
-    assert!(matches!(session.words.try_recv(), Ok(ManagerMessage::Seen(_))));
+    dispatcher.broadcast_commit_proof(&CommitProof::default());
+    assert!(matches!(
+        session.messages.try_recv(),
+        Ok(ManagerMessage::Welcome(_))
+    ));
+    assert!(matches!(session.messages.try_recv(), Ok(ManagerMessage::Seen(_))));
     dispatcher.drop_session("n1");
     assert_eq!(told.await.pop(), Some(false));
 }
@@ -84,13 +87,16 @@ async fn a_manager_that_leads_again_replays_nothing_of_its_earlier_term() {
     let (dispatcher, mut news) = leading(1);
     // The session's first node status fills the queue, and a second one waits for free capacity.
     let session = open(&dispatcher);
-    let mut waiting =
-        std::pin::pin!(dispatcher.hear("n1", session.id, AgentMessage::Status(NodeStatus::default())));
+    let mut waiting = std::pin::pin!(dispatcher.handle_message(
+        "n1",
+        session.id,
+        AgentMessage::Status(NodeStatus::default())
+    ));
     assert!(waiting.as_mut().now_or_never().is_none());
     dispatcher.end();
     dispatcher.begin(&mut news);
     waiting.await;
     assert!(news.try_recv().is_err());
     open(&dispatcher);
-    assert!(matches!(news.try_recv(), Ok(News::Node(_))));
+    assert!(matches!(news.try_recv(), Ok(NodeEvent::Node(_))));
 }

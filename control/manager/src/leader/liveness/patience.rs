@@ -6,84 +6,84 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The interval between liveness checks.
-pub const LOOK: Duration = Duration::from_millis(200);
+pub const TICK_INTERVAL: Duration = Duration::from_millis(200);
 /// A longer gap between two ticks means that this manager is short of CPU time. Heartbeats are then delayed just as long.
-const STALL: Duration = Duration::from_secs(1);
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// A longer gap means that this manager did not run, for example because its virtual machine was paused.
-const STOOD_STILL: Duration = Duration::from_secs(5);
-const STALLS: usize = 256;
+const SUSPEND_THRESHOLD: Duration = Duration::from_secs(5);
+const MAX_STALLS: usize = 256;
 /// A late node gets this much more time for each other node that is late too. So a new leader needs to open only 20 sessions a second.
-const FOR_EACH_OTHER: Duration = Duration::from_millis(50);
+const GRACE_PER_LATE_NODE: Duration = Duration::from_millis(50);
 
 /// Tracks when this manager could not receive heartbeats. Silence during those times says nothing about the nodes.
-pub struct Awake {
+pub struct StallTracker {
     /// The end of the last suspension.
     since: Instant,
-    looked: Instant,
+    last_tick: Instant,
     /// The end and the length of each stall, oldest first.
     stalls: VecDeque<(Instant, Duration)>,
 }
 
-impl Awake {
-    pub fn new(now: Instant) -> Awake {
-        Awake {
+impl StallTracker {
+    pub fn new(now: Instant) -> StallTracker {
+        StallTracker {
             since: now,
-            looked: now,
+            last_tick: now,
             stalls: VecDeque::new(),
         }
     }
 
-    pub fn look(&mut self, now: Instant) {
-        let gap = now.duration_since(std::mem::replace(&mut self.looked, now));
-        if gap > STOOD_STILL {
+    pub fn tick(&mut self, now: Instant) {
+        let gap = now.duration_since(std::mem::replace(&mut self.last_tick, now));
+        if gap > SUSPEND_THRESHOLD {
             tracing::warn!(
                 ?gap,
                 "the leader stood still: all nodes get new time for their heartbeats"
             );
             self.since = now;
-        } else if gap > STALL {
-            self.stalls.push_back((now, gap - LOOK));
-            if self.stalls.len() > STALLS {
+        } else if gap > STALL_THRESHOLD {
+            self.stalls.push_back((now, gap - TICK_INTERVAL));
+            if self.stalls.len() > MAX_STALLS {
                 self.stalls.pop_front();
             }
         }
     }
 
-    /// Ticks every [`LOOK`]. Never returns.
-    pub async fn keep_looking(&mut self) {
+    /// Ticks every [`TICK_INTERVAL`]. Never returns.
+    pub async fn run(&mut self) {
         loop {
-            tokio::time::sleep(LOOK).await;
-            self.look(Instant::now());
+            tokio::time::sleep(TICK_INTERVAL).await;
+            self.tick(Instant::now());
         }
     }
 
-    /// The time between `heard` and the last tick, without this manager's stalls.
-    pub fn listened_since(&self, heard: Instant) -> Duration {
-        let heard = heard.max(self.since);
-        let stalls = self.stalls.iter().rev().take_while(|(end, _)| *end > heard);
-        let lost = stalls.map(|(end, length)| end.duration_since(heard).min(*length));
-        self.looked.duration_since(heard).saturating_sub(lost.sum())
+    /// The time between `start` and the last tick, without this manager's stalls.
+    pub fn active_time_since(&self, start: Instant) -> Duration {
+        let start = start.max(self.since);
+        let stalls = self.stalls.iter().rev().take_while(|(end, _)| *end > start);
+        let lost = stalls.map(|(end, length)| end.duration_since(start).min(*length));
+        self.last_tick.duration_since(start).saturating_sub(lost.sum())
     }
 }
 
 /// The nodes that are late. If many nodes are late together, the cause is more likely the leader or its network. They also need time to
 /// come back, because the leader opens their sessions one by one.
 #[derive(Default)]
-pub struct Crowd {
+pub struct LateNodes {
     /// By node id: the largest number of other nodes that were late together with that node.
     others: BTreeMap<String, u32>,
 }
 
-impl Crowd {
+impl LateNodes {
     /// `late` holds the ids of all nodes that are late now.
-    pub fn note(&mut self, late: &[&String]) {
+    pub fn update(&mut self, late: &[&String]) {
         let now = u32::try_from(late.len().saturating_sub(1)).unwrap_or(u32::MAX);
-        let most = |id: &String| self.others.get(id).map_or(now, |before| now.max(*before));
-        self.others = late.iter().map(|id| (id.to_string(), most(id))).collect();
+        let peak = |id: &String| self.others.get(id).map_or(now, |before| now.max(*before));
+        self.others = late.iter().map(|id| (id.to_string(), peak(id))).collect();
     }
 
     /// The node's extra time. It does not shrink when other nodes come back, so the last node gets as much as the first.
     pub fn grace(&self, node_id: &str) -> Duration {
-        FOR_EACH_OTHER * self.others.get(node_id).copied().unwrap_or(0)
+        GRACE_PER_LATE_NODE * self.others.get(node_id).copied().unwrap_or(0)
     }
 }

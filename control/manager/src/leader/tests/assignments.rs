@@ -1,11 +1,11 @@
 //! Tests what the dispatcher sends to nodes, and when a stopping task is released.
 
 use super::*;
-use crate::leader::dispatcher::feed::COMPLETE_SETS;
+use crate::leader::dispatcher::feed::MAX_COMPLETE_SETS_IN_FLIGHT;
 use crate::rpc::wire::LogRequest;
 
 fn dispatching() -> Leader {
-    let leader = Leader::of(&["a", "b"]);
+    let leader = Leader::with_nodes(&["a", "b"]);
     leader.dispatch();
     leader
 }
@@ -74,11 +74,14 @@ async fn a_change_that_does_not_concern_a_node_is_not_sent_and_needs_no_acknowle
     let leader = dispatching();
     let mut a = leader.open("a");
     a.read().await;
-    assert_eq!(leader.dispatcher.tables()["a"], 0);
+    assert_eq!(leader.dispatcher.applied_indexes()["a"], 0);
     a.acknowledge().await;
     leader.log.edit(|_| {});
     assert!(a.read().await.is_empty());
-    assert_eq!(leader.dispatcher.tables()["a"], leader.log.current().index);
+    assert_eq!(
+        leader.dispatcher.applied_indexes()["a"],
+        leader.log.current().index
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -111,12 +114,12 @@ async fn a_node_gets_no_items_before_the_state_knows_its_first_session() {
 async fn a_removed_node_is_not_sent_an_empty_set_and_is_forgotten() {
     let leader = dispatching();
     let mut a = leader.open("a");
-    a.beat(0);
+    a.heartbeat(0);
     a.read().await;
     leader.log.edit(|state| drop(state.nodes.remove("a")));
     assert!(a.read().await.is_empty());
-    assert!(leader.dispatcher.pulse("a").heard.is_none());
-    assert!(leader.dispatcher.clocks().is_empty());
+    assert!(leader.dispatcher.liveness("a").last_heartbeat.is_none());
+    assert!(leader.dispatcher.clock_offsets().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -128,10 +131,10 @@ async fn a_new_session_replaces_the_old_one_and_gets_everything_again() {
     assert!(matches!(old.read().await[..], [ManagerMessage::Redirect(_)]));
     new.read().await;
     assert_eq!(new.items.peers.len(), 2);
-    old.say(AgentMessage::Applied(new.at));
+    old.send(AgentMessage::Applied(new.at));
     leader.dispatcher.close("a", old.opened.id);
     assert!(old.has_ended() && !new.has_ended());
-    assert_eq!(leader.dispatcher.tables()["a"], 0);
+    assert_eq!(leader.dispatcher.applied_indexes()["a"], 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -139,7 +142,7 @@ async fn a_task_of_a_removed_service_stays_with_its_node_and_keeps_its_grace_per
     let (leader, mut a, mut b) = stopping_task().await;
     tokio::spawn(crate::leader::planner::plan_and_propose(leader.log.clone()));
     b.acknowledge().await;
-    pass(60).await;
+    advance_seconds(60).await;
     a.read().await;
     let task = &a.items.tasks["task"];
     assert_eq!(task.desired_state, TaskState::Remove as i32);
@@ -179,7 +182,7 @@ async fn the_answer_to_an_order_tells_an_absent_node_from_a_lost_term() {
     let order = async |node_id: &str| {
         let ordered = leader
             .dispatcher
-            .pass_on(node_id, ManagerMessage::Log(LogRequest::default()))
+            .forward_request(node_id, ManagerMessage::Log(LogRequest::default()))
             .await;
         (ordered.is_leader, ordered.delivered)
     };
@@ -192,19 +195,19 @@ async fn the_answer_to_an_order_tells_an_absent_node_from_a_lost_term() {
 #[tokio::test(start_paused = true)]
 async fn a_greeting_that_finds_the_queue_full_opens_its_session_and_is_heard_later() {
     let leader = dispatching();
-    while leader.open("b").opened.unheard.is_none() {}
+    while leader.open("b").opened.pending_status.is_none() {}
     let mut a = leader.open("a");
-    assert_eq!(a.opened.unheard, Some(hello("")));
+    assert_eq!(a.opened.pending_status, Some(hello("")));
     a.read().await;
     assert!(a.items.swarm.is_some() && !a.has_ended());
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_so_many_complete_sets_are_on_their_way_and_silent_nodes_do_not_keep_the_others_waiting() {
-    let ids: Vec<&'static str> = (0..3 * COMPLETE_SETS)
+    let ids: Vec<&'static str> = (0..3 * MAX_COMPLETE_SETS_IN_FLIGHT)
         .map(|number| &*format!("n{number:03}").leak())
         .collect();
-    let leader = Leader::of(&ids);
+    let leader = Leader::with_nodes(&ids);
     let mut sessions = Vec::new();
     for id in ids {
         sessions.push(leader.open(id));
@@ -213,16 +216,16 @@ async fn only_so_many_complete_sets_are_on_their_way_and_silent_nodes_do_not_kee
     let served = |sessions: &[Session]| {
         sessions
             .iter()
-            .filter(|session| session.opened.words.len() > 1)
+            .filter(|session| session.opened.messages.len() > 1)
             .count()
     };
     leader.dispatch();
     settle().await;
-    assert_eq!(served(&sessions), COMPLETE_SETS);
-    sessions[0].say(AgentMessage::Applied(1));
+    assert_eq!(served(&sessions), MAX_COMPLETE_SETS_IN_FLIGHT);
+    sessions[0].send(AgentMessage::Applied(1));
     settle().await;
-    assert_eq!(served(&sessions), COMPLETE_SETS + 1);
-    pass(2).await;
+    assert_eq!(served(&sessions), MAX_COMPLETE_SETS_IN_FLIGHT + 1);
+    advance_seconds(2).await;
     assert_eq!(served(&sessions), sessions.len());
 }
 

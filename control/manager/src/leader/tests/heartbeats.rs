@@ -6,7 +6,7 @@ use crate::rpc::wire::Reachability;
 use crate::rpc::wire::Report;
 
 fn watching(node_ids: &[&str]) -> Leader {
-    let leader = Leader::of(node_ids);
+    let leader = Leader::with_nodes(node_ids);
     leader.dispatch();
     tokio::spawn(liveness::watch(leader.log.clone(), leader.dispatcher.clone()));
     leader
@@ -26,10 +26,10 @@ fn set_period(leader: &Leader, seconds: i64) {
 async fn only_the_silent_node_goes_down_and_loses_its_session() {
     let leader = watching(&["a", "b"]);
     let (a, b) = (leader.open("a"), leader.open("b"));
-    pass(14).await;
+    advance_seconds(14).await;
     assert_eq!(leader.log.proposals(), 0);
-    a.beat(0);
-    pass(10).await;
+    a.heartbeat(0);
+    advance_seconds(10).await;
     assert!(!is_down(&leader, "a") && !a.has_ended());
     assert!(is_down(&leader, "b") && b.has_ended());
     assert_eq!(leader.log.node("b").message, "heartbeat failure");
@@ -40,11 +40,11 @@ async fn only_the_silent_node_goes_down_and_loses_its_session() {
 async fn reports_greetings_and_acknowledgements_are_no_heartbeats() {
     let leader = watching(&["a"]);
     let a = leader.open("a");
-    pass(10).await;
-    a.say(AgentMessage::Report(Report::default()));
-    a.say(AgentMessage::Status(hello("")));
-    a.say(AgentMessage::Applied(1));
-    pass(6).await;
+    advance_seconds(10).await;
+    a.send(AgentMessage::Report(Report::default()));
+    a.send(AgentMessage::Status(hello("")));
+    a.send(AgentMessage::Applied(1));
+    advance_seconds(6).await;
     assert!(is_down(&leader, "a"));
 }
 
@@ -52,12 +52,12 @@ async fn reports_greetings_and_acknowledgements_are_no_heartbeats() {
 async fn a_closed_session_alone_does_not_make_a_node_down() {
     let leader = watching(&["a"]);
     let a = leader.open("a");
-    pass(10).await;
-    a.beat(0);
+    advance_seconds(10).await;
+    a.heartbeat(0);
     leader.dispatcher.close("a", a.opened.id);
-    pass(14).await;
+    advance_seconds(14).await;
     assert!(!is_down(&leader, "a"));
-    pass(2).await;
+    advance_seconds(2).await;
     assert!(is_down(&leader, "a"));
 }
 
@@ -65,7 +65,7 @@ async fn a_closed_session_alone_does_not_make_a_node_down() {
 async fn a_verdict_that_cannot_be_recorded_is_proposed_again() {
     let leader = watching(&["a"]);
     leader.log.fail(3);
-    pass(17).await;
+    advance_seconds(17).await;
     assert!(is_down(&leader, "a"));
     assert_eq!(leader.log.proposals(), 4);
 }
@@ -73,24 +73,24 @@ async fn a_verdict_that_cannot_be_recorded_is_proposed_again() {
 #[tokio::test(start_paused = true)]
 async fn a_slow_commit_gives_other_silent_nodes_no_more_time() {
     let leader = watching(&["a", "b"]);
-    leader.log.answers.lock().push_back(Answer::Late(4));
-    pass(3).await;
-    leader.open("b").beat(0);
-    pass(17).await;
+    leader.log.answers.lock().push_back(ScriptedResponse::Late(4));
+    advance_seconds(3).await;
+    leader.open("b").heartbeat(0);
+    advance_seconds(17).await;
     assert!(is_down(&leader, "a") && is_down(&leader, "b"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_returns_has_the_state_that_it_reports() {
     let leader = watching(&["a"]);
-    pass(16).await;
+    advance_seconds(16).await;
     assert!(is_down(&leader, "a"));
     let unable = NodeStatus {
         is_unschedulable: true,
         ..hello("the disk is full")
     };
-    leader.open("a").say(AgentMessage::Status(unable));
-    pass(1).await;
+    leader.open("a").send(AgentMessage::Status(unable));
+    advance_seconds(1).await;
     let node = leader.log.node("a");
     assert_eq!(
         (node.state(), node.message.as_str()),
@@ -101,26 +101,26 @@ async fn a_node_that_returns_has_the_state_that_it_reports() {
 #[tokio::test(start_paused = true)]
 async fn no_node_goes_down_between_terms_and_a_new_term_counts_anew() {
     let leader = watching(&["a"]);
-    pass(10).await;
+    advance_seconds(10).await;
     leader.dispatcher.end();
-    pass(60).await;
+    advance_seconds(60).await;
     leader.dispatcher.begin(&mut *leader.news.lock().await);
-    pass(14).await;
+    advance_seconds(14).await;
     assert!(!is_down(&leader, "a"));
-    pass(2).await;
+    advance_seconds(2).await;
     assert!(is_down(&leader, "a"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_stood_still_gives_the_nodes_new_time() {
     let leader = watching(&["a", "b"]);
-    pass(4).await;
+    advance_seconds(4).await;
     // The clock jumps, and no task runs meanwhile.
     tokio::time::advance(Duration::from_secs(60)).await;
-    pass(14).await;
+    advance_seconds(14).await;
     assert_eq!(leader.log.proposals(), 0);
-    leader.open("a").beat(0);
-    pass(2).await;
+    leader.open("a").heartbeat(0);
+    advance_seconds(2).await;
     assert!(!is_down(&leader, "a") && is_down(&leader, "b"));
 }
 
@@ -129,19 +129,19 @@ async fn a_shorter_heartbeat_period_is_announced_and_counts_from_the_change() {
     let leader = watching(&["a"]);
     let mut a = leader.open("a");
     a.read().await;
-    pass(10).await;
+    advance_seconds(10).await;
     set_period(&leader, 1);
     let words = a.read().await;
     assert!(matches!(&words[0], ManagerMessage::Welcome(welcome) if welcome.heartbeat_period_ms == 1000));
-    pass(2).await;
+    advance_seconds(2).await;
     assert!(!is_down(&leader, "a"));
-    pass(2).await;
+    advance_seconds(2).await;
     assert!(is_down(&leader, "a"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_first_session_of_a_term_learns_the_swarms_heartbeat_period() {
-    let leader = Leader::of(&["a"]);
+    let leader = Leader::with_nodes(&["a"]);
     set_period(&leader, 1);
     // The session opens before the dispatcher's first round.
     let mut a = leader.open("a");
@@ -155,44 +155,44 @@ async fn the_first_session_of_a_term_learns_the_swarms_heartbeat_period() {
 
 #[tokio::test(start_paused = true)]
 async fn another_machine_may_be_the_node_after_two_silent_periods() {
-    let leader = Leader::of(&["a"]);
+    let leader = Leader::with_nodes(&["a"]);
     let (first, second) = ("10.0.0.1".parse().ok(), "10.0.0.2".parse().ok());
     let _session = leader.dispatcher.open("a", first, hello("")).unwrap();
-    pass(9).await;
+    advance_seconds(9).await;
     assert!(leader.dispatcher.check_source("a", second).is_err());
-    pass(2).await;
+    advance_seconds(2).await;
     assert_eq!(leader.dispatcher.check_source("a", second), Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_wrong_clock_is_recorded_once_despite_a_failure_and_cleared_when_it_is_set() {
-    let leader = Leader::of(&["a", "b", "c"]);
+    let leader = Leader::with_nodes(&["a", "b", "c"]);
     tokio::spawn(clocks::watch(leader.log.clone(), leader.dispatcher.clone()));
     let [a, b, c] = ["a", "b", "c"].map(|node_id| leader.open(node_id));
-    a.beat(0);
-    b.beat(0);
-    c.beat(3600 * SECOND);
+    a.heartbeat(0);
+    b.heartbeat(0);
+    c.heartbeat(3600 * SECOND);
     leader.log.fail(1);
-    pass(21).await;
+    advance_seconds(21).await;
     assert!(leader.log.node("c").clock_ahead_s > 3000);
     assert_eq!(leader.log.proposals(), 2);
-    c.beat(0);
-    pass(2).await;
+    c.heartbeat(0);
+    advance_seconds(2).await;
     assert_eq!(leader.log.node("c").clock_ahead_s, 0);
 }
 
 /// Three nodes of which `c` reaches no other.
 fn with_a_node_cut_off() -> (Leader, Session) {
-    let leader = Leader::of(&["a", "b", "c"]);
+    let leader = Leader::with_nodes(&["a", "b", "c"]);
     tokio::spawn(reach::watch(leader.log.clone(), leader.dispatcher.clone()));
     let [a, b, c] = ["a", "b", "c"].map(|node_id| leader.open(node_id));
-    a.say(tested(&[]));
-    b.say(tested(&[]));
-    c.say(tested(&[1, 2]));
+    a.send(connectivity_report(&[]));
+    b.send(connectivity_report(&[]));
+    c.send(connectivity_report(&[1, 2]));
     (leader, c)
 }
 
-fn tested(cut: &[u32]) -> AgentMessage {
+fn connectivity_report(cut: &[u32]) -> AgentMessage {
     let reach = Some(Reachability {
         unreachable: cut.to_vec(),
     });
@@ -203,19 +203,23 @@ fn tested(cut: &[u32]) -> AgentMessage {
 async fn a_node_is_recorded_as_cut_off_until_it_reaches_the_others_again() {
     let (leader, c) = with_a_node_cut_off();
     leader.log.fail(1);
-    pass(10).await;
-    assert!(leader.log.node("c").is_cut_off);
+    advance_seconds(10).await;
+    assert!(leader.log.node("c").is_isolated);
     assert_eq!(leader.log.proposals(), 2);
-    c.say(tested(&[]));
-    pass(2).await;
-    assert!(!leader.log.node("c").is_cut_off);
+    c.send(connectivity_report(&[]));
+    advance_seconds(2).await;
+    assert!(!leader.log.node("c").is_isolated);
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_that_fall_silent_together_do_not_wait_for_each_others_commit() {
     let leader = watching(&["a", "b", "c"]);
-    leader.log.answers.lock().extend((0..3).map(|_| Answer::Late(3)));
-    pass(16).await;
+    leader
+        .log
+        .answers
+        .lock()
+        .extend((0..3).map(|_| ScriptedResponse::Late(3)));
+    advance_seconds(16).await;
     assert_eq!(leader.log.proposals(), 3);
 }
 
@@ -223,18 +227,18 @@ async fn nodes_that_fall_silent_together_do_not_wait_for_each_others_commit() {
 async fn heartbeats_that_wait_behind_a_report_are_not_missed() {
     let leader = watching(&["a", "b"]);
     let a = leader.open("a");
-    while leader.open("b").opened.unheard.is_none() {}
+    while leader.open("b").opened.pending_status.is_none() {}
     let waiting = leader
         .dispatcher
-        .hear("a", a.opened.id, AgentMessage::Report(Report::default()));
+        .handle_message("a", a.opened.id, AgentMessage::Report(Report::default()));
     tokio::join!(waiting, async {
-        pass(60).await;
+        advance_seconds(60).await;
         assert!(!is_down(&leader, "a") && is_down(&leader, "b"));
         leader.news.lock().await.try_recv().unwrap();
     });
-    pass(14).await;
+    advance_seconds(14).await;
     assert!(!is_down(&leader, "a"));
-    pass(2).await;
+    advance_seconds(2).await;
     assert!(is_down(&leader, "a"));
 }
 
@@ -246,18 +250,18 @@ async fn the_stalls_of_a_slow_leader_do_not_count_as_silence() {
         // The clock jumps, and no task runs meanwhile.
         tokio::time::advance(Duration::from_secs(3)).await;
     }
-    pass(10).await;
+    advance_seconds(10).await;
     assert!(!is_down(&leader, "a"));
-    pass(6).await;
+    advance_seconds(6).await;
     assert!(is_down(&leader, "a"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_crowd_of_late_nodes_has_time_to_come_back_one_by_one() {
     let ids: Vec<&str> = (0..200).map(|number| &*format!("n{number}").leak()).collect();
-    let leader = Leader::of(&ids);
+    let leader = Leader::with_nodes(&ids);
     tokio::spawn(liveness::watch(leader.log.clone(), leader.dispatcher.clone()));
-    pass(12).await;
+    advance_seconds(12).await;
     let mut sessions = Vec::new();
     for id in &ids[1..] {
         sleep(Duration::from_millis(60)).await;
@@ -265,7 +269,7 @@ async fn a_crowd_of_late_nodes_has_time_to_come_back_one_by_one() {
     }
     assert_eq!(leader.log.proposals(), 0);
     // The node that is really dead has had 15 s, and 50 ms for each other node.
-    pass(2).await;
+    advance_seconds(2).await;
     assert!(is_down(&leader, ids[0]));
     assert_eq!(leader.log.proposals(), 1);
 }

@@ -6,9 +6,9 @@ use super::*;
 use crate::leader::{probe_key, rotation, upgrade};
 
 fn with_an_exposed_key(node_ids: &[&str]) -> Leader {
-    let leader = Leader::of(node_ids);
+    let leader = Leader::with_nodes(node_ids);
     leader.dispatch();
-    tokio::spawn(probe_key::renew(leader.log.clone(), leader.dispatcher.clone()));
+    tokio::spawn(probe_key::rotate(leader.log.clone(), leader.dispatcher.clone()));
     leader.log.edit_cluster(|cluster| {
         cluster.probe_key = vec![1; 32];
         cluster.is_probe_key_exposed = true;
@@ -24,26 +24,26 @@ fn has_old_key(leader: &Leader) -> bool {
 async fn each_step_to_a_new_probe_key_waits_for_the_nodes() {
     let leader = with_an_exposed_key(&["a"]);
     let mut a = leader.open("a");
-    pass(120).await;
+    advance_seconds(120).await;
     assert!(has_old_key(&leader));
     a.acknowledge().await;
-    pass(5).await;
-    assert!(!has_old_key(&leader) && leader.log.cluster().probe_key_change.is_some());
+    advance_seconds(5).await;
+    assert!(!has_old_key(&leader) && leader.log.cluster().probe_key_rotation.is_some());
     a.acknowledge().await;
-    pass(5).await;
-    assert!(leader.log.cluster().probe_key_change.is_none());
+    advance_seconds(5).await;
+    assert!(leader.log.cluster().probe_key_rotation.is_none());
     assert_eq!(leader.log.proposals(), 3);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_without_a_session_holds_up_the_probe_key_until_it_is_down() {
     let leader = with_an_exposed_key(&["a"]);
-    pass(10).await;
+    advance_seconds(10).await;
     assert!(has_old_key(&leader));
     leader
         .log
         .edit_node("a", |node| node.state = NodeState::Down as i32);
-    pass(1).await;
+    advance_seconds(1).await;
     assert!(!has_old_key(&leader));
 }
 
@@ -51,14 +51,14 @@ async fn a_node_without_a_session_holds_up_the_probe_key_until_it_is_down() {
 async fn a_failed_step_to_a_new_probe_key_is_repeated() {
     let leader = with_an_exposed_key(&[]);
     leader.log.fail(2);
-    pass(5).await;
+    advance_seconds(5).await;
     assert!(!has_old_key(&leader));
 }
 
 const NEW_ROOT: &str = "new root";
 
 fn rotating() -> Arc<Script> {
-    let log = Leader::of(&["a", "b"]).log;
+    let log = Leader::with_nodes(&["a", "b"]).log;
     tokio::spawn(rotation::finish(log.clone()));
     let rotation = RootRotation {
         ca_cert: NEW_ROOT.to_string(),
@@ -77,7 +77,7 @@ fn renew(log: &Script, node_id: &str) {
 async fn a_new_root_waits_for_the_last_node_even_if_that_node_is_down() {
     let log = rotating();
     log.edit_node("b", |node| node.state = NodeState::Down as i32);
-    pass(60).await;
+    advance_seconds(60).await;
     assert_eq!(log.proposals(), 0);
     renew(&log, "b");
     settle().await;
@@ -92,18 +92,18 @@ async fn the_end_of_a_rotation_is_proposed_again_though_nothing_changes() {
     let log = rotating();
     log.fail(2);
     renew(&log, "b");
-    pass(10).await;
+    advance_seconds(10).await;
     assert_eq!(log.cluster().root_ca_cert, NEW_ROOT);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_level_rises_after_a_week_even_if_the_first_proposal_fails() {
-    let log = Leader::of(&["a"]).log;
-    log.edit_cluster(|cluster| (cluster.level, cluster.next_level_since) = (level::NEWEST - 1, EPOCH));
+    let log = Leader::with_nodes(&["a"]).log;
+    log.edit_cluster(|cluster| (cluster.level, cluster.next_level_since) = (level::LATEST - 1, EPOCH));
     tokio::spawn(upgrade::finish(log.clone()));
     log.fail(1);
-    pass(7 * 24 * 3600 - 60).await;
+    advance_seconds(7 * 24 * 3600 - 60).await;
     assert_eq!(log.proposals(), 0);
-    pass(3600).await;
-    assert_eq!((log.cluster().level, log.proposals()), (level::NEWEST, 2));
+    advance_seconds(3600).await;
+    assert_eq!((log.cluster().level, log.proposals()), (level::LATEST, 2));
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::leader::planner::plan_and_propose;
 
 fn planning() -> Arc<Script> {
-    let log = Leader::of(&["a"]).log;
+    let log = Leader::with_nodes(&["a"]).log;
     tokio::spawn(plan_and_propose(log.clone()));
     log
 }
@@ -21,13 +21,13 @@ fn placed(log: &Script) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn the_planner_rests_until_a_change_and_after_its_work() {
     let log = planning();
-    pass(60).await;
+    advance_seconds(60).await;
     assert_eq!(log.proposals(), 0);
     log.create_service();
     settle().await;
     assert_eq!(placed(&log), ["a"]);
     let proposals = log.proposals();
-    pass(60).await;
+    advance_seconds(60).await;
     assert_eq!(log.proposals(), proposals);
 }
 
@@ -38,36 +38,38 @@ async fn a_failed_proposal_is_repeated_after_a_pause_though_nothing_changes() {
     log.create_service();
     settle().await;
     assert_eq!(log.proposals(), 1);
-    pass(2).await;
+    advance_seconds(2).await;
     assert_eq!(placed(&log), ["a"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_planned_twice_while_a_proposal_is_slow() {
     let log = planning();
-    log.answers.lock().push_back(Answer::Late(10));
+    log.answers.lock().push_back(ScriptedResponse::Late(10));
     log.create_service();
-    pass(1).await;
+    advance_seconds(1).await;
     log.edit(|_| {});
-    pass(5).await;
+    advance_seconds(5).await;
     assert_eq!(log.proposals(), 1);
-    pass(5).await;
+    advance_seconds(5).await;
     assert_eq!(placed(&log), ["a"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn steps_that_change_nothing_do_not_fill_the_log() {
     let log = planning();
-    log.answers.lock().extend((0..1000).map(|_| Answer::Ignored));
+    log.answers
+        .lock()
+        .extend((0..1000).map(|_| ScriptedResponse::Ignored));
     log.create_service();
-    pass(10).await;
+    advance_seconds(10).await;
     assert!(
         (65..100).contains(&log.proposals()),
         "{} proposals",
         log.proposals()
     );
     log.answers.lock().clear();
-    pass(5).await;
+    advance_seconds(5).await;
     assert_eq!(placed(&log), ["a"]);
 }
 
@@ -76,7 +78,7 @@ async fn a_task_without_a_node_is_placed_when_a_node_returns() {
     let log = planning();
     log.edit_node("a", |node| node.state = NodeState::Down as i32);
     log.create_service();
-    pass(10).await;
+    advance_seconds(10).await;
     assert_eq!(placed(&log), [""]);
     log.edit_node("a", |node| node.state = NodeState::Ready as i32);
     settle().await;
@@ -86,7 +88,9 @@ async fn a_task_without_a_node_is_placed_when_a_node_returns() {
 #[tokio::test(start_paused = true)]
 async fn the_planner_keeps_its_speed_while_others_keep_giving_it_work() {
     let log = planning();
-    log.answers.lock().extend((0..200).map(|_| Answer::Late(1)));
+    log.answers
+        .lock()
+        .extend((0..200).map(|_| ScriptedResponse::Late(1)));
     log.create_service();
     sleep(Duration::from_millis(100)).await;
     // The service grows during each proposal, so no plan is ever empty.
@@ -97,7 +101,7 @@ async fn the_planner_keeps_its_speed_while_others_keep_giving_it_work() {
             };
             state.services.edit("web").unwrap().spec.mode = Some(ServiceMode::Replicated(mode));
         });
-        pass(1).await;
+        advance_seconds(1).await;
     }
     assert_eq!(log.proposals(), 101);
 }
@@ -106,11 +110,13 @@ async fn the_planner_keeps_its_speed_while_others_keep_giving_it_work() {
 async fn only_a_large_swarm_pauses_between_two_plans() {
     for (nodes, proposals) in [(100, 64..70), (1000, 19..24)] {
         let ids: Vec<String> = (0..nodes).map(|number| format!("n{number}")).collect();
-        let log = Leader::of(&Vec::from_iter(ids.iter().map(String::as_str))).log;
-        log.answers.lock().extend((0..1000).map(|_| Answer::Ignored));
+        let log = Leader::with_nodes(&Vec::from_iter(ids.iter().map(String::as_str))).log;
+        log.answers
+            .lock()
+            .extend((0..1000).map(|_| ScriptedResponse::Ignored));
         log.create_service();
         tokio::spawn(plan_and_propose(log.clone()));
-        pass(1).await;
+        advance_seconds(1).await;
         assert!(
             proposals.contains(&log.proposals()),
             "{} proposals",

@@ -6,7 +6,7 @@ use crate::rpc::wire::Report;
 
 /// Opens two sessions. Their first node statuses are already recorded, and do not count as proposals.
 async fn reporting() -> (Leader, Session, Session) {
-    let leader = Leader::of(&["a", "b"]);
+    let leader = Leader::with_nodes(&["a", "b"]);
     tokio::spawn(reports::propose(
         leader.log.clone(),
         leader.dispatcher.clone(),
@@ -46,10 +46,10 @@ fn proposed(leader: &Leader) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn reports_of_one_moment_become_one_proposal_for_each_node_after_its_greeting() {
     let (leader, a, b) = reporting().await;
-    a.say(report("1"));
-    b.say(report("2"));
-    a.say(report("3"));
-    a.say(AgentMessage::Status(hello("full")));
+    a.send(report("1"));
+    b.send(report("2"));
+    a.send(report("3"));
+    a.send(AgentMessage::Status(hello("full")));
     settle().await;
     assert_eq!(proposed(&leader), ["a says full", "a: 1 3", "b: 2"]);
 }
@@ -57,15 +57,15 @@ async fn reports_of_one_moment_become_one_proposal_for_each_node_after_its_greet
 #[tokio::test(start_paused = true)]
 async fn a_slow_proposal_delays_no_other_node_of_its_batch_and_later_reports_are_gathered() {
     let (leader, a, b) = reporting().await;
-    leader.log.answers.lock().push_back(Answer::Late(5));
-    a.say(report("1"));
-    b.say(report("2"));
+    leader.log.answers.lock().push_back(ScriptedResponse::Late(5));
+    a.send(report("1"));
+    b.send(report("2"));
     for task_id in ["3", "4"] {
-        pass(1).await;
-        a.say(report(task_id));
+        advance_seconds(1).await;
+        a.send(report(task_id));
     }
     assert_eq!(proposed(&leader), ["a: 1", "b: 2"]);
-    pass(5).await;
+    advance_seconds(5).await;
     assert_eq!(proposed(&leader), ["a: 1", "b: 2", "a: 3 4"]);
 }
 
@@ -73,12 +73,16 @@ async fn a_slow_proposal_delays_no_other_node_of_its_batch_and_later_reports_are
 async fn refused_reports_keep_the_session_and_an_unknown_outcome_ends_it() {
     let (leader, a, b) = reporting().await;
     let errors = [
-        ControlError::Refused(Refused::default()),
+        ControlError::Refused(Rejection::default()),
         ControlError::Timeout(1),
     ];
-    leader.log.answers.lock().extend(errors.map(Answer::Fails));
-    a.say(report("1"));
-    b.say(report("2"));
+    leader
+        .log
+        .answers
+        .lock()
+        .extend(errors.map(ScriptedResponse::Fails));
+    a.send(report("1"));
+    b.send(report("2"));
     settle().await;
     assert!(!a.has_ended() && b.has_ended());
 }
@@ -87,8 +91,8 @@ async fn refused_reports_keep_the_session_and_an_unknown_outcome_ends_it() {
 async fn a_greeting_that_cannot_be_recorded_ends_the_session_so_that_the_node_greets_again() {
     let (leader, a, b) = reporting().await;
     leader.log.fail(1);
-    a.say(AgentMessage::Status(hello("lost")));
-    b.say(AgentMessage::Status(hello("kept")));
+    a.send(AgentMessage::Status(hello("lost")));
+    b.send(AgentMessage::Status(hello("kept")));
     settle().await;
     assert!(a.has_ended() && !b.has_ended());
     assert_eq!(leader.log.node("b").message, "kept");
@@ -97,9 +101,9 @@ async fn a_greeting_that_cannot_be_recorded_ends_the_session_so_that_the_node_gr
 #[tokio::test(start_paused = true)]
 async fn a_replaced_session_reports_nothing() {
     let (leader, old, _b) = reporting().await;
-    leader.open("a").say(AgentMessage::Status(hello("new")));
-    old.say(AgentMessage::Status(hello("old")));
-    old.say(report("1"));
+    leader.open("a").send(AgentMessage::Status(hello("new")));
+    old.send(AgentMessage::Status(hello("old")));
+    old.send(report("1"));
     settle().await;
     assert_eq!(proposed(&leader), ["a says new"]);
 }
@@ -108,9 +112,9 @@ async fn a_replaced_session_reports_nothing() {
 async fn a_stream_of_hellos_adds_one_proposal_to_a_batch() {
     let (leader, a, b) = reporting().await;
     for number in 1..=10 {
-        a.say(AgentMessage::Status(hello(&number.to_string())));
+        a.send(AgentMessage::Status(hello(&number.to_string())));
     }
-    b.say(report("1"));
+    b.send(report("1"));
     settle().await;
     assert_eq!(proposed(&leader), ["a says 10", "b: 1"]);
 }

@@ -12,13 +12,13 @@ use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefini
 use skep_common::FileError;
 
 use super::sizes::Sizes;
-use crate::raft::halt::{Halt, unwritable};
+use crate::raft::halt::{Halt, write_error_reason};
 use crate::raft::record::*;
 use crate::raft::seal::{SealError, Sealer};
 use crate::raft::types::*;
 
 /// Advice for users when any part of the store is missing or damaged.
-pub const WAY_BACK: &str = "Nothing was changed. Put it back from a backup; or, if there are other managers, have one demote this node and promote it again";
+pub const RECOVERY_HINT: &str = "Nothing was changed. Put it back from a backup; or, if there are other managers, have one demote this node and promote it again";
 pub(super) const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 pub(super) const LOG_NAME: &str = "log";
@@ -26,13 +26,13 @@ pub(super) const LOG_NAME: &str = "log";
 pub(super) const VOTE: &str = "vote";
 pub(super) const PURGED: &str = "purged";
 pub(super) const COMMITTED: &str = "committed";
-const BIRTH: &str = "birth";
+const IDENTITY: &str = "birth";
 
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error(
         "{path} is missing, empty or of another time than the rest of the Raft store. {}",
-        WAY_BACK
+        RECOVERY_HINT
     )]
     Missing { path: PathBuf },
     #[error(transparent)]
@@ -49,7 +49,7 @@ pub enum LogError {
         source: Box<redb::Error>,
     },
     #[error("the Raft log has a hole before index {index}")]
-    Hole { index: u64 },
+    Gap { index: u64 },
     #[error("the snapshot that replaces the entries up to index {index} was not stored")]
     NoSnapshot { index: u64 },
     #[error(transparent)]
@@ -71,7 +71,7 @@ impl LogError {
     pub(super) fn reason(&self) -> String {
         match self {
             LogError::Database { source, .. } => match &**source {
-                redb::Error::Io(error) => unwritable(error),
+                redb::Error::Io(error) => write_error_reason(error),
                 other => format!("{self}: {other}"),
             },
             other => other.to_string(),
@@ -79,7 +79,7 @@ impl LogError {
     }
 }
 
-pub(super) fn database<E: Into<redb::Error>>(operation: &'static str) -> impl FnOnce(E) -> LogError {
+pub(super) fn database_error<E: Into<redb::Error>>(operation: &'static str) -> impl FnOnce(E) -> LogError {
     move |error| LogError::Database {
         operation,
         source: Box::new(error.into()),
@@ -131,36 +131,39 @@ impl Shared {
     ///
     /// One fsync is not enough, for two reasons (`raft/store/tests.rs` shows both). After a failed fsync, Linux keeps the unwritten pages in its cache, so the restarted manager would build on a commit that is not on the disk. And redb would mistake a damaged last commit for an unfinished one, and silently drop acknowledged entries.
     pub(super) fn begin(&self) -> Result<WriteTransaction, LogError> {
-        let mut transaction = self.database.begin_write().map_err(database("begin a write"))?;
+        let mut transaction = self
+            .database
+            .begin_write()
+            .map_err(database_error("begin a write"))?;
         transaction.set_two_phase_commit(true);
         Ok(transaction)
     }
 
     /// Updates what is in memory for a purge of the entries up to and including `upto`.
-    pub(super) fn note_purge(&self, upto: LogId) {
+    pub(super) fn record_purge(&self, upto: LogId) {
         self.sizes.lock().purge(upto.index);
         let mut tip = self.tip.lock();
         // A tip with a higher term but a lower index is a former leader's entry, which the purge removes.
         *tip = tip.filter(|tip| tip.index > upto.index).max(Some(upto));
     }
 
-    /// Creates the tables of a new log. In an existing log, the `BIRTH` record proves that the file belongs to this node.
+    /// Creates the tables of a new log. In an existing log, the `IDENTITY` record proves that the file belongs to this node.
     pub(super) fn prepare(&self, path: &Path, must_exist: bool) -> Result<(), LogError> {
         let transaction = self.begin()?;
         {
             transaction
                 .open_table(LOG)
-                .map_err(database("open the log table"))?;
+                .map_err(database_error("open the log table"))?;
             let mut meta = transaction
                 .open_table(META)
-                .map_err(database("open the meta table"))?;
+                .map_err(database_error("open the meta table"))?;
             let birth = meta
-                .get(BIRTH)
-                .map_err(database("read the birth record"))?
+                .get(IDENTITY)
+                .map_err(database_error("read the birth record"))?
                 .map(|v| v.value().to_vec());
             match birth {
                 Some(bytes) => {
-                    self.sealer.unseal(BIRTH, 0, &bytes)?;
+                    self.sealer.unseal(IDENTITY, 0, &bytes)?;
                 }
                 None if must_exist => {
                     return Err(LogError::Missing {
@@ -168,13 +171,13 @@ impl Shared {
                     });
                 }
                 None => {
-                    let sealed = self.sealer.seal(BIRTH, 0, 0, &[])?;
-                    meta.insert(BIRTH, sealed.as_slice())
-                        .map_err(database("write the birth record"))?;
+                    let sealed = self.sealer.seal(IDENTITY, 0, 0, &[])?;
+                    meta.insert(IDENTITY, sealed.as_slice())
+                        .map_err(database_error("write the birth record"))?;
                 }
             }
         }
-        transaction.commit().map_err(database("commit the tables"))
+        transaction.commit().map_err(database_error("commit the tables"))
     }
 
     /// Decrypts every record, and checks for gaps.
@@ -183,23 +186,23 @@ impl Shared {
         let purged = self.meta::<LogIdRecord>(PURGED)?;
         let mut expected = purged.map(|id| id.index + 1);
         let log = self.log()?;
-        for row in log.range::<u64>(..).map_err(database("scan"))? {
-            let (key, value) = row.map_err(database("scan"))?;
+        for row in log.range::<u64>(..).map_err(database_error("scan"))? {
+            let (key, value) = row.map_err(database_error("scan"))?;
             let index = key.value();
             if expected.is_some_and(|expected| expected != index) {
-                return Err(LogError::Hole { index });
+                return Err(LogError::Gap { index });
             }
             let entry = self.entry(index, value.value())?;
-            self.sizes.lock().note(index, entry_bytes(&entry));
+            self.sizes.lock().record(index, entry_bytes(&entry));
             expected = Some(index + 1);
         }
         Ok(())
     }
 
     fn log(&self) -> Result<ReadOnlyTable<u64, &'static [u8]>, LogError> {
-        let transaction = self.database.begin_read().map_err(database("begin"))?;
+        let transaction = self.database.begin_read().map_err(database_error("begin"))?;
         let log = transaction.open_table(LOG);
-        log.map_err(database("open the log table"))
+        log.map_err(database_error("open the log table"))
     }
 
     fn entry(&self, index: u64, sealed: &[u8]) -> Result<LogEntry, LogError> {
@@ -213,11 +216,11 @@ impl Shared {
     }
 
     pub(super) fn meta<M: Message + Default>(&self, name: &'static str) -> Result<Option<M>, LogError> {
-        let transaction = self.database.begin_read().map_err(database("begin"))?;
+        let transaction = self.database.begin_read().map_err(database_error("begin"))?;
         let table = transaction
             .open_table(META)
-            .map_err(database("open the meta table"))?;
-        let Some(value) = table.get(name).map_err(database("read a meta record"))? else {
+            .map_err(database_error("open the meta table"))?;
+        let Some(value) = table.get(name).map_err(database_error("read a meta record"))? else {
             return Ok(None);
         };
         let (_, plain) = self.sealer.unseal(name, 0, value.value())?;
@@ -241,18 +244,18 @@ impl Shared {
 
     fn last_stored(&self) -> Result<Option<LogId>, LogError> {
         let log = self.log()?;
-        let last = log.last().map_err(database("read the last entry"))?;
+        let last = log.last().map_err(database_error("read the last entry"))?;
         last.map(|(key, value)| Ok(self.entry(key.value(), value.value())?.log_id))
             .transpose()
     }
 
     /// Reads stored entries. Stops before the first one that exceeds `limit` bytes, without decrypting it. Blocking.
-    pub(super) fn stored(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
+    pub(super) fn read_stored(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
         let log = self.log()?;
-        let rows = log.range::<u64>(bounds).map_err(database("read entries"))?;
+        let rows = log.range::<u64>(bounds).map_err(database_error("read entries"))?;
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for row in rows {
-            let (key, value) = row.map_err(database("read entries"))?;
+            let (key, value) = row.map_err(database_error("read entries"))?;
             bytes += value.value().len() as u64;
             if bytes > limit && !entries.is_empty() {
                 break;

@@ -3,39 +3,39 @@
 use std::path::{Path, PathBuf};
 
 use redb::Database;
-use skep_common::{FileContext, disk, or_empty};
+use skep_common::{FileContext, default_if_not_found, disk};
 
 use super::disk::LogError;
 
 const CACHE_BYTES: usize = 16 << 20;
 
 pub(super) fn is_missing_or_empty(path: &Path) -> Result<bool, LogError> {
-    Ok(or_empty(disk::size(path)).on_file("look at", path)? == 0)
+    Ok(default_if_not_found(disk::size(path)).on_file("look at", path)? == 0)
 }
 
 /// Opens an existing log, and checks every page.
 pub(super) fn open(path: &Path) -> Result<Database, LogError> {
     // The last process may have died between a rename in this directory and the directory's fsync. This process will rely on what it sees.
-    disk::sync_name(path).on_file("sync the folder of", path)?;
-    database(path)
+    disk::sync_parent_dir(path).on_file("sync the folder of", path)?;
+    open_database(path)
 }
 
-/// Creates an empty database beside `path`. Call [`put_in_place`] when the database has its tables.
+/// Creates an empty database beside `path`. Call [`persist`] when the database has its tables.
 pub(super) fn create(path: &Path) -> Result<Database, LogError> {
-    let draft = draft_of(path);
-    disk::remove(&draft).on_file("remove", &draft)?;
-    database(&draft)
+    let temp = temp_path(path);
+    disk::remove(&temp).on_file("remove", &temp)?;
+    open_database(&temp)
 }
 
-pub(super) fn put_in_place(path: &Path) -> Result<(), LogError> {
-    Ok(disk::rename(&draft_of(path), path).on_file("create", path)?)
+pub(super) fn persist(path: &Path) -> Result<(), LogError> {
+    Ok(disk::rename(&temp_path(path), path).on_file("create", path)?)
 }
 
-fn draft_of(path: &Path) -> PathBuf {
-    disk::draft_of(path)
+fn temp_path(path: &Path) -> PathBuf {
+    disk::temp_path(path)
 }
 
-fn database(path: &Path) -> Result<Database, LogError> {
+fn open_database(path: &Path) -> Result<Database, LogError> {
     let mut builder = Database::builder();
     builder
         .set_cache_size(CACHE_BYTES)
@@ -45,7 +45,7 @@ fn database(path: &Path) -> Result<Database, LogError> {
         source,
     };
     #[cfg(test)]
-    if let Some(sim) = skep_sim::SimDisk::holding(path) {
+    if let Some(sim) = skep_sim::SimDisk::for_path(path) {
         return simulated::open(&builder, &sim, path).map_err(failed);
     }
     builder.create(path).map_err(failed)

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::{CommittedLeaderId, EntryPayload};
 
-use super::disk::{Shared, VOTE, database};
+use super::disk::{Shared, VOTE, database_error};
 use super::writer::{append, purge, put_meta};
 use super::{LogError, LogStore};
 use crate::raft::record::*;
@@ -25,13 +25,13 @@ impl LogStore {
         }
         let transaction = self.shared.begin()?;
         purge(&self.shared, &transaction, snapshot_end)?;
-        transaction.commit().map_err(database("commit"))?;
-        self.shared.note_purge(snapshot_end);
+        transaction.commit().map_err(database_error("commit"))?;
+        self.shared.record_purge(snapshot_end);
         Ok(())
     }
 
     /// Appends a membership with only this member, in a new term. The whole log then counts as committed, without asking other members (etcd and swarmkit do the same: manager/state/raft/storage.go). Blocking.
-    pub fn go_on_alone(&self, raft_id: u64, member: Member) -> Result<(), LogError> {
+    pub fn force_single_member(&self, raft_id: u64, member: Member) -> Result<(), LogError> {
         let vote = self.vote()?;
         let last = self.state()?.last_log_id;
         let term = vote
@@ -73,5 +73,5 @@ fn write_now(shared: &Shared, vote: &Vote, entry: Option<LogEntry>) -> Result<()
     let transaction = shared.begin()?;
     put_meta(shared, &transaction, VOTE, &VoteRecord::from(*vote))?;
     append(shared, &transaction, entry.as_slice())?;
-    transaction.commit().map_err(database("commit"))
+    transaction.commit().map_err(database_error("commit"))
 }

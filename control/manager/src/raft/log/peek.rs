@@ -10,11 +10,11 @@ use crate::raft::types::*;
 
 /// Returns no data once the store is closed.
 #[derive(Clone)]
-pub struct Peek(Weak<Shared>);
+pub struct WeakLogReader(Weak<Shared>);
 
-impl Peek {
-    pub(super) fn new(shared: &Arc<Shared>) -> Peek {
-        Peek(Arc::downgrade(shared))
+impl WeakLogReader {
+    pub(super) fn new(shared: &Arc<Shared>) -> WeakLogReader {
+        WeakLogReader(Arc::downgrade(shared))
     }
 
     /// For tests: adds `delay` to every later write.
@@ -51,7 +51,7 @@ impl Peek {
     /// The entries of a range that still exist. Blocking.
     pub fn entries(&self, range: std::ops::RangeInclusive<u64>) -> Result<Vec<LogEntry>, LogError> {
         match self.0.upgrade() {
-            Some(shared) => shared.stored(
+            Some(shared) => shared.read_stored(
                 (Bound::Included(*range.start()), Bound::Included(*range.end())),
                 u64::MAX,
             ),

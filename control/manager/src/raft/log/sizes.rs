@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 pub(super) struct Sizes(BTreeMap<u64, u64>);
 
 impl Sizes {
-    pub(super) fn note(&mut self, index: u64, bytes: u64) {
+    pub(super) fn record(&mut self, index: u64, bytes: u64) {
         self.0.insert(index, bytes);
     }
 
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn sizes_follow_the_log() {
         let mut sizes = Sizes::default();
-        (0..10).for_each(|index| sizes.note(index, 10));
+        (0..10).for_each(|index| sizes.record(index, 10));
         assert_eq!((sizes.bytes_from(0), sizes.bytes_from(7)), (100, 30));
         assert_eq!((sizes.excess(5, 20), sizes.excess(5, 60)), (Some(3), None));
         sizes.truncate(8);

@@ -5,22 +5,22 @@ use openraft::storage::RaftLogStorageExt;
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload, RaftLogId};
 use proptest::prelude::*;
-use skep_orchestrator::level::NEWEST;
+use skep_orchestrator::level::LATEST;
 use tempfile::TempDir;
 
 use super::*;
 use crate::raft::halt::Halt;
-use crate::raft::machine::Machine;
+use crate::raft::machine::StateMachine;
 
 struct Builder;
 
-impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
         let directory = tempfile::tempdir().unwrap();
         let sealer = sealer(directory.path());
         let log = LogStore::open(&directory.path().join("raft.redb"), sealer.clone(), false).unwrap();
         let path = directory.path().join("snapshot");
-        let machine = Machine::open(&path, sealer, NEWEST, Halt::default()).unwrap();
+        let machine = StateMachine::open(&path, sealer, LATEST, Halt::default()).unwrap();
         Ok((directory, log, machine))
     }
 }
@@ -116,7 +116,7 @@ fn reopened(original: &Path, damage: impl FnOnce(&mut Vec<u8>)) -> Option<(Vec<L
     result.ok().flatten()
 }
 
-fn whole(count: u64) -> (Vec<LogEntry>, Option<Vote>) {
+fn intact(count: u64) -> (Vec<LogEntry>, Option<Vote>) {
     ((0..count).map(entry).collect(), Some(Vote::new_committed(1, 1)))
 }
 
@@ -132,7 +132,7 @@ proptest! {
             bytes[position] ^= 1 << bit;
         });
         if let Some(found) = found {
-            prop_assert_eq!(found, whole(10));
+            prop_assert_eq!(found, intact(10));
         }
     }
 }
@@ -147,7 +147,7 @@ fn flips_in_the_pages_that_hold_data_are_refused_or_harmless() {
         .collect();
     for position in used.iter().step_by(used.len() / 60 + 1) {
         if let Some(found) = reopened(directory.path(), |bytes| bytes[*position] ^= 0x10) {
-            assert_eq!(found, whole(10), "byte {position}");
+            assert_eq!(found, intact(10), "byte {position}");
         }
     }
 }
@@ -161,10 +161,10 @@ fn a_torn_tail_is_refused_or_harmless() {
         .len() as usize;
     for cut in [1, 512, 4096, length / 2, length - 1] {
         if let Some(found) = reopened(directory.path(), |bytes| bytes.truncate(length - cut)) {
-            assert_eq!(found, whole(10), "cut {cut}");
+            assert_eq!(found, intact(10), "cut {cut}");
         }
         if let Some(found) = reopened(directory.path(), |bytes| bytes[length - cut..].fill(0)) {
-            assert_eq!(found, whole(10), "zeroed {cut}");
+            assert_eq!(found, intact(10), "zeroed {cut}");
         }
     }
 }
@@ -177,8 +177,10 @@ async fn an_append_reads_what_fits_and_one_entry_at_least() {
         payload: EntryPayload::Normal(Proposal(vec![0; bytes as usize])),
         ..entry(index)
     };
-    let part = APPEND * 3 / 10;
-    log.blocking_append([sized(0, 2 * APPEND)]).await.unwrap();
+    let part = MAX_APPEND_BYTES * 3 / 10;
+    log.blocking_append([sized(0, 2 * MAX_APPEND_BYTES)])
+        .await
+        .unwrap();
     for index in 1..6 {
         log.blocking_append([sized(index, part)]).await.unwrap();
     }
@@ -203,5 +205,5 @@ async fn an_append_reads_what_fits_and_one_entry_at_least() {
     assert!(log.limited_get_log_entries(1, 12).await.unwrap().is_empty());
     drop(log);
     let log = open(directory.path(), true).unwrap();
-    assert_eq!(log.peek().bytes_from(0), 4 * part);
+    assert_eq!(log.weak_reader().bytes_from(0), 4 * part);
 }

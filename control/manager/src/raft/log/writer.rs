@@ -12,16 +12,16 @@ use redb::WriteTransaction;
 use tokio::sync::oneshot;
 
 use super::LogError;
-use super::disk::{COMMITTED, LOG, LOG_NAME, META, PURGED, Shared, VOTE, database};
+use super::disk::{COMMITTED, LOG, LOG_NAME, META, PURGED, Shared, VOTE, database_error};
 use crate::raft::record::*;
 use crate::raft::types::*;
 
 /// The max number of queued operations. A full queue blocks the Raft core, which is the intended backpressure from a slow disk.
-const QUEUE: usize = 4096;
+const QUEUE_CAPACITY: usize = 4096;
 /// The max number of operations in one commit.
-const BATCH: usize = 256;
+const MAX_BATCH_SIZE: usize = 256;
 /// How late the commit index may reach the disk when nothing else is written.
-const IDLE: Duration = Duration::from_secs(1);
+const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) enum Op {
     Vote {
@@ -50,7 +50,7 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn spawn(shared: Arc<Shared>) -> Writer {
-        let (queue, operations) = sync_channel(QUEUE);
+        let (queue, operations) = sync_channel(QUEUE_CAPACITY);
         let thread = std::thread::spawn(move || run(&shared, &operations));
         Writer {
             queue: Some(queue),
@@ -78,12 +78,12 @@ impl Drop for Writer {
 fn run(shared: &Shared, operations: &Receiver<Op>) {
     let mut written_commit = *shared.committed.lock();
     loop {
-        let (mut batch, ended) = match operations.recv_timeout(IDLE) {
+        let (mut batch, ended) = match operations.recv_timeout(IDLE_FLUSH_INTERVAL) {
             Ok(op) => (vec![op], false),
             Err(RecvTimeoutError::Timeout) => (Vec::new(), false),
             Err(RecvTimeoutError::Disconnected) => (Vec::new(), true),
         };
-        while !batch.is_empty() && batch.len() < BATCH {
+        while !batch.is_empty() && batch.len() < MAX_BATCH_SIZE {
             match operations.try_recv() {
                 Ok(op) => batch.push(op),
                 Err(_) => break,
@@ -96,7 +96,7 @@ fn run(shared: &Shared, operations: &Receiver<Op>) {
             shared.delay.wait();
             if let Err(error) = commit(shared, &batch, committed) {
                 // The disk's contents are now unknown, and acknowledging or retrying could lose acknowledged writes. The store must be reopened and checked. Waiting callers notice that this thread has ended.
-                shared.halt.for_now(error.reason());
+                shared.halt.temporarily(error.reason());
                 return;
             }
             written_commit = committed;
@@ -122,7 +122,7 @@ fn commit(shared: &Shared, batch: &[Op], committed: Option<LogId>) -> Result<(),
     if let Some(id) = committed {
         put_meta(shared, &transaction, COMMITTED, &LogIdRecord::from(id))?;
     }
-    transaction.commit().map_err(database("commit"))
+    transaction.commit().map_err(database_error("commit"))
 }
 
 pub(super) fn append(
@@ -132,14 +132,15 @@ pub(super) fn append(
 ) -> Result<(), LogError> {
     let mut log = transaction
         .open_table(LOG)
-        .map_err(database("open the log table"))?;
+        .map_err(database_error("open the log table"))?;
     for entry in entries {
         let index = entry.log_id.index;
         let plain = EntryRecord::from(entry).encode_to_vec();
         let sealed = shared
             .sealer
             .seal(LOG_NAME, index, entry.log_id.leader_id.term, &plain)?;
-        log.insert(index, sealed.as_slice()).map_err(database("append"))?;
+        log.insert(index, sealed.as_slice())
+            .map_err(database_error("append"))?;
     }
     Ok(())
 }
@@ -152,9 +153,9 @@ pub(super) fn purge(shared: &Shared, transaction: &WriteTransaction, upto: LogId
 fn remove(transaction: &WriteTransaction, range: std::ops::RangeInclusive<u64>) -> Result<(), LogError> {
     let mut log = transaction
         .open_table(LOG)
-        .map_err(database("open the log table"))?;
+        .map_err(database_error("open the log table"))?;
     log.retain_in::<u64, _>(range, |_, _| false)
-        .map_err(database("remove entries"))
+        .map_err(database_error("remove entries"))
 }
 
 pub(super) fn put_meta(
@@ -166,9 +167,9 @@ pub(super) fn put_meta(
     let sealed = shared.sealer.seal(name, 0, 0, &record.encode_to_vec())?;
     let mut meta = transaction
         .open_table(META)
-        .map_err(database("open the meta table"))?;
+        .map_err(database_error("open the meta table"))?;
     meta.insert(name, sealed.as_slice())
-        .map_err(database("write a meta record"))?;
+        .map_err(database_error("write a meta record"))?;
     Ok(())
 }
 

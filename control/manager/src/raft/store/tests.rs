@@ -5,12 +5,12 @@ mod driver;
 mod oracle;
 
 use skep_common::disk;
-use skep_sim::{Chance, Crash, Failure, Fault, Image, SimDisk, search};
+use skep_sim::{Crash, Failure, Fault, Image, SeededRng, SimDisk, search};
 
 use driver::Op::*;
 use driver::Op::{self};
 use driver::{Driver, Stop};
-use oracle::{Content, Leaders, Life};
+use oracle::{Content, Leaders, StoreRun};
 
 /// Has every operation. A snapshot from the leader overtakes an own snapshot, and replaces entries of a higher term.
 const SCRIPT: &[Op] = &[
@@ -39,22 +39,27 @@ const SCRIPT: &[Op] = &[
 type Outcome = Result<u64, String>;
 
 /// `count` is the number of random operations.
-fn operations(seed: u64, count: usize, chance: &mut Chance) -> Vec<Op> {
+fn operations(seed: u64, count: usize, rng: &mut SeededRng) -> Vec<Op> {
     match seed {
         0 => SCRIPT.to_vec(),
-        _ => (0..count).map(|_| *chance.pick(SCRIPT)).collect(),
+        _ => (0..count).map(|_| *rng.pick(SCRIPT)).collect(),
     }
 }
 
-fn first_life() -> Life {
-    Life::new(Image::default(), vec![Content::default()])
+fn first_run() -> StoreRun {
+    StoreRun::new(Image::default(), vec![Content::default()])
 }
 
 /// Starts the store, runs the operations, and closes the store. Only a failed write excuses an error.
-async fn live(life: &mut Life, leaders: &mut Leaders, ops: &[Op], chance: &mut Chance) -> Result<(), String> {
+async fn run_operations(
+    life: &mut StoreRun,
+    leaders: &mut Leaders,
+    ops: &[Op],
+    rng: &mut SeededRng,
+) -> Result<(), String> {
     let outcome = match Driver::start(life, leaders).await {
         Ok(_) if ops.is_empty() => Ok(()),
-        Ok(mut driver) => driver.run(ops, chance).await,
+        Ok(mut driver) => driver.run(ops, rng).await,
         Err(stop) => Err(stop),
     };
     match outcome {
@@ -71,38 +76,38 @@ fn names_the_failure(text: &str) -> bool {
 
 /// Crashes after the given number of steps, and restarts. Returns the run that begins with this restart.
 async fn recover(
-    life: &Life,
+    life: &StoreRun,
     steps: usize,
     crash: Crash,
     leaders: &mut Leaders,
-    chance: &mut Chance,
-) -> Result<Life, String> {
-    let mut next = life.crash(steps, crash, chance);
-    let outcome = live(&mut next, leaders, &[], chance).await;
+    rng: &mut SeededRng,
+) -> Result<StoreRun, String> {
+    let mut next = life.crash(steps, crash, rng);
+    let outcome = run_operations(&mut next, leaders, &[], rng).await;
     outcome.map_err(|text| format!("{crash:?} after step {steps} of {}: {text}", life.disk.steps()))?;
     Ok(next)
 }
 
 /// Crashes at every step of a run, and sometimes again during the recovery. Without `kinds`, each step gets one random crash.
 async fn crash_everywhere(
-    life: &Life,
+    life: &StoreRun,
     kinds: &[Crash],
     leaders: &mut Leaders,
-    chance: &mut Chance,
+    rng: &mut SeededRng,
 ) -> Outcome {
     let mut points = 0;
     for steps in 0..=life.disk.steps() {
-        let random = [Crash::random(chance)];
+        let random = [Crash::random(rng)];
         for &crash in if kinds.is_empty() { &random[..] } else { kinds } {
-            let recovery = recover(life, steps, crash, leaders, chance).await?;
+            let recovery = recover(life, steps, crash, leaders, rng).await?;
             points += 1;
             let (again, kind) = match crash {
                 // The recovery has seen data that only the page cache held.
                 Crash::Killed => (recovery.disk.steps(), Crash::Dropped),
-                _ if chance.one_in(3) => (chance.below(recovery.disk.steps()), Crash::random(chance)),
+                _ if rng.one_in(3) => (rng.below(recovery.disk.steps()), Crash::random(rng)),
                 _ => continue,
             };
-            let second = recover(&recovery, again, kind, leaders, chance).await;
+            let second = recover(&recovery, again, kind, leaders, rng).await;
             second.map_err(|text| format!("{crash:?} after step {steps}, and then {text}"))?;
             points += 1;
         }
@@ -112,8 +117,8 @@ async fn crash_everywhere(
 
 /// A random seed has three runs. Each run begins with what a crash or a failed write left of the previous run.
 async fn crashes(seed: u64) -> Outcome {
-    let (mut chance, mut leaders) = (Chance::new(seed), Leaders::default());
-    let (mut life, mut points) = (first_life(), 0);
+    let (mut chance, mut leaders) = (SeededRng::new(seed), Leaders::default());
+    let (mut life, mut points) = (first_run(), 0);
     let kinds: &[Crash] = match seed {
         0 => &[Crash::Killed, Crash::Dropped, Crash::Torn],
         _ => &[],
@@ -128,7 +133,7 @@ async fn crashes(seed: u64) -> Outcome {
             });
         }
         let place = |text| format!("life {number} with {ops:?}: {text}");
-        live(&mut life, &mut leaders, &ops, &mut chance)
+        run_operations(&mut life, &mut leaders, &ops, &mut chance)
             .await
             .map_err(place)?;
         points += crash_everywhere(&life, kinds, &mut leaders, &mut chance)
@@ -150,18 +155,19 @@ async fn crashes(seed: u64) -> Outcome {
 /// Runs the same operations once for each step, and lets that step fail. The manager starts again without a reboot, as the agent does
 /// when the disk works again. Then the manager writes, and the power fails.
 async fn errors(seed: u64) -> Outcome {
-    let ops = operations(seed, 12, &mut Chance::new(seed));
+    let ops = operations(seed, 12, &mut SeededRng::new(seed));
     let mut points = 0;
     for after in 0.. {
         for failure in [Failure::Full, Failure::Broken] {
-            let (mut life, mut leaders, mut chance) = (first_life(), Leaders::default(), Chance::new(!seed));
+            let (mut life, mut leaders, mut chance) =
+                (first_run(), Leaders::default(), SeededRng::new(!seed));
             life.disk.fail(Fault {
                 failure,
                 after,
                 path: "",
             });
             let place = |text| format!("{failure:?} after step {after} of {ops:?}: {text}");
-            live(&mut life, &mut leaders, &ops, &mut chance)
+            run_operations(&mut life, &mut leaders, &ops, &mut chance)
                 .await
                 .map_err(place)?;
             let steps = life.disk.steps();
@@ -169,7 +175,7 @@ async fn errors(seed: u64) -> Outcome {
                 return Ok(points);
             }
             let mut next = life.crash(steps, Crash::Killed, &mut chance);
-            live(&mut next, &mut leaders, &[Vote], &mut chance)
+            run_operations(&mut next, &mut leaders, &[Vote], &mut chance)
                 .await
                 .map_err(place)?;
             let cut = recover(
@@ -208,13 +214,13 @@ fn search_disks_errors() {
 
 /// Flips a bit in one page after the other, on the disk of a manager that lost its power after an append.
 async fn damage() -> Outcome {
-    let (mut life, mut leaders, mut chance) = (first_life(), Leaders::default(), Chance::new(1));
+    let (mut life, mut leaders, mut chance) = (first_run(), Leaders::default(), SeededRng::new(1));
     let sim = life.disk.clone();
     let mut driver = Driver::start(&mut life, &mut leaders).await.ok().unwrap();
     assert!(driver.run(&[Vote, Append, Append], &mut chance).await.is_ok());
     let steps = sim.steps();
     drop(driver);
-    let path = |sim: &SimDisk| sim.root().join("raft").join(super::LOG);
+    let path = |sim: &SimDisk| sim.root().join("raft").join(super::LOG_FILE);
     let whole = disk::read(&path(&life.crash(steps, Crash::Dropped, &mut chance).disk)).unwrap();
     let mut refusals = 0;
     // The first page holds redb's header.

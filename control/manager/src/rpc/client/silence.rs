@@ -12,104 +12,104 @@ use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::Channel;
 
-use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Kind, timely};
+use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Kind, call_with_timeout};
 use crate::rpc::gate::LastRead;
 use crate::rpc::wire::dispatcher_client::DispatcherClient;
 
 /// After this much silence, the node asks the other managers. A healthy manager responds to a ping every second.
-const SILENCE: Duration = Duration::from_millis(2500);
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Delay before the node asks the other managers again.
-const AGAIN: Duration = Duration::from_secs(4);
-const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+const RECHECK_DELAY: Duration = Duration::from_secs(4);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// If a manager has not responded after this time, the node also asks the next manager.
-const ASK_NEXT: Duration = Duration::from_secs(1);
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// After this long without a query, the node closes its connection to the other manager.
-const CALM: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Lets a node ask the managers who the leader is.
-pub trait Managers {
+pub trait LeaderLookup {
     /// Returns the managers' addresses, in the order in which to ask them.
     fn addresses(&self) -> Vec<String>;
     /// Returns the leader's address according to the manager at `address`. The string is empty if that manager knows no leader. Returns `None` if the manager did not respond.
     fn leader(&self, address: &str) -> impl Future<Output = Option<String>> + Send;
     /// Closes the connection that was cached for further queries.
-    fn hang_up(&self) {}
+    fn disconnect(&self) {}
 }
 
 #[derive(Clone)]
-pub struct Dialed {
+pub struct RpcLeaderLookup {
     pub dialer: Dialer,
     pub credentials: Credentials,
     /// The address and the connection of the manager that last responded. While a leader is slow, all nodes ask every few seconds, and a TLS handshake for each query would overload the other managers too.
-    pub kept: Arc<Mutex<Option<(String, Channel)>>>,
+    pub cached: Arc<Mutex<Option<(String, Channel)>>>,
 }
 
-impl Managers for Dialed {
+impl LeaderLookup for RpcLeaderLookup {
     fn addresses(&self) -> Vec<String> {
         let mut addresses = self.credentials.managers.borrow().addresses.clone();
         addresses.shuffle(&mut rand::rng());
-        let kept = self.kept.lock();
-        addresses.sort_by_key(|address| kept.as_ref().is_none_or(|(known, _)| known != address));
+        let cached = self.cached.lock();
+        addresses.sort_by_key(|address| cached.as_ref().is_none_or(|(known, _)| known != address));
         addresses
     }
 
     async fn leader(&self, address: &str) -> Option<String> {
-        let kept = self.kept.lock().take().filter(|(known, _)| known == address);
-        let channel = match kept {
+        let cached = self.cached.lock().take().filter(|(known, _)| known == address);
+        let channel = match cached {
             Some((_, channel)) => channel,
             // A bulk channel sends no pings, so the cached connection costs almost nothing.
             None => self
                 .dialer
-                .of_kind(Kind::Bulk)
+                .with_kind(Kind::Bulk)
                 .channel(address, ANY_MANAGER)
                 .ok()?,
         };
         let mut client = DispatcherClient::new(channel.clone());
-        let answer = timely(ASK_TIMEOUT, (), |request| client.get_leader(request)).await;
-        let leader = answer.ok()?.leader;
-        *self.kept.lock() = Some((address.to_string(), channel));
+        let response = call_with_timeout(QUERY_TIMEOUT, (), |request| client.get_leader(request)).await;
+        let leader = response.ok()?.leader;
+        *self.cached.lock() = Some((address.to_string(), channel));
         Some(leader)
     }
 
-    fn hang_up(&self) {
-        *self.kept.lock() = None;
+    fn disconnect(&self) {
+        *self.cached.lock() = None;
     }
 }
 
 /// Waits until the manager at `address` is silent and the other managers say that it is not the leader. Returns the reason, for users.
-pub async fn until_replaced(managers: &impl Managers, address: &str, last_read: &LastRead) -> String {
-    let mut asked = Instant::now();
+pub async fn until_replaced(managers: &impl LeaderLookup, address: &str, last_read: &LastRead) -> String {
+    let mut last_query = Instant::now();
     loop {
-        if asked.elapsed() > CALM {
-            managers.hang_up();
+        if last_query.elapsed() > IDLE_TIMEOUT {
+            managers.disconnect();
         }
-        let silent_at = last_read.at() + SILENCE;
+        let silent_at = last_read.at() + SILENCE_TIMEOUT;
         if Instant::now() < silent_at {
             sleep_until(silent_at).await;
-        } else if is_replaced(managers, address).await && last_read.at().elapsed() >= SILENCE {
+        } else if is_replaced(managers, address).await && last_read.at().elapsed() >= SILENCE_TIMEOUT {
             return "the manager does not answer, and the other managers say that it does not lead"
                 .to_string();
         } else {
-            asked = Instant::now();
-            sleep(AGAIN).await;
+            last_query = Instant::now();
+            sleep(RECHECK_DELAY).await;
         }
     }
 }
 
 /// Whether the other managers name a different leader, or know of none. False if none of them responds, because the node then has nowhere else to go.
-async fn is_replaced(managers: &impl Managers, address: &str) -> bool {
+async fn is_replaced(managers: &impl LeaderLookup, address: &str) -> bool {
     let mut others = managers.addresses();
     others.retain(|other| other != address);
-    let (mut asking, mut is_unknown) = (FuturesUnordered::new(), false);
+    let (mut queries, mut is_unknown) = (FuturesUnordered::new(), false);
     let mut others = others.iter();
     loop {
-        asking.extend(others.next().map(|other| managers.leader(other)));
-        let answer = tokio::select! {
+        queries.extend(others.next().map(|other| managers.leader(other)));
+        let response = tokio::select! {
             biased;
-            answer = asking.next() => answer,
-            () = sleep(ASK_NEXT), if others.len() > 0 => continue,
+            response = queries.next() => response,
+            () = sleep(HEDGE_DELAY), if others.len() > 0 => continue,
         };
-        match answer {
+        match response {
             // A manager that knows no leader may be partitioned itself, so keep asking the others.
             Some(Some(leader)) if leader.is_empty() => is_unknown = true,
             Some(Some(leader)) => return leader != address,
@@ -133,7 +133,7 @@ mod tests {
         questions: Mutex<u32>,
     }
 
-    impl Managers for Scripted {
+    impl LeaderLookup for Scripted {
         fn addresses(&self) -> Vec<String> {
             ["a", "b", "c"].map(String::from).to_vec()
         }
@@ -142,16 +142,16 @@ mod tests {
             assert_ne!(address, "a", "the silent manager gets no more work");
             *self.questions.lock() += 1;
             sleep(Duration::from_millis(100)).await;
-            let answer = self.answers.lock()[usize::from(address == "c")];
-            if answer == FROZEN {
-                sleep(ASK_TIMEOUT).await;
+            let response = self.answers.lock()[usize::from(address == "c")];
+            if response == FROZEN {
+                sleep(QUERY_TIMEOUT).await;
                 return None;
             }
-            answer.map(String::from)
+            response.map(String::from)
         }
     }
 
-    fn saying(answers: [Option<&'static str>; 2]) -> Scripted {
+    fn responding(answers: [Option<&'static str>; 2]) -> Scripted {
         Scripted {
             answers: Mutex::new(answers),
             questions: Mutex::default(),
@@ -166,7 +166,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_node_stays_with_a_slow_leader() {
         for answers in [[Some("a"), Some("a")], [Some(""), Some("a")], [None, None]] {
-            let managers = saying(answers);
+            let managers = responding(answers);
             assert!(!leaves_within(60, &managers, &LastRead::now()).await);
             assert!(*managers.questions.lock() <= 30, "{answers:?}");
         }
@@ -175,19 +175,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_node_leaves_a_frozen_leader_within_three_seconds() {
         for answers in [[Some("b"), Some("b")], [None, Some("c")], [Some(""), None]] {
-            let leaves = leaves_within(3, &saying(answers), &LastRead::now()).await;
+            let leaves = leaves_within(3, &responding(answers), &LastRead::now()).await;
             assert!(leaves, "{answers:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_second_frozen_manager_costs_only_a_second() {
-        assert!(leaves_within(4, &saying([FROZEN, Some("c")]), &LastRead::now()).await);
+        assert!(leaves_within(4, &responding([FROZEN, Some("c")]), &LastRead::now()).await);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_node_leaves_a_slow_leader_that_is_replaced_later() {
-        let (managers, last_read) = (saying([Some("a"); 2]), LastRead::now());
+        let (managers, last_read) = (responding([Some("a"); 2]), LastRead::now());
         let election = async {
             sleep(Duration::from_secs(10)).await;
             *managers.answers.lock() = [Some("b"); 2];
@@ -197,11 +197,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn nobody_is_asked_while_the_leader_answers() {
-        let (managers, last_read) = (saying([Some("b"); 2]), LastRead::now());
+        let (managers, last_read) = (responding([Some("b"); 2]), LastRead::now());
         let pongs = async {
             for _ in 0..30 {
                 sleep(Duration::from_secs(2)).await;
-                last_read.note();
+                last_read.touch();
             }
         };
         assert!(!tokio::join!(leaves_within(60, &managers, &last_read), pongs).0);

@@ -15,9 +15,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
 use crate::ca::Identity;
-use crate::ca::authority::{AuthorityError, make_request};
-use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Trust, described, within};
-use crate::rpc::line::{End, Line, PIECES, line};
+use crate::ca::authority::{AuthorityError, generate_csr};
+use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Trust, describe_status, request_with_timeout};
+use crate::rpc::line::{ByteStream, CHUNK_QUEUE_SIZE, Side, join_streams};
 use crate::rpc::wire::ca_client::CaClient;
 use crate::rpc::wire::control_client::ControlClient;
 use crate::rpc::wire::logs_client::LogsClient;
@@ -31,10 +31,10 @@ use crate::rpc::wire::{
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of one join request of a new manager. It covers finding the leader and waiting for its response.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(40);
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 const NO_MANAGER: &str = "no manager is known";
 /// Max number of log and tunnel connections that are being opened at once. A manager aborts handshakes from an address that has too many (`core/strangers.rs`).
-const OPENING: usize = 16;
+const MAX_CONCURRENT_DIALS: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -42,7 +42,7 @@ pub enum ClientError {
     Unreachable { last: String },
     /// The leader's state machine refused the request.
     #[error("{}", .0.message)]
-    Refused(Refused),
+    Refused(Rejection),
     #[error(transparent)]
     Authority(#[from] AuthorityError),
     #[error("the manager's answer is not a certificate of this node")]
@@ -53,7 +53,7 @@ pub enum ClientError {
 pub struct NodeClient {
     credentials: Credentials,
     dialer: Dialer,
-    opening: Semaphore,
+    dial_permits: Semaphore,
 }
 
 impl NodeClient {
@@ -61,7 +61,7 @@ impl NodeClient {
         NodeClient {
             dialer: Dialer::new(Trust::Member(credentials.clone()), Arc::default()),
             credentials,
-            opening: Semaphore::new(OPENING),
+            dial_permits: Semaphore::new(MAX_CONCURRENT_DIALS),
         }
     }
 
@@ -92,16 +92,18 @@ impl NodeClient {
                         continue;
                     }
                 };
-                match tokio::time::timeout(left, call(channel, within(request.clone(), left))).await {
-                    Ok(Ok(Some(answer))) => return Ok(answer),
+                match tokio::time::timeout(left, call(channel, request_with_timeout(request.clone(), left)))
+                    .await
+                {
+                    Ok(Ok(Some(response))) => return Ok(response),
                     Ok(Ok(None)) => last = format!("{address} does not lead"),
                     Ok(Err(status))
                         if matches!(status.code(), Code::Unavailable | Code::PermissionDenied) =>
                     {
-                        last = format!("{address}: {}", described(&status));
+                        last = format!("{address}: {}", describe_status(&status));
                     }
                     Ok(Err(status)) if Instant::now() < end => {
-                        last = format!("{address}: {}", described(&status));
+                        last = format!("{address}: {}", describe_status(&status));
                         return Err(ClientError::Unreachable { last });
                     }
                     _ if last == NO_MANAGER => last = format!("{address} did not answer in time"),
@@ -109,10 +111,10 @@ impl NodeClient {
                     _ => last = format!("{last}; then {address} did not answer in time"),
                 }
             }
-            if Instant::now() + RETRY >= end {
+            if Instant::now() + RETRY_DELAY >= end {
                 return Err(ClientError::Unreachable { last });
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -122,7 +124,7 @@ impl NodeClient {
             let reply = ControlClient::new(channel).create_attachment(request).await?;
             Ok(reply.into_inner().applied)
         });
-        accepted(applied.await?)
+        applied_result(applied.await?)
     }
 
     /// Reports the status of an address reservation, or releases it.
@@ -131,7 +133,7 @@ impl NodeClient {
             let reply = ControlClient::new(channel).update_attachment(request).await?;
             Ok(reply.into_inner().applied)
         });
-        accepted(applied.await?)
+        applied_result(applied.await?)
     }
 
     /// Reports this node's progress in a volume move. The manager takes `node_id` from the certificate. Safe to retry.
@@ -140,7 +142,7 @@ impl NodeClient {
             let reply = ControlClient::new(channel).report_move(request).await?;
             Ok(reply.into_inner().applied)
         });
-        accepted(applied.await?).map(|_| ())
+        applied_result(applied.await?).map(|_| ())
     }
 
     /// Reports on a volume job, such as a backup or a restore. The manager takes `node_id` from the certificate. Safe to retry.
@@ -149,7 +151,7 @@ impl NodeClient {
             let reply = ControlClient::new(channel).report_volume_job(request).await?;
             Ok(reply.into_inner().applied)
         });
-        accepted(applied.await?).map(|_| ())
+        applied_result(applied.await?).map(|_| ())
     }
 
     /// Reports this node's volumes. The manager takes `node_id` from the certificate. Safe to retry.
@@ -158,7 +160,7 @@ impl NodeClient {
             let reply = ControlClient::new(channel).report_volumes(request).await?;
             Ok(reply.into_inner().applied)
         });
-        accepted(applied.await?).map(|_| ())
+        applied_result(applied.await?).map(|_| ())
     }
 
     /// Reports this node's status in a volume replication. The manager takes `node_id` from the certificate. Safe to retry.
@@ -167,7 +169,7 @@ impl NodeClient {
             let reply = ControlClient::new(channel).report_replication(request).await?;
             Ok(reply.into_inner().applied)
         });
-        accepted(applied.await?).map(|_| ())
+        applied_result(applied.await?).map(|_| ())
     }
 
     /// Reports this node's status in a lease. The manager takes `node_id` from the certificate. Safe to retry.
@@ -176,12 +178,12 @@ impl NodeClient {
             let reply = ControlClient::new(channel).report_lease(request).await?;
             Ok(reply.into_inner().applied)
         });
-        accepted(applied.await?).map(|_| ())
+        applied_result(applied.await?).map(|_| ())
     }
 
-    /// Requests a new certificate for this node, authorized by the old one. The old certificate stays valid until the new one is used for the next renewal. The caller should test the new certificate with [`Self::prove`], then store and publish it.
+    /// Requests a new certificate for this node, authorized by the old one. The old certificate stays valid until the new one is used for the next renewal. The caller should test the new certificate with [`Self::verify_identity`], then store and publish it.
     pub async fn renew(&self) -> Result<Identity, ClientError> {
-        let (key_pem, csr_pem) = make_request()?;
+        let (key_pem, csr_pem) = generate_csr()?;
         let request = RenewRequest { csr_pem };
         let reply = self.call(CALL_TIMEOUT, request, |channel, request| async {
             Ok(Some(CaClient::new(channel).renew(request).await?.into_inner()))
@@ -196,7 +198,7 @@ impl NodeClient {
     }
 
     /// Checks that a manager accepts a certificate that is not in use yet.
-    pub async fn prove(&self, identity: &Identity) -> Result<(), ClientError> {
+    pub async fn verify_identity(&self, identity: &Identity) -> Result<(), ClientError> {
         let credentials = Credentials {
             identity: watch::Sender::new(identity.clone()).subscribe(),
             own_manager: None,
@@ -212,36 +214,37 @@ impl NodeClient {
     /// Streams a log to the manager that requested it, until the log ends or the manager closes the stream. A slow reader causes backpressure on the sender.
     pub async fn publish_log(
         &self,
-        order: &LogRequest,
-        pieces: mpsc::Receiver<LogChunk>,
+        request: &LogRequest,
+        chunks: mpsc::Receiver<LogChunk>,
     ) -> Result<(), ClientError> {
         let unreachable = |last: String| ClientError::Unreachable { last };
-        let mut client = LogsClient::new(self.to_manager(&order.address, &order.manager_id)?);
-        let publishing = self.in_turn(client.publish(ReceiverStream::new(pieces)));
-        let mut answer = tokio::time::timeout(CALL_TIMEOUT, publishing)
+        let mut client = LogsClient::new(self.manager_channel(&request.address, &request.manager_id)?);
+        let publishing = self.with_dial_permit(client.publish(ReceiverStream::new(chunks)));
+        let mut response = tokio::time::timeout(CALL_TIMEOUT, publishing)
             .await
-            .map_err(|_| unreachable(format!("{} did not answer in time", order.address)))?
-            .map_err(|status| unreachable(format!("{}: {}", order.address, status.message())))?
+            .map_err(|_| unreachable(format!("{} did not answer in time", request.address)))?
+            .map_err(|status| unreachable(format!("{}: {}", request.address, status.message())))?
             .into_inner();
         // The manager sends no messages. It closes its stream when it needs no more data.
-        while answer
+        while response
             .message()
             .await
-            .map_err(|status| unreachable(format!("{}: {}", order.address, status.message())))?
+            .map_err(|status| unreachable(format!("{}: {}", request.address, status.message())))?
             .is_some()
         {}
         Ok(())
     }
 
     /// Opens the reverse tunnel that a manager requested.
-    pub async fn open_visit(&self, order: &TunnelRequest) -> Result<Line, ClientError> {
-        let mut client = ReverseTunnelClient::new(self.to_manager(&order.address, &order.manager_id)?);
-        let open = |pieces: ReceiverStream<TunnelChunk>| async move { client.open(pieces).await };
-        self.open_line(&order.address, &order.id, open).await
+    pub async fn open_tunnel(&self, request: &TunnelRequest) -> Result<ByteStream, ClientError> {
+        let mut client =
+            ReverseTunnelClient::new(self.manager_channel(&request.address, &request.manager_id)?);
+        let open = |chunks: ReceiverStream<TunnelChunk>| async move { client.open(chunks).await };
+        self.open_stream(&request.address, &request.id, open).await
     }
 
     /// Opens a connection through a manager to the target node of a move, whose IP address is `target`. If the target is a manager, it is tried first, so that the data does not pass through a third node.
-    pub async fn open_relay(&self, move_id: &str, target: &str) -> Result<Line, ClientError> {
+    pub async fn open_relay(&self, move_id: &str, target: &str) -> Result<ByteStream, ClientError> {
         let mut managers = self.credentials.managers.borrow().addresses.clone();
         managers.shuffle(&mut rand::rng());
         managers.sort_by_key(|address| {
@@ -253,9 +256,9 @@ impl NodeClient {
             last: "no manager is known".to_string(),
         });
         for address in managers {
-            let mut client = ReverseTunnelClient::new(self.to_manager(&address, ANY_MANAGER)?);
-            let relay = |pieces: ReceiverStream<TunnelChunk>| async move { client.relay(pieces).await };
-            opened = self.open_line(&address, move_id, relay).await;
+            let mut client = ReverseTunnelClient::new(self.manager_channel(&address, ANY_MANAGER)?);
+            let relay = |chunks: ReceiverStream<TunnelChunk>| async move { client.relay(chunks).await };
+            opened = self.open_stream(&address, move_id, relay).await;
             if opened.is_ok() {
                 break;
             }
@@ -264,12 +267,12 @@ impl NodeClient {
     }
 
     /// Starts a streaming call to the manager at `address`, and wraps it as a byte stream. `id` is sent in the first chunk.
-    async fn open_line<F>(
+    async fn open_stream<F>(
         &self,
         address: &str,
         id: &str,
         call: impl FnOnce(ReceiverStream<TunnelChunk>) -> F,
-    ) -> Result<Line, ClientError>
+    ) -> Result<ByteStream, ClientError>
     where
         F: Future<Output = Result<tonic::Response<Streaming<TunnelChunk>>, Status>>,
     {
@@ -277,29 +280,29 @@ impl NodeClient {
             id: id.to_string(),
             ..TunnelChunk::default()
         };
-        let (sender, pieces) = mpsc::channel(PIECES);
+        let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_SIZE);
         let failed = |reason: String| ClientError::Unreachable {
             last: format!("{address}: {reason}"),
         };
         sender
             .try_send(first)
             .map_err(|error| failed(error.to_string()))?;
-        let opening = self.in_turn(call(ReceiverStream::new(pieces)));
-        let answers = tokio::time::timeout(CALL_TIMEOUT, opening)
+        let opening = self.with_dial_permit(call(ReceiverStream::new(chunks)));
+        let responses = tokio::time::timeout(CALL_TIMEOUT, opening)
             .await
             .map_err(|_| failed("no answer in time".to_string()))?
-            .map_err(|status| failed(described(&status)))?;
-        Ok(line(End::Caller, answers.into_inner(), sender))
+            .map_err(|status| failed(describe_status(&status)))?;
+        Ok(join_streams(Side::Client, responses.into_inner(), sender))
     }
 
-    /// Opens a connection once fewer than [`OPENING`] others are being opened.
-    async fn in_turn<T>(&self, open: impl Future<Output = T>) -> T {
-        let _turn = self.opening.acquire().await;
+    /// Opens a connection once fewer than [`MAX_CONCURRENT_DIALS`] others are being opened.
+    async fn with_dial_permit<T>(&self, open: impl Future<Output = T>) -> T {
+        let _permit = self.dial_permits.acquire().await;
         open.await
     }
 
     /// Returns a dedicated channel to one manager.
-    fn to_manager(&self, address: &str, manager_id: &str) -> Result<Channel, ClientError> {
+    fn manager_channel(&self, address: &str, manager_id: &str) -> Result<Channel, ClientError> {
         let channel = self.dialer.channel(address, manager_id);
         channel.map_err(|error| ClientError::Unreachable {
             last: error.to_string(),
@@ -312,11 +315,11 @@ impl NodeClient {
     }
 
     /// Like [`Self::leave`], with a custom timeout for finding a leader.
-    pub async fn leave_within(&self, patience: Duration) -> Result<(), ClientError> {
-        let reply = self.call(patience, (), |channel, request| async {
-            of_leader(MembershipClient::new(channel).leave(request).await)
+    pub async fn leave_within(&self, timeout: Duration) -> Result<(), ClientError> {
+        let reply = self.call(timeout, (), |channel, request| async {
+            leader_response(MembershipClient::new(channel).leave(request).await)
         });
-        granted(reply.await?)
+        membership_result(reply.await?)
     }
 
     /// Asks to become a voter, and repeats the request while the leader reports that this manager is catching up. The leader limits that time. `promoted_at` is this manager's address if it was promoted from a worker, and empty otherwise.
@@ -325,44 +328,44 @@ impl NodeClient {
             let manager_address = promoted_at.to_string();
             let request = JoinRequest { manager_address };
             let reply = self.call(MEMBERSHIP_TIMEOUT, request, |channel, request| async {
-                of_leader(MembershipClient::new(channel).join(request).await)
+                leader_response(MembershipClient::new(channel).join(request).await)
             });
             let reply = reply.await?;
             if reply.done {
-                return granted(reply);
+                return membership_result(reply);
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
 /// Returns the leader's response to a join or leave, or `None` if a non-leader responded. Both requests are safe to retry, so a failed call is treated as one that never arrived.
-fn of_leader(
-    answer: Result<tonic::Response<MembershipResponse>, Status>,
+fn leader_response(
+    response: Result<tonic::Response<MembershipResponse>, Status>,
 ) -> Result<Option<MembershipResponse>, Status> {
-    match answer.map(tonic::Response::into_inner) {
+    match response.map(tonic::Response::into_inner) {
         Ok(reply) => Ok((reply.done || reply.is_catching_up).then_some(reply)),
         Err(status) if status.code() == Code::AlreadyExists => Ok(Some(MembershipResponse {
             done: true,
-            refused: Some(Refused {
+            refused: Some(Rejection {
                 code: skep_model::Code::AlreadyExists as i32,
                 message: status.message().to_string(),
             }),
             is_catching_up: false,
         })),
-        Err(status) => Err(Status::unavailable(described(&status))),
+        Err(status) => Err(Status::unavailable(describe_status(&status))),
     }
 }
 
-fn granted(reply: MembershipResponse) -> Result<(), ClientError> {
+fn membership_result(reply: MembershipResponse) -> Result<(), ClientError> {
     match reply.refused {
         Some(refused) => Err(ClientError::Refused(refused)),
         None => Ok(()),
     }
 }
 
-fn accepted(applied: Applied) -> Result<Applied, ClientError> {
-    match applied.refused {
+fn applied_result(applied: Applied) -> Result<Applied, ClientError> {
+    match applied.rejection {
         Some(refused) => Err(ClientError::Refused(refused)),
         None => Ok(applied),
     }

@@ -7,48 +7,53 @@ use std::time::Duration;
 
 use super::strangers::Source;
 
-/// A rate limit: `burst` joins at once, then one more per `each`.
-struct Pace {
+/// A rate limit: `burst` joins at once, then one more per `interval`.
+struct RateLimit {
     burst: u32,
-    each: Duration,
+    interval: Duration,
 }
 
-const PER_SOURCE: Pace = Pace {
+const PER_SOURCE: RateLimit = RateLimit {
     burst: 100,
-    each: Duration::from_secs(10),
+    interval: Duration::from_secs(10),
 };
-const PER_TOKEN: Pace = Pace {
+const PER_TOKEN: RateLimit = RateLimit {
     burst: 500,
-    each: Duration::from_millis(500),
+    interval: Duration::from_millis(500),
 };
 
 /// Rate limiter for joins. Each manager counts only the joins that it handles.
 #[derive(Debug, Default)]
-pub struct Joins {
+pub struct JoinLimiter {
     /// For each source, the time at which its joins so far would have completed at the steady rate (as in GCRA). All callers with a certificate share the source `None`.
     sources: BTreeMap<Option<Source>, Duration>,
     tokens: BTreeMap<String, Duration>,
 }
 
-impl Joins {
+impl JoinLimiter {
     /// Counts a join with a valid token, unless there were too many. `now` is the time since any fixed moment before the first call.
     ///
     /// # Errors
     /// If there were too many joins, returns the time to wait.
-    pub fn count(&mut self, source: Option<Source>, token: &str, now: Duration) -> Result<(), Duration> {
+    pub fn try_acquire(
+        &mut self,
+        source: Option<Source>,
+        token: &str,
+        now: Duration,
+    ) -> Result<(), Duration> {
         self.sources.retain(|_, until| *until > now);
         self.tokens.retain(|_, until| *until > now);
-        let of_source = next(&PER_SOURCE, self.sources.get(&source), now)?;
-        let of_token = next(&PER_TOKEN, self.tokens.get(token), now)?;
+        let of_source = advance(&PER_SOURCE, self.sources.get(&source), now)?;
+        let of_token = advance(&PER_TOKEN, self.tokens.get(token), now)?;
         self.sources.insert(source, of_source);
         self.tokens.insert(token.to_string(), of_token);
         Ok(())
     }
 }
 
-fn next(pace: &Pace, until: Option<&Duration>, now: Duration) -> Result<Duration, Duration> {
-    let until = until.map_or(now, |until| now.max(*until)) + pace.each;
-    match until.checked_sub(now + pace.each * pace.burst) {
+fn advance(limit: &RateLimit, until: Option<&Duration>, now: Duration) -> Result<Duration, Duration> {
+    let until = until.map_or(now, |until| now.max(*until)) + limit.interval;
+    match until.checked_sub(now + limit.interval * limit.burst) {
         Some(wait) if !wait.is_zero() => Err(wait),
         _ => Ok(until),
     }
@@ -66,37 +71,43 @@ mod tests {
 
     #[test]
     fn many_machines_join_at_once_and_one_that_goes_on_is_slowed_down() {
-        let mut joins = Joins::default();
+        let mut joins = JoinLimiter::default();
         let start = Duration::from_secs(1000);
         for _ in 0..100 {
-            assert_eq!(joins.count(source(1), "worker", start), Ok(()));
+            assert_eq!(joins.try_acquire(source(1), "worker", start), Ok(()));
         }
-        assert_eq!(joins.count(source(1), "worker", start), Err(PER_SOURCE.each));
+        assert_eq!(
+            joins.try_acquire(source(1), "worker", start),
+            Err(PER_SOURCE.interval)
+        );
         for n in 2..=401 {
-            assert_eq!(joins.count(source(n), "worker", start), Ok(()));
+            assert_eq!(joins.try_acquire(source(n), "worker", start), Ok(()));
         }
-        assert_eq!(joins.count(source(500), "worker", start), Err(PER_TOKEN.each));
-        assert_eq!(joins.count(source(500), "manager", start), Ok(()));
-        let later = start + PER_SOURCE.each;
-        assert_eq!(joins.count(source(1), "worker", later), Ok(()));
-        assert!(joins.count(source(1), "worker", later).is_err());
+        assert_eq!(
+            joins.try_acquire(source(500), "worker", start),
+            Err(PER_TOKEN.interval)
+        );
+        assert_eq!(joins.try_acquire(source(500), "manager", start), Ok(()));
+        let later = start + PER_SOURCE.interval;
+        assert_eq!(joins.try_acquire(source(1), "worker", later), Ok(()));
+        assert!(joins.try_acquire(source(1), "worker", later).is_err());
     }
 
     #[test]
     fn an_attack_of_25_seconds_makes_no_300_nodes() {
-        let mut joins = Joins::default();
+        let mut joins = JoinLimiter::default();
         let tries = (0..10_000).map(|n| Duration::from_millis(n * 25 / 10));
-        let made = tries.filter(|now| joins.count(source(1), "worker", *now).is_ok());
+        let made = tries.filter(|now| joins.try_acquire(source(1), "worker", *now).is_ok());
         assert_eq!(made.count(), 102);
     }
 
     #[test]
     fn what_is_over_is_forgotten() {
-        let mut joins = Joins::default();
-        assert!(joins.count(source(1), "worker", Duration::ZERO).is_ok());
+        let mut joins = JoinLimiter::default();
+        assert!(joins.try_acquire(source(1), "worker", Duration::ZERO).is_ok());
         assert!(
             joins
-                .count(source(2), "worker", Duration::from_secs(3600))
+                .try_acquire(source(2), "worker", Duration::from_secs(3600))
                 .is_ok()
         );
         assert_eq!((joins.sources.len(), joins.tokens.len()), (1, 1));

@@ -12,10 +12,10 @@ pub use skep_common::limiter::Source;
 use skep_common::limiter::{Limits, Table};
 use skep_orchestrator::state::ClusterState;
 
-/// These limits apply twice: once to the addresses of nodes, and once to all other addresses. See also [`Strangers::expect`].
+/// These limits apply twice: once to the addresses of nodes, and once to all other addresses. See also [`UnauthenticatedConns::expect`].
 const LIMITS: Limits = Limits {
-    in_all: 256,
-    of_one: 64,
+    max_total: 256,
+    max_per_client: 64,
     grace: Duration::ZERO,
 };
 
@@ -31,59 +31,59 @@ pub fn node_sources(state: &ClusterState) -> BTreeSet<Source> {
 
 /// The connections without a certificate. `T` is the handle with which the caller closes a connection.
 #[derive(Debug)]
-pub struct Strangers<T> {
-    of_nodes: Table<T>,
-    of_others: Table<T>,
+pub struct UnauthenticatedConns<T> {
+    from_nodes: Table<T>,
+    from_others: Table<T>,
 }
 
 /// Identifies one connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Number {
+pub struct ConnectionId {
     is_node: bool,
-    place: u64,
+    slot: u64,
 }
 
-impl<T> Default for Strangers<T> {
+impl<T> Default for UnauthenticatedConns<T> {
     fn default() -> Self {
         Self {
-            of_nodes: Table::new(LIMITS),
-            of_others: Table::new(LIMITS),
+            from_nodes: Table::new(LIMITS),
+            from_others: Table::new(LIMITS),
         }
     }
 }
 
-impl<T> Strangers<T> {
+impl<T> UnauthenticatedConns<T> {
     /// Raises the limits so that `nodes` nodes can handshake at once, as all nodes do after a leader change. With fewer slots, they would evict each other's connections, and a slow manager would finish no handshake.
-    pub fn expect(&mut self, nodes: usize) {
-        self.of_nodes.set_limits(Limits {
-            in_all: LIMITS.in_all.max(nodes),
+    pub fn reserve_for_nodes(&mut self, nodes: usize) {
+        self.from_nodes.set_limits(Limits {
+            max_total: LIMITS.max_total.max(nodes),
             // All nodes may be behind one router.
-            of_one: LIMITS.of_one.max(nodes),
+            max_per_client: LIMITS.max_per_client.max(nodes),
             ..LIMITS
         });
     }
 
     /// Adds a new connection. Returns its id, and the connection to evict, if any. If all others are joining, the new connection itself is evicted. `is_node` says whether a node of the swarm has this address.
-    pub fn enter(&mut self, source: Source, is_node: bool, connection: T) -> (Number, Option<T>) {
+    pub fn insert(&mut self, source: Source, is_node: bool, connection: T) -> (ConnectionId, Option<T>) {
         // With no grace period, the time does not matter: only the order of the connections counts.
-        let (place, closed) = self.table(is_node).enter(source, Duration::ZERO, connection);
-        (Number { is_node, place }, closed)
+        let (slot, closed) = self.table(is_node).insert(source, Duration::ZERO, connection);
+        (ConnectionId { is_node, slot }, closed)
     }
 
     /// Protects a connection from eviction, because it showed a valid join token.
-    pub fn joins(&mut self, number: Number) {
-        self.table(number.is_node).pin(number.place);
+    pub fn pin(&mut self, id: ConnectionId) {
+        self.table(id.is_node).pin(id.slot);
     }
 
     /// Removes a connection that has ended or has shown a node certificate.
-    pub fn leave(&mut self, number: Number) {
-        self.table(number.is_node).leave(number.place);
+    pub fn remove(&mut self, id: ConnectionId) {
+        self.table(id.is_node).remove(id.slot);
     }
 
     fn table(&mut self, is_node: bool) -> &mut Table<T> {
         match is_node {
-            true => &mut self.of_nodes,
-            false => &mut self.of_others,
+            true => &mut self.from_nodes,
+            false => &mut self.from_others,
         }
     }
 }
@@ -100,32 +100,32 @@ mod tests {
 
     #[test]
     fn nobody_takes_a_place_of_a_node() {
-        let mut strangers = Strangers::default();
-        assert_eq!(strangers.enter(source(7), true, "node").1, None);
-        let closed = (0..1000).filter_map(|n| strangers.enter(source(n << 8), false, "other").1);
-        assert_eq!(closed.collect::<Vec<_>>(), vec!["other"; 1000 - LIMITS.in_all]);
+        let mut strangers = UnauthenticatedConns::default();
+        assert_eq!(strangers.insert(source(7), true, "node").1, None);
+        let closed = (0..1000).filter_map(|n| strangers.insert(source(n << 8), false, "other").1);
+        assert_eq!(closed.collect::<Vec<_>>(), vec!["other"; 1000 - LIMITS.max_total]);
     }
 
     #[test]
     fn all_nodes_of_a_large_swarm_can_connect_at_once() {
-        let mut strangers = Strangers::default();
-        strangers.expect(1000);
-        assert!((0..1000).all(|n| strangers.enter(source(7), true, n).1.is_none()));
-        assert_eq!(strangers.enter(source(7), true, 1000).1, Some(0));
+        let mut strangers = UnauthenticatedConns::default();
+        strangers.reserve_for_nodes(1000);
+        assert!((0..1000).all(|n| strangers.insert(source(7), true, n).1.is_none()));
+        assert_eq!(strangers.insert(source(7), true, 1000).1, Some(0));
     }
 
     #[test]
     fn who_shows_a_token_stays() {
-        let mut strangers = Strangers::default();
-        let (first, _) = strangers.enter(source(1), false, 0);
-        strangers.joins(first);
-        for n in 1..LIMITS.of_one {
-            let (number, _) = strangers.enter(source(1), false, n);
-            strangers.joins(number);
+        let mut strangers = UnauthenticatedConns::default();
+        let (first, _) = strangers.insert(source(1), false, 0);
+        strangers.pin(first);
+        for n in 1..LIMITS.max_per_client {
+            let (number, _) = strangers.insert(source(1), false, n);
+            strangers.pin(number);
         }
-        let (_, closed) = strangers.enter(source(1), false, 1000);
+        let (_, closed) = strangers.insert(source(1), false, 1000);
         assert_eq!(closed, Some(1000), "all others are about to join");
-        strangers.leave(first);
-        assert_eq!(strangers.enter(source(1), false, 1001).1, None);
+        strangers.remove(first);
+        assert_eq!(strangers.insert(source(1), false, 1001).1, None);
     }
 }

@@ -5,12 +5,12 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::*;
-use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust, within};
+use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust, request_with_timeout};
 use crate::rpc::client::NodeClient;
 use crate::rpc::tls;
 use crate::server::METHODS;
 
-const SECOND: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Columns of [`SERVED`].
 const CALLERS: [&str; 12] = [
@@ -67,13 +67,13 @@ const SERVED: &[(&str, &str)] = &[
 async fn call(channel: &Channel, path: &'static str) -> Result<(), Status> {
     let mut client = tonic::client::Grpc::new(channel.clone());
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
-    let request = within(tokio_stream::iter([()]), SECOND);
+    let request = request_with_timeout(tokio_stream::iter([()]), CALL_TIMEOUT);
     client
         .ready()
         .await
         .map_err(|error| Status::unavailable(error.to_string()))?;
-    let answer = client.streaming(request, PathAndQuery::from_static(path), codec);
-    answer.await.map(|_| ())
+    let response = client.streaming(request, PathAndQuery::from_static(path), codec);
+    response.await.map(|_| ())
 }
 
 fn is_denied(outcome: &Result<(), Status>) -> bool {
@@ -102,11 +102,16 @@ fn member(identity: &Identity) -> Trust {
 
 /// Returns an identity that was signed `days` ago. Certificates are valid for 90 days.
 fn signed(authority: &Authority, subject: &Subject, root_pem: &str, days: i64) -> Identity {
-    let (key, csr) = make_request().unwrap();
-    let request = KeyRequest::read(&csr).unwrap();
+    let (key, csr) = generate_csr().unwrap();
+    let request = SigningRequest::from_pem(&csr).unwrap();
     let then = Clock::default().now_s() - days * 86_400;
     let cert = authority
-        .sign(&request, subject, then, crate::ca::authority::NODE_LIFE)
+        .sign(
+            &request,
+            subject,
+            then,
+            crate::ca::authority::DEFAULT_NODE_CERT_LIFETIME,
+        )
         .unwrap();
     Identity::from_pem(cert, key, root_pem.to_string()).unwrap()
 }
@@ -157,9 +162,9 @@ impl Node {
         let ended = signed(&self.authority(), &names.subject, &identity.root_pem, 100);
         let report = ReportNode {
             id: identity.node_id.clone(),
-            renewed: Some(Renewed {
+            renewed: Some(RenewedKeys {
                 key: ended.names().unwrap().key,
-                former_key: names.key,
+                previous_key: names.key,
             }),
             ..Default::default()
         };
@@ -172,7 +177,7 @@ impl Node {
         let (directory, listen) = (self.directory, self.listen);
         let identity = self.running.identity.clone();
         self.running.stop().await;
-        let running = force_new_cluster(directory.path(), &identity, None, None, None, 0, level::NEWEST)
+        let running = force_new_cluster(directory.path(), &identity, None, None, None, 0, level::LATEST)
             .await
             .unwrap();
         Node {
@@ -185,14 +190,14 @@ impl Node {
 
 /// Returns two managers, and the identities of all [`CALLERS`] except the first, in order.
 async fn all_callers() -> (Node, Node, Vec<Identity>) {
-    let one = first().await;
+    let one = first_manager().await;
     let behind = one.join_manager().await;
     let left_behind = behind.running.identity.clone();
     behind.running.stop().await;
     let one = one.restart_alone().await;
 
     let worker = one.join_worker().await;
-    let another_root = Authority::make().unwrap();
+    let another_root = Authority::generate().unwrap();
     let subject = worker.names().unwrap().subject;
     let foreign = signed(&another_root, &subject, &worker.root_pem, 0);
     let stranger = Subject {
@@ -242,7 +247,7 @@ async fn forged(node: &Node, identity: &Identity) -> Identity {
     name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 5]), "9.9.1.9");
     let csr_pem = params.serialize_request(&key).unwrap().pem().unwrap();
     let mut client = crate::rpc::wire::ca_client::CaClient::new(channel_as(member(identity), node));
-    let request = within(crate::rpc::wire::RenewRequest { csr_pem }, SECOND);
+    let request = request_with_timeout(crate::rpc::wire::RenewRequest { csr_pem }, CALL_TIMEOUT);
     let reply = client.renew(request).await.unwrap().into_inner();
     let identity = Identity::from_pem(reply.cert_pem, key.serialize_pem(), reply.root_pem).unwrap();
     assert_eq!(identity.role, Role::Worker);
@@ -259,7 +264,7 @@ async fn every_method_serves_only_those_it_is_for() {
     assert_eq!(SERVED.len(), METHODS.len());
 
     let (node, manager, identities) = all_callers().await;
-    let nobody = tls::pinned(&node.running.identity.root_pem).unwrap();
+    let nobody = tls::pinned_config(&node.running.identity.root_pem).unwrap();
     let nobody = Trust::Pinned(Arc::new(nobody), Clock::default());
     let mut callers = vec![channel_as(nobody, &node)];
     callers.extend(
@@ -283,7 +288,7 @@ async fn every_method_serves_only_those_it_is_for() {
 
 #[skep_sim_kernel::test]
 async fn a_removed_node_loses_its_session_and_gets_no_other() {
-    let node = first().await;
+    let node = first_manager().await;
     let worker = node.join_worker().await;
     let mut handle = open_session(&worker, vec![node.listen.to_string()]);
     assert_eq!(
@@ -302,7 +307,7 @@ async fn a_removed_node_loses_its_session_and_gets_no_other() {
 /// The former manager listens at an address that nodes still have in their list.
 #[skep_sim_kernel::test]
 async fn nobody_takes_a_former_manager_for_one() {
-    let one = first().await;
+    let one = first_manager().await;
     let former = one.join_manager().await;
     let worker = one.join_worker().await;
     let node_id = former.running.identity.node_id.clone();
@@ -318,9 +323,13 @@ async fn nobody_takes_a_former_manager_for_one() {
         })
     };
     let roster = || skep_orchestrator::trust::roster(&one.running.manager.state().borrow());
-    at_former(roster()).prove(&worker).await.unwrap();
+    at_former(roster()).verify_identity(&worker).await.unwrap();
     one.demote(&node_id).await;
-    let error = at_former(roster()).prove(&worker).await.unwrap_err().to_string();
+    let error = at_former(roster())
+        .verify_identity(&worker)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("no longer one"), "{error}");
     stop_all([one, former]).await;
 }

@@ -4,14 +4,14 @@ use super::*;
 
 /// Starts a stopped manager at a new address, which the others do not know.
 async fn start_elsewhere(directory: TempDir) -> Node {
-    let (facts, identity) = stored(directory.path(), None).unwrap().unwrap();
+    let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
     let listen = free_address();
-    let facts = Facts {
+    let facts = MemberInfo {
         listen,
         advertise: listen.to_string(),
         ..facts
     };
-    store_facts(directory.path(), &facts).unwrap();
+    store_member_info(directory.path(), &facts).unwrap();
     let config = facts.manager_config(directory.path(), identity, None);
     let running = start_again(config).await.unwrap();
     assert!(running.is_voter() && !running.is_member());
@@ -28,7 +28,7 @@ async fn come_back_elsewhere(node: Node, others: &[&Node]) -> Node {
     let node = start_elsewhere(node.directory).await;
     let others = others.iter().map(|node| node.listen);
     let managers: Vec<String> = others.chain([node.listen]).map(|a| a.to_string()).collect();
-    enter(&node.running, managers.into()).await.unwrap();
+    join_raft(&node.running, managers.into()).await.unwrap();
     node
 }
 
@@ -41,7 +41,7 @@ fn is_found(node: &Node, by: &Node) -> bool {
 
 #[skep_sim_kernel::test]
 async fn the_only_manager_goes_on_at_another_address() {
-    let one = come_back_elsewhere(first().await, &[]).await;
+    let one = come_back_elsewhere(first_manager().await, &[]).await;
     until("it is found there", || is_found(&one, &one)).await;
     one.write("after").await.unwrap();
     stop_all([one]).await;
@@ -50,7 +50,7 @@ async fn the_only_manager_goes_on_at_another_address() {
 /// With two managers, nothing can be committed until they find each other.
 #[skep_sim_kernel::test]
 async fn one_of_two_managers_goes_on_at_another_address() {
-    let one = first().await;
+    let one = first_manager().await;
     let two = one.join_manager().await;
     let two = come_back_elsewhere(two, &[&one]).await;
     until("it is found there", || is_found(&two, &one)).await;
@@ -68,7 +68,7 @@ async fn one_of_two_managers_goes_on_at_another_address() {
 #[skep_sim_kernel::test]
 async fn managers_that_all_moved_find_each_other_by_one_address() {
     let mut directories = Vec::new();
-    for node in three().await {
+    for node in three_managers().await {
         node.running.stop().await;
         directories.push(node.directory);
     }
@@ -77,12 +77,12 @@ async fn managers_that_all_moved_find_each_other_by_one_address() {
         nodes.push(start_elsewhere(directory).await);
     }
     for node in &nodes[1..] {
-        node.running.manager.look_at(&nodes[0].listen.to_string());
+        node.running.manager.add_peer_hint(&nodes[0].listen.to_string());
     }
     until("a leader", || nodes.iter().any(Node::leads)).await;
     let addresses: Vec<String> = nodes.iter().map(|node| node.listen.to_string()).collect();
     for node in &nodes {
-        enter(&node.running, addresses.clone().into()).await.unwrap();
+        join_raft(&node.running, addresses.clone().into()).await.unwrap();
     }
     until("all are found", || {
         nodes.iter().all(|node| is_found(node, &nodes[0]))
@@ -97,7 +97,7 @@ async fn managers_that_all_moved_find_each_other_by_one_address() {
 /// The address change was interrupted after the Raft membership had changed, but before the state had.
 #[skep_sim_kernel::test]
 async fn a_move_that_was_half_done_is_asked_for_again() {
-    let one = first().await;
+    let one = first_manager().await;
     let report = ReportNode {
         id: one.running.identity.node_id.clone(),
         manager_address: Some("127.0.0.1:1".to_string()),
@@ -109,7 +109,7 @@ async fn a_move_that_was_half_done_is_asked_for_again() {
         .await
         .unwrap();
     assert!(!one.running.is_member());
-    enter(&one.running, vec![one.listen.to_string()].into())
+    join_raft(&one.running, vec![one.listen.to_string()].into())
         .await
         .unwrap();
     until("it is found", || is_found(&one, &one)).await;

@@ -5,7 +5,7 @@ use prost::Message;
 
 use super::*;
 use crate::raft::types::{LogEntry, LogId, Proposal, Vote};
-use crate::rpc::channel::{Dialer, Trust, within};
+use crate::rpc::channel::{Dialer, Trust, request_with_timeout};
 use crate::rpc::wire::raft_client::RaftClient;
 use crate::rpc::wire::{AppendRequest, AppendResponse};
 
@@ -19,7 +19,7 @@ async fn append(as_node: &Identity, speaks_as: u64, to: &Node) -> Result<AppendR
     let command = Command {
         now: Clock::default().now(),
         change: Some(network(EVIL)),
-        ticket: None,
+        request_id: None,
     };
     let log_id = LogId::new(CommittedLeaderId::new(term, speaks_as), last.index + 1);
     let entry = LogEntry {
@@ -39,7 +39,9 @@ async fn append(as_node: &Identity, speaks_as: u64, to: &Node) -> Result<AppendR
         .channel(&to.listen.to_string(), to.running.group().node_id())
         .unwrap();
     let deadline = Duration::from_secs(5);
-    let reply = RaftClient::new(channel).append(within(request, deadline)).await;
+    let reply = RaftClient::new(channel)
+        .append(request_with_timeout(request, deadline))
+        .await;
     reply.map(tonic::Response::into_inner)
 }
 
@@ -58,7 +60,7 @@ async fn attack(identities: &[Identity], node: &Node) {
 async fn restart(node: Node) -> Node {
     let (directory, listen) = (node.directory, node.listen);
     node.running.stop().await;
-    let (facts, identity) = stored(directory.path(), None).unwrap().unwrap();
+    let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
     let config = facts.manager_config(directory.path(), identity, None);
     Node {
         running: start_again(config).await.unwrap(),
@@ -69,7 +71,7 @@ async fn restart(node: Node) -> Node {
 
 #[skep_sim_kernel::test]
 async fn a_former_manager_cannot_write_the_log() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     let demoted = one.join_and_demote().await;
     let removed = one.join_and_demote().await;
     one.remove(&removed.node_id).await;
@@ -108,7 +110,7 @@ async fn a_former_manager_cannot_write_the_log() {
 /// Existing connections are closed, too.
 #[skep_sim_kernel::test]
 async fn a_demoted_manager_loses_its_connections() {
-    let one = first().await;
+    let one = first_manager().await;
     let two = one.join_manager().await;
     let identity = two.running.identity.clone();
     let mut handle = open_session(&identity, vec![one.listen.to_string()]);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 
 use super::disk::Stopped;
 use super::*;
@@ -49,7 +49,7 @@ impl Swarm {
         sleep(Duration::from_millis(400)).await;
     }
 
-    async fn turn(&mut self, at: usize, sets_back: bool) {
+    async fn toggle(&mut self, at: usize, sets_back: bool) {
         let place = self.places.remove(at);
         let turned = match place {
             Member::Up(node) => {
@@ -62,7 +62,7 @@ impl Swarm {
             Member::Down(stopped) => {
                 if let (VICTIM, true, Some(copy)) = (at, sets_back, &self.copy) {
                     println!("  its disk is set back");
-                    stopped.set_back(copy);
+                    stopped.roll_back(copy);
                 }
                 Member::Up(Box::new(stopped.start().await))
             }
@@ -75,7 +75,7 @@ impl Swarm {
             if let Member::Up(node) = &self.places[at] {
                 node.running.cut_off(false);
             } else {
-                self.turn(at, false).await;
+                self.toggle(at, false).await;
             }
         }
     }
@@ -83,9 +83,9 @@ impl Swarm {
 
 async fn run_with(seed: u64) {
     println!("SKEP_SEED={seed}");
-    let mut chance = Chance::new(seed);
+    let mut chance = SeededRng::new(seed);
     let mut swarm = Swarm {
-        places: three()
+        places: three_managers()
             .await
             .into_iter()
             .map(|node| Member::Up(Box::new(node)))
@@ -99,7 +99,7 @@ async fn run_with(seed: u64) {
         println!("step {step} at {at}");
         match step {
             0 | 1 => swarm.write(at).await,
-            2 | 3 => swarm.turn(at, chance.below(2) == 0).await,
+            2 | 3 => swarm.toggle(at, chance.below(2) == 0).await,
             cut => {
                 if let Member::Up(node) = &swarm.places[at] {
                     node.running.cut_off(cut == 4);

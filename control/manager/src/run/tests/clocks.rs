@@ -1,24 +1,24 @@
 //! Tests clocks that are wrong by hours or months, on each kind of node. A wrong clock must never lock a node out, even later on.
 
-use skep_orchestrator::clock::text;
+use skep_orchestrator::clock::format_skew;
 
 use super::*;
 use crate::rpc::client::NodeClient;
 
 const HOUR: Nanos = 3_600_000_000_000;
 const DAY: Nanos = 24 * HOUR;
-const WRONG: [Nanos; 4] = [-100 * DAY, -3 * HOUR, 3 * HOUR, 100 * DAY];
+const CLOCK_OFFSETS: [Nanos; 4] = [-100 * DAY, -3 * HOUR, 3 * HOUR, 100 * DAY];
 
 /// A node's own view: its certificate, its managers and its clock.
-struct Outlook {
+struct NodeView {
     identity: watch::Sender<Identity>,
     credentials: Credentials,
 }
 
-impl Outlook {
-    fn new(identity: &Identity, managers: Managers, clock: &Clock) -> Outlook {
+impl NodeView {
+    fn new(identity: &Identity, managers: Managers, clock: &Clock) -> NodeView {
         let identity = watch::Sender::new(identity.clone());
-        Outlook {
+        NodeView {
             credentials: Credentials {
                 identity: identity.subscribe(),
                 own_manager: None,
@@ -52,7 +52,7 @@ impl Outlook {
             names.issued
         );
         for address in &self.credentials.managers.borrow().addresses.clone() {
-            self.at(address).prove(&renewed).await.unwrap();
+            self.at(address).verify_identity(&renewed).await.unwrap();
         }
         self.identity.send_replace(renewed.clone());
         renewed
@@ -69,30 +69,33 @@ fn managers_of(nodes: &[Node]) -> Managers {
 
 #[skep_sim_kernel::test]
 async fn one_clock_that_is_wrong_cuts_nobody_off() {
-    let nodes = three().await;
+    let nodes = three_managers().await;
     for node in &nodes {
         // The managers exchange their times like this every few seconds.
-        node.running.group().clock().hear(vec![Clock::default().now(); 2]);
+        node.running
+            .group()
+            .clock()
+            .update(vec![Clock::default().now(); 2]);
     }
     let (_directory, _, joined) = nodes[1].join_as(&nodes[0].cluster().worker_token).await;
     let worker_clock = Clock::default();
     let managers = managers_of(&nodes);
-    let worker = Outlook::new(&joined.unwrap().identity, managers.clone(), &worker_clock);
+    let worker = NodeView::new(&joined.unwrap().identity, managers.clone(), &worker_clock);
     let (leader, follower) = (nodes[0].running.clock(), nodes[2].running.clock());
     let mut round = 0;
     for wrong in [leader, follower, &worker_clock] {
-        for ahead in WRONG {
+        for ahead in CLOCK_OFFSETS {
             wrong.set_ahead(ahead);
             for node in &nodes {
                 let address = node.listen.to_string();
                 worker.renews_at(&address).await;
-                let own = node.running.renewed.borrow().clone();
-                let own = Outlook::new(&own, managers.clone(), node.running.clock());
-                node.running.renewed(own.renews_at(&address).await);
+                let own = node.running.identity_tx.borrow().clone();
+                let own = NodeView::new(&own, managers.clone(), node.running.clock());
+                node.running.set_identity(own.renews_at(&address).await);
                 round += 1;
                 node.write(&format!("n{round}")).await.unwrap();
             }
-            let mut session = session(SessionConfig {
+            let mut session = start_session(SessionConfig {
                 credentials: worker.credentials.clone(),
                 hello: hello(),
             });
@@ -108,7 +111,7 @@ async fn one_clock_that_is_wrong_cuts_nobody_off() {
 
 #[skep_sim_kernel::test]
 async fn a_swarm_that_was_off_for_a_year_comes_back() {
-    let nodes = three().await;
+    let nodes = three_managers().await;
     let managers = managers_of(&nodes);
     let (_directory, _, joined) = nodes[0].join_as(&nodes[0].cluster().worker_token).await;
     let mut stopped = Vec::new();
@@ -121,7 +124,7 @@ async fn a_swarm_that_was_off_for_a_year_comes_back() {
     later.set_ahead(365 * DAY);
     let mut nodes = Vec::new();
     for (directory, listen) in stopped {
-        let (facts, identity) = stored(directory.path(), None).unwrap().unwrap();
+        let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
         assert!(identity.names().unwrap().not_after < later.now_s());
         let config = ManagerConfig {
             clock: later.clone(),
@@ -138,12 +141,12 @@ async fn a_swarm_that_was_off_for_a_year_comes_back() {
     let worker = joined.unwrap().identity;
     let identities = nodes.iter().map(|node| node.running.identity.clone());
     for identity in identities.chain([worker]) {
-        let outlook = Outlook::new(&identity, managers.clone(), &later);
+        let outlook = NodeView::new(&identity, managers.clone(), &later);
         let renewed = outlook.at(&nodes[2].listen.to_string()).renew().await.unwrap();
         assert!(renewed.names().unwrap().not_after > later.now_s());
         outlook
             .at(&nodes[0].listen.to_string())
-            .prove(&renewed)
+            .verify_identity(&renewed)
             .await
             .unwrap();
     }
@@ -153,7 +156,7 @@ async fn a_swarm_that_was_off_for_a_year_comes_back() {
 /// A node that lost the response continues with its old certificate.
 #[skep_sim_kernel::test]
 async fn the_old_certificate_counts_until_the_new_one_is_used() {
-    let node = first().await;
+    let node = first_manager().await;
     let (_directory, _, joined) = node.join_as(&node.cluster().worker_token).await;
     let old = joined.unwrap().identity;
     let client = node.client_of(&old);
@@ -163,7 +166,7 @@ async fn the_old_certificate_counts_until_the_new_one_is_used() {
     }
     let keys = |identity: &Identity| {
         let (record, key) = (node.record(&old.node_id), identity.names().unwrap().key);
-        (record.key == key, record.former_key == key)
+        (record.key == key, record.previous_key == key)
     };
     assert_eq!((keys(&renewed), keys(&old)), ((true, false), (false, true)));
     let newest = node.client_of(&renewed).renew().await.unwrap();
@@ -176,7 +179,7 @@ async fn the_old_certificate_counts_until_the_new_one_is_used() {
 
 #[skep_sim_kernel::test]
 async fn a_clock_that_is_wrong_is_told() {
-    let node = first().await;
+    let node = first_manager().await;
     let spec = ClusterSpec {
         dispatcher: DispatcherConfig {
             heartbeat_period: 1_000_000_000,
@@ -199,13 +202,13 @@ async fn a_clock_that_is_wrong_is_told() {
         let (_, _, joined) = node.join_as(&node.cluster().worker_token).await;
         let joined = joined.unwrap();
         ids.push(joined.identity.node_id.clone());
-        sessions.push(session(SessionConfig {
-            credentials: Outlook::new(&joined.identity, joined.managers, clock).credentials,
+        sessions.push(start_session(SessionConfig {
+            credentials: NodeView::new(&joined.identity, joined.managers, clock).credentials,
             hello: hello(),
         }));
     }
     let told = || {
-        let clocks = ids.iter().map(|id| text(node.record(id).clock_ahead_s));
+        let clocks = ids.iter().map(|id| format_skew(node.record(id).clock_ahead_s));
         clocks.collect::<Vec<_>>()
     };
     let wrong = Some("3 h 0 min ahead of most others: set it".to_string());

@@ -1,6 +1,6 @@
 //! Tests a node whose secrets and configs do not fit into one session message.
 
-use skep_model::MAX_MESSAGE;
+use skep_model::MAX_MESSAGE_SIZE;
 
 use super::*;
 
@@ -31,14 +31,14 @@ async fn create_config(manager: &Node, number: usize) -> PayloadReference {
 
 #[skep_sim_kernel::test]
 async fn a_new_session_brings_more_than_one_message_holds() {
-    let one = first().await;
+    let one = first_manager().await;
     let joined = one.join_as(&one.cluster().worker_token).await.2.unwrap();
     let mut spec = ServiceSpec {
         name: "large".to_string(),
         ..Default::default()
     };
     spec.task.container.image = "image".to_string();
-    let count = MAX_MESSAGE / SIZE + 1;
+    let count = MAX_MESSAGE_SIZE / SIZE + 1;
     for number in 0..count {
         spec.task
             .container
@@ -57,7 +57,7 @@ async fn a_new_session_brings_more_than_one_message_holds() {
     // The first session gets the configs as a change, the second in its complete set.
     for _ in 0..2 {
         let mut handle = open_session(&joined.identity, vec![one.listen.to_string()]);
-        let mut items = Items::default();
+        let mut items = Assignments::default();
         while items.tasks.is_empty() {
             items.apply(&next_assignments(&mut handle).await.changes);
         }

@@ -38,7 +38,7 @@ async fn join_on(disk: &SimDisk, first: &RunningManager) -> RunningManager {
 }
 
 async fn start_on(disk: &SimDisk) -> RunningManager {
-    let (facts, identity) = stored(disk.root(), None).unwrap().unwrap();
+    let (facts, identity) = load(disk.root(), None).unwrap().unwrap();
     let started = start_again(facts.manager_config(disk.root(), identity, None)).await;
     started.unwrap()
 }

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use prost::Message;
-use skep_orchestrator::level::NEWEST;
-use skep_orchestrator::newest::restored_text;
+use skep_orchestrator::level::LATEST;
+use skep_orchestrator::newest::restore_warning;
 use skep_orchestrator::snapshot::{decode, encode};
 use skep_orchestrator::state::ClusterState;
 
@@ -49,7 +49,7 @@ impl Node {
 impl Stopped {
     pub(super) async fn start(self) -> Node {
         Node {
-            running: started(&self.directory, NEWEST).await.unwrap(),
+            running: started(&self.directory, LATEST).await.unwrap(),
             directory: self.directory,
             listen: self.listen,
         }
@@ -62,7 +62,7 @@ impl Stopped {
     }
 
     /// Rolls the whole disk back to `copy`.
-    pub(super) fn set_back(&self, copy: &TempDir) {
+    pub(super) fn roll_back(&self, copy: &TempDir) {
         empty(self.directory.path());
         copy_all(copy.path(), self.directory.path());
     }
@@ -94,7 +94,7 @@ fn empty(directory: &Path) {
 
 /// Three managers, the last one stopped, and a copy of the second one's disk; then the first two acknowledge 30 writes.
 async fn thirty_writes_after_a_copy() -> ([Stopped; 3], TempDir) {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     one.write("before").await.unwrap();
     until("all have it", || two.has("before") && three.has("before")).await;
     let three = three.halt().await;
@@ -113,8 +113,8 @@ async fn a_restored_database_makes_no_leader_of_one_that_has_less() {
     let (two, three) = (two.start().await, three.start().await);
     let error = two.running.manager.barrier().await.unwrap_err();
     assert!(matches!(error, ControlError::NoLeader), "{error}");
-    let noted = *two.running.group().past().setback().borrow();
-    assert!(noted.is_some_and(|setback| setback.had >= setback.has + 30));
+    let noted = *two.running.group().high_water_mark().rollback().borrow();
+    assert!(noted.is_some_and(|setback| setback.acked_index >= setback.stored_index + 30));
     let one = one.start().await;
     let nodes = [one, two, three];
     until("all have all", || {
@@ -129,11 +129,11 @@ async fn a_restored_database_makes_no_leader_of_one_that_has_less() {
 async fn leads_after(one: &Node, two: &Node) {
     let leads = async {
         while !one.leads() {
-            two.running.proposer.hand_over().await;
+            two.running.proposer.transfer_leadership().await;
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, leads).await.expect("the first leads");
+    timeout(TIMEOUT, leads).await.expect("the first leads");
 }
 
 #[skep_sim_kernel::test]
@@ -144,11 +144,18 @@ async fn a_manager_whose_disk_was_set_back_copies_what_it_lost_while_another_is_
     leads_after(&one, &two).await;
     one.write_many("later", 10).await;
     let two = two.halt().await;
-    two.set_back(&copy);
+    two.roll_back(&copy);
     let two = two.start().await;
     one.write("after").await.unwrap();
     until("it has all again", || two.count("late") == 40 && two.has("after")).await;
-    assert!(two.running.group().past().setback().borrow().is_some());
+    assert!(
+        two.running
+            .group()
+            .high_water_mark()
+            .rollback()
+            .borrow()
+            .is_some()
+    );
     let three = three.start().await;
     until("the third follows", || three.count("late") == 40).await;
     one.running.cut_off(true);
@@ -159,7 +166,7 @@ async fn a_manager_whose_disk_was_set_back_copies_what_it_lost_while_another_is_
 #[skep_sim_kernel::test]
 async fn nobody_goes_on_in_silence_with_other_entries_than_the_rest() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
-    two.set_back(&copy);
+    two.roll_back(&copy);
     // No reachable manager has the lost entries.
     let (two, three) = (two.start().await, three.start().await);
     two.write_many("other", 40).await;
@@ -210,7 +217,7 @@ async fn a_manager_that_goes_back_behind_the_others_log_gets_a_snapshot() {
         raft.trigger().purge_log(upto).await.unwrap();
         until("the log is purged", || raft.metrics().borrow().purged.is_some()).await;
     }
-    two.set_back(&copy);
+    two.roll_back(&copy);
     let two = two.start().await;
     until("it has all again", || two.count("late") == 30).await;
     two.write("after").await.unwrap();
@@ -235,7 +242,7 @@ fn listen_to(handle: SessionHandle) -> (watch::Receiver<u64>, tokio::task::JoinH
 
 #[skep_sim_kernel::test]
 async fn a_node_remembers_what_the_managers_in_reach_forgot() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
     let joined = joined.unwrap();
     let (mut seen, listening) = listen_to(open_session(&joined.identity, joined.managers.addresses.clone()));
@@ -246,9 +253,9 @@ async fn a_node_remembers_what_the_managers_in_reach_forgot() {
     one.write_many("late", 30).await;
     let index = one.running.manager.state().borrow().index;
     let told = seen.wait_for(|seen| *seen >= index);
-    timeout(PATIENCE, told).await.unwrap().unwrap();
+    timeout(TIMEOUT, told).await.unwrap().unwrap();
     let (one, two) = (one.halt().await, two.halt().await);
-    two.set_back(&copy);
+    two.roll_back(&copy);
     let (two, three) = (two.start().await, three.start().await);
     let error = two.running.manager.barrier().await.unwrap_err();
     assert!(matches!(error, ControlError::NoLeader), "{error}");
@@ -264,7 +271,7 @@ async fn a_node_remembers_what_the_managers_in_reach_forgot() {
 
 #[skep_sim_kernel::test]
 async fn a_backup_of_the_only_manager_is_taken_when_somebody_says_so() {
-    let node = first().await;
+    let node = first_manager().await;
     node.write("kept").await.unwrap();
     let stopped = node.halt().await;
     let copy = stopped.copy();
@@ -276,9 +283,9 @@ async fn a_backup_of_the_only_manager_is_taken_when_somebody_says_so() {
     until("it stops", || node.reason().is_some()).await;
     assert!(node.reason().unwrap().contains("--force-new-cluster"));
     let stopped = node.halt().await;
-    let (path, identity) = (stopped.directory.path(), stored(stopped.directory.path(), None));
+    let (path, identity) = (stopped.directory.path(), load(stopped.directory.path(), None));
     let (_, identity) = identity.unwrap().unwrap();
-    let running = force_new_cluster(path, &identity, None, None, None, 0, level::NEWEST)
+    let running = force_new_cluster(path, &identity, None, None, None, 0, level::LATEST)
         .await
         .unwrap();
     let node = Node {
@@ -288,7 +295,7 @@ async fn a_backup_of_the_only_manager_is_taken_when_somebody_says_so() {
     };
     assert!(node.has("kept") && node.count("late") == 0);
     let restored = node.cluster().restored.unwrap();
-    assert!(restored_text(&restored).contains("min old"));
+    assert!(restore_warning(&restored).contains("min old"));
     node.write("after").await.unwrap();
     let node = node.halt().await.start().await;
     until("it goes on after the next start", || node.leads()).await;
@@ -297,7 +304,7 @@ async fn a_backup_of_the_only_manager_is_taken_when_somebody_says_so() {
 
 /// Changes the state in a stopped manager's snapshot, as a bad disk or a bug would.
 fn damage(stopped: &Stopped, change: impl FnOnce(&mut ClusterState)) {
-    let (_, identity) = stored(stopped.directory.path(), None).unwrap().unwrap();
+    let (_, identity) = load(stopped.directory.path(), None).unwrap().unwrap();
     let raft = stopped.directory.path().join("raft");
     let sealer = Sealer::open(
         &raft.join("raft.key"),
@@ -322,7 +329,7 @@ fn damage(stopped: &Stopped, change: impl FnOnce(&mut ClusterState)) {
 
 #[skep_sim_kernel::test]
 async fn the_odd_one_out_is_no_voter_any_more() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     one.write("app").await.unwrap();
     until("all have it", || three.has("app")).await;
     let raft = three.running.group().core().clone();
@@ -342,9 +349,9 @@ async fn the_odd_one_out_is_no_voter_any_more() {
     let command = Command {
         now: Clock::default().now() + 90_000_000_000,
         change: Some(network("later")),
-        ticket: None,
+        request_id: None,
     };
-    let written = one.running.proposer.write_here(command.encode_to_vec()).await;
+    let written = one.running.proposer.write_local(command.encode_to_vec()).await;
     assert!(written.unwrap().is_some());
     until("it stops", || three.reason().is_some()).await;
     assert!(
@@ -365,7 +372,7 @@ async fn the_odd_one_out_is_no_voter_any_more() {
 
 #[skep_sim_kernel::test]
 async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     one.write("kept").await.unwrap();
     until("it has all", || two.has("kept")).await;
     let two = two.halt().await;
@@ -373,7 +380,7 @@ async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
     let one = one.halt().await;
     three.halt().await;
     let go_on = async |stopped: Stopped, after| {
-        let (_, identity) = stored(stopped.directory.path(), None).unwrap().unwrap();
+        let (_, identity) = load(stopped.directory.path(), None).unwrap().unwrap();
         let running = force_new_cluster(
             stopped.directory.path(),
             &identity,
@@ -381,7 +388,7 @@ async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
             None,
             None,
             after,
-            level::NEWEST,
+            level::LATEST,
         )
         .await;
         Node {
@@ -399,11 +406,11 @@ async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
     demote(directory.path(), Some(one.running), generation, None)
         .await
         .unwrap();
-    let facts = || stored(directory.path(), None).unwrap().unwrap().0;
-    assert_eq!((facts().raft_id, kept(directory.path()).len()), (0, 1));
+    let facts = || load(directory.path(), None).unwrap().unwrap().0;
+    assert_eq!((facts().raft_id, list_retained(directory.path()).len()), (0, 1));
     stop_all([two]).await;
-    let after = take_back(directory.path()).unwrap();
-    assert_eq!((facts().raft_id, kept(directory.path()).len()), (1, 0));
+    let after = restore_retained(directory.path()).unwrap();
+    assert_eq!((facts().raft_id, list_retained(directory.path()).len()), (1, 0));
     let one = go_on(Stopped { directory, listen }, after).await;
     assert!(one.has("kept") && one.has("lost") && one.cluster().generation > generation);
     stop_all([one]).await;
@@ -411,11 +418,11 @@ async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
 
 #[skep_sim_kernel::test]
 async fn managers_that_lack_changes_say_so_and_ask_for_no_more_managers() {
-    let one = first().await;
+    let one = first_manager().await;
     let two = one.join_manager().await;
     one.halt().await;
     // This is what a node reports that has seen a higher index.
-    two.running.group().past().hear_index(1_000_000);
+    two.running.group().high_water_mark().observe_index(1_000_000);
     until("it says what is missing", || {
         two.running.manager.notice().is_some()
     })

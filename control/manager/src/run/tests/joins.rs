@@ -4,7 +4,7 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
-const HANGS: Duration = Duration::from_secs(3600);
+const HANG_DURATION: Duration = Duration::from_secs(3600);
 
 impl Node {
     fn members(&self) -> (Vec<u64>, Vec<u64>) {
@@ -16,7 +16,7 @@ impl Node {
     }
 
     /// A promoted worker whose manager runs and has not asked to be a member yet.
-    async fn newcomer(&self) -> (TempDir, Arc<RunningManager>) {
+    async fn joining_manager(&self) -> (TempDir, Arc<RunningManager>) {
         let (directory, _, joined) = self.join_as(&self.cluster().worker_token).await;
         let worker = joined.unwrap();
         self.ask_for(&worker.identity.node_id, Role::Manager)
@@ -31,30 +31,30 @@ impl Node {
             None,
             roster,
             clock,
-            level::NEWEST,
+            level::LATEST,
         )
         .await;
         (directory, Arc::new(running.unwrap()))
     }
 
-    fn let_in(&self, newcomer: &Arc<RunningManager>) -> JoinHandle<Result<(), JoinError>> {
+    fn start_join(&self, newcomer: &Arc<RunningManager>) -> JoinHandle<Result<(), JoinError>> {
         let (newcomer, managers) = (newcomer.clone(), vec![self.listen.to_string()]);
-        tokio::spawn(async move { enter(&newcomer, managers.into()).await })
+        tokio::spawn(async move { join_raft(&newcomer, managers.into()).await })
     }
 }
 
 #[skep_sim_kernel::test]
 async fn a_newcomer_votes_only_when_it_has_caught_up() {
-    let one = first().await;
-    let (_directory, two) = one.newcomer().await;
+    let one = first_manager().await;
+    let (_directory, two) = one.joining_manager().await;
     let two_id = two.identity.node_id.clone();
-    two.group().slow_disk(HANGS);
-    let entering = one.let_in(&two);
+    two.group().slow_disk(HANG_DURATION);
+    let entering = one.start_join(&two);
     until("it is a member", || one.members() != (vec![1], vec![])).await;
     // Longer than the leader lets one request wait.
     sleep(Duration::from_secs(4)).await;
     assert_eq!(one.members(), (vec![1], vec![2]));
-    assert!(one.running.manager.joining(2).is_some() && !entering.is_finished());
+    assert!(one.running.manager.join_progress(2).is_some() && !entering.is_finished());
     one.write("meanwhile").await.unwrap();
     let refused = one.running.manager.check_removal(1).await.unwrap_err();
     assert!(refused.to_string().contains("the last manager"), "{refused}");
@@ -68,19 +68,19 @@ async fn a_newcomer_votes_only_when_it_has_caught_up() {
     .await;
 
     two.group().slow_disk(Duration::ZERO);
-    one.let_in(&two).await.unwrap().unwrap();
+    one.start_join(&two).await.unwrap().unwrap();
     assert_eq!(one.members(), (vec![1, 2], vec![]));
-    assert_eq!(one.running.manager.joining(2), None);
+    assert_eq!(one.running.manager.join_progress(2), None);
     one.write("after").await.unwrap();
     stop_all([one]).await;
 }
 
 #[skep_sim_kernel::test]
 async fn a_newcomer_that_is_demoted_while_it_catches_up_never_votes() {
-    let one = first().await;
-    let (_directory, two) = one.newcomer().await;
-    two.group().slow_disk(HANGS);
-    let entering = one.let_in(&two);
+    let one = first_manager().await;
+    let (_directory, two) = one.joining_manager().await;
+    two.group().slow_disk(HANG_DURATION);
+    let entering = one.start_join(&two);
     until("it is a learner", || one.members() == (vec![1], vec![2])).await;
     until("its address is known", || {
         !one.record(&two.identity.node_id).manager_address.is_empty()
@@ -99,7 +99,7 @@ async fn a_newcomer_that_is_demoted_while_it_catches_up_never_votes() {
 
 #[skep_sim_kernel::test]
 async fn a_manager_whose_port_is_taken_leaves_no_node_behind() {
-    let one = first().await;
+    let one = first_manager().await;
     let directory = tempfile::tempdir().unwrap();
     let (remotes, token) = ([one.listen.to_string()], one.cluster().manager_token.clone());
     let own = free_address().to_string();
@@ -123,12 +123,12 @@ async fn a_manager_that_is_dropped_frees_its_port_and_its_store() {
         directory,
         listen,
         running,
-    } = first().await;
+    } = first_manager().await;
     drop(running);
     until("the port is free", || std::net::TcpListener::bind(listen).is_ok()).await;
-    let (facts, identity) = stored(directory.path(), None).unwrap().unwrap();
+    let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
     let again = start_again(facts.manager_config(directory.path(), identity, None));
-    let running = timeout(PATIENCE, again).await.unwrap().unwrap();
+    let running = timeout(TIMEOUT, again).await.unwrap().unwrap();
     running.manager.propose(network("again")).await.unwrap();
     running.stop().await;
 }

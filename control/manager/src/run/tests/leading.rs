@@ -8,7 +8,7 @@ use super::*;
 /// A node that instantly runs every assigned task.
 struct FakeNode {
     handle: SessionHandle,
-    items: Items,
+    items: Assignments,
     at: u64,
     acknowledges: bool,
 }
@@ -17,13 +17,13 @@ impl FakeNode {
     fn new(identity: &Identity, managers: Vec<String>) -> FakeNode {
         FakeNode {
             handle: open_session(identity, managers),
-            items: Items::default(),
+            items: Assignments::default(),
             at: 0,
             acknowledges: true,
         }
     }
 
-    fn tasks(&self) -> impl Iterator<Item = &TaskItem> {
+    fn tasks(&self) -> impl Iterator<Item = &TaskAssignment> {
         self.items.tasks.values()
     }
 
@@ -32,7 +32,7 @@ impl FakeNode {
         let assignments = next_assignments(&mut self.handle).await;
         match assignments.kind() {
             AssignmentsKind::Complete if assignments.keeps_peers => self.items = self.items.kept_peers(),
-            AssignmentsKind::Complete => self.items = Items::default(),
+            AssignmentsKind::Complete => self.items = Assignments::default(),
             AssignmentsKind::Incremental => assert_eq!(assignments.applies_to, self.at),
         }
         self.at = assignments.results_in;
@@ -40,14 +40,14 @@ impl FakeNode {
         if self.acknowledges {
             self.acknowledge().await;
         }
-        let running = |task: &TaskItem| TaskReport {
+        let running = |task: &TaskAssignment| TaskReport {
             task_id: task.id.clone(),
             status: TaskStatus {
                 state: TaskState::Running as i32,
                 ..Default::default()
             },
         };
-        let fresh = |task: &&TaskItem| {
+        let fresh = |task: &&TaskAssignment| {
             task.desired_state == TaskState::Running as i32 && task.observed_state < TaskState::Running as i32
         };
         let reports: Vec<TaskReport> = self.tasks().filter(fresh).map(running).collect();
@@ -71,7 +71,7 @@ impl FakeNode {
     async fn step_until(&mut self, what: &str, condition: impl Fn(&FakeNode) -> bool) {
         let start = Instant::now();
         while !condition(self) {
-            assert!(start.elapsed() < PATIENCE, "{what}");
+            assert!(start.elapsed() < TIMEOUT, "{what}");
             self.step().await;
         }
     }
@@ -98,7 +98,7 @@ pub(super) fn service_spec(replicas: u64) -> ServiceSpec {
 
 #[skep_sim_kernel::test]
 async fn a_task_is_released_when_every_connected_node_has_applied_its_withdrawal() {
-    let one = first().await;
+    let one = first_manager().await;
     let manager = &one.running.manager;
     let (_first, _, joined) = one.join_as(&one.cluster().worker_token).await;
     let joined = joined.unwrap();
@@ -121,7 +121,7 @@ async fn a_task_is_released_when_every_connected_node_has_applied_its_withdrawal
     node.step_until("three tasks", |node| node.tasks().count() == 3)
         .await;
     let mut state = manager.state();
-    timeout(PATIENCE, state.wait_for(|state| all_running(state)))
+    timeout(TIMEOUT, state.wait_for(|state| all_running(state)))
         .await
         .unwrap()
         .unwrap();
@@ -159,7 +159,7 @@ async fn a_task_is_released_when_every_connected_node_has_applied_its_withdrawal
 
 #[skep_sim_kernel::test]
 async fn a_member_that_joins_late_gets_a_snapshot() {
-    let one = first().await;
+    let one = first_manager().await;
     for number in 0..20 {
         one.write(&format!("n{number}")).await.unwrap();
     }
@@ -190,7 +190,7 @@ async fn a_member_that_joins_late_gets_a_snapshot() {
     let two = one.join_manager().await;
     assert!(two.has("n19"));
     let (facts, identity) = {
-        let found = stored(two.directory.path(), None).unwrap().unwrap();
+        let found = load(two.directory.path(), None).unwrap().unwrap();
         two.running.stop().await;
         found
     };
@@ -207,7 +207,7 @@ async fn a_member_that_joins_late_gets_a_snapshot() {
 
 #[skep_sim_kernel::test]
 async fn a_worker_that_is_silent_goes_down_and_comes_back() {
-    let one = first().await;
+    let one = first_manager().await;
     let manager = &one.running.manager;
     let spec = ClusterSpec {
         dispatcher: DispatcherConfig {
@@ -227,7 +227,7 @@ async fn a_worker_that_is_silent_goes_down_and_comes_back() {
         let node_id = joined.identity.node_id.clone();
         async move {
             let reached = state.wait_for(|state| state.nodes[&node_id].state() == wanted);
-            timeout(PATIENCE, reached).await.unwrap().unwrap();
+            timeout(TIMEOUT, reached).await.unwrap().unwrap();
         }
     };
     let mut node = FakeNode::new(&joined.identity, joined.managers.addresses.clone());
@@ -245,7 +245,7 @@ async fn a_worker_that_is_silent_goes_down_and_comes_back() {
 
 #[skep_sim_kernel::test]
 async fn an_address_added_through_a_follower_is_ranked_and_told_to_nodes() {
-    let nodes = three().await;
+    let nodes = three_managers().await;
     let follower = nodes.iter().find(|node| !node.leads()).unwrap();
     let manager = &follower.running.manager;
     let (_directory, _, joined) = nodes[0].join_as(&nodes[0].cluster().worker_token).await;
@@ -301,7 +301,7 @@ async fn an_address_added_through_a_follower_is_ranked_and_told_to_nodes() {
 
 #[skep_sim_kernel::test]
 async fn writes_through_leader_and_follower() {
-    let nodes = three().await;
+    let nodes = three_managers().await;
     for node in &nodes[..2] {
         for number in 0..50 {
             node.write(&format!("w{}-{number}", node.running.raft_id))
@@ -315,12 +315,12 @@ async fn writes_through_leader_and_follower() {
 
 #[skep_sim_kernel::test]
 async fn a_greeting_that_changes_while_the_session_opens_reaches_the_leader() {
-    let one = first().await;
+    let one = first_manager().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
     let joined = joined.unwrap();
     // No session opens before the node knows a manager.
     let (managers, known) = watch::channel(Managers::default());
-    let handle = session(SessionConfig {
+    let handle = start_session(SessionConfig {
         credentials: Credentials {
             managers: known,
             ..credentials(&joined.identity, Vec::new())

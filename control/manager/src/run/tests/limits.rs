@@ -28,7 +28,7 @@ fn connect(worker: &Identity, manager: &Node) -> Channel {
 
 #[skep_sim_kernel::test]
 async fn every_method_of_a_worker_refuses_a_large_message() {
-    let manager = first().await;
+    let manager = first_manager().await;
     let worker = join_worker(&manager).await;
     for (path, policy) in METHODS
         .iter()
@@ -46,14 +46,14 @@ async fn every_method_of_a_worker_refuses_a_large_message() {
     assert!(
         METHODS
             .iter()
-            .any(|(_, policy)| policy.max_message == MAX_MESSAGE)
+            .any(|(_, policy)| policy.max_message == MAX_MESSAGE_SIZE)
     );
     stop_all([manager]).await;
 }
 
 #[skep_sim_kernel::test]
 async fn a_report_of_empty_elements_is_not_decoded() {
-    let manager = first().await;
+    let manager = first_manager().await;
     let worker = join_worker(&manager).await;
     let reports = vec![TaskReport::default(); 10_000];
     let word = Some(AgentMessage::Report(Report { reports }));
@@ -66,7 +66,7 @@ async fn a_report_of_empty_elements_is_not_decoded() {
 
 #[skep_sim_kernel::test]
 async fn a_node_with_too_many_open_calls_does_not_lock_out_others() {
-    let manager = first().await;
+    let manager = first_manager().await;
     let greedy = join_worker(&manager).await;
     let other = join_worker(&manager).await;
     let client = DispatcherClient::new(connect(&greedy, &manager));

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::*;
 
 /// Longer than any election timeout.
-const SLOW: Duration = Duration::from_secs(2);
+const DISK_DELAY: Duration = Duration::from_secs(2);
 
 async fn slow_disks(nodes: &[Node], delay: Duration) {
     for node in nodes {
@@ -16,12 +16,12 @@ async fn slow_disks(nodes: &[Node], delay: Duration) {
 
 #[skep_sim_kernel::test]
 async fn slow_disks_cost_no_leader() {
-    let nodes = three().await;
+    let nodes = three_managers().await;
     let term = nodes[0].term();
-    slow_disks(&nodes[1..], SLOW).await;
+    slow_disks(&nodes[1..], DISK_DELAY).await;
     nodes[0].write("slow-followers").await.unwrap();
     nodes[1].write("through-one-of-them").await.unwrap();
-    slow_disks(&nodes[..1], SLOW).await;
+    slow_disks(&nodes[..1], DISK_DELAY).await;
     nodes[2].write("all-slow").await.unwrap();
     for node in &nodes {
         node.running.manager.barrier().await.unwrap();
@@ -33,7 +33,7 @@ async fn slow_disks_cost_no_leader() {
 
 #[skep_sim_kernel::test]
 async fn a_leader_whose_disk_hangs_is_replaced() {
-    let nodes = three().await;
+    let nodes = three_managers().await;
     slow_disks(&nodes[..1], Duration::from_secs(3600)).await;
     let write = {
         let manager = nodes[1].running.manager.clone();
@@ -62,7 +62,7 @@ fn config(name: &str, bytes: usize) -> Change {
 
 #[skep_sim_kernel::test]
 async fn large_configs_cost_no_leader() {
-    let nodes = three().await;
+    let nodes = three_managers().await;
     let term = nodes[0].term();
     for (number, node) in nodes.iter().enumerate() {
         let change = config(&format!("c{number}"), 900 << 10);
@@ -79,7 +79,7 @@ async fn large_configs_cost_no_leader() {
         .await;
     }
     // A new leader does not resend the configs, because over a slow link it would then commit nothing for a long time.
-    nodes[0].running.proposer.hand_over().await;
+    nodes[0].running.proposer.transfer_leadership().await;
     nodes[1].write("after").await.unwrap();
     for node in [&nodes[1], &nodes[2], &late] {
         until("all have the write", || node.has("after")).await;
@@ -92,7 +92,7 @@ async fn large_configs_cost_no_leader() {
 
 #[skep_sim_kernel::test]
 async fn writes_outlast_the_time_without_a_leader_and_are_applied_once() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     let mut writes = Vec::new();
     for number in 0..20 {
         let manager = three.running.manager.clone();
@@ -118,7 +118,7 @@ async fn writes_outlast_the_time_without_a_leader_and_are_applied_once() {
 
 #[skep_sim_kernel::test]
 async fn a_log_of_few_large_entries_is_shortened() {
-    let one = first().await;
+    let one = first_manager().await;
     let group = one.running.group();
     for number in 0..20 {
         let change = config(&format!("c{number}"), 900 << 10);

@@ -14,7 +14,7 @@ fn voters(node: &Node) -> Vec<u64> {
 
 #[skep_sim_kernel::test]
 async fn follower_and_leader_may_leave_while_a_quorum_remains() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     client(&three, &[&two, &one]).leave().await.unwrap();
     until("the follower is out", || voters(&one) == [1, 2]).await;
     let gone = three.running.identity.node_id.clone();
@@ -51,13 +51,13 @@ async fn follower_and_leader_may_leave_while_a_quorum_remains() {
 
 #[skep_sim_kernel::test]
 async fn a_manager_may_not_leave_if_that_loses_the_quorum() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     three.leader().await;
     let stopped = three.running.manager.clone();
     three.running.stop().await;
     let read = stopped.barrier().await;
     assert!(matches!(read, Err(ControlError::Stopped)), "{read:?}");
-    until("it is unreachable", || !one.running.manager.reachable(3)).await;
+    until("it is unreachable", || !one.running.manager.is_reachable(3)).await;
     let error = client(&two, &[&one]).leave().await.unwrap_err();
     let expected = "can't remove member from the raft: this would result in a loss of quorum";
     assert_eq!(error.to_string(), expected);
@@ -67,7 +67,7 @@ async fn a_manager_may_not_leave_if_that_loses_the_quorum() {
 
 #[skep_sim_kernel::test]
 async fn a_manager_that_the_leader_cannot_reach_does_not_join() {
-    let one = first().await;
+    let one = first_manager().await;
     let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
     let remotes = [one.listen.to_string()];
     let token = one.cluster().manager_token.clone();
@@ -78,7 +78,7 @@ async fn a_manager_that_the_leader_cannot_reach_does_not_join() {
         "{:?}",
         joined.err()
     );
-    assert!(stored(directory.path(), None).unwrap().is_none());
+    assert!(load(directory.path(), None).unwrap().is_none());
     assert_eq!(voters(&one), [1]);
     assert_eq!(
         one.running.manager.state().borrow().nodes.len(),
@@ -94,7 +94,7 @@ async fn a_manager_that_the_leader_cannot_reach_does_not_join() {
 
 #[skep_sim_kernel::test]
 async fn managers_that_leave_together_leave_a_leader_behind() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     let four = one.join_manager().await;
     let five = one.join_manager().await;
     // On a busy machine, a join may return before the new manager votes.
@@ -104,7 +104,7 @@ async fn managers_that_leave_together_leave_a_leader_behind() {
     let leaving = [one, two, three, four].into_iter().zip(clients);
     let leaving = leaving.map(|(node, client)| {
         tokio::spawn(async move {
-            client.leave_within(PATIENCE).await.unwrap();
+            client.leave_within(TIMEOUT).await.unwrap();
             node.running.stop().await;
         })
     });
@@ -121,7 +121,7 @@ async fn managers_that_leave_together_leave_a_leader_behind() {
 
 #[skep_sim_kernel::test]
 async fn a_manager_that_died_a_moment_ago_does_not_count() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     one.running.manager.check_removal(2).await.unwrap();
     three.running.cut_off(true);
     let leaver = client(&two, &[&one]);
@@ -151,11 +151,11 @@ async fn a_manager_that_died_a_moment_ago_does_not_count() {
     })
     .await;
     until("the follower still hears pulses", || {
-        two.running.group().hears_leader()
+        two.running.group().has_leader_contact()
     })
     .await;
     for node in [&one, &two] {
-        assert_eq!(node.running.manager.led_elsewhere().await, None);
+        assert_eq!(node.running.manager.find_led_peer().await, None);
     }
     stuck.abort();
     stop_all([one, two, three]).await;
@@ -163,32 +163,32 @@ async fn a_manager_that_died_a_moment_ago_does_not_count() {
 
 #[skep_sim_kernel::test]
 async fn a_leader_works_again_after_a_hand_over_that_was_cut_short() {
-    let one = first().await;
+    let one = first_manager().await;
     let two = one.join_manager().await;
     let proposer = &one.running.proposer;
     // The successor's vote waits for its disk, so the leader transfer is still in progress when it is dropped.
     two.running.group().slow_disk(Duration::from_millis(500));
     let yielding = async {
-        while !proposer.is_yielding() {
+        while !proposer.is_transferring() {
             sleep(Duration::from_millis(1)).await;
         }
     };
     let handing_over = async {
-        while !proposer.hand_over().await {
+        while !proposer.transfer_leadership().await {
             sleep(Duration::from_millis(20)).await;
         }
     };
     tokio::select! {
         biased;
         () = yielding => {}
-        _ = timeout(PATIENCE, handing_over) => panic!("the hand-over was not cut short"),
+        _ = timeout(TIMEOUT, handing_over) => panic!("the hand-over was not cut short"),
     }
     two.running.group().slow_disk(Duration::ZERO);
     two.write("meanwhile").await.unwrap();
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while !one.leads() {
         assert!(Instant::now() < end, "the first manager leads again");
-        two.running.proposer.hand_over().await;
+        two.running.proposer.transfer_leadership().await;
         sleep(Duration::from_millis(20)).await;
     }
     one.running.manager.barrier().await.unwrap();

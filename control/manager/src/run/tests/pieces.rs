@@ -3,15 +3,15 @@
 use super::disk::{Stopped, copy_all};
 use super::*;
 use crate::run::step::Step;
-use crate::run::whole::{begin, unfinished};
+use crate::run::whole::{begin, unfinished_step};
 
 fn refusal(directory: &std::path::Path) -> String {
-    stored(directory, None).err().unwrap().to_string()
+    load(directory, None).err().unwrap().to_string()
 }
 
 #[skep_sim_kernel::test]
 async fn whatever_is_missing_is_named_and_nothing_is_removed() {
-    let node = first().await;
+    let node = first_manager().await;
     node.write("app").await.unwrap();
     let stopped = node.halt().await;
     let (directory, listen) = (stopped.directory.path(), stopped.listen);
@@ -33,7 +33,7 @@ async fn whatever_is_missing_is_named_and_nothing_is_removed() {
     for missing in ["raft.redb", "raft.key"] {
         let copy = stopped.copy();
         std::fs::remove_file(copy.path().join("raft").join(missing)).unwrap();
-        let (facts, identity) = stored(copy.path(), None).unwrap().unwrap();
+        let (facts, identity) = load(copy.path(), None).unwrap().unwrap();
         let started = start(facts.manager_config(copy.path(), identity, None)).await;
         let text = started.err().unwrap().to_string();
         assert!(text.contains(missing) && text.contains("missing"), "{text}");
@@ -45,7 +45,7 @@ async fn whatever_is_missing_is_named_and_nothing_is_removed() {
         for bytes in [&whole[..whole.len() / 2], &[&[!whole[0]], &whole[1..]].concat()] {
             std::fs::write(&path, bytes).unwrap();
             // The node itself keeps running, and its manager reports the problem.
-            let (facts, identity) = stored(copy.path(), None).unwrap().unwrap();
+            let (facts, identity) = load(copy.path(), None).unwrap().unwrap();
             let started = start(facts.manager_config(copy.path(), identity, None)).await;
             let text = started.err().unwrap().to_string();
             assert!(
@@ -62,7 +62,7 @@ async fn whatever_is_missing_is_named_and_nothing_is_removed() {
 
 #[skep_sim_kernel::test]
 async fn a_snapshot_that_the_log_needs_is_missed() {
-    let node = first().await;
+    let node = first_manager().await;
     node.write_many("n", 20).await;
     let raft = node.running.group().core().clone();
     raft.trigger().snapshot().await.unwrap();
@@ -76,7 +76,7 @@ async fn a_snapshot_that_the_log_needs_is_missed() {
     drop(raft);
     let stopped = node.halt().await;
     std::fs::remove_file(stopped.directory.path().join("raft/raft.snapshot")).unwrap();
-    let (facts, identity) = stored(stopped.directory.path(), None).unwrap().unwrap();
+    let (facts, identity) = load(stopped.directory.path(), None).unwrap().unwrap();
     let started = start(facts.manager_config(stopped.directory.path(), identity, None)).await;
     let text = started.err().unwrap().to_string();
     assert!(text.contains("raft.snapshot is missing"), "{text}");
@@ -95,7 +95,7 @@ async fn an_init_that_was_cut_short_can_be_repeated_and_a_leave_comes_first() {
         .await
         .unwrap();
     running.stop().await;
-    assert!(stored(path, None).unwrap().is_some());
+    assert!(load(path, None).unwrap().is_some());
     begin(path, Step::Leave).unwrap();
     assert!(refusal(path).contains("`docker swarm leave` of this node was cut short"));
     std::fs::remove_file(path.join("node.json")).unwrap();
@@ -105,7 +105,7 @@ async fn an_init_that_was_cut_short_can_be_repeated_and_a_leave_comes_first() {
 
 #[skep_sim_kernel::test]
 async fn a_manager_that_crashed_while_it_joined_goes_on_with_it() {
-    let one = first().await;
+    let one = first_manager().await;
     let two = one.join_manager().await;
     // The disk as it was before the others counted on this node.
     let (directory, listen) = (tempfile::tempdir().unwrap(), two.listen);
@@ -114,13 +114,13 @@ async fn a_manager_that_crashed_while_it_joined_goes_on_with_it() {
     begin(directory.path(), Step::Join).unwrap();
     two.running.stop().await;
     let two = Stopped { directory, listen }.start().await;
-    enter(&two.running, vec![one.listen.to_string()].into())
+    join_raft(&two.running, vec![one.listen.to_string()].into())
         .await
         .unwrap();
     one.write("after").await.unwrap();
     until("it takes part", || two.has("after")).await;
     let two = two.halt().await.start().await;
-    assert_eq!(unfinished(two.directory.path()).unwrap(), None);
+    assert_eq!(unfinished_step(two.directory.path()).unwrap(), None);
     one.write("later").await.unwrap();
     until("it takes part again", || two.has("later")).await;
     stop_all([one, two]).await;

@@ -21,7 +21,7 @@ const WORKER: i32 = Role::Worker as i32;
 
 /// Creates a token that is valid for `uses` joins.
 async fn token_for(node: &Node, uses: u32) -> String {
-    let text = token::make(&node.cluster().root_ca_cert, rand::random());
+    let text = token::generate(&node.cluster().root_ca_cert, rand::random());
     let token = JoinToken {
         id: object_id(rand::random()),
         role: WORKER,
@@ -37,7 +37,7 @@ async fn token_for(node: &Node, uses: u32) -> String {
 /// Opens idle connections, some of which finish their TLS handshake.
 async fn idle(node: &Node) -> (Vec<TcpStream>, Vec<tokio_rustls::client::TlsStream<TcpStream>>) {
     let (mut silent, mut greeted) = (Vec::new(), Vec::new());
-    let connector = tokio_rustls::TlsConnector::from(Arc::new(tls::unverified().unwrap()));
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(tls::unverified_config().unwrap()));
     for _ in 0..70 {
         let stream = TcpStream::connect(node.listen).await.unwrap();
         let name = ANY_MANAGER.try_into().unwrap();
@@ -51,7 +51,7 @@ async fn idle(node: &Node) -> (Vec<TcpStream>, Vec<tokio_rustls::client::TlsStre
 
 #[skep_sim_kernel::test]
 async fn five_hundred_idle_connections_keep_no_node_out() {
-    let one = first().await;
+    let one = first_manager().await;
     let two = one.join_manager().await;
     let held = (idle(&one).await, idle(&two).await.1);
     let three = one.join_manager().await;
@@ -66,7 +66,7 @@ async fn five_hundred_idle_connections_keep_no_node_out() {
 /// Calls `Ca.Issue` without a certificate, and sends `first` and then `piece` repeatedly. Returns how many bytes were accepted.
 async fn send_without_end(node: &Node, first: Vec<u8>, piece: Vec<u8>) -> usize {
     let trust = Trust::Pinned(
-        Arc::new(tls::pinned(&node.running.identity.root_pem).unwrap()),
+        Arc::new(tls::pinned_config(&node.running.identity.root_pem).unwrap()),
         Clock::default(),
     );
     let dialer = Dialer::new(trust, Arc::new(Gate::default()));
@@ -87,14 +87,14 @@ async fn send_without_end(node: &Node, first: Vec<u8>, piece: Vec<u8>) -> usize 
         .await
         .unwrap();
     // The server either responds with an error or closes the connection.
-    let ended = timeout(PATIENCE, channel.call(request)).await;
+    let ended = timeout(TIMEOUT, channel.call(request)).await;
     println!("{:?}", ended.expect("it goes on for ever"));
     sent.load(Ordering::Relaxed)
 }
 
 #[skep_sim_kernel::test]
 async fn a_message_without_end_is_cut_off() {
-    let node = first().await;
+    let node = first_manager().await;
     // The max length of a node's message.
     let mut head = vec![0];
     head.extend_from_slice(&(60u32 << 20).to_be_bytes());
@@ -110,7 +110,7 @@ async fn a_message_without_end_is_cut_off() {
 
 #[skep_sim_kernel::test]
 async fn two_managers_do_not_both_accept_the_last_use_of_a_token() {
-    let one = first().await;
+    let one = first_manager().await;
     let two = one.join_manager().await;
     for _ in 0..5 {
         let token = token_for(&one, 1).await;
@@ -130,12 +130,12 @@ async fn two_managers_do_not_both_accept_the_last_use_of_a_token() {
 
 #[skep_sim_kernel::test]
 async fn a_node_that_asks_again_is_the_same_node() {
-    let node = first().await;
+    let node = first_manager().await;
     let request = IssueRequest {
         token: token_for(&node, 1).await,
-        csr_pem: make_request().unwrap().1,
+        csr_pem: generate_csr().unwrap().1,
         address: "127.0.0.1".to_string(),
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
         ..Default::default()
     };
     let root = &node.running.identity.root_pem;
@@ -146,7 +146,7 @@ async fn a_node_that_asks_again_is_the_same_node() {
     };
     assert_eq!(node_id(ask().await.unwrap()), node_id(ask().await.unwrap()));
     let other = IssueRequest {
-        csr_pem: make_request().unwrap().1,
+        csr_pem: generate_csr().unwrap().1,
         ..request.clone()
     };
     assert!(issue_at(&node, root, other).await.is_err());
@@ -164,7 +164,7 @@ async fn issue_at(
 
 #[skep_sim_kernel::test]
 async fn nodes_get_a_new_probe_key_when_one_is_removed() {
-    let node = first().await;
+    let node = first_manager().await;
     let old = node.cluster().probe_key.clone();
     let mut sessions = Vec::new();
     for _ in 0..2 {
@@ -193,7 +193,7 @@ async fn nodes_get_a_new_probe_key_when_one_is_removed() {
     {
         let assignments = next_assignments(session).await;
         if let Some(swarm) = &assignments.changes.put.swarm {
-            told.push((swarm.probe_key.clone(), swarm.other_probe_key.clone()));
+            told.push((swarm.probe_key.clone(), swarm.secondary_probe_key.clone()));
         }
         acknowledge(session, assignments.results_in).await;
     }

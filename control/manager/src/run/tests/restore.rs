@@ -5,7 +5,7 @@ use skep_orchestrator::restore::Host;
 use skep_orchestrator::state::ClusterState;
 
 use super::*;
-use crate::rpc::client::greet::{GreetError, greet};
+use crate::rpc::client::greet::{PingError, ping_manager};
 
 const YEAR: Nanos = 365 * 24 * 3600 * 1_000_000_000;
 
@@ -13,11 +13,11 @@ const YEAR: Nanos = 365 * 24 * 3600 * 1_000_000_000;
 fn backup_of(node_id: &str, state: &ClusterState) -> Backup {
     let key = BackupKey::new([3; 32]);
     let backup = Backup {
-        made_at: 0,
+        created_at: 0,
         node_id: node_id.to_string(),
         state: state.clone(),
     };
-    Backup::open(&backup.seal(&key, [4; 24]).unwrap(), &key, level::NEWEST).unwrap()
+    Backup::open(&backup.seal(&key, [4; 24]).unwrap(), &key, level::LATEST).unwrap()
 }
 
 fn state_of(node: &Node) -> ClusterState {
@@ -35,7 +35,7 @@ async fn restore_at(
         data_path_address: "127.0.0.1".to_string(),
         manager_address: listen.to_string(),
         description: NodeDescription::default(),
-        newest_level: level::NEWEST,
+        newest_level: level::LATEST,
     };
     crate::restore(directory, backup, listen, &host, clock.clone()).await
 }
@@ -55,7 +55,7 @@ fn credentials_of(identity: &Identity, roster: Roster, clock: &Clock) -> Credent
 
 #[skep_sim_kernel::test]
 async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
-    let one = first().await;
+    let one = first_manager().await;
     let two = one.join_manager().await;
     let (_kept, _, worker) = one.join_as(&one.cluster().worker_token).await;
     let worker = worker.unwrap();
@@ -67,7 +67,9 @@ async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
     let clock = Clock::default();
     one.running.stop().await;
     let refused = restore_at(directory.path(), listen, backup_of(&node_id, &state), &clock).await;
-    assert!(matches!(refused, Err(RunError::StillRuns { address }) if address == two.listen.to_string()));
+    assert!(
+        matches!(refused, Err(RunError::ManagerStillRunning { address }) if address == two.listen.to_string())
+    );
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
     two.running.stop().await;
 
@@ -83,10 +85,10 @@ async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
     assert!(new.write("after").await.unwrap().index > lost_index);
     let address = listen.to_string();
     let of_worker = credentials_of(&worker.identity, worker.managers.roster, &clock);
-    greet(&of_worker, &address).await.unwrap();
+    ping_manager(&of_worker, &address).await.unwrap();
     let of_later = credentials_of(&later.unwrap().identity, Roster::default(), &clock);
-    let refused = greet(&of_later, &address).await;
-    assert!(matches!(refused, Err(GreetError::Refused { .. })), "{refused:?}");
+    let refused = ping_manager(&of_later, &address).await;
+    assert!(matches!(refused, Err(PingError::Refused { .. })), "{refused:?}");
     let roster = skep_orchestrator::trust::roster(&state_of(&new));
     assert_eq!(roster.managers.len(), 1);
     assert!(
@@ -94,8 +96,8 @@ async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
         "the lost host is no manager"
     );
     clock.set_ahead(0);
-    let refused = greet(&credentials_of(&lost, Roster::default(), &clock), &address).await;
-    assert!(matches!(refused, Err(GreetError::Refused { .. })), "{refused:?}");
+    let refused = ping_manager(&credentials_of(&lost, Roster::default(), &clock), &address).await;
+    assert!(matches!(refused, Err(PingError::Refused { .. })), "{refused:?}");
     // The log does not hold the backup, so a new manager needs the snapshot.
     let second = new.join_manager().await;
     until("the new manager has the backup", || second.has("saved")).await;
@@ -104,7 +106,7 @@ async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
 
 #[skep_sim_kernel::test]
 async fn a_restore_that_fails_or_crashes_can_be_repeated_and_keeps_the_lock() {
-    let one = first().await;
+    let one = first_manager().await;
     one.write("saved").await.unwrap();
     let (mut state, node_id) = (state_of(&one), one.running.identity.node_id.clone());
     one.running.stop().await;
@@ -121,12 +123,12 @@ async fn a_restore_that_fails_or_crashes_can_be_repeated_and_keeps_the_lock() {
 
     // A crash before the last file.
     restore(free_address()).await.unwrap().0.stop().await;
-    std::fs::remove_file(path.join(files::FACTS)).unwrap();
+    std::fs::remove_file(path.join(files::NODE_FILE)).unwrap();
     whole::begin(path, crate::Step::Restore).unwrap();
-    let said = stored(path, None).unwrap_err().to_string();
+    let output = load(path, None).unwrap_err().to_string();
     assert!(
-        said.contains("`skep restore` of this node was cut short"),
-        "{said}"
+        output.contains("`skep restore` of this node was cut short"),
+        "{output}"
     );
 
     let (running, lock) = restore(free_address()).await.unwrap();
@@ -136,8 +138,8 @@ async fn a_restore_that_fails_or_crashes_can_be_repeated_and_keeps_the_lock() {
         Err(RunError::AlreadyMember)
     ));
     running.stop().await;
-    assert!(matches!(stored(path, None), Err(RunError::Locked)));
-    let (facts, identity) = stored(path, Some(&key)).unwrap().unwrap();
+    assert!(matches!(load(path, None), Err(RunError::Locked)));
+    let (facts, identity) = load(path, Some(&key)).unwrap().unwrap();
     let config = facts.manager_config(path, identity, Some(key));
     let running = start_again(config).await.unwrap();
     running.manager.barrier().await.unwrap();

@@ -37,7 +37,7 @@ impl Node {
 
 #[skep_sim_kernel::test]
 async fn a_worker_is_promoted_and_demoted_again() {
-    let one = first().await;
+    let one = first_manager().await;
     let (directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
     let worker = joined.unwrap();
     one.ask_for(&worker.identity.node_id, Role::Manager)
@@ -55,12 +55,12 @@ async fn a_worker_is_promoted_and_demoted_again() {
         None,
         worker.managers.roster.clone(),
         Clock::default(),
-        level::NEWEST,
+        level::LATEST,
     )
     .await
     .unwrap();
     assert!(!running.is_member());
-    enter(&running, vec![one.listen.to_string()].into())
+    join_raft(&running, vec![one.listen.to_string()].into())
         .await
         .unwrap();
     until("it is a voter", || voters(&one).len() == 2).await;
@@ -76,7 +76,7 @@ async fn a_worker_is_promoted_and_demoted_again() {
     let renewed = one.client_of(&renewed).renew().await.unwrap();
     assert_eq!(renewed.role, Role::Worker);
     demote(directory.path(), Some(running), 0, None).await.unwrap();
-    let (facts, _) = stored(directory.path(), None).unwrap().unwrap();
+    let (facts, _) = load(directory.path(), None).unwrap().unwrap();
     assert_eq!(facts.raft_id, 0);
     let last = one.running.identity.node_id.clone();
     let refused = one.ask_for(&last, Role::Worker).await.unwrap_err();
@@ -90,7 +90,7 @@ async fn a_worker_is_promoted_and_demoted_again() {
 
 #[skep_sim_kernel::test]
 async fn the_leader_may_be_demoted() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     assert!(one.leads());
     let own = one.running.identity.node_id.clone();
     two.ask_for(&own, Role::Worker).await.unwrap();
@@ -105,13 +105,13 @@ async fn the_leader_may_be_demoted() {
 
 #[skep_sim_kernel::test]
 async fn a_new_root_takes_over_when_every_node_has_it() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     let old = one.cluster();
     let old_root = Authority {
         root_pem: old.root_ca_cert.clone(),
         root_key_pem: old.root_ca_key.clone(),
     };
-    let new_root = Authority::make().unwrap();
+    let new_root = Authority::generate().unwrap();
     let rotation = RootRotation {
         cross_signed: old_root.cross_sign(&new_root).unwrap(),
         ca_cert: new_root.root_pem.clone(),
@@ -134,7 +134,7 @@ async fn a_new_root_takes_over_when_every_node_has_it() {
         assert!(
             renewed.root_pem.contains(&old.root_ca_cert) && renewed.root_pem.contains(&new_root.root_pem)
         );
-        node.running.renewed(renewed.clone());
+        node.running.set_identity(renewed.clone());
         let fresh = one.client_of(&renewed);
         fresh.renew().await.unwrap();
         // A join with the old root's token, while old and new certificates coexist.
@@ -165,16 +165,16 @@ async fn a_new_root_takes_over_when_every_node_has_it() {
 
 #[skep_sim_kernel::test]
 async fn a_locked_manager_starts_with_its_key_alone() {
-    let node = first().await;
+    let node = first_manager().await;
     node.write("app").await.unwrap();
     let key = UnlockKey::new([9; 32]);
     let path = node.directory.path();
     relock(path, &node.running.identity, None, Some(&key)).unwrap();
     node.running.stop().await;
-    assert!(matches!(stored(path, None), Err(RunError::Locked)));
+    assert!(matches!(load(path, None), Err(RunError::Locked)));
     let other = UnlockKey::new([8; 32]);
-    assert!(matches!(stored(path, Some(&other)), Err(RunError::Locked)));
-    let (facts, identity) = stored(path, Some(&key)).unwrap().unwrap();
+    assert!(matches!(load(path, Some(&other)), Err(RunError::Locked)));
+    let (facts, identity) = load(path, Some(&key)).unwrap().unwrap();
     assert_eq!(
         Identity::stored_node_id(path).unwrap(),
         Some(identity.node_id.clone())
@@ -185,12 +185,12 @@ async fn a_locked_manager_starts_with_its_key_alone() {
     assert!(running.manager.state().borrow().network_named("app").is_some());
     relock(path, &identity, Some(&key), None).unwrap();
     running.stop().await;
-    assert!(stored(path, None).unwrap().is_some());
+    assert!(load(path, None).unwrap().is_some());
 }
 
 #[skep_sim_kernel::test]
 async fn a_manager_that_lost_the_others_goes_on_alone_with_what_it_knows() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     one.write("kept").await.unwrap();
     until("it has all", || two.has("kept")).await;
     let others = [
@@ -208,7 +208,7 @@ async fn a_manager_that_lost_the_others_goes_on_alone_with_what_it_knows() {
     assert!(error.to_string().starts_with("The swarm does not have a leader."));
     let (directory, listen, identity) = (two.directory, two.listen, two.running.identity.clone());
     two.running.stop().await;
-    let running = force_new_cluster(directory.path(), &identity, None, None, None, 0, level::NEWEST)
+    let running = force_new_cluster(directory.path(), &identity, None, None, None, 0, level::LATEST)
         .await
         .unwrap();
     let two = Node {
@@ -235,7 +235,7 @@ async fn a_manager_that_lost_the_others_goes_on_alone_with_what_it_knows() {
 
 #[skep_sim_kernel::test]
 async fn requests_that_wait_for_a_leader_end_when_their_manager_stops() {
-    let [one, two, three] = three().await;
+    let [one, two, three] = three_managers().await;
     let manager = two.running.manager.clone();
     two.running.cut_off(true);
     until("the manager knows no leader", || {
@@ -254,7 +254,7 @@ async fn requests_that_wait_for_a_leader_end_when_their_manager_stops() {
 
 #[skep_sim_kernel::test]
 async fn a_manager_does_not_answer_for_another_raft_id_of_its_node() {
-    let one = first().await;
+    let one = first_manager().await;
     let two = one.join_manager().await;
     let membership = one.running.group().membership();
     let (own, member) = (
@@ -288,7 +288,7 @@ async fn a_manager_does_not_answer_for_another_raft_id_of_its_node() {
 
 #[skep_sim_kernel::test]
 async fn a_manager_that_does_not_lead_passes_no_decision_of_a_leader_on() {
-    let one = first().await;
+    let one = first_manager().await;
     let two = one.join_manager().await;
     let follower = if two.leader().await.raft_id == two.running.raft_id {
         &one

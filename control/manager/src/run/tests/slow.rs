@@ -23,7 +23,7 @@ async fn relay(listener: TcpListener, to: SocketAddr, mut stalls: mpsc::Receiver
 
 #[skep_sim_kernel::test]
 async fn a_session_outlasts_a_leader_that_answers_no_ping_for_a_while() {
-    let one = first().await;
+    let one = first_manager().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
     let identity = joined.unwrap().identity;
     let address = free_address().to_string();
@@ -44,7 +44,7 @@ async fn a_session_outlasts_a_leader_that_answers_no_ping_for_a_while() {
     }
     let dialer = Dialer::new(Trust::Member(credentials(&identity, Vec::new())), Arc::default());
     let mut client = DispatcherClient::new(dialer.channel(&one.listen.to_string(), ANY_MANAGER).unwrap());
-    let answer = client.get_leader(()).await.unwrap().into_inner();
-    assert_eq!(answer.leader, one.listen.to_string());
+    let response = client.get_leader(()).await.unwrap().into_inner();
+    assert_eq!(response.leader, one.listen.to_string());
     stop_all([one]).await;
 }

@@ -5,8 +5,8 @@ use tokio::sync::{Mutex, mpsc};
 
 use super::leading::service_spec;
 use super::*;
-use crate::leader::dispatcher::{Dispatcher, News, Opened};
-use crate::leader::joins::Joining;
+use crate::leader::dispatcher::{Dispatcher, NodeEvent, OpenedSession};
+use crate::leader::joins::JoinStatus;
 use crate::leader::members::MemberError;
 use crate::leader::reports;
 use crate::rpc::wire::Reachability;
@@ -16,24 +16,26 @@ use crate::rpc::wire::{AgentMessage, ManagerMessage, NodeHeartbeat, Report};
 struct Session<'a> {
     manager: &'a Node,
     node_id: &'a str,
-    opened: Opened,
+    opened: OpenedSession,
 }
 
 impl Session<'_> {
-    async fn say(&self, word: AgentMessage) {
+    async fn send(&self, word: AgentMessage) {
         let dispatcher = self.manager.dispatcher();
-        dispatcher.hear(self.node_id, self.opened.id, word).await;
+        dispatcher
+            .handle_message(self.node_id, self.opened.id, word)
+            .await;
     }
 
-    async fn greet(&self, message: &str) {
+    async fn send_status(&self, message: &str) {
         let message = message.to_string();
-        self.say(AgentMessage::Status(NodeStatus { message, ..hello() }))
+        self.send(AgentMessage::Status(NodeStatus { message, ..hello() }))
             .await;
     }
 
     /// Sends a node status, and waits until the swarm's state has it.
     async fn record(&self, message: &str) {
-        self.greet(message).await;
+        self.send_status(message).await;
         until(message, || self.manager.message_of(self.node_id) == message).await;
     }
 
@@ -52,7 +54,7 @@ impl Node {
     }
 
     fn is_in_term(&self) -> bool {
-        self.dispatcher().since().is_some()
+        self.dispatcher().leader_since().is_some()
     }
 
     fn session<'a>(&'a self, node_id: &'a str) -> Option<Session<'a>> {
@@ -66,10 +68,10 @@ impl Node {
 
     /// Returns when the term of `other` has ended and the term of this manager has begun.
     async fn take_lead_from(&self, other: &Node) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while !self.leads() || !self.is_in_term() || other.is_in_term() {
             assert!(Instant::now() < end, "the lead changes hands");
-            other.running.proposer.hand_over().await;
+            other.running.proposer.transfer_leadership().await;
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -96,7 +98,7 @@ impl Node {
 
 /// A leader in its term. No node goes down during a test, so only the test ends sessions and changes the state.
 async fn calm_leader() -> Node {
-    let one = first().await;
+    let one = first_manager().await;
     let spec = ClusterSpec {
         dispatcher: DispatcherConfig {
             heartbeat_period: 600_000_000_000,
@@ -130,7 +132,7 @@ async fn sessions_and_planning_move_with_the_lead() {
     let mut old = one.session(&worker).unwrap();
     two.take_lead_from(&one).await;
     old.ends().await;
-    let last = std::iter::from_fn(|| old.opened.words.try_recv().ok()).last();
+    let last = std::iter::from_fn(|| old.opened.messages.try_recv().ok()).last();
     assert!(matches!(last, Some(ManagerMessage::Redirect(_))));
     assert!(one.session(&worker).is_none());
     two.session(&worker).unwrap().record("with the next leader").await;
@@ -145,19 +147,19 @@ async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() 
     let (two, worker) = (one.join_manager().await, one.join_worker().await.node_id);
     let dispatcher = one.dispatcher();
     let knows = || {
-        let pulse = dispatcher.pulse(&worker);
+        let pulse = dispatcher.liveness(&worker);
         [
-            pulse.heard.is_some(),
-            pulse.said.is_some(),
-            dispatcher.clocks().contains_key(&worker),
-            dispatcher.reach().contains_key(&worker),
-            dispatcher.tables().contains_key(&worker),
+            pulse.last_heartbeat.is_some(),
+            pulse.reported.is_some(),
+            dispatcher.clock_offsets().contains_key(&worker),
+            dispatcher.unreachable_peers().contains_key(&worker),
+            dispatcher.applied_indexes().contains_key(&worker),
         ]
     };
     let old = one.session(&worker).unwrap();
     let (now, reach) = (Clock::default().now(), Some(Reachability::default()));
-    old.say(AgentMessage::Heartbeat(NodeHeartbeat { now })).await;
-    old.say(AgentMessage::Status(NodeStatus { reach, ..hello() }))
+    old.send(AgentMessage::Heartbeat(NodeHeartbeat { now })).await;
+    old.send(AgentMessage::Status(NodeStatus { reach, ..hello() }))
         .await;
     assert_eq!(knows(), [true; 5]);
     two.take_lead_from(&one).await;
@@ -166,9 +168,9 @@ async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() 
 
     // The old session's stream sends a message and ends only after the node has opened a new session.
     let new = one.session(&worker).unwrap();
-    old.say(AgentMessage::Heartbeat(NodeHeartbeat { now })).await;
+    old.send(AgentMessage::Heartbeat(NodeHeartbeat { now })).await;
     dispatcher.close(&worker, old.opened.id);
-    assert!(dispatcher.clocks().is_empty() && !new.opened.ended.is_cancelled());
+    assert!(dispatcher.clock_offsets().is_empty() && !new.opened.ended.is_cancelled());
     new.record("in the new term").await;
     one.create(service_spec(1)).await;
     one.task_on(&worker, "").await;
@@ -187,9 +189,9 @@ async fn a_leader_without_a_quorum_ends_its_sessions_and_never_records_what_wait
         one.running.manager.leader().borrow().is_none()
     })
     .await;
-    old.greet("waits for a leader").await;
+    old.send_status("waits for a leader").await;
     sleep(Duration::from_millis(100)).await;
-    old.greet("waits in the queue").await;
+    old.send_status("waits in the queue").await;
     old.ends().await;
     assert!(one.session(&worker).is_none());
     two.running.cut_off(false);
@@ -210,7 +212,7 @@ async fn a_manager_that_stops_in_its_term_ends_its_sessions() {
     let lead = one.running.lead.clone();
     stop_all([one]).await;
     until("the session ends", || ended.is_cancelled()).await;
-    assert_eq!(lead.dispatcher.since(), None);
+    assert_eq!(lead.dispatcher.leader_since(), None);
 }
 
 #[skep_sim_kernel::test]
@@ -231,7 +233,7 @@ async fn greetings_of_one_batch_are_recorded_in_their_order() {
     for message in ["b", "c", "a"] {
         let message = message.to_string();
         let report = NodeStatus { message, ..hello() }.report(&worker);
-        assert!(sender.try_send(News::Node(Box::new(report))).is_ok());
+        assert!(sender.try_send(NodeEvent::Node(Box::new(report))).is_ok());
     }
     drop(sender);
     let (proposer, dispatcher) = (one.running.proposer.clone(), one.running.lead.dispatcher.clone());
@@ -253,7 +255,7 @@ async fn reports_that_cannot_be_recorded_end_the_session_that_brought_them() {
     let (lost, replaced, newer) = (open("a"), open("b"), open("b"));
     let (sender, news) = mpsc::channel(8);
     for (node_id, session) in [("a", lost.id), ("b", replaced.id)] {
-        let tasks = News::Tasks {
+        let tasks = NodeEvent::Tasks {
             node_id: node_id.to_string(),
             session,
             reports: failed("task"),
@@ -282,7 +284,7 @@ async fn the_planner_wakes_for_a_restart_delay_though_nothing_changes() {
     one.create(spec).await;
     let task_id = one.task_on(&worker, "").await;
     let reports = failed(&task_id);
-    session.say(AgentMessage::Report(Report { reports })).await;
+    session.send(AgentMessage::Report(Report { reports })).await;
     one.task_on(&worker, &task_id).await;
     stop_all([one]).await;
 }
@@ -296,7 +298,7 @@ async fn only_a_manager_joins_and_a_voter_that_asks_again_changes_nothing() {
         assert!(matches!(joined, Err(MemberError::NotManager(_))), "{joined:?}");
     }
     let again = joins.join(&one.running.identity.node_id, None).await;
-    assert_eq!(again.unwrap(), Joining::Voter);
+    assert_eq!(again.unwrap(), JoinStatus::Voter);
     assert_eq!(one.running.group().membership().nodes().count(), 1);
     assert!(!one.record(&worker).has_left);
     stop_all([one]).await;

@@ -6,7 +6,7 @@ use super::*;
 
 /// The newest levels of the two versions in this swarm.
 const LATER: u32 = level::TEST_ONLY;
-const EARLIER: u32 = level::NEWEST;
+const EARLIER: u32 = level::LATEST;
 
 async fn joined(node: &Node, newest_level: u32) -> Result<Node, JoinError> {
     let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
@@ -25,7 +25,7 @@ async fn joined(node: &Node, newest_level: u32) -> Result<Node, JoinError> {
 }
 
 pub(super) async fn started(directory: &TempDir, newest_level: u32) -> Result<RunningManager, RunError> {
-    let (facts, identity) = stored(directory.path(), None).unwrap().unwrap();
+    let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
     let mut config = facts.manager_config(directory.path(), identity, None);
     config.newest_level = newest_level;
     start_again(config).await
@@ -44,7 +44,7 @@ async fn restarted(node: Node, newest_level: u32) -> Node {
 async fn report_version(node: &Node, newest_level: u32) {
     let report = ReportNode {
         id: node.running.identity.node_id.clone(),
-        newest_level: Some(newest_level),
+        max_level: Some(newest_level),
         ..Default::default()
     };
     let reported = node.running.manager.propose(Change::ReportNode(report)).await;
@@ -88,7 +88,7 @@ fn level(node: &Node) -> u32 {
 
 #[skep_sim_kernel::test]
 async fn two_versions_work_in_one_swarm() {
-    let one = first_at(EARLIER).await;
+    let one = first_manager_at(EARLIER).await;
     let two = joined(&one, LATER).await.unwrap();
     let three = joined(&one, LATER).await.unwrap();
     two.write("before").await.unwrap();
@@ -121,7 +121,7 @@ async fn two_versions_work_in_one_swarm() {
 
 #[skep_sim_kernel::test]
 async fn a_manager_halts_at_a_level_that_it_does_not_know() {
-    let one = first_at(EARLIER).await;
+    let one = first_manager_at(EARLIER).await;
     let two = joined(&one, LATER).await.unwrap();
     let three = joined(&one, LATER).await.unwrap();
     report_version(&one, LATER).await;
@@ -129,7 +129,7 @@ async fn a_manager_halts_at_a_level_that_it_does_not_know() {
     let one = restarted(one, EARLIER).await;
     raise(&two, LATER).await.unwrap();
     let mut halted = one.running.manager.halted();
-    timeout(PATIENCE, halted.wait_for(Option::is_some))
+    timeout(TIMEOUT, halted.wait_for(Option::is_some))
         .await
         .unwrap()
         .unwrap();

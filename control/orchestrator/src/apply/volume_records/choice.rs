@@ -4,25 +4,27 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::generation::{issue, issue_from_backup, relocate, transfer_replications, update};
+use super::generation::{
+    relocate, start_generation, start_generation_from_backup, transfer_replications, update,
+};
 use super::reports::request_scans;
-use crate::apply::entry::{Answer, At};
-use crate::refusal::{blocked, invalid, not_found};
+use crate::apply::entry::{ApplyContext, ApplyResult};
+use crate::refusal::{failed_precondition, invalid, not_found};
 use crate::state::ClusterState;
 use crate::volume::local;
 use crate::volume::records::decision::is_unavailable;
-use crate::volume::records::group::Group;
+use crate::volume::records::group::VolumeGroup;
 use crate::volume::records::lookup;
 
-pub fn choose(state: &mut ClusterState, at: At, c: &ChooseVolume) -> Answer {
+pub fn choose(state: &mut ClusterState, at: ApplyContext, c: &ChooseVolume) -> ApplyResult {
     let before = state.clone();
     let record = before
         .volumes
         .get(&c.id)
         .ok_or_else(|| not_found("volume", &c.id))?;
-    let group = Group::of_volume(&before, record);
+    let group = VolumeGroup::for_volume(&before, record);
     if record.generation != c.generation {
-        return Err(blocked(format!(
+        return Err(failed_precondition(format!(
             "volume {} has changed: run the command again",
             record.name
         )));
@@ -32,21 +34,26 @@ pub fn choose(state: &mut ClusterState, at: At, c: &ChooseVolume) -> Answer {
         .iter()
         .find(|record| lookup::is_being_replaced(&before, record))
     {
-        return Err(blocked(format!(
+        return Err(failed_precondition(format!(
             "a move or a restore of {} is under way: wait for it, or run 'skep volume cancel {0}'",
             record.name
         )));
     }
     match c.source() {
         VolumeSource::Existing => choose_node(state, at, &group, &c.node_id),
-        VolumeSource::Empty | VolumeSource::Backup => replace(state, at, &group, c),
+        VolumeSource::Empty | VolumeSource::Backup => replace_data(state, at, &group, c),
         VolumeSource::Adopt | VolumeSource::Wait => {
             Err(invalid("a choice needs a node, a backup or no data"))
         }
     }
 }
 
-fn choose_node(state: &mut ClusterState, at: At, group: &Group, node_id: &str) -> Answer {
+fn choose_node(
+    state: &mut ClusterState,
+    at: ApplyContext,
+    group: &VolumeGroup,
+    node_id: &str,
+) -> ApplyResult {
     let before = group.state;
     if !before.nodes.contains_key(node_id) {
         return Err(not_found("node", node_id));
@@ -55,39 +62,44 @@ fn choose_node(state: &mut ClusterState, at: At, group: &Group, node_id: &str) -
         let other = local::record(before, node_id, &record.name).filter(|other| other.id != record.id);
         if other.is_some_and(|other| lookup::live_tasks(before, other).next().is_some()) {
             let node = before.name_of_node(node_id);
-            return Err(blocked(format!(
+            return Err(failed_precondition(format!(
                 "a task on {node} uses another volume named {}",
                 record.name
             )));
         }
     }
     let has_sibling = group.volumes.iter().any(|record| record.node_id == node_id);
-    for known in &group.volumes {
-        let is_here = known.node_id == node_id;
-        if is_here && known.state() == VolumeState::InPlace && !known.is_unverified {
-            update(state, &known.id, |record| record.restored = None);
+    for volume in &group.volumes {
+        let is_here = volume.node_id == node_id;
+        if is_here && volume.state() == VolumeState::InPlace && !volume.is_unverified {
+            update(state, &volume.id, |record| record.restored = None);
             continue;
         }
-        let has_replica = known.replicas.iter().any(|one| one.node_id == node_id);
+        let has_replica = volume.replicas.iter().any(|one| one.node_id == node_id);
         let is_missing = match is_here {
-            true => known.state() == VolumeState::Missing,
-            false => !has_replica && (has_sibling || known.id != group.volumes[0].id),
+            true => volume.state() == VolumeState::Missing,
+            false => !has_replica && (has_sibling || volume.id != group.volumes[0].id),
         };
-        if lookup::rejoined_replica(before, known).is_some_and(|replica| replica.node_id == node_id) {
-            transfer_replications(state, known, node_id);
+        if lookup::rejoined_replica(before, volume).is_some_and(|replica| replica.node_id == node_id) {
+            transfer_replications(state, volume, node_id);
         }
-        relocate(state, at, &known.id, node_id);
-        update(state, &known.id, |record| match is_missing {
+        relocate(state, at, &volume.id, node_id);
+        update(state, &volume.id, |record| match is_missing {
             // Data without a marker is adopted, for example after a manual copy.
-            true => issue(record, at, VolumeSource::Adopt),
-            false => issue(record, at, VolumeSource::Existing),
+            true => start_generation(record, at, VolumeSource::Adopt),
+            false => start_generation(record, at, VolumeSource::Existing),
         });
     }
     Ok(Applied::default())
 }
 
 /// Replaces the volumes' data with a backup, or with an empty volume. Their nodes retain the current data under another name.
-fn replace(state: &mut ClusterState, at: At, group: &Group, c: &ChooseVolume) -> Answer {
+fn replace_data(
+    state: &mut ClusterState,
+    at: ApplyContext,
+    group: &VolumeGroup,
+    c: &ChooseVolume,
+) -> ApplyResult {
     let before = group.state;
     if c.source() == VolumeSource::Backup && (before.backup_repository.is_none() || c.backup.id.is_empty()) {
         return Err(not_found("backup", &c.backup.id));
@@ -98,23 +110,23 @@ fn replace(state: &mut ClusterState, at: At, group: &Group, c: &ChooseVolume) ->
         .flat_map(|record| lookup::live_tasks(before, record));
     let mut running = tasks.filter(|task| task.status.state() == TaskState::Running);
     if let Some(task) = running.find(|task| before.may_run(&task.node_id)) {
-        return Err(blocked(format!(
+        return Err(failed_precondition(format!(
             "service {} runs on these volumes: scale it to 0 first, or use 'skep volume restore'",
             task.service.name
         )));
     }
-    for known in &group.volumes {
-        let is_gone = is_unavailable(before, known) || !before.may_run(&known.node_id);
+    for volume in &group.volumes {
+        let is_gone = is_unavailable(before, volume) || !before.may_run(&volume.node_id);
         let backup = match c.source() {
-            VolumeSource::Backup if c.volumes.contains(&known.name) => Some(&c.backup),
+            VolumeSource::Backup if c.volumes.contains(&volume.name) => Some(&c.backup),
             VolumeSource::Backup if !is_gone => continue,
-            VolumeSource::Backup => group.backup_of(known),
+            VolumeSource::Backup => group.backup_of(volume),
             _ => None,
         };
-        update(state, &known.id, |record| match backup {
-            Some(backup) => issue_from_backup(record, at, VolumeSource::Backup, backup),
+        update(state, &volume.id, |record| match backup {
+            Some(backup) => start_generation_from_backup(record, at, VolumeSource::Backup, backup),
             None => {
-                issue(record, at, VolumeSource::Empty);
+                start_generation(record, at, VolumeSource::Empty);
                 record.backup = None;
                 record.has_unrecorded_backups = false;
             }
@@ -128,9 +140,9 @@ fn is_taken(state: &ClusterState, record: &VolumeRecord) -> bool {
     state.volumes.contains_key(&record.id) || lookup::successor(state, record).is_some()
 }
 
-pub fn import(state: &mut ClusterState, at: At, c: &ImportVolumes) -> Answer {
+pub fn import(state: &mut ClusterState, at: ApplyContext, c: &ImportVolumes) -> ApplyResult {
     if state.backup_repository.is_none() {
-        return Err(blocked("the swarm has no backup repository"));
+        return Err(failed_precondition("the swarm has no backup repository"));
     }
     let count = state.volumes.len();
     for lost in &c.volumes {
@@ -158,7 +170,7 @@ pub fn import(state: &mut ClusterState, at: At, c: &ImportVolumes) -> Answer {
     Ok(Applied::default())
 }
 
-pub fn forget(state: &mut ClusterState, c: &ForgetVolume) -> Answer {
+pub fn forget(state: &mut ClusterState, c: &ForgetVolume) -> ApplyResult {
     let records = local::named(state, &c.volume);
     let chosen = records.filter(|record| c.node_id.is_empty() || record.node_id == c.node_id);
     for id in chosen.map(|record| record.id.clone()).collect::<Vec<_>>() {
@@ -167,9 +179,12 @@ pub fn forget(state: &mut ClusterState, c: &ForgetVolume) -> Answer {
     let failovers = state
         .volume_moves
         .values_mut()
-        .filter(|of| of.recovery_point.is_some());
-    for of in failovers.filter(|of| of.source.kept.contains(&c.volume)) {
-        Arc::make_mut(of).source.kept.retain(|name| *name != c.volume);
+        .filter(|volume_move| volume_move.recovery_point.is_some());
+    for volume_move in failovers.filter(|volume_move| volume_move.source.retained.contains(&c.volume)) {
+        Arc::make_mut(volume_move)
+            .source
+            .retained
+            .retain(|name| *name != c.volume);
     }
     Ok(Applied::default())
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use skep_model::id::object_id;
 use skep_model::*;
 
-use crate::apply::entry::At;
+use crate::apply::entry::ApplyContext;
 use crate::root::digest;
 use crate::state::ClusterState;
 use crate::volume::local;
-use crate::volume::moves::Users;
+use crate::volume::moves::VolumeUsers;
 use crate::volume::records::lookup;
 
 /// The max number of users of one volume. A job may have many more slots; its task history keeps those slots on their node.
@@ -22,9 +22,9 @@ pub fn update(state: &mut ClusterState, id: &str, change: impl FnOnce(&mut Volum
 }
 
 /// Creates the record of a volume that adopts whatever data the node has under that name. Returns its id.
-pub fn create(state: &mut ClusterState, at: At, node_id: &str, name: &str) -> String {
+pub fn create(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &str) -> String {
     // Only managers know the key, so a worker cannot guess an id to claim a volume that was never assigned to it.
-    let key = state.cluster.as_ref().map(|cluster| &cluster.seen_key);
+    let key = state.cluster.as_ref().map(|cluster| &cluster.commit_proof_key);
     let hash = digest(&format!("{key:?}/{}/{node_id}/{name}", at.index));
     let id = object_id(std::array::from_fn(|i| hash[i]));
     let record = VolumeRecord {
@@ -41,20 +41,22 @@ pub fn create(state: &mut ClusterState, at: At, node_id: &str, name: &str) -> St
 }
 
 /// Creates missing volume records before a backup, replication or move. A record is missing if no task has needed one, or if a label was added later.
-pub fn ensure(state: &mut ClusterState, at: At, node_id: &str, names: &[String]) {
+pub fn ensure_records(state: &mut ClusterState, at: ApplyContext, node_id: &str, names: &[String]) {
     for name in names {
         if local::record(state, node_id, name).is_some() {
             continue;
         }
-        let mut tasks = Users::on(state, node_id).tasks();
-        tasks.retain(|task| local::of_task(state, task).contains(name));
+        let mut tasks = VolumeUsers::on_node(state, node_id).tasks();
+        tasks.retain(|task| local::task_volumes(state, task).contains(name));
         let has_run = tasks
             .iter()
             .any(|task| task.ran_at != 0 && local::node_with_data(task) == node_id);
         let follows = |task: &&Task| {
             let mut mounts = lookup::mounts(state, task).into_iter();
             mounts.any(|mount| mount.follows_slot && mount.name == *name)
-                && lookup::own(state, task).iter().all(|own| own.name != *name)
+                && lookup::slot_volumes(state, task)
+                    .iter()
+                    .all(|own| own.name != *name)
         };
         let users: Vec<String> = tasks.into_iter().filter(follows).map(local::user_of).collect();
         let id = create(state, at, node_id, name);
@@ -93,9 +95,9 @@ pub fn remove_user(state: &mut ClusterState, name: &str, user: &str) {
 }
 
 /// Starts a new generation, which is higher than that of all known data of the volume.
-pub fn issue(record: &mut VolumeRecord, at: At, source: VolumeSource) {
-    let known = record.replicas.iter().map(|replica| replica.marker.generation);
-    record.generation = at.index.max(known.fold(record.generation, u64::max) + 1);
+pub fn start_generation(record: &mut VolumeRecord, at: ApplyContext, source: VolumeSource) {
+    let generations = record.replicas.iter().map(|replica| replica.marker.generation);
+    record.generation = at.index.max(generations.fold(record.generation, u64::max) + 1);
     record.since = at.now;
     record.set_source(source);
     record.set_state(VolumeState::Unknown);
@@ -106,8 +108,13 @@ pub fn issue(record: &mut VolumeRecord, at: At, source: VolumeSource) {
 }
 
 /// Starts a new generation from a backup, and records that backup as the volume's latest.
-pub fn issue_from_backup(record: &mut VolumeRecord, at: At, source: VolumeSource, backup: &BackupRef) {
-    issue(record, at, source);
+pub fn start_generation_from_backup(
+    record: &mut VolumeRecord,
+    at: ApplyContext,
+    source: VolumeSource,
+    backup: &BackupRef,
+) {
+    start_generation(record, at, source);
     record.has_unrecorded_backups = false;
     record.backup = Some(BackupRef {
         generation: record.generation,
@@ -116,23 +123,23 @@ pub fn issue_from_backup(record: &mut VolumeRecord, at: At, source: VolumeSource
 }
 
 /// Records that the node has the data of the current generation.
-pub fn establish(state: &mut ClusterState, at: At, id: &str) {
+pub fn establish(state: &mut ClusterState, at: ApplyContext, id: &str) {
     update(state, id, |record| {
         record.is_established = true;
         record.resumes = 0;
         record.set_state(VolumeState::InPlace);
     });
     if let Some(record) = state.volumes.get(id).cloned() {
-        point_tasks(state, at, &record);
+        update_task_volume_nodes(state, at, &record);
     }
 }
 
 /// Relocates the volume and its users' tasks to another node. A volume of the same name on that node becomes lost.
-pub fn relocate(state: &mut ClusterState, at: At, id: &str, node_id: &str) {
-    let Some(known) = state.volumes.get(id).filter(|record| record.node_id != node_id) else {
+pub fn relocate(state: &mut ClusterState, at: ApplyContext, id: &str, node_id: &str) {
+    let Some(stored) = state.volumes.get(id).filter(|record| record.node_id != node_id) else {
         return;
     };
-    let mut record = VolumeRecord::clone(known);
+    let mut record = VolumeRecord::clone(stored);
     if let Some(other) = local::record(state, node_id, &record.name).map(|other| other.id.clone()) {
         update(state, &other, |other| {
             other.node_id.clear();
@@ -144,11 +151,11 @@ pub fn relocate(state: &mut ClusterState, at: At, id: &str, node_id: &str) {
     }
     let old = std::mem::replace(&mut record.node_id, node_id.to_string());
     record
-        .left
+        .previous_nodes
         .retain(|id| id != node_id && *id != old && state.nodes.contains_key(id));
     if record.has_data() {
-        record.left.push(old);
-        point_tasks(state, at, &record);
+        record.previous_nodes.push(old);
+        update_task_volume_nodes(state, at, &record);
     }
     record.hostname = state.name_of_node(node_id).to_string();
     record.set_state(VolumeState::Unknown);
@@ -167,7 +174,7 @@ pub fn transfer_replications(state: &mut ClusterState, record: &VolumeRecord, no
 }
 
 /// Updates [`Task::volume_node`] in the tasks of the volume's users.
-fn point_tasks(state: &mut ClusterState, at: At, record: &VolumeRecord) {
+fn update_task_volume_nodes(state: &mut ClusterState, at: ApplyContext, record: &VolumeRecord) {
     let name = std::slice::from_ref(&record.name);
     let tasks = record.users.iter().flat_map(|user| lookup::tasks_of(state, user));
     let is_stale = |task: &&Task| match local::node_with_data(task) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use skep_model::*;
 
 use super::generation::{establish, relocate, transfer_replications, update};
-use crate::apply::entry::{Answer, At};
+use crate::apply::entry::{ApplyContext, ApplyResult};
 use crate::state::{By, ClusterState};
 use crate::volume::records::decision::{is_unavailable, pending_scan};
 use crate::volume::records::lookup;
@@ -14,7 +14,7 @@ use crate::volume::records::lookup;
 const MAX_GENERATION: u64 = 1 << 62;
 
 /// Stores a node's volume report. Reports may be duplicated or late.
-pub fn report(state: &mut ClusterState, at: At, c: &ReportVolumes) -> Answer {
+pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes) -> ApplyResult {
     if !state.nodes.contains_key(&c.node_id) {
         return Ok(Applied::default());
     }
@@ -23,7 +23,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportVolumes) -> Answer {
         set_state(state, at, c, status);
     }
     for id in ids {
-        follow_replica(state, at, &id);
+        promote_replica(state, at, &id);
     }
     if state.volume_scans.get(&c.node_id) == Some(&c.scan) {
         state.volume_scans.remove(&c.node_id);
@@ -33,9 +33,11 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportVolumes) -> Answer {
 
 /// Replaces the node's replicas. Returns the ids of all volumes that are recorded on the node or reported by it.
 fn set_replicas(state: &mut ClusterState, node_id: &str, markers: &[VolumeMarker]) -> BTreeSet<String> {
-    let known = state.volumes.by(By::Node, node_id).map(|record| &record.id);
+    let recorded = state.volumes.by(By::Node, node_id).map(|record| &record.id);
     let reported = markers.iter().map(|marker| &marker.id);
-    let ids = known.chain(reported).filter(|id| state.volumes.contains_key(*id));
+    let ids = recorded
+        .chain(reported)
+        .filter(|id| state.volumes.contains_key(*id));
     let ids: BTreeSet<String> = ids.cloned().collect();
     for id in &ids {
         let record = &state.volumes[id.as_str()];
@@ -58,7 +60,7 @@ fn set_replicas(state: &mut ClusterState, node_id: &str, markers: &[VolumeMarker
     ids
 }
 
-fn set_state(state: &mut ClusterState, at: At, c: &ReportVolumes, status: &VolumeStatus) {
+fn set_state(state: &mut ClusterState, at: ApplyContext, c: &ReportVolumes, status: &VolumeStatus) {
     let Some(record) = state.volumes.get(&status.id).cloned() else {
         return;
     };
@@ -88,7 +90,7 @@ fn set_state(state: &mut ClusterState, at: At, c: &ReportVolumes, status: &Volum
 }
 
 /// Promotes a replica to be the volume's data, if no task can have written to the recorded data in the meantime.
-fn follow_replica(state: &mut ClusterState, at: At, id: &str) {
+fn promote_replica(state: &mut ClusterState, at: ApplyContext, id: &str) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
     };
@@ -112,7 +114,7 @@ fn follow_replica(state: &mut ClusterState, at: At, id: &str) {
 }
 
 /// Marks the node's volumes as lost, unless its host has rejoined with them. Call this after the node was removed.
-pub fn node_removed(state: &mut ClusterState, at: At, node: &Node) {
+pub fn on_node_removed(state: &mut ClusterState, at: ApplyContext, node: &Node) {
     state.volume_scans.remove(&node.id);
     for id in set_replicas(state, &node.id, &[]) {
         if state
@@ -126,7 +128,7 @@ pub fn node_removed(state: &mut ClusterState, at: At, node: &Node) {
         update(state, &id, |record| {
             record.lost_at = if is_down { node.down_since } else { at.now }
         });
-        follow_replica(state, at, &id);
+        promote_replica(state, at, &id);
         let record = &state.volumes[id.as_str()];
         let is_used = record
             .users
@@ -139,7 +141,7 @@ pub fn node_removed(state: &mut ClusterState, at: At, node: &Node) {
 }
 
 /// Marks all volumes as unverified after the managers were restored from an older state. Volumes may have been moved, restored or backed up since.
-pub fn state_restored(state: &mut ClusterState, at: At) {
+pub fn on_state_restored(state: &mut ClusterState, at: ApplyContext) {
     let has_repository = state.backup_repository.is_some();
     for id in state.volumes.keys().cloned().collect::<Vec<_>>() {
         update(state, &id, |record| {
@@ -151,12 +153,12 @@ pub fn state_restored(state: &mut ClusterState, at: At) {
 }
 
 /// Requests a report from every node. Tasks on unverified volumes wait for the nodes that are not down.
-pub fn request_scans(state: &mut ClusterState, at: At) {
+pub fn request_scans(state: &mut ClusterState, at: ApplyContext) {
     if !state.volumes.is_empty() {
         let members = state
             .nodes
             .values()
-            .filter(|node| !node.has_left && node.awaited_as.is_none());
+            .filter(|node| !node.has_left && node.imported_role.is_none());
         state.volume_scans = members.map(|node| (node.id.clone(), at.index)).collect();
     }
 }

@@ -3,29 +3,30 @@
 use skep_model::*;
 
 use super::generation::{
-    add_user, create, establish, issue, issue_from_backup, relocate, remove_user, update,
+    add_user, create, establish, relocate, remove_user, start_generation, start_generation_from_backup,
+    update,
 };
-use crate::apply::entry::At;
+use crate::apply::entry::ApplyContext;
 use crate::state::{By, ClusterState};
 use crate::volume::local;
 use crate::volume::records::decision::{Decision, decide};
-use crate::volume::records::group::Group;
+use crate::volume::records::group::VolumeGroup;
 use crate::volume::records::lookup;
 
 /// Makes the task's slot a user of its volumes, and records their node in the task.
-pub fn created(state: &mut ClusterState, task: &mut Task) {
+pub fn on_created(state: &mut ClusterState, task: &mut Task) {
     if task.preassigned || state.volumes.is_empty() {
         return;
     }
     let user = local::user_of(task);
     if task.volume_node.is_empty() {
-        let own = lookup::own(state, task).into_iter();
+        let own = lookup::slot_volumes(state, task).into_iter();
         let released = own.filter(|record| may_leave_behind(state, task, record));
         for name in released.map(|record| record.name.clone()).collect::<Vec<_>>() {
             remove_user(state, &name, &user);
         }
     }
-    let records = lookup::of_task(state, task);
+    let records = lookup::task_records(state, task);
     let with_data = |record: &&&VolumeRecord| record.has_data() && !lookup::is_lost(state, record);
     if let Some(record) = records.iter().find(with_data) {
         task.volume_node.clone_from(&record.node_id);
@@ -40,14 +41,14 @@ fn may_leave_behind(state: &ClusterState, task: &Task, record: &VolumeRecord) ->
     let is_available = state.nodes.get(&record.node_id).is_some_and(|node| {
         node.state() == NodeState::Ready && node.spec.availability() == Availability::Active
     });
-    let is_replica = task.slot > 1 && !local::unique_of(state, task).contains(&record.name);
-    record.left.is_empty()
+    let is_replica = task.slot > 1 && !local::exclusive_volumes(state, task).contains(&record.name);
+    record.previous_nodes.is_empty()
         && !lookup::is_protected(state, record)
         && (!lookup::allows(state, task, &record.node_id) || is_replica && !is_available)
 }
 
 /// Relocates the task's volumes to its node, and creates records for new volumes.
-pub fn assigned(state: &mut ClusterState, at: At, task_id: &str) {
+pub fn on_assigned(state: &mut ClusterState, at: ApplyContext, task_id: &str) {
     let Some(task) = state.tasks.get(task_id).cloned() else {
         return;
     };
@@ -56,14 +57,14 @@ pub fn assigned(state: &mut ClusterState, at: At, task_id: &str) {
         return;
     }
     let before = state.clone();
-    let group = Group::of_task(&before, &task);
+    let group = VolumeGroup::for_task(&before, &task);
     recover(state, at, &group);
     for record in group
         .volumes
         .iter()
         .filter(|record| record.node_id != task.node_id)
     {
-        bring(state, at, &record.id, &task);
+        relocate_to_task(state, at, &record.id, &task);
     }
     for mount in mounts {
         let id = match local::record(state, &task.node_id, &mount.name) {
@@ -88,14 +89,18 @@ pub fn assigned(state: &mut ClusterState, at: At, task_id: &str) {
 }
 
 /// Creates a volume. The tasks that already read it on the node become its users.
-fn create_for_node(state: &mut ClusterState, at: At, node_id: &str, name: &str) -> String {
+fn create_for_node(state: &mut ClusterState, at: ApplyContext, node_id: &str, name: &str) -> String {
     let follows = |task: &Task| {
         let mut mounts = lookup::mounts(state, task).into_iter();
         mounts.any(|mount| mount.follows_slot && mount.name == name)
     };
     let tasks = state.tasks.by(By::LiveOn, node_id);
-    let readers =
-        tasks.filter(|task| follows(task) && lookup::own(state, task).iter().all(|own| own.name != name));
+    let readers = tasks.filter(|task| {
+        follows(task)
+            && lookup::slot_volumes(state, task)
+                .iter()
+                .all(|own| own.name != name)
+    });
     let users: Vec<String> = readers.map(|task| local::user_of(task)).collect();
     let id = create(state, at, node_id, name);
     users.iter().for_each(|user| add_user(state, &id, user));
@@ -103,7 +108,7 @@ fn create_for_node(state: &mut ClusterState, at: At, node_id: &str, name: &str) 
 }
 
 /// Relocates a volume that has no data yet to the task's node. If there is nothing to restore, its users switch to the node's existing volume of that name.
-fn bring(state: &mut ClusterState, at: At, id: &str, task: &Task) {
+fn relocate_to_task(state: &mut ClusterState, at: ApplyContext, id: &str, task: &Task) {
     let Some(record) = state.volumes.get(id).cloned() else {
         return;
     };
@@ -130,14 +135,14 @@ fn bring(state: &mut ClusterState, at: At, id: &str, task: &Task) {
 }
 
 /// Applies the planner's step to recover a volume that has disappeared while a task waits for it on its node.
-pub fn recover_volume(state: &mut ClusterState, at: At, id: &str) {
+pub fn recover_volume(state: &mut ClusterState, at: ApplyContext, id: &str) {
     let before = state.clone();
     if let Some(record) = before.volumes.get(id) {
-        recover(state, at, &Group::of_volume(&before, record));
+        recover(state, at, &VolumeGroup::for_volume(&before, record));
     }
 }
 
-fn recover(state: &mut ClusterState, at: At, group: &Group) {
+fn recover(state: &mut ClusterState, at: ApplyContext, group: &VolumeGroup) {
     let Decision::Recover(records) = decide(group) else {
         return;
     };
@@ -145,10 +150,10 @@ fn recover(state: &mut ClusterState, at: At, group: &Group) {
         update(state, &lost.id, |record| {
             match group.backup_of(lost) {
                 Some(backup) => {
-                    issue_from_backup(record, at, VolumeSource::Backup, backup);
+                    start_generation_from_backup(record, at, VolumeSource::Backup, backup);
                     record.restored = Some(backup.clone());
                 }
-                None => issue(record, at, VolumeSource::Adopt),
+                None => start_generation(record, at, VolumeSource::Adopt),
             }
             record.resumes = lost.generation;
         });
@@ -156,7 +161,7 @@ fn recover(state: &mut ClusterState, at: At, group: &Group) {
 }
 
 /// Establishes the adopted volumes of a task that has started running. Volumes with other sources need the node's report, because the task may have started on an earlier generation.
-pub fn running(state: &mut ClusterState, at: At, task: &Task) {
+pub fn on_running(state: &mut ClusterState, at: ApplyContext, task: &Task) {
     for mount in lookup::mounts(state, task) {
         let is_new = |record: &&VolumeRecord| {
             !record.is_established

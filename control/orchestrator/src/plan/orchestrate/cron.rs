@@ -5,14 +5,14 @@
 
 use skep_model::*;
 
-use super::jobs::{self, Part, Progress};
-use crate::cron::schedule::Due;
+use super::jobs::{self, JobRun, Progress};
+use crate::cron::schedule::DueTimes;
 use crate::cron::{self, Settings};
 use crate::plan::restart;
 use crate::plan::round::{Round, Slots};
 use crate::state::*;
 
-pub fn service<'a>(
+pub fn reconcile<'a>(
     round: &mut Round<'a, '_>,
     service: &'a Service,
     status: &'a CronStatus,
@@ -20,64 +20,64 @@ pub fn service<'a>(
 ) {
     let settings = cron::settings(&cron::swarm_labels(round.state), &service.spec.labels).ok();
     let running: Vec<u64> = status.running().map(|run| run.iteration).collect();
-    let mut goes_on = strays(round, slots, &running);
+    let mut is_running = handle_strays(round, slots, &running);
     for iteration in &running {
         let others: Vec<u64> = running.iter().copied().filter(|i| i != iteration).collect();
-        let part = Part {
+        let job_run = JobRun {
             iteration: *iteration,
             others: &others,
         };
         round.job_iteration = Some(*iteration);
         let progress = match cron::job(&service.spec) {
-            Some(job) => jobs::replicated(round, service, &job, slots, &part),
-            None => jobs::global(round, service, slots, &part),
+            Some(job) => jobs::reconcile_replicated(round, service, &job, slots, &job_run),
+            None => jobs::reconcile_global(round, service, slots, &job_run),
         };
         round.job_iteration = None;
         if progress.is_over {
-            let step = ended(service, *iteration, &progress);
-            round.step(TaskAction::Run(step));
+            let step = end_of_run(service, *iteration, &progress);
+            round.add_step(TaskAction::Run(step));
         } else {
-            goes_on = true;
+            is_running = true;
         }
     }
     // The settings are missing if the service has invalid swarm-cronjob labels. `skep cron ls` shows the error.
     let Some(settings) = settings else { return };
-    if let Some(due) = settings.schedule.due(status.decided, round.now) {
-        decide(round, service, &settings, due, goes_on);
+    if let Some(due) = settings.schedule.due(status.last_handled, round.now) {
+        handle_due(round, service, &settings, due, is_running);
     }
-    if let Some(next) = settings.schedule.next(status.decided, round.now) {
+    if let Some(next) = settings.schedule.next(status.last_handled, round.now) {
         round.wake_at(next);
     }
 }
 
 /// Handles stray tasks. A stray task began before the service had a schedule, so it belongs to no run. If a stray task would never end
 /// by itself, this function shuts it down. The other stray tasks may finish. Returns whether any of them is still running.
-fn strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u64]) -> bool {
+fn handle_strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u64]) -> bool {
     let mut any = false;
-    for task in slots.values().flatten().filter(|t| takes_place(t)) {
+    for task in slots.values().flatten().filter(|t| occupies_slot(t)) {
         if task.job_iteration.is_some_and(|i| running.contains(&i)) {
             continue;
         }
         let policy = task.spec.restart.as_ref().map(RestartPolicy::condition);
         let ends = task.job_iteration.is_some() || policy == Some(RestartCondition::None);
-        if ends && restart::leaving(round, task).is_none() {
+        if ends && restart::replace_reason(round, task).is_none() {
             any = true;
         } else {
-            round.desire(task, TaskState::Shutdown);
+            round.set_desired_state(task, TaskState::Shutdown);
         }
     }
     any
 }
 
-fn ended(service: &Service, iteration: u64, progress: &Progress) -> RunService {
+fn end_of_run(service: &Service, iteration: u64, progress: &Progress) -> RunService {
     let (state, text) = match progress.failed.as_slice() {
         [] => (RunState::Complete, String::new()),
-        [one] => (RunState::Failed, reason(one).to_string()),
+        [one] => (RunState::Failed, failure_reason(one).to_string()),
         [first, ..] => {
             let count = progress.failed.len();
             (
                 RunState::Failed,
-                format!("{count} tasks failed: {}", reason(first)),
+                format!("{count} tasks failed: {}", failure_reason(first)),
             )
         }
     };
@@ -85,12 +85,12 @@ fn ended(service: &Service, iteration: u64, progress: &Progress) -> RunService {
         service_id: service.id.clone(),
         state: state as i32,
         iteration,
-        text,
+        message: text,
         ..RunService::default()
     }
 }
 
-fn reason(task: &Task) -> &str {
+fn failure_reason(task: &Task) -> &str {
     match task.status.err.as_str() {
         "" => "its node was lost",
         err => err,
@@ -98,13 +98,13 @@ fn reason(task: &Task) -> &str {
 }
 
 /// Handles the scheduled times that are due. A run can start only for the newest time. Earlier times count as missed.
-fn decide(round: &mut Round, service: &Service, settings: &Settings, due: Due, goes_on: bool) {
+fn handle_due(round: &mut Round, service: &Service, settings: &Settings, due: DueTimes, is_running: bool) {
     let step = |state: RunState, tick: Timestamp| RunService {
         service_id: service.id.clone(),
         state: state as i32,
         tick,
         concurrency: settings.concurrency as i32,
-        kept: settings.history,
+        history_limit: settings.history,
         ..RunService::default()
     };
     let missed = |first_tick: Timestamp, tick: Timestamp| RunService {
@@ -114,16 +114,16 @@ fn decide(round: &mut Round, service: &Service, settings: &Settings, due: Due, g
     let is_late = round.now - due.newest > settings.deadline;
     match due.earlier {
         Some((first, _)) if is_late => {
-            round.step(TaskAction::Run(missed(first, due.newest)));
+            round.add_step(TaskAction::Run(missed(first, due.newest)));
             return;
         }
-        Some((first, last)) => round.step(TaskAction::Run(missed(first, last))),
+        Some((first, last)) => round.add_step(TaskAction::Run(missed(first, last))),
         None => {}
     }
     let state = match settings.concurrency {
         _ if is_late => RunState::Missed,
-        Concurrency::Forbid if goes_on => RunState::Skipped,
+        Concurrency::Forbid if is_running => RunState::Skipped,
         _ => RunState::Running,
     };
-    round.step(TaskAction::Run(step(state, due.newest)));
+    round.add_step(TaskAction::Run(step(state, due.newest)));
 }

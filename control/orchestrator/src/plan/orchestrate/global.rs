@@ -8,59 +8,66 @@ use std::collections::BTreeMap;
 use skep_model::*;
 
 use crate::dirty::is_up_to_date;
-use crate::plan::restart::{self, Leaving};
+use crate::plan::restart::{self, ReplaceReason};
 use crate::plan::round::{Round, Slots, tasks_at};
-use crate::plan::slot::{self, Fate, fate, remove, replace, shut_down};
+use crate::plan::slot::{self, SlotState, remove, replace, shut_down, slot_state};
 use crate::plan::update::Update;
 use crate::state::*;
 use crate::{constraint, imported};
 
-pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) {
-    let nodes = fitting(round, service);
-    for (place, slot) in slots {
-        match place {
-            Place::Node(id) if nodes.contains_key(id) => {}
-            Place::Node(id) if round.state.nodes.contains_key(*id) => shut_down(round, slot),
+pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) {
+    let nodes = eligible_nodes(round, service);
+    for (key, slot) in slots {
+        match key {
+            SlotKey::Node(id) if nodes.contains_key(id) => {}
+            SlotKey::Node(id) if round.state.nodes.contains_key(*id) => shut_down(round, slot),
             // The node was removed from the swarm, so its tasks are removed too.
             _ => remove(round, slot),
         }
     }
-    let mut fates = BTreeMap::new();
+    let mut states = BTreeMap::new();
     for id in nodes.keys() {
-        let place = Place::Node(id);
-        fates.insert(place, fate(round, service, tasks_at(slots, place)));
+        let key = SlotKey::Node(id);
+        states.insert(key, slot_state(round, service, tasks_at(slots, key)));
     }
-    let mut update = Update::read(round, service, slots, &following(service, &nodes, &fates));
-    if update.stops(round) {
+    let mut update = Update::new(
+        round,
+        service,
+        slots,
+        &update_participants(service, &nodes, &states),
+    );
+    if update.begin_or_abort(round) {
         return;
     }
-    for ((place, fate), node) in fates.into_iter().zip(nodes.into_values()) {
-        let slot = tasks_at(slots, place);
-        if let Fate::Kept(task) | Fate::Replaced(task, _) = fate {
-            slot::clear(round, slot, task);
+    for ((key, fate), node) in states.into_iter().zip(nodes.into_values()) {
+        let slot = tasks_at(slots, key);
+        if let SlotState::Kept(task) | SlotState::Replaced(task, _) = fate {
+            slot::shut_down_others(round, slot, task);
         }
-        let gets_no_task = is_paused(node) && !imported::is_pinned(round.state, service, place, round.now);
+        let gets_no_task = is_paused(node) && !imported::is_pinned(round.state, service, key, round.now);
         match fate {
-            Fate::Finished(task) => round.desire(task, TaskState::Shutdown),
-            Fate::Replaced(task, _) if gets_no_task => round.desire(task, TaskState::Shutdown),
-            _ if gets_no_task => {}
-            Fate::Kept(task) if missed_update(service, slot, task, node) => {
-                replace(round, service, slot, task, Leaving::Outdated, false)
+            SlotState::Finished(task) => round.set_desired_state(task, TaskState::Shutdown),
+            SlotState::Replaced(task, _) if gets_no_task => {
+                round.set_desired_state(task, TaskState::Shutdown)
             }
-            Fate::Kept(_) => {}
-            Fate::Replaced(task, _) if update.takes(task) => {}
-            Fate::Replaced(task, leaving) => {
+            _ if gets_no_task => {}
+            SlotState::Kept(task) if missed_update(service, slot, task, node) => {
+                replace(round, service, slot, task, ReplaceReason::Outdated, false)
+            }
+            SlotState::Kept(_) => {}
+            SlotState::Replaced(task, _) if update.is_in_batch(task) => {}
+            SlotState::Replaced(task, leaving) => {
                 let by_update = update.is_due(round, slot, task);
                 replace(round, service, slot, task, leaving, by_update)
             }
-            Fate::Dead => update.fill(round, slot, place),
+            SlotState::Vacant => update.fill(round, slot, key),
         }
     }
-    update.go_on(round, slots);
+    update.advance(round, slots);
 }
 
 /// The nodes that should have a task of the service. Includes paused nodes, although they may only keep an existing task.
-fn fitting<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a str, &'a Node> {
+fn eligible_nodes<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a str, &'a Node> {
     let meets = |node: &Node| meets_constraints(service, node);
     let nodes = round.state.nodes.iter();
     nodes
@@ -82,19 +89,19 @@ fn is_paused(node: &Node) -> bool {
 
 /// Selects the nodes that take part in an update. A paused node with an outdated task keeps that task and does not take part. A paused
 /// node with an up-to-date task does take part, because that task may still have to start.
-fn following<'a>(
+fn update_participants<'a>(
     service: &Service,
     nodes: &BTreeMap<&'a str, &'a Node>,
-    fates: &BTreeMap<Place<'a>, Fate<'a>>,
-) -> BTreeMap<Place<'a>, Fate<'a>> {
-    let follows = |node: &Node, fate: &Fate| match fate {
+    states: &BTreeMap<SlotKey<'a>, SlotState<'a>>,
+) -> BTreeMap<SlotKey<'a>, SlotState<'a>> {
+    let follows = |node: &Node, state: &SlotState| match state {
         _ if !is_paused(node) => true,
-        Fate::Kept(task) => is_up_to_date(service, task, Some(node)),
+        SlotState::Kept(task) => is_up_to_date(service, task, Some(node)),
         _ => false,
     };
-    let all = fates.iter().zip(nodes.values());
-    all.filter(|((_, fate), node)| follows(node, fate))
-        .map(|((place, fate), _)| (*place, *fate))
+    let all = states.iter().zip(nodes.values());
+    all.filter(|((_, state), node)| follows(node, state))
+        .map(|((key, state), _)| (*key, *state))
         .collect()
 }
 

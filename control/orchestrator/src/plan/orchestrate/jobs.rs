@@ -8,22 +8,22 @@ use std::collections::BTreeSet;
 use skep_model::*;
 
 use super::global::meets_constraints;
-use crate::plan::restart::{self, Leaving};
-use crate::plan::round::{MAX_ROUND, Round, Slots, tasks_at};
+use crate::plan::restart::{self, ReplaceReason};
+use crate::plan::round::{MAX_STEPS_PER_ROUND, Round, Slots, tasks_at};
 use crate::plan::slot::{fill, remove, replace, shut_down};
 use crate::state::*;
 
 /// Identifies which of a job's runs is being planned.
-pub struct Part<'s> {
+pub struct JobRun<'s> {
     pub iteration: u64,
     /// The iteration numbers of the job's other active runs. This run must not use their slots or nodes.
     pub others: &'s [u64],
 }
 
-impl Part<'_> {
+impl JobRun<'_> {
     /// The job's newest run. Use this for jobs that have only one run at a time.
-    pub fn newest(service: &Service) -> Part<'static> {
-        Part {
+    pub fn newest(service: &Service) -> JobRun<'static> {
+        JobRun {
             iteration: service.job.map_or(0, |job| job.iteration),
             others: &[],
         }
@@ -43,38 +43,38 @@ pub struct Progress<'a> {
 }
 
 /// The state of one slot (or one node of a global job) in the current run.
-enum Fate<'a> {
-    Runs,
+enum JobSlotState<'a> {
+    Running,
     /// The task failed or lost its node.
-    Replaced(&'a Task, Leaving),
+    Replaced(&'a Task, ReplaceReason),
     /// The task has failed, and its restart policy does not allow a replacement.
     Failed(&'a Task),
     Completed,
     /// The slot is empty, or all its tasks are no longer wanted.
-    Open,
+    Vacant,
 }
 
-fn fate<'a>(round: &Round, slot: &[&'a Task]) -> Fate<'a> {
+fn slot_state<'a>(round: &Round, slot: &[&'a Task]) -> JobSlotState<'a> {
     if slot.iter().any(|t| is_completed(t)) {
-        return Fate::Completed;
+        return JobSlotState::Completed;
     }
     if let Some(wanted) = slot.iter().rfind(|t| is_wanted(t)) {
-        return match restart::leaving(round, wanted) {
-            None => Fate::Runs,
-            Some(_) if !restart::is_restarted(wanted, slot) => Fate::Failed(wanted),
-            Some(leaving) => Fate::Replaced(wanted, leaving),
+        return match restart::replace_reason(round, wanted) {
+            None => JobSlotState::Running,
+            Some(_) if !restart::should_restart(wanted, slot) => JobSlotState::Failed(wanted),
+            Some(leaving) => JobSlotState::Replaced(wanted, leaving),
         };
     }
     match slot.last() {
-        Some(task) if !restart::is_restarted(task, slot) => Fate::Failed(task),
-        _ => Fate::Open,
+        Some(task) if !restart::should_restart(task, slot) => JobSlotState::Failed(task),
+        _ => JobSlotState::Vacant,
     }
 }
 
 /// Returns the slot's tasks that belong to this run, and removes the tasks of earlier runs. In a replicated job, tasks that have ended
 /// stay as the slot's history. A global job keeps no history.
-fn of_iteration<'a>(round: &mut Round<'a, '_>, part: &Part, slot: &[&'a Task]) -> Vec<&'a Task> {
-    let is_current = |task: &&Task| task.job_iteration == Some(part.iteration);
+fn current_run_tasks<'a>(round: &mut Round<'a, '_>, job_run: &JobRun, slot: &[&'a Task]) -> Vec<&'a Task> {
+    let is_current = |task: &&Task| task.job_iteration == Some(job_run.iteration);
     let (current, older): (Vec<&Task>, Vec<&Task>) = slot.iter().copied().partition(is_current);
     let gone = |task: &&Task| task.preassigned || !has_ended(task);
     let gone: Vec<&Task> = older.into_iter().filter(gone).collect();
@@ -83,45 +83,45 @@ fn of_iteration<'a>(round: &mut Round<'a, '_>, part: &Part, slot: &[&'a Task]) -
 }
 
 /// Plans a replicated job. Each slot must complete one task, and at most `max_concurrent` tasks run at a time.
-pub fn replicated<'a>(
+pub fn reconcile_replicated<'a>(
     round: &mut Round<'a, '_>,
     service: &'a Service,
     job: &ReplicatedJob,
     slots: &Slots<'a>,
-    part: &Part,
+    job_run: &JobRun,
 ) -> Progress<'a> {
     let (mut running, mut over) = (0u64, 0u64);
     let (mut taken, mut failed) = (BTreeSet::new(), Vec::new());
-    for (place, slot) in slots {
-        if part.is_taken(slot) {
-            taken.insert(*place);
+    for (key, slot) in slots {
+        if job_run.is_taken(slot) {
+            taken.insert(*key);
             continue;
         }
-        let slot = of_iteration(round, part, slot);
-        match fate(round, &slot) {
-            Fate::Open => continue,
-            Fate::Completed => over += 1,
-            Fate::Failed(task) => {
-                round.desire(task, TaskState::Shutdown);
+        let slot = current_run_tasks(round, job_run, slot);
+        match slot_state(round, &slot) {
+            JobSlotState::Vacant => continue,
+            JobSlotState::Completed => over += 1,
+            JobSlotState::Failed(task) => {
+                round.set_desired_state(task, TaskState::Shutdown);
                 failed.push(task);
                 over += 1;
             }
-            Fate::Replaced(task, leaving) => {
+            JobSlotState::Replaced(task, leaving) => {
                 replace(round, service, &slot, task, leaving, false);
                 running += 1;
             }
-            Fate::Runs => running += 1,
+            JobSlotState::Running => running += 1,
         }
-        taken.insert(*place);
+        taken.insert(*key);
     }
     let open = job.total_completions.saturating_sub(over + running);
     let mut missing = open.min(job.max_concurrent.saturating_sub(running));
     // Jobs number their slots from 0. Replicated services that run on a schedule number their slots from 1.
     let mut number = u64::from(!is_job(&service.spec));
-    while missing > 0 && round.plan.steps.len() < MAX_ROUND {
-        let place = Place::Slot(number);
-        if !taken.contains(&place) {
-            fill(round, service, tasks_at(slots, place), place, false);
+    while missing > 0 && round.plan.steps.len() < MAX_STEPS_PER_ROUND {
+        let key = SlotKey::Slot(number);
+        if !taken.contains(&key) {
+            fill(round, service, tasks_at(slots, key), key, false);
             missing -= 1;
         }
         number += 1;
@@ -134,59 +134,59 @@ pub fn replicated<'a>(
 
 /// Plans a global job. Every node that meets the constraints must complete one task, even if the node qualifies only later. The run is
 /// over when no node still needs a task, and at least one node has had a task.
-pub fn global<'a>(
+pub fn reconcile_global<'a>(
     round: &mut Round<'a, '_>,
     service: &'a Service,
     slots: &Slots<'a>,
-    part: &Part,
+    job_run: &JobRun,
 ) -> Progress<'a> {
     let (mut taken, mut failed) = (BTreeSet::new(), Vec::new());
-    let mut goes_on = false;
-    for (place, slot) in slots {
-        let Place::Node(id) = place else {
+    let mut is_running = false;
+    for (key, slot) in slots {
+        let SlotKey::Node(id) = key else {
             continue;
         };
         let Some(node) = round.state.nodes.get(*id) else {
             remove(round, slot);
             continue;
         };
-        if part.is_taken(slot) {
-            taken.insert(*place);
-            goes_on = true;
+        if job_run.is_taken(slot) {
+            taken.insert(*key);
+            is_running = true;
             continue;
         }
-        let slot = of_iteration(round, part, slot);
+        let slot = current_run_tasks(round, job_run, slot);
         if restart::is_lost(Some(node)) {
             shut_down(round, &slot);
             continue;
         }
-        match fate(round, &slot) {
-            Fate::Open => continue,
-            Fate::Runs => goes_on = true,
-            Fate::Completed => {}
-            Fate::Failed(task) => {
-                round.desire(task, TaskState::Shutdown);
+        match slot_state(round, &slot) {
+            JobSlotState::Vacant => continue,
+            JobSlotState::Running => is_running = true,
+            JobSlotState::Completed => {}
+            JobSlotState::Failed(task) => {
+                round.set_desired_state(task, TaskState::Shutdown);
                 failed.push(task);
             }
-            Fate::Replaced(task, leaving) => {
+            JobSlotState::Replaced(task, leaving) => {
                 replace(round, service, &slot, task, leaving, false);
-                goes_on = true;
+                is_running = true;
             }
         }
-        taken.insert(*place);
+        taken.insert(*key);
     }
     for (id, node) in &round.state.nodes {
-        let place = Place::Node(id);
+        let key = SlotKey::Node(id);
         let takes = node.state() == NodeState::Ready
             && node.spec.availability() == Availability::Active
             && meets_constraints(service, node);
-        if takes && !taken.contains(&place) {
-            fill(round, service, tasks_at(slots, place), place, false);
-            goes_on = true;
+        if takes && !taken.contains(&key) {
+            fill(round, service, tasks_at(slots, key), key, false);
+            is_running = true;
         }
     }
     Progress {
-        is_over: !goes_on && !taken.is_empty(),
+        is_over: !is_running && !taken.is_empty(),
         failed,
     }
 }

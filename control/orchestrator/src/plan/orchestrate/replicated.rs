@@ -7,49 +7,51 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 
-use crate::plan::round::{MAX_ROUND, Round, Slots, tasks_at};
-use crate::plan::slot::{self, Fate, fate, remove, replace};
+use crate::plan::round::{MAX_STEPS_PER_ROUND, Round, Slots, tasks_at};
+use crate::plan::slot::{self, SlotState, remove, replace, slot_state};
 use crate::plan::update::Update;
 use crate::state::*;
 
-pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) {
-    let mut fates: BTreeMap<Place<'a>, Fate<'a>> = slots
+pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) {
+    let mut states: BTreeMap<SlotKey<'a>, SlotState<'a>> = slots
         .iter()
-        .map(|(place, slot)| (*place, fate(round, service, slot)))
+        .map(|(key, slot)| (*key, slot_state(round, service, slot)))
         .collect();
     let replicas = replicas_of(&service.spec);
-    let occupied = fates.values().filter(|f| f.task().is_some()).count() as u64;
+    let occupied = states.values().filter(|f| f.task().is_some()).count() as u64;
     if occupied > replicas {
-        for slot in surplus(&fates, occupied - replicas) {
-            fates.insert(slot, Fate::Dead);
+        for slot in slots_to_remove(&states, occupied - replicas) {
+            states.insert(slot, SlotState::Vacant);
         }
     }
-    let mut update = Update::read(round, service, slots, &fates);
-    if update.stops(round) {
+    let mut update = Update::new(round, service, slots, &states);
+    if update.begin_or_abort(round) {
         return;
     }
-    for (place, slot) in slots {
-        if let Some(Fate::Kept(task) | Fate::Replaced(task, _)) = fates.get(place) {
-            slot::clear(round, slot, task);
+    for (key, slot) in slots {
+        if let Some(SlotState::Kept(task) | SlotState::Replaced(task, _)) = states.get(key) {
+            slot::shut_down_others(round, slot, task);
         }
-        match fates.get(place) {
-            Some(Fate::Kept(_)) | None => {}
-            Some(Fate::Finished(task)) => round.desire(task, TaskState::Shutdown),
-            Some(Fate::Replaced(task, _)) if update.takes(task) => {}
-            Some(Fate::Replaced(task, leaving)) => {
+        match states.get(key) {
+            Some(SlotState::Kept(_)) | None => {}
+            Some(SlotState::Finished(task)) => round.set_desired_state(task, TaskState::Shutdown),
+            Some(SlotState::Replaced(task, _)) if update.is_in_batch(task) => {}
+            Some(SlotState::Replaced(task, leaving)) => {
                 let by_update = update.is_due(round, slot, task);
                 replace(round, service, slot, task, *leaving, by_update)
             }
-            Some(Fate::Dead) if occupied > replicas || *place > Place::Slot(replicas) || is_removed(slot) => {
+            Some(SlotState::Vacant)
+                if occupied > replicas || *key > SlotKey::Slot(replicas) || is_removed(slot) =>
+            {
                 remove(round, slot)
             }
-            Some(Fate::Dead) => {}
+            Some(SlotState::Vacant) => {}
         }
     }
     if occupied < replicas {
-        fill(round, slots, &fates, replicas - occupied, &update);
+        fill(round, slots, &states, replicas - occupied, &update);
     }
-    update.go_on(round, slots);
+    update.advance(round, slots);
 }
 
 /// Whether an earlier scale-down removed the slot. False for a slot that has only lost its task.
@@ -62,16 +64,16 @@ fn is_removed(slot: &[&Task]) -> bool {
 fn fill<'a>(
     round: &mut Round<'a, '_>,
     slots: &Slots<'a>,
-    fates: &BTreeMap<Place<'a>, Fate<'a>>,
+    states: &BTreeMap<SlotKey<'a>, SlotState<'a>>,
     mut missing: u64,
     update: &Update,
 ) {
-    let taken = |place: &Place| fates.get(place).is_some_and(|f| f.task().is_some());
+    let taken = |key: &SlotKey| states.get(key).is_some_and(|f| f.task().is_some());
     let mut number = 1;
-    while missing > 0 && round.plan.steps.len() < MAX_ROUND {
-        let place = Place::Slot(number);
-        if !taken(&place) {
-            update.fill(round, tasks_at(slots, place), place);
+    while missing > 0 && round.plan.steps.len() < MAX_STEPS_PER_ROUND {
+        let key = SlotKey::Slot(number);
+        if !taken(&key) {
+            update.fill(round, tasks_at(slots, key), key);
             missing -= 1;
         }
         number += 1;
@@ -80,16 +82,16 @@ fn fill<'a>(
 
 /// Chooses `count` slots to remove in a scale-down. Slots whose task is not running come first. Next come slots on the nodes that run
 /// the most tasks of the service. In a tie, the highest slot number is removed first.
-fn surplus<'a>(fates: &BTreeMap<Place<'a>, Fate>, count: u64) -> BTreeSet<Place<'a>> {
+fn slots_to_remove<'a>(states: &BTreeMap<SlotKey<'a>, SlotState>, count: u64) -> BTreeSet<SlotKey<'a>> {
     let mut idle = Vec::new();
-    let mut running: BTreeMap<&str, Vec<Place>> = BTreeMap::new();
-    for (place, fate) in fates {
-        match fate {
-            Fate::Kept(task) if task.status.state == TaskState::Running as i32 => {
-                running.entry(&task.node_id).or_default().push(*place);
+    let mut running: BTreeMap<&str, Vec<SlotKey>> = BTreeMap::new();
+    for (key, state) in states {
+        match state {
+            SlotState::Kept(task) if task.status.state == TaskState::Running as i32 => {
+                running.entry(&task.node_id).or_default().push(*key);
             }
-            Fate::Dead => {}
-            _ => idle.push(*place),
+            SlotState::Vacant => {}
+            _ => idle.push(*key),
         }
     }
     let mut surplus = BTreeSet::new();

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use skep_model::*;
 
-use super::room::{Room, generic, host_ports, reserved};
+use super::room::{NodeInfo, host_ports, reserved, reserved_generic};
 use crate::constraint::{self, Constraint};
-use crate::failures::ByVersion;
+use crate::failures::FailureCounts;
 use crate::network::reach;
 use crate::state::*;
 use crate::volume::local;
@@ -23,7 +23,7 @@ use crate::{imported, placement};
 pub enum Filter {
     Ready,
     /// The task uses an overlay network, but most other nodes cannot reach this node.
-    Reach,
+    Connectivity,
     Resources,
     Plugin,
     Constraint,
@@ -37,9 +37,9 @@ pub enum Filter {
 }
 
 /// The filters that are checked for each node. Only `Volume` is left out.
-const OF_NODE: [Filter; 9] = [
+const NODE_FILTERS: [Filter; 9] = [
     Filter::Ready,
-    Filter::Reach,
+    Filter::Connectivity,
     Filter::Resources,
     Filter::Plugin,
     Filter::Constraint,
@@ -59,7 +59,7 @@ impl Filter {
         match self {
             Filter::Ready if nodes == 1 => "1 node not available for new tasks".to_string(),
             Filter::Ready => format!("{nodes} nodes not available for new tasks"),
-            Filter::Reach => on("no network to most other nodes"),
+            Filter::Connectivity => on("no network to most other nodes"),
             Filter::Resources => on("insufficient resources"),
             Filter::Plugin => on("missing plugin"),
             Filter::Constraint => on("scheduling constraints not satisfied"),
@@ -96,7 +96,7 @@ fn reasons(failed: &BTreeMap<Filter, usize>) -> String {
     format!("no suitable node ({})", texts.join("; "))
 }
 
-pub struct Ask<'a> {
+pub struct TaskFilters<'a> {
     pub service_id: &'a str,
     pub generic: &'a [GenericResource],
     /// Whether tasks are packed onto few nodes instead of being spread.
@@ -115,23 +115,23 @@ pub struct Ask<'a> {
     penalties: Option<&'a BTreeMap<&'a str, usize>>,
 }
 
-impl<'a> Ask<'a> {
-    pub fn new(state: &'a ClusterState, task: &'a Task, failures: &'a ByVersion<'a>) -> Ask<'a> {
+impl<'a> TaskFilters<'a> {
+    pub fn new(state: &'a ClusterState, task: &'a Task, failures: &'a FailureCounts<'a>) -> TaskFilters<'a> {
         let service = state.services.get(&task.service_id);
         let texts = task.spec.placement.as_ref().map_or(&[][..], |p| &p.constraints);
         let constraints = constraint::parse_all(texts);
-        let data = DataPlacement::of(state, task);
+        let data = DataPlacement::for_task(state, task);
         let data_node = state
             .nodes
             .get(&task.volume_node)
             .or_else(|| state.nodes.get(data.node_id?));
         let with_data = constraints.as_ref().zip(data_node);
         let unpinned = with_data.filter(|(all, node)| local::is_unpinned(state, task, all, node));
-        Ask {
+        TaskFilters {
             unpinned_on: unpinned.map(|(_, node)| node.id.as_str()),
             data,
             service_id: &task.service_id,
-            generic: generic(&task.spec),
+            generic: reserved_generic(&task.spec),
             packed: service.is_some_and(|s| placement::is_packed(&s.spec)),
             task,
             constraints,
@@ -145,7 +145,7 @@ impl<'a> Ask<'a> {
     /// Returns the only node on which the task may run, or `None` if the task is not pinned. A task of a global service is pinned to
     /// its node. A task with local data is pinned to the node with that data, while that node is in the swarm. An imported task may
     /// be pinned to its old node.
-    pub fn pin(&self, task: &'a Task) -> Option<&'a str> {
+    pub fn pinned_node(&self, task: &'a Task) -> Option<&'a str> {
         if task.preassigned {
             return Some(&task.node_id);
         }
@@ -158,14 +158,14 @@ impl<'a> Ask<'a> {
     }
 
     /// Why the task's volumes rule out all nodes.
-    pub fn blocked(&self) -> Option<&str> {
+    pub fn blocked_reason(&self) -> Option<&str> {
         self.data.blocked.as_deref()
     }
 
     /// Why the task's volumes rule out this node.
-    pub fn bar(&self, node_id: &str) -> Option<&str> {
-        let bar = self.data.bars.iter().find(|bar| bar.node_id == node_id);
-        self.blocked().or(bar.map(|bar| bar.text.as_str()))
+    pub fn exclusion_reason(&self, node_id: &str) -> Option<&str> {
+        let bar = self.data.exclusions.iter().find(|bar| bar.node_id == node_id);
+        self.blocked_reason().or(bar.map(|bar| bar.reason.as_str()))
     }
 
     pub fn penalty(&self, node: &Node) -> usize {
@@ -186,38 +186,40 @@ impl<'a> Ask<'a> {
         let placement = self.task.spec.placement.as_ref();
         let preferences = placement.map_or(&[][..], |p| &p.preferences).iter();
         preferences
-            .filter_map(|preference| constraint::value(&preference.spread.over, node))
+            .filter_map(|preference| constraint::node_value(&preference.spread.descriptor, node))
             .collect()
     }
 
     /// The filters that the node fails, in the order of [`Filter`].
-    pub fn lacks(&self, room: &Room) -> impl Iterator<Item = Filter> {
-        OF_NODE.into_iter().filter(|filter| !self.passes(*filter, room))
+    pub fn failed_filters(&self, info: &NodeInfo) -> impl Iterator<Item = Filter> {
+        NODE_FILTERS
+            .into_iter()
+            .filter(|filter| !self.passes(*filter, info))
     }
 
-    pub fn fits(&self, room: &Room) -> Result<(), Filter> {
-        self.lacks(room).next().map_or(Ok(()), Err)
+    pub fn fits(&self, info: &NodeInfo) -> Result<(), Filter> {
+        self.failed_filters(info).next().map_or(Ok(()), Err)
     }
 
     /// Checks only the filters whose result can change when the node gets another task.
-    pub fn has_room(&self, room: &Room) -> Result<(), Filter> {
+    pub fn check_capacity(&self, info: &NodeInfo) -> Result<(), Filter> {
         let filters = [Filter::Resources, Filter::HostPort, Filter::MaxReplicas];
-        let lacks = filters.into_iter().find(|filter| !self.passes(*filter, room));
+        let lacks = filters.into_iter().find(|filter| !self.passes(*filter, info));
         lacks.map_or(Ok(()), Err)
     }
 
-    fn passes(&self, filter: Filter, room: &Room) -> bool {
-        let node = room.node;
+    fn passes(&self, filter: Filter, info: &NodeInfo) -> bool {
+        let node = info.node;
         let placement = self.task.spec.placement.as_ref();
         match filter {
             Filter::Ready => {
                 node.state() == NodeState::Ready && imported::is_available(self.state, node, self.task)
             }
-            Filter::Reach => {
-                let avoids = || reach::needs_others(self.state, self.task) && !reach::is_split(self.state);
-                !node.is_cut_off || !self.avoids_cut_off.get_or_init(avoids)
+            Filter::Connectivity => {
+                let avoids = || reach::uses_overlay(self.state, self.task) && !reach::is_split(self.state);
+                !node.is_isolated || !self.avoids_cut_off.get_or_init(avoids)
             }
-            Filter::Resources => self.has_resources(room),
+            Filter::Resources => self.has_resources(info),
             Filter::Plugin => has_plugins(node, self.task),
             Filter::Constraint => {
                 let constraints = self.constraints.as_ref();
@@ -225,23 +227,23 @@ impl<'a> Ask<'a> {
                     || self.unpinned_on == Some(&node.id)
             }
             Filter::Platform => fits_platform(node, placement.map_or(&[], |p| &p.platforms)),
-            Filter::HostPort => !host_ports(self.task).any(|port| room.host_ports.contains(&port)),
+            Filter::HostPort => !host_ports(self.task).any(|port| info.host_ports.contains(&port)),
             Filter::MaxReplicas => {
-                let most = placement.map_or(0, |p| p.max_replicas);
-                most == 0 || (room.of_service(self.service_id) as u64) < most
+                let max_replicas = placement.map_or(0, |p| p.max_replicas);
+                max_replicas == 0 || (info.service_tasks(self.service_id) as u64) < max_replicas
             }
-            Filter::Move => self.bar(&node.id).is_none(),
-            // This filter depends on the task, not on the node: see [`Ask::pin`].
+            Filter::Move => self.exclusion_reason(&node.id).is_none(),
+            // This filter depends on the task, not on the node: see [`TaskFilters::pin`].
             Filter::Volume => true,
         }
     }
 
     /// Whether the node has the resources that the task reserves. A task that reserves nothing fits even on an overbooked node.
-    fn has_resources(&self, room: &Room) -> bool {
+    fn has_resources(&self, info: &NodeInfo) -> bool {
         let (nano_cpus, memory) = reserved(&self.task.spec);
-        (nano_cpus == 0 || nano_cpus <= room.nano_cpus)
-            && (memory == 0 || memory <= room.memory)
-            && room.generic.has_enough(self.generic)
+        (nano_cpus == 0 || nano_cpus <= info.nano_cpus)
+            && (memory == 0 || memory <= info.memory)
+            && info.generic.has_enough(self.generic)
     }
 }
 
@@ -266,8 +268,8 @@ fn fits_platform(node: &Node, platforms: &[Platform]) -> bool {
     platforms.is_empty()
         || own.is_some_and(|own| {
             platforms.iter().any(|p| {
-                let arch = constraint::common_arch(&p.architecture);
-                (arch.is_empty() || arch == constraint::common_arch(&own.architecture))
+                let arch = constraint::normalize_arch(&p.architecture);
+                (arch.is_empty() || arch == constraint::normalize_arch(&own.architecture))
                     && (p.os.is_empty() || p.os == own.os)
             })
         })

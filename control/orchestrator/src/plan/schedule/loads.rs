@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skep_model::*;
 
-use super::room::{Load, Room, reserved};
+use super::room::{Load, NodeInfo, reserved};
 use crate::shared_map::{Key, Prefix, SharedMap};
 use crate::state::*;
 use crate::volume::local::is_live;
@@ -27,7 +27,7 @@ impl Key for (usize, String) {
 
 impl Loads {
     /// The loads in a later state. Reads only the tasks that have changed, and the tasks of nodes that have changed.
-    pub fn after(&self, state: &ClusterState) -> Loads {
+    pub fn updated(&self, state: &ClusterState) -> Loads {
         let mut next = Loads {
             nodes: state.nodes.clone(),
             tasks: Records::clone(&state.tasks),
@@ -37,25 +37,25 @@ impl Loads {
             self.nodes.changes_to(&state.nodes).map(|(id, ..)| id).collect();
         for (_, old, new) in self.tasks.changes_to(&state.tasks) {
             let [old, new] = [old, new].map(|task| task.filter(|task| is_live(task)));
-            if old.zip(new).is_some_and(|(old, new)| weighs_the_same(old, new)) {
+            if old.zip(new).is_some_and(|(old, new)| has_same_load(old, new)) {
                 continue;
             }
             if let Some(task) = old
-                && let Some(mut room) = next.room(state, &task.node_id)
+                && let Some(mut info) = next.node_info(state, &task.node_id)
             {
-                uncounted.extend((!room.subtract(task)).then_some(&task.node_id));
-                next.put(&room);
+                uncounted.extend((!info.subtract(task)).then_some(&task.node_id));
+                next.put(&info);
             }
             if let Some(task) = new
-                && let Some(mut room) = next.room(state, &task.node_id)
+                && let Some(mut info) = next.node_info(state, &task.node_id)
             {
-                room.add(task, &task.generic);
-                next.put(&room);
+                info.add(task, &task.generic);
+                next.put(&info);
             }
         }
         for id in uncounted {
-            if let Some(room) = Room::of(state, id) {
-                next.put(&room);
+            if let Some(info) = NodeInfo::new(state, id) {
+                next.put(&info);
             } else if let Some(load) = next.loads.remove(id) {
                 next.order.remove(&(load.tasks, id.clone()));
             }
@@ -64,38 +64,38 @@ impl Loads {
     }
 
     /// Stores the node's new load.
-    pub fn put(&mut self, room: &Room) {
-        let id = &room.node.id;
-        match self.loads.insert(id.clone(), room.load.clone()) {
-            Some(old) if old.tasks == room.tasks => return,
+    pub fn put(&mut self, info: &NodeInfo) {
+        let id = &info.node.id;
+        match self.loads.insert(id.clone(), info.load.clone()) {
+            Some(old) if old.tasks == info.tasks => return,
             Some(old) => self.order.remove(&(old.tasks, id.clone())),
             None => None,
         };
-        self.order.insert((room.tasks, id.clone()), ());
+        self.order.insert((info.tasks, id.clone()), ());
     }
 
     /// Returns `None` if the state has no such node.
-    pub fn room<'a>(&self, state: &'a ClusterState, node_id: &str) -> Option<Room<'a>> {
-        Some(Room {
+    pub fn node_info<'a>(&self, state: &'a ClusterState, node_id: &str) -> Option<NodeInfo<'a>> {
+        Some(NodeInfo {
             load: self.loads.get(node_id)?.clone(),
             node: state.nodes.get(node_id)?,
         })
     }
 
     /// Every node with its load, ordered by node id.
-    pub fn rooms<'a>(&self, state: &'a ClusterState) -> Vec<Room<'a>> {
+    pub fn node_infos<'a>(&self, state: &'a ClusterState) -> Vec<NodeInfo<'a>> {
         let pairs = state.nodes.values().zip(self.loads.values().cloned());
-        pairs.map(|(node, load)| Room { node, load }).collect()
+        pairs.map(|(node, load)| NodeInfo { node, load }).collect()
     }
 
     /// Every node with its load, ordered by the number of tasks and then by node id.
-    pub fn emptiest_first<'a>(&self, state: &'a ClusterState) -> impl Iterator<Item = Room<'a>> {
-        self.order.keys().filter_map(|(_, id)| self.room(state, id))
+    pub fn least_loaded_first<'a>(&self, state: &'a ClusterState) -> impl Iterator<Item = NodeInfo<'a>> {
+        self.order.keys().filter_map(|(_, id)| self.node_info(state, id))
     }
 }
 
-/// Whether two versions of a task are the same for [`Room::add`]. Most changes of a task only change its status.
-fn weighs_the_same(old: &Task, new: &Task) -> bool {
+/// Whether two versions of a task are the same for [`NodeInfo::add`]. Most changes of a task only change its status.
+fn has_same_load(old: &Task, new: &Task) -> bool {
     (&old.node_id, &old.service_id, &old.generic, &old.ports)
         == (&new.node_id, &new.service_id, &new.generic, &new.ports)
         && (is_wanted(old), reserved(&old.spec)) == (is_wanted(new), reserved(&new.spec))

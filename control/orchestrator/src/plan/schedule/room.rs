@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use crate::generic::Stock;
+use crate::generic::ResourcePool;
 use crate::shared_map::SharedMap;
 use crate::state::*;
 
 /// A node with its [`Load`].
-pub struct Room<'a> {
+pub struct NodeInfo<'a> {
     pub node: &'a Node,
     pub(super) load: Arc<Load>,
 }
@@ -24,7 +24,7 @@ pub struct Room<'a> {
 pub struct Load {
     pub nano_cpus: i64,
     pub memory: i64,
-    pub generic: Stock,
+    pub generic: ResourcePool,
     pub host_ports: BTreeSet<(i32, u32)>,
     /// The number of tasks on the node, without those that were told to stop.
     pub tasks: usize,
@@ -32,11 +32,15 @@ pub struct Load {
 }
 
 /// Every node with its load, ordered by node id. Reads all live tasks.
-pub fn rooms(state: &ClusterState) -> Vec<Room<'_>> {
-    state.nodes.keys().filter_map(|id| Room::of(state, id)).collect()
+pub fn node_infos(state: &ClusterState) -> Vec<NodeInfo<'_>> {
+    state
+        .nodes
+        .keys()
+        .filter_map(|id| NodeInfo::new(state, id))
+        .collect()
 }
 
-impl Deref for Room<'_> {
+impl Deref for NodeInfo<'_> {
     type Target = Load;
 
     fn deref(&self) -> &Load {
@@ -44,24 +48,24 @@ impl Deref for Room<'_> {
     }
 }
 
-impl<'a> Room<'a> {
+impl<'a> NodeInfo<'a> {
     /// Returns `None` if the state has no such node.
-    pub fn of(state: &'a ClusterState, node_id: &str) -> Option<Room<'a>> {
+    pub fn new(state: &'a ClusterState, node_id: &str) -> Option<NodeInfo<'a>> {
         let node = state.nodes.get(node_id)?;
         let description = node.description.as_ref();
         let load = Arc::new(Load {
             nano_cpus: description.map_or(0, |d| d.nano_cpus),
             memory: description.map_or(0, |d| d.memory),
-            generic: Stock::new(description.map_or(&[], |d| &d.generic)),
+            generic: ResourcePool::new(description.map_or(&[], |d| &d.generic)),
             host_ports: BTreeSet::new(),
             tasks: 0,
             by_service: SharedMap::default(),
         });
-        let mut room = Room { node, load };
+        let mut info = NodeInfo { node, load };
         for task in state.tasks.by(By::LiveOn, node_id) {
-            room.add(task, &task.generic);
+            info.add(task, &task.generic);
         }
-        Some(room)
+        Some(info)
     }
 
     /// Adds a task to the node's totals. A stopping task still holds its reservations and ports, but is not counted for spreading.
@@ -79,13 +83,13 @@ impl<'a> Room<'a> {
         }
     }
 
-    /// Undoes [`Room::add`]. Returns false if the result cannot be derived from the totals, for example because another task may have the same port. The node's load must then be recomputed.
+    /// Undoes [`NodeInfo::add`]. Returns false if the result cannot be derived from the totals, for example because another task may have the same port. The node's load must then be recomputed.
     pub(super) fn subtract(&mut self, task: &Task) -> bool {
         let is_saturated = [self.nano_cpus, self.memory].contains(&i64::MIN);
         if is_saturated || !task.generic.is_empty() || host_ports(task).next().is_some() {
             return false;
         }
-        let others = self.of_service(&task.service_id).saturating_sub(1);
+        let others = self.service_tasks(&task.service_id).saturating_sub(1);
         let load = Arc::make_mut(&mut self.load);
         let (nano_cpus, memory) = reserved(&task.spec);
         load.nano_cpus = load.nano_cpus.saturating_add(nano_cpus);
@@ -100,12 +104,12 @@ impl<'a> Room<'a> {
         true
     }
 
-    pub fn of_service(&self, service_id: &str) -> usize {
+    pub fn service_tasks(&self, service_id: &str) -> usize {
         self.by_service.get(service_id).copied().unwrap_or(0)
     }
 
     /// Measures how empty the node is: the sum of its unreserved share of CPUs and its unreserved share of memory, in millionths.
-    pub fn empty(&self) -> u64 {
+    pub fn free_share(&self) -> u64 {
         let description = self.node.description.as_ref();
         let share = |left: i64, all: i64| {
             let share = i128::from(left.max(0)) * 1_000_000 / i128::from(all.max(1));
@@ -122,7 +126,7 @@ pub fn reserved(spec: &TaskSpec) -> (i64, i64) {
     reservations.map_or((0, 0), |r| (r.nano_cpus, r.memory))
 }
 
-pub fn generic(spec: &TaskSpec) -> &[GenericResource] {
+pub fn reserved_generic(spec: &TaskSpec) -> &[GenericResource] {
     let reservations = spec.resources.as_ref().and_then(|r| r.reservations.as_ref());
     reservations.map_or(&[], |r| &r.generic)
 }

@@ -7,17 +7,17 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// The sort key of a node. The node with the lowest rank gets the task. `obvious_nodes` in `schedule.rs` relies on this order.
+/// The sort key of a node. The node with the lowest rank gets the task. `fast_path_nodes` in `schedule.rs` relies on this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeRank {
     /// Recent failures of the service on the node.
     pub penalty: usize,
     /// If the service uses `binpack`, this is the unreserved share of the node's resources. For other services this is 0.
-    pub empty: u64,
-    pub of_service: usize,
+    pub free_share: u64,
+    pub service_tasks: usize,
     pub tasks: usize,
     /// The node's index in the list of candidates.
-    pub number: usize,
+    pub index: usize,
 }
 
 /// The sort key of a branch. The list has one entry for each level on the path to the best node. Each entry is the number of the
@@ -25,17 +25,17 @@ pub struct NodeRank {
 type Rank = (Vec<usize>, NodeRank);
 
 #[derive(Debug, Default)]
-pub struct Tree {
+pub struct DecisionTree {
     /// The number of the service's tasks on all nodes in this branch, including nodes that are full.
     tasks: usize,
     nodes: BinaryHeap<Reverse<NodeRank>>,
-    numbers: BTreeMap<String, usize>,
-    branches: Vec<Tree>,
+    branch_indexes: BTreeMap<String, usize>,
+    branches: Vec<DecisionTree>,
     /// The branches that can take another task, ordered by the rank of each branch's best node.
     order: BinaryHeap<Reverse<(Rank, usize)>>,
 }
 
-impl Tree {
+impl DecisionTree {
     /// Adds a node under the path `branches`. `tasks` counts the service's tasks on the node. `rank` is `None` if the node is full.
     pub fn add(&mut self, branches: &[&str], tasks: usize, rank: Option<NodeRank>) {
         self.tasks += tasks;
@@ -43,11 +43,12 @@ impl Tree {
             self.nodes.extend(rank.map(Reverse));
             return;
         };
-        let number = match self.numbers.get(*first) {
+        let number = match self.branch_indexes.get(*first) {
             Some(number) => *number,
             None => {
-                self.branches.push(Tree::default());
-                self.numbers.insert((*first).to_string(), self.branches.len() - 1);
+                self.branches.push(DecisionTree::default());
+                self.branch_indexes
+                    .insert((*first).to_string(), self.branches.len() - 1);
                 self.branches.len() - 1
             }
         };
@@ -55,9 +56,9 @@ impl Tree {
     }
 
     /// Sorts the branches. Call this once, after all nodes were added.
-    pub fn order(&mut self) {
+    pub fn sort(&mut self) {
         for (number, branch) in self.branches.iter_mut().enumerate() {
-            branch.order();
+            branch.sort();
             self.order
                 .extend(branch.best().map(|best| Reverse((best, number))));
         }
@@ -65,19 +66,19 @@ impl Tree {
 
     /// The rank of the best node in this branch. The parent branch orders its children by this value.
     fn best(&self) -> Option<Rank> {
-        let (mut crowd, rank) = match (self.nodes.peek(), self.order.peek()) {
+        let (mut task_counts, rank) = match (self.nodes.peek(), self.order.peek()) {
             (Some(Reverse(rank)), _) => (Vec::new(), *rank),
-            (None, Some(Reverse(((crowd, rank), _)))) => (crowd.clone(), *rank),
+            (None, Some(Reverse(((task_counts, rank), _)))) => (task_counts.clone(), *rank),
             (None, None) => return None,
         };
-        crowd.insert(0, self.tasks);
-        Some((crowd, rank))
+        task_counts.insert(0, self.tasks);
+        Some((task_counts, rank))
     }
 
     /// Picks the best node and calls the closure with that node's index. The closure returns the node's new rank, or `None` if the node is now full. This method returns false if all nodes are full.
     pub fn place(&mut self, place: &mut dyn FnMut(usize) -> Option<NodeRank>) -> bool {
         if let Some(Reverse(rank)) = self.nodes.pop() {
-            self.nodes.extend(place(rank.number).map(Reverse));
+            self.nodes.extend(place(rank.index).map(Reverse));
         } else if let Some(Reverse((_, number))) = self.order.pop() {
             let branch = &mut self.branches[number];
             branch.place(place);
@@ -98,20 +99,20 @@ mod tests {
     fn rank(number: usize, of_service: usize) -> NodeRank {
         NodeRank {
             penalty: 0,
-            empty: 0,
-            of_service,
+            free_share: 0,
+            service_tasks: of_service,
             tasks: of_service,
-            number,
+            index: number,
         }
     }
 
     /// Places `count` tasks on nodes with the given capacities. Returns the number of tasks that each node got.
     fn placed(nodes: &[(&[&str], usize)], count: usize) -> Vec<usize> {
-        let mut tree = Tree::default();
+        let mut tree = DecisionTree::default();
         for (number, (branches, room)) in nodes.iter().enumerate() {
             tree.add(branches, 0, (*room > 0).then(|| rank(number, 0)));
         }
-        tree.order();
+        tree.sort();
         let mut got = vec![0; nodes.len()];
         for _ in 0..count {
             tree.place(&mut |number| {

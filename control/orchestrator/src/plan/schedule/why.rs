@@ -3,16 +3,16 @@
 
 use skep_model::*;
 
-use super::ask::{Ask, Filter};
-use super::room::{Room, generic, host_ports, reserved, rooms};
+use super::ask::{Filter, TaskFilters};
+use super::room::{NodeInfo, host_ports, node_infos, reserved, reserved_generic};
 use crate::constraint;
-use crate::failures::FailureMemory;
+use crate::failures::FailureTracker;
 use crate::placement::AFFINITY_LABEL;
 use crate::state::*;
 use crate::volume::records::placement::DataPlacement;
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Answer {
+pub struct NodeExplanation {
     pub node: String,
     /// The reasons why the node cannot take the task. The list is empty if the node can take it.
     pub reasons: Vec<Reason>,
@@ -33,35 +33,35 @@ fn reason(text: impl Into<String>, remedy: impl Into<String>) -> Reason {
 }
 
 /// Explains for each node whether it can take a pending task. Nodes with the fewest reasons come first, as they are easiest to fix.
-pub fn answers(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<Answer> {
-    let memory = FailureMemory::default();
+pub fn explain_nodes(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<NodeExplanation> {
+    let memory = FailureTracker::default();
     let failures = memory.by_version(now);
-    let ask = Ask::new(state, task, &failures);
-    let pin = ask.pin(task);
-    let rooms = rooms(state);
+    let filters = TaskFilters::new(state, task, &failures);
+    let pin = filters.pinned_node(task);
+    let infos = node_infos(state);
     // If the task was made for one node, only that node is checked.
-    let asked = rooms.iter().filter(|room| !room.node.has_left);
-    let asked = asked.filter(|room| !task.preassigned || pin == Some(&room.node.id));
-    let mut asked: Vec<&Room> = asked.collect();
-    asked.sort_by_key(|room| pin.is_some_and(|pin| pin != room.node.id));
-    let mut answers: Vec<Answer> = asked
+    let candidates = infos.iter().filter(|info| !info.node.has_left);
+    let candidates = candidates.filter(|info| !task.preassigned || pin == Some(&info.node.id));
+    let mut candidates: Vec<&NodeInfo> = candidates.collect();
+    candidates.sort_by_key(|info| pin.is_some_and(|pin| pin != info.node.id));
+    let mut explanations: Vec<NodeExplanation> = candidates
         .into_iter()
-        .map(|room| Answer {
-            node: node_name(room.node).to_string(),
-            reasons: match pin.filter(|pin| *pin != room.node.id) {
-                Some(pin) => vec![belongs(state, pin)],
-                None => ask
-                    .lacks(room)
-                    .map(|filter| why(state, task, room, filter))
+        .map(|info| NodeExplanation {
+            node: node_name(info.node).to_string(),
+            reasons: match pin.filter(|pin| *pin != info.node.id) {
+                Some(pin) => vec![data_is_elsewhere(state, pin)],
+                None => filters
+                    .failed_filters(info)
+                    .map(|filter| explain_filter(state, task, info, filter))
                     .collect(),
             },
         })
         .collect();
-    answers.sort_by_key(|answer| answer.reasons.len());
-    answers
+    explanations.sort_by_key(|explanation| explanation.reasons.len());
+    explanations
 }
 
-fn belongs(state: &ClusterState, pin: &str) -> Reason {
+fn data_is_elsewhere(state: &ClusterState, pin: &str) -> Reason {
     let name = state.name_of_node(pin);
     let keep = match state.may_run(pin) {
         true => format!("let the task run on {name}, take the data along with 'skep volume move'"),
@@ -74,19 +74,19 @@ fn belongs(state: &ClusterState, pin: &str) -> Reason {
 }
 
 /// Explains why the node fails this filter.
-pub fn why(state: &ClusterState, task: &Task, room: &Room, filter: Filter) -> Reason {
-    let node = room.node;
+pub fn explain_filter(state: &ClusterState, task: &Task, info: &NodeInfo, filter: Filter) -> Reason {
+    let node = info.node;
     let name = node_name(node);
     let service = &task.service.name;
     let placement = task.spec.placement.as_ref();
     match filter {
         Filter::Ready => unavailable(node),
-        Filter::Reach => reason(
+        Filter::Connectivity => reason(
             "overlay networks do not work between it and most other nodes",
             format!("run skep doctor on {name}"),
         ),
         Filter::Resources => reason(
-            lacking(task, room),
+            missing_resources(task, info),
             format!(
                 "add a node, or ask for less: docker service update --reserve-memory or --reserve-cpu {service}"
             ),
@@ -97,7 +97,7 @@ pub fn why(state: &ClusterState, task: &Task, room: &Room, filter: Filter) -> Re
         ),
         Filter::Constraint => {
             let texts = placement.map_or(&[][..], |p| &p.constraints);
-            let (text, has) = constraint::unmet(texts, node).unwrap_or_default();
+            let (text, has) = constraint::first_unmet(texts, node).unwrap_or_default();
             let has = if has.is_empty() { "nothing" } else { has };
             let key = text.split(['=', '!']).next().unwrap_or_default().trim();
             let remedy = match key.strip_prefix("node.labels.") {
@@ -114,23 +114,23 @@ pub fn why(state: &ClusterState, task: &Task, room: &Room, filter: Filter) -> Re
                 "build the image for this platform too",
             )
         }
-        Filter::HostPort => taken_port(state, task, node),
+        Filter::HostPort => port_conflict(state, task, node),
         Filter::MaxReplicas => {
-            let most = placement.map_or(0, |p| p.max_replicas);
+            let max_replicas = placement.map_or(0, |p| p.max_replicas);
             reason(
-                format!("it has as many tasks of the service as it may, {most}"),
+                format!("it has as many tasks of the service as it may, {max_replicas}"),
                 format!(
                     "docker service update --replicas-max-per-node {} {service}",
-                    most + 1
+                    max_replicas + 1
                 ),
             )
         }
         Filter::Move => {
-            let data = DataPlacement::of(state, task);
-            let bar = data.bars.into_iter().find(|bar| bar.node_id == node.id);
+            let data = DataPlacement::for_task(state, task);
+            let bar = data.exclusions.into_iter().find(|bar| bar.node_id == node.id);
             match data.blocked {
                 Some(text) => reason(text, "skep status"),
-                None => reason(bar.map(|bar| bar.text).unwrap_or_default(), "skep volume ls"),
+                None => reason(bar.map(|bar| bar.reason).unwrap_or_default(), "skep volume ls"),
             }
         }
         Filter::Volume => reason("it lacks the data of the task's local volumes", ""),
@@ -162,27 +162,29 @@ fn unavailable(node: &Node) -> Reason {
 }
 
 /// Lists the task's reservations for which the node has too few resources.
-fn lacking(task: &Task, room: &Room) -> String {
+fn missing_resources(task: &Task, info: &NodeInfo) -> String {
     let (nano_cpus, memory) = reserved(&task.spec);
     let cpus = |nano: i64| format!("{:.2}", nano.max(0) as f64 / 1e9);
     let mebibytes = |bytes: i64| bytes.max(0) >> 20;
     let mut texts = Vec::new();
-    if nano_cpus > room.nano_cpus {
+    if nano_cpus > info.nano_cpus {
         texts.push(format!(
             "{} CPUs, and has {} left",
             cpus(nano_cpus),
-            cpus(room.nano_cpus)
+            cpus(info.nano_cpus)
         ));
     }
-    if memory > room.memory {
+    if memory > info.memory {
         texts.push(format!(
             "{} MiB, and has {} left",
             mebibytes(memory),
-            mebibytes(room.memory)
+            mebibytes(info.memory)
         ));
     }
-    if !room.generic.has_enough(generic(&task.spec)) {
-        let kinds = generic(&task.spec).iter().map(|asked| asked.kind.as_str());
+    if !info.generic.has_enough(reserved_generic(&task.spec)) {
+        let kinds = reserved_generic(&task.spec)
+            .iter()
+            .map(|request| request.kind.as_str());
         let kinds: Vec<&str> = kinds.collect();
         texts.push(format!("{}, and has too few left", kinds.join(" and ")));
     }
@@ -190,16 +192,16 @@ fn lacking(task: &Task, room: &Room) -> String {
 }
 
 /// Builds the reason for a host port conflict. The text names the service that already uses the port.
-fn taken_port(state: &ClusterState, task: &Task, node: &Node) -> Reason {
+fn port_conflict(state: &ClusterState, task: &Task, node: &Node) -> Reason {
     let on_node = state.tasks.values();
     let mut on_node =
         on_node.filter(|other| other.node_id == node.id && is_assigned(other) && !has_ended(other));
-    let asked: Vec<(i32, u32)> = host_ports(task).collect();
-    let holder = on_node.find_map(|other| {
-        let port = host_ports(other).find(|port| asked.contains(port))?;
+    let requested: Vec<(i32, u32)> = host_ports(task).collect();
+    let conflict = on_node.find_map(|other| {
+        let port = host_ports(other).find(|port| requested.contains(port))?;
         Some((other.service.name.as_str(), port.1))
     });
-    let (service, port) = holder.unwrap_or_default();
+    let (service, port) = conflict.unwrap_or_default();
     reason(
         format!("its port {port} is taken by a task of {service}"),
         "publish another port, or add a node",

@@ -2,11 +2,11 @@
 
 use skep_model::*;
 
-use crate::failures::FailureMemory;
+use crate::failures::FailureTracker;
 use crate::plan::restart;
 use crate::plan::round::Round;
-use crate::plan::schedule::ask::Ask;
-use crate::plan::schedule::room::Room;
+use crate::plan::schedule::ask::TaskFilters;
+use crate::plan::schedule::room::NodeInfo;
 use crate::plan::slot::{new_task, serves};
 use crate::state::*;
 use crate::volume::local;
@@ -20,12 +20,12 @@ pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a
         return stop_first(round, service, slot, task);
     }
     for other in slot.iter().filter(|t| is_wanted(t) && t.id != serving.id) {
-        round.desire(other, TaskState::Shutdown);
+        round.set_desired_state(other, TaskState::Shutdown);
     }
     round.create(CreateTask {
         by_update: true,
-        beside: true,
-        ..new_task(service, place_of(task), false)
+        start_first: true,
+        ..new_task(service, slot_key_of(task), false)
     });
 }
 
@@ -39,10 +39,14 @@ fn fits_beside(state: &ClusterState, service: &Service, old: &Task) -> bool {
     if old.preassigned || !local::is_tied(state, service, &new) {
         return true;
     }
-    let memory = FailureMemory::default();
+    let memory = FailureTracker::default();
     let failures = memory.by_version(0);
-    let room = Room::of(state, &old.node_id);
-    room.is_none_or(|room| Ask::new(state, &new, &failures).has_room(&room).is_ok())
+    let info = NodeInfo::new(state, &old.node_id);
+    info.is_none_or(|info| {
+        TaskFilters::new(state, &new, &failures)
+            .check_capacity(&info)
+            .is_ok()
+    })
 }
 
 /// Stops the slot's tasks. The new task is prepared meanwhile, and starts when the old tasks have stopped.
@@ -50,10 +54,10 @@ pub fn stop_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a 
     let mut waits = restart::is_blocked(round, slot);
     for old in slot.iter().filter(|t| is_wanted(t)) {
         waits |= is_assigned(old);
-        round.desire(old, TaskState::Shutdown);
+        round.set_desired_state(old, TaskState::Shutdown);
     }
     round.create(CreateTask {
         by_update: true,
-        ..new_task(service, place_of(task), waits)
+        ..new_task(service, slot_key_of(task), waits)
     });
 }

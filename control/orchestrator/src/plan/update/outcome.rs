@@ -6,8 +6,8 @@ use skep_model::*;
 use crate::plan::round::Round;
 use crate::rollout;
 
-fn say(round: &mut Round, service: &Service, status: UpdateStatus, step: SetUpdateStatus) {
-    round.step(TaskAction::UpdateStatus(SetUpdateStatus {
+fn set_status(round: &mut Round, service: &Service, status: UpdateStatus, step: SetUpdateStatus) {
+    round.add_step(TaskAction::UpdateStatus(SetUpdateStatus {
         service_id: service.id.clone(),
         version: service.meta.version,
         status: Some(status),
@@ -27,7 +27,7 @@ fn started_at(service: &Service) -> Option<Timestamp> {
 }
 
 /// Records the beginning of an update. A rollback keeps the status that it already has.
-pub fn begin(round: &mut Round, service: &Service, places: u64) {
+pub fn begin(round: &mut Round, service: &Service, total_slots: u64) {
     let fresh = UpdateStatus {
         state: "updating".to_string(),
         started_at: Some(round.now),
@@ -36,10 +36,10 @@ pub fn begin(round: &mut Round, service: &Service, places: u64) {
     };
     let status = service.update_status.clone().unwrap_or(fresh);
     let step = SetUpdateStatus {
-        begins: Some(places),
+        slots_to_replace: Some(total_slots),
         ..Default::default()
     };
-    say(round, service, status, step);
+    set_status(round, service, status, step);
 }
 
 pub fn complete(round: &mut Round, service: &Service) {
@@ -54,7 +54,7 @@ pub fn complete(round: &mut Round, service: &Service) {
         completed_at: Some(round.now),
         message: message.to_string(),
     };
-    say(round, service, status, SetUpdateStatus::default());
+    set_status(round, service, status, SetUpdateStatus::default());
 }
 
 /// Pauses the update or rolls it back if a task has [`failed`], or if a `waiting` task takes too long to start. Returns whether the
@@ -64,8 +64,8 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
     if action != FailureAction::Continue
         && let Some(task) = failed
     {
-        let why = format!("due to failure or early termination of task {}", task.id);
-        end(round, service, action, &why);
+        let cause = format!("due to failure or early termination of task {}", task.id);
+        pause_or_roll_back(round, service, action, &cause);
         return true;
     }
     let deadline = rollout::deadline(service);
@@ -81,26 +81,26 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
         } else {
             &status.err
         };
-        let why = format!(
+        let cause = format!(
             "because task {} does not run after {} s: {reason}",
             task.id,
             deadline / 1_000_000_000
         );
-        end(round, service, action, &why);
+        pause_or_roll_back(round, service, action, &cause);
         return true;
     }
     false
 }
 
 /// Returns the task that failed last, if the failures exceed `--update-max-failure-ratio`. `total_slots` is the number of tasks to replace.
-pub fn failed<'a>(config: &UpdateConfig, made: &[&'a Task], places: u64) -> Option<&'a Task> {
+pub fn failed<'a>(config: &UpdateConfig, new_tasks: &[&'a Task], total_slots: u64) -> Option<&'a Task> {
     let monitor = rollout::monitor(config);
     let counts = |task: &&&Task| {
         let early = task.ran_at == 0 || task.failed_at.saturating_sub(task.ran_at) <= monitor;
         task.failed_at != 0 && early
     };
-    let failures: Vec<&'a Task> = made.iter().filter(counts).copied().collect();
-    let ratio = failures.len() as f32 / places.max(1) as f32;
+    let failures: Vec<&'a Task> = new_tasks.iter().filter(counts).copied().collect();
+    let ratio = failures.len() as f32 / total_slots.max(1) as f32;
     if ratio <= config.max_failure_ratio {
         return None;
     }
@@ -108,14 +108,14 @@ pub fn failed<'a>(config: &UpdateConfig, made: &[&'a Task], places: u64) -> Opti
 }
 
 /// Pauses the update or rolls it back. A failed rollback is always paused.
-fn end(round: &mut Round, service: &Service, action: FailureAction, why: &str) {
-    let turns_back = action == FailureAction::Rollback;
-    let (state, message) = match (is_rollback(service), turns_back) {
-        (false, true) => ("rollback_started", format!("update rolled back {why}")),
-        (false, false) => ("paused", format!("update paused {why}")),
-        (true, true) => ("rollback_paused", format!("rollback paused {why}")),
+fn pause_or_roll_back(round: &mut Round, service: &Service, action: FailureAction, cause: &str) {
+    let rolls_back = action == FailureAction::Rollback;
+    let (state, message) = match (is_rollback(service), rolls_back) {
+        (false, true) => ("rollback_started", format!("update rolled back {cause}")),
+        (false, false) => ("paused", format!("update paused {cause}")),
+        (true, true) => ("rollback_paused", format!("rollback paused {cause}")),
         // The text says "update" although this is a rollback, because swarmkit does the same.
-        (true, false) => ("rollback_paused", format!("update paused {why}")),
+        (true, false) => ("rollback_paused", format!("update paused {cause}")),
     };
     let status = UpdateStatus {
         state: state.to_string(),
@@ -124,8 +124,8 @@ fn end(round: &mut Round, service: &Service, action: FailureAction, why: &str) {
         message,
     };
     let step = SetUpdateStatus {
-        rollback: turns_back && !is_rollback(service),
+        rollback: rolls_back && !is_rollback(service),
         ..Default::default()
     };
-    say(round, service, status, step);
+    set_status(round, service, status, step);
 }

@@ -337,7 +337,7 @@ fn change(world: &World, event: &Event) -> Option<Change> {
     })
 }
 
-pub fn befall(world: &mut World, event: &Event) {
+pub fn apply_event(world: &mut World, event: &Event) {
     match event {
         Event::Advance(seconds) => world.now += seconds * SECOND,
         Event::PlanOnce => {
@@ -346,18 +346,18 @@ pub fn befall(world: &mut World, event: &Event) {
             }
         }
         Event::Obey => {
-            world.obey();
+            world.run_nodes();
         }
         _ => {
             if let Some(change) = change(world, event) {
                 let before = world.state.clone();
                 let applied = world.apply(change);
-                if applied.refused.is_some() {
-                    let (index, answers) = (world.state.index, world.state.answers.clone());
+                if applied.rejection.is_some() {
+                    let (index, answers) = (world.state.index, world.state.responses.clone());
                     assert_eq!(
                         ClusterState {
                             index,
-                            answers,
+                            responses: answers,
                             ..before
                         },
                         world.state,

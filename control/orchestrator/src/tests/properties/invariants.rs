@@ -116,8 +116,8 @@ pub fn assert_ranks(before: &ClusterState, after: &ClusterState) {
 /// job must exceed neither its concurrency nor its total completions.
 pub fn assert_slots(state: &ClusterState) {
     let mut wanted: BTreeMap<_, usize> = BTreeMap::new();
-    for task in state.tasks.values().filter(|t| takes_place(t)) {
-        let of_place = wanted.entry((&task.service_id, place_of(task))).or_default();
+    for task in state.tasks.values().filter(|t| occupies_slot(t)) {
+        let of_place = wanted.entry((&task.service_id, slot_key_of(task))).or_default();
         *of_place += 1;
         assert!(*of_place <= 2, "three wanted tasks in one place");
         assert!(!task.preassigned || (task.slot == 0 && !task.node_id.is_empty()));
@@ -131,7 +131,7 @@ pub fn assert_slots(state: &ClusterState) {
             let tasks = state.tasks.values().filter(|t| t.service_id == service.id);
             tasks.filter(|t| t.job_iteration == iteration)
         };
-        let at_a_time = tasks().filter(|t| takes_place(t)).count() as u64;
+        let at_a_time = tasks().filter(|t| occupies_slot(t)).count() as u64;
         let completed = tasks().filter(|t| is_completed(t)).count() as u64;
         assert!(at_a_time <= job.max_concurrent && completed <= job.total_completions);
         assert!(at_a_time + completed <= job.total_completions);
@@ -151,7 +151,7 @@ pub fn addresses_freed(before: &ClusterState, after: &ClusterState) {
         {
             for address in &network.addresses {
                 let key = (network.network_id.clone(), address.ip().into());
-                assert!(after.resting.contains_key(&key), "{key:?} does not rest");
+                assert!(after.quarantined.contains_key(&key), "{key:?} does not rest");
             }
         }
     }

@@ -3,7 +3,7 @@
 use skep_model::*;
 
 use super::super::world::*;
-use crate::volume::moves::{Users, items};
+use crate::volume::moves::{VolumeUsers, assignments};
 
 /// Returns the change for a `move` command, or the reason why the API would refuse it.
 pub fn change(world: &World, words: &[&str]) -> Result<Change, String> {
@@ -34,7 +34,7 @@ pub fn change(world: &World, words: &[&str]) -> Result<Change, String> {
 
 /// Checks a move as the API does.
 pub fn start(world: &World, id: &str, volume: &str, from: &str, to: &str) -> Result<Change, String> {
-    let group = Users::on(&world.state, from).group(&[volume.to_string()]);
+    let group = VolumeUsers::on_node(&world.state, from).group(&[volume.to_string()]);
     if let Some(reason) = group
         .failed_precondition()
         .or_else(|| group.unschedulable_reason(&world.state.nodes[to], &[]))
@@ -58,7 +58,7 @@ pub fn show(world: &World) -> String {
     let line = |of: &VolumeMove| {
         let nodes = state.nodes.keys().map(String::as_str);
         let reported: Vec<&str> = nodes
-            .filter(|node| items(state, node).iter().any(|item| item.id == of.id))
+            .filter(|node| assignments(state, node).iter().any(|item| item.id == of.id))
             .collect();
         let (volumes, services) = (of.volumes.join(","), of.services.join(","));
         let line = format!(
@@ -66,7 +66,7 @@ pub fn show(world: &World) -> String {
             of.id,
             of.from,
             of.to,
-            of.phase().word(),
+            of.phase().as_str(),
             reported.join(","),
             of.error
         );

@@ -3,7 +3,7 @@
 use skep_model::*;
 
 use super::super::world::*;
-use crate::cron::SCHEDULE;
+use crate::cron::SCHEDULE_LABEL;
 
 pub fn set(spec: &mut ServiceSpec, option: &str, value: &str) {
     let task = &mut spec.task;
@@ -30,7 +30,9 @@ pub fn set(spec: &mut ServiceSpec, option: &str, value: &str) {
         "dnsrr" => spec.endpoint.get_or_insert_default().mode = EndpointMode::Dnsrr as i32,
         "constraint" => task.placement.get_or_insert_default().constraints = vec![value.into()],
         "spread" => {
-            let spread = Spread { over: value.into() };
+            let spread = Spread {
+                descriptor: value.into(),
+            };
             let placement = task.placement.get_or_insert_default();
             placement.preferences.push(Preference { spread });
         }
@@ -69,7 +71,7 @@ pub fn set(spec: &mut ServiceSpec, option: &str, value: &str) {
         }),
         "order" | "parallelism" | "every" | "on-failure" | "monitor" | "ratio" => {
             set_update(
-                spec.update.get_or_insert_with(UpdateConfig::standard),
+                spec.update.get_or_insert_with(UpdateConfig::swarm_default),
                 option,
                 value,
             );
@@ -81,9 +83,9 @@ pub fn set(spec: &mut ServiceSpec, option: &str, value: &str) {
         }
         "delay" => task.restart.get_or_insert_default().delay = value.parse::<i64>().ok().map(|s| s * SECOND),
         "cron" => {
-            spec.labels.insert(SCHEDULE.into(), value.replace('_', " "));
+            spec.labels.insert(SCHEDULE_LABEL.into(), value.replace('_', " "));
         }
-        "no-cron" => drop(spec.labels.remove(SCHEDULE)),
+        "no-cron" => drop(spec.labels.remove(SCHEDULE_LABEL)),
         "label" => {
             let (key, value) = value.split_once('=').unwrap_or((value, ""));
             spec.labels.insert(key.into(), value.into());

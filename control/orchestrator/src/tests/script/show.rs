@@ -14,7 +14,7 @@ pub fn show(world: &World, what: &[&str]) -> String {
     match what {
         ["tasks"] => {
             let mut tasks: Vec<&Task> = state.tasks.values().map(|t| &**t).collect();
-            tasks.sort_by_key(|t| (&t.service.name, place_of(t), t.meta.created_at, &t.id));
+            tasks.sort_by_key(|t| (&t.service.name, slot_key_of(t), t.meta.created_at, &t.id));
             tasks.into_iter().map(task_line).collect()
         }
         ["services"] => state.services.values().map(|s| service_line(s)).collect(),
@@ -39,10 +39,10 @@ pub fn show(world: &World, what: &[&str]) -> String {
                     run.first_tick
                 };
                 let (first, tick) = (first / SECOND, run.tick / SECOND);
-                let (word, hand) = (run.state().word(), if run.by_hand { "by hand " } else { "" });
+                let (word, hand) = (run.state().as_str(), if run.is_manual { "by hand " } else { "" });
                 let line = format!(
                     "{} {hand}{first}-{tick} #{} {word} {}",
-                    service.id, run.iteration, run.text
+                    service.id, run.iteration, run.message
                 );
                 format!("{}\n", line.trim_end())
             })
@@ -119,7 +119,7 @@ fn task_line(task: &Task) -> String {
         .collect();
     let line = format!(
         "{} {} {:3} {}/{} {} {}",
-        place_name(task),
+        slot_name(task),
         task.id,
         task.node_id,
         state_name(task.desired_state),
@@ -157,7 +157,7 @@ fn service_line(service: &Service) -> String {
 }
 
 /// Formats a node's assignments as sorted lines, one for each object.
-fn assignments(items: &Items) -> String {
+fn assignments(items: &Assignments) -> String {
     fn add<T>(
         lines: &mut Vec<String>,
         kind: &str,
@@ -220,7 +220,7 @@ fn assignments(items: &Items) -> String {
     lines.concat()
 }
 
-fn published(item: &PublishedItem) -> String {
+fn published(item: &PublishedServiceAssignment) -> String {
     let task = |t: &PublishedTask| {
         let draining = if t.draining { " draining" } else { "" };
         format!(

@@ -11,20 +11,20 @@ use crate::rollout;
 use crate::state::*;
 
 /// A slot number, or a node id for a global service.
-type OwnedPlace = (u64, String);
+type OwnedSlot = (u64, String);
 
-fn home(task: &Task) -> OwnedPlace {
-    match place_of(task) {
-        Place::Slot(slot) => (slot, String::new()),
-        Place::Node(id) => (0, id.to_string()),
+fn slot_of(task: &Task) -> OwnedSlot {
+    match slot_key_of(task) {
+        SlotKey::Slot(slot) => (slot, String::new()),
+        SlotKey::Node(id) => (0, id.to_string()),
     }
 }
 
 /// The history of a task that was created after the first update began.
 #[derive(Clone, Debug)]
-struct Life {
+struct TaskHistory {
     id: String,
-    home: OwnedPlace,
+    home: OwnedSlot,
     made: Timestamp,
     ran: Option<Timestamp>,
     /// When the task ended by itself or became unhealthy.
@@ -33,25 +33,25 @@ struct Life {
     dropped: Option<Timestamp>,
 }
 
-pub struct Referee {
+pub struct UpdateChecker {
     /// Version of the spec before the first update.
     first: u64,
     /// Version of the spec that the service is being updated to.
     spec_version: u64,
     /// The histories of the tasks, oldest first.
-    lives: Vec<Life>,
+    lives: Vec<TaskHistory>,
     /// The number of entries that `lives` had when the spec last changed.
     before: usize,
     /// The slots or nodes that had an outdated task when the spec changed. An entry stays only while it is part of the update.
-    outdated: BTreeSet<OwnedPlace>,
+    outdated: BTreeSet<OwnedSlot>,
     /// The slots or nodes that an update left without a serving task. Each maps to the length of `lives` at that moment.
-    emptied: BTreeMap<OwnedPlace, usize>,
+    emptied: BTreeMap<OwnedSlot, usize>,
 }
 
-impl Referee {
-    pub fn new(world: &World) -> Referee {
+impl UpdateChecker {
+    pub fn new(world: &World) -> UpdateChecker {
         let spec_version = service(&world.state).spec_version;
-        Referee {
+        UpdateChecker {
             first: spec_version,
             spec_version,
             lives: Vec::new(),
@@ -64,7 +64,7 @@ impl Referee {
     /// Applies a change from the managers, and checks its effects.
     pub fn watch(&mut self, world: &mut World, change: Change) {
         let before = world.state.clone();
-        assert_eq!(world.apply(change).refused, None);
+        assert_eq!(world.apply(change).rejection, None);
         let (state, now) = (&world.state, world.now);
         let status = |state: &ClusterState| service(state).update_status.clone().unwrap_or_default();
         let (was, is) = (status(&before), status(state));
@@ -87,9 +87,9 @@ impl Referee {
     }
 
     /// Applies and records a node's report about a task.
-    pub fn hear(&mut self, world: &mut World, task: &Task, state: TaskState, unhealthy: bool) {
+    pub fn handle_report(&mut self, world: &mut World, task: &Task, state: TaskState, unhealthy: bool) {
         if unhealthy {
-            world.fall_ill(&task.id);
+            world.report_unhealthy(&task.id);
         } else {
             world.report(&task.id, state);
         }
@@ -108,10 +108,10 @@ impl Referee {
     fn begin(&mut self, state: &ClusterState) {
         self.spec_version = service(state).spec_version;
         self.before = self.lives.len();
-        let mut places: BTreeMap<OwnedPlace, bool> = BTreeMap::new();
+        let mut places: BTreeMap<OwnedSlot, bool> = BTreeMap::new();
         for task in state.tasks.values().filter(|t| is_wanted(t)) {
             let node = state.nodes.get(&task.node_id).map(|n| &**n);
-            *places.entry(home(task)).or_default() |= is_up_to_date(service(state), task, node);
+            *places.entry(slot_of(task)).or_default() |= is_up_to_date(service(state), task, node);
         }
         self.outdated = places
             .into_iter()
@@ -131,9 +131,9 @@ impl Referee {
     fn note(&mut self, state: &ClusterState, now: Timestamp) {
         for task in state.tasks.values().filter(|t| t.spec_version > self.first) {
             if !self.lives.iter().any(|life| life.id == task.id) {
-                self.lives.push(Life {
+                self.lives.push(TaskHistory {
                     id: task.id.clone(),
-                    home: home(task),
+                    home: slot_of(task),
                     made: now,
                     ran: None,
                     failed: None,
@@ -146,13 +146,13 @@ impl Referee {
                 life.dropped.get_or_insert(now);
             }
         }
-        let is_there = |(_, node): &OwnedPlace| node.is_empty() || takes_part(state, node);
+        let is_there = |(_, node): &OwnedSlot| node.is_empty() || takes_part(state, node);
         self.outdated.retain(is_there);
         self.emptied.retain(|home, _| is_there(home));
     }
 
     /// Returns this update's tasks in a slot, oldest first. The list ends at the first task that failed or outlasted the monitor time.
-    fn new_tasks(&self, home: &OwnedPlace, monitor: Nanos, now: Timestamp) -> Vec<&Life> {
+    fn new_tasks(&self, home: &OwnedSlot, monitor: Nanos, now: Timestamp) -> Vec<&TaskHistory> {
         let mut tasks = Vec::new();
         let since = &self.lives[self.before..];
         for life in since.iter().filter(|life| life.home == *home) {
@@ -165,7 +165,7 @@ impl Referee {
     }
 
     /// Checks that the update was allowed to leave this slot or node without a serving task.
-    fn check_emptied(&self, state: &ClusterState, home: &OwnedPlace, now: Timestamp) {
+    fn check_emptied(&self, state: &ClusterState, home: &OwnedSlot, now: Timestamp) {
         let service = service(state);
         let status = service.update_status.clone().unwrap_or_default();
         if status.state.ends_with("completed") && !home.1.is_empty() {
@@ -182,7 +182,7 @@ impl Referee {
             "{home:?} has nothing until its new task runs"
         );
         let serves = served(state);
-        let is_empty = |(home, before): &(&OwnedPlace, &usize)| {
+        let is_empty = |(home, before): &(&OwnedSlot, &usize)| {
             let mut since = self.lives[**before..].iter().filter(|life| life.home == **home);
             !serves.contains(*home) && !since.any(|life| life.ran.is_some() || life.failed.is_some())
         };
@@ -202,7 +202,7 @@ impl Referee {
         let config = rollout::config(service);
         let monitor = rollout::monitor(&config);
         let places = service.update_progress.map_or(1, |p| p.slots.max(1));
-        let fails = |home: &&OwnedPlace| {
+        let fails = |home: &&OwnedSlot| {
             let tasks = self.new_tasks(home, monitor, now);
             tasks.last().is_some_and(|life| life.fails_update(monitor - 1))
         };
@@ -260,7 +260,7 @@ impl Referee {
     }
 
     /// Checks that a failed update was stopped. Call this when the planner has nothing to do.
-    pub fn check_rest(&mut self, state: &ClusterState, now: Timestamp) {
+    pub fn check_idle(&mut self, state: &ClusterState, now: Timestamp) {
         self.note(state, now);
         let service = service(state);
         let status = service.update_status.clone().unwrap_or_default();
@@ -272,7 +272,7 @@ impl Referee {
     }
 }
 
-impl Life {
+impl TaskHistory {
     /// Whether the task ran for the whole monitor time.
     fn is_proven(&self, monitor: Nanos, now: Timestamp) -> bool {
         let until = self.failed.or(self.dropped).unwrap_or(now);
@@ -297,7 +297,7 @@ fn takes_part(state: &ClusterState, node: &str) -> bool {
 }
 
 /// Returns the slots or nodes that have a serving task. A task is serving if it is running and healthy, and does not have to stop.
-fn served(state: &ClusterState) -> BTreeSet<OwnedPlace> {
+fn served(state: &ClusterState) -> BTreeSet<OwnedSlot> {
     let stays = |task: &Task| {
         let node = state.nodes.get(&task.node_id);
         node.is_some_and(|n| n.state() != NodeState::Down && n.spec.availability() != Availability::Drain)
@@ -307,5 +307,5 @@ fn served(state: &ClusterState) -> BTreeSet<OwnedPlace> {
         .tasks
         .values()
         .filter(|t| is_wanted(t) && runs(t) && stays(t));
-    tasks.map(|t| home(t)).collect()
+    tasks.map(|t| slot_of(t)).collect()
 }

@@ -8,17 +8,17 @@ use skep_model::*;
 
 use super::super::properties::events::update_config;
 use super::super::world::*;
-use super::referee::Referee;
+use super::referee::UpdateChecker;
 use crate::state::*;
 
 /// The time limit for one simulated update, including a rollback.
-const END: Nanos = 1_500 * SECOND;
+const TIME_LIMIT: Nanos = 1_500 * SECOND;
 /// How long a new task may take to start running, in seconds.
 pub const DEADLINE: i64 = 30;
 
 /// The behaviour of a simulated task after it is told to start.
 #[derive(Clone, Copy, Debug)]
-pub enum Course {
+pub enum TaskBehaviour {
     /// The task's image is missing.
     Rejected,
     /// The task never runs. Its health check fails after this many seconds.
@@ -35,13 +35,13 @@ pub enum End {
     FallsIll,
 }
 
-impl Course {
-    pub fn runs() -> Course {
-        Course::Runs(0, None)
+impl TaskBehaviour {
+    pub fn runs() -> TaskBehaviour {
+        TaskBehaviour::Runs(0, None)
     }
 
-    pub fn ends(after: i64) -> Course {
-        Course::Runs(0, Some((after, End::Fails)))
+    pub fn ends(after: i64) -> TaskBehaviour {
+        TaskBehaviour::Runs(0, Some((after, End::Fails)))
     }
 }
 
@@ -65,25 +65,25 @@ pub enum Edit {
 }
 
 #[derive(Clone, Debug)]
-pub struct Trial {
+pub struct Scenario {
     pub nodes: usize,
     pub mode: ServiceMode,
     pub update: UpdateConfig,
     pub rollback: UpdateConfig,
     pub restart: RestartPolicy,
     /// The behaviours of the tasks that are created after the update begins. Tasks take entries in order, and the list wraps around.
-    pub courses: Vec<Course>,
+    pub courses: Vec<TaskBehaviour>,
     /// The disturbances during the update. Each entry has a time in seconds, a node's number, and the event on that node.
     pub disturbances: Vec<(i64, usize, Disturbance)>,
 }
 
-fn course() -> impl Strategy<Value = Course> {
+fn task_behaviour() -> impl Strategy<Value = TaskBehaviour> {
     let end = select(vec![End::Fails, End::Completes, End::FallsIll]);
     prop_oneof![
-        1 => Just(Course::Rejected),
-        1 => (0i64..40).prop_map(Course::FailsAfter),
-        4 => (0i64..12).prop_map(|starts| Course::Runs(starts, None)),
-        2 => (0i64..4, 0i64..12, end).prop_map(|(starts, lives, end)| Course::Runs(starts, Some((lives, end)))),
+        1 => Just(TaskBehaviour::Rejected),
+        1 => (0i64..40).prop_map(TaskBehaviour::FailsAfter),
+        4 => (0i64..12).prop_map(|starts| TaskBehaviour::Runs(starts, None)),
+        2 => (0i64..4, 0i64..12, end).prop_map(|(starts, lives, end)| TaskBehaviour::Runs(starts, Some((lives, end)))),
     ]
 }
 
@@ -105,7 +105,7 @@ fn disturbance() -> impl Strategy<Value = Disturbance> {
     ])
 }
 
-pub fn trial() -> impl Strategy<Value = Trial> {
+pub fn any_scenario() -> impl Strategy<Value = Scenario> {
     let mode = prop_oneof![
         2 => (1u64..6).prop_map(|n| ServiceMode::Replicated(ReplicatedMode { replicas: Some(n) })),
         1 => Just(ServiceMode::Global(GlobalMode {})),
@@ -127,7 +127,7 @@ pub fn trial() -> impl Strategy<Value = Trial> {
         window: None,
     });
     let disturbances = prop::collection::vec((0i64..60, 0usize..4, disturbance()), 0..6);
-    let courses = prop::collection::vec(course(), 1..8);
+    let courses = prop::collection::vec(task_behaviour(), 1..8);
     (
         1usize..5,
         mode,
@@ -138,7 +138,7 @@ pub fn trial() -> impl Strategy<Value = Trial> {
         disturbances,
     )
         .prop_map(
-            |(nodes, mode, update, rollback, restart, courses, disturbances)| Trial {
+            |(nodes, mode, update, rollback, restart, courses, disturbances)| Scenario {
                 nodes,
                 mode,
                 update,
@@ -150,18 +150,18 @@ pub fn trial() -> impl Strategy<Value = Trial> {
         )
 }
 
-impl Trial {
+impl Scenario {
     /// A trial with default settings, in which all tasks run well.
-    pub fn plain(replicas: u64) -> Trial {
-        Trial {
+    pub fn plain(replicas: u64) -> Scenario {
+        Scenario {
             nodes: 2,
             mode: ServiceMode::Replicated(ReplicatedMode {
                 replicas: Some(replicas),
             }),
-            update: UpdateConfig::standard(),
-            rollback: UpdateConfig::standard(),
+            update: UpdateConfig::swarm_default(),
+            rollback: UpdateConfig::swarm_default(),
             restart: RestartPolicy::default(),
-            courses: vec![Course::runs()],
+            courses: vec![TaskBehaviour::runs()],
             disturbances: Vec::new(),
         }
     }
@@ -197,16 +197,16 @@ impl Trial {
             begun: BTreeMap::new(),
             next: None,
         };
-        let mut referee = Referee::new(&world);
-        update(&mut world, &mut referee, Edit::Task);
+        let mut checker = UpdateChecker::new(&world);
+        update(&mut world, &mut checker, Edit::Task);
         let begin = world.now;
         let mut disturbances = self.disturbances.clone();
         disturbances.sort_by_key(|(at, ..)| std::cmp::Reverse(*at));
-        while world.now < begin + END {
+        while world.now < begin + TIME_LIMIT {
             while let Some((_, n, what)) = disturbances.pop_if(|(at, ..)| begin + *at * SECOND <= world.now) {
-                disturb(&mut world, &mut referee, &format!("n{}", n % self.nodes), what);
+                disturb(&mut world, &mut checker, &format!("n{}", n % self.nodes), what);
             }
-            let wake_at = settle(&mut world, &mut machines, &mut referee);
+            let wake_at = settle(&mut world, &mut machines, &mut checker);
             let next = disturbances.last().map(|(at, ..)| begin + at * SECOND);
             let Some(next) = [wake_at, machines.next, next].into_iter().flatten().min() else {
                 break;
@@ -214,15 +214,15 @@ impl Trial {
             assert!(next > world.now, "time stands still");
             world.now = next;
         }
-        referee.check_end(&world.state)
+        checker.check_end(&world.state)
     }
 }
 
-fn disturb(world: &mut World, referee: &mut Referee, node: &str, what: Disturbance) {
+fn disturb(world: &mut World, checker: &mut UpdateChecker, node: &str, what: Disturbance) {
     match what {
         Disturbance::Availability(availability) => world.set_availability(node, availability),
         Disturbance::State(state) => world.set_state(node, state),
-        Disturbance::Update(edit) => update(world, referee, edit),
+        Disturbance::Update(edit) => update(world, checker, edit),
         Disturbance::Crash if !world.state.may_run(node) => {}
         Disturbance::Crash => {
             let runs = |task: &Task| task.status.state == TaskState::Running as i32 && is_wanted(task);
@@ -232,13 +232,13 @@ fn disturb(world: &mut World, referee: &mut Referee, node: &str, what: Disturban
                 .values()
                 .filter(|t| t.node_id == node && runs(t));
             if let Some(task) = tasks.next().cloned() {
-                referee.hear(world, &task, TaskState::Failed, false);
+                checker.handle_report(world, &task, TaskState::Failed, false);
             }
         }
     }
 }
 
-fn update(world: &mut World, referee: &mut Referee, edit: Edit) {
+fn update(world: &mut World, checker: &mut UpdateChecker, edit: Edit) {
     let known = world.state.services["web"].clone();
     let (mut spec, version) = (known.spec.clone(), known.meta.version);
     let rollback = matches!(edit, Edit::Back);
@@ -258,28 +258,28 @@ fn update(world: &mut World, referee: &mut Referee, edit: Edit) {
         spec,
         rollback,
     };
-    referee.watch(world, Change::UpdateService(update));
+    checker.watch(world, Change::UpdateService(update));
 }
 
 /// Alternates between the planner and the nodes until neither has anything to do. Returns the planner's next wake-up time.
-fn settle(world: &mut World, machines: &mut Machines, referee: &mut Referee) -> Option<Timestamp> {
+fn settle(world: &mut World, machines: &mut Machines, checker: &mut UpdateChecker) -> Option<Timestamp> {
     for _ in 0..8 * MAX_ROUNDS {
-        let acted = machines.act(world, referee);
+        let acted = machines.act(world, checker);
         let plan = world.next_plan();
         let changes = plan.changes();
         if changes.is_empty() && !acted {
-            referee.check_rest(&world.state, world.now);
+            checker.check_idle(&world.state, world.now);
             return plan.wake_at;
         }
         for change in changes {
-            referee.watch(world, change);
+            checker.watch(world, change);
         }
     }
     panic!("the swarm does not come to rest");
 }
 
 struct Machines<'a> {
-    courses: &'a [Course],
+    courses: &'a [TaskBehaviour],
     /// The number of the last task that was created before the update. Tasks up to this number stay healthy.
     old: u32,
     /// When each task was told to run.
@@ -290,7 +290,7 @@ struct Machines<'a> {
 
 impl Machines<'_> {
     /// Advances each task on a reachable node by one step. Returns whether any task changed.
-    fn act(&mut self, world: &mut World, referee: &mut Referee) -> bool {
+    fn act(&mut self, world: &mut World, checker: &mut UpdateChecker) -> bool {
         self.next = None;
         let tasks: Vec<Task> = world.state.tasks.values().map(|t| Task::clone(t)).collect();
         let mut acted = false;
@@ -299,29 +299,29 @@ impl Machines<'_> {
                 continue;
             }
             if let Some((state, unhealthy)) = self.step(task, world.now) {
-                referee.hear(world, task, state, unhealthy);
+                checker.handle_report(world, task, state, unhealthy);
                 acted = true;
             }
         }
         acted
     }
 
-    fn course(&self, task: &Task) -> Course {
+    fn behaviour_of(&self, task: &Task) -> TaskBehaviour {
         let number: u32 = task.id.trim_start_matches('t').parse().expect("a number");
         match number.checked_sub(self.old + 1) {
             Some(number) => self.courses[number as usize % self.courses.len()],
-            None => Course::runs(),
+            None => TaskBehaviour::runs(),
         }
     }
 
     /// Returns the task's next state, and a flag that is true if the task became unhealthy. Returns `None` if no change is due yet.
     fn step(&mut self, task: &Task, now: Timestamp) -> Option<(TaskState, bool)> {
         let known = task.status.state;
-        let course = self.course(task);
+        let course = self.behaviour_of(task);
         if !is_wanted(task) {
             return Some((TaskState::Shutdown, false));
         }
-        if matches!(course, Course::Rejected) {
+        if matches!(course, TaskBehaviour::Rejected) {
             return Some((TaskState::Rejected, false));
         }
         if task.desired_state == TaskState::Ready as i32 {
@@ -332,13 +332,13 @@ impl Machines<'_> {
             return Some((TaskState::Starting, false));
         }
         let (after, state, unhealthy) = match course {
-            Course::Rejected => return None,
-            Course::FailsAfter(seconds) => (seconds, TaskState::Failed, false),
-            Course::Runs(starts, _) if known < TaskState::Running as i32 => {
+            TaskBehaviour::Rejected => return None,
+            TaskBehaviour::FailsAfter(seconds) => (seconds, TaskState::Failed, false),
+            TaskBehaviour::Runs(starts, _) if known < TaskState::Running as i32 => {
                 (starts, TaskState::Running, false)
             }
-            Course::Runs(_, None) => return None,
-            Course::Runs(starts, Some((lives, end))) => match end {
+            TaskBehaviour::Runs(_, None) => return None,
+            TaskBehaviour::Runs(starts, Some((lives, end))) => match end {
                 End::Fails => (starts + lives, TaskState::Failed, false),
                 End::Completes => (starts + lives, TaskState::Complete, false),
                 End::FallsIll if !task.status.unhealthy => (starts + lives, TaskState::Running, true),

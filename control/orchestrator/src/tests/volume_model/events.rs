@@ -7,12 +7,12 @@ use super::super::script::moves::start;
 use super::super::world::service_spec;
 use super::host::{Contents, Host};
 use super::{HOSTS, Model};
-use crate::faults::{Facts, find};
+use crate::faults::{Observations, find};
 use crate::state::node_name;
 use crate::volume::backups::policy::Policy;
 use crate::volume::local;
 use crate::volume::records::choice::{self, Choice};
-use crate::volume::records::group::Group;
+use crate::volume::records::group::VolumeGroup;
 use crate::volume::replication::{failover, policy};
 
 const SERVICES: [(&str, &[&str]); 3] = [("db", &["a", "b"]), ("dump", &["b"]), ("app", &["c"])];
@@ -156,7 +156,7 @@ impl Model {
                 self.apply(Change::ReportNode(ReportNode {
                     id: self.hosts[host].node_id.clone(),
                     state: Some(NodeState::Down as i32),
-                    leaves: true,
+                    is_leaving: true,
                     ..ReportNode::default()
                 }));
                 self.hosts[host].running.clear();
@@ -187,7 +187,9 @@ impl Model {
             repository: target,
         })));
         let every = if has_copies { 60 * SECOND } else { 0 };
-        self.apply(Change::SetReplicationInterval(SetReplicationInterval { every }));
+        self.apply(Change::SetReplicationInterval(SetReplicationInterval {
+            interval: every,
+        }));
     }
 
     fn deploy(&mut self, service: usize) {
@@ -220,12 +222,12 @@ impl Model {
         };
         let names = moves.moves[0].volumes.clone();
         if self.apply(Change::StartMoves(moves)) {
-            self.replace_namesakes(to, &names);
+            self.replace_colliding_volumes(to, &names);
         }
     }
 
     /// A person has sent data to a node that has other volumes of these names.
-    fn replace_namesakes(&mut self, node_id: &str, names: &[String]) {
+    fn replace_colliding_volumes(&mut self, node_id: &str, names: &[String]) {
         for record in names
             .iter()
             .filter_map(|name| local::record(&self.world.state, node_id, name))
@@ -247,7 +249,7 @@ impl Model {
 
     fn start_jobs(&mut self, host: usize, kind: VolumeJobKind) {
         let (state, node_id) = (self.world.state.clone(), self.hosts[host].node_id.clone());
-        for unit in Policy::of(&state, &node_id)
+        for unit in Policy::for_node(&state, &node_id)
             .groups
             .iter()
             .filter(|_| state.may_run(&node_id))
@@ -276,7 +278,9 @@ impl Model {
 
     fn fail_over(&mut self, node_id: &str) -> bool {
         let state = self.world.state.clone();
-        let units = policy::on(&state, node_id).into_iter().map(|unit| unit.volumes);
+        let units = policy::groups_on_node(&state, node_id)
+            .into_iter()
+            .map(|unit| unit.volumes);
         let copies = state
             .volume_replications
             .values()
@@ -299,7 +303,7 @@ impl Model {
             .and_then(|instant| self.copy_contents(&instant.replication_id));
         if let Some(contents) = contents.filter(|_| is_started) {
             self.accept(&of.from, contents);
-            self.replace_namesakes(&of.to, &of.volumes);
+            self.replace_colliding_volumes(&of.to, &of.volumes);
         }
         is_started
     }
@@ -413,9 +417,9 @@ impl Model {
 
     /// Runs the first command of `skep status` that works. Returns false if there is none.
     pub fn follow_advice(&mut self, candidate: usize) -> bool {
-        let facts = Facts {
+        let facts = Observations {
             now: self.world.now / SECOND,
-            ..Facts::default()
+            ..Observations::default()
         };
         let mut findings = Vec::from_iter(
             find(&self.world.state, &facts)
@@ -499,7 +503,7 @@ impl Model {
         if !self.apply(Change::ChooseVolume(chosen.clone())) {
             return false;
         }
-        for VolumeRecord { id, name, users, .. } in Group::of_volume(&state, record).volumes {
+        for VolumeRecord { id, name, users, .. } in VolumeGroup::for_volume(&state, record).volumes {
             let on_node = self
                 .host_of(&chosen.node_id)
                 .and_then(|host| self.hosts[host].data(name));

@@ -7,7 +7,7 @@ use skep_model::*;
 use super::Model;
 use super::oracle::Data;
 use crate::assign::assign;
-use crate::volume::records::node::{self, OnDisk, Step};
+use crate::volume::records::node::{self, DiskState, Step};
 
 /// The data of some volumes at one point in time, by name.
 pub type Contents = BTreeMap<String, Option<Data>>;
@@ -19,7 +19,7 @@ pub struct Snapshot {
 }
 
 #[derive(Clone, Default)]
-pub struct Folder {
+pub struct VolumeDir {
     pub data: Option<Data>,
     pub marker: Option<VolumeMarker>,
 }
@@ -28,7 +28,7 @@ pub struct Folder {
 pub struct Host {
     pub node_id: String,
     pub is_off: bool,
-    pub disk: BTreeMap<String, Folder>,
+    pub disk: BTreeMap<String, VolumeDir>,
     /// The volumes of each running container, by task id.
     pub running: BTreeMap<String, Vec<String>>,
     /// By the id of the copy or the move.
@@ -41,26 +41,26 @@ impl Host {
         self.disk.get(name)?.data
     }
 
-    fn on_disk(&self, name: &str) -> OnDisk {
-        let folder = self.disk.get(name);
-        OnDisk {
+    fn on_disk(&self, name: &str) -> DiskState {
+        let dir = self.disk.get(name);
+        DiskState {
             is_external: false,
-            exists: folder.is_some(),
+            exists: dir.is_some(),
             has_data: self.data(name).is_some(),
-            marker: folder.and_then(|folder| folder.marker.clone()),
+            marker: dir.and_then(|dir| dir.marker.clone()),
         }
     }
 
     fn mark(&mut self, marker: VolumeMarker) {
-        let folder = self.disk.entry(marker.name.clone()).or_default();
-        folder.marker = Some(marker);
+        let dir = self.disk.entry(marker.name.clone()).or_default();
+        dir.marker = Some(marker);
     }
 
     fn install(&mut self, contents: Contents) {
         self.disk.extend(
             contents
                 .into_iter()
-                .map(|(name, data)| (name, Folder { data, marker: None })),
+                .map(|(name, data)| (name, VolumeDir { data, marker: None })),
         );
     }
 
@@ -69,7 +69,7 @@ impl Host {
     }
 
     /// The data for a backup, a copy or a move. `None` if a volume does not have its valid data.
-    fn read(&mut self, items: &Items, names: &[String]) -> Option<Contents> {
+    fn read(&mut self, items: &Assignments, names: &[String]) -> Option<Contents> {
         for item in names.iter().filter_map(|name| items.volumes.get(name)) {
             match node::step(item, &self.on_disk(&item.expected.name)) {
                 Step::Use => {}
@@ -123,12 +123,12 @@ impl Model {
         self.report_volumes(host, &items);
         let Host { running, disk, .. } = &mut self.hosts[host];
         for name in running.values().flatten() {
-            let folder = disk.entry(name.clone()).or_default();
-            folder.data = folder.data.map(|data| self.oracle.write(data));
+            let dir = disk.entry(name.clone()).or_default();
+            dir.data = dir.data.map(|data| self.oracle.write(data));
         }
     }
 
-    fn run_task(&mut self, host: usize, items: &Items, task: &TaskItem) {
+    fn run_task(&mut self, host: usize, items: &Assignments, task: &TaskAssignment) {
         let names = Vec::from_iter(
             task.spec
                 .container
@@ -137,7 +137,7 @@ impl Model {
                 .map(|mount| mount.source.clone()),
         );
         let is_running = self.hosts[host].running.contains_key(&task.id);
-        let state = if task.is_leaving() {
+        let state = if task.should_stop() {
             self.hosts[host].running.remove(&task.id);
             TaskState::Shutdown
         } else if is_running {
@@ -166,9 +166,9 @@ impl Model {
     }
 
     /// Returns whether a task may use the volume.
-    fn prepare(&mut self, host: usize, items: &Items, name: &String) -> bool {
+    fn prepare(&mut self, host: usize, items: &Assignments, name: &String) -> bool {
         let host = &mut self.hosts[host];
-        let is_swapped = |item: &VolumeJobItem| {
+        let is_swapped = |item: &VolumeJobAssignment| {
             item.job.phase() == VolumeJobPhase::Swapping && item.job.volumes.contains(name)
         };
         if items.volume_jobs.values().any(is_swapped) {
@@ -201,7 +201,7 @@ impl Model {
         true
     }
 
-    fn run_job(&mut self, host: usize, items: &Items, item: &VolumeJobItem) {
+    fn run_job(&mut self, host: usize, items: &Assignments, item: &VolumeJobAssignment) {
         let (job, mut status) = (&item.job, VolumeJobStatus::default());
         let phase = match job.kind() {
             VolumeJobKind::Backup => match self.save(host, items, job) {
@@ -251,7 +251,7 @@ impl Model {
         self.hosts.iter().find_map(|host| host.received.get(id).cloned())
     }
 
-    fn save(&mut self, host: usize, items: &Items, job: &VolumeJob) -> Option<String> {
+    fn save(&mut self, host: usize, items: &Assignments, job: &VolumeJob) -> Option<String> {
         let contents = self.hosts[host].read(items, &job.volumes)?;
         let mut volume_ids = Vec::new();
         for (name, data) in &contents {
@@ -275,7 +275,7 @@ impl Model {
         Some(id)
     }
 
-    fn run_move(&mut self, host: usize, items: &Items, item: &MoveItem) {
+    fn run_move(&mut self, host: usize, items: &Assignments, item: &MoveAssignment) {
         let known = &self.world.state.volume_moves[&item.id];
         let before = if item.is_source {
             &known.source
@@ -337,14 +337,14 @@ impl Model {
     }
 
     /// Makes a round if the last one was a minute ago.
-    fn run_copy(&mut self, host: usize, items: &Items, item: &ReplicationItem) {
+    fn run_copy(&mut self, host: usize, items: &Assignments, item: &ReplicationAssignment) {
         let Some(copy) = self.world.state.volume_replications.get(&item.id).cloned() else {
             return;
         };
         let holder = self
             .host_of(&copy.to)
             .filter(|holder| !self.hosts[*holder].is_off);
-        let is_due = item.is_source && !item.is_paused && self.world.now - copy.standby.at >= item.every;
+        let is_due = item.is_source && !item.is_paused && self.world.now - copy.standby.at >= item.interval;
         let Some(holder) = holder.filter(|_| is_due) else {
             return;
         };
@@ -365,7 +365,7 @@ impl Model {
         }));
     }
 
-    fn report_volumes(&mut self, host: usize, items: &Items) {
+    fn report_volumes(&mut self, host: usize, items: &Assignments) {
         let host = &mut self.hosts[host];
         let mut report = ReportVolumes {
             node_id: host.node_id.clone(),

@@ -4,26 +4,26 @@ use skep_model::*;
 
 use super::labels;
 use super::policy::{ConsistencyGroup, Policy};
-use crate::cron::TIMEZONE;
+use crate::cron::TIMEZONE_LABEL;
 use crate::cron::schedule::Schedule;
 use crate::state::ClusterState;
 use crate::volume::local;
-use crate::volume::records::items::blocked;
+use crate::volume::records::items::blocked_reason;
 
 /// The delay before a failed backup is retried.
-pub const RETRY: Nanos = 15 * 60 * SECOND;
+pub const RETRY_DELAY: Nanos = 15 * 60 * SECOND;
 /// A backup counts as late this long after it was due.
-pub const GRACE: Nanos = 6 * 3600 * SECOND;
-const PRUNE_EVERY: Nanos = 24 * 3600 * SECOND;
+pub const GRACE_PERIOD: Nanos = 6 * 3600 * SECOND;
+const PRUNE_INTERVAL: Nanos = 24 * 3600 * SECOND;
 /// How long a backup may wait for a prune job before that job is cancelled. No backup runs during a prune.
-pub const MAX_WAIT: Nanos = 3600 * SECOND;
+pub const MAX_WAIT_FOR_PRUNE: Nanos = 3600 * SECOND;
 
 /// Returns the changes that the leader should propose now. `new_id` generates object ids.
 pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() -> String) -> Vec<Change> {
     let mut changes: Vec<Change> = state
         .volume_jobs
         .values()
-        .filter_map(|job| lost(state, job).or_else(|| overdue(state, job, now)))
+        .filter_map(|job| cancel_if_node_lost(state, job).or_else(|| cancel_if_overdue(state, job, now)))
         .collect();
     let Some(repository) = &state.backup_repository else {
         return changes;
@@ -38,35 +38,37 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
         })
     };
     for node in state.ready_nodes() {
-        for group in Policy::of(state, &node.id).groups {
+        for group in Policy::for_node(state, &node.id).groups {
             let volumes = Vec::from_iter(group.volumes.iter().cloned());
             let mut records = volumes
                 .iter()
                 .filter_map(|name| local::record(state, &node.id, name));
-            let rests =
-                records.any(|record| record.backup_failed_at != 0 && now < record.backup_failed_at + RETRY);
+            let is_backing_off = records
+                .any(|record| record.backup_failed_at != 0 && now < record.backup_failed_at + RETRY_DELAY);
             let is_due = due_at(state, &node.id, &group).is_some_and(|due| due <= now);
-            let failed_precondition =
-                || busy(state, &node.id, &volumes).or_else(|| not_in_place(state, &node.id, &volumes));
-            if is_due && !rests && failed_precondition().is_none() {
+            let failed_precondition = || {
+                busy_reason(state, &node.id, &volumes)
+                    .or_else(|| invalid_data_reason(state, &node.id, &volumes))
+            };
+            if is_due && !is_backing_off && failed_precondition().is_none() {
                 changes.push(start(VolumeJobKind::Backup, &node.id, volumes));
             }
         }
     }
-    let is_idle = changes.is_empty() && !state.volume_jobs.values().any(|job| job.is_open());
-    if is_idle && now >= repository.pruned_at.max(repository.since) + PRUNE_EVERY {
+    let is_idle = changes.is_empty() && !state.volume_jobs.values().any(|job| job.is_active());
+    if is_idle && now >= repository.pruned_at.max(repository.since) + PRUNE_INTERVAL {
         // Prune on the node with the newest backup, because it is known to reach the repository.
         let is_ready = |id: &str| state.ready_nodes().any(|node| node.id == id);
         let records = state.volumes.values();
         let usable = records.filter(|record| record.backup.is_some() && is_ready(&record.node_id));
-        let newest = usable.max_by_key(|record| record.saved_at());
+        let newest = usable.max_by_key(|record| record.last_backup_at());
         changes.extend(newest.map(|record| start(VolumeJobKind::Prune, &record.node_id, Vec::new())));
     }
     changes
 }
 
 /// Cancels a job whose node is down. A job in the swap phase waits for its node to return instead, because some of the volumes may already be swapped.
-fn lost(state: &ClusterState, job: &VolumeJob) -> Option<Change> {
+fn cancel_if_node_lost(state: &ClusterState, job: &VolumeJob) -> Option<Change> {
     let is_lost = match job.phase() {
         VolumeJobPhase::Working => !state.may_run(&job.node_id),
         VolumeJobPhase::Swapping => !state.nodes.contains_key(&job.node_id),
@@ -81,15 +83,15 @@ fn lost(state: &ClusterState, job: &VolumeJob) -> Option<Change> {
 }
 
 /// Cancels a prune job that has blocked a backup for too long. The repository stays valid no matter where a prune stops.
-fn overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> Option<Change> {
+fn cancel_if_overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> Option<Change> {
     let has_waited = |other: &VolumeJob| {
         other.kind() == VolumeJobKind::Backup
-            && other.is_open()
+            && other.is_active()
             && other.number > job.number
-            && now >= other.created_at + MAX_WAIT
+            && now >= other.created_at + MAX_WAIT_FOR_PRUNE
     };
     let is_overdue = job.kind() == VolumeJobKind::Prune
-        && job.is_open()
+        && job.is_active()
         && state.volume_jobs.values().any(|other| has_waited(other));
     is_overdue.then(|| {
         Change::CancelVolumeJob(CancelVolumeJob {
@@ -100,7 +102,7 @@ fn overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> Option<Chan
 }
 
 /// Returns the reason if the node's data must not become the newest backup of these volumes.
-pub fn not_in_place(state: &ClusterState, node_id: &str, names: &[String]) -> Option<String> {
+pub fn invalid_data_reason(state: &ClusterState, node_id: &str, names: &[String]) -> Option<String> {
     let mut records = names
         .iter()
         .filter_map(|name| local::record(state, node_id, name));
@@ -113,15 +115,18 @@ pub fn not_in_place(state: &ClusterState, node_id: &str, names: &[String]) -> Op
                 record.hostname, record.name
             )
         };
-        blocked(state, record).or_else(|| (is_pending || is_missing).then(text))
+        blocked_reason(state, record).or_else(|| (is_pending || is_missing).then(text))
     })
 }
 
 /// Returns the reason if no job may start on these volumes now.
-pub fn busy(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
-    let moves = state.volume_moves.values().filter(|of| of.involves(node_id));
+pub fn busy_reason(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
+    let moves = state
+        .volume_moves
+        .values()
+        .filter(|volume_move| volume_move.involves(node_id));
     let moving = moves
-        .flat_map(|of| &of.volumes)
+        .flat_map(|volume_move| &volume_move.volumes)
         .find(|volume| volumes.contains(volume));
     let moving = moving.map(|volume| format!("{volume} is being moved: see 'skep volume moves'"));
     moving.or_else(|| local::open_job(state, node_id, volumes))
@@ -132,7 +137,7 @@ pub fn schedules(state: &ClusterState, group: &ConsistencyGroup) -> Vec<Schedule
     let (Some(repository), Some(cluster)) = (&state.backup_repository, &state.cluster) else {
         return Vec::new();
     };
-    let zone = cluster.spec.labels.get(TIMEZONE).map_or("", String::as_str);
+    let zone = cluster.spec.labels.get(TIMEZONE_LABEL).map_or("", String::as_str);
     let texts = group
         .writers
         .iter()
@@ -155,7 +160,7 @@ pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> 
         let backup = record.backup.as_ref();
         !record.has_unrecorded_backups && backup.is_some_and(|backup| backup.generation == record.generation)
     };
-    let saved = local.map(|record| record.filter(is_current).map_or(0, VolumeRecord::saved_at));
+    let saved = local.map(|record| record.filter(is_current).map_or(0, VolumeRecord::last_backup_at));
     match saved.min()? {
         0 => {
             let with_data = group

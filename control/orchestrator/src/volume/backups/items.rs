@@ -7,11 +7,11 @@ use crate::state::*;
 use crate::volume::local;
 use crate::volume::records::lookup;
 
-pub fn items(state: &ClusterState, node_id: &str) -> Items {
-    let mut items = Items::default();
+pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
+    let mut items = Assignments::default();
     let own = state.volume_jobs.values().filter(|job| job.node_id == node_id);
-    for job in own.filter(|job| job.is_open() && has_turn(state, job)) {
-        items.put(job_item(state, job));
+    for job in own.filter(|job| job.is_active() && may_start(state, job)) {
+        items.put(job_assignment(state, job));
     }
     let Some(repository) = &state.backup_repository else {
         return items;
@@ -28,17 +28,17 @@ pub fn items(state: &ClusterState, node_id: &str) -> Items {
             .by(By::Node, node_id)
             .any(|record| needs_restore(record))
     {
-        items.put(repository.item.clone());
+        items.put(repository.config.clone());
     }
     items
 }
 
 /// Whether the job may start now. A node runs one backup at a time. No backup runs during a prune, because it could refer to data that is about to be deleted.
-pub fn has_turn(state: &ClusterState, job: &VolumeJob) -> bool {
+pub fn may_start(state: &ClusterState, job: &VolumeJob) -> bool {
     let mut earlier = state
         .volume_jobs
         .values()
-        .filter(|other| other.is_open() && other.number < job.number);
+        .filter(|other| other.is_active() && other.number < job.number);
     match job.kind() {
         VolumeJobKind::Backup => !earlier.any(|other| match other.kind() {
             VolumeJobKind::Backup => other.node_id == job.node_id,
@@ -49,8 +49,8 @@ pub fn has_turn(state: &ClusterState, job: &VolumeJob) -> bool {
     }
 }
 
-fn job_item(state: &ClusterState, job: &VolumeJob) -> VolumeJobItem {
-    let mut item = VolumeJobItem {
+fn job_assignment(state: &ClusterState, job: &VolumeJob) -> VolumeJobAssignment {
+    let mut item = VolumeJobAssignment {
         job: VolumeJob {
             status: VolumeJobStatus::default(),
             ..job.clone()
@@ -60,7 +60,7 @@ fn job_item(state: &ClusterState, job: &VolumeJob) -> VolumeJobItem {
             && local::live_users(state, &job.node_id, &job.volumes)
                 .next()
                 .is_none(),
-        ..VolumeJobItem::default()
+        ..VolumeJobAssignment::default()
     };
     if job.kind() == VolumeJobKind::Prune {
         let backups = state.volumes.values().filter_map(|record| record.backup.as_ref());
@@ -71,7 +71,7 @@ fn job_item(state: &ClusterState, job: &VolumeJob) -> VolumeJobItem {
     }
     let users = local::live_users(state, &job.node_id, &job.volumes);
     for service in users.filter_map(|task| state.services.get(&task.service_id)) {
-        item.max_pause = item.max_pause.max(labels::pause(&service.spec));
+        item.max_pause = item.max_pause.max(labels::max_pause(&service.spec));
         match labels::get(&service.spec, labels::BEFORE) {
             "" => {}
             command => drop(item.before.insert(service.id.clone(), command.to_string())),

@@ -16,7 +16,7 @@ pub const PAUSE: &str = "skep.volume.pause";
 pub const OFF: &str = "off";
 
 /// The image names (last path component) of clustered software that replicates its own data.
-const CLUSTERS: [&str; 13] = [
+const CLUSTER_IMAGES: [&str; 13] = [
     "cassandra",
     "cockroach",
     "consul",
@@ -32,7 +32,7 @@ const CLUSTERS: [&str; 13] = [
     "zookeeper",
 ];
 /// Substrings that identify such software anywhere in the last path component of an image name.
-const CLUSTER_WORDS: [&str; 4] = ["galera", "patroni", "repmgr", "spilo"];
+const CLUSTER_IMAGE_KEYWORDS: [&str; 4] = ["galera", "patroni", "repmgr", "spilo"];
 /// Options and variables that make MongoDB or MariaDB a member of such a cluster.
 const CLUSTER_OPTIONS: [&str; 4] = [
     "--replSet",
@@ -51,7 +51,7 @@ pub fn schedule(spec: &ServiceSpec) -> Option<&str> {
 }
 
 /// Returns the maximum freeze time, or 0 if the service has no such label.
-pub fn pause(spec: &ServiceSpec) -> Nanos {
+pub fn max_pause(spec: &ServiceSpec) -> Nanos {
     labels::duration(&spec.labels, PAUSE).unwrap_or(0)
 }
 
@@ -61,7 +61,7 @@ pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     let requested = get(spec, label);
     if requested == OFF {
         Some(format!("service {name} has the label {label}=off"))
-    } else if copies_itself(spec) {
+    } else if is_excluded_cluster(spec) {
         Some(format!(
             "service {name} is a cluster that copies its own data, and an old copy could break it"
         ))
@@ -72,13 +72,13 @@ pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
     } else if task.is_data_elsewhere {
         Some("its data is not on the node".to_string())
     } else {
-        let varies = local::mounts_of(task).any(local::is_named_after_task);
+        let varies = local::local_mounts(task).any(local::is_named_after_task);
         varies.then(|| format!("service {name} names a volume after its task"))
     }
 }
 
 /// Whether the service is excluded from backups because of [`is_cluster`]. The label [`BACKUP`] overrides that.
-pub fn copies_itself(spec: &ServiceSpec) -> bool {
+pub fn is_excluded_cluster(spec: &ServiceSpec) -> bool {
     is_cluster(spec) && ["", OFF].contains(&get(spec, BACKUP))
 }
 
@@ -93,8 +93,8 @@ pub fn is_cluster(spec: &ServiceSpec) -> bool {
         .iter()
         .chain(&container.args)
         .chain(&container.env);
-    CLUSTERS.contains(&name)
-        || CLUSTER_WORDS.iter().any(|word| name.contains(word))
+    CLUSTER_IMAGES.contains(&name)
+        || CLUSTER_IMAGE_KEYWORDS.iter().any(|word| name.contains(word))
         || words.any(|word| CLUSTER_OPTIONS.iter().any(|option| word.contains(option)))
 }
 
@@ -109,7 +109,7 @@ mod tests {
             spec.task.container.image = image.to_string();
             spec.task.container.args = vec![argument.to_string()];
             spec.labels.insert(BACKUP.to_string(), label.to_string());
-            copies_itself(&spec)
+            is_excluded_cluster(&spec)
         };
         for image in [
             "quay.io/coreos/etcd:v3@sha256:00",

@@ -7,7 +7,7 @@ use skep_model::*;
 use super::labels::{self, exclusion};
 use crate::state::ClusterState;
 use crate::volume::local;
-use crate::volume::moves::Users;
+use crate::volume::moves::VolumeUsers;
 
 /// Volumes on one node that are saved at the same point in time, because tasks write to several of them.
 #[derive(Default)]
@@ -22,13 +22,13 @@ pub struct ConsistencyGroup<'a> {
 pub struct Policy<'a> {
     pub groups: Vec<ConsistencyGroup<'a>>,
     /// The volumes that are not backed up, each with the reason.
-    pub left_out: BTreeMap<String, String>,
+    pub excluded: BTreeMap<String, String>,
 }
 
 impl<'a> Policy<'a> {
-    pub fn of(state: &'a ClusterState, node_id: &'a str) -> Policy<'a> {
-        let (mut policy, mut writers, mut of_clusters) = (Policy::default(), Vec::new(), BTreeMap::new());
-        for task in Users::on(state, node_id).tasks() {
+    pub fn for_node(state: &'a ClusterState, node_id: &'a str) -> Policy<'a> {
+        let (mut policy, mut writers, mut cluster_volumes) = (Policy::default(), Vec::new(), BTreeMap::new());
+        for task in VolumeUsers::on_node(state, node_id).tasks() {
             let Some(service) = state.services.get(&task.service_id) else {
                 continue;
             };
@@ -38,21 +38,21 @@ impl<'a> Policy<'a> {
                 writers.push((&**service, task, written.clone()));
             }
             let reason = reason.unwrap_or_else(|| "no task writes to it".to_string());
-            if labels::copies_itself(&service.spec) {
-                of_clusters.extend(written.iter().map(|volume| (volume.clone(), reason.clone())));
+            if labels::is_excluded_cluster(&service.spec) {
+                cluster_volumes.extend(written.iter().map(|volume| (volume.clone(), reason.clone())));
             }
-            let all = local::of_task(state, task).into_iter();
-            policy.left_out.extend(all.map(|volume| (volume, reason.clone())));
+            let all = local::task_volumes(state, task).into_iter();
+            policy.excluded.extend(all.map(|volume| (volume, reason.clone())));
         }
         for (service, task, mut volumes) in writers {
             // A cluster's volume stays excluded even if another task writes to it too.
-            volumes.retain(|volume| !of_clusters.contains_key(volume));
+            volumes.retain(|volume| !cluster_volumes.contains_key(volume));
             let writers = vec![(service, task)];
             policy.add(ConsistencyGroup { volumes, writers });
         }
-        policy.left_out.extend(of_clusters);
+        policy.excluded.extend(cluster_volumes);
         for volume in policy.groups.iter().flat_map(|group| &group.volumes) {
-            policy.left_out.remove(volume);
+            policy.excluded.remove(volume);
         }
         policy
     }

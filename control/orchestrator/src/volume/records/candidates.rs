@@ -3,9 +3,9 @@
 use skep_model::*;
 
 use super::decision::Reason;
-use super::group::Group;
+use super::group::VolumeGroup;
 use super::lookup;
-use crate::duration::age;
+use crate::duration::format_age;
 use crate::state::ClusterState;
 use crate::volume::local;
 
@@ -20,9 +20,9 @@ pub struct Candidate {
 
 impl Candidate {
     /// Formats the candidate, with the data's age if `now` is set. Pass `None` for text that is stored: it then shows a timestamp, which does not go stale.
-    pub fn text(&self, now: Option<Timestamp>) -> String {
+    pub fn describe(&self, now: Option<Timestamp>) -> String {
         let when = match (self.at, now) {
-            (Some(at), Some(now)) => format!(", {} old", age(now.saturating_sub(at) / SECOND)),
+            (Some(at), Some(now)) => format!(", {} old", format_age(now.saturating_sub(at) / SECOND)),
             (Some(at), None) => {
                 let time = jiff::Timestamp::from_nanosecond(at.into()).unwrap_or_default();
                 format!(", from {}", time.strftime("%Y-%m-%d %H:%M UTC"))
@@ -34,7 +34,7 @@ impl Candidate {
 }
 
 /// Lists the candidates for the volume: first the data on nodes, then the standby copy, the backup, and `empty`.
-pub fn of(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
+pub fn list(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
     let mut all = Vec::new();
     let mut add = |name: String, description: &str, at| {
         let description = description.to_string();
@@ -141,10 +141,10 @@ pub fn problem(state: &ClusterState, record: &VolumeRecord, reason: Reason) -> S
 }
 
 /// Returns the command that the user can run to unblock the tasks.
-pub fn remedy(group: &Group, record: &VolumeRecord, reason: Reason, now: Option<Timestamp>) -> String {
+pub fn remedy(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: Option<Timestamp>) -> String {
     let state = group.state;
     match reason {
-        Reason::Split(other) if !state.may_run(&other.node_id) => command(group, other, now),
+        Reason::Split(other) if !state.may_run(&other.node_id) => choose_command(group, other, now),
         Reason::Split(other) if state.may_run(&record.node_id) && !record.state().is_unavailable() => {
             let [from, to] = [record, other].map(|record| node_reference(state, &record.node_id));
             format!("skep volume move {} --from {from} --to {to}", record.name)
@@ -153,14 +153,14 @@ pub fn remedy(group: &Group, record: &VolumeRecord, reason: Reason, now: Option<
             "docker swarm join on another host; or, to share the other volume: skep volume choose {} empty",
             reference(state, record)
         ),
-        _ => command(group, record, now),
+        _ => choose_command(group, record, now),
     }
 }
 
 /// Returns the `skep volume choose` command for the volume, with all candidates.
-pub fn command(group: &Group, record: &VolumeRecord, now: Option<Timestamp>) -> String {
+pub fn choose_command(group: &VolumeGroup, record: &VolumeRecord, now: Option<Timestamp>) -> String {
     let state = group.state;
-    let mut candidates = of(state, record);
+    let mut candidates = list(state, record);
     let is_intact = |other: &&&VolumeRecord| {
         other.id != record.id
             && other.has_data()
@@ -178,7 +178,10 @@ pub fn command(group: &Group, record: &VolumeRecord, now: Option<Timestamp>) -> 
             });
         }
     }
-    let candidates: Vec<String> = candidates.iter().map(|candidate| candidate.text(now)).collect();
+    let candidates: Vec<String> = candidates
+        .iter()
+        .map(|candidate| candidate.describe(now))
+        .collect();
     format!(
         "skep volume choose {} CANDIDATE, with one of: {}",
         reference(state, record),
@@ -187,7 +190,7 @@ pub fn command(group: &Group, record: &VolumeRecord, now: Option<Timestamp>) -> 
 }
 
 /// Returns the error message of a waiting task.
-pub fn error(group: &Group, record: &VolumeRecord, reason: Reason) -> String {
+pub fn error(group: &VolumeGroup, record: &VolumeRecord, reason: Reason) -> String {
     let problem = problem(group.state, record, reason);
     format!("{problem}. Run {}", remedy(group, record, reason, None))
 }

@@ -2,7 +2,7 @@
 
 use skep_model::*;
 
-use super::group::Group;
+use super::group::VolumeGroup;
 use super::lookup;
 use crate::state::{ClusterState, node_name};
 use crate::volume::local;
@@ -98,10 +98,10 @@ fn node_id(state: &ClusterState, reference: &str) -> Result<String, String> {
 fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Result<Change, String> {
     let replication =
         lookup::newest_standby(state, record).ok_or_else(|| format!("{} has no copy", record.name))?;
-    let mut together = Group::of_volume(state, record).volumes.into_iter();
+    let mut together = VolumeGroup::for_volume(state, record).volumes.into_iter();
     if !state.is_ready(&record.node_id) || together.any(|one| one.state() == VolumeState::Unreadable) {
-        let of = failover::propose(state, &record.node_id, std::slice::from_ref(&record.name))?;
-        let moves = vec![VolumeMove { id, ..of }];
+        let volume_move = failover::propose(state, &record.node_id, std::slice::from_ref(&record.name))?;
+        let moves = vec![VolumeMove { id, ..volume_move }];
         return Ok(Change::StartMoves(StartMoves { moves }));
     }
     if !state.may_run(&replication.to) {

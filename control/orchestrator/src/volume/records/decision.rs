@@ -2,7 +2,7 @@
 
 use skep_model::*;
 
-use super::group::Group;
+use super::group::VolumeGroup;
 use super::lookup;
 use crate::state::ClusterState;
 
@@ -31,7 +31,7 @@ pub enum Reason<'a> {
     NoFreeNode,
 }
 
-pub fn decide<'a>(group: &Group<'a>) -> Decision<'a> {
+pub fn decide<'a>(group: &VolumeGroup<'a>) -> Decision<'a> {
     let state = group.state;
     for record in group.volumes.iter().copied() {
         if let Some(replica) = lookup::newer_replica(record) {
@@ -96,7 +96,7 @@ pub fn may_be_outdated(state: &ClusterState, record: &VolumeRecord) -> bool {
 }
 
 /// Returns the reason if automatic recovery is unsafe, because data newer than the recorded backup may exist.
-fn failed_precondition<'a>(group: &Group<'a>, record: &'a VolumeRecord) -> Option<Reason<'a>> {
+fn failed_precondition<'a>(group: &VolumeGroup<'a>, record: &'a VolumeRecord) -> Option<Reason<'a>> {
     let state = group.state;
     if let Some(node_id) = state.volume_scans.keys().next().filter(|_| record.is_unverified) {
         return Some(Reason::Unscanned(node_id));
@@ -114,7 +114,7 @@ fn failed_precondition<'a>(group: &Group<'a>, record: &'a VolumeRecord) -> Optio
 
 /// Finds a volume that would be restored, and another volume whose data would then be from a different time.
 fn inconsistency<'a>(
-    group: &Group<'a>,
+    group: &VolumeGroup<'a>,
     gone: &[&'a VolumeRecord],
     intact: &[&'a VolumeRecord],
 ) -> Option<(&'a VolumeRecord, &'a VolumeRecord)> {

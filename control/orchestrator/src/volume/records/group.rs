@@ -4,42 +4,42 @@ use skep_model::*;
 
 use super::lookup;
 use crate::state::{ClusterState, is_wanted};
-use crate::volume::backups::labels::{copies_itself, exclusion};
+use crate::volume::backups::labels::{exclusion, is_excluded_cluster};
 use crate::volume::local;
 
-pub struct Group<'a> {
+pub struct VolumeGroup<'a> {
     pub state: &'a ClusterState,
     pub volumes: Vec<&'a VolumeRecord>,
     /// The tasks that mount the volumes. A task without an id is a placeholder for a slot.
     pub tasks: Vec<Task>,
 }
 
-impl<'a> Group<'a> {
-    pub fn of_task(state: &'a ClusterState, task: &Task) -> Group<'a> {
-        let mut group = Group {
+impl<'a> VolumeGroup<'a> {
+    pub fn for_task(state: &'a ClusterState, task: &Task) -> VolumeGroup<'a> {
+        let mut group = VolumeGroup {
             state,
-            volumes: lookup::of_task(state, task),
+            volumes: lookup::task_records(state, task),
             tasks: Vec::new(),
         };
         if !group.volumes.is_empty() {
             group.tasks.push(task.clone());
-            group.close();
+            group.expand();
         }
         group
     }
 
-    pub fn of_volume(state: &'a ClusterState, record: &'a VolumeRecord) -> Group<'a> {
-        let mut group = Group {
+    pub fn for_volume(state: &'a ClusterState, record: &'a VolumeRecord) -> VolumeGroup<'a> {
+        let mut group = VolumeGroup {
             state,
             volumes: vec![record],
             tasks: Vec::new(),
         };
-        group.close();
+        group.expand();
         group
     }
 
     /// Transitively adds the other volumes of every task that mounts one of the group's volumes.
-    fn close(&mut self) {
+    fn expand(&mut self) {
         let state = self.state;
         let mut next = 0;
         while let Some(record) = self.volumes.get(next).copied() {
@@ -50,13 +50,13 @@ impl<'a> Group<'a> {
                 .filter_map(|user| lookup::slot_of(state, user))
             {
                 let task = lookup::placeholder(service, slot);
-                let own = lookup::own(state, &task);
+                let own = lookup::slot_volumes(state, &task);
                 if own.iter().any(|other| other.id == record.id) {
                     self.add(task, own);
                 }
             }
             for task in lookup::live_tasks(state, record).filter(|task| is_wanted(task) && task.preassigned) {
-                self.add(task.clone(), lookup::of_task(state, task));
+                self.add(task.clone(), lookup::task_records(state, task));
             }
         }
     }
@@ -82,7 +82,9 @@ impl<'a> Group<'a> {
         let is_saved = writers
             .iter()
             .any(|(service, task)| exclusion(service, task).is_none());
-        let is_cluster = writers.iter().any(|(service, _)| copies_itself(&service.spec));
+        let is_cluster = writers
+            .iter()
+            .any(|(service, _)| is_excluded_cluster(&service.spec));
         writers.is_empty() || is_saved && !is_cluster
     }
 

@@ -3,58 +3,58 @@
 use skep_model::*;
 
 use super::decision::{Decision, decide, may_adopt, may_be_outdated};
-use super::group::Group;
+use super::group::VolumeGroup;
 use super::{candidates, lookup};
 use crate::state::{By, ClusterState};
 
-pub fn items(state: &ClusterState, node_id: &str) -> Items {
-    let mut items = Items::default();
+pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
+    let mut items = Assignments::default();
     if let Some(&index) = state.volume_scans.get(node_id) {
-        items.put(VolumeScanItem { index });
+        items.put(VolumeScanAssignment { index });
     }
     for record in state.volumes.by(By::Node, node_id) {
         if record.node_id == node_id {
-            items.put(item(state, record));
-        } else if record.left.iter().any(|id| id == node_id)
+            items.put(volume_assignment(state, record));
+        } else if record.previous_nodes.iter().any(|id| id == node_id)
             && !items.volumes.contains_key(&record.name)
             && lookup::has_stray_task(state, record, node_id)
         {
             // The planner is about to replace that task.
-            items.put(VolumeItem {
+            items.put(VolumeAssignment {
                 expected: record.marker(),
                 source: VolumeSource::Wait as i32,
-                blocked: format!("volume {} is on {}", record.name, record.hostname),
-                ..VolumeItem::default()
+                blocked_reason: format!("volume {} is on {}", record.name, record.hostname),
+                ..VolumeAssignment::default()
             });
         }
     }
     items
 }
 
-fn item(state: &ClusterState, record: &VolumeRecord) -> VolumeItem {
+fn volume_assignment(state: &ClusterState, record: &VolumeRecord) -> VolumeAssignment {
     let source = match record.is_established {
         false => record.source(),
         true if may_adopt(state, record) => VolumeSource::Adopt,
         true => VolumeSource::Wait,
     };
     let backup = record.backup.as_ref().filter(|_| source == VolumeSource::Backup);
-    VolumeItem {
+    VolumeAssignment {
         expected: record.marker(),
         source: source as i32,
         backup: backup.map(|backup| backup.id.clone()).unwrap_or_default(),
         resumes: record.resumes,
-        blocked: blocked(state, record).unwrap_or_default(),
+        blocked_reason: blocked_reason(state, record).unwrap_or_default(),
         users: record.users.clone(),
         state: record.state,
     }
 }
 
 /// Returns a user-facing reason if the volume must not be used. The check is cheap for a volume that is in place.
-pub fn blocked(state: &ClusterState, record: &VolumeRecord) -> Option<String> {
+pub fn blocked_reason(state: &ClusterState, record: &VolumeRecord) -> Option<String> {
     if !may_be_outdated(state, record) && !record.state().is_unavailable() {
         return None;
     }
-    let group = Group::of_volume(state, record);
+    let group = VolumeGroup::for_volume(state, record);
     match decide(&group) {
         Decision::Wait(cause, reason) => Some(candidates::error(&group, cause, reason)),
         Decision::Start | Decision::Recover(_) => None,

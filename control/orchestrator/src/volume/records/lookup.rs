@@ -30,20 +30,25 @@ pub fn mounts(state: &ClusterState, task: &Task) -> Vec<LocalMount> {
     let stays = placement::stays_with_data(service);
     let is_kept = stays || exclusion(service, task).is_none();
     let written = local::written_by(state, task);
-    let named = local::mounts_of(task)
+    let named = local::local_mounts(task)
         .filter(|mount| !local::is_named_after_task(mount))
-        .map(|mount| (local::expanded(state, task, &mount.source), local::varies(mount)));
-    let folders = local::folders_of(state, task).map(|folder| (folder.to_string(), false));
+        .map(|mount| {
+            (
+                local::expanded(state, task, &mount.source),
+                local::has_variable_name(mount),
+            )
+        });
+    let dirs = local::labelled_dirs(state, task).map(|folder| (folder.to_string(), false));
     let mount = |(name, varies): (String, bool)| LocalMount {
         follows_slot: stays && !task.preassigned && !varies,
         needs_record: is_kept && written.contains(&name),
         name,
     };
-    named.chain(folders).map(mount).collect()
+    named.chain(dirs).map(mount).collect()
 }
 
 /// Returns the volumes that the task's slot has used before and that the task still mounts.
-pub fn own<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord> {
+pub fn slot_volumes<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord> {
     let mounts = mounts(state, task);
     if mounts.is_empty() {
         return Vec::new();
@@ -59,8 +64,8 @@ pub fn own<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord> {
 }
 
 /// Returns the volumes that determine where the task runs: those of its slot, and those that it shares with another service or inherits.
-pub fn of_task<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord> {
-    let mut records = own(state, task);
+pub fn task_records<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord> {
+    let mut records = slot_volumes(state, task);
     for mount in mounts(state, task) {
         if records.iter().any(|record| record.name == mount.name) {
             continue;
@@ -69,12 +74,12 @@ pub fn of_task<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord
         let before = imported::pinned_node(state, task).unwrap_or(&task.volume_node);
         let node_id = pinned.map_or(before, |record| &record.node_id);
         let fits = |record: &&VolumeRecord| {
-            let was_there = record.node_id == node_id || record.left.iter().any(|id| id == node_id);
+            let was_there = record.node_id == node_id || record.previous_nodes.iter().any(|id| id == node_id);
             was_there || !state.nodes.contains_key(node_id) || is_lost(state, record)
         };
         let found = match mount.follows_slot {
-            true => shared(state, task, &mount.name).filter(fits),
-            false => of_host(state, &task.node_id, &mount.name),
+            true => shared_volume(state, task, &mount.name).filter(fits),
+            false => host_volume(state, &task.node_id, &mount.name),
         };
         records.extend(found);
     }
@@ -82,19 +87,19 @@ pub fn of_task<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord
 }
 
 /// Returns the only volume of this name, if the task may use it. Replicas that mount the same name each get their own volume.
-fn shared<'a>(state: &'a ClusterState, task: &Task, name: &str) -> Option<&'a VolumeRecord> {
+fn shared_volume<'a>(state: &'a ClusterState, task: &Task, name: &str) -> Option<&'a VolumeRecord> {
     let mut records = local::named(state, name).filter(|record| has_history(state, record));
     let record = records.next().filter(|_| records.next().is_none())?;
-    let is_allowed = !record.left.is_empty() || allows(state, task, &record.node_id);
+    let is_allowed = !record.previous_nodes.is_empty() || allows(state, task, &record.node_id);
     // The tasks of a job do not share a volume, so that they can spread over the nodes.
     let is_of_job =
         |user: &String| slot_of(state, user).is_some_and(|(service, _)| service.id == task.service_id);
     let is_taken = task.job_iteration.is_some() && record.users.iter().any(is_of_job);
-    (is_allowed && !is_taken && local::unique_of(state, task).contains(name)).then_some(record)
+    (is_allowed && !is_taken && local::exclusive_volumes(state, task).contains(name)).then_some(record)
 }
 
 /// Returns the node's volume of this name, or else the lost volume of an earlier node with the same host name.
-fn of_host<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
+fn host_volume<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
     let hostname = node_name(state.nodes.get(node_id)?);
     local::record(state, node_id, name).or_else(|| {
         local::named(state, name)
@@ -106,7 +111,7 @@ fn of_host<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a
 pub fn allows(state: &ClusterState, task: &Task, node_id: &str) -> bool {
     let texts = task.spec.placement.as_ref().map_or(&[][..], |p| &p.constraints);
     let node = state.nodes.get(node_id);
-    node.is_none_or(|node| constraint::unmet(texts, node).is_none())
+    node.is_none_or(|node| constraint::first_unmet(texts, node).is_none())
 }
 
 /// Builds a placeholder task, without an id, for a slot of the service.
@@ -170,10 +175,13 @@ pub fn is_being_replaced(state: &ClusterState, record: &VolumeRecord) -> bool {
     let name = std::slice::from_ref(&record.name);
     let mut jobs = state.volume_jobs.values();
     let mut moves = state.volume_moves.values();
-    jobs.any(|job| job.kind() == VolumeJobKind::Restore && job.shares(&record.node_id, name).is_some())
-        || moves.any(|of| {
-            of.from == record.node_id && !of.phase().is_decided() && of.volumes.contains(&record.name)
-        })
+    jobs.any(|job| {
+        job.kind() == VolumeJobKind::Restore && job.first_shared_volume(&record.node_id, name).is_some()
+    }) || moves.any(|volume_move| {
+        volume_move.from == record.node_id
+            && !volume_move.phase().is_decided()
+            && volume_move.volumes.contains(&record.name)
+    })
 }
 
 /// Returns the volume's newest complete standby copy, if it is newer than the recorded backup.
@@ -187,7 +195,7 @@ pub fn newest_standby<'a>(state: &'a ClusterState, record: &VolumeRecord) -> Opt
         .filter(|replication| {
             replication.covers(&record.node_id, name) && state.nodes.contains_key(&replication.to)
         })
-        .filter(|replication| replication.is_complete() && replication.standby.at >= record.saved_at())
+        .filter(|replication| replication.is_complete() && replication.standby.at >= record.last_backup_at())
         .max_by_key(|replication| replication.standby.at)
 }
 

@@ -1,10 +1,10 @@
-//! The node's part of the decision: compares the state on disk with a [`VolumeItem`]. `agent/src/volumes/` reads the disk, and executes the steps.
+//! The node's part of the decision: compares the state on disk with a [`VolumeAssignment`]. `agent/src/volumes/` reads the disk, and executes the steps.
 
 use skep_model::*;
 
 /// What a node finds on disk under a volume's name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OnDisk {
+pub struct DiskState {
     /// Whether the data is stored outside this node, or the name refers to a file.
     pub is_external: bool,
     /// Whether the volume's directory exists.
@@ -24,19 +24,20 @@ pub enum Step {
     Create,
     /// Retain the data under another name, and write the marker for an empty directory.
     Reset,
-    /// Retain the data under another name, restore [`VolumeItem::backup`], and write the marker.
+    /// Retain the data under another name, restore [`VolumeAssignment::backup`], and write the marker.
     Restore,
     /// The task must wait. The string is the user-facing reason.
     Wait(String),
 }
 
-pub fn step(item: &VolumeItem, disk: &OnDisk) -> Step {
+pub fn step(item: &VolumeAssignment, disk: &DiskState) -> Step {
     let state = state(item, disk);
     let name = &item.expected.name;
-    let is_newer = own(item, disk).is_some_and(|marker| marker.generation > item.expected.generation);
+    let is_newer =
+        matching_marker(item, disk).is_some_and(|marker| marker.generation > item.expected.generation);
     match item.source() {
         _ if state == VolumeState::External => Step::Use,
-        _ if !item.blocked.is_empty() => Step::Wait(item.blocked.clone()),
+        _ if !item.blocked_reason.is_empty() => Step::Wait(item.blocked_reason.clone()),
         _ if state == VolumeState::InPlace => Step::Use,
         _ if is_resumed(item, disk) => Step::Mark,
         _ if is_newer => Step::Wait(format!("volume {name} is newer than the managers' record of it")),
@@ -52,8 +53,8 @@ pub fn step(item: &VolumeItem, disk: &OnDisk) -> Step {
 }
 
 /// The state that the node reports.
-pub fn state(item: &VolumeItem, disk: &OnDisk) -> VolumeState {
-    match own(item, disk) {
+pub fn state(item: &VolumeAssignment, disk: &DiskState) -> VolumeState {
+    match matching_marker(item, disk) {
         _ if disk.is_external => VolumeState::External,
         Some(marker) if marker.satisfies(&item.expected) => VolumeState::InPlace,
         _ if is_resumed(item, disk) => VolumeState::Unknown,
@@ -65,16 +66,16 @@ pub fn state(item: &VolumeItem, disk: &OnDisk) -> VolumeState {
 }
 
 /// Returns the marker on disk, if it belongs to this volume and the directory exists.
-fn own<'a>(item: &VolumeItem, disk: &'a OnDisk) -> Option<&'a VolumeMarker> {
+fn matching_marker<'a>(item: &VolumeAssignment, disk: &'a DiskState) -> Option<&'a VolumeMarker> {
     let marker = disk.marker.as_ref();
     marker.filter(|marker| disk.exists && marker.id == item.expected.id)
 }
 
 /// Whether the node still has the data that the managers considered lost.
-fn is_resumed(item: &VolumeItem, disk: &OnDisk) -> bool {
+fn is_resumed(item: &VolumeAssignment, disk: &DiskState) -> bool {
     let lost = VolumeMarker {
         generation: item.resumes,
         ..item.expected.clone()
     };
-    item.resumes != 0 && own(item, disk).is_some_and(|marker| marker.satisfies(&lost))
+    item.resumes != 0 && matching_marker(item, disk).is_some_and(|marker| marker.satisfies(&lost))
 }

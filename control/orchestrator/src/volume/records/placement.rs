@@ -5,10 +5,10 @@ use std::sync::Arc;
 use skep_model::*;
 
 use super::decision::{Decision, Reason, decide};
-use super::group::Group;
+use super::group::VolumeGroup;
 use super::{candidates, lookup};
 use crate::state::{ClusterState, is_wanted};
-use crate::volume::local::{self, Bar};
+use crate::volume::local::{self, NodeExclusion};
 
 #[derive(Default)]
 pub struct DataPlacement<'a> {
@@ -19,28 +19,30 @@ pub struct DataPlacement<'a> {
     /// A user-facing reason if no node may run the task now.
     pub blocked: Option<String>,
     /// The nodes that must not get the task.
-    pub bars: Vec<Bar>,
+    pub exclusions: Vec<NodeExclusion>,
 }
 
 impl<'a> DataPlacement<'a> {
-    pub fn of(state: &'a ClusterState, task: &Task) -> DataPlacement<'a> {
+    pub fn for_task(state: &'a ClusterState, task: &Task) -> DataPlacement<'a> {
         if task.spec.container.mounts.is_empty() {
             return DataPlacement::default();
         }
-        let group = Group::of_task(state, task);
+        let group = VolumeGroup::for_task(state, task);
         let pinned = (group.volumes.iter().copied()).find(|record| lookup::is_pinned(state, record));
         let mut placement = DataPlacement {
             is_recorded: !group.volumes.is_empty(),
             node_id: pinned.map(|record| record.node_id.as_str()),
             blocked: None,
-            bars: local::bars(state, task),
+            exclusions: local::excluded_nodes(state, task),
         };
         if let Some((record, reason)) = failed_precondition(&group) {
             placement.blocked = Some(candidates::error(&group, record, reason));
         } else if let Some(record) = group.volumes.iter().find(|record| is_in_transit(state, record)) {
             placement.blocked = Some(format!("waiting for the failover of {}", record.name));
         } else if placement.is_recorded && !task.preassigned {
-            placement.bars.extend(bars(&group, pinned.is_some()));
+            placement
+                .exclusions
+                .extend(excluded_nodes(&group, pinned.is_some()));
         }
         placement
     }
@@ -48,7 +50,7 @@ impl<'a> DataPlacement<'a> {
     pub fn allows(&self, node_id: &str) -> bool {
         self.blocked.is_none()
             && self.node_id.is_none_or(|pinned| pinned == node_id)
-            && self.bars.iter().all(|bar| bar.node_id != node_id)
+            && self.exclusions.iter().all(|bar| bar.node_id != node_id)
     }
 }
 
@@ -58,7 +60,7 @@ fn is_in_transit(state: &ClusterState, record: &VolumeRecord) -> bool {
 }
 
 /// Returns the reason if no node may run the group's tasks, together with the volume that causes it.
-pub fn failed_precondition<'a>(group: &Group<'a>) -> Option<(&'a VolumeRecord, Reason<'a>)> {
+pub fn failed_precondition<'a>(group: &VolumeGroup<'a>) -> Option<(&'a VolumeRecord, Reason<'a>)> {
     if let Decision::Wait(record, reason) = decide(group) {
         return Some((record, reason));
     }
@@ -68,41 +70,41 @@ pub fn failed_precondition<'a>(group: &Group<'a>) -> Option<(&'a VolumeRecord, R
     let is_active = |node: &&Arc<Node>| node.spec.availability() == Availability::Active;
     let mut nodes = state.ready_nodes().filter(is_active).peekable();
     nodes.peek()?;
-    let bars = bars(group, true);
-    let is_full = nodes.all(|node| bars.iter().any(|bar| bar.node_id == node.id));
+    let exclusions = excluded_nodes(group, true);
+    let is_full = nodes.all(|node| exclusions.iter().any(|exclusion| exclusion.node_id == node.id));
     is_full.then_some((record, Reason::NoFreeNode))
 }
 
 /// Returns the nodes that cannot take those volumes of the group that have no node yet.
-fn bars(group: &Group, is_pinned: bool) -> Vec<Bar> {
+fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     let state = group.state;
-    let (mut bars, mut last_resort) = (Vec::new(), Vec::new());
+    let (mut exclusions, mut last_resort) = (Vec::new(), Vec::new());
     for record in group.volumes.iter().filter(|record| needs_restore(group, record)) {
         for other in local::named(state, &record.name).filter(|other| other.id != record.id) {
-            let bar = Bar {
+            let exclusion = NodeExclusion {
                 node_id: other.node_id.clone(),
-                text: format!("{} has another volume named {}", other.hostname, other.name),
+                reason: format!("{} has another volume named {}", other.hostname, other.name),
             };
             match lookup::is_pinned(state, other) {
-                true if is_spare(state, other, record) => last_resort.push(bar),
-                true => bars.push(bar),
+                true if is_spare(state, other, record) => last_resort.push(exclusion),
+                true => exclusions.push(exclusion),
                 false => {}
             }
         }
     }
     if is_pinned {
-        return bars;
+        return exclusions;
     }
-    let is_open = |bars: &[Bar], node: &Node| {
+    let is_eligible = |exclusions: &[NodeExclusion], node: &Node| {
         node.spec.availability() == Availability::Active
-            && bars.iter().all(|bar| bar.node_id != node.id)
+            && exclusions.iter().all(|exclusion| exclusion.node_id != node.id)
             && group
                 .tasks
                 .iter()
                 .all(|task| lookup::allows(state, task, &node.id))
     };
-    if !state.ready_nodes().any(|node| is_open(&bars, node)) {
-        return bars;
+    if !state.ready_nodes().any(|node| is_eligible(&exclusions, node)) {
+        return exclusions;
     }
     // All tasks follow the first one, so its node must suit the others too.
     for node_id in state.nodes.keys() {
@@ -113,20 +115,23 @@ fn bars(group: &Group, is_pinned: bool) -> Vec<Bar> {
                 task.service.name
             );
             let node_id = node_id.clone();
-            bars.push(Bar { node_id, text });
+            exclusions.push(NodeExclusion {
+                node_id,
+                reason: text,
+            });
         }
     }
     if state
         .ready_nodes()
-        .any(|node| is_open(&bars, node) && is_open(&last_resort, node))
+        .any(|node| is_eligible(&exclusions, node) && is_eligible(&last_resort, node))
     {
-        bars.extend(last_resort);
+        exclusions.extend(last_resort);
     }
-    bars
+    exclusions
 }
 
 /// Whether the volume's backup will be restored over whatever its next node has under that name.
-fn needs_restore(group: &Group, record: &VolumeRecord) -> bool {
+fn needs_restore(group: &VolumeGroup, record: &VolumeRecord) -> bool {
     match record.has_data() {
         true => lookup::is_lost(group.state, record) && group.backup_of(record).is_some(),
         false => record.source() == VolumeSource::Backup && !lookup::is_pinned(group.state, record),

@@ -4,8 +4,8 @@ use skep_model::*;
 
 use crate::state::{By, ClusterState, node_name};
 use crate::volume::local;
-use crate::volume::moves::Users;
-use crate::volume::records::group::Group;
+use crate::volume::moves::VolumeUsers;
+use crate::volume::records::group::VolumeGroup;
 use crate::volume::records::{candidates, lookup};
 
 /// Returns the complete standby copies of the node's `volumes`, newest first.
@@ -60,7 +60,7 @@ fn volumes_on<'a>(state: &'a ClusterState, node_id: &'a str) -> impl Iterator<It
 }
 
 /// Returns advice on how to recover a volume of the node, if its host has rejoined with the data.
-fn rejoined(state: &ClusterState, node_id: &str) -> Option<String> {
+fn rejoin_advice(state: &ClusterState, node_id: &str) -> Option<String> {
     volumes_on(state, node_id).find_map(|record| {
         let replica = lookup::rejoined_replica(state, record)?;
         let (volume, node) = (
@@ -75,9 +75,9 @@ fn rejoined(state: &ClusterState, node_id: &str) -> Option<String> {
 }
 
 /// Tells users how to recover while a node with data is down.
-pub fn way_out(state: &ClusterState, node_id: &str) -> String {
+pub fn recovery_advice(state: &ClusterState, node_id: &str) -> String {
     let name = candidates::node_reference(state, node_id);
-    if let Some(advice) = rejoined(state, node_id) {
+    if let Some(advice) = rejoin_advice(state, node_id) {
         return advice;
     }
     let mut replications = needed_standbys(state, node_id).peekable();
@@ -85,7 +85,7 @@ pub fn way_out(state: &ClusterState, node_id: &str) -> String {
         let is_stuck = replications.all(|replication| propose(state, node_id, &replication.volumes).is_err());
         let record = volumes_on(state, node_id).find(|record| first.volumes.contains(&record.name));
         if let Some(record) = record.filter(|_| is_stuck && !state.may_run(node_id)) {
-            let command = candidates::command(&Group::of_volume(state, record), record, None);
+            let command = candidates::choose_command(&VolumeGroup::for_volume(state, record), record, None);
             return format!("start {name} again, or let the copy's node take the tasks; or run {command}");
         }
         return format!(
@@ -116,8 +116,8 @@ pub fn propose(state: &ClusterState, node_id: &str, volumes: &[String]) -> Resul
             "{name} is not down, so 'skep volume move' can move the data without a loss"
         ));
     }
-    let users = Users::on(state, node_id);
-    let with = |replication: &VolumeReplication| {
+    let users = VolumeUsers::on_node(state, node_id);
+    let fail_over_to = |replication: &VolumeReplication| {
         let group = users.group(&[volumes, &replication.volumes].concat());
         if let Some(missing) = group
             .volumes
@@ -151,7 +151,9 @@ pub fn propose(state: &ClusterState, node_id: &str, volumes: &[String]) -> Resul
             ..VolumeMove::default()
         })
     };
-    let mut results = complete_standbys(state, node_id, volumes).into_iter().map(with);
+    let mut results = complete_standbys(state, node_id, volumes)
+        .into_iter()
+        .map(fail_over_to);
     let newest = results
         .next()
         .unwrap_or_else(|| Err("there is no copy".to_string()));
@@ -159,31 +161,37 @@ pub fn propose(state: &ClusterState, node_id: &str, volumes: &[String]) -> Resul
 }
 
 /// Returns the undecided failover of one of these volumes away from the node, if any.
-pub fn under_way<'a>(state: &'a ClusterState, node_id: &str, volumes: &[String]) -> Option<&'a VolumeMove> {
-    of_volumes(state, node_id, volumes).find(|of| !of.phase().is_decided())
+pub fn in_progress<'a>(state: &'a ClusterState, node_id: &str, volumes: &[String]) -> Option<&'a VolumeMove> {
+    for_volumes(state, node_id, volumes).find(|volume_move| !volume_move.phase().is_decided())
 }
 
 /// Returns all failovers of any of these volumes away from the node.
-pub fn of_volumes<'a>(
+pub fn for_volumes<'a>(
     state: &'a ClusterState,
     node_id: &str,
     volumes: &[String],
 ) -> impl Iterator<Item = &'a VolumeMove> {
-    let all = state.volume_moves.values().map(|of| &**of);
-    all.filter(move |of| {
-        of.recovery_point.is_some()
-            && of.from == node_id
-            && of.volumes.iter().any(|volume| volumes.contains(volume))
+    let all = state.volume_moves.values().map(|volume_move| &**volume_move);
+    all.filter(move |volume_move| {
+        volume_move.recovery_point.is_some()
+            && volume_move.from == node_id
+            && volume_move.volumes.iter().any(|volume| volumes.contains(volume))
     })
 }
 
 /// Returns the names under which source nodes have retained their data after a failover, each with its failover.
-pub fn left_behind(state: &ClusterState) -> impl Iterator<Item = (&String, &VolumeMove)> {
+pub fn retained_data(state: &ClusterState) -> impl Iterator<Item = (&String, &VolumeMove)> {
     let all = state
         .volume_moves
         .values()
-        .filter(|of| of.recovery_point.is_some());
-    all.flat_map(|of| of.source.kept.iter().map(move |name| (name, &**of)))
+        .filter(|volume_move| volume_move.recovery_point.is_some());
+    all.flat_map(|volume_move| {
+        volume_move
+            .source
+            .retained
+            .iter()
+            .map(move |name| (name, &**volume_move))
+    })
 }
 
 /// Returns the reason if the node must not be removed yet. Its tasks would start elsewhere without their data, although a standby copy exists.
@@ -192,7 +200,7 @@ pub fn failed_removal_precondition(state: &ClusterState, node_id: &str) -> Optio
     let replication = needed_standbys(state, node_id).find(|replication| {
         replication.is_complete() && replication.expires_at == 0 && state.nodes.contains_key(&replication.to)
     })?;
-    if let Some(advice) = rejoined(state, node_id) {
+    if let Some(advice) = rejoin_advice(state, node_id) {
         return Some(format!(
             "node {} has volumes, and {advice}",
             state.name_of_node(node_id)

@@ -7,14 +7,18 @@ use super::lease::key_for;
 use crate::state::ClusterState;
 use crate::volume::moves::peer;
 
-pub fn items(state: &ClusterState, node_id: &str) -> Items {
-    let mut items = Items::default();
+pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
+    let mut items = Assignments::default();
     for replication in state
         .volume_replications
         .values()
         .filter(|replication| replication.from == node_id || replication.to == node_id)
     {
-        items.put(replication_item(state, replication, replication.from == node_id));
+        items.put(replication_assignment(
+            state,
+            replication,
+            replication.from == node_id,
+        ));
     }
     for lease in state.volume_leases.values() {
         let is_node = |id: &String| id == node_id;
@@ -26,7 +30,7 @@ pub fn items(state: &ClusterState, node_id: &str) -> Items {
                     .map(|node| node.address.clone())
                     .unwrap_or_default()
             };
-            items.put(LeaseItem {
+            items.put(LeaseAssignment {
                 terms: lease.terms.clone(),
                 witnesses: lease
                     .witnesses
@@ -35,49 +39,52 @@ pub fn items(state: &ClusterState, node_id: &str) -> Items {
                     .collect(),
                 is_lost: lease.is_lost,
                 is_reported: lease.is_armed,
-                ..LeaseItem::default()
+                ..LeaseAssignment::default()
             });
         } else if lease.witnesses.iter().any(is_node) {
-            let has_copy =
+            let has_standby =
                 || !failover::complete_standbys(state, &lease.node_id, &lease.terms.volumes).is_empty();
-            items.put(LeaseItem {
+            items.put(LeaseAssignment {
                 terms: LeaseTerms {
                     key: key_for(&lease.terms, node_id),
                     ..lease.terms.clone()
                 },
                 is_lost: lease.is_lost,
-                is_vote_wanted: lease.is_armed && !state.may_run(&lease.node_id) && has_copy(),
+                is_vote_wanted: lease.is_armed && !state.may_run(&lease.node_id) && has_standby(),
                 is_reported: lease.votes.iter().any(is_node),
-                ..LeaseItem::default()
+                ..LeaseAssignment::default()
             });
         }
     }
     items
 }
 
-fn replication_item(
+fn replication_assignment(
     state: &ClusterState,
     replication: &VolumeReplication,
     is_source: bool,
-) -> ReplicationItem {
+) -> ReplicationAssignment {
     let other = state.nodes.get(if is_source {
         &replication.to
     } else {
         &replication.from
     });
     let is_restored = state.volume_jobs.values().any(|job| {
-        job.kind() == VolumeJobKind::Restore && job.shares(&replication.from, &replication.volumes).is_some()
+        job.kind() == VolumeJobKind::Restore
+            && job
+                .first_shared_volume(&replication.from, &replication.volumes)
+                .is_some()
     });
     // A restore pauses only the source, because the standby node may have to send the data for it.
     let is_paused = is_source && (is_restored || replication.is_forbidden)
-        || failover::under_way(state, &replication.from, &replication.volumes).is_some();
-    ReplicationItem {
+        || failover::in_progress(state, &replication.from, &replication.volumes).is_some();
+    ReplicationAssignment {
         id: replication.id.clone(),
         is_source,
         volumes: replication.volumes.clone(),
         peer: other.map(|node| peer(node)).unwrap_or_default(),
         port: replication.standby.port.filter(|_| is_source),
-        every: replication.every,
+        interval: replication.interval,
         max_pause: replication.max_pause,
         is_paused,
     }

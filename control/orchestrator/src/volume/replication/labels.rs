@@ -55,23 +55,23 @@ pub fn interval(spec: &ServiceSpec) -> Option<Nanos> {
     labels::duration(&spec.labels, REPLICATION)
 }
 
-pub fn pause(spec: &ServiceSpec) -> Option<Nanos> {
+pub fn max_pause(spec: &ServiceSpec) -> Option<Nanos> {
     labels::duration(&spec.labels, PAUSE)
 }
 
-pub fn failover(spec: &ServiceSpec) -> Option<Nanos> {
+pub fn failover_timeout(spec: &ServiceSpec) -> Option<Nanos> {
     labels::duration(&spec.labels, FAILOVER)
 }
 
 /// Whether the label [`REPLICATION`] enables replication.
-pub fn is_on(spec: &ServiceSpec) -> bool {
+pub fn is_enabled(spec: &ServiceSpec) -> bool {
     get(spec, REPLICATION) == "on" || interval(spec).is_some()
 }
 
 /// # Errors
 /// The labels contradict each other.
 pub fn check(spec: &ServiceSpec) -> Result<(), String> {
-    if failover(spec).is_some() && get(spec, REPLICATION) == OFF {
+    if failover_timeout(spec).is_some() && get(spec, REPLICATION) == OFF {
         let text = get(spec, FAILOVER);
         return Err(format!(
             "label {FAILOVER}={text}: a fail-over needs a copy, and the label {REPLICATION} is off"

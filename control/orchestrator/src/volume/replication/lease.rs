@@ -23,11 +23,11 @@ pub fn plan(
 ) {
     let mut needed = Vec::new();
     for group in groups {
-        let Some(after) = group
+        let Some(timeout) = group
             .settings
             .as_ref()
             .ok()
-            .and_then(|settings| settings.failover)
+            .and_then(|settings| settings.failover_timeout)
         else {
             continue;
         };
@@ -36,22 +36,24 @@ pub fn plan(
             .filter(|lease| !needed.contains(&&lease.terms.id));
         if state.is_ready(group.node_id) {
             // Without enough nodes, the lease is removed, and only a user can start a failover.
-            let Some(witnesses) = witnesses(state, group, lease) else {
+            let Some(witnesses) = choose_witnesses(state, group, lease) else {
                 continue;
             };
             plan.put_leases
-                .extend(next_epoch(group, lease, after, witnesses, new_id));
+                .extend(next_epoch(group, lease, timeout, witnesses, new_id));
         } else if let Some(lease) = lease.filter(|lease| lease.is_revoked()) {
-            let rests = |of: &VolumeMove| {
-                !of.phase().is_decided()
-                    || of.phase() == MovePhase::Failed && now - of.decided_at < RETRY_DELAY
+            let blocks_retry = |volume_move: &VolumeMove| {
+                !volume_move.phase().is_decided()
+                    || volume_move.phase() == MovePhase::Failed && now - volume_move.decided_at < RETRY_DELAY
             };
             let proposed = failover::propose(state, group.node_id, &group.volumes).ok();
-            let proposed = proposed.filter(|of| !loses_too_much(state, lease, of));
-            let proposed =
-                proposed.filter(|_| !failover::of_volumes(state, group.node_id, &group.volumes).any(rests));
-            plan.automatic
-                .extend(proposed.map(|of| VolumeMove { id: new_id(), ..of }));
+            let proposed = proposed.filter(|volume_move| !loses_too_much(state, lease, volume_move));
+            let proposed = proposed
+                .filter(|_| !failover::for_volumes(state, group.node_id, &group.volumes).any(blocks_retry));
+            plan.failovers.extend(proposed.map(|volume_move| VolumeMove {
+                id: new_id(),
+                ..volume_move
+            }));
         }
         needed.extend(lease.map(|lease| &lease.terms.id));
     }
@@ -60,18 +62,19 @@ pub fn plan(
         .values()
         .filter(|lease| !needed.contains(&&lease.terms.id))
     {
-        let mut failovers = failover::of_volumes(state, &lease.node_id, &lease.terms.volumes);
+        let mut failovers = failover::for_volumes(state, &lease.node_id, &lease.terms.volumes);
         // Witnesses stop renewing a removed lease, so remove it only when its node can learn of that. A lost lease stays until the node has stopped the tasks.
-        let has_heard = state.is_ready(&lease.node_id) && !failovers.any(|of| of.involves(&lease.node_id));
-        if has_heard || !state.nodes.contains_key(&lease.node_id) {
+        let can_notify_node = state.is_ready(&lease.node_id)
+            && !failovers.any(|volume_move| volume_move.involves(&lease.node_id));
+        if can_notify_node || !state.nodes.contains_key(&lease.node_id) {
             plan.removed_leases.push(lease.terms.id.clone());
         }
     }
 }
 
 /// Whether the standby copy was already too old at the last contact with the node. Only a user may decide to lose that many writes.
-pub fn loses_too_much(state: &ClusterState, lease: &VolumeLease, of: &VolumeMove) -> bool {
-    let replication = of
+pub fn loses_too_much(state: &ClusterState, lease: &VolumeLease, volume_move: &VolumeMove) -> bool {
+    let replication = volume_move
         .recovery_point
         .as_ref()
         .and_then(|recovery_point| state.volume_replications.get(&recovery_point.replication_id));
@@ -87,16 +90,16 @@ pub fn key_for(terms: &LeaseTerms, witness_id: &str) -> String {
 fn next_epoch(
     group: &ConsistencyGroup,
     lease: Option<&VolumeLease>,
-    after: Nanos,
+    timeout: Nanos,
     witnesses: Vec<String>,
     new_id: &mut dyn FnMut() -> String,
 ) -> Option<VolumeLease> {
-    let is_right = |lease: &VolumeLease| {
-        (&lease.terms.volumes, lease.terms.after, &lease.witnesses) == (&group.volumes, after, &witnesses)
+    let is_up_to_date = |lease: &VolumeLease| {
+        (&lease.terms.volumes, lease.terms.after, &lease.witnesses) == (&group.volumes, timeout, &witnesses)
             && lease.votes.is_empty()
     };
     let (id, epoch, key) = match lease {
-        Some(lease) if is_right(lease) => return None,
+        Some(lease) if is_up_to_date(lease) => return None,
         Some(VolumeLease { terms, .. }) => (terms.id.clone(), terms.epoch + 1, terms.key.clone()),
         None => (new_id(), 1, new_id()),
     };
@@ -106,7 +109,7 @@ fn next_epoch(
             id,
             epoch,
             volumes,
-            after,
+            after: timeout,
             key,
         },
         node_id: group.node_id.to_string(),
@@ -118,7 +121,7 @@ fn next_epoch(
 /// Chooses two or four witnesses, and returns them sorted. Returns `None` if the swarm has fewer than three nodes.
 ///
 /// Nodes that are up are preferred, and then workers over managers. Four witnesses are used only if two of them are workers. So losing all managers freezes no task as long as another worker is up. Ties go to the current witnesses, and then to the standby node.
-fn witnesses(
+fn choose_witnesses(
     state: &ClusterState,
     group: &ConsistencyGroup,
     lease: Option<&VolumeLease>,

@@ -13,7 +13,7 @@ use crate::state::ClusterState;
 /// How long a standby copy is kept after no task needs it. The stack may be deployed again, or its removal may have been a mistake.
 const RETENTION: Nanos = 24 * 3600 * SECOND;
 /// An unreachable or failing standby node is replaced once its copy is older than both this time and three replication intervals.
-const STUCK: Nanos = 10 * 60 * SECOND;
+const STALL_TIMEOUT: Nanos = 10 * 60 * SECOND;
 
 /// The maximum number of failed initial copies that are kept per group, each on the node where it failed.
 const MAX_ATTEMPTS: usize = 8;
@@ -24,7 +24,7 @@ pub fn plan(
     now: Timestamp,
     new_id: &mut dyn FnMut() -> String,
 ) -> Option<PlanReplication> {
-    let (groups, mut plan) = (policy::all(state), PlanReplication::default());
+    let (groups, mut plan) = (policy::all_groups(state), PlanReplication::default());
     let mut needed = BTreeSet::new();
     for group in &groups {
         if let Ok(settings) = group.settings {
@@ -34,7 +34,7 @@ pub fn plan(
                     .into_iter()
                     .map(|replication| &replication.id),
             );
-            keep_up(state, group, settings, now, new_id, &mut plan);
+            reconcile_group(state, group, settings, now, new_id, &mut plan);
         }
     }
     for replication in state.volume_replications.values() {
@@ -48,7 +48,7 @@ pub fn plan(
     (plan != PlanReplication::default()).then_some(plan)
 }
 
-fn keep_up(
+fn reconcile_group(
     state: &ClusterState,
     group: &ConsistencyGroup,
     settings: Settings,
@@ -57,20 +57,23 @@ fn keep_up(
     plan: &mut PlanReplication,
 ) {
     let replications = group.replications(state);
-    let wanted = |id: String, to: &str| VolumeReplication {
+    let desired = |id: String, to: &str| VolumeReplication {
         id,
         volumes: group.volumes.clone(),
         from: group.node_id.to_string(),
         to: to.to_string(),
-        every: settings.every,
+        interval: settings.interval,
         max_pause: settings.max_pause,
         ..VolumeReplication::default()
     };
     for replication in &replications {
-        if (replication.every, replication.max_pause, replication.expires_at)
-            != (settings.every, settings.max_pause, 0)
+        if (
+            replication.interval,
+            replication.max_pause,
+            replication.expires_at,
+        ) != (settings.interval, settings.max_pause, 0)
         {
-            plan.put.push(wanted(replication.id.clone(), &replication.to));
+            plan.put.push(desired(replication.id.clone(), &replication.to));
         }
     }
     if !state.is_ready(group.node_id) {
@@ -88,7 +91,7 @@ fn keep_up(
         .max()
         .unwrap_or(0);
     let is_current = |replication: &VolumeReplication| {
-        replication.is_complete() && newest.saturating_sub(replication.standby.at) <= 3 * replication.every
+        replication.is_complete() && newest.saturating_sub(replication.standby.at) <= 3 * replication.interval
     };
     if let Some(best) = working()
         .filter(|replication| is_current(replication))
@@ -111,13 +114,13 @@ fn keep_up(
         plan.removed
             .extend(oldest.map(|replication| replication.id.clone()));
         let standby = standby_node_for(state, group, &replications, &plan.put);
-        plan.put.extend(standby.map(|node| wanted(new_id(), &node.id)));
+        plan.put.extend(standby.map(|node| desired(new_id(), &node.id)));
     }
 }
 
 fn is_stuck(state: &ClusterState, replication: &VolumeReplication, now: Timestamp) -> bool {
     let is_old = now.saturating_sub(replication.standby.at.max(replication.created_at))
-        > STUCK.max(3 * replication.every);
+        > STALL_TIMEOUT.max(3 * replication.interval);
     let fails = !state.is_ready(&replication.to) || !replication.standby.error.is_empty();
     is_old && fails || !state.nodes.contains_key(&replication.to)
 }
@@ -139,9 +142,9 @@ fn standby_node_for<'a>(
             .values()
             .map(|replication| &**replication)
             .chain(planned);
-        let is_backing_off = node.spec.availability() != Availability::Active;
+        let is_inactive = node.spec.availability() != Availability::Active;
         (
-            is_backing_off,
+            is_inactive,
             replications
                 .filter(|replication| replication.to == node.id)
                 .count(),
@@ -164,15 +167,22 @@ fn retire(
         let mut own = groups
             .iter()
             .filter(|group| group.node_id == replication.from && group.volumes.contains(volume));
-        own.any(|group| group.settings.as_ref().is_err_and(|left_out| left_out.is_off))
+        own.any(|group| {
+            group
+                .settings
+                .as_ref()
+                .is_err_and(|exclusion| exclusion.is_disabled)
+        })
     };
     let has_expired = replication.expires_at != 0 && replication.expires_at <= now;
-    let is_away = state.nodes.contains_key(&replication.from) && !state.is_ready(&replication.from);
+    let is_unreachable = state.nodes.contains_key(&replication.from) && !state.is_ready(&replication.from);
     let mut own = groups
         .iter()
         .filter(|group| replication.covers(group.node_id, &group.volumes));
     let is_forbidden = replication.is_forbidden || own.any(|group| group.forbids(state, replication));
-    if !replication.is_complete() || !is_away && (has_expired || replication.volumes.iter().all(is_off)) {
+    if !replication.is_complete()
+        || !is_unreachable && (has_expired || replication.volumes.iter().all(is_off))
+    {
         plan.removed.push(replication.id.clone());
     } else if replication.expires_at == 0 || is_forbidden != replication.is_forbidden {
         plan.put.push(VolumeReplication {

@@ -9,35 +9,36 @@ use crate::placement::AFFINITY_LABEL;
 use crate::state::ClusterState;
 use crate::volume::backups::labels::{OFF, get, is_cluster};
 use crate::volume::local;
-use crate::volume::moves::{Group, Users};
+use crate::volume::moves::{MoveGroup, VolumeUsers};
 
 /// The volumes on one node that are replicated together, because tasks mount several of them.
 pub struct ConsistencyGroup<'a> {
     pub node_id: &'a str,
     /// The volume names, sorted.
     pub volumes: Vec<String>,
-    pub linked: Group<'a>,
-    pub settings: Result<Settings, LeftOut>,
+    pub linked: MoveGroup<'a>,
+    pub settings: Result<Settings, Exclusion>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    pub every: Nanos,
+    pub interval: Nanos,
     pub max_pause: Nanos,
     /// The timeout for automatic failover, if that is enabled.
-    pub failover: Option<Nanos>,
+    pub failover_timeout: Option<Nanos>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeftOut {
+pub struct Exclusion {
     pub reason: String,
     /// Whether a label explicitly disables replication. Other reasons may be temporary, or result from removing the service that requested replication.
-    pub is_off: bool,
+    pub is_disabled: bool,
 }
 
 /// Returns the consistency groups of all nodes. Empty if replication is not requested anywhere and no standby copy is left.
-pub fn all(state: &ClusterState) -> Vec<ConsistencyGroup<'_>> {
-    let wants_replication = |spec: &ServiceSpec| labels::is_on(spec) || labels::failover(spec).is_some();
+pub fn all_groups(state: &ClusterState) -> Vec<ConsistencyGroup<'_>> {
+    let wants_replication =
+        |spec: &ServiceSpec| labels::is_enabled(spec) || labels::failover_timeout(spec).is_some();
     let is_requested = state.replication_interval != 0
         || state
             .services
@@ -50,15 +51,18 @@ pub fn all(state: &ClusterState) -> Vec<ConsistencyGroup<'_>> {
         .tasks
         .values()
         .filter(|task| !task.spec.container.mounts.is_empty());
-    let tasks = tasks.filter(|task| !local::of_task(state, task).is_empty());
+    let tasks = tasks.filter(|task| !local::task_volumes(state, task).is_empty());
     let nodes: BTreeSet<&String> = tasks.map(|task| local::node_with_data(task)).collect();
     let nodes = nodes.into_iter().filter(|id| state.nodes.contains_key(*id));
-    nodes.flat_map(|id| on(state, id)).collect()
+    nodes.flat_map(|id| groups_on_node(state, id)).collect()
 }
 
 /// Returns the consistency groups of one node.
-pub fn on<'a>(state: &'a ClusterState, node_id: &'a str) -> Vec<ConsistencyGroup<'a>> {
-    let (users, mut groups) = (Users::on(state, node_id), Vec::<ConsistencyGroup>::new());
+pub fn groups_on_node<'a>(state: &'a ClusterState, node_id: &'a str) -> Vec<ConsistencyGroup<'a>> {
+    let (users, mut groups) = (
+        VolumeUsers::on_node(state, node_id),
+        Vec::<ConsistencyGroup>::new(),
+    );
     for volume in users.volumes().into_iter().map(str::to_string) {
         if !groups.iter().any(|group| group.volumes.contains(&volume)) {
             let linked = users.group(&[volume]);
@@ -112,10 +116,12 @@ impl ConsistencyGroup<'_> {
     }
 
     /// Explains to users why the group has no standby copy.
-    pub fn why_no_standby(&self) -> String {
-        let left_out = self.settings.as_ref().err();
-        left_out
-            .map_or("no other node has taken a copy yet", |left_out| &left_out.reason)
+    pub fn no_standby_reason(&self) -> String {
+        let exclusion = self.settings.as_ref().err();
+        exclusion
+            .map_or("no other node has taken a copy yet", |exclusion| {
+                &exclusion.reason
+            })
             .to_string()
     }
 
@@ -126,61 +132,65 @@ impl ConsistencyGroup<'_> {
     }
 }
 
-fn settings(state: &ClusterState, node_id: &str, linked: &Group) -> Result<Settings, LeftOut> {
+fn settings(state: &ClusterState, node_id: &str, linked: &MoveGroup) -> Result<Settings, Exclusion> {
     let tasks = linked.tasks().iter().filter(|task| !task.id.is_empty());
     let users: Vec<(&Service, &Task)> = tasks
         .filter_map(|task| Some((&**state.services.get(&task.service_id)?, &**task)))
         .collect();
     let specs = || users.iter().map(|(service, _)| &service.spec);
-    let failover = specs().filter_map(labels::failover).max();
+    let failover = specs().filter_map(labels::failover_timeout).max();
     if let Some(spec) = specs().find(|spec| get(spec, labels::REPLICATION) == OFF) {
         let reason = format!("service {} has the label {}=off", spec.name, labels::REPLICATION);
-        return Err(LeftOut { reason, is_off: true });
+        return Err(Exclusion {
+            reason,
+            is_disabled: true,
+        });
     }
-    let is_requested = state.replication_interval != 0 || failover.is_some() || specs().any(labels::is_on);
+    let is_requested =
+        state.replication_interval != 0 || failover.is_some() || specs().any(labels::is_enabled);
     let reason = match is_requested {
         true => failed_precondition(state, node_id, linked, &users),
         false => Some("copies are off ('skep volume replication')".to_string()),
     };
     if let Some(reason) = reason {
-        return Err(LeftOut {
+        return Err(Exclusion {
             reason,
-            is_off: false,
+            is_disabled: false,
         });
     }
-    let of_swarm = Some(state.replication_interval).filter(|every| *every != 0);
+    let swarm_interval = Some(state.replication_interval).filter(|every| *every != 0);
     Ok(Settings {
-        every: specs()
+        interval: specs()
             .filter_map(labels::interval)
             .min()
-            .or(of_swarm)
+            .or(swarm_interval)
             .unwrap_or(labels::DEFAULT_INTERVAL),
         max_pause: specs()
-            .filter_map(labels::pause)
+            .filter_map(labels::max_pause)
             .max()
             .unwrap_or(labels::DEFAULT_PAUSE),
-        failover,
+        failover_timeout: failover,
     })
 }
 
 fn failed_precondition(
     state: &ClusterState,
     node_id: &str,
-    linked: &Group,
+    linked: &MoveGroup,
     users: &[(&Service, &Task)],
 ) -> Option<String> {
     let writes = |task: &Task| !local::written_by(state, task).is_empty();
-    let of_user = |(service, task): &(&Service, &Task)| {
+    let user_reason = |(service, task): &(&Service, &Task)| {
         let name = &service.spec.name;
-        if is_cluster(&service.spec) && !labels::is_on(&service.spec) {
+        if is_cluster(&service.spec) && !labels::is_enabled(&service.spec) {
             Some(format!(
                 "service {name} is a cluster that copies its own data, and an old copy could break it"
             ))
         } else if task.is_data_elsewhere {
             Some("its data is not on the node".to_string())
         } else {
-            let roams = writes(task) && !local::is_tied(state, service, task);
-            roams.then(|| {
+            let is_untied = writes(task) && !local::is_tied(state, service, task);
+            is_untied.then(|| {
                 format!("service {name} does not stay with its data: give it the label {AFFINITY_LABEL}=true")
             })
         }
@@ -191,17 +201,17 @@ fn failed_precondition(
     let unused = || (!has_run).then(|| "no task has written to it".to_string());
     linked
         .failed_precondition()
-        .or_else(|| users.iter().find_map(of_user))
+        .or_else(|| users.iter().find_map(user_reason))
         .or_else(unused)
 }
 
 /// Whether the standby's recovery point is older than three intervals plus two minutes at `now`.
 pub fn is_too_old(replication: &VolumeReplication, now: Timestamp) -> bool {
-    now.saturating_sub(replication.standby.at) > 3 * replication.every + 120 * SECOND
+    now.saturating_sub(replication.standby.at) > 3 * replication.interval + 120 * SECOND
 }
 
 /// Returns the reason why replication makes no progress, if one is known.
-pub fn trouble(state: &ClusterState, replication: &VolumeReplication) -> Option<String> {
+pub fn stall_reason(state: &ClusterState, replication: &VolumeReplication) -> Option<String> {
     let standby = state.name_of_node(&replication.to);
     if !state.may_run(&replication.to) {
         Some(format!("{standby} is down"))

@@ -50,15 +50,15 @@ fn network(subnet: &str, gateway: IpAddr) -> NetworkEntry {
     }
 }
 
-fn made(tables: &Tables, actual: &BTreeMap<EndpointKey, EndpointValue>) -> Contents {
+fn build_contents(tables: &Tables, actual: &BTreeMap<EndpointKey, EndpointValue>) -> Contents {
     contents(tables, actual, &BTreeMap::new())
 }
 
 #[test]
 fn a_withdrawn_task_keeps_its_vip_while_it_drains() {
-    let before = made(&tables(vec![ip(3), ip(4)]), &BTreeMap::new());
+    let before = build_contents(&tables(vec![ip(3), ip(4)]), &BTreeMap::new());
     assert_eq!(before.endpoints[&key(4097, ip(2))].backends, 2);
-    let after = made(&tables(vec![ip(4)]), &before.endpoints);
+    let after = build_contents(&tables(vec![ip(4)]), &before.endpoints);
     let endpoint = after.endpoints[&key(4097, ip(3))];
     assert_eq!((endpoint.vip, endpoint.flags), (address(ip(2)), 0));
     assert_eq!(after.sources.values().next().map(|s| s.vip), Some(address(ip(2))));
@@ -66,7 +66,7 @@ fn a_withdrawn_task_keeps_its_vip_while_it_drains() {
     let mut gone = tables(vec![]);
     gone.services.clear();
     assert!(
-        made(&gone, &after.endpoints).endpoints[&key(4097, ip(3))]
+        build_contents(&gone, &after.endpoints).endpoints[&key(4097, ip(3))]
             .vip
             .is_none()
     );
@@ -74,7 +74,7 @@ fn a_withdrawn_task_keeps_its_vip_while_it_drains() {
 
 #[test]
 fn a_backend_without_an_endpoint_is_left_out() {
-    let contents = made(&tables(vec![ip(3), ip(99)]), &BTreeMap::new());
+    let contents = build_contents(&tables(vec![ip(3), ip(99)]), &BTreeMap::new());
     assert_eq!(contents.endpoints[&key(4097, ip(2))].backends, 1);
     assert_eq!(contents.backends.len(), 1);
 }
@@ -98,7 +98,7 @@ fn each_family_has_its_records_and_one_mac_address() {
     for network in &mut both.networks {
         (network.ingress, network.encrypted) = (true, true);
     }
-    let contents = made(&both, &BTreeMap::new());
+    let contents = build_contents(&both, &BTreeMap::new());
     assert_eq!(contents.networks[&4097].gateway, address(ip(1)));
     assert_eq!(contents.networks[&(4097 | KEY_V6)].gateway, address(v6(1)));
     let tail = u32::from_ne_bytes([10, 0, 1, 3]);
@@ -153,7 +153,7 @@ fn an_ingress_address_stays_the_swarms_on_its_holder() {
 fn nothing_is_sent_into_an_unknown_network_nor_taken_in_clear_text() {
     let mut unknown = tables(vec![ip(3)]);
     unknown.networks.clear();
-    let contents = made(&unknown, &BTreeMap::new());
+    let contents = build_contents(&unknown, &BTreeMap::new());
     assert_eq!(contents.interfaces[&7].network_config, UNKNOWN_NETWORK);
     assert!(contents.endpoints[&key(4097, ip(3))].flags & ENDPOINT_ENCRYPTED != 0);
 }

@@ -9,7 +9,7 @@ use super::*;
 use crate::core::contents::address;
 
 const LIMIT: usize = 1024;
-const ROOM: usize = LIMIT / 16;
+const HEADROOM: usize = LIMIT / 16;
 const UDP: u8 = 17;
 
 fn v4(number: u32) -> IpAddr {
@@ -55,13 +55,13 @@ fn evicted(candidates: &[Vec<Candidate>], waiting: &[FlowKey]) -> Vec<u32> {
 }
 
 fn all_in(numbers: &[u32], range: Range<u32>) -> bool {
-    numbers.len() >= ROOM && numbers.iter().all(|number| range.contains(number))
+    numbers.len() >= HEADROOM && numbers.iter().all(|number| range.contains(number))
 }
 
 #[test]
 fn only_a_full_table_makes_room() {
     assert!(!is_full(LIMIT * 95 / 100, LIMIT) && is_full(LIMIT, LIMIT));
-    assert!(!is_full(LIMIT - ROOM, LIMIT), "room was just made");
+    assert!(!is_full(LIMIT - HEADROOM, LIMIT), "room was just made");
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn containers_get_room_from_outside_or_from_each_other() {
     for (inside, giving) in [(100, 100..1024), (900, 0..900)] {
         let containers = as_kind(flows(0..inside, |_| v4(1), |_| 5), FLOW_VIP, TCP);
         let candidates = [containers, flows(inside..1024, v4, |_| 500)];
-        let numbers = evicted(&candidates, &waiting(ROOM as u32, FLOW_VIP));
+        let numbers = evicted(&candidates, &waiting(HEADROOM as u32, FLOW_VIP));
         assert!(all_in(&numbers, giving), "{numbers:?}");
     }
 }

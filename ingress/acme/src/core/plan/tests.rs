@@ -8,21 +8,21 @@ use skep_model::PayloadSpec;
 use super::*;
 use crate::core::names::{covers, from_title};
 use crate::core::renewal::Renewal;
-use crate::core::stock::{Answer, IMPORTED};
+use crate::core::stock::{ChallengeResponse, IMPORTED};
 
 const SERVER: &str = "https://ca.example.com/directory";
 const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 const DAY: i64 = 24 * 3600;
 
-fn stored(id: &str, names: &str, acme: Option<&str>, from: i64) -> Stored {
-    Stored {
+fn stored(id: &str, names: &str, acme: Option<&str>, from: i64) -> StoredCertificate {
+    StoredCertificate {
         id: id.to_string(),
         name: id.to_string(),
         title: names.to_string(),
         version: 1,
         created_at: from,
         acme: acme.map(str::to_string),
-        read: Ok(Arc::new(Certificate {
+        parsed: Ok(Arc::new(Certificate {
             names: from_title(names),
             not_before: from,
             not_after: from + 90 * DAY,
@@ -39,14 +39,14 @@ fn order(id: &str, names: &str, url: &str) -> Order {
         names: from_title(names),
         progress: Progress {
             url: url.to_string(),
-            ..Progress::begun(SERVER)
+            ..Progress::new(SERVER)
         },
     }
 }
 
 /// Each item of `wanted` is a set of names. The stack is the part after the last dot of the set's first name.
-fn wishes_for(wanted: &[&str]) -> Vec<Wish> {
-    let wish = |names: &&str| Wish {
+fn requests_for(wanted: &[&str]) -> Vec<DesiredCertificate> {
+    let wish = |names: &&str| DesiredCertificate {
         names: from_title(names),
         owners: names
             .split(',')
@@ -59,165 +59,193 @@ fn wishes_for(wanted: &[&str]) -> Vec<Wish> {
 }
 
 /// Returns the planned steps as text.
-fn planned(scene: &Scene<'_>) -> Vec<String> {
+fn planned(scene: &PlanInput<'_>) -> Vec<String> {
     let word = |step: Step<'_>| match step {
         Step::Remove { id, .. } => format!("remove {id}"),
         Step::Begin { names } => format!("begin {}", names.into_iter().collect::<Vec<_>>().join(",")),
         Step::Split { order, .. } => format!("split {}", order.id),
         Step::Place { order, replaces, .. } => format!("place {} {}", order.id, replaces.unwrap_or("-")),
         Step::Advance { order } => format!("advance {}", order.id),
-        Step::Ask { secret, .. } => format!("ask {secret}"),
+        Step::QueryRenewal { secret, .. } => format!("ask {secret}"),
     };
     plan(scene).into_iter().map(word).collect()
 }
 
 /// Returns the steps that are planned on this day for these sets of names.
-fn on(day: i64, server: Option<&str>, wanted: &[&str], stock: &Stock) -> Vec<String> {
-    let wanted = wishes_for(wanted);
+fn plan_on_day(day: i64, server: Option<&str>, wanted: &[&str], stock: &Inventory) -> Vec<String> {
+    let wanted = requests_for(wanted);
     let renewal = Renewal {
         window: None,
-        ask_at: i64::MAX,
+        refresh_at: i64::MAX,
     };
     let asked = stock
         .certificates
         .iter()
         .map(|stored| (stored.id.clone(), renewal));
-    planned(&Scene {
+    planned(&PlanInput {
         now: day * DAY,
         server,
-        wanted: &wanted,
-        tries: &[],
-        stock,
+        desired: &wanted,
+        attempts: &[],
+        inventory: stock,
         renewals: &asked.collect(),
-        followed: Some(5),
+        applied_index: Some(5),
     })
 }
 
 #[test]
 fn only_missing_names_are_ordered() {
-    let mut stock = Stock::default();
+    let mut stock = Inventory::default();
     let wanted = ["a.example.com", "b.example.com,c.example.com"];
     assert_eq!(
-        on(0, Some(SERVER), &wanted, &stock),
+        plan_on_day(0, Some(SERVER), &wanted, &stock),
         ["begin a.example.com", "begin b.example.com,c.example.com"]
     );
-    assert!(on(0, None, &wanted, &stock).is_empty());
+    assert!(plan_on_day(0, None, &wanted, &stock).is_empty());
     stock.certificates = vec![stored("own", "*.example.com", None, 0)];
-    assert!(on(0, Some(SERVER), &wanted, &stock).is_empty());
-    assert_eq!(on(90, Some(SERVER), &wanted, &stock).len(), 2, "it has expired");
+    assert!(plan_on_day(0, Some(SERVER), &wanted, &stock).is_empty());
+    assert_eq!(
+        plan_on_day(90, Some(SERVER), &wanted, &stock).len(),
+        2,
+        "it has expired"
+    );
     stock.certificates = vec![stored("own", "b.example.com", None, 0)];
     assert_eq!(
-        on(0, Some(SERVER), &wanted, &stock),
+        plan_on_day(0, Some(SERVER), &wanted, &stock),
         ["begin a.example.com", "begin c.example.com"]
     );
 }
 
 #[test]
 fn a_certificate_is_renewed_and_then_removed() {
-    let mut stock = Stock {
+    let mut stock = Inventory {
         certificates: vec![stored("old", "a.example.com", Some(SERVER), 0)],
-        ..Stock::default()
+        ..Inventory::default()
     };
     let wanted = ["a.example.com"];
-    assert!(on(59, Some(SERVER), &wanted, &stock).is_empty());
-    assert_eq!(on(60, Some(SERVER), &wanted, &stock), ["begin a.example.com"]);
+    assert!(plan_on_day(59, Some(SERVER), &wanted, &stock).is_empty());
+    assert_eq!(
+        plan_on_day(60, Some(SERVER), &wanted, &stock),
+        ["begin a.example.com"]
+    );
     stock.orders = vec![order("o", "a.example.com", "")];
-    assert_eq!(on(60, Some(SERVER), &wanted, &stock), ["place o old.1"]);
+    assert_eq!(plan_on_day(60, Some(SERVER), &wanted, &stock), ["place o old.1"]);
     stock.orders = vec![order("o", "a.example.com", "https://ca/1")];
-    assert_eq!(on(60, Some(SERVER), &wanted, &stock), ["advance o"]);
+    assert_eq!(plan_on_day(60, Some(SERVER), &wanted, &stock), ["advance o"]);
     // One gateway has not received the new certificate yet.
     stock
         .certificates
         .push(stored("new", "a.example.com", Some(SERVER), 60 * DAY));
     stock.certificates[1].version = 6;
-    assert_eq!(on(60, Some(SERVER), &wanted, &stock), ["remove o"]);
+    assert_eq!(plan_on_day(60, Some(SERVER), &wanted, &stock), ["remove o"]);
     stock.certificates[1].version = 5;
-    assert_eq!(on(60, Some(SERVER), &wanted, &stock), ["remove o", "remove old"]);
+    assert_eq!(
+        plan_on_day(60, Some(SERVER), &wanted, &stock),
+        ["remove o", "remove old"]
+    );
 }
 
 #[test]
 fn a_certificate_stays_while_its_stack_is_away() {
-    let mut stock = Stock {
+    let mut stock = Inventory {
         certificates: vec![stored("c", "a.example.com", Some(SERVER), 0)],
-        ..Stock::default()
+        ..Inventory::default()
     };
-    assert!(on(89, Some(SERVER), &[], &stock).is_empty());
-    assert_eq!(on(90, Some(SERVER), &[], &stock), ["remove c"]);
+    assert!(plan_on_day(89, Some(SERVER), &[], &stock).is_empty());
+    assert_eq!(plan_on_day(90, Some(SERVER), &[], &stock), ["remove c"]);
     assert_eq!(
-        on(90, Some(SERVER), &["a.example.com"], &stock),
+        plan_on_day(90, Some(SERVER), &["a.example.com"], &stock),
         ["begin a.example.com"]
     );
     stock.certificates[0].acme = None;
-    assert!(on(90, Some(SERVER), &[], &stock).is_empty(), "a user's own");
+    assert!(
+        plan_on_day(90, Some(SERVER), &[], &stock).is_empty(),
+        "a user's own"
+    );
 }
 
 #[test]
 fn imported_certificates_are_renewed_by_the_swarms_account() {
-    let mut stock = Stock {
+    let mut stock = Inventory {
         certificates: vec![stored("c", "a.example.com", Some(IMPORTED), 0)],
-        ..Stock::default()
+        ..Inventory::default()
     };
-    assert!(on(59, Some(SERVER), &["a.example.com"], &stock).is_empty());
+    assert!(plan_on_day(59, Some(SERVER), &["a.example.com"], &stock).is_empty());
     stock.orders = vec![order("o", "a.example.com", "")];
-    assert_eq!(on(60, Some(SERVER), &["a.example.com"], &stock), ["place o -"]);
+    assert_eq!(
+        plan_on_day(60, Some(SERVER), &["a.example.com"], &stock),
+        ["place o -"]
+    );
 }
 
 #[test]
 fn certificates_for_tests_take_nobodys_place() {
-    let mut stock = Stock {
+    let mut stock = Inventory {
         certificates: vec![stored("test", "a.example.com", Some(STAGING), 0)],
-        ..Stock::default()
+        ..Inventory::default()
     };
-    assert!(on(1, Some(STAGING), &["a.example.com"], &stock).is_empty());
+    assert!(plan_on_day(1, Some(STAGING), &["a.example.com"], &stock).is_empty());
     assert_eq!(
-        on(1, Some(SERVER), &["a.example.com"], &stock),
+        plan_on_day(1, Some(SERVER), &["a.example.com"], &stock),
         ["begin a.example.com"]
     );
     stock
         .certificates
         .push(stored("real", "a.example.com", Some(SERVER), 0));
-    assert_eq!(on(1, Some(SERVER), &["a.example.com"], &stock), ["remove test"]);
-    assert_eq!(on(1, Some(STAGING), &["a.example.com"], &stock), ["remove test"]);
+    assert_eq!(
+        plan_on_day(1, Some(SERVER), &["a.example.com"], &stock),
+        ["remove test"]
+    );
+    assert_eq!(
+        plan_on_day(1, Some(STAGING), &["a.example.com"], &stock),
+        ["remove test"]
+    );
 }
 
 #[test]
 fn an_order_ends_with_the_wish_for_it() {
-    let mut stock = Stock {
+    let mut stock = Inventory {
         orders: vec![order("o", "a.example.com,b.example.com", "")],
-        ..Stock::default()
+        ..Inventory::default()
     };
-    assert_eq!(on(0, Some(SERVER), &[], &stock), ["remove o"]);
+    assert_eq!(plan_on_day(0, Some(SERVER), &[], &stock), ["remove o"]);
     assert_eq!(
-        on(0, None, &["a.example.com,b.example.com"], &stock),
+        plan_on_day(0, None, &["a.example.com,b.example.com"], &stock),
         ["remove o"]
     );
     assert_eq!(
-        on(0, Some(STAGING), &["a.example.com,b.example.com"], &stock)[0],
+        plan_on_day(0, Some(STAGING), &["a.example.com,b.example.com"], &stock)[0],
         "remove o"
     );
     // The ACME server already has this order, so no second order is placed for `a`.
     stock.orders = vec![order("o", "a.example.com,b.example.com", "https://ca/1")];
     assert_eq!(
-        on(0, Some(SERVER), &["a.example.com", "c.example.com"], &stock),
+        plan_on_day(0, Some(SERVER), &["a.example.com", "c.example.com"], &stock),
         ["advance o", "begin c.example.com"]
     );
 }
 
 #[test]
 fn answers_go_with_their_order() {
-    let mut stock = Stock {
-        answers: vec![Answer {
+    let mut stock = Inventory {
+        challenge_responses: vec![ChallengeResponse {
             id: "answer".into(),
             version: 1,
             domain: "a.example.com".into(),
             authorization: "x.y".into(),
         }],
-        ..Stock::default()
+        ..Inventory::default()
     };
     stock.orders = vec![order("o", "a.example.com", "https://ca/1")];
-    assert_eq!(on(0, Some(SERVER), &["a.example.com"], &stock), ["advance o"]);
+    assert_eq!(
+        plan_on_day(0, Some(SERVER), &["a.example.com"], &stock),
+        ["advance o"]
+    );
     stock.orders[0].progress = stock.orders[0].progress.failed("no", 0, None);
-    assert_eq!(on(0, Some(SERVER), &["a.example.com"], &stock), ["remove answer"]);
+    assert_eq!(
+        plan_on_day(0, Some(SERVER), &["a.example.com"], &stock),
+        ["remove answer"]
+    );
 }
 
 #[test]
@@ -287,23 +315,23 @@ fn a_stack_whose_names_fail_holds_up_no_other() {
 
 #[test]
 fn a_new_leader_goes_on_where_the_last_one_stopped() {
-    let wanted = wishes_for(&["a.x,b.x"]);
-    let first_pass = |stock: &Stock| {
-        planned(&Scene {
+    let wanted = requests_for(&["a.x,b.x"]);
+    let first_pass = |stock: &Inventory| {
+        planned(&PlanInput {
             now: DAY,
             server: Some(SERVER),
-            wanted: &wanted,
-            tries: &[],
-            stock,
+            desired: &wanted,
+            attempts: &[],
+            inventory: stock,
             renewals: &Renewals::new(),
-            followed: Some(5),
+            applied_index: Some(5),
         })
     };
     // The server had asked the last leader for an early renewal.
-    let mut stock = Stock {
+    let mut stock = Inventory {
         certificates: vec![stored("old", "a.x,b.x", Some(SERVER), 0)],
         orders: vec![order("o", "a.x,b.x", "https://ca/1")],
-        answers: Vec::new(),
+        challenge_responses: Vec::new(),
     };
     stock.orders[0].version = 2;
     assert_eq!(first_pass(&stock), ["advance o", "ask old"]);
@@ -317,9 +345,9 @@ fn a_new_leader_goes_on_where_the_last_one_stopped() {
 #[derive(Default)]
 struct Swarm {
     now: i64,
-    stock: Stock,
+    stock: Inventory,
     made: usize,
-    tries: Vec<Try>,
+    tries: Vec<Attempt>,
     /// The server refuses an order with a failing name at once, and does not say which name it means.
     is_curt: bool,
 }
@@ -327,25 +355,25 @@ struct Swarm {
 impl Swarm {
     /// Plans and executes steps until none is due. Returns the number of orders placed.
     fn settle(&mut self, wanted: &[&str], failing: &[&str]) -> usize {
-        let wanted = wishes_for(wanted);
+        let wanted = requests_for(wanted);
         let mut placed = 0;
         for _ in 0..100 {
             let (stock, renewals) = (self.stock.clone(), Renewals::new());
             let tries = self.tries.clone();
-            let steps = plan(&Scene {
+            let steps = plan(&PlanInput {
                 now: self.now,
                 server: Some(SERVER),
-                wanted: &wanted,
-                tries: &tries,
-                stock: &stock,
+                desired: &wanted,
+                attempts: &tries,
+                inventory: &stock,
                 renewals: &renewals,
-                followed: Some(u64::MAX),
+                applied_index: Some(u64::MAX),
             });
             let mut is_idle = true;
             for step in steps {
-                is_idle &= matches!(step, Step::Ask { .. });
+                is_idle &= matches!(step, Step::QueryRenewal { .. });
                 placed += usize::from(matches!(step, Step::Place { .. }));
-                self.take(step, failing);
+                self.execute(step, failing);
             }
             self.check();
             if is_idle {
@@ -355,7 +383,7 @@ impl Swarm {
         panic!("it does not settle: {:?}", self.stock);
     }
 
-    fn take(&mut self, step: Step<'_>, failing: &[&str]) {
+    fn execute(&mut self, step: Step<'_>, failing: &[&str]) {
         self.made += 1;
         let (id, now) = (format!("{:06}", self.made), self.now);
         let mut orders = self.stock.orders.iter_mut();
@@ -373,7 +401,7 @@ impl Swarm {
             }
             Step::Begin { names } => self.stock.orders.push(Order {
                 names,
-                progress: Progress::begun(SERVER),
+                progress: Progress::new(SERVER),
                 ..order(&id, "", "")
             }),
             Step::Split { order: old, parts } => {
@@ -389,7 +417,7 @@ impl Swarm {
             }
             Step::Place { order, owner, .. } => {
                 let order = orders.find(|known| known.id == order.id).unwrap();
-                self.tries.push(Try {
+                self.tries.push(Attempt {
                     at: now,
                     owner: owner.to_string(),
                     names: order.names.clone(),
@@ -416,7 +444,7 @@ impl Swarm {
                         .push(stored(&id, &names, Some(SERVER), now));
                 }
             }
-            Step::Ask { .. } => {}
+            Step::QueryRenewal { .. } => {}
         }
     }
 
@@ -443,7 +471,7 @@ impl Swarm {
 const LETTERS: [&str; 6] = ["a.x", "b.x", "c.x", "a.y", "b.y", "c.y"];
 
 /// Generates disjoint sets of names.
-fn wishes() -> impl Strategy<Value = Vec<String>> {
+fn name_sets() -> impl Strategy<Value = Vec<String>> {
     let places = prop::collection::vec(0usize..4, LETTERS.len());
     places.prop_map(|places| {
         let set = |wanted| {
@@ -457,7 +485,7 @@ fn wishes() -> impl Strategy<Value = Vec<String>> {
 proptest! {
     /// With any changes of services and any failing names, no name is in two orders at once, and every obtainable certificate is issued.
     #[test]
-    fn all_that_is_wanted_comes(rounds in prop::collection::vec((wishes(), 0usize..8, 1i64..100), 1..12)) {
+    fn all_that_is_wanted_comes(rounds in prop::collection::vec((name_sets(), 0usize..8, 1i64..100), 1..12)) {
         let mut swarm = Swarm::default();
         for (wanted, failing, days) in rounds {
             swarm.now += days * DAY;
@@ -466,8 +494,8 @@ proptest! {
             swarm.settle(&wanted, &failing);
             for names in wanted.iter().filter(|names| !names.split(',').any(|name| failing.contains(&name))) {
                 for name in names.split(',') {
-                    let is_there = |stored: &Stored| {
-                        let certificate = stored.read.as_deref().unwrap();
+                    let is_there = |stored: &StoredCertificate| {
+                        let certificate = stored.parsed.as_deref().unwrap();
                         covers(&certificate.names, name) && certificate.not_after > swarm.now
                     };
                     let waits = swarm.stock.orders.iter().any(|order| order.names.contains(name));

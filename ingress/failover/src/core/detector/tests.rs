@@ -20,8 +20,8 @@ fn the_round_trip_is_without_the_wait_at_the_other_end() {
     let mut other = detector(2, 20, 1);
     let probe = one.envelope(2, ms(0)).unwrap();
     other.receive(&probe, ms(30));
-    let answer = other.envelope(1, ms(100)).unwrap();
-    assert!(one.receive(&answer, ms(130)));
+    let response = other.envelope(1, ms(100)).unwrap();
+    assert!(one.receive(&response, ms(130)));
     assert_eq!(one.rtt()[&2], ms(60));
 }
 
@@ -31,21 +31,21 @@ fn a_recorded_datagram_neither_proves_nor_displaces() {
     let mut other = detector(2, 20, 1);
     let first = one.envelope(2, ms(0)).unwrap();
     assert!(!other.receive(&first, ms(1)), "acknowledges nothing yet");
-    let answer = other.envelope(1, ms(2)).unwrap();
-    assert!(one.receive(&answer, ms(3)));
+    let response = other.envelope(1, ms(2)).unwrap();
+    assert!(one.receive(&response, ms(3)));
     one.report(2, &[], ms(3));
-    assert!(!one.receive(&answer, ms(4)), "doubled");
+    assert!(!one.receive(&response, ms(4)), "doubled");
     // This packet is from an earlier boot of the peer, with a higher sequence number than the current one.
     let recorded = Envelope {
         boot: 5,
         sequence: 999,
         ack_boot: 9,
-        ..answer
+        ..response
     };
     assert!(!one.receive(&recorded, ms(5)));
     assert_eq!(one.envelope(2, ms(6)).unwrap().ack_boot, 20);
     // A packet that acknowledges a very old datagram is no sign of life, and is eventually rejected.
-    let late = |sequence| Envelope { sequence, ..answer };
+    let late = |sequence| Envelope { sequence, ..response };
     one.receive(&late(2), ms(2100));
     assert_eq!(one.silence(2, ms(2100)), ms(0), "this one was starved itself");
     for step in 1..=20 {

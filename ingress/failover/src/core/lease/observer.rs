@@ -163,14 +163,14 @@ mod tests {
         }
     }
 
-    fn ask(observer: &mut Observer, from: u32, number: u64, at: u64) -> Verdict {
+    fn request_grant(observer: &mut Observer, from: u32, number: u64, at: u64) -> Verdict {
         observer.decide(from, &claim(number), true, false, ms(at))
     }
 
     /// Node 1 holds by a grant of 1000 ms, and hands over to node 2 at 1100 ms.
     fn handed_over() -> Observer {
         let mut observer = Observer::new(Duration::ZERO, Duration::ZERO);
-        assert_eq!(ask(&mut observer, 1, 7, 1000), Verdict::Granted);
+        assert_eq!(request_grant(&mut observer, 1, 7, 1000), Verdict::Granted);
         observer.transfer(1, 7, 2, ms(1100));
         observer
     }
@@ -180,15 +180,15 @@ mod tests {
         for claims in [false, true] {
             let mut observer = handed_over();
             if claims {
-                assert_eq!(ask(&mut observer, 2, 1, 1110), Verdict::Granted);
+                assert_eq!(request_grant(&mut observer, 2, 1, 1110), Verdict::Granted);
             }
             observer.release(2, 1, ms(1120));
             let left = ms(1400 - 1130);
             assert_eq!(
-                ask(&mut observer, 3, 1, 1130),
+                request_grant(&mut observer, 3, 1, 1130),
                 Verdict::Denied { to: Some(1), left }
             );
-            assert_eq!(ask(&mut observer, 3, 2, 1400), Verdict::Granted);
+            assert_eq!(request_grant(&mut observer, 3, 2, 1400), Verdict::Granted);
         }
     }
 
@@ -196,17 +196,17 @@ mod tests {
     fn what_the_holder_gives_up_is_free_unless_the_taker_has_it() {
         let mut observer = handed_over();
         observer.release(1, 7, ms(1120));
-        assert_eq!(ask(&mut observer, 3, 1, 1130), Verdict::Granted);
+        assert_eq!(request_grant(&mut observer, 3, 1, 1130), Verdict::Granted);
 
         let mut observer = handed_over();
-        assert_eq!(ask(&mut observer, 2, 1, 1110), Verdict::Granted);
+        assert_eq!(request_grant(&mut observer, 2, 1, 1110), Verdict::Granted);
         observer.release(1, 7, ms(1120));
         let left = ms(1510 - 1130);
         assert_eq!(
-            ask(&mut observer, 3, 1, 1130),
+            request_grant(&mut observer, 3, 1, 1130),
             Verdict::Denied { to: Some(2), left }
         );
         observer.release(2, 1, ms(1140));
-        assert_eq!(ask(&mut observer, 3, 2, 1150), Verdict::Granted);
+        assert_eq!(request_grant(&mut observer, 3, 2, 1150), Verdict::Granted);
     }
 }

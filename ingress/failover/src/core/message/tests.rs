@@ -64,7 +64,7 @@ fn any_claim() -> impl Strategy<Value = Part> {
         })
 }
 
-fn any_answer() -> impl Strategy<Value = Part> {
+fn any_response() -> impl Strategy<Value = Part> {
     let verdict = prop_oneof![
         Just(Verdict::Granted),
         Just(Verdict::OtherObservers),
@@ -100,7 +100,7 @@ fn any_part() -> impl Strategy<Value = Part> {
             }
         ),
         any_claim(),
-        any_answer(),
+        any_response(),
         (any::<u32>(), any::<u64>(), any::<u32>()).prop_map(|(index, number, to)| Part::Transfer {
             index,
             number,

@@ -6,11 +6,11 @@ use super::*;
 use crate::core::keys::Keys;
 use crate::core::watched::Peer;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-struct Deaf;
+struct NoopSink;
 
-impl Sink for Deaf {
+impl Sink for NoopSink {
     fn silent(&mut self, _: u32) {}
 
     fn mark(&mut self, _: u32, _: bool) {}
@@ -48,7 +48,7 @@ fn cluster(keys: &[(u32, [u8; 32])]) -> Cluster {
             keys: Keys::new([key]),
             ..Watched::default()
         }));
-        let probe = start(config(index), receiver, Box::new(Deaf)).unwrap();
+        let probe = start(config(index), receiver, Box::new(NoopSink)).unwrap();
         cluster.probes.insert(index, probe);
         cluster.watched.insert(index, watched);
     }
@@ -57,13 +57,13 @@ fn cluster(keys: &[(u32, [u8; 32])]) -> Cluster {
         address: probe.local_addr(),
     };
     let peers: Vec<Peer> = cluster.probes.iter().map(list).collect();
-    cluster.tell(|watched| watched.peers.clone_from(&peers));
+    cluster.reconfigure(|watched| watched.peers.clone_from(&peers));
     cluster
 }
 
 impl Cluster {
     /// Changes the configuration of every node.
-    fn tell(&self, change: impl Fn(&mut Watched)) {
+    fn reconfigure(&self, change: impl Fn(&mut Watched)) {
         for watched in self.watched.values() {
             watched.send_modify(|watched| change(Arc::make_mut(watched)));
         }
@@ -80,14 +80,14 @@ impl Cluster {
                 .collect();
             alive.len() == count && dead == marked
         });
-        let outcome = tokio::time::timeout(PATIENCE, wait).await;
+        let outcome = tokio::time::timeout(TIMEOUT, wait).await;
         assert!(outcome.is_ok(), "node {index} never marked exactly {marked:?}");
     }
 
     async fn until_answered(&mut self, index: u32, by: &[u32]) {
         let probe = self.probes.get_mut(&index).unwrap();
         let wait = probe.rtt.wait_for(|rtt| rtt.keys().eq(by));
-        let outcome = tokio::time::timeout(PATIENCE, wait).await;
+        let outcome = tokio::time::timeout(TIMEOUT, wait).await;
         assert!(outcome.is_ok(), "node {index} never heard exactly {by:?}");
     }
 }
@@ -108,7 +108,7 @@ async fn a_stopped_probe_is_marked_and_a_new_one_at_its_address_clears_the_mark(
         bind: address,
         ..config(3)
     };
-    let probe = start(again, cluster.watched[&3].subscribe(), Box::new(Deaf)).unwrap();
+    let probe = start(again, cluster.watched[&3].subscribe(), Box::new(NoopSink)).unwrap();
     cluster.probes.insert(3, probe);
     for index in 1..=3 {
         cluster.until(index, &[]).await;
@@ -131,7 +131,7 @@ async fn a_peer_that_is_removed_is_forgotten() {
     let key = [7; 32];
     let mut cluster = cluster(&[(1, key), (2, key), (3, key)]);
     cluster.until_answered(1, &[2, 3]).await;
-    cluster.tell(|watched| watched.peers.retain(|peer| peer.index != 3));
+    cluster.reconfigure(|watched| watched.peers.retain(|peer| peer.index != 3));
     cluster.until(1, &[]).await;
     cluster.until_answered(1, &[2]).await;
 }
@@ -144,7 +144,7 @@ async fn keys_change_while_probes_run() {
     cluster.until_answered(1, &[2, 3]).await;
     for keys in [vec![old, new], vec![new, old], vec![new]] {
         let keys = Keys::new(keys);
-        cluster.tell(|watched| watched.keys = keys.clone());
+        cluster.reconfigure(|watched| watched.keys = keys.clone());
     }
     // A node that receives only from peers with the new key must know that key, too.
     let dead = cluster.probes.remove(&3).unwrap();
@@ -159,7 +159,7 @@ async fn keys_change_while_probes_run() {
         bind: address,
         ..config(3)
     };
-    let probe = start(again, told.1, Box::new(Deaf)).unwrap();
+    let probe = start(again, told.1, Box::new(NoopSink)).unwrap();
     cluster.probes.insert(3, probe);
     cluster.until(1, &[]).await;
     cluster.until_answered(3, &[1, 2]).await;

@@ -41,7 +41,7 @@ fn replies_pass_the_middlewares_before_them() {
 #[test]
 fn a_closed_chain_lets_nobody_pass() {
     let closed = Chain::closed();
-    assert!(closed.guards());
+    assert!(closed.restricts_access());
     assert_eq!(
         reply(&mut closed.start(), &get("https://a/")).status,
         StatusCode::SERVICE_UNAVAILABLE

@@ -22,29 +22,34 @@ fn pass(request: &mut RequestHeader, is_trusted: bool) {
         is_tls: false,
         server,
     };
-    change(request, |headers| {
-        end_hop(headers);
-        remove_claims(headers, is_trusted);
-        stamp(headers, &origin);
+    edit_headers(request, |headers| {
+        remove_hop_by_hop(headers);
+        remove_untrusted_headers(headers, is_trusted);
+        set_forwarding_headers(headers, &origin);
     });
 }
 
 /// Generates a header name that some server would read as one of the gateway's headers.
-fn claim() -> impl Strategy<Value = String> {
-    (prop::sample::select(&CLAIMS[..]), any::<u32>(), any::<u32>()).prop_map(|(name, upper, lines)| {
-        let bit = |bits: u32, at: usize| bits >> (at % 32) & 1 == 1;
-        let letters = name.chars().enumerate().map(|(at, letter)| match letter {
-            '-' if bit(lines, at) => '_',
-            letter if bit(upper, at) => letter.to_ascii_uppercase(),
-            letter => letter,
-        });
-        letters.collect()
-    })
+fn spoofed_header_name() -> impl Strategy<Value = String> {
+    (
+        prop::sample::select(&FORWARDING_HEADERS[..]),
+        any::<u32>(),
+        any::<u32>(),
+    )
+        .prop_map(|(name, upper, lines)| {
+            let bit = |bits: u32, at: usize| bits >> (at % 32) & 1 == 1;
+            let letters = name.chars().enumerate().map(|(at, letter)| match letter {
+                '-' if bit(lines, at) => '_',
+                letter if bit(upper, at) => letter.to_ascii_uppercase(),
+                letter => letter,
+            });
+            letters.collect()
+        })
 }
 
 proptest! {
     #[test]
-    fn nothing_that_a_client_claims_is_left(claims in prop::collection::vec(claim(), 0..8), named in any::<bool>()) {
+    fn nothing_that_a_client_claims_is_left(claims in prop::collection::vec(spoofed_header_name(), 0..8), named in any::<bool>()) {
         let mut headers: Vec<(&str, &str)> = claims.iter().map(|name| (&name[..], "203.0.113.9")).collect();
         let all = claims.join(", ");
         if named {
@@ -102,7 +107,7 @@ fn what_connection_names_ends_here_but_not_what_frames_the_request() {
         ("Content-Length", "1"),
         ("Host", "a"),
     ]);
-    change(&mut request, end_hop);
+    edit_headers(&mut request, remove_hop_by_hop);
     assert_eq!(request.headers["connection"], "close");
     assert!(!request.headers.contains_key("x-mine"));
     assert!(request.headers.contains_key("content-length") && request.headers.contains_key("host"));
@@ -113,7 +118,7 @@ fn the_client_is_the_last_hop_that_is_not_trusted() {
     let is_trusted = |address: IpAddr| address.to_string().starts_with("10.");
     let client = |peer: &str, path: &str| {
         let request = request(&[("X-Forwarded-For", path)]);
-        client(&request.headers, peer.parse().unwrap(), is_trusted).to_string()
+        client_address(&request.headers, peer.parse().unwrap(), is_trusted).to_string()
     };
     assert_eq!(
         client("192.0.2.1", "203.0.113.9"),
@@ -131,7 +136,7 @@ fn the_client_is_the_last_hop_that_is_not_trusted() {
 
 #[test]
 fn answers_lose_what_was_for_the_gateway() {
-    let mut answer = ResponseHeader::build(200, None).unwrap();
+    let mut response = ResponseHeader::build(200, None).unwrap();
     for (name, value) in [
         ("Connection", "close, X-Mine"),
         ("Keep-Alive", "timeout=5"),
@@ -139,9 +144,9 @@ fn answers_lose_what_was_for_the_gateway() {
         ("X-Mine", "1"),
         ("Content-Length", "3"),
     ] {
-        answer.append_header(name, value).unwrap();
+        response.append_header(name, value).unwrap();
     }
-    end_answer(&mut answer);
-    let left: Vec<&str> = answer.headers.keys().map(HeaderName::as_str).collect();
+    remove_response_hop_by_hop(&mut response);
+    let left: Vec<&str> = response.headers.keys().map(HeaderName::as_str).collect();
     assert_eq!(left, ["content-length"]);
 }

@@ -50,6 +50,6 @@ fn a_length_beside_chunks_is_found_although_pingora_drops_it() {
     let raw = |line: &str| {
         format!("POST / HTTP/1.1\r\nHost: a.test\r\n{line}\r\nTransfer-Encoding: chunked\r\n\r\n")
     };
-    assert_eq!(fault(&request, || raw("Accept: content-length")), None);
-    assert!(fault(&request, || raw("CONTENT-length: 4")).is_some());
+    assert_eq!(rejection_reason(&request, || raw("Accept: content-length")), None);
+    assert!(rejection_reason(&request, || raw("CONTENT-length: 4")).is_some());
 }

@@ -10,7 +10,7 @@ pub fn normalize(service: &str) -> String {
 }
 
 /// Returns the lookup key of a router, service or middleware: its name in lower case, without Traefik's `@provider` (`auth@file`).
-pub fn plain(reference: &str) -> String {
+pub fn lookup_key(reference: &str) -> String {
     let name = reference.split('@').next().unwrap_or_default();
     name.trim().to_lowercase()
 }

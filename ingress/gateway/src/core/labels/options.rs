@@ -36,12 +36,12 @@ impl<'a> Options<'a> {
     }
 
     /// As [`Options::text`], but an empty value counts as absent.
-    pub fn filled(&self, name: &str) -> Option<&'a str> {
+    pub fn non_empty(&self, name: &str) -> Option<&'a str> {
         self.text(name).filter(|text| !text.is_empty())
     }
 
     /// Returns the value of the label that has no option name, such as `compress=true`.
-    pub fn itself(&self) -> Option<&'a str> {
+    pub fn bare_value(&self) -> Option<&'a str> {
         self.fields
             .get(self.prefix.trim_end_matches('.'))
             .map(String::as_str)
@@ -50,7 +50,7 @@ impl<'a> Options<'a> {
     /// # Errors
     /// The option is missing or empty.
     pub fn required(&self, name: &str) -> Result<&'a str, String> {
-        self.filled(name)
+        self.non_empty(name)
             .ok_or_else(|| format!("`{}{name}` is missing", self.prefix))
     }
 
@@ -58,7 +58,7 @@ impl<'a> Options<'a> {
     pub fn flag(&self, name: &str) -> Result<bool, String> {
         let value = self.text(name).map(flag).transpose();
         Ok(value
-            .map_err(|error| self.named(name, &error))?
+            .map_err(|error| self.prefix_error(name, &error))?
             .unwrap_or_default())
     }
 
@@ -68,7 +68,7 @@ impl<'a> Options<'a> {
                 .parse()
                 .map_err(|_| format!("`{text}` is no valid number"))
         });
-        value.transpose().map_err(|error| self.named(name, &error))
+        value.transpose().map_err(|error| self.prefix_error(name, &error))
     }
 
     /// The comma-separated values of an option; empty if absent.
@@ -85,11 +85,11 @@ impl<'a> Options<'a> {
         self.text(name)
             .map(duration)
             .transpose()
-            .map_err(|error| self.named(name, &error))
+            .map_err(|error| self.prefix_error(name, &error))
     }
 
     /// Returns all options nested under `name`, keyed by the rest of their names.
-    pub fn below(&self, name: &str) -> Vec<(&'a str, &'a str)> {
+    pub fn nested(&self, name: &str) -> Vec<(&'a str, &'a str)> {
         let prefix = format!("{}{name}.", self.prefix);
         let range = self
             .fields
@@ -125,7 +125,7 @@ impl<'a> Options<'a> {
         unread.into_iter()
     }
 
-    fn named(&self, name: &str, error: &str) -> String {
+    fn prefix_error(&self, name: &str, error: &str) -> String {
         format!("`{}{name}`: {error}", self.prefix)
     }
 }
@@ -178,7 +178,7 @@ mod tests {
                 .map(|(key, value)| (key.to_string(), value.to_string())),
         );
         let options = Options::new(&fields, "a.");
-        assert_eq!(options.below("y"), [("k", "v")]);
+        assert_eq!(options.nested("y"), [("k", "v")]);
         assert!(options.has("x") && options.has("y") && !options.has("k"));
         assert_eq!(options.unread().collect::<Vec<_>>(), ["a.x", "a.yy"]);
         assert_eq!(options.number::<u8>("x"), Ok(Some(1)));

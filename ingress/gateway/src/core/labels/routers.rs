@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use super::names::plain;
+use super::names::lookup_key;
 use super::options::{self, Options};
-use super::sort::Named;
+use super::sort::LabelGroup;
 use super::targets::TargetSpec;
-use crate::core::problem::{Grade, Problem};
+use crate::core::problem::{Problem, Severity};
 use crate::core::rule::{Rule, Syntax};
 
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub struct RouterSpec {
     pub priority: i64,
     pub entry_points: Vec<String>,
     pub middlewares: Vec<String>,
-    pub service: Link,
+    pub service: ServiceRef,
     pub tls: Option<TlsSpec>,
     /// Set if the router cannot do what its labels ask for. Holds the reason.
     pub refused: Option<String>,
@@ -38,10 +38,10 @@ pub struct Estimate {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Link {
-    To(String),
+pub enum ServiceRef {
+    Named(String),
     /// The service has several targets, and the router names none.
-    Unclear,
+    Ambiguous,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub struct TlsSpec {
 
 impl RouterSpec {
     /// Whether both routers behave alike, as when two services have the same labels.
-    pub fn is_like(&self, other: &RouterSpec) -> bool {
+    pub fn is_equivalent(&self, other: &RouterSpec) -> bool {
         self.text == other.text
             && self.priority == other.priority
             && self.entry_points == other.entry_points
@@ -64,23 +64,23 @@ impl RouterSpec {
 }
 
 /// Parses the routers of a service. `service` is the normalized name of the swarm service.
-pub fn read(
+pub fn parse(
     service: &str,
-    routers: &[Named],
+    routers: &[LabelGroup],
     targets: &[TargetSpec],
     problems: &mut Vec<Problem>,
 ) -> Vec<Arc<RouterSpec>> {
     let link = match targets {
-        [target] => Link::To(target.name.clone()),
-        _ => Link::Unclear,
+        [target] => ServiceRef::Named(target.name.clone()),
+        _ => ServiceRef::Ambiguous,
     };
-    let default = Named {
+    let default = LabelGroup {
         name: service.to_string(),
         label: format!("traefik.http.routers.{service}"),
-        ..Named::default()
+        ..LabelGroup::default()
     };
     let routers = match routers {
-        [] if link != Link::Unclear => std::slice::from_ref(&default),
+        [] if link != ServiceRef::Ambiguous => std::slice::from_ref(&default),
         routers => routers,
     };
     routers
@@ -89,37 +89,37 @@ pub fn read(
         .collect()
 }
 
-fn router(service: &str, named: &Named, link: &Link, problems: &mut Vec<Problem>) -> RouterSpec {
+fn router(service: &str, named: &LabelGroup, link: &ServiceRef, problems: &mut Vec<Problem>) -> RouterSpec {
     let options = Options::new(&named.fields, "");
-    let text = options.filled("rule");
+    let text = options.non_empty("rule");
     let text = text.map_or_else(|| format!("Host(`{service}`)"), str::to_string);
     let is_v2 = options
         .text("rulesyntax")
         .is_some_and(|syntax| syntax.eq_ignore_ascii_case("v2"));
     let label = |field: &str| format!("{}.{field}", named.label);
     let syntax = if is_v2 { Syntax::V2 } else { Syntax::V3 };
-    let rule = match Rule::read(&text, syntax) {
+    let rule = match Rule::parse(&text, syntax) {
         Ok((rule, None)) => Ok(rule),
         Ok((rule, Some(modern))) => {
-            let problem = Problem::new(Grade::Warning, label("rule"), "is in the syntax of Traefik v2");
-            problems.push(problem.instead([format!("{}={modern}", label("rule"))]));
+            let problem = Problem::new(Severity::Warning, label("rule"), "is in the syntax of Traefik v2");
+            problems.push(problem.with_suggestions([format!("{}={modern}", label("rule"))]));
             Ok(rule)
         }
         Err(error) => {
-            problems.push(Problem::new(Grade::Error, label("rule"), &error));
+            problems.push(Problem::new(Severity::Error, label("rule"), &error));
             Err(error)
         }
     };
     let written = options.number::<i64>("priority");
     if let Err(error) = &written {
-        problems.push(Problem::new(Grade::Error, label("priority"), error));
+        problems.push(Problem::new(Severity::Error, label("priority"), error));
     }
     let explicit = written.clone().ok().flatten().filter(|priority| *priority != 0);
     let priority = explicit.unwrap_or(text.len() as i64);
     // An unknown label may be a misspelled `rule` or `priority`.
     let unclear = named.refused.as_ref().or(written.as_ref().err());
     let estimate = rule.as_ref().err().or(unclear).map(|error| Estimate {
-        rule: Rule::approximate(options.filled("rule").unwrap_or_default(), syntax),
+        rule: Rule::approximate(options.non_empty("rule").unwrap_or_default(), syntax),
         priority: unclear.map_or(priority, |_| explicit.unwrap_or(i64::MAX)),
         error: error.clone(),
     });
@@ -132,7 +132,7 @@ fn router(service: &str, named: &Named, link: &Link, problems: &mut Vec<Problem>
         entry_points: options.strings("entrypoints"),
         middlewares: options.strings("middlewares"),
         service: match options.text("service") {
-            Some(name) if !name.is_empty() => Link::To(name.to_string()),
+            Some(name) if !name.is_empty() => ServiceRef::Named(name.to_string()),
             _ => link.clone(),
         },
         refused: named.refused.clone().or_else(|| tls_options(&options)),
@@ -145,7 +145,7 @@ fn router(service: &str, named: &Named, link: &Link, problems: &mut Vec<Problem>
 fn tls_options(options: &Options<'_>) -> Option<String> {
     let name = options
         .text("tls.options")
-        .filter(|name| !matches!(plain(name).as_str(), "" | "default"))?;
+        .filter(|name| !matches!(lookup_key(name).as_str(), "" | "default"))?;
     Some(format!(
         "`tls.options={name}` could ask for client certificates, which are not supported; remove it if it does not"
     ))
@@ -159,7 +159,7 @@ fn tls(options: &Options<'_>) -> Option<TlsSpec> {
         return None;
     }
     let fields = options
-        .below("tls")
+        .nested("tls")
         .into_iter()
         .filter(|(key, _)| key.starts_with("domains["));
     let mut domains: Vec<String> = Vec::new();

@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::options::Fields;
-use crate::core::problem::{Grade, Problem};
+use crate::core::problem::{Problem, Severity};
 use crate::core::supported::{self, Section, Support};
 use crate::feed::Labels;
 
 #[derive(Debug, Default)]
-pub struct Sorted {
+pub struct GroupedLabels {
     /// Labels that belong to no router, service or middleware, by key without `traefik.`.
     pub general: Fields,
-    pub routers: Vec<Named>,
-    pub services: Vec<Named>,
+    pub routers: Vec<LabelGroup>,
+    pub services: Vec<LabelGroup>,
     pub middlewares: Vec<Arc<MiddlewareSpec>>,
     /// Whether there is a `skep.http.*` label other than those of middlewares.
-    pub has_own: bool,
+    pub has_skep_labels: bool,
     pub problems: Vec<Problem>,
 }
 
 /// The labels of one router, service or middleware.
 #[derive(Clone, Debug, Default)]
-pub struct Named {
+pub struct LabelGroup {
     /// The name as the first label spells it.
     pub name: String,
     /// The common prefix of the labels, such as `traefik.http.routers.web`.
@@ -33,11 +33,11 @@ pub struct Named {
 }
 
 /// A middleware as its labels define it. Two middlewares with equal names and fields are the same.
-pub type MiddlewareSpec = Named;
+pub type MiddlewareSpec = LabelGroup;
 
-pub fn sort(labels: &Labels) -> Sorted {
-    let mut sorted = Sorted::default();
-    let mut groups: [BTreeMap<String, Named>; 3] = Default::default();
+pub fn group_labels(labels: &Labels) -> GroupedLabels {
+    let mut sorted = GroupedLabels::default();
+    let mut groups: [BTreeMap<String, LabelGroup>; 3] = Default::default();
     // `skep.` sorts before `traefik.`, so a `skep.` label is read first and wins.
     for (label, value) in labels {
         let key = label.to_lowercase();
@@ -49,13 +49,13 @@ pub fn sort(labels: &Labels) -> Sorted {
             refuse(&mut groups, &key);
             continue;
         };
-        let is_own = key.starts_with("skep.");
+        let is_skep_label = key.starts_with("skep.");
         let group = match found.section {
             Section::Routers => 0,
             Section::Services => 1,
             Section::Middlewares => 2,
             Section::Other => {
-                sorted.has_own |= is_own;
+                sorted.has_skep_labels |= is_skep_label;
                 sorted.problems.extend(remark(label, found.label));
                 sorted
                     .general
@@ -63,7 +63,7 @@ pub fn sort(labels: &Labels) -> Sorted {
                 continue;
             }
         };
-        sorted.has_own |= is_own && group != 2;
+        sorted.has_skep_labels |= is_skep_label && group != 2;
         let named = groups[group].entry(found.name.to_string()).or_default();
         if named.name.is_empty() {
             let end = key.len() - found.field.len() - 1;
@@ -73,7 +73,7 @@ pub fn sort(labels: &Labels) -> Sorted {
         }
         if named.fields.contains_key(found.field) {
             let text = "is written twice; the value of `skep.` counts";
-            sorted.problems.push(Problem::new(Grade::Warning, label, text));
+            sorted.problems.push(Problem::new(Severity::Warning, label, text));
             continue;
         }
         sorted.problems.extend(remark(label, found.label));
@@ -87,7 +87,7 @@ pub fn sort(labels: &Labels) -> Sorted {
             .insert(found.field.to_string(), value.trim().to_string());
     }
     let [routers, services, middlewares] = groups.map(BTreeMap::into_values);
-    Sorted {
+    GroupedLabels {
         routers: routers.collect(),
         services: services.collect(),
         middlewares: middlewares.map(Arc::new).collect(),
@@ -96,7 +96,7 @@ pub fn sort(labels: &Labels) -> Sorted {
 }
 
 /// Disables a router, service or middleware that has an unknown label. The label could be a misspelt `middlewares`, and the route would then be served without its password check.
-fn refuse(groups: &mut [BTreeMap<String, Named>; 3], key: &str) {
+fn refuse(groups: &mut [BTreeMap<String, LabelGroup>; 3], key: &str) {
     let (section, name, field) = supported::parts(key);
     let group = match section {
         Section::Routers => 0,
@@ -121,19 +121,19 @@ fn refuse(groups: &mut [BTreeMap<String, Named>; 3], key: &str) {
 fn unknown(label: &str, key: &str) -> Problem {
     match supported::nearest(key) {
         Some(near) => Problem::new(
-            Grade::Error,
+            Severity::Error,
             label,
             format!("there is no such label; is it `{near}`?"),
         ),
-        None => Problem::new(Grade::Error, label, "there is no such label"),
+        None => Problem::new(Severity::Error, label, "there is no such label"),
     }
 }
 
 fn remark(label: &str, known: &supported::Label) -> Option<Problem> {
     let (grade, text) = match known.support {
-        Support::Partly => (Grade::Note, known.remark.to_string()),
-        Support::No if known.remark.is_empty() => (Grade::Error, "is not supported".to_string()),
-        Support::No => (Grade::Error, format!("is not supported. {}", known.remark)),
+        Support::Partly => (Severity::Note, known.remark.to_string()),
+        Support::No if known.remark.is_empty() => (Severity::Error, "is not supported".to_string()),
+        Support::No => (Severity::Error, format!("is not supported. {}", known.remark)),
         // `v1.rs` reports the labels of Traefik v1.
         Support::Yes | Support::V1 => return None,
     };

@@ -3,8 +3,8 @@
 use sha1::{Digest, Sha1};
 
 use super::options::Options;
-use super::sort::Named;
-use crate::core::problem::{Grade, Problem};
+use super::sort::LabelGroup;
+use crate::core::problem::{Problem, Severity};
 
 /// A service in Traefik's sense, which routers refer to. One swarm service can have several, with different ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,23 +35,23 @@ pub struct Sticky {
 }
 
 /// Parses the targets of a service. `name` is the name of the swarm service. `port` is the value of `skep.http.port`, the default for all targets.
-pub fn read(
+pub fn parse(
     name: &str,
-    mut services: Vec<Named>,
+    mut services: Vec<LabelGroup>,
     port: Option<&str>,
     problems: &mut Vec<Problem>,
 ) -> Vec<TargetSpec> {
     if services.is_empty() {
-        services.push(Named {
+        services.push(LabelGroup {
             name: name.to_string(),
             label: format!("traefik.http.services.{name}"),
-            ..Named::default()
+            ..LabelGroup::default()
         });
     }
     let targets = services.iter().map(|service| {
         let options = Options::new(&service.fields, "loadbalancer.");
         target(service, &options, port).unwrap_or_else(|error| {
-            problems.push(Problem::new(Grade::Error, &service.label, &error));
+            problems.push(Problem::new(Severity::Error, &service.label, &error));
             TargetSpec::closed(&service.name, error)
         })
     });
@@ -70,7 +70,7 @@ impl TargetSpec {
     }
 }
 
-fn target(service: &Named, options: &Options<'_>, port: Option<&str>) -> Result<TargetSpec, String> {
+fn target(service: &LabelGroup, options: &Options<'_>, port: Option<&str>) -> Result<TargetSpec, String> {
     if let Some(reason) = &service.refused {
         return Err(reason.clone());
     }

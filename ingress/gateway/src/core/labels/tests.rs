@@ -4,12 +4,12 @@ use super::*;
 use crate::core::supported::{self, Support};
 use crate::core::trial::labels;
 
-fn read_lines(lines: &[&str]) -> Asked {
-    read("shop_web", &labels(lines))
+fn read_lines(lines: &[&str]) -> ParsedLabels {
+    parse("shop_web", &labels(lines))
 }
 
 /// Grade, label and text of each problem.
-fn problems(asked: &Asked) -> Vec<String> {
+fn problems(asked: &ParsedLabels) -> Vec<String> {
     let line = |problem: &Problem| format!("{:?} {}: {}", problem.grade, problem.label, problem.text);
     asked.problems.iter().map(line).collect()
 }
@@ -44,7 +44,7 @@ fn one_label_is_enough_for_a_route() {
         (router.name.as_str(), router.text.as_str()),
         ("shop-web", "Host(`shop-web`)")
     );
-    assert_eq!(router.service, Link::To("shop-web".to_string()));
+    assert_eq!(router.service, ServiceRef::Named("shop-web".to_string()));
     assert_eq!(asked.targets[0].port, Ok(80));
     assert!(asked.problems.is_empty());
 }
@@ -75,8 +75,11 @@ fn nobody_is_exposed_who_did_not_ask() {
     assert_eq!(exposure(&["skep.drain=5s", "com.example=1"]), Exposure::No);
     assert_eq!(exposure(&["traefik.enable=false", rule]), Exposure::No);
     assert_eq!(exposure(&[rule]), Exposure::Implied);
-    assert_eq!(exposure(&["traefik.enabled=false", rule]), Exposure::Forgotten);
-    assert_eq!(exposure(&["traefik.enable=yes", rule]), Exposure::Forgotten);
+    assert_eq!(
+        exposure(&["traefik.enabled=false", rule]),
+        Exposure::Misconfigured
+    );
+    assert_eq!(exposure(&["traefik.enable=yes", rule]), Exposure::Misconfigured);
     assert_eq!(exposure(&["traefik.enable=True", rule]), Exposure::Yes);
     assert_eq!(
         exposure(&["traefik.enable=false", "skep.http.port=80"]),
@@ -241,7 +244,7 @@ fn labels_of_v1_are_shown_as_those_of_today() {
     let problem = asked
         .problems
         .iter()
-        .find(|problem| problem.grade == Grade::Error)
+        .find(|problem| problem.grade == Severity::Error)
         .unwrap();
     assert_eq!(
         problem.instead,
@@ -278,7 +281,7 @@ fn routes_of_v1_can_have_names() {
         "traefik.web.frontend.rule=Host:a.com",
         "traefik.port=80",
     ]);
-    assert_eq!(asked.exposure, Exposure::Forgotten);
+    assert_eq!(asked.exposure, Exposure::Misconfigured);
     let lines = &asked.problems[0].instead;
     for line in [
         "traefik.http.routers.shop-web-admin.rule=Host(`admin.a.com`)",
@@ -323,7 +326,7 @@ fn every_supported_label_has_an_effect() {
         let line = format!("traefik.{key}={}", label.example);
         lines.push(&line);
         let after = read_lines(&lines);
-        let text = |asked: &Asked| format!("{:?} {:?}", asked.routers, asked.targets);
+        let text = |asked: &ParsedLabels| format!("{:?} {:?}", asked.routers, asked.targets);
         assert_ne!(text(&before), text(&after), "{line}");
     }
 }

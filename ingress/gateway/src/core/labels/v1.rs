@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::options;
-use crate::core::problem::{Grade, Problem};
+use crate::core::problem::{Problem, Severity};
 use crate::core::supported::{self, Support};
 use crate::feed::Labels;
 
@@ -32,7 +32,11 @@ pub fn translate(service: &str, labels: &Labels, has_routers: bool) -> Option<Pr
     }
     let label = first?;
     if has_routers {
-        return Some(Problem::new(Grade::Note, label, "is for Traefik v1, and ignored"));
+        return Some(Problem::new(
+            Severity::Note,
+            label,
+            "is for Traefik v1, and ignored",
+        ));
     }
     // Top-level values are the defaults for all segments.
     let common = segments.get(service).cloned().unwrap_or_default();
@@ -45,13 +49,13 @@ pub fn translate(service: &str, labels: &Labels, has_routers: bool) -> Option<Pr
         for (key, value) in &common {
             segment.entry(key.clone()).or_insert(value);
         }
-        lines.extend(modern(&name, &segment));
+        lines.extend(modern_labels(&name, &segment));
     }
     let text = "is for Traefik v1, and has no effect";
-    Some(Problem::new(Grade::Error, label, text).instead(lines))
+    Some(Problem::new(Severity::Error, label, text).with_suggestions(lines))
 }
 
-fn modern(name: &str, segment: &Segment<'_>) -> Vec<String> {
+fn modern_labels(name: &str, segment: &Segment<'_>) -> Vec<String> {
     let mut lines = Vec::new();
     let mut middlewares = Vec::new();
     let (rule, stripped) = rule(segment.get("frontend.rule").copied().unwrap_or_default());

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use http::StatusCode;
 use ipnet::IpNet;
 
-use super::pass::{Flow, Middleware, Pass};
-use super::source::Strategy;
+use super::pass::{Flow, Middleware, RequestContext};
+use super::source::IpStrategy;
 use crate::core::labels::Options;
 use crate::core::request::Reply;
-use crate::core::rule::network;
+use crate::core::rule::parse_network;
 use crate::core::settings::Settings;
 
 #[derive(Debug)]
 struct AllowList {
     networks: Vec<IpNet>,
-    strategy: Strategy,
+    strategy: IpStrategy,
     status: StatusCode,
 }
 
@@ -23,7 +23,7 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
     let networks: Vec<IpNet> = options
         .list("sourcerange")
         .into_iter()
-        .map(network)
+        .map(parse_network)
         .collect::<Result<_, _>>()?;
     if networks.is_empty() {
         return Err("`sourcerange` is missing".to_string());
@@ -34,13 +34,13 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
         .unwrap_or(403);
     Ok(Arc::new(AllowList {
         networks,
-        strategy: Strategy::read(options, "ipstrategy")?,
+        strategy: IpStrategy::read(options, "ipstrategy")?,
         status: StatusCode::from_u16(status).map_err(|_| format!("`{status}` is no status"))?,
     }))
 }
 
 impl Middleware for AllowList {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         let address = self.strategy.address(pass);
         let is_allowed =
             address.is_some_and(|address| self.networks.iter().any(|network| network.contains(&address)));
@@ -51,7 +51,7 @@ impl Middleware for AllowList {
         }
     }
 
-    fn guards(&self) -> bool {
+    fn restricts_access(&self) -> bool {
         true
     }
 }

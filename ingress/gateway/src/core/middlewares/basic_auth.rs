@@ -12,14 +12,14 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, StatusCode};
 
-use super::pass::{Flow, Middleware, Pass};
+use super::pass::{Flow, Middleware, RequestContext};
 use crate::core::labels::Options;
 use crate::core::request::{HeaderEdit, Reply, Request, header_name, header_value};
 use crate::core::settings::Settings;
 use hash::Hash;
 
 /// Max password length in bytes. Hashing a longer password would only waste time.
-const LENGTH_LIMIT: usize = 1024;
+const MAX_PASSWORD_LEN: usize = 1024;
 
 #[derive(Debug)]
 struct BasicAuth {
@@ -35,7 +35,7 @@ struct BasicAuth {
 struct User {
     hash: Hash,
     /// The fingerprint of the correct password, once it has been verified. Checking the hash takes milliseconds, and browsers send the password with each request.
-    mark: OnceLock<[u64; 2]>,
+    fingerprint: OnceLock<[u64; 2]>,
 }
 
 /// Leaves out the hash, because debug output ends up in logs.
@@ -56,34 +56,34 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
             name.to_string(),
             User {
                 hash,
-                mark: OnceLock::new(),
+                fingerprint: OnceLock::new(),
             },
         );
     }
     if users.is_empty() {
         return Err("`basicauth.users` is missing".to_string());
     }
-    let realm = options.filled("realm").unwrap_or("traefik");
+    let realm = options.non_empty("realm").unwrap_or("traefik");
     Ok(Arc::new(BasicAuth {
         users,
         challenge: header_value(&format!("Basic realm=\"{}\"", realm.replace(['"', '\\'], "")))?,
         removes_header: options.flag("removeheader")?,
-        name_header: options.filled("headerfield").map(header_name).transpose()?,
+        name_header: options.non_empty("headerfield").map(header_name).transpose()?,
         keys: Default::default(),
     }))
 }
 
 impl Middleware for BasicAuth {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         let credentials = pass.header(&AUTHORIZATION).and_then(credentials);
-        let Some((name, _)) = credentials.filter(|(name, password)| self.is_right(name, password)) else {
+        let Some((name, _)) = credentials.filter(|(name, password)| self.verify(name, password)) else {
             let reply = Reply::with_text(StatusCode::UNAUTHORIZED, "401 Unauthorized\n");
             return Flow::Reply(reply.with_header(WWW_AUTHENTICATE, self.challenge.clone()));
         };
         if let Some(header) = &self.name_header {
             // If the name is not a valid header value, an empty value still replaces the client's own header.
             let value = HeaderValue::from_str(&name).unwrap_or(HeaderValue::from_static(""));
-            pass.distrust(|name| name == header.as_str().replace('_', "-"));
+            pass.remove_client_headers(|name| name == header.as_str().replace('_', "-"));
             pass.edit(HeaderEdit::Set(header.clone(), value));
         }
         if self.removes_header {
@@ -92,49 +92,49 @@ impl Middleware for BasicAuth {
         Flow::Next
     }
 
-    fn guards(&self) -> bool {
+    fn restricts_access(&self) -> bool {
         true
     }
 
     fn is_slow(&self, request: &Request<'_>) -> bool {
         let credentials = request.headers.get(AUTHORIZATION).and_then(credentials);
-        credentials.is_some_and(|(name, password)| !self.is_known(&name, &password))
+        credentials.is_some_and(|(name, password)| !self.is_cached(&name, &password))
     }
 }
 
 impl BasicAuth {
-    fn is_right(&self, name: &str, password: &[u8]) -> bool {
-        if password.len() > LENGTH_LIMIT {
+    fn verify(&self, name: &str, password: &[u8]) -> bool {
+        if password.len() > MAX_PASSWORD_LEN {
             return false;
         }
-        if self.is_known(name, password) {
+        if self.is_cached(name, password) {
             return true;
         }
         let Some(user) = self.users.get(name) else {
             // Check some hash anyway, so that timing does not reveal which names exist.
             if let Some(other) = self.users.values().next() {
-                std::hint::black_box(other.hash.is_of(password));
+                std::hint::black_box(other.hash.verify(password));
             }
             return false;
         };
-        let is_right = user.hash.is_of(password);
-        if is_right {
+        let is_correct = user.hash.verify(password);
+        if is_correct {
             // Another request may have stored the same fingerprint already.
-            user.mark.get_or_init(|| self.mark(name, password));
+            user.fingerprint.get_or_init(|| self.fingerprint(name, password));
         }
-        is_right
+        is_correct
     }
 
-    fn is_known(&self, name: &str, password: &[u8]) -> bool {
-        let mark = self.users.get(name).and_then(|user| user.mark.get());
-        mark.is_some_and(|mark| {
-            let [first, second] = self.mark(name, password);
-            (first ^ mark[0]) | (second ^ mark[1]) == 0
+    fn is_cached(&self, name: &str, password: &[u8]) -> bool {
+        let fingerprint = self.users.get(name).and_then(|user| user.fingerprint.get());
+        fingerprint.is_some_and(|fingerprint| {
+            let [first, second] = self.fingerprint(name, password);
+            (first ^ fingerprint[0]) | (second ^ fingerprint[1]) == 0
         })
     }
 
     /// Returns a 128-bit keyed hash, which cannot be predicted without the keys.
-    fn mark(&self, name: &str, password: &[u8]) -> [u64; 2] {
+    fn fingerprint(&self, name: &str, password: &[u8]) -> [u64; 2] {
         self.keys.each_ref().map(|key| key.hash_one((name, password)))
     }
 }

@@ -2,39 +2,39 @@
 
 use std::sync::Arc;
 
-use super::pass::{Flow, Middleware, Pass};
+use super::pass::{Flow, Middleware, RequestContext};
 use crate::core::labels::Options;
 use crate::core::settings::Settings;
 
 #[derive(Debug)]
-enum Delivery {
+enum ProxyOption {
     Compress,
     /// Max body sizes of a request and of its response, in bytes.
     Limit {
         request: Option<u64>,
-        answer: Option<u64>,
+        response: Option<u64>,
     },
     /// The number of retries.
     Retry(u32),
     /// A setting that needs no action.
-    Plain,
+    Noop,
 }
 
 /// As in Traefik, `compress=false` turns compression off, whatever its options say.
 pub fn compress(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
     let is_off = options
-        .itself()
+        .bare_value()
         .is_some_and(|value| !value.eq_ignore_ascii_case("true"));
     Ok(Arc::new(if is_off {
-        Delivery::Plain
+        ProxyOption::Noop
     } else {
-        Delivery::Compress
+        ProxyOption::Compress
     }))
 }
 
 /// Builds a no-op for `contenttype` and `circuitbreaker`. Traefik acts on them, but this gateway does not need to.
-pub fn nothing(_: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
-    Ok(Arc::new(Delivery::Plain))
+pub fn noop(_: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
+    Ok(Arc::new(ProxyOption::Noop))
 }
 
 pub fn buffering(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
@@ -43,9 +43,9 @@ pub fn buffering(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middlewa
         let limit = options.number(name)?;
         Ok::<_, String>(limit.filter(|limit| *limit > 0))
     };
-    Ok(Arc::new(Delivery::Limit {
+    Ok(Arc::new(ProxyOption::Limit {
         request: limit("maxrequestbodybytes")?,
-        answer: limit("maxresponsebodybytes")?,
+        response: limit("maxresponsebodybytes")?,
     }))
 }
 
@@ -54,7 +54,7 @@ pub fn retry(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
     let attempts = options
         .number::<u32>("attempts")?
         .filter(|attempts| *attempts > 0);
-    Ok(Arc::new(Delivery::Retry(
+    Ok(Arc::new(ProxyOption::Retry(
         attempts.ok_or("`retry.attempts` is missing")? - 1,
     )))
 }
@@ -63,17 +63,20 @@ fn stricter(one: Option<u64>, other: Option<u64>) -> Option<u64> {
     one.into_iter().chain(other).min()
 }
 
-impl Middleware for Delivery {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+impl Middleware for ProxyOption {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         let changes = &mut *pass.changes;
         match self {
-            Delivery::Compress => changes.compress = true,
-            Delivery::Limit { request, answer } => {
+            ProxyOption::Compress => changes.compress = true,
+            ProxyOption::Limit {
+                request,
+                response: answer,
+            } => {
                 changes.max_body = stricter(changes.max_body, *request);
-                changes.max_answer = stricter(changes.max_answer, *answer);
+                changes.max_response_body = stricter(changes.max_response_body, *answer);
             }
-            Delivery::Retry(attempts) => changes.attempts = changes.attempts.max(*attempts),
-            Delivery::Plain => (),
+            ProxyOption::Retry(attempts) => changes.attempts = changes.attempts.max(*attempts),
+            ProxyOption::Noop => (),
         }
         Flow::Next
     }

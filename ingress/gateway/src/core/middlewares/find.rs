@@ -9,29 +9,29 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::pass::Middleware;
-use super::shelf::{Kind, Owner, Shelf};
-use crate::core::labels::plain;
+use super::shelf::{Kind, Owner, Registry};
+use crate::core::labels::lookup_key;
 
 /// Max middlewares per router, and max nesting depth of chains.
-const LIMIT: usize = 100;
+const MAX_MIDDLEWARES: usize = 100;
 
 /// The registry positions of middlewares, with all chains expanded, or an error message for users.
-type Found = Result<Vec<usize>, String>;
+type Resolved = Result<Vec<usize>, String>;
 
 /// Finds middlewares and caches the results, because thousands of routers may name the same middleware.
 #[derive(Debug)]
-pub struct Finder<'a> {
-    shelf: &'a Shelf,
+pub struct Resolver<'a> {
+    registry: &'a Registry,
     /// The positions of all definitions, by lower-case name and search scope.
-    defined: HashMap<(String, Among<'a>), Vec<usize>>,
-    found: HashMap<(String, Among<'a>), Found>,
+    defined: HashMap<(String, SearchScope<'a>), Vec<usize>>,
+    cache: HashMap<(String, SearchScope<'a>), Resolved>,
     /// The chains that are being expanded, to detect cycles.
-    open: Vec<usize>,
+    expanding: Vec<usize>,
 }
 
 /// A scope in which a name is looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Among<'a> {
+enum SearchScope<'a> {
     Service(&'a str),
     Stack(&'a str),
     Services,
@@ -39,32 +39,32 @@ enum Among<'a> {
     All,
 }
 
-impl<'a> Finder<'a> {
-    pub fn new(shelf: &'a Shelf) -> Finder<'a> {
+impl<'a> Resolver<'a> {
+    pub fn new(registry: &'a Registry) -> Resolver<'a> {
         let mut defined: HashMap<_, Vec<usize>> = HashMap::new();
-        for (position, item) in shelf.items.iter().enumerate() {
+        for (position, item) in registry.items.iter().enumerate() {
             let Owner { service, stack, .. } = item.owner();
-            let places = match service {
-                "" => vec![Among::Gateway, Among::All],
+            let scopes = match service {
+                "" => vec![SearchScope::Gateway, SearchScope::All],
                 _ => vec![
-                    Among::Service(service),
-                    Among::Stack(stack),
-                    Among::Services,
-                    Among::All,
+                    SearchScope::Service(service),
+                    SearchScope::Stack(stack),
+                    SearchScope::Services,
+                    SearchScope::All,
                 ],
             };
-            for among in places {
+            for scope in scopes {
                 defined
-                    .entry((plain(&item.spec.name), among))
+                    .entry((lookup_key(&item.spec.name), scope))
                     .or_default()
                     .push(position);
             }
         }
-        Finder {
-            shelf,
+        Resolver {
+            registry,
             defined,
-            found: HashMap::new(),
-            open: Vec::new(),
+            cache: HashMap::new(),
+            expanding: Vec::new(),
         }
     }
 
@@ -72,7 +72,7 @@ impl<'a> Finder<'a> {
     ///
     /// # Errors
     /// Returns a message for users if a middleware is missing, invalid or ambiguous. The router must then reject all requests.
-    pub fn take(
+    pub fn resolve(
         &mut self,
         names: &[String],
         owners: &[Owner<'a>],
@@ -80,50 +80,56 @@ impl<'a> Finder<'a> {
         let Some((first, others)) = owners.split_first() else {
             return Err("no service defines it".to_string());
         };
-        let found = self.list(names, *first)?;
+        let found = self.resolve_list(names, *first)?;
         for other in others {
-            let theirs = self.list(names, *other)?;
-            if !self.are_alike(&found, &theirs) {
+            let theirs = self.resolve_list(names, *other)?;
+            if !self.are_equivalent(&found, &theirs) {
                 let (first, other) = (first.service, other.service);
                 return Err(format!(
                     "it is ambiguous: the services `{first}` and `{other}` both define it, and mean different middlewares"
                 ));
             }
         }
-        let middlewares = found
-            .into_iter()
-            .filter_map(|position| match &self.shelf.items[position].kind {
-                Ok(Kind::One(middleware)) => Some(Arc::clone(middleware)),
-                Ok(Kind::List(_)) | Err(_) => None,
-            });
+        let middlewares =
+            found
+                .into_iter()
+                .filter_map(|position| match &self.registry.items[position].kind {
+                    Ok(Kind::Single(middleware)) => Some(Arc::clone(middleware)),
+                    Ok(Kind::Chain(_)) | Err(_) => None,
+                });
         Ok(middlewares.collect())
     }
 
-    fn list(&mut self, references: &[String], owner: Owner<'a>) -> Found {
+    fn resolve_list(&mut self, references: &[String], owner: Owner<'a>) -> Resolved {
         let mut all = Vec::new();
         for reference in references {
-            all.extend(self.one(reference, owner)?);
-            if all.len() > LIMIT {
+            all.extend(self.resolve_one(reference, owner)?);
+            if all.len() > MAX_MIDDLEWARES {
                 return Err(too_many());
             }
         }
         Ok(all)
     }
 
-    fn one(&mut self, reference: &str, owner: Owner<'a>) -> Found {
-        let (service, stack) = (Among::Service(owner.service), Among::Stack(owner.stack));
-        let place = reference.split_once('@').map_or("", |(_, place)| place.trim());
+    fn resolve_one(&mut self, reference: &str, owner: Owner<'a>) -> Resolved {
+        let (service, stack) = (
+            SearchScope::Service(owner.service),
+            SearchScope::Stack(owner.stack),
+        );
+        let provider = reference
+            .split_once('@')
+            .map_or("", |(_, provider)| provider.trim());
         let is_bound = owner.bound_middlewares.contains(&reference.to_lowercase());
-        let order = match (place, owner.service) {
+        let order = match (provider, owner.service) {
             ("" | "swarm" | "docker", _) if is_bound => vec![service, stack],
-            _ if is_bound => vec![Among::Gateway, service, stack],
-            ("swarm" | "docker", "") => vec![Among::Services, Among::Gateway],
-            (_, "") => vec![Among::Gateway, Among::Services],
-            ("", _) => vec![service, stack, Among::All],
-            ("swarm" | "docker", _) => vec![service, stack, Among::Services, Among::Gateway],
-            _ => vec![Among::Gateway, service, stack, Among::Services],
+            _ if is_bound => vec![SearchScope::Gateway, service, stack],
+            ("swarm" | "docker", "") => vec![SearchScope::Services, SearchScope::Gateway],
+            (_, "") => vec![SearchScope::Gateway, SearchScope::Services],
+            ("", _) => vec![service, stack, SearchScope::All],
+            ("swarm" | "docker", _) => vec![service, stack, SearchScope::Services, SearchScope::Gateway],
+            _ => vec![SearchScope::Gateway, service, stack, SearchScope::Services],
         };
-        let mut keys = order.into_iter().map(|among| (plain(reference), among));
+        let mut keys = order.into_iter().map(|scope| (lookup_key(reference), scope));
         let Some(key) = keys.find(|key| self.defined.contains_key(key)) else {
             let why = if is_bound {
                 " any more, and no other stack may replace it"
@@ -132,25 +138,25 @@ impl<'a> Finder<'a> {
             };
             return Err(format!("there is no middleware `{reference}`{why}"));
         };
-        if let Some(found) = self.found.get(&key) {
+        if let Some(found) = self.cache.get(&key) {
             return found.clone();
         }
         let positions = self.defined.get(&key).cloned().unwrap_or_default();
-        let found = self.agreed(reference, &positions);
-        self.found.insert(key, found.clone());
+        let found = self.expand_all(reference, &positions);
+        self.cache.insert(key, found.clone());
         found
     }
 
     /// Expands all definitions of one name, and fails unless they are equivalent. `positions` is not empty.
-    fn agreed(&mut self, reference: &str, positions: &[usize]) -> Found {
-        let shelf = self.shelf;
+    fn expand_all(&mut self, reference: &str, positions: &[usize]) -> Resolved {
+        let registry = self.registry;
         let found = self.expand(reference, positions[0])?;
         for position in &positions[1..] {
             let theirs = self.expand(reference, *position)?;
-            if self.are_alike(&found, &theirs) {
+            if self.are_equivalent(&found, &theirs) {
                 continue;
             }
-            let (first, other) = (&shelf.items[positions[0]], &shelf.items[*position]);
+            let (first, other) = (&registry.items[positions[0]], &registry.items[*position]);
             let why = match (first.owner().service, other.owner().service) {
                 ("", service) | (service, "") => format!(
                     "the gateway and the service `{service}` both define it; write `{reference}@file` or `{reference}@swarm`"
@@ -167,34 +173,34 @@ impl<'a> Finder<'a> {
         Ok(found)
     }
 
-    fn expand(&mut self, reference: &str, position: usize) -> Found {
-        let shelf = self.shelf;
-        let item = &shelf.items[position];
+    fn expand(&mut self, reference: &str, position: usize) -> Resolved {
+        let registry = self.registry;
+        let item = &registry.items[position];
         match &item.kind {
             Err(error) => Err(format!("its middleware `{reference}` is wrong: {error}")),
-            Ok(Kind::One(_)) => Ok(vec![position]),
-            Ok(Kind::List(_)) if self.open.contains(&position) => {
+            Ok(Kind::Single(_)) => Ok(vec![position]),
+            Ok(Kind::Chain(_)) if self.expanding.contains(&position) => {
                 Err(format!("its middleware `{reference}` contains itself"))
             }
-            Ok(Kind::List(_)) if self.open.len() >= LIMIT => Err(too_many()),
-            Ok(Kind::List(references)) => {
-                self.open.push(position);
-                let found = self.list(references, item.owner());
-                self.open.pop();
+            Ok(Kind::Chain(_)) if self.expanding.len() >= MAX_MIDDLEWARES => Err(too_many()),
+            Ok(Kind::Chain(references)) => {
+                self.expanding.push(position);
+                let found = self.resolve_list(references, item.owner());
+                self.expanding.pop();
                 found
             }
         }
     }
 
-    fn are_alike(&self, left: &[usize], right: &[usize]) -> bool {
-        let essence = |position: &usize| {
-            let item = &self.shelf.items[*position];
-            (&item.spec.fields, &item.meaning)
+    fn are_equivalent(&self, left: &[usize], right: &[usize]) -> bool {
+        let identity = |position: &usize| {
+            let item = &self.registry.items[*position];
+            (&item.spec.fields, &item.resolved_to)
         };
-        left.iter().map(essence).eq(right.iter().map(essence))
+        left.iter().map(identity).eq(right.iter().map(identity))
     }
 }
 
 fn too_many() -> String {
-    format!("it has more than {LIMIT} middlewares")
+    format!("it has more than {MAX_MIDDLEWARES} middlewares")
 }

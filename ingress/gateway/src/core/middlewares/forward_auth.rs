@@ -7,15 +7,15 @@ use http::header::{self, CONNECTION, HOST, HeaderName, LOCATION, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use regex::Regex;
 
-use super::pass::{Bound, Flow, Middleware, Pass, Passed, Scope};
+use super::pass::{BoundMiddleware, Flow, Middleware, RequestContext, ResponseContext, Scope};
 use crate::core::labels::Options;
 use crate::core::pattern;
-use crate::core::request::{Answer, HeaderEdit, Question, Reply, edited, header_name, header_value};
+use crate::core::request::{HeaderEdit, Reply, Subrequest, Subresponse, edited, header_name, header_value};
 use crate::core::settings::Settings;
 use crate::feed::Host;
 
 /// Headers that apply to only one connection or one body. They are neither sent to the authentication service nor copied from its response.
-const HOP: [HeaderName; 9] = [
+const HOP_BY_HOP_HEADERS: [HeaderName; 9] = [
     CONNECTION,
     header::CONTENT_LENGTH,
     header::EXPECT,
@@ -30,7 +30,7 @@ const HOP: [HeaderName; 9] = [
 #[derive(Clone, Debug)]
 struct ForwardAuth {
     address: Uri,
-    /// See [`Question::host`].
+    /// See [`Subrequest::host`].
     host: Option<Arc<Host>>,
     /// The request headers that are sent to the authentication service. If empty, all are sent.
     request_headers: Vec<HeaderName>,
@@ -63,8 +63,8 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
             .map(header_name)
             .collect::<Result<Vec<_>, _>>()
     };
-    let sign_in = options.filled("authsigninurl");
-    let response_pattern = options.filled("authresponseheadersregex");
+    let sign_in = options.non_empty("authsigninurl");
+    let response_pattern = options.non_empty("authresponseheadersregex");
     Ok(Arc::new(ForwardAuth {
         address,
         host: None,
@@ -82,25 +82,25 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 }
 
 impl Middleware for ForwardAuth {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
-        match pass.answer.take() {
-            None => Flow::Ask(self.question(pass)),
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
+        match pass.subresponse.take() {
+            None => Flow::Subrequest(self.subrequest(pass)),
             Some(None) => Flow::Reply(Reply::new(StatusCode::INTERNAL_SERVER_ERROR)),
-            Some(Some(answer)) if answer.status.is_success() => {
-                self.admit(pass, &answer.headers);
+            Some(Some(response)) if response.status.is_success() => {
+                self.admit(pass, &response.headers);
                 Flow::Next
             }
-            Some(Some(answer)) => match &self.sign_in {
-                Some(url) if answer.status == StatusCode::UNAUTHORIZED => {
+            Some(Some(response)) => match &self.sign_in {
+                Some(url) if response.status == StatusCode::UNAUTHORIZED => {
                     Flow::Reply(Reply::new(StatusCode::FOUND).with_header(LOCATION, url.clone()))
                 }
-                _ => Flow::Reply(self.refusal(answer)),
+                _ => Flow::Reply(self.refusal(response)),
             },
         }
     }
 
-    fn response(&self, passed: &mut Passed<'_>) {
-        if self.cookies.is_empty() || passed.notes.cookies.is_empty() {
+    fn response(&self, passed: &mut ResponseContext<'_>) {
+        if self.cookies.is_empty() || passed.state.cookies.is_empty() {
             return;
         }
         let is_ours = |cookie: &HeaderValue| {
@@ -113,7 +113,7 @@ impl Middleware for ForwardAuth {
         };
         let own = edited(passed.headers, &passed.changes.headers, &SET_COOKIE);
         let kept = own.into_iter().filter(|cookie| !is_ours(cookie));
-        let added = passed.notes.cookies.iter().filter(|cookie| is_ours(cookie));
+        let added = passed.state.cookies.iter().filter(|cookie| is_ours(cookie));
         let cookies: Vec<HeaderEdit> = kept
             .chain(added)
             .map(|cookie| HeaderEdit::Add(SET_COOKIE, cookie.clone()))
@@ -122,20 +122,20 @@ impl Middleware for ForwardAuth {
         passed.changes.headers.extend(cookies);
     }
 
-    fn guards(&self) -> bool {
+    fn restricts_access(&self) -> bool {
         true
     }
 
-    fn bind(&self, scope: &Scope<'_>) -> Option<Result<Bound, String>> {
+    fn bind(&self, scope: &Scope<'_>) -> Option<Result<BoundMiddleware, String>> {
         let name = self.address.host()?.to_ascii_lowercase();
         let host = scope.hosts.get(&name);
         if let Some(host) = host.filter(|host| !host.obstacle.is_empty()) {
             return Some(Err(host.obstacle.clone()));
         }
-        let is_doubtful = host.is_none() && !name.contains(['.', ':']);
-        Some(Ok(Bound {
-            meaning: host.map(|host| host.meant.clone()).unwrap_or_default(),
-            warning: is_doubtful.then(|| {
+        let is_unknown_name = host.is_none() && !name.contains(['.', ':']);
+        Some(Ok(BoundMiddleware {
+            resolved_to: host.map(|host| host.meant.clone()).unwrap_or_default(),
+            warning: is_unknown_name.then(|| {
                 format!("no service has the name `{name}`, so the gateway looks for it outside of the swarm")
             }),
             middleware: Arc::new(ForwardAuth {
@@ -147,19 +147,20 @@ impl Middleware for ForwardAuth {
 }
 
 impl ForwardAuth {
-    fn question(&self, pass: &Pass<'_>) -> Question {
+    fn subrequest(&self, pass: &RequestContext<'_>) -> Subrequest {
         let all = pass.headers();
-        let of_connection = all
+        let connection_options = all
             .get_all(CONNECTION)
             .iter()
             .filter_map(|value| value.to_str().ok());
-        let of_connection: Vec<String> = of_connection
+        let connection_options: Vec<String> = connection_options
             .flat_map(|value| value.split(','))
             .map(|name| name.trim().to_lowercase())
             .collect();
         let is_sent = |name: &HeaderName| {
-            let is_hop =
-                HOP.contains(name) || *name == HOST || of_connection.iter().any(|hop| hop == name.as_str());
+            let is_hop = HOP_BY_HOP_HEADERS.contains(name)
+                || *name == HOST
+                || connection_options.iter().any(|hop| hop == name.as_str());
             !is_hop
                 && !is_forwarding(name)
                 && (self.request_headers.is_empty() || self.request_headers.contains(name))
@@ -173,7 +174,7 @@ impl ForwardAuth {
             .rsplit_once(':')
             .map(|(_, port)| port)
             .filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
-        let facts = [
+        let forwarded = [
             ("x-forwarded-for", self.forwarded_for(pass)),
             ("x-forwarded-method", request.method.to_string()),
             (
@@ -187,7 +188,7 @@ impl ForwardAuth {
             ),
             ("x-forwarded-uri", pass.path_and_query().to_string()),
         ];
-        for (name, value) in facts {
+        for (name, value) in forwarded {
             // Only the path could contain characters that are invalid in a header, and those are already encoded.
             if let Ok(value) = HeaderValue::from_str(&value) {
                 headers.insert(HeaderName::from_static(name), value);
@@ -198,7 +199,7 @@ impl ForwardAuth {
         } else {
             Method::GET
         };
-        Question {
+        Subrequest {
             method,
             uri: self.address.clone(),
             host: self.host.clone(),
@@ -207,7 +208,7 @@ impl ForwardAuth {
     }
 
     /// The value of `X-Forwarded-For`. A trusted proxy's value is kept, because that proxy knows the client.
-    fn forwarded_for(&self, pass: &Pass<'_>) -> String {
+    fn forwarded_for(&self, pass: &RequestContext<'_>) -> String {
         let client = pass.request.client.to_canonical();
         let before = pass
             .request
@@ -221,37 +222,38 @@ impl ForwardAuth {
     }
 
     /// Copies the identity headers from the authentication service's response to the request, and removes any that the client sent itself.
-    fn admit(&self, pass: &mut Pass<'_>, answer: &HeaderMap) {
+    fn admit(&self, pass: &mut RequestContext<'_>, response: &HeaderMap) {
         let is_listed = |name: &str| {
-            let fits = self
+            let matches_pattern = self
                 .response_pattern
                 .as_ref()
                 .is_some_and(|pattern| pattern.is_match(name));
-            fits || self
-                .response_headers
-                .iter()
-                .any(|listed| listed.as_str().replace('_', "-") == name)
+            matches_pattern
+                || self
+                    .response_headers
+                    .iter()
+                    .any(|listed| listed.as_str().replace('_', "-") == name)
         };
-        pass.distrust(is_listed);
-        let added = answer
+        pass.remove_client_headers(is_listed);
+        let added = response
             .iter()
             .filter(|(name, _)| is_listed(&name.as_str().replace('_', "-")));
         pass.changes
             .headers
             .extend(added.map(|(name, value)| HeaderEdit::Add(name.clone(), value.clone())));
         if !self.cookies.is_empty() {
-            pass.notes
+            pass.state
                 .cookies
-                .extend(answer.get_all(SET_COOKIE).iter().cloned());
+                .extend(response.get_all(SET_COOKIE).iter().cloned());
         }
     }
 
     /// Passes the authentication service's response to the client. It is often a redirect to a sign-in page.
-    fn refusal(&self, answer: Answer) -> Reply {
-        let headers = answer
+    fn refusal(&self, response: Subresponse) -> Reply {
+        let headers = response
             .headers
             .iter()
-            .filter(|(name, _)| !HOP.contains(name))
+            .filter(|(name, _)| !HOP_BY_HOP_HEADERS.contains(name))
             .map(|(name, value)| {
                 let location = value
                     .to_str()
@@ -262,9 +264,9 @@ impl ForwardAuth {
                 (name.clone(), absolute.unwrap_or_else(|| value.clone()))
             });
         Reply {
-            status: answer.status,
+            status: response.status,
             headers: headers.collect(),
-            body: answer.body,
+            body: response.body,
         }
     }
 

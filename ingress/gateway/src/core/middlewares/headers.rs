@@ -7,7 +7,7 @@ use std::sync::Arc;
 use http::header::{self, HeaderName, ORIGIN};
 use http::{HeaderValue, StatusCode};
 
-use super::pass::{Flow, Middleware, Pass, Passed};
+use super::pass::{Flow, Middleware, RequestContext, ResponseContext};
 use crate::core::labels::Options;
 use crate::core::request::{HeaderEdit, Reply, header_name, header_value};
 use crate::core::settings::Settings;
@@ -27,7 +27,7 @@ struct Headers {
 }
 
 /// Options whose value becomes the value of a header.
-const VALUES: [(&str, HeaderName); 6] = [
+const VALUE_OPTIONS: [(&str, HeaderName); 6] = [
     ("contentsecuritypolicy", header::CONTENT_SECURITY_POLICY),
     (
         "contentsecuritypolicyreportonly",
@@ -40,7 +40,7 @@ const VALUES: [(&str, HeaderName); 6] = [
 ];
 
 /// Boolean options that set a header, as (option, overriding option, header, default value).
-const SWITCHES: [(&str, &str, HeaderName, &str); 3] = [
+const FLAG_OPTIONS: [(&str, &str, HeaderName, &str); 3] = [
     (
         "framedeny",
         "customframeoptionsvalue",
@@ -99,21 +99,21 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 
 fn security(options: &Options<'_>) -> Result<Vec<HeaderEdit>, String> {
     let mut edits = Vec::new();
-    for (option, name) in VALUES {
+    for (option, name) in VALUE_OPTIONS {
         edits.extend(
             options
-                .filled(option)
+                .non_empty(option)
                 .map(header_value)
                 .transpose()?
                 .map(|value| HeaderEdit::Set(name, value)),
         );
     }
-    for (option, other, name, value) in SWITCHES {
+    for (option, other, name, value) in FLAG_OPTIONS {
         let is_on = options.flag(option)?;
         let own = if other.is_empty() {
             None
         } else {
-            options.filled(other)
+            options.non_empty(other)
         };
         match own {
             Some(value) => edits.push(HeaderEdit::Set(name, header_value(value)?)),
@@ -125,7 +125,7 @@ fn security(options: &Options<'_>) -> Result<Vec<HeaderEdit>, String> {
 }
 
 fn edits(options: &Options<'_>, option: &str) -> Result<Vec<HeaderEdit>, String> {
-    let pairs = options.below(option).into_iter();
+    let pairs = options.nested(option).into_iter();
     let edits = pairs.map(|(name, value)| {
         Ok(HeaderEdit::set_or_remove(
             header_name(name)?,
@@ -136,7 +136,7 @@ fn edits(options: &Options<'_>, option: &str) -> Result<Vec<HeaderEdit>, String>
 }
 
 impl Middleware for Headers {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         // Check the host before any header changes, because `Host` may be rewritten for the service.
         if !self.hosts.is_empty() && !self.hosts.iter().any(|host| host == pass.request.host) {
             return Flow::Reply(Reply::with_text(StatusCode::INTERNAL_SERVER_ERROR, "Bad Host"));
@@ -145,18 +145,18 @@ impl Middleware for Headers {
             if let Some(reply) = cors.preflight(pass) {
                 return Flow::Reply(reply);
             }
-            pass.notes.origin = pass.header(&ORIGIN).cloned();
+            pass.state.origin = pass.header(&ORIGIN).cloned();
         }
-        pass.notes.is_tls = pass.is_https();
+        pass.state.is_tls = pass.is_https();
         pass.changes.headers.extend_from_slice(&self.request);
         Flow::Next
     }
 
-    fn response(&self, passed: &mut Passed<'_>) {
+    fn response(&self, passed: &mut ResponseContext<'_>) {
         if let Some(value) = self
             .hsts
             .as_ref()
-            .filter(|_| passed.notes.is_tls || self.forces_hsts)
+            .filter(|_| passed.state.is_tls || self.forces_hsts)
         {
             passed
                 .changes
@@ -169,7 +169,7 @@ impl Middleware for Headers {
         }
     }
 
-    fn guards(&self) -> bool {
+    fn restricts_access(&self) -> bool {
         !self.hosts.is_empty()
     }
 }

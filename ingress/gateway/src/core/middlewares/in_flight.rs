@@ -7,7 +7,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use parking_lot::Mutex;
 
-use super::pass::{Flow, Middleware, Pass};
+use super::pass::{Flow, Middleware, RequestContext};
 use super::source::Source;
 use crate::core::labels::Options;
 use crate::core::request::Reply;
@@ -43,7 +43,7 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 }
 
 impl Middleware for InFlight {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         let key = self.source.key(pass, &self.keys);
         let mut counts = self.counts.lock();
         let count = counts.get(&key).copied().unwrap_or_default();
@@ -52,7 +52,7 @@ impl Middleware for InFlight {
         }
         counts.insert(key, count + 1);
         drop(counts);
-        pass.notes.held.push(Box::new(Slot {
+        pass.state.guards.push(Box::new(Slot {
             key,
             counts: Arc::clone(&self.counts),
         }));

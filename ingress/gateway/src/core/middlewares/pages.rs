@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::pass::{Bound, Flow, Middleware, Pass, Passed, Scope};
-use crate::core::labels::{Options, plain};
-use crate::core::request::Page;
+use super::pass::{BoundMiddleware, Flow, Middleware, RequestContext, ResponseContext, Scope};
+use crate::core::labels::{Options, lookup_key};
+use crate::core::request::ErrorPage;
 use crate::core::settings::Settings;
 
 #[derive(Clone, Debug)]
-struct Pages {
+struct ErrorPages {
     statuses: Vec<RangeInclusive<u16>>,
     service: String,
     /// The page's path, which may contain `{status}` and `{url}`.
@@ -28,22 +28,22 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
         range.map_err(|_: std::num::ParseIntError| format!("`{text}` is no status such as 404 or 500-599"))
     });
     let query = options.text("query").unwrap_or_default();
-    Ok(Arc::new(Pages {
+    Ok(Arc::new(ErrorPages {
         statuses: statuses.collect::<Result<_, _>>()?,
-        service: plain(options.required("service")?),
+        service: lookup_key(options.required("service")?),
         query: format!("/{}", query.trim_start_matches('/')),
     }))
 }
 
-impl Middleware for Pages {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+impl Middleware for ErrorPages {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         if self.query.contains("{url}") {
-            pass.notes.url = pass.url();
+            pass.state.url = pass.url();
         }
         Flow::Next
     }
 
-    fn response(&self, passed: &mut Passed<'_>) {
+    fn response(&self, passed: &mut ResponseContext<'_>) {
         let status = passed.status.as_u16();
         if !self.statuses.iter().any(|range| range.contains(&status)) {
             return;
@@ -53,20 +53,20 @@ impl Middleware for Pages {
             .query
             .replace("{status}", &status)
             .replace("{originalStatus}", &status);
-        let path = path.replace("{url}", &escape(&passed.notes.url));
-        passed.changes.page = Some(Page {
+        let path = path.replace("{url}", &escape(&passed.state.url));
+        passed.changes.page = Some(ErrorPage {
             service: self.service.clone(),
             path,
         });
     }
 
-    fn bind(&self, scope: &Scope<'_>) -> Option<Result<Bound, String>> {
-        let bound = (scope.target)(&self.service).map(|key| Bound {
-            middleware: Arc::new(Pages {
+    fn bind(&self, scope: &Scope<'_>) -> Option<Result<BoundMiddleware, String>> {
+        let bound = (scope.target)(&self.service).map(|key| BoundMiddleware {
+            middleware: Arc::new(ErrorPages {
                 service: key.clone(),
                 ..self.clone()
             }),
-            meaning: key,
+            resolved_to: key,
             warning: None,
         });
         Some(bound)

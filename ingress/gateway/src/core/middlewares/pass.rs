@@ -10,22 +10,22 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use crate::core::path;
 use crate::core::request::{
-    self, Answer, Changes, HeaderEdit, Question, Reply, Request, ResponseChanges, edited,
+    self, HeaderEdit, Reply, Request, RequestChanges, ResponseChanges, Subrequest, Subresponse, edited,
 };
-use crate::core::settings::Trusted;
+use crate::core::settings::TrustedProxies;
 use crate::feed::Hosts;
 
 /// Time since the gateway started.
-pub type Moment = Duration;
+pub type Uptime = Duration;
 
 pub trait Middleware: Debug + Send + Sync {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow;
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow;
 
     /// Changes the response. Called only if this middleware let the request pass.
-    fn response(&self, _passed: &mut Passed<'_>) {}
+    fn response(&self, _passed: &mut ResponseContext<'_>) {}
 
     /// Whether the middleware restricts which clients may pass. Its router then matches every spelling of its path; see [`path`].
-    fn guards(&self) -> bool {
+    fn restricts_access(&self) -> bool {
         false
     }
 
@@ -40,7 +40,7 @@ pub trait Middleware: Debug + Send + Sync {
     }
 
     /// Resolves the other services that the middleware's labels name. Returns `None` if they name none. The error is a message for users.
-    fn bind(&self, _scope: &Scope<'_>) -> Option<Result<Bound, String>> {
+    fn bind(&self, _scope: &Scope<'_>) -> Option<Result<BoundMiddleware, String>> {
         None
     }
 }
@@ -54,10 +54,10 @@ pub struct Scope<'a> {
 
 /// A middleware whose references to other services have been resolved.
 #[derive(Debug)]
-pub struct Bound {
+pub struct BoundMiddleware {
     pub middleware: Arc<dyn Middleware>,
     /// Identifies what the names resolved to. Two middlewares with equal labels are equivalent only if this is equal too.
-    pub meaning: String,
+    pub resolved_to: String,
     pub warning: Option<String>,
 }
 
@@ -67,34 +67,34 @@ pub enum Flow {
     Next,
     Reply(Reply),
     /// The middleware needs the response to this subrequest, and is then called again.
-    Ask(Question),
+    Subrequest(Subrequest),
 }
 
 /// A request, as one middleware sees it.
 #[derive(Debug)]
-pub struct Pass<'a> {
+pub struct RequestContext<'a> {
     pub request: &'a Request<'a>,
-    pub now: Moment,
-    pub trusted: &'a Trusted,
+    pub now: Uptime,
+    pub trusted: &'a TrustedProxies,
     /// The changes by earlier middlewares.
-    pub changes: &'a mut Changes,
-    pub notes: &'a mut Notes,
+    pub changes: &'a mut RequestChanges,
+    pub state: &'a mut RequestState,
     /// The response to this middleware's subrequest. `Some(None)` means that the subrequest got no response.
-    pub answer: Option<Option<Answer>>,
+    pub subresponse: Option<Option<Subresponse>>,
 }
 
 /// A response, as one middleware sees it.
 #[derive(Debug)]
-pub struct Passed<'a> {
+pub struct ResponseContext<'a> {
     pub status: StatusCode,
     pub headers: &'a HeaderMap,
-    pub notes: &'a Notes,
+    pub state: &'a RequestState,
     pub changes: ResponseChanges,
 }
 
 /// Per-request state that middlewares need later, when the response arrives.
 #[derive(Debug, Default)]
-pub struct Notes {
+pub struct RequestState {
     pub is_tls: bool,
     pub origin: Option<HeaderValue>,
     /// The request's URL if an error page needs it; otherwise empty.
@@ -102,10 +102,10 @@ pub struct Notes {
     /// The `Set-Cookie` values from authentication services.
     pub cookies: Vec<HeaderValue>,
     /// Values that are dropped when the request ends, such as its slot in `inflightreq`.
-    pub held: Vec<Box<dyn Debug + Send + Sync>>,
+    pub guards: Vec<Box<dyn Debug + Send + Sync>>,
 }
 
-impl Pass<'_> {
+impl RequestContext<'_> {
     pub fn path_and_query(&self) -> &PathAndQuery {
         self.changes
             .path_and_query
@@ -124,9 +124,9 @@ impl Pass<'_> {
         }
     }
 
-    /// As [`Pass::set_path`], for the remainder of a client's path. If the remainder is not a clean path, as when `/api` is taken from
+    /// As [`RequestContext::set_path`], for the remainder of a client's path. If the remainder is not a clean path, as when `/api` is taken from
     /// `/api../x`, the client gets 400, as in Traefik.
-    pub fn set_rest(&mut self, rest: &str) -> Flow {
+    pub fn set_checked_path(&mut self, rest: &str) -> Flow {
         let rest = if rest.starts_with('/') {
             Cow::Borrowed(rest)
         } else {
@@ -144,7 +144,7 @@ impl Pass<'_> {
 
     /// Removes the client's headers whose names the service trusts to identify the client. Names with underscores count too, because CGI
     /// programs read `Remote_User` as `Remote-User`.
-    pub fn distrust(&mut self, is_trusted_name: impl Fn(&str) -> bool) {
+    pub fn remove_client_headers(&mut self, is_trusted_name: impl Fn(&str) -> bool) {
         let headers = self.headers();
         let names = headers
             .keys()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::{HeaderName, HeaderValue};
 use regex::Regex;
 
-use super::pass::{Flow, Middleware, Pass};
+use super::pass::{Flow, Middleware, RequestContext};
 use crate::core::labels::Options;
 use crate::core::request::HeaderEdit;
 use crate::core::settings::Settings;
@@ -60,14 +60,14 @@ pub fn replace_path_regex(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn
 }
 
 impl Middleware for AddPrefix {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         let path = format!("{}{}", self.0, pass.path_and_query().path());
         pass.set_path(&path)
     }
 }
 
 impl Middleware for StripPrefix {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         let path = pass.path_and_query().path();
         let found = self
             .0
@@ -81,7 +81,7 @@ impl Middleware for StripPrefix {
 }
 
 impl Middleware for StripPrefixRegex {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         let path = pass.path_and_query().path();
         let decoded = path::decode(path, |_| false);
         let found = self.0.iter().find_map(|regex| {
@@ -100,33 +100,33 @@ impl Middleware for StripPrefixRegex {
     }
 }
 
-fn strip(pass: &mut Pass<'_>, prefix: &str, rest: &str) -> Flow {
-    note(pass, FORWARDED_PREFIX, prefix);
-    pass.set_rest(rest)
+fn strip(pass: &mut RequestContext<'_>, prefix: &str, rest: &str) -> Flow {
+    add_header(pass, FORWARDED_PREFIX, prefix);
+    pass.set_checked_path(rest)
 }
 
 impl Middleware for ReplacePath {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         let old = pass.path_and_query().path().to_string();
-        note(pass, REPLACED_PATH, &old);
+        add_header(pass, REPLACED_PATH, &old);
         pass.set_path(&self.0)
     }
 }
 
 impl Middleware for ReplacePathRegex {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         let old = pass.path_and_query().path().to_string();
         if !self.regex.is_match(&old) {
             return Flow::Next;
         }
-        note(pass, REPLACED_PATH, &old);
+        add_header(pass, REPLACED_PATH, &old);
         let new = self.regex.replace_all(&old, self.replacement.as_str());
         // `?` belongs to the path here, as in Traefik.
-        pass.set_rest(&new.replace('?', "%3F"))
+        pass.set_checked_path(&new.replace('?', "%3F"))
     }
 }
 
-fn note(pass: &mut Pass<'_>, name: HeaderName, value: &str) {
+fn add_header(pass: &mut RequestContext<'_>, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         pass.edit(HeaderEdit::Add(name, value));
     }

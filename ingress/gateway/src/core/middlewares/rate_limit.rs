@@ -10,8 +10,8 @@ use http::header::RETRY_AFTER;
 use http::{HeaderValue, StatusCode};
 use parking_lot::Mutex;
 
-use super::pass::{Flow, Middleware, Moment, Pass};
-use super::source::{Source, Strategy};
+use super::pass::{Flow, Middleware, RequestContext, Uptime};
+use super::source::{IpStrategy, Source};
 use crate::core::labels::Options;
 use crate::core::request::Reply;
 use crate::core::settings::Settings;
@@ -20,7 +20,7 @@ use crate::core::settings::Settings;
 const SHARDS: usize = 16;
 
 /// Max number of sources that are tracked, across all shards.
-const SOURCES_LIMIT: usize = 65_536;
+const MAX_SOURCES: usize = 65_536;
 
 #[derive(Debug)]
 struct RateLimit {
@@ -37,8 +37,8 @@ struct RateLimit {
 /// A token bucket, which fills at the rate up to the burst. Each request takes one token.
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
-    level: f64,
-    at: Moment,
+    tokens: f64,
+    updated_at: Uptime,
 }
 
 pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
@@ -52,14 +52,14 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
         rate,
         burst: f64::from(options.number::<u32>("burst")?.unwrap_or(1).max(1)),
         tolerance: if rate < 1.0 { 0.5 } else { 0.5 / rate.floor() },
-        source: Source::read(options)?.unwrap_or(Source::Address(Strategy::default())),
+        source: Source::read(options)?.unwrap_or(Source::Address(IpStrategy::default())),
         keys: RandomState::new(),
         shards: Default::default(),
     }))
 }
 
 impl Middleware for RateLimit {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         // An average of 0 means no limit, as in Traefik.
         if self.rate == 0.0 {
             return Flow::Next;
@@ -77,36 +77,42 @@ impl Middleware for RateLimit {
 impl RateLimit {
     /// # Errors
     /// If the request exceeds the limit, returns the seconds until the next request is allowed.
-    fn take(&self, key: u64, now: Moment) -> Result<(), f64> {
+    fn take(&self, key: u64, now: Uptime) -> Result<(), f64> {
         let shard = &self.shards[key as usize % SHARDS];
         let mut buckets = shard.lock();
         let full = Bucket {
-            level: self.burst,
-            at: now,
+            tokens: self.burst,
+            updated_at: now,
         };
         let mut bucket = buckets.get(&key).copied().unwrap_or(full);
-        let level = self.level(&bucket, now) - 1.0;
+        let level = self.tokens_at(&bucket, now) - 1.0;
         let wait = -level / self.rate;
         if wait > self.tolerance {
             return Err(wait);
         }
-        if buckets.len() >= SOURCES_LIMIT / SHARDS {
-            buckets.retain(|_, bucket| self.level(bucket, now) < self.burst);
+        if buckets.len() >= MAX_SOURCES / SHARDS {
+            buckets.retain(|_, bucket| self.tokens_at(bucket, now) < self.burst);
             // An attacker may be using very many addresses. Free enough room now, so that not every request has to scan the map.
-            if buckets.len() > SOURCES_LIMIT / SHARDS / 2 {
+            if buckets.len() > MAX_SOURCES / SHARDS / 2 {
                 // Evict the fuller half of the buckets, whose sources have been idle longest or sent least. The others stay limited.
-                let mut levels: Vec<f64> = buckets.values().map(|bucket| self.level(bucket, now)).collect();
+                let mut levels: Vec<f64> = buckets
+                    .values()
+                    .map(|bucket| self.tokens_at(bucket, now))
+                    .collect();
                 let middle = *levels.select_nth_unstable_by(buckets.len() / 2, f64::total_cmp).1;
-                buckets.retain(|_, bucket| self.level(bucket, now) < middle);
+                buckets.retain(|_, bucket| self.tokens_at(bucket, now) < middle);
             }
         }
-        bucket = Bucket { level, at: now };
+        bucket = Bucket {
+            tokens: level,
+            updated_at: now,
+        };
         buckets.insert(key, bucket);
         Ok(())
     }
 
-    fn level(&self, bucket: &Bucket, now: Moment) -> f64 {
-        let seconds = now.saturating_sub(bucket.at).as_secs_f64();
-        (bucket.level + seconds * self.rate).min(self.burst)
+    fn tokens_at(&self, bucket: &Bucket, now: Uptime) -> f64 {
+        let seconds = now.saturating_sub(bucket.updated_at).as_secs_f64();
+        (bucket.tokens + seconds * self.rate).min(self.burst)
     }
 }

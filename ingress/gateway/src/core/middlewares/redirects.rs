@@ -6,7 +6,7 @@ use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
 use regex::Regex;
 
-use super::pass::{Flow, Middleware, Pass};
+use super::pass::{Flow, Middleware, RequestContext};
 use crate::core::labels::Options;
 use crate::core::pattern;
 use crate::core::request::Reply;
@@ -31,18 +31,18 @@ struct RedirectRegex {
 
 pub fn scheme(options: &Options<'_>, settings: &Settings) -> Result<Arc<dyn Middleware>, String> {
     let scheme = options.required("scheme")?.to_lowercase();
-    let written = options.filled("port");
+    let written = options.non_empty("port");
     let https = settings.https_port.to_string();
     let port = written.unwrap_or(if scheme == "https" { &https } else { "" });
     if !port.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!("`{port}` is no port"));
     }
-    let is_usual = matches!(
+    let is_default_port = matches!(
         (scheme.as_str(), port),
         (_, "") | ("http", "80") | ("https", "443")
     );
     Ok(Arc::new(RedirectScheme {
-        port: if is_usual {
+        port: if is_default_port {
             String::new()
         } else {
             format!(":{port}")
@@ -62,7 +62,7 @@ pub fn regex(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 }
 
 impl Middleware for RedirectScheme {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         let current = if pass.is_https() { "https" } else { "http" };
         let authority = pass.request.authority();
         let port = authority
@@ -70,8 +70,8 @@ impl Middleware for RedirectScheme {
             .filter(|at| !authority[*at..].contains(']'))
             .map_or("", |at| &authority[at..]);
         let host = &authority[..authority.len() - port.len()];
-        let is_usual = matches!((current, port), ("http", ":80") | ("https", ":443"));
-        let port = if is_usual { "" } else { port };
+        let is_default_port = matches!((current, port), ("http", ":80") | ("https", ":443"));
+        let port = if is_default_port { "" } else { port };
         // Unlike Traefik, ignore the port unless the label names one. Over HTTP/2 the client's port may be unknown, and redirects would
         // loop.
         if current == self.scheme && (port == self.port || !self.has_port) {
@@ -87,7 +87,7 @@ impl Middleware for RedirectScheme {
 }
 
 impl Middleware for RedirectRegex {
-    fn request(&self, pass: &mut Pass<'_>) -> Flow {
+    fn request(&self, pass: &mut RequestContext<'_>) -> Flow {
         let old = pass.url();
         if !self.regex.is_match(&old) {
             return Flow::Next;
@@ -105,7 +105,7 @@ impl Middleware for RedirectRegex {
 }
 
 /// Builds a redirect. Methods other than GET get 307 or 308, so that clients repeat the request with the same method and body.
-fn redirect(pass: &Pass<'_>, url: &str, is_permanent: bool) -> Flow {
+fn redirect(pass: &RequestContext<'_>, url: &str, is_permanent: bool) -> Flow {
     let status = match (pass.request.method == Method::GET, is_permanent) {
         (true, true) => StatusCode::MOVED_PERMANENTLY,
         (true, false) => StatusCode::FOUND,

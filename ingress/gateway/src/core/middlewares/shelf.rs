@@ -5,14 +5,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::pass::{Middleware, Scope};
-use crate::core::labels::{MiddlewareSpec, Options, plain};
-use crate::core::problem::{Grade, Problem};
+use crate::core::labels::{MiddlewareSpec, Options, lookup_key};
+use crate::core::problem::{Problem, Severity};
 use crate::core::settings::Settings;
 use crate::feed::Hosts;
 
 #[derive(Debug, Default)]
-pub struct Shelf {
-    pub items: Vec<Item>,
+pub struct Registry {
+    pub items: Vec<Entry>,
     /// Positions in `items`, by service and by name in lower case.
     positions: HashMap<(String, String), usize>,
 }
@@ -24,7 +24,7 @@ pub struct Owner<'a> {
     pub service: &'a str,
     /// The service's stack. Empty if it is in none.
     pub stack: &'a str,
-    /// See [`crate::feed::Exposed::bound_middlewares`].
+    /// See [`crate::feed::ExposedService::bound_middlewares`].
     pub bound_middlewares: &'a [String],
     pub bound_load_balancers: &'a [String],
 }
@@ -38,7 +38,7 @@ pub struct Definition<'a> {
 }
 
 #[derive(Debug)]
-pub struct Item {
+pub struct Entry {
     service: String,
     stack: String,
     bound_middlewares: Vec<String>,
@@ -47,58 +47,62 @@ pub struct Item {
     built: Result<Kind, String>,
     /// The middleware with the names in its labels resolved, or the reason why no router can use it.
     pub kind: Result<Kind, String>,
-    /// See [`super::pass::Bound::meaning`].
-    pub meaning: String,
+    /// See [`super::pass::BoundMiddleware::resolved_to`].
+    pub resolved_to: String,
 }
 
 #[derive(Clone, Debug)]
 pub enum Kind {
-    One(Arc<dyn Middleware>),
+    Single(Arc<dyn Middleware>),
     /// A chain: the names in `chain.middlewares`.
-    List(Vec<String>),
+    Chain(Vec<String>),
 }
 
-impl Shelf {
+impl Registry {
     /// Builds the registry. Unchanged middlewares are reused from `former`, with their counters and caches. `target` resolves a target's name, as used by a given service, to its key.
     pub fn new(
         definitions: &[Definition<'_>],
         settings: &Settings,
         target: &dyn Fn(&str, Owner<'_>) -> Result<String, String>,
-        former: Option<&Shelf>,
-    ) -> (Shelf, Vec<Problem>) {
-        let mut shelf = Shelf::default();
+        former: Option<&Registry>,
+    ) -> (Registry, Vec<Problem>) {
+        let mut registry = Registry::default();
         let mut problems = Vec::new();
         for Definition { owner, hosts, spec } in definitions.iter().copied() {
-            let name = plain(&spec.name);
+            let name = lookup_key(&spec.name);
             let before = former.and_then(|former| former.items.get(former.position(owner.service, &name)?));
             let same =
                 before.filter(|item| item.spec.fields == spec.fields && item.spec.refused == spec.refused);
             let built = same.map_or_else(|| build(spec, settings), |item| item.built.clone());
-            let mut item = Item {
+            let mut item = Entry {
                 service: owner.service.to_string(),
                 stack: owner.stack.to_string(),
                 bound_middlewares: owner.bound_middlewares.to_vec(),
                 spec: Arc::clone(spec),
                 kind: built.clone(),
                 built,
-                meaning: String::new(),
+                resolved_to: String::new(),
             };
             let warning = item.bind(&Scope {
                 hosts,
                 target: &|name| target(name, owner),
             });
-            let error = item.built.as_ref().err().map(|text| (Grade::Error, text.clone()));
-            let found = error.or(warning.map(|text| (Grade::Warning, text)));
+            let error = item
+                .built
+                .as_ref()
+                .err()
+                .map(|text| (Severity::Error, text.clone()));
+            let found = error.or(warning.map(|text| (Severity::Warning, text)));
             problems.extend(found.map(|(grade, text)| Problem {
                 service: item.service.clone(),
                 ..Problem::new(grade, &spec.label, text)
             }));
-            shelf
+            registry
                 .positions
-                .insert((item.service.clone(), name), shelf.items.len());
-            shelf.items.push(item);
+                .insert((item.service.clone(), name), registry.items.len());
+            registry.items.push(item);
         }
-        (shelf, problems)
+        (registry, problems)
     }
 
     /// Returns the position in `items` of a middleware that `service` defines. `name` must be in lower case.
@@ -109,7 +113,7 @@ impl Shelf {
     }
 }
 
-impl Item {
+impl Entry {
     pub fn owner(&self) -> Owner<'_> {
         Owner {
             service: &self.service,
@@ -122,13 +126,13 @@ impl Item {
 
     /// Looks up the names in the middleware's labels. Returns a warning for users, if there is one.
     fn bind(&mut self, scope: &Scope<'_>) -> Option<String> {
-        let Ok(Kind::One(middleware)) = &self.built else {
+        let Ok(Kind::Single(middleware)) = &self.built else {
             return None;
         };
         match middleware.bind(scope)? {
             Ok(bound) => {
-                self.kind = Ok(Kind::One(bound.middleware));
-                self.meaning = bound.meaning;
+                self.kind = Ok(Kind::Single(bound.middleware));
+                self.resolved_to = bound.resolved_to;
                 bound.warning
             }
             Err(error) => {
@@ -145,7 +149,7 @@ fn build(spec: &MiddlewareSpec, settings: &Settings) -> Result<Kind, String> {
     }
     if super::kind(&spec.fields)? == "chain" {
         let names = Options::new(&spec.fields, "chain.").strings("middlewares");
-        return Ok(Kind::List(names));
+        return Ok(Kind::Chain(names));
     }
-    super::build(&spec.fields, settings).map(Kind::One)
+    super::build(&spec.fields, settings).map(Kind::Single)
 }

@@ -10,46 +10,46 @@ use std::net::IpAddr;
 use http::HeaderName;
 use ipnet::IpNet;
 
-use super::pass::Pass;
+use super::pass::RequestContext;
 use crate::core::labels::{Options, flag};
 use crate::core::request::header_name;
-use crate::core::rule::network;
+use crate::core::rule::parse_network;
 
 #[derive(Debug)]
 pub enum Source {
-    Address(Strategy),
+    Address(IpStrategy),
     Header(HeaderName),
     Host,
 }
 
 /// How to determine the client's address.
 #[derive(Debug, Default)]
-pub struct Strategy {
-    place: Place,
+pub struct IpStrategy {
+    selector: AddressSelector,
     /// IPv6 addresses that share a prefix of this length count as one client.
     ipv6_bits: Option<u8>,
 }
 
 #[derive(Debug, Default)]
-enum Place {
+enum AddressSelector {
     /// The remote address of the connection.
     #[default]
     Peer,
     /// The n-th address from the end of `X-Forwarded-For`, starting at 1.
     Depth(usize),
     /// The last address in `X-Forwarded-For` that is in none of these networks.
-    Outside(Vec<IpNet>),
+    Excluding(Vec<IpNet>),
 }
 
 impl Source {
     /// Parses `sourcecriterion.*`. Returns `None` if the middleware has no such option.
     pub fn read(options: &Options<'_>) -> Result<Option<Source>, String> {
-        let header = options.filled("sourcecriterion.requestheadername");
+        let header = options.non_empty("sourcecriterion.requestheadername");
         let by_host = options.flag("sourcecriterion.requesthost")?;
         let by_address = options.has("sourcecriterion.ipstrategy");
         match (by_address, header, by_host) {
             (false, None, false) => Ok(None),
-            (true, None, false) => Strategy::read(options, "sourcecriterion.ipstrategy")
+            (true, None, false) => IpStrategy::read(options, "sourcecriterion.ipstrategy")
                 .map(|strategy| Some(Source::Address(strategy))),
             (false, Some(name), false) => Ok(Some(Source::Header(header_name(name)?))),
             (false, None, true) => Ok(Some(Source::Host)),
@@ -61,7 +61,7 @@ impl Source {
     }
 
     /// A keyed hash that identifies the request's source.
-    pub fn key(&self, pass: &Pass<'_>, keys: &RandomState) -> u64 {
+    pub fn key(&self, pass: &RequestContext<'_>, keys: &RandomState) -> u64 {
         match self {
             // Without a valid address in the header, the proxy itself is the source.
             Source::Address(strategy) => keys.hash_one(strategy.address(pass).unwrap_or(pass.request.client)),
@@ -71,11 +71,11 @@ impl Source {
     }
 }
 
-impl Strategy {
+impl IpStrategy {
     /// `name` is the option's full name: `ipstrategy` or `sourcecriterion.ipstrategy`.
-    pub fn read(options: &Options<'_>, name: &str) -> Result<Strategy, String> {
+    pub fn read(options: &Options<'_>, name: &str) -> Result<IpStrategy, String> {
         if options.text(name).is_some_and(|value| flag(value) == Ok(false)) {
-            return Ok(Strategy::default());
+            return Ok(IpStrategy::default());
         }
         let depth = options
             .number::<usize>(&format!("{name}.depth"))?
@@ -85,22 +85,24 @@ impl Strategy {
         if ipv6_bits.is_some_and(|bits| !(1..=128).contains(&bits)) {
             return Err(format!("`{name}.ipv6subnet` must be between 1 and 128"));
         }
-        let place = match (depth, outside.is_empty()) {
-            (0, true) => Place::Peer,
-            (0, false) => Place::Outside(outside.into_iter().map(network).collect::<Result<_, _>>()?),
-            (depth, _) => Place::Depth(depth),
+        let selector = match (depth, outside.is_empty()) {
+            (0, true) => AddressSelector::Peer,
+            (0, false) => {
+                AddressSelector::Excluding(outside.into_iter().map(parse_network).collect::<Result<_, _>>()?)
+            }
+            (depth, _) => AddressSelector::Depth(depth),
         };
-        Ok(Strategy { place, ipv6_bits })
+        Ok(IpStrategy { selector, ipv6_bits })
     }
 
     /// Returns the client's address. `None` if the strategy needs `X-Forwarded-For`, but the address is missing there or the peer is not trusted.
-    pub fn address(&self, pass: &Pass<'_>) -> Option<IpAddr> {
+    pub fn address(&self, pass: &RequestContext<'_>) -> Option<IpAddr> {
         const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
         let peer = pass.request.client;
-        let address = match &self.place {
-            Place::Peer => peer,
+        let address = match &self.selector {
+            AddressSelector::Peer => peer,
             _ if !pass.trusted.contains(peer) => return None,
-            place => {
+            selector => {
                 let values = pass.request.headers.get_all(FORWARDED_FOR).iter();
                 let texts: Vec<&str> = values
                     .filter_map(|value| value.to_str().ok())
@@ -112,16 +114,16 @@ impl Strategy {
                         .ok()
                         .map(|address| address.to_canonical())
                 });
-                match place {
-                    Place::Depth(depth) => addresses.nth(depth - 1)??,
-                    Place::Outside(networks) => {
+                match selector {
+                    AddressSelector::Depth(depth) => addresses.nth(depth - 1)??,
+                    AddressSelector::Excluding(networks) => {
                         let is_inside =
                             |address: &IpAddr| networks.iter().any(|network| network.contains(address));
                         // An entry that is not an address ends the search.
                         addresses
                             .find(|address| address.as_ref().is_none_or(|address| !is_inside(address)))??
                     }
-                    Place::Peer => peer,
+                    AddressSelector::Peer => peer,
                 }
             }
         };

@@ -121,7 +121,7 @@ fn services_learn_the_client_s_path() {
 }
 
 /// The address that the client is sent to, with the status.
-fn redirect(lines: &[&str], trial: &Trial) -> Option<(u16, String)> {
+fn redirect(lines: &[&str], trial: &TestRequest) -> Option<(u16, String)> {
     let step = chain(&["a"], lines, &[])
         .unwrap()
         .start()
@@ -133,7 +133,7 @@ fn redirect(lines: &[&str], trial: &Trial) -> Option<(u16, String)> {
     Some((reply.status.as_u16(), location.to_str().unwrap().to_string()))
 }
 
-use crate::core::trial::Trial;
+use crate::core::trial::TestRequest;
 
 #[test]
 fn schemes_are_redirected() {
@@ -367,7 +367,10 @@ fn the_proxy_is_told_how_to_deliver() {
         &get("http://a/x"),
     );
     assert_eq!((changes.compress, changes.attempts), (true, 2));
-    assert_eq!((changes.max_body, changes.max_answer), (Some(50), Some(70)));
+    assert_eq!(
+        (changes.max_body, changes.max_response_body),
+        (Some(50), Some(70))
+    );
     assert!(
         !forward(
             &mut chain(&["e"], &lines, &[]).unwrap().start(),

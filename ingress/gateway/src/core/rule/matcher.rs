@@ -9,34 +9,34 @@ use ipnet::IpNet;
 use regex::Regex;
 
 use super::syntax::Call;
-use crate::core::path::{self, Reading};
+use crate::core::path::{self, RequestPath};
 use crate::core::pattern;
 use crate::core::request::{Request, header_name};
 
 /// Max length of a DNS name, in bytes (RFC 1035, 2.3.4). Without this limit, a client could send 64 KiB, and every `HostRegexp` would scan all of it.
-const LONGEST_HOST: usize = 253;
+const MAX_HOST_LEN: usize = 253;
 
 /// A request with its normalized host and path, which are computed once for all rules.
 #[derive(Debug)]
-pub struct Subject<'a> {
+pub struct MatchInput<'a> {
     pub request: &'a Request<'a>,
     /// The host name in lower case, without port, IPv6 brackets or a final dot.
     pub host: &'a str,
-    pub path: Reading<'a>,
+    pub path: RequestPath<'a>,
 }
 
-impl<'a> Subject<'a> {
+impl<'a> MatchInput<'a> {
     /// Returns `None` if no rule may match the request, because its host is too long or its path is refused (see [`crate::core::path::clean`]).
-    pub fn new(request: &'a Request<'a>) -> Option<Subject<'a>> {
+    pub fn new(request: &'a Request<'a>) -> Option<MatchInput<'a>> {
         let host = request.host.trim_start_matches('[').trim_end_matches(']');
         let host = host.strip_suffix('.').unwrap_or(host);
-        if host.len() > LONGEST_HOST {
+        if host.len() > MAX_HOST_LEN {
             return None;
         }
-        Some(Subject {
+        Some(MatchInput {
             request,
             host,
-            path: Reading::new(request.path_and_query.path())?,
+            path: RequestPath::new(request.path_and_query.path())?,
         })
     }
 }
@@ -46,7 +46,7 @@ impl<'a> Subject<'a> {
 pub enum HostKey {
     Exact(String),
     /// Matches all names that have exactly one more label (`*.name`).
-    Under(String),
+    Wildcard(String),
 }
 
 #[derive(Debug)]
@@ -54,10 +54,10 @@ pub enum Matcher {
     AnyHost,
     Host(String),
     /// A wildcard such as `*.example.com`, stored without `*.`.
-    HostUnder(String),
+    HostWildcard(String),
     HostRegexp(Regex),
-    Path(Place),
-    PathPrefix(Place),
+    Path(RulePath),
+    PathPrefix(RulePath),
     /// The second expression ignores case.
     PathRegexp(Regex, Regex),
     Method(Method),
@@ -70,7 +70,7 @@ pub enum Matcher {
 
 /// A path that a rule names.
 #[derive(Debug)]
-pub struct Place {
+pub struct RulePath {
     exact: String,
     /// See [`path::loosen`].
     loose: String,
@@ -93,8 +93,8 @@ impl Matcher {
             ("Path" | "PathPrefix", [text]) if !text.starts_with('/') => {
                 Err(format!("`{call}` needs a path that begins with /"))
             }
-            ("Path", [text]) => Ok(Matcher::Path(Place::new(text))),
-            ("PathPrefix", [text]) => Ok(Matcher::PathPrefix(Place::new(text))),
+            ("Path", [text]) => Ok(Matcher::Path(RulePath::new(text))),
+            ("PathPrefix", [text]) => Ok(Matcher::PathPrefix(RulePath::new(text))),
             ("PathRegexp", [text]) => Ok(Matcher::PathRegexp(
                 pattern::compile(text, false)?,
                 pattern::compile(text, true)?,
@@ -116,45 +116,49 @@ impl Matcher {
                 key.to_string(),
                 pattern::compile(text, false)?,
             )),
-            ("ClientIP", [text]) => network(text).map(Matcher::ClientIp),
+            ("ClientIP", [text]) => parse_network(text).map(Matcher::ClientIp),
             ("Header" | "HeaderRegexp", _) => Err(format!("`{call}` needs a name and a value")),
             ("Query" | "QueryRegexp", _) => Err(format!("`{call}` needs a key, and a value if you like")),
             _ => Err(format!("`{call}` needs one value")),
         }
     }
 
-    pub fn matches(&self, subject: &Subject<'_>) -> bool {
+    pub fn matches(&self, subject: &MatchInput<'_>) -> bool {
         let request = subject.request;
         match self {
             Matcher::AnyHost => true,
             Matcher::Host(name) => subject.host == name,
-            Matcher::HostUnder(parent) => subject
+            Matcher::HostWildcard(parent) => subject
                 .host
                 .split_once('.')
                 .is_some_and(|(_, rest)| rest == parent),
             Matcher::HostRegexp(regex) => regex.is_match(subject.host),
-            Matcher::Path(place) => subject.path.exact == place.exact,
-            Matcher::PathPrefix(place) => subject.path.exact.starts_with(&place.exact),
+            Matcher::Path(rule_path) => subject.path.exact == rule_path.exact,
+            Matcher::PathPrefix(rule_path) => subject.path.exact.starts_with(&rule_path.exact),
             Matcher::PathRegexp(regex, _) => regex.is_match(&subject.path.exact),
             Matcher::Method(method) => request.method == method,
-            Matcher::Header(name, wanted) => {
-                request.headers.get_all(name).iter().any(|value| value == wanted)
-            }
+            Matcher::Header(name, expected) => request
+                .headers
+                .get_all(name)
+                .iter()
+                .any(|value| value == expected),
             Matcher::HeaderRegexp(name, regex) => {
                 let mut values = request.headers.get_all(name).iter();
                 values.any(|value| regex.is_match(&String::from_utf8_lossy(value.as_bytes())))
             }
-            Matcher::Query(key, wanted) => values(subject, key).any(|value| value == *wanted),
-            Matcher::QueryRegexp(key, regex) => values(subject, key).any(|value| regex.is_match(&value)),
+            Matcher::Query(key, expected) => query_values(subject, key).any(|value| value == *expected),
+            Matcher::QueryRegexp(key, regex) => {
+                query_values(subject, key).any(|value| regex.is_match(&value))
+            }
             Matcher::ClientIp(network) => network.contains(&request.client.to_canonical()),
         }
     }
 
     /// Whether some server may read the path as a matching path. Matchers that are not about the path work as in [`Matcher::matches`].
-    pub fn matches_loosely(&self, subject: &Subject<'_>) -> bool {
+    pub fn matches_loosely(&self, subject: &MatchInput<'_>) -> bool {
         match self {
-            Matcher::Path(place) => subject.path.loose() == place.loose,
-            Matcher::PathPrefix(place) => subject.path.loose().starts_with(&place.loose),
+            Matcher::Path(rule_path) => subject.path.loose() == rule_path.loose,
+            Matcher::PathPrefix(rule_path) => subject.path.loose().starts_with(&rule_path.loose),
             Matcher::PathRegexp(_, regex) => regex.is_match(subject.path.loose()),
             _ => self.matches(subject),
         }
@@ -163,15 +167,15 @@ impl Matcher {
     pub fn host(&self) -> Option<HostKey> {
         match self {
             Matcher::Host(name) => Some(HostKey::Exact(name.clone())),
-            Matcher::HostUnder(name) => Some(HostKey::Under(name.clone())),
+            Matcher::HostWildcard(name) => Some(HostKey::Wildcard(name.clone())),
             _ => None,
         }
     }
 }
 
-impl Place {
-    fn new(text: &str) -> Place {
-        Place {
+impl RulePath {
+    fn new(text: &str) -> RulePath {
+        RulePath {
             exact: text.to_string(),
             loose: path::loosen(text).into_owned(),
         }
@@ -194,7 +198,7 @@ fn host(text: &str) -> Result<Matcher, String> {
         return Err(format!("`{text}` must be a name without http://, port and path"));
     }
     match name.strip_prefix("*.") {
-        Some(parent) if !parent.contains('*') => Ok(Matcher::HostUnder(parent.to_string())),
+        Some(parent) if !parent.contains('*') => Ok(Matcher::HostWildcard(parent.to_string())),
         None if !name.contains('*') => Ok(Matcher::Host(name.to_string())),
         _ => Err(format!(
             "`{text}`: `*` can stand only for the whole first part of a name, as in *.example.com"
@@ -206,7 +210,7 @@ fn host(text: &str) -> Result<Matcher, String> {
 ///
 /// # Errors
 /// The text has neither form.
-pub fn network(text: &str) -> Result<IpNet, String> {
+pub fn parse_network(text: &str) -> Result<IpNet, String> {
     let address = text.parse::<IpAddr>().map(IpNet::from);
     address
         .or_else(|_| text.parse())
@@ -214,7 +218,7 @@ pub fn network(text: &str) -> Result<IpNet, String> {
 }
 
 /// The values of a key in the query. As in Traefik, `;` also separates pairs.
-fn values<'a>(subject: &'a Subject<'_>, key: &'a str) -> impl Iterator<Item = Cow<'a, str>> {
+fn query_values<'a>(subject: &'a MatchInput<'_>, key: &'a str) -> impl Iterator<Item = Cow<'a, str>> {
     let query = subject.request.path_and_query.query().unwrap_or_default();
     let pairs = query.split(['&', ';']).filter(|pair| !pair.is_empty());
     pairs.filter_map(move |pair| {

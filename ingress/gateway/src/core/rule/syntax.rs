@@ -4,7 +4,7 @@
 use std::fmt::{self, Display, Formatter, Write};
 
 /// Max nesting depth of parentheses and `!`, so that no label exhausts the stack.
-const DEPTH_LIMIT: usize = 50;
+const MAX_DEPTH: usize = 50;
 
 /// All matchers. The last three belong to Traefik v2; see [`super::translate`].
 const MATCHERS: &[&str] = &[
@@ -91,7 +91,7 @@ impl<'a> Parser<'a> {
 
     fn unary(&mut self) -> Result<Expression, String> {
         self.depth += 1;
-        if self.depth > DEPTH_LIMIT {
+        if self.depth > MAX_DEPTH {
             return Err(self.error("the parentheses are nested too deep"));
         }
         let expression = if self.take("!") {
@@ -227,11 +227,11 @@ impl<'a> Parser<'a> {
 
     fn take(&mut self, token: &str) -> bool {
         self.peek();
-        let is_there = self.rest().starts_with(token);
-        if is_there {
+        let matches = self.rest().starts_with(token);
+        if matches {
             self.at += token.len();
         }
-        is_there
+        matches
     }
 
     fn error(&self, text: &str) -> String {

@@ -6,7 +6,14 @@ use super::*;
 use crate::core::request::Request;
 
 /// Whether a request for `url` matches, as `method` and with `headers`.
-fn check(rule: &Rule, method: &str, url: &str, headers: &[(&str, &str)], client: &str, care: Care) -> bool {
+fn check(
+    rule: &Rule,
+    method: &str,
+    url: &str,
+    headers: &[(&str, &str)],
+    client: &str,
+    care: MatchMode,
+) -> bool {
     let uri: Uri = url.parse().unwrap();
     let method: Method = method.parse().unwrap();
     let headers: HeaderMap = headers
@@ -27,15 +34,15 @@ fn check(rule: &Rule, method: &str, url: &str, headers: &[(&str, &str)], client:
         client: client.parse().unwrap(),
         is_tls: false,
     };
-    Subject::new(&request).is_some_and(|subject| rule.matches(&subject, care))
+    MatchInput::new(&request).is_some_and(|subject| rule.matches(&subject, care))
 }
 
 fn read(text: &str) -> Rule {
-    Rule::read(text, Syntax::V3).unwrap().0
+    Rule::parse(text, Syntax::V3).unwrap().0
 }
 
 fn get(text: &str, url: &str) -> bool {
-    check(&read(text), "GET", url, &[], "192.0.2.1", Care::Open)
+    check(&read(text), "GET", url, &[], "192.0.2.1", MatchMode::Open)
 }
 
 #[test]
@@ -155,7 +162,14 @@ fn rules_take_what_they_take_in_traefik() {
 #[test]
 fn methods_headers_and_addresses_are_compared() {
     let takes = |rule: &str, method, headers: &[_], client| {
-        check(&read(rule), method, "http://a.com", headers, client, Care::Open)
+        check(
+            &read(rule),
+            method,
+            "http://a.com",
+            headers,
+            client,
+            MatchMode::Open,
+        )
     };
     assert!(takes("Method(`get`)", "GET", &[], "::1"));
     assert!(!takes("Method(`GET`)", "POST", &[], "::1"));
@@ -212,7 +226,7 @@ fn wrong_values_are_refused() {
         "Method(`G T`)",
     ];
     for text in cases {
-        assert!(Rule::read(text, Syntax::V3).is_err(), "{text}");
+        assert!(Rule::parse(text, Syntax::V3).is_err(), "{text}");
     }
 }
 
@@ -234,7 +248,7 @@ fn the_hosts_of_a_rule_are_known() {
     );
     assert_eq!(
         keys("Host(`*.a.com`)"),
-        Some(vec![HostKey::Under("a.com".to_string())])
+        Some(vec![HostKey::Wildcard("a.com".to_string())])
     );
     for open in [
         "Host(`a.com`) || PathPrefix(`/x`)",
@@ -266,7 +280,10 @@ fn a_guarded_rule_takes_every_spelling_of_its_path() {
         "/admin;a/x",
     ] {
         let url = format!("http://a.com{path}");
-        assert!(check(&rule, "GET", &url, &[], "::1", Care::Guarded), "{path}");
+        assert!(
+            check(&rule, "GET", &url, &[], "::1", MatchMode::Guarded),
+            "{path}"
+        );
     }
     assert!(!check(
         &rule,
@@ -274,13 +291,27 @@ fn a_guarded_rule_takes_every_spelling_of_its_path() {
         "http://a.com/other",
         &[],
         "::1",
-        Care::Guarded
+        MatchMode::Guarded
     ));
     assert!(
-        !check(&rule, "GET", "http://a.com/ADMIN", &[], "::1", Care::Open),
+        !check(&rule, "GET", "http://a.com/ADMIN", &[], "::1", MatchMode::Open),
         "as in Traefik"
     );
     let rest = read("!PathPrefix(`/admin`)");
-    assert!(!check(&rest, "GET", "http://a.com/ADMIN", &[], "::1", Care::Open));
-    assert!(check(&rest, "GET", "http://a.com/other", &[], "::1", Care::Open));
+    assert!(!check(
+        &rest,
+        "GET",
+        "http://a.com/ADMIN",
+        &[],
+        "::1",
+        MatchMode::Open
+    ));
+    assert!(check(
+        &rest,
+        "GET",
+        "http://a.com/other",
+        &[],
+        "::1",
+        MatchMode::Open
+    ));
 }

@@ -3,20 +3,20 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::merge::Defined;
+use super::merge::RouterDefinition;
 use super::router::Router;
 use crate::core::labels::RouterSpec;
-use crate::core::rule::{Care, HostKey, Subject};
+use crate::core::rule::{HostKey, MatchInput, MatchMode};
 use crate::core::settings::Ports;
 
 #[derive(Debug, Default)]
 pub struct Index {
     /// All routes, in matching order.
     pub routes: Vec<Route>,
-    http: Hosts,
-    https: Hosts,
+    http: HostIndex,
+    https: HostIndex,
     /// Whether any route with access control is on HTTPS only.
-    pub guards_https: bool,
+    pub has_https_only_guard: bool,
 }
 
 /// A router that takes requests.
@@ -42,22 +42,22 @@ pub struct Origin {
 
 /// Maps hosts to the positions of their routes, in ascending order.
 #[derive(Debug, Default)]
-struct Hosts {
+struct HostIndex {
     exact: HashMap<String, Vec<u32>>,
     /// The wildcard routes, by the part of the host after the first dot.
-    under: HashMap<String, Vec<u32>>,
+    wildcard: HashMap<String, Vec<u32>>,
     /// The routes that may match any host.
-    rest: Vec<u32>,
+    any_host: Vec<u32>,
 }
 
 impl Route {
-    pub fn new(router: Router, defined: &Defined<'_>, ports: &Ports) -> Route {
+    pub fn new(router: Router, defined: &RouterDefinition<'_>, ports: &Ports) -> Route {
         let origins = defined.owners.iter().map(|owner| Origin {
             stack: owner.stack.to_string(),
             service: owner.service.to_string(),
         });
         Route {
-            is_guarded: router.chain.guards(),
+            is_guarded: router.chain.restricts_access(),
             router: Arc::new(router),
             spec: Arc::clone(defined.spec),
             origins: origins.collect(),
@@ -90,21 +90,21 @@ impl Index {
         let mut index = Index::default();
         for (order, route) in (0..).zip(&mut routes) {
             route.order = order;
-            index.guards_https |= route.is_guarded && !route.on_http;
+            index.has_https_only_guard |= route.is_guarded && !route.on_http;
             let keys = route.spec.rule.as_ref().ok().and_then(|rule| rule.hosts());
             let hosts = [
                 (route.on_http, &mut index.http),
                 (route.on_https, &mut index.https),
             ];
-            for (_, hosts) in hosts.into_iter().filter(|(is_there, _)| *is_there) {
+            for (_, hosts) in hosts.into_iter().filter(|(is_enabled, _)| *is_enabled) {
                 let Some(keys) = keys else {
-                    hosts.rest.push(order);
+                    hosts.any_host.push(order);
                     continue;
                 };
                 for key in keys {
                     let (map, name) = match key {
                         HostKey::Exact(name) => (&mut hosts.exact, name),
-                        HostKey::Under(name) => (&mut hosts.under, name),
+                        HostKey::Wildcard(name) => (&mut hosts.wildcard, name),
                     };
                     map.entry(name.clone()).or_default().push(order);
                 }
@@ -113,12 +113,12 @@ impl Index {
         Index { routes, ..index }
     }
 
-    pub fn find(&self, subject: &Subject<'_>, is_tls: bool) -> Option<&Route> {
+    pub fn find(&self, subject: &MatchInput<'_>, is_tls: bool) -> Option<&Route> {
         let hosts = if is_tls { &self.https } else { &self.http };
         let parent = subject.host.split_once('.').map_or("", |(_, parent)| parent);
         let exact = hosts.exact.get(subject.host).map_or(&[][..], Vec::as_slice);
-        let under = hosts.under.get(parent).map_or(&[][..], Vec::as_slice);
-        let mut lists = [exact, under, &hosts.rest];
+        let under = hosts.wildcard.get(parent).map_or(&[][..], Vec::as_slice);
+        let mut lists = [exact, under, &hosts.any_host];
         loop {
             // Merge the sorted lists: take the lowest remaining position.
             let next = lists
@@ -127,16 +127,16 @@ impl Index {
                 .min_by_key(|list| list[0])?;
             let route = &self.routes[next[0] as usize];
             *next = &next[1..];
-            let care = if route.is_guarded {
-                Care::Guarded
+            let mode = if route.is_guarded {
+                MatchMode::Guarded
             } else {
-                Care::Open
+                MatchMode::Open
             };
             if route
                 .spec
                 .rule
                 .as_ref()
-                .is_ok_and(|rule| rule.matches(subject, care))
+                .is_ok_and(|rule| rule.matches(subject, mode))
             {
                 return Some(route);
             }

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use super::index::{Origin, Route};
-use crate::core::rule::{Care, Subject};
+use crate::core::rule::{MatchInput, MatchMode};
 
 /// The invalid routers with access control, by stack.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ impl InvalidRoutes {
     }
 
     /// Returns the invalid route that may have been meant to get the request instead of `found`, or else `found`.
-    pub fn intercept<'a>(&'a self, found: &'a Route, subject: &Subject<'_>) -> &'a Route {
+    pub fn intercept<'a>(&'a self, found: &'a Route, subject: &MatchInput<'_>) -> &'a Route {
         let invalid = found.origins.iter().find_map(|origin| {
             let mut routes = self.0.get(&origin.stack)?.iter();
             routes.find(|invalid| overrides(invalid, origin, found.spec.priority, subject))
@@ -38,12 +38,12 @@ impl InvalidRoutes {
     }
 }
 
-fn overrides(invalid: &Route, origin: &Origin, priority: i64, subject: &Subject<'_>) -> bool {
+fn overrides(invalid: &Route, origin: &Origin, priority: i64, subject: &MatchInput<'_>) -> bool {
     invalid.spec.estimate.as_ref().is_some_and(|estimate| {
         // Two services without a stack are related only if they share a host.
         let is_related = !origin.stack.is_empty()
             || estimate.rule.hosts().is_some()
             || invalid.origins.iter().any(|own| own.service == origin.service);
-        is_related && estimate.priority >= priority && estimate.rule.matches(subject, Care::Guarded)
+        is_related && estimate.priority >= priority && estimate.rule.matches(subject, MatchMode::Guarded)
     })
 }

@@ -6,15 +6,15 @@
 
 use std::sync::Arc;
 
-use super::merge::{Defined, Merged, Targets};
+use super::merge::{MergedTarget, RouterDefinition, Targets};
 use super::router::{Router, Target};
 use crate::core::chain::Chain;
-use crate::core::labels::{Link, RouterSpec, Scheme};
+use crate::core::labels::{RouterSpec, Scheme, ServiceRef};
 use crate::core::meter::Meters;
-use crate::core::middlewares::find::Finder;
+use crate::core::middlewares::find::Resolver;
 use crate::core::middlewares::pass::Middleware;
 use crate::core::middlewares::shelf::Owner;
-use crate::core::settings::{Ports, Trusted};
+use crate::core::settings::{Ports, TrustedProxies};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
@@ -27,16 +27,16 @@ pub enum State {
 
 #[derive(Debug)]
 pub struct Linker<'a> {
-    pub finder: Finder<'a>,
+    pub resolver: Resolver<'a>,
     pub targets: &'a Targets<'a>,
-    pub trusted: &'a Trusted,
+    pub trusted: &'a TrustedProxies,
     pub meters: &'a Meters,
 }
 
 impl<'a> Linker<'a> {
     /// Returns the router and its state. A router that is not served is `None`.
-    pub fn link(&mut self, defined: &Defined<'a>, ports: &Ports) -> (Option<Router>, State) {
-        let Defined {
+    pub fn link(&mut self, defined: &RouterDefinition<'a>, ports: &Ports) -> (Option<Router>, State) {
+        let RouterDefinition {
             owners,
             spec,
             conflict,
@@ -49,9 +49,9 @@ impl<'a> Linker<'a> {
             return (None, State::NotServed(text));
         }
         let middlewares = self.middlewares(spec, owners);
-        let guards = middlewares
-            .as_ref()
-            .map_or(true, |all| all.iter().any(|middleware| middleware.guards()));
+        let guards = middlewares.as_ref().map_or(true, |all| {
+            all.iter().any(|middleware| middleware.restricts_access())
+        });
         if let Err(error) = &spec.rule
             && !guards
         {
@@ -66,7 +66,7 @@ impl<'a> Linker<'a> {
             .as_ref()
             .is_ok_and(|all| all.iter().any(|middleware| middleware.redirects()));
         let (target, fault) = match self.target(&spec.service, owners) {
-            Ok(merged) => (Some(merged.target), merged.obstacle),
+            Ok(merged) => (Some(merged.target), merged.error),
             Err(fault) => (None, Some(fault)),
         };
         let is_dropped = conflict.is_some() || target.is_none();
@@ -76,10 +76,10 @@ impl<'a> Linker<'a> {
             (_, Some(fault)) if is_dropped && !guards => return (None, State::NotServed(fault)),
             (_, fault) => fault,
         };
-        let target = target.unwrap_or_else(|| Arc::new(nowhere(owners[0].service)));
+        let target = target.unwrap_or_else(|| Arc::new(empty_target(owners[0].service)));
         let router = Router {
             name: spec.name.clone(),
-            meter: self.meters.of(&spec.name, &target.service),
+            meter: self.meters.get_or_create(&spec.name, &target.service),
             chain: match (&closed, middlewares) {
                 (None, Ok(middlewares)) => Chain::new(middlewares, self.trusted.clone()),
                 _ => Chain::closed(),
@@ -100,25 +100,25 @@ impl<'a> Linker<'a> {
         if let Some(reason) = &spec.refused {
             return Err(reason.clone());
         }
-        self.finder.take(&spec.middlewares, owners)
+        self.resolver.resolve(&spec.middlewares, owners)
     }
 
-    fn target(&self, link: &Link, owners: &[Owner<'_>]) -> Result<Merged, String> {
+    fn target(&self, link: &ServiceRef, owners: &[Owner<'_>]) -> Result<MergedTarget, String> {
         match link {
-            Link::Unclear => Err(
+            ServiceRef::Ambiguous => Err(
                 "its service has several ports: write which one is meant into the label `service`"
                     .to_string(),
             ),
-            Link::To(name) if name.to_lowercase().ends_with("@internal") => Err(format!(
+            ServiceRef::Named(name) if name.to_lowercase().ends_with("@internal") => Err(format!(
                 "`{name}` is a part of Traefik, and not needed with this gateway"
             )),
-            Link::To(name) => self.targets.of_router(name, owners),
+            ServiceRef::Named(name) => self.targets.for_router(name, owners),
         }
     }
 }
 
 /// Returns a target without tasks. Requests that are not redirected get 503.
-fn nowhere(service: &str) -> Target {
+fn empty_target(service: &str) -> Target {
     Target {
         name: String::new(),
         service: service.to_string(),

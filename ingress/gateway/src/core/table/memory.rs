@@ -5,36 +5,36 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use super::link::State;
-use super::merge::{Served, Targets};
-use crate::core::labels::{self, Asked, Exposure, RouterSpec};
-use crate::core::middlewares::shelf::{Definition, Owner, Shelf};
-use crate::core::problem::{Grade, Problem};
+use super::merge::{RoutedService, Targets};
+use crate::core::labels::{self, Exposure, ParsedLabels, RouterSpec};
+use crate::core::middlewares::shelf::{Definition, Owner, Registry};
+use crate::core::problem::{Problem, Severity};
 use crate::core::settings::{Ports, Settings};
-use crate::feed::{Exposed, Feed};
+use crate::feed::{ExposedService, Feed};
 
 /// The parsed labels and settings that a table keeps for the next table and for reports.
 #[derive(Debug, Default)]
-pub struct Memory {
+pub struct Catalog {
     pub settings: Settings,
-    pub listed: Vec<Listed>,
+    pub router_statuses: Vec<RouterStatus>,
     /// Problems with settings, and with labels that conflict with other services' labels.
     pub problems: Vec<Problem>,
     /// The parsed labels, by service name.
-    read: HashMap<String, Read>,
+    parsed: HashMap<String, CachedLabels>,
     keys: [RandomState; 2],
-    pub shelf: Shelf,
+    pub registry: Registry,
 }
 
 /// A service's parsed labels, and a hash that shows whether the labels have changed.
 #[derive(Debug)]
-struct Read {
-    mark: [u64; 2],
-    asked: Arc<Asked>,
+struct CachedLabels {
+    hash: [u64; 2],
+    labels: Arc<ParsedLabels>,
 }
 
 /// A router and its state.
 #[derive(Debug)]
-pub struct Listed {
+pub struct RouterStatus {
     /// The name of the swarm's service.
     pub service: String,
     /// The service's stack. Empty if it is in none.
@@ -48,44 +48,44 @@ pub struct Listed {
     pub state: State,
 }
 
-impl Memory {
-    pub fn new(feed: &Feed, former: Option<&Memory>) -> Memory {
+impl Catalog {
+    pub fn new(feed: &Feed, former: Option<&Catalog>) -> Catalog {
         let (settings, problems) = Settings::read(&feed.settings);
-        Memory {
+        Catalog {
             settings,
             problems,
             keys: former.map(|former| former.keys.clone()).unwrap_or_default(),
-            ..Memory::default()
+            ..Catalog::default()
         }
     }
 
     /// Parses a service's labels. Reuses the result from `former` if they are unchanged, because a new feed arrives with every change of any task.
-    pub fn read(&mut self, service: &Exposed, former: Option<&Memory>) -> Arc<Asked> {
-        let mark = self
+    pub fn parse_labels(&mut self, service: &ExposedService, former: Option<&Catalog>) -> Arc<ParsedLabels> {
+        let hash = self
             .keys
             .each_ref()
             .map(|key| key.hash_one((&service.name, &service.labels)));
         let same = former
-            .and_then(|former| former.read.get(&service.name))
-            .filter(|read| read.mark == mark);
-        let asked = same.map_or_else(
-            || Arc::new(labels::read(&service.name, &service.labels)),
-            |read| Arc::clone(&read.asked),
+            .and_then(|former| former.parsed.get(&service.name))
+            .filter(|read| read.hash == hash);
+        let parsed = same.map_or_else(
+            || Arc::new(labels::parse(&service.name, &service.labels)),
+            |read| Arc::clone(&read.labels),
         );
-        let read = Read {
-            mark,
-            asked: Arc::clone(&asked),
+        let read = CachedLabels {
+            hash,
+            labels: Arc::clone(&parsed),
         };
-        self.read.insert(service.name.clone(), read);
-        asked
+        self.parsed.insert(service.name.clone(), read);
+        parsed
     }
 
     /// Returns the reason why the entire service is not served, if any. The reason is empty if the service asks for no route.
-    pub fn refusal(&self, one: &Served<'_>) -> Option<String> {
+    pub fn exclusion_reason(&self, one: &RoutedService<'_>) -> Option<String> {
         let not_enabled = || Some("its service has no label traefik.enable=true".to_string());
-        match one.asked.exposure {
+        match one.config.exposure {
             Exposure::No => Some(String::new()),
-            Exposure::Forgotten => not_enabled(),
+            Exposure::Misconfigured => not_enabled(),
             Exposure::Implied if self.settings.is_strict => not_enabled(),
             Exposure::Implied | Exposure::Yes => self
                 .unmet_constraint(one)
@@ -93,34 +93,40 @@ impl Memory {
         }
     }
 
-    fn unmet_constraint(&self, one: &Served<'_>) -> Option<&String> {
+    fn unmet_constraint(&self, one: &RoutedService<'_>) -> Option<&String> {
         let wanted = self.settings.constraint.as_ref();
-        wanted.filter(|wanted| one.asked.constraint.as_ref() != Some(*wanted))
+        wanted.filter(|wanted| one.config.constraint.as_ref() != Some(*wanted))
     }
 
-    pub fn list_left(&mut self, one: &Served<'_>) {
-        let reason = self.refusal(one).unwrap_or_default();
+    pub fn record_excluded(&mut self, one: &RoutedService<'_>) {
+        let reason = self.exclusion_reason(one).unwrap_or_default();
         if !reason.is_empty() {
-            for spec in &one.asked.routers {
-                self.list(one.owner(), spec, State::NotServed(reason.clone()), false);
+            for spec in &one.config.routers {
+                self.record_router(one.owner(), spec, State::NotServed(reason.clone()), false);
             }
         }
-        if one.asked.exposure == Exposure::Implied && self.settings.is_strict {
+        if one.config.exposure == Exposure::Implied && self.settings.is_strict {
             let text = "is missing, and the gateway is strict. 'skep gateway on --strict=false' serves all services whose labels name a router";
-            let problem = Problem::new(Grade::Error, "traefik.enable", text);
+            let problem = Problem::new(Severity::Error, "traefik.enable", text);
             self.problems.push(Problem {
                 service: one.service.name.clone(),
-                ..problem.instead(["traefik.enable=true".to_string()])
+                ..problem.with_suggestions(["traefik.enable=true".to_string()])
             });
         }
     }
 
-    pub fn list(&mut self, owner: Owner<'_>, spec: &Arc<RouterSpec>, state: State, has_conflict: bool) {
-        let read = self.read.get(owner.service);
-        self.listed.push(Listed {
+    pub fn record_router(
+        &mut self,
+        owner: Owner<'_>,
+        spec: &Arc<RouterSpec>,
+        state: State,
+        has_conflict: bool,
+    ) {
+        let read = self.parsed.get(owner.service);
+        self.router_statuses.push(RouterStatus {
             service: owner.service.to_string(),
             stack: owner.stack.to_string(),
-            is_implied: read.is_some_and(|read| read.asked.exposure == Exposure::Implied),
+            is_implied: read.is_some_and(|read| read.labels.exposure == Exposure::Implied),
             has_conflict,
             spec: Arc::clone(spec),
             ports: self.ports(spec),
@@ -130,15 +136,15 @@ impl Memory {
 
     /// Collects all middlewares. A service without a route can still define middlewares for others: with Skep's labels, or with Traefik's
     /// if the gateway is not strict.
-    pub fn new_shelf(
+    pub fn build_registry(
         &mut self,
         feed: &Feed,
-        served: &[Served<'_>],
-        left: &[Served<'_>],
+        served: &[RoutedService<'_>],
+        excluded: &[RoutedService<'_>],
         targets: &Targets<'_>,
-        former: Option<&Memory>,
-    ) -> Shelf {
-        let own = labels::sort(&feed.settings);
+        former: Option<&Catalog>,
+    ) -> Registry {
+        let own = labels::group_labels(&feed.settings);
         self.problems.extend(own.problems);
         let own = own.middlewares.iter().map(|spec| Definition {
             owner: Owner::default(),
@@ -146,10 +152,10 @@ impl Memory {
             spec,
         });
         let mut definitions: Vec<Definition<'_>> = own.collect();
-        definitions.extend(served.iter().flat_map(Served::middlewares));
-        for one in left {
+        definitions.extend(served.iter().flat_map(RoutedService::middlewares));
+        for one in excluded {
             let all_count =
-                !self.settings.is_strict && !one.asked.is_disabled && self.unmet_constraint(one).is_none();
+                !self.settings.is_strict && !one.config.is_disabled && self.unmet_constraint(one).is_none();
             let counts = |definition: &Definition<'_>| {
                 all_count || definition.spec.label.to_lowercase().starts_with("skep.")
             };
@@ -158,11 +164,11 @@ impl Memory {
         // Some middlewares depend on the settings, so none is reused after the settings have changed.
         let former = former
             .filter(|former| former.settings == self.settings)
-            .map(|former| &former.shelf);
+            .map(|former| &former.registry);
         let target = |name: &str, owner: Owner<'_>| targets.key(name, owner);
-        let (shelf, problems) = Shelf::new(&definitions, &self.settings, &target, former);
+        let (registry, problems) = Registry::new(&definitions, &self.settings, &target, former);
         self.problems.extend(problems);
-        shelf
+        registry
     }
 
     /// A router with TLS takes only HTTPS. A router without TLS or entry points takes only HTTP, because in Traefik it does not compete
@@ -178,7 +184,7 @@ impl Memory {
     }
 
     /// Returns the parsed labels of each service.
-    pub fn asked(&self) -> impl Iterator<Item = &Asked> {
-        self.read.values().map(|read| &*read.asked)
+    pub fn parsed_labels(&self) -> impl Iterator<Item = &ParsedLabels> {
+        self.parsed.values().map(|read| &*read.labels)
     }
 }

@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use super::router::Target;
-use crate::core::labels::{Asked, RouterSpec, TargetSpec, plain};
+use crate::core::labels::{ParsedLabels, RouterSpec, TargetSpec, lookup_key};
 use crate::core::middlewares::shelf::{Definition, Owner};
-use crate::feed::{Backend, Exposed};
+use crate::feed::{Backend, ExposedService};
 
 /// A routed service, with the configuration parsed from its labels.
 #[derive(Clone, Copy, Debug)]
-pub struct Served<'a> {
-    pub service: &'a Exposed,
-    pub asked: &'a Asked,
+pub struct RoutedService<'a> {
+    pub service: &'a ExposedService,
+    pub config: &'a ParsedLabels,
 }
 
-impl<'a> Served<'a> {
+impl<'a> RoutedService<'a> {
     pub fn owner(&self) -> Owner<'a> {
         Owner {
             service: &self.service.name,
@@ -31,16 +31,16 @@ impl<'a> Served<'a> {
 
     pub fn middlewares(&self) -> impl Iterator<Item = Definition<'a>> + use<'a> {
         let (owner, hosts) = (self.owner(), &self.service.hosts);
-        let specs = self.asked.middlewares.iter();
+        let specs = self.config.middlewares.iter();
         specs.map(move |spec| Definition { owner, hosts, spec })
     }
 }
 
 /// A merged target, with the reason if it cannot receive requests.
 #[derive(Clone, Debug)]
-pub struct Merged {
+pub struct MergedTarget {
     pub target: Arc<Target>,
-    pub obstacle: Option<String>,
+    pub error: Option<String>,
 }
 
 /// All targets, indexed by lowercase name and then by stack.
@@ -53,18 +53,18 @@ struct Group<'a> {
     /// The lookup key for [`super::Table::target`]. It is the target's name, qualified with the stack if other stacks use the same name.
     key: String,
     definitions: Definitions<'a>,
-    merged: Merged,
+    merged: MergedTarget,
 }
 
-type Definitions<'a> = Vec<(Served<'a>, &'a TargetSpec)>;
+type Definitions<'a> = Vec<(RoutedService<'a>, &'a TargetSpec)>;
 
 impl<'a> Targets<'a> {
     /// `former` looks up a target of the previous table by key. Unchanged targets are reused.
-    pub fn new(served: &[Served<'a>], former: impl Fn(&str) -> Option<Arc<Target>>) -> Targets<'a> {
+    pub fn new(served: &[RoutedService<'a>], former: impl Fn(&str) -> Option<Arc<Target>>) -> Targets<'a> {
         let mut names: BTreeMap<String, BTreeMap<&str, Definitions<'a>>> = BTreeMap::new();
         for one in served {
-            for spec in &one.asked.targets {
-                let stacks = names.entry(plain(&spec.name)).or_default();
+            for spec in &one.config.targets {
+                let stacks = names.entry(lookup_key(&spec.name)).or_default();
                 stacks.entry(one.owner().stack).or_default().push((*one, spec));
             }
         }
@@ -99,7 +99,7 @@ impl<'a> Targets<'a> {
     /// Resolves a name to the target in the owner's stack, or else to the only target with that name.
     fn find(&self, name: &str, owner: Owner<'_>) -> Result<&Group<'a>, String> {
         let missing = || format!("there is no service `{name}`");
-        let stacks = self.0.get(&plain(name)).ok_or_else(missing)?;
+        let stacks = self.0.get(&lookup_key(name)).ok_or_else(missing)?;
         match stacks.get(owner.stack) {
             Some(own) => Ok(own),
             None if owner.bound_load_balancers.contains(&name.to_lowercase()) => Err(format!(
@@ -107,7 +107,8 @@ impl<'a> Targets<'a> {
             )),
             None if stacks.len() == 1 => stacks.values().next().ok_or_else(missing),
             None => {
-                let services = some_names(stacks.values().map(|group| group.merged.target.service.as_str()));
+                let services =
+                    summarize_names(stacks.values().map(|group| group.merged.target.service.as_str()));
                 Err(format!(
                     "the name `{name}` is ambiguous: the services {services} of other stacks define it"
                 ))
@@ -125,7 +126,7 @@ impl<'a> Targets<'a> {
     ///
     /// # Errors
     /// The name is unknown or ambiguous.
-    pub fn of_router(&self, name: &str, owners: &[Owner<'_>]) -> Result<Merged, String> {
+    pub fn for_router(&self, name: &str, owners: &[Owner<'_>]) -> Result<MergedTarget, String> {
         let mut groups = BTreeMap::new();
         for owner in owners {
             let group = self.find(name, *owner)?;
@@ -148,10 +149,10 @@ impl<'a> Targets<'a> {
 }
 
 /// Lists a few names for an error message, because a thousand stacks may use the same name in their labels.
-fn some_names<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
-    const SHOWN: usize = 3;
-    let others = names.len().saturating_sub(SHOWN);
-    let shown = names.take(SHOWN).map(|name| format!("`{name}`"));
+fn summarize_names<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
+    const MAX_NAMES: usize = 3;
+    let others = names.len().saturating_sub(MAX_NAMES);
+    let shown = names.take(MAX_NAMES).map(|name| format!("`{name}`"));
     let words: Vec<String> = shown
         .chain((others > 0).then(|| format!("{others} more")))
         .collect();
@@ -159,7 +160,7 @@ fn some_names<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
 }
 
 /// Merges the definitions of one name. `group` is not empty.
-fn merge(group: &[(Served<'_>, &TargetSpec)]) -> Merged {
+fn merge(group: &[(RoutedService<'_>, &TargetSpec)]) -> MergedTarget {
     let (first, spec) = group[0];
     let key = |spec: &TargetSpec| {
         (
@@ -196,20 +197,20 @@ fn merge(group: &[(Served<'_>, &TargetSpec)]) -> Merged {
         passes_host: spec.passes_host,
         sticky: spec.sticky.clone(),
     };
-    Merged {
+    MergedTarget {
         target: Arc::new(target),
-        obstacle,
+        error: obstacle,
     }
 }
 
-fn backends(one: Served<'_>) -> Vec<Backend> {
+fn backends(one: RoutedService<'_>) -> Vec<Backend> {
     let service = one.service;
     if !service.obstacle.is_empty() {
         return Vec::new();
     }
     match service
         .vip
-        .filter(|_| one.asked.by_vip && !service.tasks.is_empty())
+        .filter(|_| one.config.by_vip && !service.tasks.is_empty())
     {
         Some(address) => vec![Backend {
             task_id: service.id.clone(),
@@ -221,7 +222,7 @@ fn backends(one: Served<'_>) -> Vec<Backend> {
 
 /// A router, with the services that define it in the same way.
 #[derive(Debug)]
-pub struct Defined<'a> {
+pub struct RouterDefinition<'a> {
     /// The services that define the router; never empty.
     pub owners: Vec<Owner<'a>>,
     pub spec: &'a Arc<RouterSpec>,
@@ -230,16 +231,16 @@ pub struct Defined<'a> {
 }
 
 /// Collects the routers of all services. Equal definitions are merged; conflicting ones are returned separately, each with an error.
-pub fn routers<'a>(served: &[Served<'a>]) -> Vec<Defined<'a>> {
+pub fn routers<'a>(served: &[RoutedService<'a>]) -> Vec<RouterDefinition<'a>> {
     // Routers are grouped by name, then by rule.
-    let mut names: BTreeMap<String, BTreeMap<&str, Vec<Defined<'a>>>> = BTreeMap::new();
+    let mut names: BTreeMap<String, BTreeMap<&str, Vec<RouterDefinition<'a>>>> = BTreeMap::new();
     for one in served {
-        for spec in &one.asked.routers {
-            let rules = names.entry(plain(&spec.name)).or_default();
+        for spec in &one.config.routers {
+            let rules = names.entry(lookup_key(&spec.name)).or_default();
             let group = rules.entry(&spec.text).or_default();
-            match group.iter_mut().find(|other| other.spec.is_like(spec)) {
+            match group.iter_mut().find(|other| other.spec.is_equivalent(spec)) {
                 Some(other) => other.owners.push(one.owner()),
-                None => group.push(Defined {
+                None => group.push(RouterDefinition {
                     owners: vec![one.owner()],
                     spec,
                     conflict: None,
@@ -249,13 +250,13 @@ pub fn routers<'a>(served: &[Served<'a>]) -> Vec<Defined<'a>> {
     }
     let mut all = Vec::new();
     for rules in names.into_values() {
-        let mut group: Vec<Defined<'a>> = rules.into_values().flatten().collect();
+        let mut group: Vec<RouterDefinition<'a>> = rules.into_values().flatten().collect();
         group.sort_by_key(|defined| defined.owners[0].service);
         let conflict = (group.len() > 1).then(|| {
-            let services = some_names(group.iter().map(|defined| defined.owners[0].service));
+            let services = summarize_names(group.iter().map(|defined| defined.owners[0].service));
             format!("the services {services} define it with different labels")
         });
-        all.extend(group.into_iter().map(|defined| Defined {
+        all.extend(group.into_iter().map(|defined| RouterDefinition {
             conflict: conflict.clone(),
             ..defined
         }));

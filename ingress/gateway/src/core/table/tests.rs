@@ -9,15 +9,15 @@ mod stacks;
 use proptest::prelude::*;
 
 use super::*;
-use crate::core::rule::Care;
-use crate::core::trial::{Trial, feed, get, service, way};
+use crate::core::rule::MatchMode;
+use crate::core::trial::{TestRequest, describe_route, feed, get, service};
 
-fn table(settings: &[&str], services: Vec<crate::feed::Exposed>) -> Table {
+fn table(settings: &[&str], services: Vec<crate::feed::ExposedService>) -> Table {
     Table::new(&feed(settings, services), None)
 }
 
 /// A service with port 80 and these labels after `traefik.http.`.
-fn web(name: &str, lines: &[&str]) -> crate::feed::Exposed {
+fn web(name: &str, lines: &[&str]) -> crate::feed::ExposedService {
     let port = format!("traefik.http.services.{name}.loadbalancer.server.port=80");
     let lines = lines.iter().map(|line| format!("traefik.http.{line}"));
     let lines: Vec<String> = ["traefik.enable=true".to_string(), port]
@@ -28,20 +28,23 @@ fn web(name: &str, lines: &[&str]) -> crate::feed::Exposed {
 }
 
 fn state(table: &Table, router: &str) -> String {
-    let found = table.listed().iter().find(|listed| listed.spec.name == router);
+    let found = table
+        .router_statuses()
+        .iter()
+        .find(|listed| listed.spec.name == router);
     found.unwrap().state.to_string()
 }
 
 /// Returns the status with which a router's middlewares respond, or 200.
-fn status(table: &Table, trial: &Trial) -> u16 {
+fn status(table: &Table, trial: &TestRequest) -> u16 {
     let request = trial.request();
-    let Way::Router(router) = table.find(&request) else {
+    let RouteDecision::Router(router) = table.find(&request) else {
         panic!("nobody takes {trial:?}");
     };
     match router.chain.start().next(&request, crate::core::trial::moment(0)) {
         crate::core::chain::Step::Reply(reply) => reply.status.as_u16(),
         crate::core::chain::Step::Forward(_) => 200,
-        crate::core::chain::Step::Ask(_) => 0,
+        crate::core::chain::Step::Subrequest(_) => 0,
     }
 }
 
@@ -56,7 +59,7 @@ fn the_highest_priority_wins_and_then_the_longest_rule() {
                 .collect();
             web(name, &lines.iter().map(String::as_str).collect::<Vec<_>>())
         };
-        way(
+        describe_route(
             &table(&[], vec![with("left", left), with("right", right)]),
             &get("http://a.com/mypath"),
         )
@@ -103,8 +106,8 @@ fn entry_points_and_tls_decide_the_port() {
             vec![web("a", &lines.iter().map(String::as_str).collect::<Vec<_>>())],
         );
         (
-            way(&table, &get("http://a.com/x?y")),
-            way(&table, &get("https://a.com/x?y")),
+            describe_route(&table, &get("http://a.com/x?y")),
+            describe_route(&table, &get("https://a.com/x?y")),
         )
     };
     let pair = |http: &str, https: &str| (http.to_string(), https.to_string());
@@ -135,7 +138,7 @@ fn a_service_without_tasks_keeps_its_route() {
     let mut empty = web("a", &["routers.a.rule=Host(`a.com`)"]);
     empty.tasks.clear();
     let table = table(&[], vec![empty]);
-    let Way::Router(router) = table.find(&get("http://a.com").request()) else {
+    let RouteDecision::Router(router) = table.find(&get("http://a.com").request()) else {
         panic!("{table:?}");
     };
     assert!(router.closed.is_none() && router.target.backends.is_empty());
@@ -145,7 +148,7 @@ fn a_service_without_tasks_keeps_its_route() {
 #[test]
 fn a_service_without_a_port_is_closed_and_says_how_to_open_it() {
     let table = table(&[], vec![service("a_b", &["traefik.enable=true"])]);
-    assert_eq!(way(&table, &get("http://a-b")), "closed a-b");
+    assert_eq!(describe_route(&table, &get("http://a-b")), "closed a-b");
     let expected = "closed: its service has no port: write `traefik.http.services.a-b.loadbalancer.server.port=80`, or whichever it is";
     assert_eq!(state(&table, "a-b"), expected);
 }
@@ -183,7 +186,7 @@ fn what_is_unchanged_is_kept() {
         ],
     );
     let count = |table: &Table| {
-        let Way::Router(router) = table.find(&get("http://a.com").request()) else {
+        let RouteDecision::Router(router) = table.find(&get("http://a.com").request()) else {
             panic!("{table:?}");
         };
         let step = router
@@ -229,9 +232,9 @@ proptest! {
         let table = table(&[], services.collect());
         let trial = get(&url);
         let request = trial.request();
-        let subject = Subject::new(&request).unwrap();
-        let matches = |route: &&index::Route| route.spec.rule.as_ref().unwrap().matches(&subject, Care::Open);
+        let subject = MatchInput::new(&request).unwrap();
+        let matches = |route: &&index::Route| route.spec.rule.as_ref().unwrap().matches(&subject, MatchMode::Open);
         let first = table.index.routes.iter().find(matches).map(|route| route.router.name.clone());
-        prop_assert_eq!(way(&table, &trial), first.unwrap_or_default());
+        prop_assert_eq!(describe_route(&table, &trial), first.unwrap_or_default());
     }
 }

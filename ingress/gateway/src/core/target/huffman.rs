@@ -13,19 +13,19 @@ const LENGTHS: [u8; 256] = [
     21, 22, 21, 21, 23, 22, 22, 25, 25, 24, 24, 26, 23, 26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27,
     27, 27, 26,
 ];
-const LONGEST: usize = 30;
+const MAX_CODE_LENGTH: usize = 30;
 
 struct Code {
     /// The number of code words of each length.
-    counts: [usize; LONGEST + 1],
+    counts: [usize; MAX_CODE_LENGTH + 1],
     /// All bytes, in the order of their code words.
     bytes: [u8; 256],
 }
 
 static CODE: Code = {
-    let (mut counts, mut bytes) = ([0; LONGEST + 1], [0; 256]);
+    let (mut counts, mut bytes) = ([0; MAX_CODE_LENGTH + 1], [0; 256]);
     let (mut length, mut next) = (1, 0);
-    while length <= LONGEST {
+    while length <= MAX_CODE_LENGTH {
         let mut byte = 0;
         while byte < LENGTHS.len() {
             if LENGTHS[byte] as usize == length {

@@ -2,13 +2,13 @@
 
 use proptest::prelude::*;
 
-use super::frames::Frames;
+use super::frames::FrameRewriter;
 use super::*;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 fn http1(request: &str, size: usize) -> String {
-    let (mut line, mut out) = (Line::default(), Vec::new());
+    let (mut line, mut out) = (RequestLine::default(), Vec::new());
     for part in request.as_bytes().chunks(size) {
         let part = line.encode(part).unwrap_or_else(|| part.to_vec());
         line = line.after(&part);
@@ -18,7 +18,7 @@ fn http1(request: &str, size: usize) -> String {
 }
 
 fn http2(frames: &[u8], size: usize) -> Vec<u8> {
-    let (mut state, mut out) = (Frames::default(), Vec::new());
+    let (mut state, mut out) = (FrameRewriter::default(), Vec::new());
     for part in [PREFACE, frames].concat().chunks(size) {
         state.encode(part, &mut out);
     }

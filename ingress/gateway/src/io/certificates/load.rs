@@ -23,25 +23,25 @@ pub enum Error {
     #[error("its certificate cannot be read")]
     Unreadable,
     #[error("its certificate is for no name")]
-    Nameless,
+    NoDnsNames,
     #[error("its key cannot be used: {0}")]
     Key(#[from] rustls::Error),
     #[error("making a certificate failed: {0}")]
-    Make(#[from] rcgen::Error),
+    Generate(#[from] rcgen::Error),
 }
 
 /// A parsed certificate with its key.
 #[derive(Debug)]
-pub struct Loaded {
+pub struct LoadedCertificate {
     /// The certificate's names, in lower case.
     pub names: Vec<String>,
     /// When the certificate expires, in Unix seconds.
-    pub ends: i64,
+    pub not_after: i64,
     pub key: Arc<CertifiedKey>,
 }
 
 /// Reads a chain and its key from PEM, in any order.
-pub fn certificate(pem: &str) -> Result<Loaded, Error> {
+pub fn certificate(pem: &str) -> Result<LoadedCertificate, Error> {
     let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())?;
     let first = chain.first().ok_or(Error::Empty)?;
@@ -54,15 +54,19 @@ pub fn certificate(pem: &str) -> Result<Loaded, Error> {
     });
     let names: Vec<String> = names.collect();
     if names.is_empty() {
-        return Err(Error::Nameless);
+        return Err(Error::NoDnsNames);
     }
     let ends = parsed.validity().not_after.timestamp();
     let key = Arc::new(CertifiedKey::from_der(chain, key, &default_provider())?);
-    Ok(Loaded { names, ends, key })
+    Ok(LoadedCertificate {
+        names,
+        not_after: ends,
+        key,
+    })
 }
 
 /// Creates the tls-alpn-01 certificate, which proves to an ACME server that the swarm controls the domain (RFC 8737, 3).
-pub fn proof(challenge: &Challenge) -> Result<Arc<CertifiedKey>, Error> {
+pub fn challenge_certificate(challenge: &Challenge) -> Result<Arc<CertifiedKey>, Error> {
     let mut certificate = CertificateParams::new(vec![challenge.domain.clone()])?;
     let digest = digest(&SHA256, challenge.authorization.as_bytes());
     certificate.custom_extensions = vec![CustomExtension::new_acme_identifier(digest.as_ref())];
@@ -77,7 +81,7 @@ pub fn self_signed() -> Result<Arc<CertifiedKey>, Error> {
 }
 
 /// Ranks keys by the cost of signing: an ECDSA signature takes a tenth of the time of an RSA signature.
-pub fn cost(key: &CertifiedKey) -> u8 {
+pub fn signing_cost(key: &CertifiedKey) -> u8 {
     match key.key.algorithm() {
         SignatureAlgorithm::ECDSA => 0,
         SignatureAlgorithm::ED25519 => 1,
@@ -95,7 +99,7 @@ fn sign(certificate: CertificateParams) -> Result<Arc<CertifiedKey>, Error> {
 }
 
 /// Creates a placeholder CA certificate as PEM. It is never used to sign anything.
-pub fn authority() -> Result<String, Error> {
+pub fn placeholder_ca() -> Result<String, Error> {
     let certificate = CertificateParams::new(Vec::new())?.self_signed(&KeyPair::generate()?)?;
     Ok(certificate.pem())
 }

@@ -37,14 +37,14 @@ fn the_cheapest_that_is_valid_and_that_the_client_knows() {
     let all = load(vec![ended.clone(), modern, short, long], &Certificates::default());
     let of = |name: &str| {
         let (_, loaded) = all
-            .known
+            .by_secret
             .values()
             .find(|(certificate, _)| certificate.name == name)
             .unwrap();
         loaded.key.clone()
     };
     assert!(Arc::ptr_eq(&all.find("a.test", |_| true).unwrap(), &of("long")));
-    let knows_new = |key: &CertifiedKey| load::cost(key) == 1;
+    let knows_new = |key: &CertifiedKey| load::signing_cost(key) == 1;
     assert!(Arc::ptr_eq(
         &all.find("a.test", knows_new).unwrap(),
         &of("modern")
@@ -60,11 +60,11 @@ fn what_stays_is_not_read_again() {
     let certificate = make("a", &PKCS_ECDSA_P256_SHA256, 2040);
     let first = load(vec![certificate.clone()], &Certificates::default());
     let second = load(vec![certificate], &first);
-    assert_eq!(first.known.len(), 1);
+    assert_eq!(first.by_secret.len(), 1);
     assert!(
         first
-            .known
+            .by_secret
             .iter()
-            .all(|(name, (_, loaded))| Arc::ptr_eq(loaded, &second.known[name].1))
+            .all(|(name, (_, loaded))| Arc::ptr_eq(loaded, &second.by_secret[name].1))
     );
 }

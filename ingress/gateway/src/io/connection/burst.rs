@@ -11,27 +11,28 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::yield_now;
 
-use crate::core::target::frames::Heads;
+use crate::core::target::frames::FrameStats;
 
 /// The memory for one parsed request, excluding its headers, in bytes.
-const OF_REQUEST: usize = 4096;
+const REQUEST_COST: usize = 4096;
 /// The worst-case memory per header byte on the wire, in bytes.
-const OF_BYTE: usize = 80;
+const HEADER_BYTE_COST: usize = 80;
 /// Each frame counts as this many bytes, so that a burst of over 256 frames needs a permit.
-const OF_FRAME: usize = 256;
+const FRAME_COST: usize = 256;
 /// A burst of up to this many bytes needs no permit, because it fits into the connection's own reservation.
-const FREE: usize = 64 * 1024;
+const MAX_UNTHROTTLED_BYTES: usize = 64 * 1024;
 
 #[derive(Debug, Default)]
 pub struct Burst {
     /// The estimated memory cost of the frames read since the connection last had to wait.
     bytes: usize,
-    turn: Option<oneshot::Receiver<()>>,
+    permit: Option<oneshot::Receiver<()>>,
 }
 
 impl Burst {
-    pub fn add(&mut self, heads: Heads) {
-        self.bytes += heads.requests * OF_REQUEST + heads.bytes * OF_BYTE + heads.frames * OF_FRAME;
+    pub fn add(&mut self, stats: FrameStats) {
+        self.bytes +=
+            stats.requests * REQUEST_COST + stats.bytes * HEADER_BYTE_COST + stats.frames * FRAME_COST;
     }
 
     /// Ends the burst. Call this when nothing is left to read. The requests read so far will reserve their memory before the connection is polled again.
@@ -40,11 +41,11 @@ impl Burst {
     }
 
     /// Returns `Ready` when the buffered frames may be parsed.
-    pub fn poll_turn(&mut self, context: &mut Context<'_>, turns: &Arc<Semaphore>) -> Poll<()> {
-        if self.bytes > FREE {
-            let turn = self.turn.get_or_insert_with(|| wait(turns.clone()));
+    pub fn poll_permit(&mut self, context: &mut Context<'_>, permits: &Arc<Semaphore>) -> Poll<()> {
+        if self.bytes > MAX_UNTHROTTLED_BYTES {
+            let permit = self.permit.get_or_insert_with(|| acquire_permit(permits.clone()));
             // An error means that the process is shutting down.
-            ready!(Pin::new(turn).poll(context)).ok();
+            ready!(Pin::new(permit).poll(context)).ok();
             *self = Burst::default();
         }
         Poll::Ready(())
@@ -52,17 +53,17 @@ impl Burst {
 }
 
 /// Acquires a permit in a separate task, so that no client can hold on to it.
-fn wait(turns: Arc<Semaphore>) -> oneshot::Receiver<()> {
-    let (begin, turn) = oneshot::channel();
+fn acquire_permit(permits: Arc<Semaphore>) -> oneshot::Receiver<()> {
+    let (begin, granted) = oneshot::channel();
     tokio::spawn(async move {
-        let _turn = turns.acquire().await;
+        let _permit = permits.acquire().await;
         if begin.send(()).is_ok() {
             // Yield twice: once for the connection to run, and once for its new requests.
             yield_now().await;
             yield_now().await;
         }
     });
-    turn
+    granted
 }
 
 #[cfg(test)]
@@ -70,7 +71,7 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
-    use crate::core::target::frames::Frames;
+    use crate::core::target::frames::FrameRewriter;
 
     #[tokio::test]
     async fn a_flood_of_frames_without_requests_waits_for_a_turn() {
@@ -79,8 +80,8 @@ mod tests {
         for (pings, waits) in [(100, false), (1000, true)] {
             let bytes = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), ping.repeat(pings)].concat();
             let mut burst = Burst::default();
-            burst.add(Frames::default().encode(&bytes, &mut Vec::new()));
-            let turn = burst.poll_turn(&mut Context::from_waker(Waker::noop()), &no_turns);
+            burst.add(FrameRewriter::default().encode(&bytes, &mut Vec::new()));
+            let turn = burst.poll_permit(&mut Context::from_waker(Waker::noop()), &no_turns);
             assert_eq!(turn.is_pending(), waits, "{pings} pings");
         }
     }

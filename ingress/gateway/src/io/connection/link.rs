@@ -10,24 +10,24 @@ use parking_lot::Mutex;
 use pingora_core::protocols::raw_connect::ProxyDigest;
 use tokio::time::Instant;
 
-use crate::io::limits::{CANCELLED, CANCELLED_EVERY, Ticket};
-use crate::io::room::Load;
-use crate::io::transit::Transit;
+use crate::io::limits::{CANCEL_REFILL_INTERVAL, ConnectionPermit, MAX_CANCEL_BURST};
+use crate::io::room::Reservation;
+use crate::io::transit::BodyTracker;
 
 /// The state of one connection, shared with all its requests.
-pub struct Link {
+pub struct ConnectionState {
     pub peer: IpAddr,
     /// The `peer` address, formatted as a header value.
     pub peer_name: HeaderValue,
     /// The version of TLS, such as `TLSv1_3`.
     pub tls: Option<&'static str>,
-    pub ticket: Ticket,
+    pub permit: ConnectionPermit,
     /// Tracks the connection's own unsent bytes, and the bodies of its HTTP/1 requests.
-    pub transit: Arc<Transit>,
-    window: Mutex<Weak<Load>>,
+    pub tracker: Arc<BodyTracker>,
+    window: Mutex<Weak<Reservation>>,
     phase: AtomicU8,
     /// The time at which the leaky bucket that counts cancelled requests will be empty.
-    forgiven: Mutex<Instant>,
+    cancels_expire_at: Mutex<Instant>,
 }
 
 /// What the connection expects from the client next.
@@ -38,41 +38,41 @@ pub enum Phase {
     Head,
     Body,
     /// No input is expected until the response has been sent.
-    Answer,
+    Response,
     /// Any input is allowed, as in HTTP/2 or WebSocket.
-    Free,
+    Streaming,
     /// The connection is being aborted, and accepts no more input.
-    Expelled,
+    Aborted,
 }
 
-impl Link {
-    pub fn new(peer: IpAddr, ticket: Ticket, transit: Arc<Transit>) -> Link {
+impl ConnectionState {
+    pub fn new(peer: IpAddr, permit: ConnectionPermit, tracker: Arc<BodyTracker>) -> ConnectionState {
         let name = HeaderValue::from_str(&peer.to_string());
-        Link {
+        ConnectionState {
             peer,
             peer_name: name.unwrap_or_else(|_| HeaderValue::from_static("unknown")),
             tls: None,
-            ticket,
-            transit,
+            permit,
+            tracker,
             window: Mutex::default(),
             phase: AtomicU8::new(Phase::Head as u8),
-            forgiven: Mutex::new(Instant::now()),
+            cancels_expire_at: Mutex::new(Instant::now()),
         }
     }
 
     /// Returns the shared state of the [`super::Connection`] that a request arrived on.
-    pub fn of(digest: Option<&pingora_core::protocols::Digest>) -> Option<&Arc<Link>> {
+    pub fn from_digest(digest: Option<&pingora_core::protocols::Digest>) -> Option<&Arc<ConnectionState>> {
         let data = digest?.proxy_digest.as_ref()?.user_data.as_ref()?;
         data.downcast_ref()
     }
 
     /// Reserves memory for the HTTP/2 receive window. All uploads of a connection share these `bytes`.
-    pub fn window(&self, bytes: u64) -> Arc<Load> {
+    pub fn reserve_window(&self, bytes: u64) -> Arc<Reservation> {
         let mut window = self.window.lock();
         window.upgrade().unwrap_or_else(|| {
-            let load = Arc::new(self.ticket.place.load(bytes));
-            *window = Arc::downgrade(&load);
-            load
+            let reservation = Arc::new(self.permit.account.reserve(bytes));
+            *window = Arc::downgrade(&reservation);
+            reservation
         })
     }
 
@@ -80,34 +80,34 @@ impl Link {
         match self.phase.load(Ordering::Relaxed) {
             0 => Phase::Head,
             1 => Phase::Body,
-            2 => Phase::Answer,
-            3 => Phase::Free,
-            _ => Phase::Expelled,
+            2 => Phase::Response,
+            3 => Phase::Streaming,
+            _ => Phase::Aborted,
         }
     }
 
-    pub fn enter(&self, phase: Phase) {
+    pub fn set_phase(&self, phase: Phase) {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
     /// Counts an HTTP/2 request that the client cancelled. A client that cancels too fast is disconnected, because each request costs the gateway and a task some work (rapid reset attack).
     pub fn count_cancelled(&self) {
         let now = Instant::now();
-        let mut forgiven = self.forgiven.lock();
-        *forgiven = now.max(*forgiven) + CANCELLED_EVERY;
-        if *forgiven > now + CANCELLED_EVERY * CANCELLED {
-            self.enter(Phase::Expelled);
+        let mut expire_at = self.cancels_expire_at.lock();
+        *expire_at = now.max(*expire_at) + CANCEL_REFILL_INTERVAL;
+        if *expire_at > now + CANCEL_REFILL_INTERVAL * MAX_CANCEL_BURST {
+            self.set_phase(Phase::Aborted);
         }
     }
 }
 
 /// Stores the shared state in the digest that pingora gives to each request of a connection. The digest is meant for upstream proxies, which the gateway does not use.
-pub fn digest(link: Arc<Link>) -> ProxyDigest {
+pub fn digest(link: Arc<ConnectionState>) -> ProxyDigest {
     let (response, ()) = http::Response::new(()).into_parts();
     ProxyDigest::new(Box::new(response.into()), Some(Box::new(link)))
 }
 
-impl fmt::Debug for Link {
+impl fmt::Debug for ConnectionState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.peer)
     }
@@ -116,22 +116,22 @@ impl fmt::Debug for Link {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::limits::{Limits, Times};
+    use crate::io::limits::{Limits, Timeouts};
 
     #[tokio::test(start_paused = true)]
     async fn a_client_may_take_back_many_requests_but_not_at_any_rate() {
         let peer = IpAddr::from([192, 0, 2, 1]);
-        let ticket = Arc::new(Limits::new(None, 1, Times::default()))
+        let ticket = Arc::new(Limits::new(None, 1, Timeouts::default()))
             .admit(peer, false)
             .unwrap();
-        let transit = Transit::new(ticket.place.clone());
-        let link = Link::new(peer, ticket, transit);
+        let transit = BodyTracker::new(ticket.account.clone());
+        let link = ConnectionState::new(peer, ticket, transit);
         for _ in 0..10 {
-            tokio::time::advance(CANCELLED_EVERY * CANCELLED * 2).await;
-            (0..CANCELLED).for_each(|_| link.count_cancelled());
+            tokio::time::advance(CANCEL_REFILL_INTERVAL * MAX_CANCEL_BURST * 2).await;
+            (0..MAX_CANCEL_BURST).for_each(|_| link.count_cancelled());
         }
-        assert_ne!(link.phase(), Phase::Expelled);
+        assert_ne!(link.phase(), Phase::Aborted);
         link.count_cancelled();
-        assert_eq!(link.phase(), Phase::Expelled);
+        assert_eq!(link.phase(), Phase::Aborted);
     }
 }

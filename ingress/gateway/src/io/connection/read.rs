@@ -9,38 +9,38 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use super::{Connection, Phase, Socket};
-use crate::io::limits::HEAD_SIZE;
+use crate::io::limits::MAX_HEAD_SIZE;
 
 /// How many bytes are read before pingora asks for them. Most request heads fit.
-const AHEAD: usize = 4096;
+const READ_AHEAD_SIZE: usize = 4096;
 
-const TOO_LARGE: &[u8] =
+const RESPONSE_431: &[u8] =
     b"HTTP/1.1 431 Request Header Fields Too Large\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
-const TOO_SLOW: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+const RESPONSE_408: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
 impl Connection {
     /// Waits for the first bytes of the next request. Returns false if the client closes the connection or the deadline passes.
-    pub async fn is_asked(&mut self) -> bool {
-        std::future::poll_fn(|context| self.poll_asked(context)).await
+    pub async fn wait_for_request(&mut self) -> bool {
+        std::future::poll_fn(|context| self.poll_request(context)).await
     }
 
-    fn poll_asked(&mut self, context: &mut Context<'_>) -> Poll<bool> {
-        if !self.ahead.is_empty() {
+    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        if !self.read_ahead.is_empty() {
             return Poll::Ready(true);
         }
-        match self.poll_ahead(context) {
+        match self.poll_read_ahead(context) {
             Poll::Ready(read) => Poll::Ready(read.is_ok()),
             Poll::Pending => self.poll_timer(context, self.deadline).map(|()| false),
         }
     }
 
     /// Reads a part of the next request. The end of the stream is an error.
-    fn poll_ahead(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut bytes = [MaybeUninit::uninit(); AHEAD];
+    fn poll_read_ahead(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut bytes = [MaybeUninit::uninit(); READ_AHEAD_SIZE];
         let mut buffer = ReadBuf::uninit(&mut bytes);
         ready!(self.poll_socket(context, &mut buffer))?;
-        self.ahead.extend_from_slice(buffer.filled());
-        match self.ahead.is_empty() {
+        self.read_ahead.extend_from_slice(buffer.filled());
+        match self.read_ahead.is_empty() {
             true => Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
             false => Poll::Ready(Ok(())),
         }
@@ -57,46 +57,48 @@ impl Connection {
     /// Reads a request's head, and nothing after it.
     fn poll_head(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
-        if !self.take_ahead(buffer) && self.poll_socket(context, buffer)?.is_pending() {
+        if !self.drain_read_ahead(buffer) && self.poll_socket(context, buffer)?.is_pending() {
             ready!(self.poll_timer(context, self.deadline));
-            if self.head > 0 {
-                self.out.extend_from_slice(TOO_SLOW);
+            if self.head_len > 0 {
+                self.write_buffer.extend_from_slice(RESPONSE_408);
             }
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         if let Some(encoded) = self.line.encode(&buffer.filled()[start..]) {
-            self.ahead.splice(..0, encoded);
+            self.read_ahead.splice(..0, encoded);
             buffer.set_filled(start);
-            self.take_ahead(buffer);
+            self.drain_read_ahead(buffer);
         }
         let read = &buffer.filled()[start..];
         // Empty lines before a request do not end its head. pingora reparses the whole head after each read, so splitting the input at each of these lines would take quadratic time.
         let padding = self.line.padding(read);
         self.line = self.line.after(read);
-        if self.head == 0 {
-            self.deadline = self.deadline.min(Instant::now() + self.link.ticket.times().head);
+        if self.head_len == 0 {
+            self.deadline = self
+                .deadline
+                .min(Instant::now() + self.link.permit.timeouts().head);
         }
         if let Some(end) =
             memchr::memmem::find(&read[padding..], b"\r\n\r\n").map(|blank| padding + blank + 4)
             && end < read.len()
         {
-            self.ahead.splice(..0, read[end..].iter().copied());
+            self.read_ahead.splice(..0, read[end..].iter().copied());
             buffer.set_filled(start + end);
         }
-        self.head += buffer.filled().len() - start;
-        if self.head > HEAD_SIZE {
-            self.out.extend_from_slice(TOO_LARGE);
+        self.head_len += buffer.filled().len() - start;
+        if self.head_len > MAX_HEAD_SIZE {
+            self.write_buffer.extend_from_slice(RESPONSE_431);
             return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
         }
         Poll::Ready(Ok(()))
     }
 
     /// Reads a body, or whatever follows an upgrade or the start of HTTP/2.
-    fn poll_free(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_stream(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
         loop {
-            ready!(self.burst.poll_turn(context, &self.link.ticket.limits().bursts));
-            if self.take_ahead(buffer) {
+            ready!(self.burst.poll_permit(context, &self.link.permit.limits().bursts));
+            if self.drain_read_ahead(buffer) {
                 break;
             }
             if self.poll_socket(context, buffer)?.is_pending() {
@@ -107,16 +109,16 @@ impl Connection {
             let Some(frames) = self.frames.as_mut().filter(|_| !read.is_empty()) else {
                 break;
             };
-            self.burst.add(frames.encode(read, &mut self.ahead));
+            self.burst.add(frames.encode(read, &mut self.read_ahead));
             buffer.set_filled(start);
         }
         Poll::Ready(Ok(()))
     }
 
     /// Polls for a disconnect. While a response is pending, pingora reads only to detect that the client has left.
-    fn poll_gone(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.ahead.is_empty() {
-            match ready!(self.poll_ahead(context)) {
+    fn poll_disconnect(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.read_ahead.is_empty() {
+            match ready!(self.poll_read_ahead(context)) {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Poll::Ready(Ok(())),
                 Err(error) => return Poll::Ready(Err(error)),
                 Ok(()) => {}
@@ -126,10 +128,10 @@ impl Connection {
         Poll::Pending
     }
 
-    fn take_ahead(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
-        let size = self.ahead.len().min(buffer.remaining());
-        buffer.put_slice(&self.ahead[..size]);
-        self.ahead.drain(..size);
+    fn drain_read_ahead(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
+        let size = self.read_ahead.len().min(buffer.remaining());
+        buffer.put_slice(&self.read_ahead[..size]);
+        self.read_ahead.drain(..size);
         size > 0
     }
 }
@@ -142,16 +144,16 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let phase = self.link.phase();
         // Flush here, because pingora reads while it waits for the task. pingora itself flushes a response of known length only at its end.
-        if matches!(phase, Phase::Body | Phase::Answer)
+        if matches!(phase, Phase::Body | Phase::Response)
             && let Poll::Ready(Err(error)) = self.as_mut().poll_flush(context)
         {
             return Poll::Ready(Err(error));
         }
         match phase {
             Phase::Head => self.poll_head(context, buffer),
-            Phase::Answer => self.poll_gone(context),
-            Phase::Expelled => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
-            Phase::Body | Phase::Free => self.poll_free(context, buffer),
+            Phase::Response => self.poll_disconnect(context),
+            Phase::Aborted => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
+            Phase::Body | Phase::Streaming => self.poll_stream(context, buffer),
         }
     }
 }
@@ -164,27 +166,30 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::io::connection::Link;
-    use crate::io::limits::{Limits, Times};
-    use crate::io::transit::Transit;
+    use crate::io::connection::ConnectionState;
+    use crate::io::limits::{Limits, Timeouts};
+    use crate::io::transit::BodyTracker;
 
     #[tokio::test]
     async fn empty_lines_before_a_request_come_in_one_read_with_its_head() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, peer) = listener.accept().await.unwrap();
-        let limits = Arc::new(Limits::new(None, 1, Times::default()));
+        let limits = Arc::new(Limits::new(None, 1, Timeouts::default()));
         let ticket = limits.admit(peer.ip(), false).unwrap();
-        let transit = Transit::new(ticket.place.clone());
-        let mut connection = Connection::new(Socket::Plain(stream), Link::new(peer.ip(), ticket, transit));
+        let transit = BodyTracker::new(ticket.account.clone());
+        let mut connection = Connection::new(
+            Socket::Plain(stream),
+            ConnectionState::new(peer.ip(), ticket, transit),
+        );
 
         let head = "\r\n".repeat(200) + "GET / HTTP/1.1\r\nHost: web.test\r\n\r\n";
         client.write_all(head.repeat(2).as_bytes()).await.unwrap();
         for _ in 0..2 {
-            let mut buffer = [0; AHEAD];
+            let mut buffer = [0; READ_AHEAD_SIZE];
             let size = connection.read(&mut buffer).await.unwrap();
             assert_eq!(&buffer[..size], head.as_bytes());
-            connection.rest();
+            connection.reset();
         }
     }
 }

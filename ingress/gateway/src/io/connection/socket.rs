@@ -8,12 +8,12 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio_rustls::server::TlsStream;
 
-use super::link::Link;
+use super::link::ConnectionState;
 
 /// The maximum time spent reading and discarding a client's remaining bytes.
-const PATIENCE: Duration = Duration::from_secs(2);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of bytes to read and discard.
-const ENOUGH: u64 = 1 << 20;
+const MAX_LINGER_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub enum Socket {
@@ -33,7 +33,7 @@ impl Socket {
 /// Discards what the client still sends, and then closes the socket. Until then, `link` keeps the connection counted against the client's limit.
 ///
 /// If the socket were closed at once, the kernel would reply to further data with a reset. The client would lose the unread response, and see "connection reset" instead of "413 Content Too Large".
-pub fn linger(socket: Socket, link: Arc<Link>) {
+pub fn linger(socket: Socket, link: Arc<ConnectionState>) {
     let Ok(runtime) = Handle::try_current() else {
         return;
     };
@@ -44,8 +44,8 @@ pub fn linger(socket: Socket, link: Arc<Link>) {
         };
         // Errors are ignored, because the connection is closed anyway.
         stream.shutdown().await.ok();
-        let rest = &mut stream.take(ENOUGH);
-        tokio::time::timeout(PATIENCE, tokio::io::copy(rest, &mut tokio::io::sink()))
+        let rest = &mut stream.take(MAX_LINGER_BYTES);
+        tokio::time::timeout(LINGER_TIMEOUT, tokio::io::copy(rest, &mut tokio::io::sink()))
             .await
             .ok();
         drop(link);

@@ -8,26 +8,26 @@ use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
 use super::{Connection, Socket, Stall};
-use crate::io::limits::LEAST_TAKEN;
+use crate::io::limits::MIN_READ_PROGRESS;
 
 /// Small writes are coalesced up to this size, which is the size of a TLS record.
-const OUT: usize = 16 * 1024;
+const WRITE_BUFFER_SIZE: usize = 16 * 1024;
 /// The largest write that is buffered. Larger writes are not worth copying.
-const SMALL: usize = 4 * 1024;
+const MAX_BUFFERED_WRITE: usize = 4 * 1024;
 
 impl Connection {
     /// Writes the buffered output to the socket.
-    fn poll_out(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.sent < self.out.len() {
-            let out = std::mem::take(&mut self.out);
+    fn poll_write_buffer(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.sent < self.write_buffer.len() {
+            let out = std::mem::take(&mut self.write_buffer);
             let written = self.poll_write_socket(context, &[IoSlice::new(&out[self.sent..])]);
-            self.out = out;
+            self.write_buffer = out;
             match ready!(written)? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 written => self.sent += written,
             }
         }
-        self.out.clear();
+        self.write_buffer.clear();
         self.sent = 0;
         Poll::Ready(Ok(()))
     }
@@ -45,7 +45,7 @@ impl Connection {
         match written {
             Poll::Ready(Ok(written)) => {
                 self.blocked = None;
-                self.stall.goes_on(written);
+                self.stall.record_progress(written);
                 Poll::Ready(Ok(written))
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
@@ -55,12 +55,12 @@ impl Connection {
 
     /// Returns a timeout error if the client reads too slowly. Call this when a write to the socket would block.
     fn poll_stall(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        self.blocked.get_or_insert_with(|| self.link.transit.unsent());
-        let stall = self.link.ticket.times().stall;
+        self.blocked.get_or_insert_with(|| self.link.tracker.unsent());
+        let stall = self.link.permit.timeouts().stall;
         loop {
             let since = *self.stall.since.get_or_insert_with(Instant::now);
-            ready!(self.poll_timer(context, since + stall.saturating_sub(self.stall.before)));
-            if self.stall.taken < LEAST_TAKEN {
+            ready!(self.poll_timer(context, since + stall.saturating_sub(self.stall.accumulated)));
+            if self.stall.bytes_written < MIN_READ_PROGRESS {
                 return Poll::Ready(io::ErrorKind::TimedOut.into());
             }
             self.stall = Stall::default();
@@ -80,15 +80,15 @@ impl AsyncWrite for Connection {
     ) -> Poll<io::Result<usize>> {
         let size = parts.iter().map(|part| part.len()).sum::<usize>();
         // HTTP/2 coalesces its frames itself.
-        let is_small = size <= SMALL && !self.is_http2;
-        if !is_small || self.out.len() + size > OUT {
-            ready!(self.poll_out(context))?;
+        let is_small = size <= MAX_BUFFERED_WRITE && !self.is_http2;
+        if !is_small || self.write_buffer.len() + size > WRITE_BUFFER_SIZE {
+            ready!(self.poll_write_buffer(context))?;
         }
         if !is_small {
             return self.poll_write_socket(context, parts);
         }
         for part in parts {
-            self.out.extend_from_slice(part);
+            self.write_buffer.extend_from_slice(part);
         }
         Poll::Ready(Ok(size))
     }
@@ -98,7 +98,7 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_out(context))?;
+        ready!(self.poll_write_buffer(context))?;
         // After that, only TLS can still have buffered bytes.
         let Some(Socket::Tls(stream)) = self.socket.as_mut() else {
             return Poll::Ready(Ok(()));
@@ -107,12 +107,12 @@ impl AsyncWrite for Connection {
             return self.poll_stall(context).map(Err);
         };
         self.blocked = None;
-        self.stall.goes_on(0);
+        self.stall.record_progress(0);
         Poll::Ready(flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_out(context))?;
+        ready!(self.poll_write_buffer(context))?;
         let closed = match self.socket.as_mut() {
             Some(Socket::Plain(stream)) => Pin::new(stream).poll_shutdown(context),
             Some(Socket::Tls(stream)) => Pin::new(stream).poll_shutdown(context),

@@ -10,8 +10,8 @@ use pingora_core::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
 use pingora_proxy::Session;
 
-use super::call::Call;
-use crate::core::request::{HeaderEdit, Page, Question, Reply};
+use super::call::ProxyContext;
+use crate::core::request::{ErrorPage, HeaderEdit, Reply, Subrequest};
 use crate::core::{forwarding, framing};
 use crate::io::state::Gateway;
 
@@ -34,12 +34,12 @@ pub fn plain(status: StatusCode) -> Reply {
 /// # Errors
 ///
 /// The client has disconnected.
-pub async fn write(session: &mut Session, reply: Reply, call: &Call) -> Result<()> {
+pub async fn write(session: &mut Session, reply: Reply, call: &ProxyContext) -> Result<()> {
     // Reserve memory for the body, because an error page from another service may be large.
-    let _load = call
-        .transit
+    let _reservation = call
+        .tracker
         .as_ref()
-        .map(|transit| transit.place.load(reply.body.len() as u64));
+        .map(|transit| transit.account.reserve(reply.body.len() as u64));
     let mut head = ResponseHeader::build(reply.status, Some(reply.headers.len() + 4))?;
     for (name, value) in &reply.headers {
         head.append_header(name, value)?;
@@ -49,21 +49,21 @@ pub async fn write(session: &mut Session, reply: Reply, call: &Call) -> Result<(
     let has_body = session.req_header().method != Method::HEAD;
     session.write_response_header(Box::new(head), false).await?;
     let mut body = has_body.then_some(reply.body);
-    call.follow(&mut body);
+    call.track(&mut body);
     session.write_response_body(body, true).await
 }
 
 /// Returns the declared size of the response body, if the response has a body.
-pub fn size(answer: &ResponseHeader) -> Option<u64> {
-    framing::size(&answer.headers).filter(|_| answer.status != StatusCode::NOT_MODIFIED)
+pub fn size(response: &ResponseHeader) -> Option<u64> {
+    framing::content_length(&response.headers).filter(|_| response.status != StatusCode::NOT_MODIFIED)
 }
 
-pub fn edit(answer: &mut ResponseHeader, edits: &[HeaderEdit]) -> Result<()> {
+pub fn edit(response: &mut ResponseHeader, edits: &[HeaderEdit]) -> Result<()> {
     for edit in edits {
         match edit {
-            HeaderEdit::Set(name, value) => answer.insert_header(name, value)?,
-            HeaderEdit::Add(name, value) => drop(answer.append_header(name, value)?),
-            HeaderEdit::Remove(name) => drop(answer.remove_header(name)),
+            HeaderEdit::Set(name, value) => response.insert_header(name, value)?,
+            HeaderEdit::Add(name, value) => drop(response.append_header(name, value)?),
+            HeaderEdit::Remove(name) => drop(response.remove_header(name)),
         }
     }
     Ok(())
@@ -71,27 +71,32 @@ pub fn edit(answer: &mut ResponseHeader, edits: &[HeaderEdit]) -> Result<()> {
 
 impl Gateway {
     /// Builds the reply for an error of the gateway itself. Uses the router's error page if it has one.
-    pub(super) async fn apology(&self, request: &RequestHeader, call: &Call, status: StatusCode) -> Reply {
+    pub(super) async fn error_reply(
+        &self,
+        request: &RequestHeader,
+        call: &ProxyContext,
+        status: StatusCode,
+    ) -> Reply {
         let changes = call
             .run
             .as_ref()
             .map(|run| run.response(status, &HeaderMap::new()));
         let page = changes.and_then(|changes| changes.page);
         let reply = match page {
-            Some(page) => self.page(request, &page, status).await,
+            Some(page) => self.fetch_error_page(request, &page, status).await,
             None => None,
         };
         reply.unwrap_or_else(|| plain(status))
     }
 
     /// Fetches an error page. Returns `None` if the page's service does not respond.
-    pub(super) async fn page(
+    pub(super) async fn fetch_error_page(
         &self,
         request: &RequestHeader,
-        page: &Page,
+        page: &ErrorPage,
         status: StatusCode,
     ) -> Option<Reply> {
-        let (visit, address) = {
+        let (active, address) = {
             let state = self.state.load();
             state
                 .tasks
@@ -101,23 +106,23 @@ impl Gateway {
             .scheme("http")
             .authority(address.to_string())
             .path_and_query(page.path.as_str());
-        let kept = [HOST, ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, USER_AGENT];
-        let headers = kept
+        let forwarded = [HOST, ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, USER_AGENT];
+        let headers = forwarded
             .into_iter()
             .filter_map(|name| Some((name.clone(), request.headers.get(name)?.clone())));
-        let question = Question {
+        let subrequest = Subrequest {
             method: Method::GET,
             uri: uri.build().ok()?,
             host: None,
             headers: headers.collect(),
         };
-        let answer = self.asker.ask_at(address, &question).await?;
-        drop(visit);
-        let mut head = ResponseHeader::build(status, Some(answer.headers.len())).ok()?;
-        for (name, value) in &answer.headers {
+        let response = self.subrequests.send_to(address, &subrequest).await?;
+        drop(active);
+        let mut head = ResponseHeader::build(status, Some(response.headers.len())).ok()?;
+        for (name, value) in &response.headers {
             head.append_header(name, value).ok()?;
         }
-        forwarding::end_answer(&mut head);
+        forwarding::remove_response_hop_by_hop(&mut head);
         let headers = head
             .headers
             .iter()
@@ -125,7 +130,7 @@ impl Gateway {
         Some(Reply {
             status,
             headers: headers.collect(),
-            body: answer.body,
+            body: response.body,
         })
     }
 }

@@ -11,95 +11,95 @@ use pingora_core::{Error, ErrorSource, ErrorType, Result};
 use pingora_proxy::Session;
 use tokio::time::Instant;
 
-use crate::core::chain::Run;
-use crate::core::request::{Changes, Reply};
+use crate::core::chain::ChainRun;
+use crate::core::request::{Reply, RequestChanges};
 use crate::core::table::{Router, Table, Target};
 use crate::io::access_log::Entry;
-use crate::io::connection::{Link, Phase};
-use crate::io::dial::Sent;
-use crate::io::limits::Turn;
-use crate::io::tasks::{Task, Visit};
-use crate::io::transit::Transit;
+use crate::io::connection::{ConnectionState, Phase};
+use crate::io::dial::SentRequest;
+use crate::io::limits::RequestPermit;
+use crate::io::tasks::{ActiveRequest, Task};
+use crate::io::transit::BodyTracker;
 use crate::io::upload::Upload;
 
-pub struct Call {
+pub struct ProxyContext {
     pub start: Instant,
-    pub link: Option<Arc<Link>>,
-    pub transit: Option<Arc<Transit>>,
+    pub connection: Option<Arc<ConnectionState>>,
+    pub tracker: Option<Arc<BodyTracker>>,
     /// Counts an HTTP/2 request against its client's limit.
-    pub turn: Option<Turn>,
+    pub permit: Option<RequestPermit>,
     /// The client's address, according to trusted proxies if there are any.
     pub client: Option<IpAddr>,
     /// Whether the client used TLS, either to the gateway or to a trusted proxy.
     pub is_tls: bool,
     pub router: Option<Arc<Router>>,
-    pub run: Option<Run>,
-    pub changes: Changes,
+    pub run: Option<ChainRun>,
+    pub changes: RequestChanges,
     /// The response to send if the gateway responds itself instead of a task.
     pub reply: Option<Reply>,
     /// The task that is currently handling the request, and its address.
-    pub visit: Option<(Visit, SocketAddr)>,
+    pub upstream: Option<(ActiveRequest, SocketAddr)>,
     /// Tracks the delivery of a non-idempotent request on a reused connection. `None` for other requests.
-    pub sent: Option<Sent>,
+    pub sent: Option<SentRequest>,
     /// The tasks that did not accept the request.
     pub tried: Vec<Arc<Task>>,
     /// The number of request body bytes received so far.
     pub received: u64,
     /// The number of response body bytes so far, which is checked against the size limit.
-    pub answered: u64,
+    pub response_bytes: u64,
     /// Watches the body of an HTTP/2 request.
     pub upload: Option<Upload>,
     is_counted: bool,
 }
 
-impl Default for Call {
-    fn default() -> Call {
-        Call {
+impl Default for ProxyContext {
+    fn default() -> ProxyContext {
+        ProxyContext {
             start: Instant::now(),
-            link: None,
-            transit: None,
-            turn: None,
+            connection: None,
+            tracker: None,
+            permit: None,
             client: None,
             is_tls: false,
             router: None,
             run: None,
-            changes: Changes::default(),
+            changes: RequestChanges::default(),
             reply: None,
-            visit: None,
+            upstream: None,
             sent: None,
             tried: Vec::new(),
             received: 0,
-            answered: 0,
+            response_bytes: 0,
             upload: None,
             is_counted: false,
         }
     }
 }
 
-impl Call {
+impl ProxyContext {
     /// The request's target. After a task has failed, the target is looked up again, because that task may have been replaced.
     pub fn target<'a>(&'a self, table: &'a Table) -> Option<&'a Arc<Target>> {
         let router = self.router.as_ref()?;
         match self.tried.is_empty() {
             true => Some(&router.target),
-            false => table.renewed(router).or(Some(&router.target)),
+            false => table.current_target(router).or(Some(&router.target)),
         }
     }
 
     /// # Errors
     ///
     /// A body of this size exceeds the router's limit for responses.
-    pub fn check_answer(&self, size: u64) -> Result<()> {
-        match self.changes.max_answer {
+    pub fn check_response_size(&self, size: u64) -> Result<()> {
+        match self.changes.max_response_body {
             Some(max) if size > max => Err(Error::new(ErrorType::HTTPStatus(500))),
             _ => Ok(()),
         }
     }
 
     /// Tracks a body chunk until it has been sent.
-    pub fn follow(&self, body: &mut Option<Bytes>) {
-        if let Some(transit) = &self.transit {
-            *body = body.take().map(|part| transit.follow(part));
+    pub fn track(&self, body: &mut Option<Bytes>) {
+        if let Some(transit) = &self.tracker {
+            *body = body.take().map(|part| transit.track(part));
         }
     }
 
@@ -108,23 +108,28 @@ impl Call {
         if let Some(upload) = &self.upload {
             upload.end();
         }
-        if let Some(link) = self.link.as_ref().filter(|_| self.turn.is_none()) {
-            link.enter(phase);
+        if let Some(link) = self.connection.as_ref().filter(|_| self.permit.is_none()) {
+            link.set_phase(phase);
         }
     }
 
     /// Returns the `Set-Cookie` value that pins the client to its task, if the client needs a new sticky cookie.
     pub fn new_cookie(&self) -> Option<String> {
-        let (visit, _) = self.visit.as_ref().filter(|(visit, _)| visit.is_new)?;
+        let (active, _) = self.upstream.as_ref().filter(|(active, _)| active.needs_cookie)?;
         let sticky = self.router.as_ref()?.target.sticky.as_ref()?;
-        Some(format!("{}={}{}", sticky.name, visit.cookie(), sticky.attributes))
+        Some(format!(
+            "{}={}{}",
+            sticky.name,
+            active.cookie(),
+            sticky.attributes
+        ))
     }
 
     /// Adds the request to its router's counters.
     pub fn count(&mut self, session: &Session, error: Option<&Error>, table: &Table) {
         self.is_counted = true;
         let router = self.router.as_ref();
-        let meter = router.map_or(&table.meters.others, |router| &router.meter);
+        let meter = router.map_or(&table.meters.unmatched, |router| &router.meter);
         let client = session.as_downstream();
         let (received, sent) = (client.body_bytes_read(), client.body_bytes_sent());
         meter.add(
@@ -136,7 +141,7 @@ impl Call {
     }
 
     /// Builds the request's access log entry.
-    pub fn entry<'a>(&'a self, session: &'a Session, error: Option<&Error>) -> Entry<'a> {
+    pub fn log_entry<'a>(&'a self, session: &'a Session, error: Option<&Error>) -> Entry<'a> {
         let request = session.req_header();
         let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
         let (now, duration) = (Timestamp::now(), self.start.elapsed());
@@ -151,8 +156,8 @@ impl Call {
             duration: duration.as_secs_f64() * 1000.0,
             router: self.router.as_ref().map(|router| router.name.as_str()),
             service: self.router.as_ref().map(|router| router.target.service.as_str()),
-            task: self.visit.as_ref().map(|(visit, _)| visit.task.id.as_str()),
-            tls: self.link.as_ref().and_then(|link| link.tls),
+            task: self.upstream.as_ref().map(|(visit, _)| visit.task.id.as_str()),
+            tls: self.connection.as_ref().and_then(|link| link.tls),
             user_agent: text(USER_AGENT),
             dropped: 0,
         }
@@ -160,27 +165,27 @@ impl Call {
 }
 
 /// Counts a request that the gateway aborted, because memory ran out or its upload stalled.
-impl Drop for Call {
+impl Drop for ProxyContext {
     fn drop(&mut self) {
         if let Some(router) = self.router.as_ref().filter(|_| !self.is_counted) {
             let is_evicted = self
-                .transit
+                .tracker
                 .as_ref()
-                .is_some_and(|transit| transit.place.is_lost());
+                .is_some_and(|transit| transit.account.is_evicted());
             let status = if is_evicted { 503 } else { 408 };
             router
                 .meter
-                .add(status, self.start.elapsed(), self.received, self.answered);
+                .add(status, self.start.elapsed(), self.received, self.response_bytes);
         }
     }
 }
 
 /// Returns the status that the client got or would have got, or 499 if the client disconnected before the response.
 fn status(session: &Session, error: Option<&Error>) -> u16 {
-    let answered = session.response_written().map(|answer| answer.status);
-    let answered =
-        answered.filter(|status| !status.is_informational() || *status == StatusCode::SWITCHING_PROTOCOLS);
-    let status = answered.or_else(|| error.and_then(error_status));
+    let written = session.response_written().map(|response| response.status);
+    let written =
+        written.filter(|status| !status.is_informational() || *status == StatusCode::SWITCHING_PROTOCOLS);
+    let status = written.or_else(|| error.and_then(error_status));
     status.map_or(499, |status| status.as_u16())
 }
 

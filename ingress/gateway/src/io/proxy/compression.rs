@@ -15,24 +15,24 @@ use pingora_http::{RequestHeader, ResponseHeader};
 
 use super::answer;
 use crate::core::compression;
-use crate::io::room::Load;
-use crate::io::transit::Transit;
+use crate::io::room::Reservation;
+use crate::io::transit::BodyTracker;
 
 /// The gzip level, from 1 to 9. Higher levels cost much more time for little gain.
-const LEVEL: u32 = 4;
+const GZIP_LEVEL: u32 = 4;
 /// The memory that one compressor needs, in bytes.
-const COMPRESSOR: u64 = 384 * 1024;
+const COMPRESSOR_MEMORY: u64 = 384 * 1024;
 
 pub struct Builder;
 
 #[derive(Default)]
 pub struct Compression {
     /// The request's body tracker. It must be set before the response arrives.
-    pub transit: Option<Arc<Transit>>,
-    is_accepted: bool,
-    knows_chunks: bool,
+    pub tracker: Option<Arc<BodyTracker>>,
+    accepts_gzip: bool,
+    supports_chunked: bool,
     /// The compressor and its memory reservation. `None` if the response is not compressed, or has ended.
-    compressor: Option<(GzEncoder<Vec<u8>>, Load)>,
+    compressor: Option<(GzEncoder<Vec<u8>>, Reservation)>,
 }
 
 impl HttpModuleBuilder for Builder {
@@ -43,16 +43,16 @@ impl HttpModuleBuilder for Builder {
 
 impl Compression {
     /// Compresses a chunk. Returns `None` if the response is not being compressed.
-    fn compress(&mut self, part: &[u8], is_end: bool) -> Result<Option<Bytes>> {
-        let (Some((compressor, _)), Some(transit)) = (&mut self.compressor, &self.transit) else {
+    fn compress(&mut self, chunk: &[u8], is_end: bool) -> Result<Option<Bytes>> {
+        let (Some((compressor, _)), Some(transit)) = (&mut self.compressor, &self.tracker) else {
             return Ok(None);
         };
-        let done = compressor.write_all(part).and_then(|()| match is_end {
+        let done = compressor.write_all(chunk).and_then(|()| match is_end {
             true => compressor.try_finish(),
             false => compressor.flush(),
         });
         done.or_err(ErrorType::InternalError, "compressing a response")?;
-        let compressed = transit.follow(std::mem::take(compressor.get_mut()).into());
+        let compressed = transit.track(std::mem::take(compressor.get_mut()).into());
         if is_end {
             self.compressor = None;
         }
@@ -64,26 +64,26 @@ impl Compression {
 impl HttpModule for Compression {
     async fn request_header_filter(&mut self, request: &mut RequestHeader) -> Result<()> {
         // A compressed response has no known length, so an HTTP/1.0 client would lose its keep-alive connection.
-        self.is_accepted = compression::accepts_gzip(&request.headers)
+        self.accepts_gzip = compression::accepts_gzip(&request.headers)
             && request.method != Method::HEAD
             && request.version != Version::HTTP_10;
-        self.knows_chunks = request.version == Version::HTTP_11;
+        self.supports_chunked = request.version == Version::HTTP_11;
         Ok(())
     }
 
     async fn response_header_filter(&mut self, head: &mut ResponseHeader, is_end: bool) -> Result<()> {
-        if !compression::is_worth_it(head.status, &head.headers) {
+        if !compression::should_compress(head.status, &head.headers) {
             return Ok(());
         }
-        let transit = self.transit.as_ref().filter(|_| self.is_accepted && !is_end);
+        let transit = self.tracker.as_ref().filter(|_| self.accepts_gzip && !is_end);
         let edits = compression::edits(&head.headers, transit.is_some());
         answer::edit(head, &edits)?;
         if let Some(transit) = transit {
-            if self.knows_chunks {
+            if self.supports_chunked {
                 head.insert_header(TRANSFER_ENCODING, "chunked")?;
             }
-            let compressor = GzEncoder::new(Vec::new(), flate2::Compression::new(LEVEL));
-            self.compressor = Some((compressor, transit.place.load(COMPRESSOR)));
+            let compressor = GzEncoder::new(Vec::new(), flate2::Compression::new(GZIP_LEVEL));
+            self.compressor = Some((compressor, transit.account.reserve(COMPRESSOR_MEMORY)));
         }
         Ok(())
     }

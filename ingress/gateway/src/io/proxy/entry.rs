@@ -10,17 +10,17 @@ use pingora_http::RequestHeader;
 use pingora_proxy::Session;
 
 use super::answer::plain;
-use super::call::Call;
-use crate::core::chain::{Run, Step};
+use super::call::ProxyContext;
+use crate::core::chain::{ChainRun, Step};
 use crate::core::request::{Reply, Request};
-use crate::core::table::{Router, Way};
+use crate::core::table::{RouteDecision, Router};
 use crate::core::{forwarding, framing};
-use crate::io::connection::{Link, Phase};
-use crate::io::limits::HEADERS;
+use crate::io::connection::{ConnectionState, Phase};
+use crate::io::limits::MAX_HEADERS;
 use crate::io::state::Gateway;
-use crate::io::transit::Transit;
+use crate::io::transit::BodyTracker;
 
-const PROOFS: &str = "/.well-known/acme-challenge/";
+const ACME_CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 
 impl Gateway {
     /// Determines the request's router, and the changes to apply to the request.
@@ -28,45 +28,50 @@ impl Gateway {
     /// # Errors
     ///
     /// The request must not be forwarded. The error is the response for the client.
-    pub(super) async fn enter(&self, session: &mut Session, call: &mut Call) -> Result<(), Reply> {
-        self.receive(session, call)?;
-        let router = self.find(session.req_header(), call)?;
-        self.pass(session.req_header(), call, router).await
+    pub(super) async fn route_request(
+        &self,
+        session: &mut Session,
+        call: &mut ProxyContext,
+    ) -> Result<(), Reply> {
+        self.normalize_request(session, call)?;
+        let router = self.find_router(session.req_header(), call)?;
+        self.run_middlewares(session.req_header(), call, router).await
     }
 
     /// Validates the request head, and normalizes it for middlewares and tasks.
-    fn receive(&self, session: &mut Session, call: &mut Call) -> Result<(), Reply> {
+    fn normalize_request(&self, session: &mut Session, call: &mut ProxyContext) -> Result<(), Reply> {
         let downstream = session.as_downstream_mut();
-        let link = Link::of(downstream.digest()).cloned();
+        let link = ConnectionState::from_digest(downstream.digest()).cloned();
         let link = link.ok_or_else(|| plain(StatusCode::INTERNAL_SERVER_ERROR))?;
-        call.link = Some(link.clone());
+        call.connection = Some(link.clone());
         let size = if downstream.is_body_done() {
             Some(0)
         } else {
-            framing::size(&downstream.req_header().headers)
+            framing::content_length(&downstream.req_header().headers)
         };
         // Take the extensions out, because pingora would clone them with the head.
         let mut extensions = std::mem::take(downstream.req_header_mut().extensions_mut());
-        let transit = extensions.remove::<Arc<Transit>>();
-        call.transit
-            .insert(transit.unwrap_or_else(|| link.transit.clone()))
-            .begin(size);
+        let transit = extensions.remove::<Arc<BodyTracker>>();
+        call.tracker
+            .insert(transit.unwrap_or_else(|| link.tracker.clone()))
+            .begin_request(size);
         if downstream.is_http2() {
-            let turn = link.ticket.turn();
-            call.turn = Some(turn.ok_or_else(|| plain(StatusCode::TOO_MANY_REQUESTS))?);
-            downstream.set_write_timeout(Some(link.ticket.times().stall));
+            let permit = link.permit.admit_request();
+            call.permit = Some(permit.ok_or_else(|| plain(StatusCode::TOO_MANY_REQUESTS))?);
+            downstream.set_write_timeout(Some(link.permit.timeouts().stall));
             call.upload = extensions.remove();
         } else {
-            downstream.set_read_timeout(Some(link.ticket.times().stall));
-            link.enter(if downstream.is_body_done() {
-                Phase::Answer
+            downstream.set_read_timeout(Some(link.permit.timeouts().stall));
+            link.set_phase(if downstream.is_body_done() {
+                Phase::Response
             } else {
                 Phase::Body
             });
         }
-        let fault = framing::fault(downstream.req_header(), || downstream.to_h1_raw());
-        let fault = fault.map_or_else(|| framing::normalize(downstream.req_header_mut()), Err);
-        if fault.is_err() {
+        let framing_error = framing::rejection_reason(downstream.req_header(), || downstream.to_h1_raw());
+        let framing_error =
+            framing_error.map_or_else(|| framing::normalize(downstream.req_header_mut()), Err);
+        if framing_error.is_err() {
             // Close the connection, because it is unclear where the next request begins.
             downstream.set_keepalive(None);
             return Err(plain(StatusCode::BAD_REQUEST));
@@ -74,36 +79,36 @@ impl Gateway {
         let trusted = &self.state.load().trusted;
         let is_trusted = trusted.contains(link.peer);
         let head = downstream.req_header_mut();
-        forwarding::change(head, |headers| {
-            forwarding::end_hop(headers);
+        forwarding::edit_headers(head, |headers| {
+            forwarding::remove_hop_by_hop(headers);
             forwarding::join_cookies(headers);
-            forwarding::remove_claims(headers, is_trusted);
+            forwarding::remove_untrusted_headers(headers, is_trusted);
         });
-        if head.headers.len() > HEADERS {
+        if head.headers.len() > MAX_HEADERS {
             return Err(plain(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
         }
-        let client = forwarding::client(&head.headers, link.peer, |hop| trusted.contains(hop));
+        let client = forwarding::client_address(&head.headers, link.peer, |hop| trusted.contains(hop));
         call.client = Some(client);
         call.is_tls = link.tls.is_some() || is_trusted && forwarding::claims_https(&head.headers);
         Ok(())
     }
 
-    fn find(&self, head: &RequestHeader, call: &mut Call) -> Result<Arc<Router>, Reply> {
+    fn find_router(&self, head: &RequestHeader, call: &mut ProxyContext) -> Result<Arc<Router>, Reply> {
         let state = self.state.load();
         let host = framing::host(&head.headers);
         let request = request(head, &host, call);
         if !request.is_tls
-            && let Some(token) = request.path_and_query.path().strip_prefix(PROOFS)
-            && let Some(proof) = state.proofs.get(token)
+            && let Some(token) = request.path_and_query.path().strip_prefix(ACME_CHALLENGE_PREFIX)
+            && let Some(authorization) = state.challenges.get(token)
         {
             return Err(Reply {
                 status: StatusCode::OK,
                 headers: Vec::new(),
-                body: proof.clone().into(),
+                body: authorization.clone().into(),
             });
         }
         match state.table.find(&request) {
-            Way::Router(router) => {
+            RouteDecision::Router(router) => {
                 // The access log names the router even if it is closed.
                 call.router = Some(router.clone());
                 match router.closed {
@@ -111,7 +116,7 @@ impl Gateway {
                     None => Ok(router.clone()),
                 }
             }
-            Way::ToHttps(uri) => {
+            RouteDecision::RedirectToHttps(uri) => {
                 let is_plain = matches!(*request.method, Method::GET | Method::HEAD);
                 let mut reply = plain(match is_plain {
                     // A port other than 443 is only used for testing, so browsers must not cache the redirect.
@@ -126,27 +131,32 @@ impl Gateway {
                     .extend(location.map(|location| (LOCATION, location)));
                 Err(reply)
             }
-            Way::Nowhere => Err(plain(StatusCode::NOT_FOUND)),
+            RouteDecision::NotFound => Err(plain(StatusCode::NOT_FOUND)),
         }
     }
 
     /// Runs the middlewares of a router.
-    async fn pass(&self, head: &RequestHeader, call: &mut Call, router: Arc<Router>) -> Result<(), Reply> {
+    async fn run_middlewares(
+        &self,
+        head: &RequestHeader,
+        call: &mut ProxyContext,
+        router: Arc<Router>,
+    ) -> Result<(), Reply> {
         let host = framing::host(&head.headers);
         let mut run = router.chain.start();
         call.changes = loop {
             let request = request(head, &host, call);
             let step = match router.chain.is_slow(&request) {
                 true => Box::pin(self.check_password(&router, &mut run, head, call)).await,
-                false => run.next(&request, self.began.elapsed()),
+                false => run.next(&request, self.started_at.elapsed()),
             };
             match step {
                 Step::Forward(changes) => break changes,
                 Step::Reply(reply) => return Err(reply),
-                Step::Ask(question) => run.answered(self.asker.ask(question).await),
+                Step::Subrequest(subrequest) => run.set_subresponse(self.subrequests.send(subrequest).await),
             }
         };
-        let size = framing::size(&head.headers);
+        let size = framing::content_length(&head.headers);
         let is_large = call
             .changes
             .max_body
@@ -161,29 +171,32 @@ impl Gateway {
         }
     }
 
-    /// Runs [`Run::next`] on a blocking thread. Checking a password takes many milliseconds, and this thread serves other clients too.
+    /// Runs [`ChainRun::next`] on a blocking thread. Checking a password takes many milliseconds, and this thread serves other clients too.
     async fn check_password(
         &self,
         router: &Router,
-        run: &mut Run,
+        run: &mut ChainRun,
         head: &RequestHeader,
-        call: &Call,
+        call: &ProxyContext,
     ) -> Step {
         let passwords = &self.passwords;
         let host = framing::host(&head.headers);
-        let asked = request(head, &host, call);
-        let Some(first) = passwords.line_up(call.client.unwrap_or(asked.client)).await else {
+        let incoming = request(head, &host, call);
+        let Some(first) = passwords
+            .acquire_client_permit(call.client.unwrap_or(incoming.client))
+            .await
+        else {
             let reply = plain(StatusCode::TOO_MANY_REQUESTS);
             return Step::Reply(reply.with_header(RETRY_AFTER, HeaderValue::from_static("10")));
         };
         // Check again after the wait. A browser sends many requests with the same password, and an earlier one may have verified it by now.
-        if !router.chain.is_slow(&asked) {
-            return run.next(&asked, self.began.elapsed());
+        if !router.chain.is_slow(&incoming) {
+            return run.next(&incoming, self.started_at.elapsed());
         }
-        let check = passwords.begin(first).await;
-        let (head, mut moved, now) = (head.clone(), std::mem::take(run), self.began.elapsed());
-        let mut copy = Call::default();
-        (copy.link, copy.is_tls) = (call.link.clone(), call.is_tls);
+        let check = passwords.acquire_core(first).await;
+        let (head, mut moved, now) = (head.clone(), std::mem::take(run), self.started_at.elapsed());
+        let mut copy = ProxyContext::default();
+        (copy.connection, copy.is_tls) = (call.connection.clone(), call.is_tls);
         // The thread owns `check`, because it keeps running even if the request is dropped.
         let done = tokio::task::spawn_blocking(move || {
             let host = framing::host(&head.headers);
@@ -196,15 +209,15 @@ impl Gateway {
         };
         *run = moved;
         if matches!(&step, Step::Reply(reply) if reply.status == StatusCode::UNAUTHORIZED) {
-            passwords.refuse(check);
+            passwords.record_failure(check);
         }
         step
     }
 }
 
-fn request<'a>(head: &'a RequestHeader, host: &'a str, call: &Call) -> Request<'a> {
+fn request<'a>(head: &'a RequestHeader, host: &'a str, call: &ProxyContext) -> Request<'a> {
     static ROOT: PathAndQuery = PathAndQuery::from_static("/");
-    let peer = call.link.as_ref().map(|link| link.peer);
+    let peer = call.connection.as_ref().map(|link| link.peer);
     Request {
         method: &head.method,
         host,

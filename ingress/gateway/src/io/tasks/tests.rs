@@ -3,16 +3,16 @@
 use std::net::IpAddr;
 
 use super::*;
-use crate::feed::Exposed;
+use crate::feed::ExposedService;
 
 fn feed(ids: &[&str]) -> Feed {
     let tasks = ids.iter().map(|id| Backend {
         task_id: (*id).to_owned(),
         address: IpAddr::from([10, 0, 0, 1]),
     });
-    let service = Exposed {
+    let service = ExposedService {
         tasks: tasks.collect(),
-        ..Exposed::default()
+        ..ExposedService::default()
     };
     Feed {
         services: vec![service],
@@ -45,14 +45,14 @@ async fn a_task_that_refuses_is_left_alone_for_a_second() {
             .clone()
     };
     let refused = choose();
-    tasks.pause(&refused);
+    tasks.start_cooldown(&refused);
     tokio::time::advance(Duration::from_millis(990)).await;
     assert!((0..50).all(|_| choose().id != refused.id));
     tokio::time::advance(Duration::from_millis(10)).await;
     assert!((0..50).any(|_| choose().id == refused.id));
     // If all tasks refuse connections, they are tried anyway.
     for id in ["a", "b"] {
-        tasks.pause(&tasks.by_id[id]);
+        tasks.start_cooldown(&tasks.by_id[id]);
     }
     choose();
 }
@@ -67,12 +67,12 @@ async fn a_task_that_stays_keeps_its_requests_and_one_that_goes_gets_none() {
         .collect();
     let new = Tasks::new(&after, &old);
     assert_eq!(
-        new.by_id["b"].open.load(Ordering::Relaxed),
+        new.by_id["b"].open_requests.load(Ordering::Relaxed),
         2,
         "they were spread evenly"
     );
     // The router may still belong to the previous feed.
     assert!((0..50).all(|_| new.choose(&target, &HeaderMap::new(), &[]).unwrap().0.task.id == "b"));
     drop(open);
-    assert_eq!(new.by_id["b"].open.load(Ordering::Relaxed), 0);
+    assert_eq!(new.by_id["b"].open_requests.load(Ordering::Relaxed), 0);
 }

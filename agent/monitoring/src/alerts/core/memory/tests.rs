@@ -5,45 +5,45 @@ use skep_model::api::finding::Severity;
 
 use super::*;
 
-const AFTER: i64 = 120;
+const ALERT_DELAY_S: i64 = 120;
 
-fn fault(object: &str) -> Fault {
+fn fault(object: &str) -> HealthIssue {
     let text = format!("service {object} lacks tasks");
-    Fault::new(object, Finding::warning("service", text, "mend it"))
+    HealthIssue::new(object, Finding::warning("service", text, "mend it"))
 }
 
 /// A leader, and a webhook server that accepts every message.
 #[derive(Default)]
 struct World {
-    memory: Memory,
+    memory: AlertTracker,
     told: Vec<(i64, String)>,
     is_deaf: bool,
 }
 
 impl World {
-    fn look(&mut self, now: i64, found: &[Fault]) {
-        self.memory.observe(found.to_vec(), now, AFTER);
-        let Some(due) = self.memory.due(now, AFTER) else {
+    fn poll(&mut self, now: i64, found: &[HealthIssue]) {
+        self.memory.observe(found.to_vec(), now, ALERT_DELAY_S);
+        let Some(due) = self.memory.due(now, ALERT_DELAY_S) else {
             return;
         };
         if self.is_deaf {
-            self.memory.failed("it answered 500", now);
+            self.memory.record_failure("it answered 500", now);
             return;
         }
-        let words = |sign: &str, all: &[(String, Known)]| {
+        let words = |sign: &str, all: &[(String, TrackedIssue)]| {
             let texts = all.iter().map(|(key, _)| format!("{sign}{key}"));
             texts.collect::<Vec<_>>()
         };
         let all = [words("+", &due.begun), words("-", &due.ended)].concat();
         self.told.push((now, all.join(" ")));
-        self.memory.sent(due, now);
+        self.memory.record_sent(due, now);
     }
 
     /// Polls every five seconds. The fault is present at the times for which `is_there` returns true.
     fn watch(&mut self, from: i64, to: i64, is_there: impl Fn(i64) -> bool) {
         for now in (from..to).step_by(5) {
             let found = [fault("web")];
-            self.look(now, if is_there(now) { &found } else { &[] });
+            self.poll(now, if is_there(now) { &found } else { &[] });
         }
     }
 }
@@ -54,7 +54,7 @@ fn a_fault_is_told_once_when_it_has_lasted_and_once_when_it_ends() {
     world.watch(0, 3600, |now| now < 1800);
     let expected = [(130, "+service/web"), (1830, "-service/web")];
     assert_eq!(world.told, expected.map(|(now, text)| (now, text.to_string())));
-    assert_eq!(world.memory, Memory::default());
+    assert_eq!(world.memory, AlertTracker::default());
 }
 
 #[test]
@@ -77,15 +77,21 @@ fn an_update_that_goes_on_is_no_fault() {
     let mut world = World::default();
     for now in (0..3600).step_by(5) {
         let step = now as u64 / 100;
-        world.look(now, &[Fault { step, ..fault("web") }]);
+        world.poll(
+            now,
+            &[HealthIssue {
+                progress: step,
+                ..fault("web")
+            }],
+        );
     }
     assert!(world.told.is_empty(), "{:?}", world.told);
     // The update stalls.
     for now in (3600..3800).step_by(5) {
-        world.look(
+        world.poll(
             now,
-            &[Fault {
-                step: 35,
+            &[HealthIssue {
+                progress: 35,
                 ..fault("web")
             }],
         );
@@ -98,7 +104,7 @@ fn what_follows_from_one_cause_is_one_message() {
     let mut world = World::default();
     for now in (0..200).step_by(5) {
         let found = [fault("a"), fault("b"), fault("c")];
-        world.look(now, &found[..(now as usize / 5 + 1).min(3)]);
+        world.poll(now, &found[..(now as usize / 5 + 1).min(3)]);
     }
     assert_eq!(
         world.told,
@@ -119,7 +125,7 @@ fn a_server_that_takes_nothing_hears_all_of_it_later() {
     world.watch(1000, 2000, |_| false);
     let texts: Vec<&str> = world.told.iter().map(|(_, text)| text.as_str()).collect();
     assert_eq!(texts, ["-service/web"]);
-    assert_eq!(world.memory, Memory::default());
+    assert_eq!(world.memory, AlertTracker::default());
 }
 
 #[test]
@@ -133,7 +139,7 @@ fn a_fault_that_gets_worse_is_told_again() {
         fault
     };
     for now in (0..2000).step_by(5) {
-        world.look(now, &[worse(now)]);
+        world.poll(now, &[worse(now)]);
     }
     let times: Vec<i64> = world.told.iter().map(|(now, _)| *now).collect();
     assert_eq!(times, [130, 1130]);
@@ -148,11 +154,11 @@ proptest! {
         let mut world = World::default();
         for now in (0..3600).step_by(5) {
             if changes.iter().any(|change| (now..now + 5).contains(change)) {
-                let stored = serde_json::to_string(&world.memory.kept(now, AFTER)).unwrap();
+                let stored = serde_json::to_string(&world.memory.persistent_state(now, ALERT_DELAY_S)).unwrap();
                 world.memory = serde_json::from_str(&stored).unwrap();
             }
             let found = [fault("web")];
-            world.look(now, if now < 1800 { &found } else { &[] });
+            world.poll(now, if now < 1800 { &found } else { &[] });
         }
         let texts: Vec<&str> = world.told.iter().map(|(_, text)| text.as_str()).collect();
         prop_assert_eq!(texts, ["+service/web", "-service/web"]);
@@ -161,14 +167,21 @@ proptest! {
 
 #[test]
 fn a_short_fault_is_not_stored() {
-    let mut memory = Memory::default();
+    let mut memory = AlertTracker::default();
     for now in (0..25).step_by(5) {
-        memory.observe(vec![fault("web")], now, AFTER);
-        assert_eq!(memory.kept(now, AFTER), Memory::default());
+        memory.observe(vec![fault("web")], now, ALERT_DELAY_S);
+        assert_eq!(
+            memory.persistent_state(now, ALERT_DELAY_S),
+            AlertTracker::default()
+        );
     }
-    memory.observe(vec![fault("web")], 30, AFTER);
-    let kept = memory.kept(30, AFTER);
+    memory.observe(vec![fault("web")], 30, ALERT_DELAY_S);
+    let kept = memory.persistent_state(30, ALERT_DELAY_S);
     assert_eq!(kept.faults["service/web"].since, 0);
-    memory.observe(vec![fault("web")], 60, AFTER);
-    assert_eq!(memory.kept(60, AFTER), kept, "nothing new is to be stored");
+    memory.observe(vec![fault("web")], 60, ALERT_DELAY_S);
+    assert_eq!(
+        memory.persistent_state(60, ALERT_DELAY_S),
+        kept,
+        "nothing new is to be stored"
+    );
 }

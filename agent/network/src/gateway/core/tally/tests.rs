@@ -1,10 +1,10 @@
 //! Tests the sums, the figures for the last minute, and the text for Prometheus.
 
-use skep_host::core::prometheus::Text;
+use skep_host::core::prometheus::TextEncoder;
 
 use super::*;
 
-fn counted(router: &str, answers: [u64; 5], durations: &[(usize, u64)]) -> Counted {
+fn counted(router: &str, answers: [u64; 5], durations: &[(usize, u64)]) -> RouterCounts {
     let mut counts = Counts {
         answers,
         sent: 100,
@@ -14,7 +14,7 @@ fn counted(router: &str, answers: [u64; 5], durations: &[(usize, u64)]) -> Count
     for (place, count) in durations {
         counts.durations[*place] = *count;
     }
-    Counted {
+    RouterCounts {
         router: router.into(),
         service: "shop".into(),
         counts,
@@ -24,7 +24,7 @@ fn counted(router: &str, answers: [u64; 5], durations: &[(usize, u64)]) -> Count
 #[test]
 fn reports_are_added_up_and_the_last_minute_goes_on() {
     let at = Duration::from_secs;
-    let mut tally = Tally::default();
+    let mut tally = GatewayStats::default();
     // Two workers, one of which replaces the other.
     tally.add(at(0), vec![counted("web", [0, 30, 0, 0, 0], &[(2, 30)])]);
     tally.add(
@@ -59,25 +59,25 @@ fn reports_are_added_up_and_the_last_minute_goes_on() {
 #[test]
 fn routers_that_are_long_gone_are_forgotten() {
     let start = Duration::from_secs(1);
-    let mut tally = Tally::default();
+    let mut tally = GatewayStats::default();
     tally.add(
         start,
-        (0..ROUTERS)
+        (0..MAX_ROUTERS)
             .map(|number| counted(&number.to_string(), [0, 1, 0, 0, 0], &[]))
             .collect(),
     );
-    tally.add(start + MINUTE, vec![counted("new", [0, 1, 0, 0, 0], &[])]);
-    assert_eq!(tally.all.len(), 1);
+    tally.add(start + WINDOW, vec![counted("new", [0, 1, 0, 0, 0], &[])]);
+    assert_eq!(tally.totals.len(), 1);
 }
 
 #[test]
 fn prometheus_gets_counters_and_a_histogram() {
-    let mut tally = Tally::default();
+    let mut tally = GatewayStats::default();
     tally.add(
         Duration::ZERO,
         vec![counted("a\"b", [0, 2, 0, 1, 0], &[(0, 1), (1, 1), (13, 1)])],
     );
-    let mut text = Text::default();
+    let mut text = TextEncoder::default();
     tally.write(&mut text);
     let text = text.finish();
     let lines: Vec<&str> = text.lines().collect();

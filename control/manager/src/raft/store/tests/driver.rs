@@ -7,16 +7,16 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{CommittedLeaderId, RaftLogReader, RaftSnapshotBuilder, StorageHelper};
 use prost::Message;
 use skep_common::{chain, disk};
-use skep_orchestrator::level::NEWEST;
+use skep_orchestrator::level::LATEST;
 use skep_orchestrator::snapshot::encode;
-use skep_sim::Chance;
+use skep_sim::SeededRng;
 
-use super::oracle::{Content, Leaders, Life};
+use super::oracle::{Content, Leaders, StoreRun};
 use crate::raft::log::LogStore;
-use crate::raft::machine::{Builder, Machine};
-use crate::raft::past::Past;
+use crate::raft::machine::{StateMachine, StateSnapshotBuilder};
+use crate::raft::past::HighWaterMark;
 use crate::raft::record::BodyRecord;
-use crate::raft::store::Store;
+use crate::raft::store::StoreOptions;
 use crate::raft::types::*;
 
 /// An operation that makes no sense in the current state does nothing.
@@ -53,31 +53,31 @@ impl<E: std::error::Error + 'static> From<E> for Stop {
 }
 
 pub struct Driver<'a> {
-    life: &'a mut Life,
+    life: &'a mut StoreRun,
     leaders: &'a mut Leaders,
     log: LogStore,
-    machine: Machine,
-    past: Past,
+    machine: StateMachine,
+    past: HighWaterMark,
     content: Content,
     applied: Option<LogId>,
-    building: Option<(Builder, Option<LogId>)>,
+    building: Option<(StateSnapshotBuilder, Option<LogId>)>,
 }
 
 impl<'a> Driver<'a> {
     /// Starts as a manager does, and compares the store with the allowed contents. What a start has found must survive all later crashes.
-    pub async fn start(life: &'a mut Life, leaders: &'a mut Leaders) -> Result<Driver<'a>, Stop> {
+    pub async fn start(life: &'a mut StoreRun, leaders: &'a mut Leaders) -> Result<Driver<'a>, Stop> {
         let allowed = life.allowed_after(0).to_vec();
-        let folder = life.disk.root().join("raft");
-        let store = Store {
+        let dir = life.disk.root().join("raft");
+        let store = StoreOptions {
             must_exist: allowed.iter().all(|content| content.is_made),
-            ..Store::new(NEWEST)
+            ..StoreOptions::new(LATEST)
         };
-        disk::make_folder(&folder)?;
+        disk::create_dir_all(&dir)?;
         if !store.must_exist {
             // A new manager syncs the state directory when it writes `node.json`.
-            disk::sync_name(&folder)?;
+            disk::sync_parent_dir(&dir)?;
         }
-        let (mut log, mut machine, past, _) = store.open(&folder, "swarm", "node", 1).await?;
+        let (mut log, mut machine, past, _) = store.open(&dir, "swarm", "node", 1).await?;
         StorageHelper::new(&mut log, &mut machine)
             .get_initial_state()
             .await?;
@@ -91,7 +91,7 @@ impl<'a> Driver<'a> {
             purged: log.purged()?,
             entries: entries.iter().map(|entry| entry.log_id).collect(),
             snapshot,
-            reached: past.known().entry(),
+            reached: past.committed().entry(),
         };
         content.check(&allowed).map_err(Stop::Wrong)?;
         if entries.iter().any(|entry| entry != leaders.entry(entry.log_id)) {
@@ -118,16 +118,16 @@ impl<'a> Driver<'a> {
     }
 
     /// Stops at the first error. An error of the log or the snapshot must stop the manager with a reason that names the disk.
-    pub async fn run(&mut self, ops: &[Op], chance: &mut Chance) -> Result<(), Stop> {
+    pub async fn run(&mut self, ops: &[Op], rng: &mut SeededRng) -> Result<(), Stop> {
         self.leaders.term += 1;
         // A leader never takes back an entry that is known to be committed.
-        self.commit(self.past.known().entry()).await?;
+        self.commit(self.past.committed().entry()).await?;
         for op in ops {
-            let outcome = self.perform(*op, chance).await;
+            let outcome = self.perform(*op, rng).await;
             if matches!(outcome, Err(Stop::Failed(_))) && !matches!(op, Op::Remember) {
                 let halt = self.log.halt();
                 let reason = halt.subscribe().borrow().clone();
-                if !halt.is_passing() || !reason.as_ref().is_some_and(|text| text.starts_with("the disk")) {
+                if !halt.is_transient() || !reason.as_ref().is_some_and(|text| text.starts_with("the disk")) {
                     return Err(Stop::Wrong(format!(
                         "{op:?} failed, and the manager says {reason:?}"
                     )));
@@ -138,18 +138,18 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    async fn perform(&mut self, op: Op, chance: &mut Chance) -> Result<(), Stop> {
+    async fn perform(&mut self, op: Op, rng: &mut SeededRng) -> Result<(), Stop> {
         let (applied, snapshot) = (self.applied, self.content.snapshot);
         let mut entry = |is_wanted: &dyn Fn(Option<u64>) -> bool| {
             let ids = self.content.entries.iter().filter(|id| is_wanted(Some(id.index)));
             let ids: Vec<LogId> = ids.copied().collect();
-            (!ids.is_empty()).then(|| *chance.pick(&ids))
+            (!ids.is_empty()).then(|| *rng.pick(&ids))
         };
         let uncommitted = entry(&|index| index > applied.map(|id| id.index));
         let in_snapshot = entry(&|index| index <= snapshot.map(|id| id.index));
         match (op, uncommitted, in_snapshot) {
-            (Op::Vote, ..) => self.vote(chance).await?,
-            (Op::Append, ..) => self.append(chance).await?,
+            (Op::Vote, ..) => self.vote(rng).await?,
+            (Op::Append, ..) => self.append(rng).await?,
             (Op::Truncate, Some(from), _) => self.truncate(from).await?,
             (Op::Commit, upto, _) => self.commit(upto).await?,
             (Op::BeginSnapshot, ..) => {
@@ -163,10 +163,10 @@ impl<'a> Driver<'a> {
             }
             (Op::InstallAhead, ..) => {
                 let next = self.content.last().map_or(0, |id| id.index + 1);
-                let end = self.other_history(next + chance.below(3) as u64);
+                let end = self.other_history(next + rng.below(3) as u64);
                 self.install(end).await?;
             }
-            (Op::InstallInside, Some(end), _) if chance.one_in(2) => self.install(end).await?,
+            (Op::InstallInside, Some(end), _) if rng.one_in(2) => self.install(end).await?,
             (Op::InstallInside, Some(replaced), _) => {
                 let is_uncommitted = |id: &&LogId| Some(id.index) > applied.map(|id| id.index);
                 let first = *self.content.entries.iter().find(is_uncommitted).unwrap();
@@ -193,26 +193,26 @@ impl<'a> Driver<'a> {
         self.content = content;
     }
 
-    async fn vote(&mut self, chance: &mut Chance) -> Result<(), Stop> {
+    async fn vote(&mut self, rng: &mut SeededRng) -> Result<(), Stop> {
         self.leaders.term += 1;
-        let (term, candidate) = (self.leaders.term, 1 + chance.below(3) as u64);
+        let (term, candidate) = (self.leaders.term, 1 + rng.below(3) as u64);
         let mut vote = Vote::new(term, candidate);
-        vote.committed = chance.one_in(2);
+        vote.committed = rng.one_in(2);
         let after = self.begin(|content| content.vote = Some((term, candidate)));
         self.log.save_vote(&vote).await?;
         self.acknowledge(after);
         Ok(())
     }
 
-    async fn append(&mut self, chance: &mut Chance) -> Result<(), Stop> {
+    async fn append(&mut self, rng: &mut SeededRng) -> Result<(), Stop> {
         let leader = CommittedLeaderId::new(self.leaders.term, 1);
         let (mut entries, mut last) = (Vec::new(), self.content.last());
-        for _ in 0..=chance.below(3) {
+        for _ in 0..=rng.below(3) {
             // Large entries span pages, and make the file grow.
-            let size = if chance.one_in(24) {
+            let size = if rng.one_in(24) {
                 70_000
             } else {
-                *chance.pick(&[20, 20, 300, 3000])
+                *rng.pick(&[20, 20, 300, 3000])
             };
             let entry = self.leaders.make(last, leader, size);
             last = Some(entry.log_id);
@@ -303,7 +303,7 @@ impl<'a> Driver<'a> {
         let Some((term, candidate)) = self.content.vote else {
             return Ok(());
         };
-        let is_new = self.applied > self.past.known().entry();
+        let is_new = self.applied > self.past.committed().entry();
         let reached = if is_new {
             self.applied
         } else {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use openraft::{CommittedLeaderId, EntryPayload};
 use prost::Message;
-use skep_model::{Change, Command, CreateNetwork, Ticket};
+use skep_model::{Change, Command, CreateNetwork, RequestId};
 use skep_orchestrator::state::ClusterState;
-use skep_sim::{Chance, Crash, Image, SimDisk};
+use skep_sim::{Crash, Image, SeededRng, SimDisk};
 
 use crate::raft::types::*;
 
@@ -71,15 +71,15 @@ impl Content {
 }
 
 /// A disk from one start of its manager on, and the contents that the manager has guaranteed at each step.
-pub struct Life {
+pub struct StoreRun {
     pub disk: Arc<SimDisk>,
     /// The contents that are allowed from a number of steps on.
     promises: Vec<(usize, Vec<Content>)>,
 }
 
-impl Life {
-    pub fn new(image: Image, allowed: Vec<Content>) -> Life {
-        Life {
+impl StoreRun {
+    pub fn new(image: Image, allowed: Vec<Content>) -> StoreRun {
+        StoreRun {
             disk: SimDisk::new(image),
             promises: vec![(0, allowed)],
         }
@@ -96,9 +96,9 @@ impl Life {
     }
 
     /// Returns the next run, after a crash at that step.
-    pub fn crash(&self, steps: usize, crash: Crash, chance: &mut Chance) -> Life {
-        let image = self.disk.image_after(steps).after(crash, chance);
-        Life::new(image, self.allowed_after(steps).to_vec())
+    pub fn crash(&self, steps: usize, crash: Crash, rng: &mut SeededRng) -> StoreRun {
+        let image = self.disk.image_after(steps).after(crash, rng);
+        StoreRun::new(image, self.allowed_after(steps).to_vec())
     }
 }
 
@@ -118,10 +118,10 @@ impl Leaders {
                 id: "n".repeat(size),
                 ..Default::default()
             })),
-            ticket: Some(Ticket {
+            request_id: Some(RequestId {
                 proposer: 1,
                 number: log_id.index,
-                first_waiting: log_id.index.saturating_sub(3),
+                first_pending: log_id.index.saturating_sub(3),
             }),
             ..Default::default()
         };

@@ -1,7 +1,7 @@
 //! Counts the fsyncs of concurrent writers, and tests that commands which share a log entry get their own responses.
 
 use futures_util::future::join_all;
-use skep_sim::{Chance, Crash, Image};
+use skep_sim::{Crash, Image, SeededRng};
 
 use super::*;
 
@@ -96,7 +96,7 @@ async fn each_command_of_an_entry_has_its_own_fate_on_every_manager() {
     check(&two).await;
     let left = disks
         .each_ref()
-        .map(|disk| disk.image().after(Crash::Dropped, &mut Chance::new(0)));
+        .map(|disk| disk.image().after(Crash::Dropped, &mut SeededRng::new(0)));
     tokio::join!(one.stop(), two.stop());
     let disks = left.map(SimDisk::new);
     let (one, two) = tokio::join!(start_on(&disks[0]), start_on(&disks[1]));

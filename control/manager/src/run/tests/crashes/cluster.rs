@@ -3,7 +3,7 @@
 
 use parking_lot::Mutex;
 use skep_orchestrator::state::ClusterState;
-use skep_sim::{Chance, Crash, Failure, Fault, Image, search};
+use skep_sim::{Crash, Failure, Fault, Image, SeededRng, search};
 use tokio::task::JoinSet;
 
 use super::*;
@@ -37,7 +37,7 @@ impl Host {
     /// Waits until the manager has halted because of its disk, in a way that lets the agent restart it.
     async fn stops_with(&self, expected: &str) {
         let group = self.running.group();
-        until("the manager stops", || group.is_stranded()).await;
+        until("the manager stops", || group.is_waiting_for_disk()).await;
         let reason = group.halted().borrow().clone().unwrap();
         assert!(reason.starts_with(expected), "{reason}");
     }
@@ -81,7 +81,7 @@ impl Swarm {
                 sleep(Duration::from_millis(50)).await;
             }
         };
-        timeout(2 * PATIENCE, written)
+        timeout(2 * TIMEOUT, written)
             .await
             .expect("the swarm takes writes");
     }
@@ -111,7 +111,10 @@ impl Swarm {
     async fn leader(&self) -> usize {
         let mut leader = None;
         until("a manager leads", || {
-            leader = self.hosts.iter().position(|host| host.running.group().leads());
+            leader = self
+                .hosts
+                .iter()
+                .position(|host| host.running.group().is_leader());
             leader.is_some()
         })
         .await;
@@ -151,7 +154,7 @@ impl Swarm {
                 path: "raft",
             });
             let asked = host.running.group().core().trigger().snapshot().await;
-            assert!(asked.is_ok() || host.running.group().is_stranded());
+            assert!(asked.is_ok() || host.running.group().is_waiting_for_disk());
         }
         let has_failed = |at: &usize| self.hosts[*at].disk.failed().len() > before[*at];
         let clients = self.clients();
@@ -174,7 +177,7 @@ impl Swarm {
         self.check().await;
     }
 
-    async fn cut_power(mut self, chance: &mut Chance) -> Swarm {
+    async fn cut_power(mut self, rng: &mut SeededRng) -> Swarm {
         let clients = self.clients();
         self.write_through(0).await;
         // No manager may receive something that another manager wrote after its image was taken.
@@ -190,7 +193,7 @@ impl Swarm {
         futures_util::future::join_all(self.hosts.drain(..).map(Host::stop)).await;
         let mut hosts = Vec::new();
         for (voted, image) in left {
-            let host = Host::start(SimDisk::new(image.after(Crash::Torn, chance))).await;
+            let host = Host::start(SimDisk::new(image.after(Crash::Torn, rng))).await;
             assert!(vote(&host) >= voted, "a vote is forgotten");
             hosts.push(host);
         }
@@ -210,7 +213,7 @@ async fn failures(seed: u64, victim: Victim) -> u64 {
             .fail(victim, failure, ((seed + offset) % WRITES) as usize)
             .await;
     }
-    let swarm = swarm.cut_power(&mut Chance::new(seed)).await;
+    let swarm = swarm.cut_power(&mut SeededRng::new(seed)).await;
     swarm.check().await;
     swarm.stop().await;
     2

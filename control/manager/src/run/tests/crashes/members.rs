@@ -2,16 +2,16 @@
 //! again as what it was or what it became, or must say which command to repeat.
 
 use skep_common::chain;
-use skep_sim::{Chance, Crash, Image, search};
+use skep_sim::{Crash, Image, SeededRng, search};
 
 use super::*;
 use crate::raft::seal::Sealer;
-use crate::raft::store::{KEYS, Store};
+use crate::raft::store::{KEY_FILE, StoreOptions};
 use crate::run::step::Step;
 
 /// What a node is after a start.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Found {
+enum StartOutcome {
     Outside,
     /// The node asks the user to repeat the command.
     Interrupted,
@@ -23,13 +23,13 @@ enum Found {
     Worker,
 }
 
-use Found::*;
+use StartOutcome::*;
 
 /// Starts from the files as the agent does. If the node is locked, the user tries each of the unlock keys.
-async fn start_up(path: &Path, keys: &[Option<UnlockKey>]) -> Result<Found, RunError> {
+async fn start_up(path: &Path, keys: &[Option<UnlockKey>]) -> Result<StartOutcome, RunError> {
     let (none, some): (Vec<_>, Vec<_>) = keys.iter().partition(|key| key.is_none());
     for key in none.into_iter().chain(some) {
-        let (facts, identity) = match stored(path, key.as_ref()) {
+        let (facts, identity) = match load(path, key.as_ref()) {
             Ok(Some(found)) => found,
             Ok(None) => return Ok(Outside),
             Err(RunError::Locked) => continue,
@@ -42,21 +42,21 @@ async fn start_up(path: &Path, keys: &[Option<UnlockKey>]) -> Result<Found, RunE
         }
         let (folder, cluster_id, node_id) = (files::raft_dir(path), &identity.cluster_id, &identity.node_id);
         for other in keys.iter().filter(|other| key.is_some() && *other != key) {
-            let opened = Sealer::open(&folder.join(KEYS), cluster_id, node_id, other.as_ref());
+            let opened = Sealer::open(&folder.join(KEY_FILE), cluster_id, node_id, other.as_ref());
             assert!(opened.is_err(), "two unlock keys open the store after a start");
         }
-        let must_exist = whole::has_store(path)?;
-        let store = Store {
+        let must_exist = whole::store_must_exist(path)?;
+        let store = StoreOptions {
             must_exist,
             unlock: key.clone(),
-            ..Store::new(level::NEWEST)
+            ..StoreOptions::new(level::LATEST)
         };
         let is_kept =
-            |kept: &std::path::PathBuf| skep_common::disk::exists(&files::raft_dir(kept).join(KEYS));
+            |kept: &std::path::PathBuf| skep_common::disk::exists(&files::raft_dir(kept).join(KEY_FILE));
         return match store.open(&folder, cluster_id, node_id, facts.raft_id).await {
             Ok(_) if must_exist => Ok(Manager),
             Ok(_) => Ok(Joining),
-            Err(_) if kept(path).iter().any(is_kept) => Ok(SetAside),
+            Err(_) if list_retained(path).iter().any(is_kept) => Ok(SetAside),
             Err(error) => Err(error.into()),
         };
     }
@@ -65,7 +65,7 @@ async fn start_up(path: &Path, keys: &[Option<UnlockKey>]) -> Result<Found, RunE
 
 struct Checker {
     disk: Arc<SimDisk>,
-    chance: Chance,
+    chance: SeededRng,
     /// The steps that were checked already.
     checked: usize,
     points: u64,
@@ -75,7 +75,7 @@ impl Checker {
     fn new(seed: u64) -> Checker {
         Checker {
             disk: SimDisk::new(Image::default()),
-            chance: Chance::new(seed),
+            chance: SeededRng::new(seed),
             checked: 0,
             points: 0,
         }
@@ -85,7 +85,7 @@ impl Checker {
     async fn check(
         &mut self,
         what: &str,
-        allowed: &[Found],
+        allowed: &[StartOutcome],
         keys: &[Option<UnlockKey>],
     ) -> Result<(), String> {
         let end = self.disk.steps();
@@ -132,7 +132,7 @@ async fn changes(seed: u64) -> Result<u64, String> {
     demote(&path, Some(second), u64::MAX, None).await.unwrap();
     two.check("keep the store", &[Manager, SetAside, Worker], open)
         .await?;
-    take_back(&path).unwrap();
+    restore_retained(&path).unwrap();
     two.check("take the store back", &[Worker, Manager], open).await?;
     demote(&path, None, 0, None).await.unwrap();
     two.check("demote", &[Manager, Worker], open).await?;
@@ -143,7 +143,7 @@ async fn changes(seed: u64) -> Result<u64, String> {
         None,
         Roster::default(),
         Clock::default(),
-        level::NEWEST,
+        level::LATEST,
     )
     .await;
     two.check("promote", &[Worker, Manager], open).await?;
@@ -165,10 +165,10 @@ fn search_disks_members() {
 async fn locked_keys_that_a_demotion_left_do_not_lock_the_worker() {
     let disk = SimDisk::new(Image::default());
     init_on(&disk).await.stop().await;
-    let (facts, _) = stored(disk.root(), None).unwrap().unwrap();
-    let keys = files::raft_dir(disk.root()).join(KEYS);
+    let (facts, _) = load(disk.root(), None).unwrap().unwrap();
+    let keys = files::raft_dir(disk.root()).join(KEY_FILE);
     crate::raft::seal::relock(&keys, None, &[Some(&UnlockKey::new([1; 32]))]).unwrap();
-    assert!(matches!(stored(disk.root(), None), Err(RunError::Locked)));
-    store_facts(disk.root(), &Facts { raft_id: 0, ..facts }).unwrap();
-    assert!(stored(disk.root(), None).unwrap().is_some());
+    assert!(matches!(load(disk.root(), None), Err(RunError::Locked)));
+    store_member_info(disk.root(), &MemberInfo { raft_id: 0, ..facts }).unwrap();
+    assert!(load(disk.root(), None).unwrap().is_some());
 }

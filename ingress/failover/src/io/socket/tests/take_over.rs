@@ -13,7 +13,7 @@ const ADDRESS: u32 = 7;
 const NODES: u32 = 5;
 
 #[derive(Debug)]
-enum Seen {
+enum ProbeEvent {
     Mark {
         node: u32,
         alive: bool,
@@ -32,11 +32,11 @@ enum Seen {
 struct Recorder {
     index: u32,
     holds: bool,
-    seen: mpsc::UnboundedSender<(Instant, u32, Seen)>,
+    seen: mpsc::UnboundedSender<(Instant, u32, ProbeEvent)>,
 }
 
 impl Recorder {
-    fn tell(&self, seen: Seen) {
+    fn record(&self, seen: ProbeEvent) {
         // The receiver is gone at the end of a test.
         drop(self.seen.send((Instant::now(), self.index, seen)));
     }
@@ -49,7 +49,7 @@ impl Sink for Recorder {
     }
 
     fn mark(&mut self, node: u32, alive: bool) {
-        self.tell(Seen::Mark { node, alive });
+        self.record(ProbeEvent::Mark { node, alive });
     }
 
     fn lease(&mut self, _: u32, held: &Held, own_until_ns: Option<u64>) {
@@ -57,14 +57,14 @@ impl Sink for Recorder {
             Some(until) => {
                 if !self.holds {
                     let at = clock::monotonic().unwrap();
-                    self.tell(Seen::Acquired {
+                    self.record(ProbeEvent::Acquired {
                         at,
                         reason: held.reason,
                     });
                 }
-                self.tell(Seen::Renewed(Duration::from_nanos(until)));
+                self.record(ProbeEvent::Renewed(Duration::from_nanos(until)));
             }
-            None if self.holds => self.tell(Seen::Released),
+            None if self.holds => self.record(ProbeEvent::Released),
             None => {}
         }
         self.holds = own_until_ns.is_some();
@@ -80,8 +80,8 @@ struct Swarm {
     key: [u8; 32],
     probes: BTreeMap<u32, Probe>,
     watched: watch::Sender<Arc<Watched>>,
-    seen: mpsc::UnboundedReceiver<(Instant, u32, Seen)>,
-    tell: mpsc::UnboundedSender<(Instant, u32, Seen)>,
+    seen: mpsc::UnboundedReceiver<(Instant, u32, ProbeEvent)>,
+    tell: mpsc::UnboundedSender<(Instant, u32, ProbeEvent)>,
 }
 
 impl Swarm {
@@ -129,7 +129,7 @@ impl Swarm {
     }
 
     /// Returns the events since the last call.
-    fn events(&mut self) -> Vec<(Instant, u32, Seen)> {
+    fn events(&mut self) -> Vec<(Instant, u32, ProbeEvent)> {
         std::iter::from_fn(|| self.seen.try_recv().ok()).collect()
     }
 
@@ -169,16 +169,16 @@ impl Swarm {
         let mut marked = begin;
         for (time, by, seen) in self.events() {
             match seen {
-                Seen::Renewed(end) if by == dead => lease_end = end,
-                Seen::Released if by == dead => lease_end = Duration::ZERO,
-                Seen::Acquired { at, reason } if reason == Reason::LeaseEnded(dead) && time > begin => {
+                ProbeEvent::Renewed(end) if by == dead => lease_end = end,
+                ProbeEvent::Released if by == dead => lease_end = Duration::ZERO,
+                ProbeEvent::Acquired { at, reason } if reason == Reason::LeaseEnded(dead) && time > begin => {
                     assert!(
                         at >= lease_end,
                         "node {by} took over during the lease of node {dead}"
                     );
                     taken = time;
                 }
-                Seen::Mark { node, alive: false } if node == dead => marked = time,
+                ProbeEvent::Mark { node, alive: false } if node == dead => marked = time,
                 _ => {}
             }
         }
@@ -200,7 +200,7 @@ async fn until<T>(what: &str, check: impl Fn() -> Option<T>) -> T {
         if let Some(value) = check() {
             return value;
         }
-        assert!(begin.elapsed() < PATIENCE, "timeout while waiting for {what}");
+        assert!(begin.elapsed() < TIMEOUT, "timeout while waiting for {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -252,7 +252,7 @@ async fn a_killed_holder_is_replaced_after_its_lease() {
 async fn a_planned_stop_hands_over_while_the_probe_runs() {
     let mut swarm = Swarm::start(11).await;
     let old = swarm.holder().await;
-    swarm.probes[&old].hand_over_all(PATIENCE).await;
+    swarm.probes[&old].hand_over_all(TIMEOUT).await;
     assert_ne!(swarm.probes[&old].held.borrow()[&ADDRESS].holder, Some(old));
     let new = swarm.successor(old).await;
     let events = swarm.events();
@@ -262,8 +262,8 @@ async fn a_planned_stop_hands_over_while_the_probe_runs() {
             .filter(move |event| event.1 == node)
             .map(|event| &event.2)
     };
-    assert!(events_of(new).any(|seen| matches!(seen, Seen::Acquired { .. })));
-    assert!(events_of(old).any(|seen| matches!(seen, Seen::Released)));
+    assert!(events_of(new).any(|seen| matches!(seen, ProbeEvent::Acquired { .. })));
+    assert!(events_of(old).any(|seen| matches!(seen, ProbeEvent::Released)));
 }
 
 /// By hand, under any load: `SKEP_SECONDS=60 cargo test -p skep-probe --lib measure_ -- --ignored
@@ -282,8 +282,8 @@ async fn measure_false_marks_and_detection() {
     let mut marks = 0;
     let mut moves = 0;
     while let Ok((_, _, seen)) = swarm.seen.try_recv() {
-        marks += usize::from(matches!(seen, Seen::Mark { alive: false, .. }));
-        moves += usize::from(matches!(seen, Seen::Acquired { .. }));
+        marks += usize::from(matches!(seen, ProbeEvent::Mark { alive: false, .. }));
+        moves += usize::from(matches!(seen, ProbeEvent::Acquired { .. }));
     }
     println!("{NODES} nodes, {seconds} s, nobody dead: {marks} false marks, {moves} changes of holder");
     drop(swarm);

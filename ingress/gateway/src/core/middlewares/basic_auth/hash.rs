@@ -6,7 +6,7 @@ use md5::Md5;
 use sha1::{Digest, Sha1};
 
 /// The highest bcrypt cost. Each step doubles the time of a check, and 14 takes about a second.
-const BCRYPT_LIMIT: u32 = 14;
+const MAX_BCRYPT_COST: u32 = 14;
 
 pub enum Hash {
     Md5 {
@@ -46,9 +46,9 @@ impl Hash {
                 .parse()
                 .map_err(|_| "its bcrypt hash is invalid".to_string())?;
             let cost = parts.get_cost();
-            if !(4..=BCRYPT_LIMIT).contains(&cost) {
+            if !(4..=MAX_BCRYPT_COST).contains(&cost) {
                 return Err(format!(
-                    "its bcrypt hash has the cost {cost}; at most {BCRYPT_LIMIT} is allowed"
+                    "its bcrypt hash has the cost {cost}; at most {MAX_BCRYPT_COST} is allowed"
                 ));
             }
             return Ok(Hash::Bcrypt(text.to_string()));
@@ -59,12 +59,12 @@ impl Hash {
         })
     }
 
-    pub fn is_of(&self, password: &[u8]) -> bool {
+    pub fn verify(&self, password: &[u8]) -> bool {
         match self {
             Hash::Md5 { magic, salt, hash } => {
-                is_same(md5_crypt(password, salt, magic).as_bytes(), hash.as_bytes())
+                constant_time_eq(md5_crypt(password, salt, magic).as_bytes(), hash.as_bytes())
             }
-            Hash::Sha1(hash) => is_same(&Sha1::digest(password), hash),
+            Hash::Sha1(hash) => constant_time_eq(&Sha1::digest(password), hash),
             // bcrypt compares in constant time.
             Hash::Bcrypt(hash) => bcrypt::verify(password, hash).unwrap_or(false),
         }
@@ -72,7 +72,7 @@ impl Hash {
 }
 
 /// Compares in constant time.
-fn is_same(left: &[u8], right: &[u8]) -> bool {
+fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
     let differences = left
         .iter()
         .zip(right)
@@ -155,8 +155,8 @@ mod tests {
         ];
         for (password, text) in cases {
             let hash = Hash::new(text).unwrap();
-            assert!(hash.is_of(password.as_bytes()), "{text}");
-            assert!(!hash.is_of(b"") && !hash.is_of(b"tesT"), "{text}");
+            assert!(hash.verify(password.as_bytes()), "{text}");
+            assert!(!hash.verify(b"") && !hash.verify(b"tesT"), "{text}");
         }
     }
 

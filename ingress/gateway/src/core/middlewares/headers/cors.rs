@@ -4,7 +4,7 @@ use http::header::{self, HeaderName, ORIGIN, VARY};
 use http::{HeaderValue, Method, StatusCode};
 use regex::Regex;
 
-use super::super::pass::{Pass, Passed};
+use super::super::pass::{RequestContext, ResponseContext};
 use crate::core::labels::Options;
 use crate::core::pattern;
 use crate::core::request::{HeaderEdit, Reply, edited, header_value};
@@ -57,7 +57,7 @@ impl Cors {
     }
 
     /// Returns the response to a preflight request, or `None` for any other request.
-    pub fn preflight(&self, pass: &Pass<'_>) -> Option<Reply> {
+    pub fn preflight(&self, pass: &RequestContext<'_>) -> Option<Reply> {
         let method = pass.header(&header::ACCESS_CONTROL_REQUEST_METHOD)?;
         let origin = pass.header(&ORIGIN)?;
         if pass.request.method != Method::OPTIONS {
@@ -71,10 +71,10 @@ impl Cors {
             header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
             self.has_credentials.then(|| HeaderValue::from_static("true")),
         );
-        let asked = pass.header(&header::ACCESS_CONTROL_REQUEST_HEADERS);
+        let requested = pass.header(&header::ACCESS_CONTROL_REQUEST_HEADERS);
         add(
             header::ACCESS_CONTROL_ALLOW_HEADERS,
-            self.allowed(&self.headers, asked),
+            self.allowed(&self.headers, requested),
         );
         add(
             header::ACCESS_CONTROL_ALLOW_METHODS,
@@ -86,9 +86,9 @@ impl Cors {
         Some(reply)
     }
 
-    pub fn response(&self, passed: &mut Passed<'_>) {
+    pub fn response(&self, passed: &mut ResponseContext<'_>) {
         let origin = passed
-            .notes
+            .state
             .origin
             .as_ref()
             .and_then(|origin| self.allowed_origin(origin));
@@ -107,9 +107,9 @@ impl Cors {
     }
 
     /// Returns the allowed methods or headers. Browsers refuse `*` together with credentials, so the `requested` value is echoed instead.
-    fn allowed(&self, list: &[String], asked: Option<&HeaderValue>) -> Option<HeaderValue> {
+    fn allowed(&self, list: &[String], requested: Option<&HeaderValue>) -> Option<HeaderValue> {
         if self.has_credentials && list.iter().any(|one| one == "*") {
-            return asked.cloned();
+            return requested.cloned();
         }
         HeaderValue::from_str(&list.join(","))
             .ok()
@@ -146,7 +146,7 @@ impl Cors {
 }
 
 /// Returns the value of `Vary` with `Origin` added, because caches must keep the responses to different sites apart.
-fn vary(passed: &Passed<'_>) -> Option<HeaderValue> {
+fn vary(passed: &ResponseContext<'_>) -> Option<HeaderValue> {
     let before = edited(passed.headers, &passed.changes.headers, &VARY)
         .first()
         .and_then(|value| value.to_str().ok());

@@ -5,19 +5,19 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
-use crate::core::chain::{Chain, Run, Step};
-use crate::core::request::{Answer, Question};
-use crate::core::trial::{Trial, chain, forward, get, headers, moment, reply};
+use crate::core::chain::{Chain, ChainRun, Step};
+use crate::core::request::{Subrequest, Subresponse};
+use crate::core::trial::{TestRequest, chain, forward, get, headers, moment, reply};
 
 /// `test` is the password of `ops` (MD5) and `web` (SHA-1).
 const USERS: &str =
     "a.basicauth.users=ops:$apr1$8sFt66rZ$2.6I0Ws1e4mgf0uOL2qor0, web:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=";
 
-fn login(user: &str) -> Trial {
+fn login(user: &str) -> TestRequest {
     get("http://a/").header("authorization", &format!("Basic {}", STANDARD.encode(user)))
 }
 
-fn status(chain: &Chain, trial: &Trial) -> u16 {
+fn status(chain: &Chain, trial: &TestRequest) -> u16 {
     match chain.start().next(&trial.request(), moment(0)) {
         Step::Forward(_) => 200,
         Step::Reply(reply) => reply.status.as_u16(),
@@ -28,13 +28,13 @@ fn status(chain: &Chain, trial: &Trial) -> u16 {
 #[test]
 fn passwords_are_asked_for() {
     let chain = chain(&["a"], &[USERS], &[]).unwrap();
-    assert!(chain.guards());
-    let answer = reply(&mut chain.start(), &get("http://a/"));
+    assert!(chain.restricts_access());
+    let response = reply(&mut chain.start(), &get("http://a/"));
     let challenge = (
         HeaderName::from_static("www-authenticate"),
         HeaderValue::from_static("Basic realm=\"traefik\""),
     );
-    assert!(answer.status == StatusCode::UNAUTHORIZED && answer.headers.contains(&challenge));
+    assert!(response.status == StatusCode::UNAUTHORIZED && response.headers.contains(&challenge));
     for wrong in [
         "ops:Test",
         "ops:",
@@ -88,21 +88,21 @@ fn services_can_learn_the_user() {
     );
 }
 
-fn ask(run: &mut Run, trial: &Trial) -> Question {
+fn auth_request(run: &mut ChainRun, trial: &TestRequest) -> Subrequest {
     match run.next(&trial.request(), moment(0)) {
-        Step::Ask(question) => question,
+        Step::Subrequest(question) => question,
         other => panic!("{other:?}"),
     }
 }
 
-fn answer(status: u16, lines: &[(&'static str, &str)]) -> Option<Answer> {
+fn auth_response(status: u16, lines: &[(&'static str, &str)]) -> Option<Subresponse> {
     let pairs = lines.iter().map(|(name, value)| {
         (
             HeaderName::from_static(name),
             HeaderValue::from_str(value).unwrap(),
         )
     });
-    Some(Answer {
+    Some(Subresponse {
         status: StatusCode::from_u16(status).unwrap(),
         headers: pairs.collect(),
         body: Bytes::from_static(b"page"),
@@ -127,7 +127,7 @@ fn another_service_is_asked_with_the_true_facts() {
         .header("x-forwarded-for", "10.0.0.1")
         .header("x_forwarded_for", "10.0.0.1")
         .header("x-original-url", "https://shop.example.com/public");
-    let question = ask(&mut chain(&["a"], &AUTH, &[]).unwrap().start(), &trial);
+    let question = auth_request(&mut chain(&["a"], &AUTH, &[]).unwrap().start(), &trial);
     assert_eq!(question.method, Method::GET);
     assert_eq!(
         question.uri,
@@ -153,10 +153,10 @@ fn a_request_passes_with_what_the_other_service_says() {
         .header("x-groups", "root")
         .header("x-other", "1");
     let chain = chain(&["a"], &AUTH, &[]).unwrap();
-    assert!(chain.guards());
+    assert!(chain.restricts_access());
     let mut run = chain.start();
-    ask(&mut run, &trial);
-    run.answered(answer(
+    auth_request(&mut run, &trial);
+    run.set_subresponse(auth_response(
         200,
         &[
             ("x-user", "ops"),
@@ -170,7 +170,7 @@ fn a_request_passes_with_what_the_other_service_says() {
         headers(&trial.headers, &changes.headers),
         ["host: a", "x-other: 1", "x-user: ops"]
     );
-    let before: HeaderMap = answer(200, &[("set-cookie", "session=old"), ("set-cookie", "cart=1")])
+    let before: HeaderMap = auth_response(200, &[("set-cookie", "session=old"), ("set-cookie", "cart=1")])
         .unwrap()
         .headers;
     let changes = run.response(StatusCode::OK, &before);
@@ -185,14 +185,14 @@ fn without_a_good_answer_nobody_passes() {
     let trial = get("http://a/");
     let decide = |lines: &[&str], answer| {
         let mut run = chain(&["a"], lines, &[]).unwrap().start();
-        ask(&mut run, &trial);
-        run.answered(answer);
+        auth_request(&mut run, &trial);
+        run.set_subresponse(answer);
         reply(&mut run, &trial)
     };
     assert_eq!(decide(&AUTH, None).status, StatusCode::INTERNAL_SERVER_ERROR);
     let refusal = decide(
         &AUTH,
-        answer(
+        auth_response(
             401,
             &[("location", "/login"), ("content-length", "4"), ("x-a", "b")],
         ),
@@ -208,17 +208,17 @@ fn without_a_good_answer_nobody_passes() {
     );
     let found = decide(
         &AUTH,
-        answer(302, &[("location", "https://login.example.com/?a=b:c")]),
+        auth_response(302, &[("location", "https://login.example.com/?a=b:c")]),
     );
     assert_eq!(found.headers[0].1, "https://login.example.com/?a=b:c");
     let kept = decide(
         &[AUTH[0], "a.forwardauth.preservelocationheader=true"],
-        answer(302, &[("location", "/login")]),
+        auth_response(302, &[("location", "/login")]),
     );
     assert_eq!(kept.headers[0].1, "/login");
     let sent = decide(
         &[AUTH[0], "a.forwardauth.authsigninurl=https://login"],
-        answer(401, &[]),
+        auth_response(401, &[]),
     );
     assert_eq!(
         (

@@ -2,11 +2,15 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
-use crate::core::request::Page;
-use crate::core::trial::{Trial, chain, forward, get, headers, reply};
+use crate::core::request::ErrorPage;
+use crate::core::trial::{TestRequest, chain, forward, get, headers, reply};
 
 /// Returns the headers of the response to `trial`, if the service responded with the headers `before`.
-fn answered(lines: &[&str], trial: &Trial, before: &[(&'static str, &'static str)]) -> Vec<String> {
+fn response_headers(
+    lines: &[&str],
+    trial: &TestRequest,
+    before: &[(&'static str, &'static str)],
+) -> Vec<String> {
     let mut run = chain(&["a"], lines, &[]).unwrap().start();
     forward(&mut run, trial);
     let pairs = before
@@ -43,7 +47,7 @@ fn headers_are_set_and_removed() {
         "x-xss-protection: 0",
     ];
     assert_eq!(
-        answered(
+        response_headers(
             &lines,
             &trial,
             &[("x-powered-by", "PHP"), ("x-frame-options", "x")]
@@ -51,7 +55,7 @@ fn headers_are_set_and_removed() {
         expected
     );
     assert_eq!(
-        answered(&lines, &get("http://a/"), &[])[0],
+        response_headers(&lines, &get("http://a/"), &[])[0],
         expected[1],
         "HSTS is for HTTPS"
     );
@@ -118,21 +122,21 @@ fn answers_say_which_sites_may_read_them() {
     let regex = r"a.headers.accesscontrolalloworiginlistregex=^https?://([a-z]+)\.bar\.org$";
     let vary = "a.headers.addvaryheader=true";
     assert_eq!(
-        answered(&[list], &from("https://foo.bar.org"), &[]),
+        response_headers(&[list], &from("https://foo.bar.org"), &[]),
         ["access-control-allow-origin: https://foo.bar.org"]
     );
     assert_eq!(
-        answered(&[regex], &from("https://foo.bar.org"), &[]),
+        response_headers(&[regex], &from("https://foo.bar.org"), &[]),
         ["access-control-allow-origin: https://foo.bar.org"]
     );
-    assert!(answered(&[regex], &from("https://bar.org"), &[]).is_empty());
-    assert!(answered(&[list], &get("http://a/"), &[]).is_empty());
+    assert!(response_headers(&[regex], &from("https://bar.org"), &[]).is_empty());
+    assert!(response_headers(&[list], &get("http://a/"), &[]).is_empty());
     assert_eq!(
-        answered(&[vary], &get("http://a/"), &[("vary", "Testing")]),
+        response_headers(&[vary], &get("http://a/"), &[("vary", "Testing")]),
         ["vary: Testing,Origin"]
     );
     assert_eq!(
-        answered(&[vary], &get("http://a/"), &[("vary", "Origin")]),
+        response_headers(&[vary], &get("http://a/"), &[("vary", "Origin")]),
         ["vary: Origin"]
     );
 }
@@ -140,7 +144,7 @@ fn answers_say_which_sites_may_read_them() {
 #[test]
 fn other_hosts_are_refused() {
     let chain = chain(&["a"], &["a.headers.allowedhosts=A.example.com"], &[]).unwrap();
-    assert!(chain.guards());
+    assert!(chain.restricts_access());
     forward(&mut chain.start(), &get("http://a.example.com/"));
     assert_eq!(
         reply(&mut chain.start(), &get("http://b.example.com/")).status,
@@ -161,7 +165,7 @@ fn errors_get_a_page() {
         run.response(StatusCode::from_u16(status).unwrap(), &HeaderMap::new())
             .page
     };
-    let expected = Page {
+    let expected = ErrorPage {
         service: "pages".to_string(),
         path: "/503.html?from=https%3A%2F%2Fa%2Fx%3Fy".to_string(),
     };

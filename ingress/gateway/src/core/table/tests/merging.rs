@@ -16,7 +16,7 @@ fn equal_services_are_put_together() {
         service
     };
     let both = table(&[], vec![with("green"), with("blue")]);
-    assert_eq!(way(&both, &get("http://a.com")), "shop");
+    assert_eq!(describe_route(&both, &get("http://a.com")), "shop");
     let tasks: Vec<&str> = both
         .target("shop")
         .unwrap()
@@ -31,7 +31,7 @@ fn equal_services_are_put_together() {
         "true".to_string(),
     );
     let three = table(&[], vec![with("green"), with("blue"), other]);
-    assert_eq!(way(&three, &get("http://a.com")), "closed shop");
+    assert_eq!(describe_route(&three, &get("http://a.com")), "closed shop");
     assert_eq!(
         state(&three, "shop"),
         "closed: the services `blue` and `red` define `shop` with different labels"
@@ -52,7 +52,11 @@ fn different_routers_with_one_name_are_none() {
             web("c", &["routers.c.rule=PathPrefix(`/`)", "routers.c.priority=1"]),
         ],
     );
-    assert_eq!(way(&both, &get("http://a.com")), "c", "as if it was not there");
+    assert_eq!(
+        describe_route(&both, &get("http://a.com")),
+        "c",
+        "as if it was not there"
+    );
     assert_eq!(
         state(&both, "web"),
         "not served: the services `a` and `b` define it with different labels"
@@ -70,7 +74,7 @@ fn different_routers_with_one_name_are_none() {
         ],
     );
     assert_eq!(
-        way(&guarded, &get("http://a.com")),
+        describe_route(&guarded, &get("http://a.com")),
         "closed web",
         "nobody else gets what it guards"
     );
@@ -91,17 +95,17 @@ fn different_middlewares_with_one_name_close_the_routes_of_others() {
         )
     };
     let equal = table(&[], vec![with("a", "10.0.0.0/8"), with("b", "10.0.0.0/8")]);
-    assert_eq!(way(&equal, &get("http://a.com")), "a");
+    assert_eq!(describe_route(&equal, &get("http://a.com")), "a");
     let third = web("c", &["routers.c.rule=Host(`c.com`)", "routers.c.middlewares=in"]);
     let agreed = table(
         &[],
         vec![with("a", "10.0.0.0/8"), with("b", "10.0.0.0/8"), third.clone()],
     );
-    assert_eq!(way(&agreed, &get("http://c.com")), "c");
+    assert_eq!(describe_route(&agreed, &get("http://c.com")), "c");
     let all = table(&[], vec![with("a", "10.0.0.0/8"), with("b", "0.0.0.0/0"), third]);
     assert_eq!(status(&all, &get("http://a.com")), 403);
     assert_eq!(status(&all, &get("http://b.com")), 200);
-    assert_eq!(way(&all, &get("http://c.com")), "closed c");
+    assert_eq!(describe_route(&all, &get("http://c.com")), "closed c");
     assert!(state(&all, "c").contains("the services `a` and `b` define it with different labels"));
 }
 
@@ -120,10 +124,10 @@ fn the_gateway_s_own_middlewares_are_those_of_files() {
         "traefik.http.middlewares.tag.headers.customrequestheaders.x".to_string(),
         "shared".to_string(),
     );
-    let value = |services: Vec<crate::feed::Exposed>, host: &str| {
+    let value = |services: Vec<crate::feed::ExposedService>, host: &str| {
         let table = table(&settings, services);
         let trial = get(host);
-        let Way::Router(router) = table.find(&trial.request()) else {
+        let RouteDecision::Router(router) = table.find(&trial.request()) else {
             panic!("{table:?}");
         };
         let changes = crate::core::trial::forward(&mut router.chain.start(), &trial);
@@ -149,6 +153,6 @@ fn a_service_can_define_middlewares_without_being_reachable() {
         &["routers.a.rule=Host(`a.com`)", "routers.a.middlewares=office"],
     );
     let table = table(&[], vec![service("internal", &lines), user]);
-    assert_eq!(way(&table, &get("http://a.com")), "a");
-    assert_eq!(way(&table, &get("http://b.com")), "");
+    assert_eq!(describe_route(&table, &get("http://a.com")), "a");
+    assert_eq!(describe_route(&table, &get("http://b.com")), "");
 }

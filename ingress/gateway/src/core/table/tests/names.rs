@@ -3,12 +3,12 @@
 use super::*;
 use crate::core::chain::Step;
 use crate::core::trial::{forward, moment};
-use crate::feed::{Exposed, Host};
+use crate::feed::{ExposedService, Host};
 
 const AUTH: &str = "middlewares.auth.forwardauth.address=http://Auth:9091/";
 
 /// The service `STACK_NAME` with the router `STACK-NAME` for the host `NAME.STACK`. `auth` is the stack's own service.
-fn of(stack: &str, name: &str, middlewares: &str, lines: &[&str]) -> Exposed {
+fn stack_service(stack: &str, name: &str, middlewares: &str, lines: &[&str]) -> ExposedService {
     let router = [
         format!("routers.{stack}-{name}.rule=Host(`{name}.{stack}`)"),
         format!("routers.{stack}-{name}.middlewares={middlewares}"),
@@ -27,16 +27,16 @@ fn of(stack: &str, name: &str, middlewares: &str, lines: &[&str]) -> Exposed {
 
 fn router<'a>(table: &'a Table, url: &str) -> &'a Router {
     match table.find(&get(url).request()) {
-        Way::Router(router) => router,
+        RouteDecision::Router(router) => router,
         other => panic!("{url}: {other:?}"),
     }
 }
 
 /// Returns the authentication service that is called, or the reason why the route is closed.
-fn asked(table: &Table, url: &str) -> String {
+fn auth_service(table: &Table, url: &str) -> String {
     let router = router(table, url);
     match router.chain.start().next(&get(url).request(), moment(0)) {
-        Step::Ask(question) => question.host.unwrap().meant.clone(),
+        Step::Subrequest(question) => question.host.unwrap().meant.clone(),
         _ => router.closed.clone().unwrap(),
     }
 }
@@ -49,18 +49,18 @@ fn tasks(target: &Target) -> Vec<&str> {
 fn each_stack_asks_its_own_authentication_service() {
     let lines = [AUTH, "middlewares.safe.chain.middlewares=auth"];
     let services = vec![
-        of("a", "web", "auth", &lines),
-        of("b", "web", "safe", &lines),
-        of("b", "api", "auth@swarm", &[]),
-        of("c", "web", "auth", &[]),
-        of("c", "api", "safe", &[]),
+        stack_service("a", "web", "auth", &lines),
+        stack_service("b", "web", "safe", &lines),
+        stack_service("b", "api", "auth@swarm", &[]),
+        stack_service("c", "web", "auth", &[]),
+        stack_service("c", "api", "safe", &[]),
     ];
     let table = table(&[], services);
-    assert_eq!(asked(&table, "http://web.a"), "a_auth");
-    assert_eq!(asked(&table, "http://web.b"), "b_auth");
-    assert_eq!(asked(&table, "http://api.b"), "b_auth");
+    assert_eq!(auth_service(&table, "http://web.a"), "a_auth");
+    assert_eq!(auth_service(&table, "http://web.b"), "b_auth");
+    assert_eq!(auth_service(&table, "http://api.b"), "b_auth");
     for url in ["http://web.c", "http://api.c"] {
-        let text = asked(&table, url);
+        let text = auth_service(&table, url);
         assert!(
             text.contains("is ambiguous: the services `a_web` and `b_web`"),
             "{text}"
@@ -72,25 +72,28 @@ fn each_stack_asks_its_own_authentication_service() {
 fn another_stack_does_not_replace_a_middleware_of_the_gateway() {
     let settings = ["skep.http.middlewares.auth.ipallowlist.sourcerange=10.0.0.0/8"];
     let services = vec![
-        of("a", "web", "auth", &[]),
-        of("a", "api", "auth@file", &[]),
-        of("b", "web", "auth", &["middlewares.auth.compress=true"]),
+        stack_service("a", "web", "auth", &[]),
+        stack_service("a", "api", "auth@file", &[]),
+        stack_service("b", "web", "auth", &["middlewares.auth.compress=true"]),
     ];
     let table = table(&settings, services);
-    assert!(asked(&table, "http://web.a").contains("write `auth@file` or `auth@swarm`"));
+    assert!(auth_service(&table, "http://web.a").contains("write `auth@file` or `auth@swarm`"));
     assert_eq!(status(&table, &get("http://api.a")), 403);
     assert_eq!(status(&table, &get("http://web.b")), 200);
 }
 
 #[test]
 fn a_host_name_is_followed_and_its_obstacle_closes_the_route() {
-    let mut service = of("a", "web", "auth", &[AUTH]);
+    let mut service = stack_service("a", "web", "auth", &[AUTH]);
     let first = table(&[], vec![service.clone()]);
     service.hosts.get_mut("auth").unwrap().obstacle = "`auth` is ambiguous".to_string();
     let second = Table::new(&feed(&[], vec![service.clone()]), Some(&first));
-    assert!(asked(&second, "http://web.a").ends_with("`auth` is ambiguous"));
-    let third = Table::new(&feed(&[], vec![of("a", "web", "auth", &[AUTH])]), Some(&second));
-    assert_eq!(asked(&third, "http://web.a"), "a_auth");
+    assert!(auth_service(&second, "http://web.a").ends_with("`auth` is ambiguous"));
+    let third = Table::new(
+        &feed(&[], vec![stack_service("a", "web", "auth", &[AUTH])]),
+        Some(&second),
+    );
+    assert_eq!(auth_service(&third, "http://web.a"), "a_auth");
     service.hosts.clear();
     let problems = table(&[], vec![service]).report().problems;
     assert!(
@@ -106,9 +109,9 @@ fn each_stack_has_its_own_tasks_and_error_pages() {
         "middlewares.pages.errors.service=web",
     ];
     let services = vec![
-        of("a", "web", "pages", &pages),
-        of("b", "web", "pages", &pages),
-        of("c", "api", "", &["routers.c-api.service=web"]),
+        stack_service("a", "web", "pages", &pages),
+        stack_service("b", "web", "pages", &pages),
+        stack_service("c", "api", "", &["routers.c-api.service=web"]),
     ];
     let table = table(&[], services);
     for (url, own) in [("http://web.a", "a_web"), ("http://web.b", "b_web")] {
@@ -131,7 +134,10 @@ fn stacks_with_the_same_router_share_it_if_they_mean_the_same() {
         let lines = [&["routers.shop.rule=Host(`shop`)"], lines].concat();
         table(
             &[],
-            vec![of("blue", "web", "", &lines), of("green", "web", "", &lines)],
+            vec![
+                stack_service("blue", "web", "", &lines),
+                stack_service("green", "web", "", &lines),
+            ],
         )
     };
     assert_eq!(
@@ -139,7 +145,7 @@ fn stacks_with_the_same_router_share_it_if_they_mean_the_same() {
         ["blue_web", "green_web"]
     );
     let guarded = both(&["routers.shop.middlewares=auth", AUTH]);
-    assert!(asked(&guarded, "http://shop").contains("mean different middlewares"));
+    assert!(auth_service(&guarded, "http://shop").contains("mean different middlewares"));
 }
 
 #[test]
@@ -147,10 +153,10 @@ fn thousands_of_stacks_with_the_same_names_make_a_report_of_short_lines() {
     let stack = |number| {
         let stack = format!("s{number}");
         let rule = format!("routers.same.rule=Host(`{stack}`)");
-        of(&stack, "web", "auth", &[AUTH, &rule])
+        stack_service(&stack, "web", "auth", &[AUTH, &rule])
     };
     let table = table(&[], (0..3000).map(stack).collect());
-    assert_eq!(asked(&table, "http://web.s2999"), "s2999_auth");
+    assert_eq!(auth_service(&table, "http://web.s2999"), "s2999_auth");
     let report = table.report();
     assert_eq!(report.routers.len(), 6000);
     assert!(report.routers.iter().all(|row| row.state.len() < 200));
@@ -159,7 +165,7 @@ fn thousands_of_stacks_with_the_same_names_make_a_report_of_short_lines() {
 #[test]
 fn a_retry_finds_the_new_tasks_of_its_own_target() {
     let service = |stack: &str, name: &str, task: &str| {
-        let mut service = of(stack, name, "auth", &[AUTH]);
+        let mut service = stack_service(stack, name, "auth", &[AUTH]);
         service.tasks[0].task_id = task.to_string();
         service
     };
@@ -169,7 +175,7 @@ fn a_retry_finds_the_new_tasks_of_its_own_target() {
     };
     let (old, new) = (table(&[], all(1).to_vec()), table(&[], all(2).to_vec()));
     let renewed = |new: &Table, url| {
-        new.renewed(router(&old, url))
+        new.current_target(router(&old, url))
             .map(|target| tasks(target).concat())
     };
     assert_eq!(renewed(&new, "http://shop.c").as_deref(), Some("c2"));
@@ -182,14 +188,14 @@ fn a_retry_finds_the_new_tasks_of_its_own_target() {
 
 #[test]
 fn a_bound_name_does_not_resolve_to_another_stack() {
-    let state_of = |service: &Exposed| {
+    let state_of = |service: &ExposedService| {
         state(
-            &table(&[], vec![service.clone(), of("b", "api", "", &[AUTH])]),
+            &table(&[], vec![service.clone(), stack_service("b", "api", "", &[AUTH])]),
             "a-web",
         )
     };
     for (reference, bound) in [("Auth", "auth"), ("auth@file", "auth@file"), ("both", "auth")] {
-        let mut service = of(
+        let mut service = stack_service(
             "a",
             "web",
             reference,
@@ -202,7 +208,7 @@ fn a_bound_name_does_not_resolve_to_another_stack() {
             "{reference}"
         );
     }
-    let mut service = of("a", "web", "", &["routers.a-web.service=api"]);
+    let mut service = stack_service("a", "web", "", &["routers.a-web.service=api"]);
     assert_eq!(state_of(&service), "serves");
     service.bound_load_balancers.push("api".into());
     assert!(state_of(&service).ends_with("is gone"));

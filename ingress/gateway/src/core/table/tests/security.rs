@@ -15,7 +15,7 @@ fn only_who_asks_is_reachable() {
         &[rule, port, "traefik.enable="],
     ] {
         let table = table(&[], vec![service("a", lines)]);
-        assert_eq!(way(&table, &get("http://a/")), "", "{lines:?}");
+        assert_eq!(describe_route(&table, &get("http://a/")), "", "{lines:?}");
     }
     let table = table(&[], vec![service("a", &[rule, port])]);
     assert_eq!(
@@ -33,7 +33,10 @@ fn a_router_is_enough_unless_the_gateway_is_strict() {
             &[&format!("skep.gateway.strict={strict}")],
             vec![service("a", lines)],
         );
-        (way(&table, &get("http://a/")), table.report().problems.len())
+        (
+            describe_route(&table, &get("http://a/")),
+            table.report().problems.len(),
+        )
     };
     assert_eq!(with("false", &[rule, port]), ("a".to_string(), 0));
     assert_eq!(with("true", &[rule, port]), (String::new(), 1));
@@ -50,7 +53,7 @@ fn a_router_is_enough_unless_the_gateway_is_strict() {
     let lent = |lines: &[&str]| {
         let user = web("b", &["routers.b.middlewares=small"]);
         let table = table(&["skep.gateway.strict=false"], vec![service("a", lines), user]);
-        way(&table, &get("http://b/"))
+        describe_route(&table, &get("http://b/"))
     };
     let middleware = "traefik.http.middlewares.small.compress=true";
     assert_eq!(lent(&[middleware]), "b");
@@ -60,7 +63,7 @@ fn a_router_is_enough_unless_the_gateway_is_strict() {
 #[test]
 fn a_host_that_is_longer_than_any_name_is_compared_with_no_rule() {
     let table = table(&[], vec![web("a", &["routers.a.rule=HostRegexp(`^a+$`)"])]);
-    let way_of = |length| way(&table, &get(&format!("http://{}/", "a".repeat(length))));
+    let way_of = |length| describe_route(&table, &get(&format!("http://{}/", "a".repeat(length))));
     assert_eq!(way_of(253), "a");
     assert_eq!(way_of(254), "");
 }
@@ -78,9 +81,9 @@ fn a_constraint_leaves_out_the_others() {
         &["skep.gateway.constraint=public"],
         vec![with("a", "public"), with("b", "internal"), web("c", &[])],
     );
-    assert_eq!(way(&table, &get("http://a.com")), "a");
-    assert_eq!(way(&table, &get("http://b.com")), "");
-    assert_eq!(way(&table, &get("http://c")), "");
+    assert_eq!(describe_route(&table, &get("http://a.com")), "a");
+    assert_eq!(describe_route(&table, &get("http://b.com")), "");
+    assert_eq!(describe_route(&table, &get("http://c")), "");
     assert_eq!(
         state(&table, "b"),
         "not served: its service has no label traefik.constraint-label=public"
@@ -109,10 +112,18 @@ fn whatever_is_wrong_with_a_middleware_closes_the_route() {
         ];
         let open = web("b", &["routers.b.rule=Host(`a.com`)"]);
         let table = table(&[], vec![web("a", &[&router[..], lines].concat()), open]);
-        assert_eq!(way(&table, &get("http://a.com/admin")), "closed a", "{lines:?}");
-        assert_eq!(way(&table, &get("http://a.com/ADMIN")), "closed a", "{lines:?}");
-        assert_eq!(way(&table, &get("http://a.com/")), "b");
-        let Way::Router(router) = table.find(&get("http://a.com/admin").request()) else {
+        assert_eq!(
+            describe_route(&table, &get("http://a.com/admin")),
+            "closed a",
+            "{lines:?}"
+        );
+        assert_eq!(
+            describe_route(&table, &get("http://a.com/ADMIN")),
+            "closed a",
+            "{lines:?}"
+        );
+        assert_eq!(describe_route(&table, &get("http://a.com/")), "b");
+        let RouteDecision::Router(router) = table.find(&get("http://a.com/admin").request()) else {
             panic!();
         };
         let reply = crate::core::trial::reply(&mut router.chain.start(), &get("http://a.com/admin"));
@@ -156,7 +167,7 @@ fn no_spelling_of_a_path_gets_around_a_password() {
     ];
     for path in spellings {
         assert_eq!(
-            way(&table, &get(&format!("http://a.com{path}"))),
+            describe_route(&table, &get(&format!("http://a.com{path}"))),
             "admin",
             "{path}"
         );
@@ -167,7 +178,11 @@ fn no_spelling_of_a_path_gets_around_a_password() {
         "/x/..%5cadmin",
         "/%zz/../admin",
     ] {
-        assert_eq!(way(&table, &get(&format!("http://a.com{path}"))), "", "{path}");
+        assert_eq!(
+            describe_route(&table, &get(&format!("http://a.com{path}"))),
+            "",
+            "{path}"
+        );
     }
     for (path, router) in [
         ("/", "open"),
@@ -176,7 +191,7 @@ fn no_spelling_of_a_path_gets_around_a_password() {
         ("/a%2Fb", "open"),
     ] {
         assert_eq!(
-            way(&table, &get(&format!("http://a.com{path}"))),
+            describe_route(&table, &get(&format!("http://a.com{path}"))),
             router,
             "{path}"
         );
@@ -198,12 +213,12 @@ fn a_negated_path_leaves_out_every_spelling() {
     let table = table(&[], vec![shop]);
     for path in ["/admin", "/ADMIN", "/%2Fadmin", "//admin"] {
         assert_eq!(
-            way(&table, &get(&format!("http://a.com{path}"))),
+            describe_route(&table, &get(&format!("http://a.com{path}"))),
             "admin",
             "{path}"
         );
     }
-    assert_eq!(way(&table, &get("http://a.com/shop")), "open");
+    assert_eq!(describe_route(&table, &get("http://a.com/shop")), "open");
 }
 
 /// In Traefik, http://a.com/admin is open here.
@@ -222,9 +237,12 @@ fn plain_http_does_not_get_around_a_password() {
         )
     };
     let table = table(&[], vec![shop("admin")]);
-    assert_eq!(way(&table, &get("http://a.com/admin")), "https://a.com/admin");
-    assert_eq!(way(&table, &get("https://a.com/admin")), "admin");
-    assert_eq!(way(&table, &get("http://a.com/")), "open");
+    assert_eq!(
+        describe_route(&table, &get("http://a.com/admin")),
+        "https://a.com/admin"
+    );
+    assert_eq!(describe_route(&table, &get("https://a.com/admin")), "admin");
+    assert_eq!(describe_route(&table, &get("http://a.com/")), "open");
 }
 
 #[test]
@@ -238,7 +256,7 @@ fn of_two_equal_rules_the_guarded_one_counts() {
         ],
     );
     let table = table(&[], vec![web("a", &["routers.a.rule=Host(`a.com`)"]), guarded]);
-    assert_eq!(way(&table, &get("http://a.com")), "z");
+    assert_eq!(describe_route(&table, &get("http://a.com")), "z");
 }
 
 #[test]
@@ -261,7 +279,7 @@ fn pages_of_traefik_open_no_door() {
         )
     };
     let open = with("api@internal", &[]);
-    assert_eq!(way(&open, &get("http://t.com")), "rest");
+    assert_eq!(describe_route(&open, &get("http://t.com")), "rest");
     assert_eq!(
         state(&open, "api"),
         "not served: `api@internal` is a part of Traefik, and not needed with this gateway"
@@ -273,7 +291,7 @@ fn pages_of_traefik_open_no_door() {
             &format!("middlewares.auth.{USERS}"),
         ],
     );
-    assert_eq!(way(&guarded, &get("http://t.com")), "closed api");
+    assert_eq!(describe_route(&guarded, &get("http://t.com")), "closed api");
     let redirect = with(
         "noop@internal",
         &[
@@ -281,7 +299,7 @@ fn pages_of_traefik_open_no_door() {
             "middlewares.tls.redirectscheme.scheme=https",
         ],
     );
-    let Way::Router(router) = redirect.find(&get("http://t.com").request()) else {
+    let RouteDecision::Router(router) = redirect.find(&get("http://t.com").request()) else {
         panic!();
     };
     assert_eq!(

@@ -2,14 +2,14 @@
 //! must answer as it does with Traefik.
 
 use super::*;
-use crate::core::problem::Grade;
-use crate::feed::Exposed;
+use crate::core::problem::Severity;
+use crate::feed::ExposedService;
 
 /// `requests` are URLs with their expected destination: a router, `closed ROUTER`, an address, or nothing.
 #[track_caller]
 fn check(table: &Table, requests: &[(&str, &str)]) {
     for (url, expected) in requests {
-        assert_eq!(way(table, &get(url)), *expected, "{url}");
+        assert_eq!(describe_route(table, &get(url)), *expected, "{url}");
     }
 }
 
@@ -18,14 +18,14 @@ fn errors(table: &Table) -> Vec<String> {
     let errors = report
         .problems
         .into_iter()
-        .filter(|problem| problem.grade == Grade::Error);
+        .filter(|problem| problem.grade == Severity::Error);
     errors
         .map(|problem| format!("{}: {}", problem.label, problem.text))
         .collect()
 }
 
 /// Traefik's own stack as in many tutorials: dashboard behind a password, redirects by a shared middleware, a constraint.
-fn traefik() -> Exposed {
+fn traefik() -> ExposedService {
     service(
         "traefik_traefik",
         &[
@@ -318,7 +318,7 @@ fn internal_entry_points_stay_internal() {
             .report()
             .problems
             .iter()
-            .filter(|problem| problem.grade == Grade::Warning)
+            .filter(|problem| problem.grade == Severity::Warning)
             .count()
     };
     let known = table(
