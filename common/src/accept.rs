@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::sleep;
 
-use crate::causes::chain;
+use crate::error_chain::chain;
 
 /// The delay after a failed accept. The most likely cause is that no file descriptor is left.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -1,5 +1,5 @@
 //! Exponential backoff with jitter: the delay between retries doubles up to a limit. The callers set the first and the longest delay
-//! (`reconciler.rs`, `member/network.rs` and `member/role.rs`).
+//! (`agent/node/src/reconciler.rs`, `agent/node/src/member/network.rs` and `agent/node/src/member/role.rs`).
 
 use std::time::Duration;
 

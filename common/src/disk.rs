@@ -8,8 +8,8 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use crate::file::default_if_not_found;
-use crate::tree::remove_tree;
+use crate::file_error::default_if_not_found;
+use crate::remove_tree::remove_tree;
 
 /// The system calls that this module needs. No method syncs anything unless its description says so.
 pub trait Disk: Send + Sync {

@@ -8,7 +8,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::causes::chain;
+use crate::error_chain::chain;
 
 /// Sends a single request on the connection, and returns once the response head arrives. The body is streamed, and dropping it closes the connection. The caller may upgrade the connection.
 pub async fn send_request<S, B>(stream: S, request: Request<B>) -> hyper::Result<Response<Incoming>>

@@ -8,17 +8,17 @@
 mod accept;
 pub mod backoff;
 pub mod blocking;
-mod causes;
-pub mod checked_file;
+pub mod checksummed_file;
 pub mod disk;
-mod file;
+mod error_chain;
+mod file_error;
 pub mod http;
 pub mod json_lines;
 pub mod limiter;
 pub mod publish;
-mod tree;
+mod remove_tree;
 
 pub use accept::{Listener, accept, next_connection};
-pub use causes::{chain, chain_without};
-pub use file::{FileContext, FileError, default_if_not_found, if_found};
-pub use tree::remove_tree;
+pub use error_chain::{chain, chain_without};
+pub use file_error::{FileContext, FileError, default_if_not_found, if_found};
+pub use remove_tree::remove_tree;

@@ -10,4 +10,4 @@ mod io;
 
 pub use self::core::source::Source;
 pub use self::core::table::{Limits, Table};
-pub use io::places::{FairLimiter, FairPermit};
+pub use io::limiter::{FairLimiter, FairPermit};

@@ -1,5 +1,5 @@
 //! Answers clients outside the swarm with hickory-server. Its `Catalog` finds the zone, asks that zone's handler (`catalog/zone.rs`),
-//! and builds the response. Only queries that `io/outside.rs` has admitted get here.
+//! and builds the response. Only queries that `io/external.rs` has admitted get here.
 
 #[cfg(test)]
 mod tests;

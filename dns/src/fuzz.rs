@@ -15,7 +15,7 @@ use crate::core::cache::Cache;
 use crate::core::message::{
     Action, MAX_QUERY_SIZE, Request, Transport, UDP_PAYLOAD, is_format_error, respond, truncated_reply,
 };
-use crate::core::replies::ReplyCache;
+use crate::core::reply_cache::ReplyCache;
 use crate::table::{Client, Table, Zone};
 use crate::zones::{Entry, Port, SERVER, Zones};
 

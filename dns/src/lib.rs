@@ -1,5 +1,5 @@
-//! The DNS server of each node: answers containers from a table of names, and forwards the rest. `core/answer.rs` looks names up,
-//! `agent/src/core/names.rs` decides which names exist, and `io/upstream.rs` has the timeouts for forwarding.
+//! The DNS server of each node: answers containers from a table of names, and forwards the rest. `core/lookup.rs` looks names up,
+//! `agent/network/src/core/dns_records.rs` decides which names exist, and `io/upstream.rs` has the timeouts for forwarding.
 //!
 //! The crate knows nothing of services or Raft: the agent hands over whole tables. In reading order:
 //! - [`table`]: the data an answer is made from;
@@ -17,18 +17,18 @@
 
 mod catalog;
 pub mod core;
-mod counts;
+pub mod external;
 #[cfg(test)]
 mod fuzz;
 mod io;
-pub mod outside;
+mod metrics;
 pub mod server;
 mod service;
 pub mod table;
 pub mod zones;
 
-pub use counts::{Counts, Outcome};
+pub use external::{ExternalServer, ListenStatus};
 pub use io::socket::CONTAINER_QUERY_MARK;
-pub use outside::{ExternalServer, ListenStatus};
+pub use metrics::{Counts, Outcome};
 pub use server::{Handle, Server, ServerError, Sockets};
 pub use table::{Client, ContainerResolver, StartingTask, Table, Zone};

@@ -13,9 +13,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::counts::Counts;
 use crate::io::upstream::Upstream;
 use crate::io::{send_buffer, tcp, udp};
+use crate::metrics::Counts;
 use crate::service::{Origin, Service};
 use crate::table::Table;
 

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use tracing::debug;
 
 use crate::core::message::{Action, Request, Transport, respond};
-use crate::counts::{Counts, Outcome};
 use crate::io::upstream::{Upstream, query_container_resolver};
+use crate::metrics::{Counts, Outcome};
 use crate::table::{ContainerResolver, Table};
 
 /// How a listener identifies its clients.

@@ -1,5 +1,5 @@
-//! The data that DNS answers are made from: the clients, their networks, and the names of each network. `agent/src/core/names.rs`
-//! fills the table, and `core/answer.rs` looks names up in it.
+//! The data that DNS answers are made from: the clients, their networks, and the names of each network. `agent/network/src/core/dns_records.rs`
+//! fills the table, and `core/lookup.rs` looks names up in it.
 //!
 //! The agent always replaces the whole table, and never edits it.
 

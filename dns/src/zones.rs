@@ -1,5 +1,5 @@
 //! The swarm's DNS zones, which give outside clients the names and ports of services. All nodes serve these zones.
-//! `agent/src/core/zones.rs` fills them, and `catalog.rs` answers from them. Names for containers are in `table.rs`.
+//! `agent/network/src/core/dns_zones.rs` fills them, and `catalog.rs` answers from them. Names for containers are in `table.rs`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

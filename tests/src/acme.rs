@@ -44,7 +44,7 @@ pub struct AcmeServer {
 }
 
 impl AcmeServer {
-    /// `run` makes the command for a program: [`Command::new`], or [`crate::space::Namespaces::command`] of a client or node.
+    /// `run` makes the command for a program: [`Command::new`], or [`crate::namespaces::Namespaces::command`] of a client or node.
     ///
     /// # Errors
     /// If the programs are not installed (`cargo xtask setup`), or do not serve.

@@ -13,9 +13,9 @@ use nix::unistd::Pid;
 use serde::Deserialize;
 
 use crate::command::{self, Output};
+use crate::namespaces::Namespaces;
 use crate::network;
 use crate::runs::Process;
-use crate::space::Namespaces;
 
 /// One request's outcome, as skep-testbox prints it.
 #[derive(Clone, Debug, Deserialize)]

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::Client;
 use crate::engine::Engine;
+use crate::namespaces::Namespaces;
 use crate::node::{COMMAND_TIMEOUT, Node, Settings};
 use crate::runs::{self, Run};
-use crate::space::Namespaces;
 use crate::{http, images, network, target_dir, testbox};
 
 /// How many runs' logs stay under target/clusters.

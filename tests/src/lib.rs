@@ -14,6 +14,7 @@
 //! - [`tools`] installs third-party clients, and [`newest_nft`] provides Debian's newest `nft`. [`engine`] chooses the nodes' dockerd.
 
 pub mod acme;
+pub mod arp_watcher;
 pub mod client;
 pub mod cluster;
 pub mod command;
@@ -23,10 +24,10 @@ pub mod flows;
 pub mod http;
 pub mod images;
 pub mod machines;
+pub mod namespaces;
 pub mod network;
 pub mod newest_nft;
 pub mod node;
-pub mod overhear;
 pub mod pause;
 pub mod prometheus;
 pub mod registry;
@@ -34,13 +35,12 @@ pub mod router;
 pub mod runs;
 pub mod session;
 pub mod small_disk;
-pub mod space;
+pub mod sniffer;
 pub mod suite;
 pub mod swarm;
 pub mod testbox;
 pub mod tools;
 pub mod wait;
-pub mod watcher;
 pub mod webhook;
 
 pub use acme::AcmeServer;

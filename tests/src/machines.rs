@@ -1,9 +1,9 @@
 //! Debian test machines with systemd and apt, which tests can reboot or power off. Each machine is a systemd-nspawn container on a
-//! shared root file system (`machines/tree.rs`). The machines use the same switch as the nodes of `cluster.rs`.
+//! shared root file system (`machines/rootfs.rs`). The machines use the same switch as the nodes of `cluster.rs`.
 //!
 //! The machines share the host's kernel. `machines/boot.sh` sets up what systemd lacks in a container.
 
-pub mod tree;
+pub mod rootfs;
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -19,8 +19,8 @@ use parking_lot::Mutex;
 
 use crate::client::Client;
 use crate::command::{self, Output};
+use crate::namespaces::Namespaces;
 use crate::runs::{Process, Run};
-use crate::space::Namespaces;
 use crate::swarm::Docker;
 use crate::{images, network, testbox, wait};
 
@@ -66,7 +66,7 @@ impl Machines {
     /// Boots a machine for each of `memory` (bytes; 0: no limit). All of them have Docker and the test images.
     pub fn boot(memory: &[u64]) -> Result<Self> {
         let begin = Instant::now();
-        let tree = tree::make().context("make the tree of files")?;
+        let tree = rootfs::make().context("make the tree of files")?;
         let testbox = testbox::build().context("build skep-testbox")?;
         let images = images::archive(&testbox).context("make the test images")?;
         let run = Run::begin("machines")?;

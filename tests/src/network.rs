@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::command;
-use crate::space::Namespaces;
+use crate::namespaces::Namespaces;
 
 /// The segment is 192.168.50.0/24. Nodes start at .1, and other members at .250. The range from .100 to .249 is free for floating IPs.
 pub const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 250);
@@ -21,7 +21,7 @@ const PREFIX: u8 = 24;
 /// The router between client and nodes, see [`crate::router`].
 pub const ROUTER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 253);
 
-/// The ARP watcher. See [`crate::watcher`].
+/// The ARP watcher. See [`crate::arp_watcher`].
 pub const WATCHER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 252);
 
 /// An address that represents the internet. The client has it, and nodes reach it by their default route.

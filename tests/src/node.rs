@@ -4,7 +4,7 @@
 mod clock;
 mod commands;
 mod disk;
-mod packets;
+mod packet_loss;
 mod progress;
 
 use std::fs::{self, File};
@@ -25,8 +25,8 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::engine::Engine;
+use crate::namespaces::Namespaces;
 use crate::runs::{Process, Run};
-use crate::space::Namespaces;
 use crate::{client, network, wait};
 
 /// A docker command that takes longer than this is a failure.

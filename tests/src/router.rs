@@ -8,9 +8,9 @@ use std::net::Ipv4Addr;
 use anyhow::{Result, ensure};
 
 use crate::cluster::Cluster;
+use crate::namespaces::Namespaces;
 use crate::network::{self, ROUTER_ADDRESS};
 use crate::node::Node;
-use crate::space::Namespaces;
 
 /// An address that every node has on `lo`. The router has a route to it through each node.
 pub const ANYCAST_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 10);

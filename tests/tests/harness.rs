@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use skep_tests::arp_watcher::{ArpClaim, ArpWatcher, longest_overlap_ms};
 use skep_tests::router::{self, Router};
-use skep_tests::watcher::{ArpClaim, ArpWatcher, longest_overlap_ms};
 use skep_tests::{Cluster, Node, SessionKind, suite, swarm, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

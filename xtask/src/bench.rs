@@ -3,13 +3,13 @@
 //! and `bench/net.rs` compare Skep with Swarm, keepalived and others.
 
 mod agent;
-mod awake;
 pub mod command;
 pub mod control;
 pub mod data;
 pub mod gateway;
 mod goal;
 pub mod ingress;
+mod keep_awake;
 pub mod net;
 mod report;
 pub mod scale;

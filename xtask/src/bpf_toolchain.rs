@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use skep_tests::command;
 
 pub const TARGET: &str = "bpfel-unknown-none";
-/// The major version of LLVM in bpf-linker. `setup/needs.rs` names its Debian packages.
+/// The major version of LLVM in bpf-linker. `setup/prerequisites.rs` names its Debian packages.
 pub const LLVM: u32 = 22;
 /// A rustup toolchain with that LLVM.
 const TOOLCHAIN: &str = "1.95.0";

@@ -1,11 +1,11 @@
 //! `cargo xtask demo`: starts three nodes, runs a demo, and removes the nodes. With `--keep`, the nodes keep running, and the command
-//! explains how to use them. The steps are in `demo/points.rs`, `demo/ingress.rs` and `demo/gateway.rs`.
+//! explains how to use them. The steps are in `demo/tour.rs`, `demo/ingress.rs` and `demo/gateway.rs`.
 
+pub mod dashboard_proxy;
 mod gateway;
 mod ingress;
-pub mod page;
-mod points;
-mod stage;
+mod runner;
+mod tour;
 pub mod trace;
 
 use std::fs;
@@ -17,7 +17,7 @@ use skep_tests::{Cluster, cluster};
 
 use crate::setup::{self, Purpose, require_root};
 use crate::{build_agent, build_ebpf, step};
-use stage::DemoRunner;
+use runner::DemoRunner;
 
 const LABEL: &str = "demo";
 /// Smoke runs have their own label, so that they never remove a demo that was left running.
@@ -79,7 +79,7 @@ pub fn run(options: &Options) -> Result<()> {
     let demo = DemoRunner::new(&cluster, binary, options.smoke);
     demo.print_legend();
     let result = match what {
-        None => points::run(&demo, keep),
+        None => tour::run(&demo, keep),
         Some(Scenario::Ingress) => ingress::run(&demo),
         Some(Scenario::Gateway) => gateway::run(&demo),
     };
@@ -136,7 +136,7 @@ fn leave_running(cluster: Cluster) -> Result<()> {
             node.docker_host, node.name, node.address
         );
     }
-    let link = page::open(cluster.node(1), description.nodes[0].pid)?;
+    let link = dashboard_proxy::open(cluster.node(1), description.nodes[0].pid)?;
     println!("\nThe live page, in a browser on this machine (it asks about the certificate):\n\n    {link}");
     println!("\nFrom the outside client, a port that a service publishes on every node:\n");
     println!(

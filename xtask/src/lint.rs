@@ -1,11 +1,11 @@
 //! `cargo xtask lint`: checks formatting, clippy and the licences of dependencies. Also checks the project's own rules
-//! (`lint/tidy.rs`), crate dependencies (`lint/arrows.rs`), import cycles (`lint/circles.rs`), required packages
-//! (`lint/required.rs`), and security advisories (`advisories.rs`). It works offline after `setup`.
+//! (`lint/tidy.rs`), crate dependencies (`lint/layers.rs`), import cycles (`lint/cycles.rs`), required packages
+//! (`lint/required_crates.rs`), and security advisories (`advisories.rs`). It works offline after `setup`.
 
-mod arrows;
-mod circles;
+mod cycles;
+mod layers;
 mod modules;
-mod required;
+mod required_crates;
 mod tidy;
 
 use anyhow::{Result, bail};
@@ -35,11 +35,11 @@ pub fn run(is_quick: bool) -> Result<()> {
 fn check_sources() -> Vec<Result<()>> {
     vec![
         step::timed("tidy", tidy::run),
-        step::timed("layers", arrows::run),
-        step::timed("required packages", required::run),
+        step::timed("layers", layers::run),
+        step::timed("required packages", required_crates::run),
         step::timed("advisories", advisories::check),
         step::timed("cycles", || {
-            circles::run(skep_tests::workspace(), &files::tracked()?)
+            cycles::run(skep_tests::workspace(), &files::tracked()?)
         }),
         step::timed("format", || {
             step::run_verbose("cargo fmt", &mut step::cargo(&["fmt", "--all", "--check"]))

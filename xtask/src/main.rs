@@ -2,7 +2,6 @@
 //! implemented in the file of the same name.
 
 mod advisories;
-mod ahead;
 mod architecture;
 mod bench;
 mod bpf_toolchain;
@@ -12,6 +11,7 @@ mod demo;
 mod files;
 mod lint;
 mod package;
+mod prebuild;
 mod release;
 mod setup;
 mod step;
@@ -92,7 +92,7 @@ fn main() -> ExitCode {
         Command::Release(options) => release::run(&options),
         Command::Test(options) => test::run(&options),
         Command::Vm(options) => vm::run(&options),
-        Command::Page { pid } => demo::page::relay(pid),
+        Command::Page { pid } => demo::dashboard_proxy::relay(pid),
         Command::Bench { what, agent } => match what {
             None => bench::run(&agent),
             Some(benchmark) => benchmark.run(),

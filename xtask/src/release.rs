@@ -5,17 +5,17 @@
 //! last file is made. A failed run leaves the checkout, so that the next run need not compile everything again.
 
 mod apt;
+mod artifacts;
 mod changelog;
 mod checks;
 mod compile;
-mod contents;
 mod git;
 mod key;
 pub mod previous;
 mod rpm;
 mod sbom;
+pub mod test_key;
 mod tool;
-pub mod trial;
 mod version;
 
 use std::fs::{self, File};
@@ -26,8 +26,8 @@ use jiff::Timestamp;
 use nix::sys::stat::{Mode, umask};
 use skep_tests::{target_dir, workspace};
 
+use self::artifacts::ReleaseInputs;
 use self::checks::RepoState;
-use self::contents::ReleaseInputs;
 use self::git::Git;
 use self::key::Key;
 use self::version::Version;

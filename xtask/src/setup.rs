@@ -1,23 +1,23 @@
-//! `cargo xtask setup`: installs the missing packages and tools. `setup/needs.rs` lists them.
+//! `cargo xtask setup`: installs the missing packages and tools. `setup/prerequisites.rs` lists them.
 //!
 //! The command checks for each program or file itself, not for its package, so a tool may also be installed in any other way.
 
 mod apt;
-mod needs;
+mod prerequisites;
 mod programs;
 mod purpose;
 
 use anyhow::{Result, bail, ensure};
 
 use self::apt::{install_packages, refresh_package_lists};
-pub use self::needs::VIRTIOFSD;
-use self::needs::{PREREQUISITES, Prerequisite, Source};
+pub use self::prerequisites::VIRTIOFSD;
+use self::prerequisites::{PREREQUISITES, Prerequisite, Source};
 pub use self::programs::in_path;
 use self::programs::install_crate;
 pub use self::purpose::Purpose;
 use crate::architecture::Architecture;
 use crate::bpf_toolchain::Compiler;
-use crate::{ahead, step};
+use crate::{prebuild, step};
 
 /// Installs the missing tools for building a complete agent, and for these purposes. With `dry_run`, only lists them.
 pub fn run(purposes: &[Purpose], dry_run: bool) -> Result<()> {
@@ -100,7 +100,7 @@ fn install(missing: &[&Prerequisite], should_prebuild: bool) -> Result<()> {
         missing.iter().partition(|need| need.purpose == Purpose::Agent);
     install_packages(&first)?;
     if should_prebuild {
-        ahead::start();
+        prebuild::start();
     }
     let crates: Vec<Job> = missing
         .iter()

@@ -15,15 +15,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use skep_tests::machines::tree;
+use skep_tests::machines::rootfs;
 use skep_tests::suite::report::{self, Event};
 
 use self::layer::{Layer, MEASURING, STAGES};
 use self::runner::{Runner, cargo_test};
 use self::summary::Summary;
-use crate::release::{previous, trial};
+use crate::release::{previous, test_key};
 use crate::setup::{self, Purpose};
-use crate::{ahead, bench, build_agent, build_ebpf, package, step};
+use crate::{bench, build_agent, build_ebpf, package, prebuild, step};
 
 /// Cargo settings that make a seed four times as fast, and take ten minutes to compile.
 const OPTIMIZED_SIMULATION: &str = "tests/tests/simulation/optimized.toml";
@@ -118,7 +118,7 @@ fn prepare(layers: &mut Vec<Layer>, allow_skips: bool) -> Result<Summary> {
     summary.check(allow_skips)?;
     if needs_programs {
         if !build_ebpf::is_up_to_date()? {
-            ahead::start();
+            prebuild::start();
         }
         build_ebpf::run()?;
     }
@@ -162,7 +162,7 @@ fn build(layers: &[Layer], release: bool) -> Result<()> {
     let compile = || step::run_verbose("build the tests", cargo_test(&targets).arg("--no-run"));
     // mmdebstrap waits for the network, and uses one core at most.
     let make_tree = || match layers.contains(&Layer::Machines) {
-        true => tree::make().map(drop).context("make the files of the machines"),
+        true => rootfs::make().map(drop).context("make the files of the machines"),
         false => Ok(()),
     };
     step::timed("build the tests", || match layers {
@@ -192,7 +192,7 @@ fn runner(layers: &[Layer], release: bool) -> Result<Runner> {
             package::build_upgrade_packages(&runner.agent)
         })?;
         step::timed("make a repository", || {
-            trial::make_repository(&package::current_package())
+            test_key::make_repository(&package::current_package())
         })?;
         runner.released = previous::package()?;
     }

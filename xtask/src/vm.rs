@@ -1,11 +1,11 @@
 //! `cargo xtask vm`: runs the eBPF and node tests and a single-node swarm in a virtual machine, on the distribution's cloud kernel. This file also lists the tests that are skipped there. On Debian 12, the kernel is Linux 6.1, the oldest that Skep supports. It has WireGuard but no tcx.
 //!
-//! The guest reads this machine's root directory through virtiofs, and keeps its own writes in memory. A guest of another architecture gets Debian's programs for that architecture (`vm/tree.rs`). Without KVM, the guest is slow. The tests then show whether things work, but not how fast they are.
+//! The guest reads this machine's root directory through virtiofs, and keeps its own writes in memory. A guest of another architecture gets Debian's programs for that architecture (`vm/rootfs.rs`). Without KVM, the guest is slow. The tests then show whether things work, but not how fast they are.
 
 mod kernel;
 mod machine;
 mod mesh;
-mod tree;
+mod rootfs;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Defines the subcommands of `skep` and their help texts. The options of `skep agent` are in `options.rs`. The options of
-//! `skep ingress`, `swarm` and `upgrade` are in `cli/`. `cli/show.rs` prints the tables.
+//! Defines the subcommands of `skep` and their help texts. The options of `skep agent` are in `agent/host/src/options.rs`. The options of
+//! `skep ingress`, `swarm` and `upgrade` are in `commands/`. `commands/tables.rs` prints the tables.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -14,6 +14,7 @@ pub mod alert;
 pub mod backup;
 pub mod config;
 pub mod cron;
+pub mod dashboard;
 pub mod dns;
 pub mod explain;
 pub mod flows;
@@ -21,19 +22,18 @@ pub mod forward;
 pub mod gateway;
 pub mod ingress;
 pub mod licences;
-pub mod manuals;
+pub mod man_pages;
 pub mod metrics;
+pub mod network_test;
 mod objects;
 pub mod ps;
 pub mod restore;
-mod show;
 pub mod stack;
 pub mod stats;
 pub mod status;
 pub mod swarm;
-pub mod test;
+mod tables;
 mod token;
-pub mod ui;
 pub mod upgrade;
 pub mod volume;
 
@@ -131,7 +131,7 @@ pub enum Command {
     /// Test the swarm with temporary containers
     Test {
         #[command(subcommand)]
-        command: test::TestCommand,
+        command: network_test::TestCommand,
     },
     /// Settings of the swarm that the docker CLI has no option for
     Swarm {
@@ -175,7 +175,7 @@ pub enum Command {
         command: alert::AlertCommand,
     },
     /// Print a link to the live page, which shows the swarm in a browser
-    Ui(ui::Options),
+    Ui(dashboard::Options),
     /// Manage floating IPs, which fail over to another node when their node dies
     Ingress {
         #[command(subcommand)]
@@ -238,13 +238,13 @@ pub enum NetCommand {
 pub async fn net(command: NetCommand) -> anyhow::Result<()> {
     match command {
         NetCommand::Drops(Output { output }) => {
-            output.print(&skep_client::get("/skep/net/drops").await?, show::drops)
+            output.print(&skep_client::get("/skep/net/drops").await?, tables::drops)
         }
         NetCommand::Flows(Output { output }) => {
-            output.print(&skep_client::get("/skep/net/flows").await?, show::flows)
+            output.print(&skep_client::get("/skep/net/flows").await?, tables::flows)
         }
         NetCommand::Tunnel(Output { output }) => {
-            output.print(&skep_client::get("/skep/net/tunnel").await?, show::tunnel)
+            output.print(&skep_client::get("/skep/net/tunnel").await?, tables::tunnel)
         }
         NetCommand::Rekey => swarm::rekey().await,
     }

@@ -1,20 +1,21 @@
-//! The entry point of `skep`. Sets the exit code, prints errors, and makes a panic end the agent. The subcommands are in `cli.rs`.
+//! The entry point of `skep`. Sets the exit code, prints errors, and makes a panic end the agent. The subcommands are in `commands.rs`.
 
 mod commands;
 
 use std::process::ExitCode;
 
-use crate::commands::gateway::{self, GatewayCommand};
-use crate::commands::{
-    Command, DockerSocketCommand, alert, backup, config, cron, dns, explain, flows, forward, ingress,
-    licences, manuals, metrics, net, parse, ps, restore, stack, stats, status, swarm, test, ui, upgrade,
-    volume,
-};
-use skep_docker::socket::switch;
+use skep_docker::socket::takeover;
 use skep_host::io::memory::{disable_core_dumps, purge_eagerly};
-use skep_host::{docker_socket, logging, say};
+use skep_host::{docker_socket, logging, terminal};
 use skep_migrate::engine;
 use skep_node::{daemon, socket_relay};
+
+use crate::commands::gateway::{self, GatewayCommand};
+use crate::commands::{
+    Command, DockerSocketCommand, alert, backup, config, cron, dashboard, dns, explain, flows, forward,
+    ingress, licences, man_pages, metrics, net, network_test, parse, ps, restore, stack, stats, status,
+    swarm, upgrade, volume,
+};
 
 /// The C library's allocator took a tenth of the gateway's CPU time, and a quarter of a busy leader's.
 #[global_allocator]
@@ -24,7 +25,7 @@ fn main() -> ExitCode {
     match parse().and_then(|cli| run(cli.command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            say::error(format_args!("skep: {error:#}"));
+            terminal::error(format_args!("skep: {error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -63,10 +64,10 @@ fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::DockerSocket {
             command: DockerSocketCommand::Take,
-        } => runtime.block_on(switch::take()),
+        } => runtime.block_on(takeover::take()),
         Command::DockerSocket {
             command: DockerSocketCommand::Release,
-        } => runtime.block_on(switch::release()),
+        } => runtime.block_on(takeover::release()),
         Command::Doctor(options) => runtime.block_on(skep_doctor::run(&options)),
         Command::Status(options) => runtime.block_on(status::run(&options)),
         Command::Ps(options) => runtime.block_on(ps::run(&options)),
@@ -78,10 +79,10 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Manuals { share } => {
             // Every package is made with this command, and must contain an agent that can start.
             skep_ebpf_loader::check_programs()?;
-            manuals::run(&share)
+            man_pages::run(&share)
         }
         Command::Net { command } => runtime.block_on(net(command)),
-        Command::Test { command } => runtime.block_on(test::run(command)),
+        Command::Test { command } => runtime.block_on(network_test::run(command)),
         Command::Swarm { command } => runtime.block_on(swarm::run(command)),
         Command::Backup(options) => runtime.block_on(backup::run(options)),
         Command::Restore(options) => runtime.block_on(restore::run(options)),
@@ -102,7 +103,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Dns { command } => runtime.block_on(dns::run(command)),
         Command::Forward(options) => runtime.block_on(forward::run(options)),
         Command::Alert { command } => runtime.block_on(alert::run(command)),
-        Command::Ui(options) => runtime.block_on(ui::run(options)),
+        Command::Ui(options) => runtime.block_on(dashboard::run(options)),
         Command::Ingress { command } => runtime.block_on(ingress::run(command)),
     }
 }

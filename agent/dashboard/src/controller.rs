@@ -1,4 +1,4 @@
-//! Serves the dashboard (the web UI in crate `ui/`) while this node is a manager and the dashboard is on. Also creates the links that `skep ui` prints, and sets how long they are valid. `swarm/src/core/ui.rs` defines the settings.
+//! Serves the dashboard (the web UI in crate `controller/`) while this node is a manager and the dashboard is on. Also creates the links that `skep ui` prints, and sets how long they are valid. `control/orchestrator/src/dashboard.rs` defines the settings.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_api::ApiError;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_manager::{Clock, Manager};
 use skep_model::api::finding::Finding;
 use skep_model::api::ui::{UiLink, UiStatus};
 use skep_model::duration;
+use skep_orchestrator::dashboard::{Settings, settings};
 use skep_orchestrator::state::ClusterState;
-use skep_orchestrator::ui::{Settings, settings};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::token::{Grant, Key};
 use crate::{CertificateLookup, fingerprint, serve};
 
-mod named;
+mod certificates;
 
 /// The delay before retrying a port that was in use.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
@@ -65,7 +65,7 @@ async fn watch_settings(
     status: &watch::Sender<DashboardStatus>,
     clock: &Clock,
 ) {
-    let certificates = named::resolver(states.clone(), clock.clone());
+    let certificates = certificates::resolver(states.clone(), clock.clone());
     loop {
         let current = settings(&states.borrow_and_update());
         let is_new = |state: &Arc<ClusterState>| settings(state) != current;
@@ -144,7 +144,7 @@ pub async fn host_name(state: &ClusterState, now: i64) -> Option<String> {
     let listen = settings(state).ok().flatten()?.listen;
     match listen.ip().is_loopback() {
         true => None,
-        false => named::host_name(state, listen, now).await,
+        false => certificates::host_name(state, listen, now).await,
     }
 }
 

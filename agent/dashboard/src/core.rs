@@ -1,7 +1,7 @@
 //! Pure functions of the live page.
 
-pub mod gate;
-pub mod hide;
-pub mod pages;
+pub mod allowlist;
+pub mod assets;
+pub mod redact;
 pub mod token;
 pub mod update;

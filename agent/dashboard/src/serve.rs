@@ -1,5 +1,5 @@
-//! Serves the live page: TLS, HTTP, and their limits. `serve/visit.rs` limits the number and lifetime of connections, and
-//! `core/gate.rs` decides which API requests are allowed.
+//! Serves the live page: TLS, HTTP, and their limits. `serve/limits.rs` limits the number and lifetime of connections, and
+//! `core/allowlist.rs` decides which API requests are allowed.
 
 use std::convert::Infallible;
 use std::io;
@@ -20,13 +20,13 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::core::token::Key;
 use crate::io::tls::{self, CertificateError, CertificateLookup};
-use answer::{Server, handle_request};
-use visit::{ConnectionLimiter, ConnectionPermit};
+use handler::{Server, handle_request};
+use limits::{ConnectionLimiter, ConnectionPermit};
 
-mod answer;
+mod handler;
+mod limits;
 #[cfg(test)]
 mod tests;
-mod visit;
 
 /// The max number of concurrent streams of an HTTP/2 connection.
 const MAX_STREAMS: u32 = 64;

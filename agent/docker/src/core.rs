@@ -3,5 +3,5 @@
 pub mod autostart;
 pub mod container;
 pub mod driver_protocol;
-pub mod payloads;
-pub mod remap;
+pub mod secret_files;
+pub mod userns_remap;

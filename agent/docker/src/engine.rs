@@ -15,19 +15,19 @@ use bollard::models::{
 use bollard::query_parameters::*;
 use bollard::{ClientVersion, Docker};
 use futures_util::{Stream, StreamExt};
-use skep_host::causes::{chain, redact_passwords};
+use skep_host::error_format::{chain, redact_passwords};
 use skep_model::{GenericResource, NetworkAttachment, NodeDescription, Platform};
 use tokio::sync::watch;
 
 use crate::core::container::Container;
-use crate::core::remap::UsernsRemap;
+use crate::core::userns_remap::UsernsRemap;
 
 pub mod backups;
+pub mod builtin_images;
 pub mod create;
 mod exited;
 pub mod image;
 pub mod networks;
-pub mod own_image;
 pub mod pulls;
 mod state;
 pub mod volumes;
@@ -570,7 +570,7 @@ fn generic_resource(reported: GenericResourcesInner) -> Option<GenericResource> 
 
 #[cfg(test)]
 mod tests {
-    use skep_host::causes::chain;
+    use skep_host::error_format::chain;
 
     use super::*;
 

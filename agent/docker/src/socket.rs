@@ -1,5 +1,5 @@
 //! `skep docker-socket`: changes the Docker Engine's configuration, so that Skep can take over `/var/run/docker.sock`.
 
-pub mod hosts;
+pub mod listen_addresses;
 pub mod live_restore;
-pub mod switch;
+pub mod takeover;

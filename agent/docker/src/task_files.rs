@@ -1,5 +1,5 @@
 //! Writes and removes a task's files on this host. The files for secrets and configs exist only in memory. The task also gets a
-//! directory on disk. `core/payloads.rs` defines the contents, and `core/leftover.rs` decides when to delete the files.
+//! directory on disk. `core/secret_files.rs` defines the contents, and `agent/node/src/core/stale_files.rs` decides when to delete the files.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -11,8 +11,8 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_common::{FileContext, FileError, default_if_not_found, if_found};
 
-use crate::core::payloads::SecretFile;
-use crate::core::remap::UsernsRemap;
+use crate::core::secret_files::SecretFile;
+use crate::core::userns_remap::UsernsRemap;
 
 /// A file's path on the host, and its path in the container.
 pub type FileMount = (PathBuf, String);

@@ -9,12 +9,12 @@
 //! - [`known`]: what the running agent adds.
 //! - [`report`]: what is printed.
 
+pub mod agent_report;
 pub mod engine;
 pub mod firewall;
 pub mod host;
 pub mod iptables;
-pub mod known;
 pub mod nft;
-pub mod opening;
-pub mod packets;
+pub mod open_ports;
 pub mod report;
+pub mod rule_eval;

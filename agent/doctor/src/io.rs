@@ -1,4 +1,4 @@
-//! Examines the host for `skep doctor`. Most files gather the facts for one file of `doctor/core/`.
+//! Examines the host for `skep doctor`. Most files gather the facts for one file of `core/`.
 //!
 //! - [`backup`]: whether the nightly backup failed.
 //! - [`engine`]: why Docker does not answer, and where it listens.

@@ -1,6 +1,6 @@
 //! `skep doctor`: looks for faults that stop or slow this node, and says how to fix each. Defines the command's options and exit
-//! codes, and the ports that must be open. Sets the delay before progress is shown. `doctor/core/` defines the faults, and
-//! `daemon/findings.rs` adds the faults that the running agent has found. `docs/troubleshooting.md` explains each finding.
+//! codes, and the ports that must be open. Sets the delay before progress is shown. `core/` defines the faults, and
+//! `agent/node/src/daemon/findings.rs` adds the faults that the running agent has found. `docs/troubleshooting.md` explains each finding.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -11,20 +11,19 @@ use anyhow::bail;
 use serde_json::json;
 use skep_client::output::Format;
 use skep_docker::engine::{Engine, EngineInfo};
-use skep_host::causes::chain;
 use skep_host::core::address::DEFAULT_PORT;
-use skep_host::docker_socket;
+use skep_host::error_format::chain;
 use skep_host::io::system;
-use skep_host::{say, say_error};
+use skep_host::{docker_socket, say, say_error};
 use skep_model::api::finding::{Finding, Severity};
-use skep_network::core::fixed::VXLAN_PORT;
+use skep_network::core::constants::VXLAN_PORT;
 use skep_network::io::links::Links;
 use tokio::time::timeout;
 
 pub mod core;
 pub mod io;
 
-pub use self::core::known::{AgentReport, MemberInfo};
+pub use self::core::agent_report::{AgentReport, MemberInfo};
 use self::core::{engine, firewall, host, report};
 
 /// A check that takes longer than this prints a progress message.

@@ -23,7 +23,7 @@ fn names(source: &str) -> BTreeSet<String> {
     let starts = ["error(", "warning(", "id:", "=> Some(("].into_iter();
     let found = starts.flat_map(|start| source.split(start).skip(1));
     let quoted = found.filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
-    // The findings in `network/core/reach/words.rs`.
+    // The findings in `agent/network/src/core/connectivity/messages.rs`.
     let between_hosts = source
         .split('"')
         .filter(|word| word.starts_with("peer-") && word.len() > "peer-".len());
@@ -57,8 +57,8 @@ fn the_page_explains_every_finding() {
     }
     for rules in [
         "control/orchestrator/src/health.rs",
-        "control/orchestrator/src/faults/replication.rs",
-        "control/orchestrator/src/faults/volumes.rs",
+        "control/orchestrator/src/health/replication.rs",
+        "control/orchestrator/src/health/volumes.rs",
     ] {
         found.extend(names(&std::fs::read_to_string(root.join(rules)).unwrap()));
     }

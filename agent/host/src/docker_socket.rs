@@ -1,9 +1,9 @@
 //! `skep docker-socket`: lets plain `docker` commands reach Skep. Skep takes `/var/run/docker.sock`, and the Docker Engine listens
-//! elsewhere. `docker_socket/switch.rs` takes and releases the socket, and `docker_socket/relay.rs` serves it.
+//! elsewhere. `agent/docker/src/socket/takeover.rs` takes and releases the socket, and `agent/node/src/socket_relay.rs` serves it.
 
 use std::path::{Path, PathBuf};
 
-use skep_orchestrator::sockets::Sockets;
+use skep_orchestrator::docker_socket::Sockets;
 
 /// Where `docker` looks for the Engine.
 pub const DEFAULT_SOCKET: &str = "/var/run/docker.sock";

@@ -1,18 +1,18 @@
 //! Access to the host that all of the agent's crates need.
 //!
 //! - Settings: [`options`] defines the options of `skep agent`, and [`config`] reads them from the configuration file.
-//! - Output: [`logging`] sets up the log, [`mod@say`] prints to the terminal, and [`causes`] formats errors.
+//! - Output: [`logging`] sets up the log, [`terminal`] prints to the terminal, and [`causes`] formats errors.
 //! - [`core`] chooses the node's addresses and parses the kernel's and the firewall's text formats.
 //! - [`io`] reads facts about the host, calls systemd, and sends HTTP requests.
 //! - [`docker_socket`] has the paths of Docker's sockets.
 
-pub mod causes;
 pub mod config;
 pub mod core;
 pub mod docker_socket;
+pub mod error_format;
 pub mod io;
 pub mod logging;
 pub mod options;
-pub mod say;
 pub mod setting;
+pub mod terminal;
 pub mod time;

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::say::SanitizedStderr;
+use crate::terminal::SanitizedStderr;
 
 pub const ENV_VAR: &str = "SKEP_LOG";
 

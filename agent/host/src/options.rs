@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use skep_ebpf_loader::Hook;
-use skep_orchestrator::level;
+use skep_orchestrator::feature_level;
 
 use crate::logging::LogOptions;
 use crate::setting::Setting;
@@ -38,7 +38,7 @@ pub struct Options {
     #[arg(long, value_name = "COMMAND", env = "SKEP_INGRESS_HOOK")]
     pub ingress_hook: Option<PathBuf>,
     /// The newest feature level that this agent claims to support. Only for tests: a later release defines the next level differently
-    #[arg(long, env = "SKEP_NEWEST_LEVEL", hide = true, default_value_t = level::LATEST, value_parser = clap::value_parser!(u32).range(1..=i64::from(level::TEST_ONLY)))]
+    #[arg(long, env = "SKEP_NEWEST_LEVEL", hide = true, default_value_t = feature_level::LATEST, value_parser = clap::value_parser!(u32).range(1..=i64::from(feature_level::TEST_ONLY)))]
     pub newest_level: u32,
     #[command(flatten)]
     pub log: LogOptions,

@@ -1,21 +1,21 @@
-//! `skep migrate`: migrates a Docker swarm to Skep. This file implements `plan`, and `migrate/rescue.rs` implements `rescue`. For a single host, `migrate/in_place.rs` implements `run`, `migrate/undo.rs` implements `undo`, and `migrate/progress.rs` implements `status`. `migrate/hosts.rs` does the same for several hosts. The crate `skep-migrate` reads and translates the old swarm.
+//! `skep migrate`: migrates a Docker swarm to Skep. This file implements `plan`, and `engine/rescue.rs` implements `rescue`. For a single host, `engine/in_place.rs` implements `run`, `engine/undo.rs` implements `undo`, and `engine/progress.rs` implements `status`. `engine/multi_host.rs` does the same for several hosts. The crate `skep-migrate` reads and translates the old swarm.
 
-mod back;
+mod common;
+mod downtime;
 mod drain;
 mod engine_api;
-mod files;
 mod holds;
-mod hosts;
 mod in_place;
 mod inventory;
-mod measure;
-mod parcel;
+mod multi_host;
 mod progress;
-mod reading;
 mod rescue;
 mod retry;
+mod sealed_state;
+mod swarm_dir_backup;
 mod undo;
 mod verify;
+mod write_back;
 
 use std::path::PathBuf;
 
@@ -25,8 +25,8 @@ use skep_host::io::system::hostname;
 use skep_host::say;
 use skep_model::restore::AddressOptions;
 
-use self::hosts::{MigrationRecord, SshOptions};
-use self::reading::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir};
+use self::common::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir};
+use self::multi_host::{MigrationRecord, SshOptions};
 use crate::core::translate::node_named;
 
 #[derive(Debug, clap::Subcommand)]
@@ -130,7 +130,7 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             let (folder, mut reader) = (docker_swarm_dir().await, SwarmReader::new(source).await?);
             reader.detect_leader(&folder).await;
             let addresses = AddressOptions::from(addresses);
-            if !hosts::is_multi_host(&folder, &mut reader)? {
+            if !multi_host::is_multi_host(&folder, &mut reader)? {
                 ensure!(host.is_none(), "this swarm has only one host: leave its name out");
                 return in_place::run(reader, consent, addresses).await;
             }
@@ -140,14 +140,14 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
                     .is_empty(),
                 "the hosts keep the addresses that they have in Docker Swarm: leave the options for addresses out"
             );
-            hosts::run(folder, reader, reach, consent, host).await
+            multi_host::run(folder, reader, reach, consent, host).await
         }
         MigrateCommand::Status { key_file, reach } => status(key_file, reach).await,
-        MigrateCommand::Serve => hosts::serve::run().await,
+        MigrateCommand::Serve => multi_host::serve::run().await,
         MigrateCommand::Undo { options, reach } => {
             let folder = docker_swarm_dir().await;
             match MigrationRecord::path(&folder).exists() {
-                true => hosts::undo(folder, reach, options).await,
+                true => multi_host::undo(folder, reach, options).await,
                 false => undo::run(options).await,
             }
         }
@@ -168,7 +168,7 @@ async fn ensure_no_foreign_migration() -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() || MigrationRecord::path(&docker_swarm_dir().await).exists() {
         return Ok(());
     }
-    crate::forwarding::migration_notice()?.map_or(Ok(()), |text| Err(anyhow::anyhow!(text)))
+    crate::port_forwarding::migration_notice()?.map_or(Ok(()), |text| Err(anyhow::anyhow!(text)))
 }
 
 async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions) -> anyhow::Result<()> {
@@ -181,8 +181,8 @@ async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions
     if is_own {
         reader.detect_leader(&swarm_dir).await;
     }
-    if is_own && hosts::is_multi_host(&swarm_dir, &mut reader)? {
-        return hosts::plan(swarm_dir, reader, ssh).await;
+    if is_own && multi_host::is_multi_host(&swarm_dir, &mut reader)? {
+        return multi_host::plan(swarm_dir, reader, ssh).await;
     }
     let old = reader.read(&swarm_dir)?;
     let name = if is_own {
@@ -193,7 +193,7 @@ async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions
     let translated = reader.translate(&old, node_named(&old, &name))?;
     say!("{}\n", reader.plan(&old, &translated));
     if is_own && old.nodes.len() == 1 {
-        match measure::estimate_in_place(&translated.backup.state).await {
+        match downtime::estimate_in_place(&translated.backup.state).await {
             Ok(pause) => {
                 inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
                 say!("{}\n", pause.summary());
@@ -214,22 +214,22 @@ async fn plan(swarm_dir: Option<PathBuf>, source: SourceOptions, ssh: SshOptions
 async fn status(key_file: Option<PathBuf>, ssh: SshOptions) -> anyhow::Result<()> {
     let swarm_dir = docker_swarm_dir().await;
     if MigrationRecord::path(&swarm_dir).exists() {
-        return hosts::status(
+        return multi_host::status(
             swarm_dir,
             SwarmReader::new(SourceOptions::newest(key_file)).await?,
             ssh,
         )
         .await;
     }
-    if parcel::SealedState::beside(&swarm_dir).exists() {
+    if sealed_state::SealedState::beside(&swarm_dir).exists() {
         say!("{}.", in_place::UNDO_INCOMPLETE);
         return Ok(());
     }
-    if reading::is_in_docker_swarm(&swarm_dir) && verify::BaselineFile::beside(&swarm_dir).exists() {
+    if common::is_in_docker_swarm(&swarm_dir) && verify::BaselineFile::beside(&swarm_dir).exists() {
         say!("{}.", in_place::MIGRATION_INCOMPLETE);
         return Ok(());
     }
-    if reading::is_in_docker_swarm(&swarm_dir) {
+    if common::is_in_docker_swarm(&swarm_dir) {
         say!("This host is in a Docker swarm. `skep migrate plan` shows how to move it.");
         return Ok(());
     }

@@ -1,3 +1,3 @@
 //! Reads the files of a Docker Swarm manager from disk.
 
-pub mod folder;
+pub mod swarm_dir;

@@ -7,8 +7,8 @@
 
 pub mod core;
 pub mod engine;
-pub mod forwarding;
 pub mod io;
+pub mod port_forwarding;
 
 #[cfg(test)]
 mod tests;

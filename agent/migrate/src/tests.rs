@@ -1,18 +1,18 @@
 //! Tests the migration with data from real Docker swarms. The script `recorded/record.sh` saved that data in `recorded/`.
 
-mod back;
 mod damage;
 mod first_start;
+mod multi_host;
 mod planners;
 mod settings;
-mod steps;
+mod undo;
 
 use std::path::{Path, PathBuf};
 
 use skep_model::{Cluster, Timestamp};
 
-use crate::core::old::OldSwarm;
 use crate::core::store::{Files, Store, StoreError, UnconfirmedPolicy};
+use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::{TranslateOptions, Translation, node_named, translate};
 
 const ENGINES: [&str; 2] = ["debian-12", "debian-13"];
@@ -39,7 +39,7 @@ impl Recording {
     }
 
     fn files(&self) -> Files {
-        crate::io::folder::read(&self.0.join("swarm")).unwrap()
+        crate::io::swarm_dir::read(&self.0.join("swarm")).unwrap()
     }
 
     fn unlock_key(&self) -> Option<String> {

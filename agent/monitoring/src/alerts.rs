@@ -1,4 +1,4 @@
-//! Sends alerts about health issues in the swarm to the user's webhook (`skep alert set`). `swarm/src/core/faults.rs` defines the issues, `alerts/core/memory.rs` decides when to send an alert, and `alerts/core/message.rs` builds the message.
+//! Sends alerts about health issues in the swarm to the user's webhook (`skep alert set`). `control/orchestrator/src/health.rs` defines the issues, `alerts/core/tracker.rs` decides when to send an alert, and `alerts/core/message.rs` builds the message.
 //!
 //! Only the leader sends alerts. It records the sent alerts in the swarm (`alerts/core/webhook.rs`), so the next leader does not
 //! repeat them. An alert is sent twice only if the leader dies after sending it and before recording it.
@@ -11,23 +11,23 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde_json::json;
 use skep_api::{ApiError, fetch_node_usage};
-use skep_host::causes::chain;
-use skep_manager::leading::run_while_leader;
+use skep_host::error_format::chain;
+use skep_manager::leader_task::run_while_leader;
 use skep_manager::{ControlError, Manager};
 use skep_model::api::alerts::AlertTest;
 use skep_model::{Change, PayloadKind, UpdatePayload};
-use skep_orchestrator::faults::{Disks, HealthIssue, Observations, find};
+use skep_orchestrator::health::{Disks, HealthIssue, Observations, find};
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use self::core::memory::AlertTracker;
 use self::core::message::{message, test_message};
-use self::core::shown::{AlertStatus, alert_status};
+use self::core::status::{AlertStatus, alert_status};
+use self::core::tracker::AlertTracker;
 use self::core::webhook::{SENT_LABEL, StoredAlerts, host, stored_alerts};
 use crate::context::HostContext;
-use crate::faults;
-use crate::measure::disks;
+use crate::health;
+use crate::stats::disks;
 
 pub mod core;
 mod io;
@@ -65,7 +65,7 @@ async fn run_as_leader(host_context: &HostContext, node_id: &str, manager: Arc<M
                 manager: &manager,
                 secret_id: stored.secret.id.clone(),
                 tracker: stored.tracker.clone(),
-                cache: faults::Cache::default(),
+                cache: health::Cache::default(),
                 disks: BTreeMap::new(),
                 disks_polled_at: None,
             };
@@ -82,7 +82,7 @@ struct Alerter<'a> {
     /// Id of the secret that holds the webhook.
     secret_id: String,
     tracker: AlertTracker,
-    cache: faults::Cache,
+    cache: health::Cache,
     /// By node id.
     disks: BTreeMap<String, Disks>,
     disks_polled_at: Option<Instant>,
@@ -114,7 +114,7 @@ impl Alerter<'_> {
             self.disks = query_disks(self.host_context, self.node_id, self.manager, state).await;
             self.disks_polled_at = Some(Instant::now());
         }
-        let mut facts = faults::gather_facts(self.manager, state, &mut self.cache, now);
+        let mut facts = health::gather_facts(self.manager, state, &mut self.cache, now);
         facts.disks.clone_from(&self.disks);
         self.tracker.observe(alertable_issues(state, &facts), now, after);
         if let Some(due) = self.tracker.due(now, after) {
@@ -194,7 +194,7 @@ async fn store_alert_state(
 pub async fn list(manager: &Manager, now: i64) -> Result<AlertStatus, ControlError> {
     manager.barrier().await?;
     let state = manager.state().borrow().clone();
-    let facts = faults::gather_facts(manager, &state, &mut faults::Cache::default(), now);
+    let facts = health::gather_facts(manager, &state, &mut health::Cache::default(), now);
     Ok(alert_status(&state, alertable_issues(&state, &facts)))
 }
 

@@ -7,8 +7,8 @@
 
 pub mod alerts;
 mod context;
-pub mod faults;
-pub mod measure;
+pub mod health;
 pub mod metrics;
+pub mod stats;
 
 pub use context::{DataRoot, HostContext, NodeContext};

@@ -7,7 +7,7 @@
 //! | `/metrics/cadvisor` | the cAdvisor metrics that existing dashboards use: [`core::cadvisor`] |
 //! | `/targets` | lists the first two paths of all nodes for Prometheus; `/targets/cadvisor` lists the third: [`core::readers`] |
 //!
-//! Nothing is counted while metrics are off. `swarm/src/core/metrics.rs` defines the setting. If the port is in use, this file decides
+//! Nothing is counted while metrics are off. `control/orchestrator/src/metrics.rs` defines the setting. If the port is in use, this file decides
 //! when to try it again.
 
 use std::convert::Infallible;
@@ -22,15 +22,15 @@ use skep_network::Driver;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
+mod collect;
 pub mod core;
-mod facts;
+mod endpoints;
 mod io;
-mod pages;
 mod server;
 #[cfg(test)]
 mod tests;
 
-use self::facts::{Collector, Counters};
+use self::collect::{Collector, Counters};
 use crate::context::{HostContext, NodeContext};
 
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skep_docker::engine::Engine;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_model::GWBRIDGE;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};

@@ -1,4 +1,4 @@
-//! The rules of the node's network. The files in `network/core/` decide which tasks get connections (`tables.rs`), and define the
+//! The rules of the node's network. The files in `core/` decide which tasks get connections (`tables.rs`), and define the
 //! firewall (`firewall.rs`), the MTU (`links.rs`), the addresses of containers (`records.rs`) and the WireGuard keys (`tunnel.rs`).
 //!
 //! All functions are pure: they use no clock, socket or file.
@@ -31,35 +31,35 @@
 //! - [`sample_rules`]: scripts with every kind of rule, to check that `nft` accepts them.
 //! - [`tool_errors`]: shortens the errors of `nft` and `iptables` to one line.
 
+pub mod address_set;
+pub mod allow_lists;
 pub mod bridges;
-pub mod clients;
-pub mod crowding;
+pub mod connectivity;
+pub mod constants;
+pub mod dns_rate_limit;
 pub mod dns_records;
 pub mod dns_zones;
 pub mod firewall;
-pub mod fixed;
 pub mod floating_ips;
-pub mod forwarding;
+pub mod flow_pressure;
+pub mod flow_summary;
 pub mod host_ports;
 pub mod ingress_ipv6;
-pub mod limits;
 pub mod links;
-pub mod losses;
-pub mod paths;
+pub mod peer_addresses;
+pub mod port_forwarding;
 pub mod ports;
 pub mod probe_keys;
 pub mod problems;
 pub mod proc_net_tcp;
-pub mod questions;
-pub mod reach;
 pub mod records;
-pub mod refusal;
 pub mod resolv_conf;
 pub mod routers;
-pub mod samples;
+pub mod rule_loss;
+pub mod sample_rules;
 pub mod sandbox;
 pub mod source_ports;
 pub mod tables;
-pub mod talk;
+pub mod tool_errors;
 pub mod tunnel;
 pub mod uplinks;

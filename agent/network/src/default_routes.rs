@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

@@ -1,5 +1,5 @@
 //! Connects containers to overlay networks at Docker's request. Waits for the node's network, sets the container's MTU, and handles
-//! `docker run -p` (with `network/io/host_ports.rs`). `network/core/records.rs` decides whether an address is accepted.
+//! `docker run -p` (with `io/host_ports.rs`). `core/records.rs` decides whether an address is accepted.
 //!
 //! The driver speaks libnetwork's remote driver protocol, with local scope. A handler never calls Docker and never waits for a
 //! manager. It changes the driver's records and the node's links. The data plane learns of these changes from [`Driver::locals`].
@@ -17,11 +17,11 @@ use skep_common::FileError;
 use skep_common::publish::publish;
 use skep_docker::core::autostart::{NOT_APPLIED, NOT_UP};
 use skep_docker::core::driver_protocol;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::core::fixed::{MIN_MTU_V6, RESOLVER};
+use crate::core::constants::{MIN_MTU_V6, RESOLVER};
 use crate::core::host_ports::PortRecord;
 use crate::core::links::{Snapshot, network_mtu};
 use crate::core::ports::published_ports;

@@ -9,9 +9,9 @@ use skep_ebpf_loader::DatapathError;
 use skep_failover::ProbeError;
 
 use crate::driver::DriverError;
-use crate::floating_ip::io::raw::RawError;
+use crate::floating_ip::io::raw_socket::RawError;
 use crate::io::links::LinkError;
-use crate::io::tool::ToolError;
+use crate::io::tool_error::ToolError;
 use crate::tunnel::TunnelError;
 
 #[derive(Debug, thiserror::Error)]

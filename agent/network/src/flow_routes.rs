@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ebpf_loader::{Datapath, DatapathError, FlowRoutes};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ebpf_loader::{Datapath, FlowTables, FlowUsage};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use crate::NetworkError;
-use crate::core::crowding::FlowPressure;
+use crate::core::flow_pressure::FlowPressure;
 use crate::core::problems::Problem;
 
 /// How often finished flows are removed from the table.

@@ -1,12 +1,12 @@
 //! Gives running containers an IPv6 address on the ingress network while their service accepts IPv6 clients. Warns about such services
-//! if they listen only on IPv4. `swarm/src/core/ingress_ipv6.rs` chooses the services and the addresses.
+//! if they listen only on IPv4. `control/orchestrator/src/network/ingress_ipv6.rs` chooses the services and the addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use skep_common::publish::publish;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_model::Assignments;
 use skep_orchestrator::network::ingress_ipv6::derive;
 use tokio::sync::watch;

@@ -2,7 +2,7 @@
 //!
 //! The agent calls [`serve_driver`] first, even without a swarm, because Docker waits for that socket when it starts. It calls [`start()`]
 //! once the node is in a swarm. The desired state has four inputs: the node's assignments, the liveness of other nodes, the local
-//! endpoints and the host's interfaces. When one changes, `keeper.rs` computes the desired state again and applies the difference.
+//! endpoints and the host's interfaces. When one changes, `reconciler.rs` computes the desired state again and applies the difference.
 //!
 //! - [`core`] computes the eBPF tables, DNS records and firewall rules, as pure functions.
 //! - [`io`] talks to rtnetlink, nftables, iptables and procfs.
@@ -13,28 +13,28 @@
 //! - [`resolvers`] serves DNS inside containers, and [`reach`] tests the paths to other nodes.
 
 mod bridges;
+pub mod connectivity;
 pub mod core;
 mod default_routes;
 pub mod driver;
 mod egress_ipv6;
 mod error;
+mod external_dns;
+mod firewall_watcher;
 pub mod floating_ip;
+mod flow_monitor;
 mod flow_routes;
 mod flows;
 pub mod gateway;
 mod ingress_ipv6;
 mod inputs;
 pub mod io;
-mod keeper;
-mod lookout;
-pub mod reach;
+mod local_networks;
+mod reconciler;
 mod remove;
 pub mod resolvers;
 mod start;
 pub mod tunnel;
-mod twins;
-mod watching;
-mod zones;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -46,7 +46,7 @@ use std::time::Duration;
 use skep_ebpf_loader::{DropReason, FlowTables, FlowUsage};
 use skep_failover::{Held, Probe};
 use skep_model::Flow;
-use skep_orchestrator::network::zones::ZoneServerStatus;
+use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
@@ -58,18 +58,18 @@ pub use remove::{NetworkCleanup, remove_local_networks};
 pub use start::start;
 
 use skep_docker::engine::Engine;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 
 use self::core::problems::Problem;
 use floating_ip::LocalIngress;
-use floating_ip::io::caretaker::AddressReconciler;
-use floating_ip::io::foreign::DsrStatus;
+use floating_ip::io::address_reconciler::AddressReconciler;
+use floating_ip::io::dsr_check::DsrStatus;
 use floating_ip::io::provider;
-use gateway::core::tally::GatewayStats;
+use gateway::core::stats::GatewayStats;
 use io::driver_socket;
 use io::key_file::KeyFile;
 use io::namespace::Namespace;
-use keeper::{ReconcilerReports, ReconcilerRequest};
+use reconciler::{ReconcilerReports, ReconcilerRequest};
 
 const DNS_PORT: u16 = 53;
 /// The capacity of the network reconciler's request queue. When the queue is full, each sender waits until its own deadline.
@@ -112,7 +112,7 @@ pub struct Network {
     address_reconciler: Mutex<Option<AddressReconciler>>,
     provider: Option<watch::Receiver<provider::Statuses>>,
     spoof_test: watch::Receiver<DsrStatus>,
-    connectivity: watch::Receiver<Arc<reach::ConnectivityReport>>,
+    connectivity: watch::Receiver<Arc<connectivity::ConnectivityReport>>,
     gateway_counters: watch::Receiver<GatewayStats>,
     tunnel: watch::Receiver<tunnel::State>,
     key_rotations: mpsc::Sender<oneshot::Sender<bool>>,
@@ -188,7 +188,7 @@ impl Network {
     }
 
     /// The results of the network tests between this node and other nodes.
-    pub fn connectivity(&self) -> watch::Receiver<Arc<reach::ConnectivityReport>> {
+    pub fn connectivity(&self) -> watch::Receiver<Arc<connectivity::ConnectivityReport>> {
         self.connectivity.clone()
     }
 

@@ -1,5 +1,5 @@
 //! Removes Skep's network when a node leaves its swarm, even if the network never came up. That covers the firewall, interfaces,
-//! ingress addresses, WireGuard keys and Docker's local networks. `daemon/leave.rs` removes containers and stored files.
+//! ingress addresses, WireGuard keys and Docker's local networks. `agent/node/src/daemon/leave.rs` removes containers and stored files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,9 +10,9 @@ use skep_docker::engine::Engine;
 use skep_docker::engine::networks::LocalNetworkError;
 use skep_ebpf_loader::Datapath;
 
-use crate::core::fixed::NAMESPACE_FILE;
+use crate::core::constants::NAMESPACE_FILE;
 use crate::core::floating_ips::Placements;
-use crate::floating_ip::core::carry::plan_changes;
+use crate::floating_ip::core::address_plan::plan_changes;
 use crate::floating_ip::io::anycast;
 use crate::floating_ip::io::interfaces::Interfaces;
 use crate::io::key_file::KeyFile;

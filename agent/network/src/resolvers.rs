@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use skep_common::backoff::Backoff;
 use skep_dns::{Handle, Table};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;

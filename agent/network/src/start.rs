@@ -1,5 +1,5 @@
 //! Starts the node's network: interfaces, eBPF programs, DNS, probes, and the tasks that keep these up to date. The start fails if no
-//! interface has the data path address. `member/network.rs` decides when to try again.
+//! interface has the data path address. `agent/node/src/member/network.rs` decides when to try again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -8,35 +8,35 @@ use std::sync::atomic::AtomicBool;
 
 use skep_ebpf_loader::Datapath;
 use skep_failover::{Probe, ProbeConfig};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_host::io::memory;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::core::fixed::{NAMESPACE_FILE, RESOLVER};
+use crate::core::constants::{NAMESPACE_FILE, RESOLVER};
 use crate::core::links::{TUNNEL_NAME, overlay_mtu};
 use crate::driver::DataPlaneHandle;
 use crate::egress_ipv6::EgressIpv6;
-use crate::floating_ip::io::caretaker::{self, AddressReconciler};
-use crate::floating_ip::io::foreign::{self, DsrStatus};
+use crate::floating_ip::io::address_reconciler::{self, AddressReconciler};
+use crate::floating_ip::io::dsr_check::{self, DsrStatus};
 use crate::floating_ip::io::hook::Hook;
-use crate::floating_ip::io::raw::RawSocket;
-use crate::floating_ip::io::sink::NodeSink;
-use crate::floating_ip::io::{provider, router};
-use crate::gateway::core::tally::GatewayStats;
+use crate::floating_ip::io::probe_sink::NodeSink;
+use crate::floating_ip::io::raw_socket::RawSocket;
+use crate::floating_ip::io::{provider, router_check};
+use crate::gateway::core::stats::GatewayStats;
 use crate::gateway::io::socket;
 use crate::ingress_ipv6::IngressIpv6;
-use crate::io::guard::PortGuards;
 use crate::io::key_file::KeyFile;
 use crate::io::links::Links;
 use crate::io::namespace::Namespace;
+use crate::io::port_guard::PortGuards;
 use crate::io::{resolv_conf, sysctl};
-use crate::keeper::{NetworkReconciler, Sinks, Sources, datapath_config};
+use crate::reconciler::{NetworkReconciler, Sinks, Sources, datapath_config};
 use crate::resolvers::Resolvers;
 use crate::{
     DNS_PORT, DesiredNetworkState, Driver, Network, NetworkConfig, NetworkError, REQUEST_QUEUE_SIZE, bridges,
-    default_routes, lookout, reach, tunnel, zones,
+    connectivity, default_routes, external_dns, firewall_watcher, tunnel,
 };
 
 /// Starts the data plane and keeps it in sync with `desired`. Needs a multi-threaded runtime.
@@ -79,7 +79,7 @@ pub async fn start(
     let peers = start_probes(&config, &desired, &datapath, &sinks)?;
     let tunnel = start_tunnel(&config, &namespace, &desired, &sinks, &peers.probe);
     let (report, connectivity) = watch::channel(Arc::default());
-    let tests = reach::run(reach::Setup {
+    let tests = connectivity::run(connectivity::Setup {
         self_index: config.self_index,
         is_new: config.is_new,
         address,
@@ -91,7 +91,7 @@ pub async fn start(
         namespace: namespace.clone(),
         report,
     });
-    let (status_sender, firewall_status) = watch::channel(lookout::FirewallStatus::default());
+    let (status_sender, firewall_status) = watch::channel(firewall_watcher::FirewallStatus::default());
     let (apply, apply_requests) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let (request_sender, request_receiver) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let sources = Sources {
@@ -112,7 +112,7 @@ pub async fn start(
     let gateway = socket::run(config.gateway.clone(), sinks.gateway.subscribe(), counters_sender);
     let bridges = bridges::run(engine.clone(), driver.clone(), sinks.bridges.subscribe());
     let keys = KeyFile::new(&config.state_dir);
-    let zones = zones::ZoneServer::new(config.identity.clone());
+    let zones = external_dns::ZoneServer::new(config.identity.clone());
     let resolvers = Resolvers::new(dns.handle());
     let resolver_statuses = resolvers.statuses();
     let reconciler = NetworkReconciler {
@@ -147,7 +147,9 @@ pub async fn start(
         tunnel: tunnel.state.clone(),
     }));
     let mut helpers = peers.helpers;
-    helpers.push(AbortOnDropHandle::new(tokio::spawn(lookout::run(status_sender))));
+    helpers.push(AbortOnDropHandle::new(tokio::spawn(firewall_watcher::run(
+        status_sender,
+    ))));
     helpers.push(AbortOnDropHandle::new(tokio::spawn(tests)));
     helpers.push(AbortOnDropHandle::new(tokio::spawn(gateway)));
     helpers.push(AbortOnDropHandle::new(tokio::spawn(bridges)));
@@ -225,7 +227,7 @@ fn start_probes(
     let leases = sink.leases.subscribe();
     let probe = skep_failover::start(probe_config, sinks.probe_input.subscribe(), Box::new(sink))?;
     let (finding_sender, finding) = watch::channel(DsrStatus::default());
-    let foreign = foreign::run(foreign::Setup {
+    let foreign = dsr_check::run(dsr_check::Setup {
         self_index: config.self_index,
         desired: desired.clone(),
         alive: probe.alive.clone(),
@@ -233,8 +235,8 @@ fn start_probes(
         status: finding_sender,
         received: datapath.foreign_packets()?,
     });
-    let router = router::run(sinks.local_ingress.subscribe(), routers_sender);
-    let address_sources = caretaker::Sources {
+    let router = router_check::run(sinks.local_ingress.subscribe(), routers_sender);
+    let address_sources = address_reconciler::Sources {
         local_ingress: sinks.local_ingress.subscribe(),
         held: probe.held.clone(),
         alive: probe.alive.clone(),

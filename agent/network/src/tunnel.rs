@@ -1,4 +1,4 @@
-//! Maintains the WireGuard devices of encrypted networks and rotates their keys. The problem "encrypted networks do not work on this node" comes from here. `network/core/tunnel.rs` decides how long a key is used.
+//! Maintains the WireGuard devices of encrypted networks and rotates their keys. The problem "encrypted networks do not work on this node" comes from here. `core/tunnel.rs` decides how long a key is used.
 //!
 //! There is one device for each of this node's key pairs. The task reads the desired state and the liveness of other nodes. It creates and watches the devices, gives them keys and peers, and rotates the key pair periodically. Even if this task fails, no packet leaves in clear text, because the devices' namespace has no other way out.
 
@@ -16,10 +16,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 pub use self::devices::{DeviceContext, TunnelError, stop_all_processes};
-use self::devices::{Devices, device_name};
 use skep_common::publish::publish;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 
+use self::devices::{Devices, device_name};
 use crate::DesiredNetworkState;
 use crate::core::tunnel::{self, Keys, TunnelKeyPair};
 use crate::io::key_file::KeyFile;

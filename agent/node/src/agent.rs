@@ -1,7 +1,7 @@
 //! `skep agent`: starts and stops the agent's parts in order, and reports readiness and status to systemd. Refuses to start if the
 //! kernel is unsuitable, or if Docker is missing. Also decides who may use the API socket.
 //!
-//! If the Engine is in Swarm mode, the agent runs in *migration-only mode*, in which it only supports `skep migrate` (`passing.rs`).
+//! If the Engine is in Swarm mode, the agent runs in *migration-only mode*, in which it only supports `skep migrate` (`agent/migrate/src/port_forwarding.rs`).
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
@@ -18,12 +18,12 @@ use skep_common::default_if_not_found;
 use skep_docker::engine::Engine;
 use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
-use skep_host::causes::chain;
 use skep_host::docker_socket::{self, swarm_mode_message};
+use skep_host::error_format::chain;
 use skep_host::io::{memory, system, systemd};
 use skep_host::options::Options;
 use skep_manager::Clock;
-use skep_migrate::forwarding;
+use skep_migrate::port_forwarding;
 use skep_monitoring::DataRoot;
 use skep_network::{remove_driver_socket, serve_driver};
 use tokio::net::UnixListener;
@@ -32,9 +32,9 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::common::Common;
 use crate::daemon::{Daemon, resume, watch_address};
 use crate::socket_relay::relay_socket;
+use crate::state::Common;
 
 /// How long `systemctl restart skep` waits for the node's network while Docker runs.
 const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -68,8 +68,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     skep_volume::freezer::thaw_recorded(options.socket.parent().unwrap_or(Path::new("")));
     // Start the driver as early as possible, because a starting Docker Engine waits for it.
     let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
-    let from_migrate = bind(&forwarding::socket_path(&options.socket))?;
-    let passing = forwarding::server::serve(from_migrate, options.state_dir.clone(), driver.clone());
+    let from_migrate = bind(&port_forwarding::socket_path(&options.socket))?;
+    let passing = port_forwarding::server::serve(from_migrate, options.state_dir.clone(), driver.clone());
     let _passing = AbortOnDropHandle::new(tokio::spawn(passing));
     let (reverse_tunnels, from_managers) = mpsc::channel(REVERSE_TUNNEL_BACKLOG);
     let daemon = Daemon::new(Common {
@@ -140,7 +140,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     report_migration_only_status(None);
     let engine = Engine::new(docker_socket);
     tokio::select! {
-        () = forwarding::wrong_side::watch(&options.state_dir, &engine, report_migration_only_status) => Ok(()),
+        () = port_forwarding::redeploy_check::watch(&options.state_dir, &engine, report_migration_only_status) => Ok(()),
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
         () = wait_for_swarm_mode_exit(&data_root) => Err(reexec()),
@@ -307,7 +307,7 @@ fn bind(path: &Path) -> anyhow::Result<UnixListener> {
 #[cfg(test)]
 mod tests {
     use clap::{Args, FromArgMatches};
-    use skep_orchestrator::level;
+    use skep_orchestrator::feature_level;
 
     use super::*;
 
@@ -356,7 +356,7 @@ mod tests {
     #[test]
     fn the_package_knows_the_newest_level() {
         let script = include_str!("../../../packaging/scripts/preinst");
-        let line = format!("newest={}", level::LATEST);
+        let line = format!("newest={}", feature_level::LATEST);
         assert!(script.lines().any(|other| other == line), "no line {line}");
     }
 }

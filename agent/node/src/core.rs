@@ -1,12 +1,12 @@
 //! The node's decisions as pure functions. [`plan`] chooses the next step for each task's container.
 
 pub mod anycast;
-pub mod card;
 pub mod condition;
-pub mod hosts;
-pub mod leftover;
-pub mod listing;
+pub mod container_list;
+pub mod etc_hosts;
 pub mod local_networks;
+pub mod nic;
 pub mod plan;
 pub mod reports;
 pub mod role;
+pub mod stale_files;

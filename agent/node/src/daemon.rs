@@ -12,30 +12,30 @@ use skep_network::Network;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::common::{Common, View};
 use crate::member::{Member, StartParams};
+use crate::state::{Common, View};
 
-mod alone;
+mod address_change;
 mod api;
 mod attach;
-mod broken;
-mod cards;
+mod degraded;
 mod dial;
+mod endpoints;
 mod errors;
-mod farewell;
 mod findings;
+mod force_new_cluster;
+mod interfaces;
 mod join;
 mod leave;
-mod moved;
-mod page;
+mod leave_notification;
 mod progress;
-mod reach;
 mod reconnect;
 mod restart;
 mod restore;
 mod uninstall;
+mod warnings;
 
-pub use moved::watch as watch_address;
+pub use address_change::watch as watch_address;
 pub use restart::resume;
 pub use uninstall::{save_for_purge, uninstall};
 

@@ -1,9 +1,9 @@
 //! The node's own files in the state directory, and what it reads from the kernel.
 
-pub mod cards;
+pub mod assignment_cache;
 pub mod dynamic_ports;
-pub mod ledger;
+pub mod interface_record;
 pub mod local_networks;
 pub mod nat;
-pub mod seen;
+pub mod seen_index;
 pub mod sockets;

@@ -14,15 +14,15 @@
 //! A task that finds a problem calls [`common::View::set_problem`], and the session reports the problem to the leader.
 
 pub mod agent;
-pub mod common;
 pub mod core;
 pub mod daemon;
 pub mod io;
 pub mod logs;
 pub mod member;
 pub mod reconciler;
+pub mod reverse_tunnel;
 pub mod session;
 pub mod shutdown;
 pub mod socket_relay;
-pub mod storage;
-pub mod visits;
+pub mod state;
+pub mod state_store;

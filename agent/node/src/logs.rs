@@ -1,16 +1,16 @@
 //! Sends the logs of this node's containers to managers for `docker service logs`. Limits how many logs are sent at a time, and
-//! refuses further requests. `control/src/api/logs/gather.rs` merges the logs of several tasks.
+//! refuses further requests. `control/api/src/logs/collector.rs` merges the logs of several tasks.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_api::container_log;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_manager::{LogChunk, LogRequest};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::common::View;
+use crate::state::View;
 
 /// Max number of logs that are streamed concurrently.
 const MAX_LOG_STREAMS: usize = 256;

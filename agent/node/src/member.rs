@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use skep_dashboard::controller;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_manager::{Identity, RunningManager, UnlockKey};
 use skep_model::desired::DesiredState;
 use skep_model::{Managers, NodeDescription};
@@ -13,21 +13,21 @@ use skep_network::NetworkCleanup;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-use crate::common::{Common, View};
 use crate::core::condition::Component;
 use crate::io::{local_networks, nat};
 use crate::logs::LogStreamer;
+use crate::state::{Common, View};
 use crate::{reconciler, session};
 
 mod anycast;
+mod attachment_state;
 mod attachments;
 mod autostart;
 mod condition;
 mod description;
+mod manager_discovery;
 mod network;
 mod role;
-mod search;
-mod stopped;
 #[cfg(test)]
 mod tests;
 
@@ -140,12 +140,12 @@ impl Member {
         self.spawn(local_networks::run(view.clone()));
         self.spawn(description::run(engine.clone(), view.description.clone()));
         self.spawn(attachments::run(engine.clone(), view.clone()));
-        self.spawn(stopped::run(common.driver.clone(), view.clone()));
+        self.spawn(attachment_state::run(common.driver.clone(), view.clone()));
         self.spawn(autostart::run(engine.clone(), view.clone()));
         for controller in skep_volume::controllers(&volume_context(common, &view)) {
             self.spawn(controller);
         }
-        self.spawn(search::run(view.clone()));
+        self.spawn(manager_discovery::run(view.clone()));
         let reporter = view.clone();
         self.spawn(metrics::run(
             common.monitoring(),

@@ -1,5 +1,5 @@
 //! Runs this node's tasks as containers. Sets how often containers are listed and how many start at a time. Also decides when to retry
-//! a failed step, and when to show its error. `core/plan.rs` chooses each task's next step, and `reconciler/work.rs` runs the step.
+//! a failed step, and when to show its error. `core/plan.rs` chooses each task's next step, and `reconciler/worker.rs` runs the step.
 //!
 //! The loop reads `watch<Desired>`, the network and Docker's events, and writes `watch<Statuses>`. It owns the observed state. Slow
 //! Engine calls run concurrently, at most one per task, and send back a result. An event or a result only triggers a new inspection of
@@ -19,10 +19,10 @@ use skep_docker::engine::pulls::Pulls;
 use skep_docker::engine::{ContainerEvent, Engine, EngineError};
 use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_model::TaskState;
 use skep_model::desired::DesiredState;
-use skep_orchestrator::sockets::Sockets;
+use skep_orchestrator::docker_socket::Sockets;
 use skep_volume::identity::prepare::Preparer;
 use skep_volume::local::store::Store;
 use tokio::sync::{Mutex, mpsc, watch};
@@ -30,24 +30,24 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use crate::common::View;
 use crate::core::condition::Component;
-use crate::core::leftover::stale_tasks;
-use crate::core::listing::{needs_inspection, without_inspection};
+use crate::core::container_list::{needs_inspection, without_inspection};
 use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
+use crate::core::stale_files::stale_tasks;
+use crate::state::View;
 
+mod call_limiter;
 mod etc_files;
 mod events;
 mod inspections;
 #[cfg(test)]
 mod tests;
-mod turns;
-mod work;
+mod worker;
 
+use call_limiter::CallLimiter;
 use events::Event;
 use inspections::{Inspection, Inspections};
-use turns::CallLimiter;
-use work::{Outcome, Worker};
+use worker::{Outcome, Worker};
 
 /// How often all containers are listed, regardless of events.
 const RELIST_INTERVAL: Duration = Duration::from_secs(10);

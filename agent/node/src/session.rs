@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use skep_api::InboundTunnel;
 use skep_common::blocking::in_place;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_manager::{NodeMessage, NodeStatus, SessionConfig, SessionEvent, SessionHandle};
 use skep_model::desired::DesiredState;
 use tokio::sync::mpsc;
 use tokio::time::{interval, sleep, timeout};
 
-use crate::common::{SessionStatus, View};
 use crate::core::reports::SentStatuses;
-use crate::io::seen::SeenIndexFile;
+use crate::io::seen_index::SeenIndexFile;
 use crate::logs::LogStreamer;
-use crate::storage::Storage;
-use crate::visits;
+use crate::reverse_tunnel;
+use crate::state::{SessionStatus, View};
+use crate::state_store::Storage;
 
 #[cfg(test)]
 mod tests;
@@ -144,7 +144,7 @@ impl Session {
                 }
             }
             SessionEvent::Log(request) => self.logs.send(request),
-            SessionEvent::Visit(request) => visits::open(&self.view, &self.reverse_tunnels, request),
+            SessionEvent::Visit(request) => reverse_tunnel::open(&self.view, &self.reverse_tunnels, request),
             SessionEvent::Disconnected { reason } => self.handle_disconnect(reason),
         }
         Ok(())

@@ -14,7 +14,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use serde::de::IgnoredAny;
 use skep_docker::engine::Engine;
 use skep_docker::socket::live_restore;
-use skep_docker::socket::switch::{DAEMON_JSON, reload};
+use skep_docker::socket::takeover::{DAEMON_JSON, reload};
 use skep_host::docker_socket::engine_socket;
 use skep_host::io::systemd;
 use skep_host::say_error;

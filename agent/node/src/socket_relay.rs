@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use sd_notify::NotifyState;
 use skep_api::is_swarm_path;
 use skep_common::next_connection;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_host::io::systemd::property;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional, sink};
 use tokio::net::{UnixListener, UnixStream};

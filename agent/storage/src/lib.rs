@@ -8,7 +8,7 @@
 //!
 //! [`replication`] maintains a standby copy on another node, which is always a consistent snapshot and has a history. [`backups`] stores directories in a restic repository.
 //!
-//! The receiver does not trust the sender, and the sender does not trust the program that writes to the directory. `io/folder.rs` opens all files, and never follows a symbolic link or enters a mount. [`worker`] runs the work in child processes.
+//! The receiver does not trust the sender, and the sender does not trust the program that writes to the directory. `io/root_dir.rs` opens all files, and never follows a symbolic link or enters a mount. [`worker`] runs the work in child processes.
 
 pub mod backups;
 mod core;
@@ -21,7 +21,7 @@ mod sender;
 pub mod worker;
 
 pub use error::Error;
-pub use io::size::{DirSize, DiskSpace, disk_space, measure, mount_id};
+pub use io::disk_usage::{DirSize, DiskSpace, disk_space, measure, mount_id};
 pub use options::Options;
 pub use receiver::receive;
 pub use sender::{PassStats, Progress, Sender};

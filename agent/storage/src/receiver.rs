@@ -16,9 +16,9 @@ use crate::core::entry::{Tree, number_files};
 use crate::core::path;
 use crate::core::wire::{Body, Hashes, ListEntry};
 use crate::error::Error;
+use crate::io::connection::{self, CancelCheck, Connection, run_blocking};
 use crate::io::content::{self, Chunk, Job};
-use crate::io::folder::RootDir;
-use crate::io::link::{self, CancelCheck, Connection, run_blocking};
+use crate::io::root_dir::RootDir;
 use crate::io::scan::{Omitted, scan};
 use crate::io::threads;
 use crate::options::Options;
@@ -37,7 +37,7 @@ pub async fn receive(
     dir: &Path,
     options: Options,
 ) -> Result<(), Error> {
-    let (conn, mut io_task) = link::connect(stream);
+    let (conn, mut io_task) = connection::connect(stream);
     let location = dir.to_path_buf();
     let result =
         run_blocking(move || serve(&conn, &location, options).inspect_err(|error| conn.send_error(error)))

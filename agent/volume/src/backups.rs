@@ -1,9 +1,9 @@
-//! Backups of volumes. The managers store the jobs (`swarm/src/core/volume_backups.rs`). This file starts one async task for each job of
+//! Backups of volumes. The managers store the jobs (`control/orchestrator/src/volume/backups.rs`). This file starts one async task for each job of
 //! this node, and removes what finished jobs have left. On the leader, it also starts the jobs that are due.
 //!
 //! - `save.rs`, `restore.rs` and `restore_test.rs` implement backups, restores and restore tests. `job.rs` holds their shared context.
 //! - `requests.rs` handles the `skep volume` commands, and `recovery.rs` finds the volumes of a lost swarm.
-//! - All work on the repository runs in a separate process (`client.rs`, `worker.rs`, `s3.rs`), and so does the freeze (`freeze.rs`).
+//! - All work on the repository runs in a separate process (`client.rs`, `worker.rs`, `s3.rs`), and so does the freeze (`freezer.rs`).
 //!
 //! After a restart of the agent, a job starts over. Only a restore resumes where it stopped.
 
@@ -20,15 +20,15 @@ pub mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_host::causes::chain;
-use skep_manager::leading::run_while_leader;
+use skep_host::error_format::chain;
+use skep_manager::leader_task::run_while_leader;
 use skep_manager::{Clock, Manager};
 use skep_model::desired::DesiredState;
 use skep_model::id::object_id;
 use skep_model::{
     Assignments, ReportVolumeJob, StringEnum, VolumeJobAssignment, VolumeJobKind, VolumeJobPhase,
 };
-use skep_orchestrator::volume::backups::due;
+use skep_orchestrator::volume::backups::schedule;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -63,7 +63,7 @@ async fn start_due(manager: Arc<Manager>, clock: Clock) {
     loop {
         sleep(POLL_INTERVAL).await;
         let state = manager.state().borrow().clone();
-        let changes = due::changes(&state, clock.now(), &mut || object_id(rand::random()));
+        let changes = schedule::changes(&state, clock.now(), &mut || object_id(rand::random()));
         for change in changes {
             if let Err(error) = manager.propose_as_leader(change).await {
                 tracing::info!(error = %chain(&error), "cannot start or end a job on volumes");

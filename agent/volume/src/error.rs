@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skep_common::FileError;
 use skep_docker::engine::EngineError;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_model::{MoveAssignment, MoveStatus};
 use skep_storage::PassStats;
 use tokio::sync::watch;

@@ -14,7 +14,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use skep_common::blocking::in_place;
 use skep_common::{FileContext, disk, if_found};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};

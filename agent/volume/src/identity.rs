@@ -1,7 +1,7 @@
-//! The identity of this node's volumes. The managers' rules are in `swarm/src/core/volume_records.rs`. This file tells the managers
+//! The identity of this node's volumes. The managers' rules are in `control/orchestrator/src/volume_data/records.rs`. This file tells the managers
 //! which data the node has.
 //!
-//! - `marker.rs` stores a volume's id and generation beside its data, and `verify.rs` compares them with the managers' record.
+//! - `marker.rs` stores a volume's id and generation beside its data, and `local/verify.rs` compares them with the managers' record.
 //! - `prepare.rs` gives a task's volumes their data before the task starts.
 //! - `requests.rs` serves `skep volume choose` on a manager.
 
@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use skep_common::blocking::blocking;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_model::desired::{DesiredState, Statuses};
 use skep_model::{Assignments, ReportVolumes, VolumeAssignment, VolumeSource, VolumeState, VolumeStatus};
-use skep_orchestrator::volume::records::node::{self, Step};
+use skep_orchestrator::volume_data::records::node::{self, Step};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, sleep_until};
 

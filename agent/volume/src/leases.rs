@@ -1,16 +1,16 @@
-//! This node's roles in the leases that make an automatic fail-over safe. `swarm/src/core/volume_replication/lease.rs` explains the idea, and
+//! This node's roles in the leases that make an automatic fail-over safe. `control/orchestrator/src/volume/replication/lease.rs` explains the idea, and
 //! `core/` has the rules of both sides.
 //!
 //! - For its own volumes, the node runs the *fencing watchdog* (`watchdog.rs`), which renews the leases and freezes the tasks when one runs out.
 //!   The watchdog is a process of its own, so it also works while the agent is down. `config.rs` has the two files between them.
 //!   `supervisor.rs` configures and restarts the watchdog.
-//! - For the volumes of other nodes, the agent is a witness (`witnessing.rs`).
+//! - For the volumes of other nodes, the agent is a witness (`witness_server.rs`).
 
 mod config;
 mod core;
 mod supervisor;
 pub mod watchdog;
-mod witnessing;
+mod witness_server;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ use config::{Files, LeaseConfig, WatchdogConfig};
 
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext) {
-    let votes = witnessing::VoteFile::new(&context.state_dir);
+    let votes = witness_server::VoteFile::new(&context.state_dir);
     let host = Node {
         files: Files::new(&context.state_dir, &context.run_dir),
         context: &context,
@@ -39,7 +39,7 @@ pub async fn run(context: NodeContext) {
     };
     tokio::join!(
         supervisor::run(&host, context.desired.clone()),
-        witnessing::run(&context, votes)
+        witness_server::run(&context, votes)
     );
 }
 
@@ -158,7 +158,7 @@ async fn report(context: &NodeContext, files: &Files, desired: &DesiredState) ->
                 silence: 0,
                 is_expiring,
             };
-            witnessing::send_report(context, report).await?;
+            witness_server::send_report(context, report).await?;
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Asynchronous replication of volumes to standby nodes. The leader decides which replications exist (`swarm/src/core/volume_replication.rs`). This file runs that planner on the leader, starts one async task for each replication of this node, and removes the standbys that the swarm has dropped.
+//! Asynchronous replication of volumes to standby nodes. The leader decides which replications exist (`control/orchestrator/src/volume/replication.rs`). This file runs that planner on the leader, starts one async task for each replication of this node, and removes the standbys that the swarm has dropped.
 //!
 //! - `source.rs` decides when the source runs a round and when it reconnects. `rounds.rs` runs one round, with the freeze.
 //! - `standby.rs` receives the data, and sends a recovery point back for a restore. `store.rs` manages the standbys on disk.
@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_host::causes::chain;
-use skep_manager::leading::run_while_leader;
+use skep_host::error_format::chain;
+use skep_manager::leader_task::run_while_leader;
 use skep_manager::{Clock, Manager};
 use skep_model::desired::DesiredState;
 use skep_model::id::object_id;

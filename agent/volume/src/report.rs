@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

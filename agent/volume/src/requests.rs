@@ -9,16 +9,16 @@ use serde_json::{Value, json};
 use skep_manager::{ControlError, Manager};
 use skep_model::id::object_id;
 use skep_model::*;
-use skep_orchestrator::cron::schedule::Schedule;
+use skep_orchestrator::cron_schedule::Schedule;
 use skep_orchestrator::placement::AFFINITY_LABEL;
-use skep_orchestrator::root::digest;
+use skep_orchestrator::root_ca::digest;
 use skep_orchestrator::state::{ClusterState, node_name};
-use skep_orchestrator::volume::backups::items::may_start;
+use skep_orchestrator::volume::backups::DEFAULT_SCHEDULE;
+use skep_orchestrator::volume::backups::assignments::may_start;
 use skep_orchestrator::volume::backups::policy::Policy;
-use skep_orchestrator::volume::backups::{DEFAULT_SCHEDULE, labels};
-use skep_orchestrator::volume::local;
 use skep_orchestrator::volume::moves::VolumeUsers;
 use skep_orchestrator::volume::replication::failover::recovery_advice;
+use skep_orchestrator::volume_data::{backup_labels, local};
 use skep_storage::backups::Backup;
 
 use crate::backups::client::{Work, run_worker};
@@ -294,7 +294,7 @@ fn repository_info(repository: &BackupRepository) -> RepositoryInfo {
 }
 
 fn validate_schedule(schedule: String) -> anyhow::Result<String> {
-    if schedule != labels::OFF {
+    if schedule != backup_labels::OFF {
         Schedule::parse(&schedule, "").map_err(|error| anyhow!("the schedule {schedule:?}: {error}"))?;
     }
     Ok(schedule)
@@ -436,9 +436,9 @@ fn check_job(state: &ClusterState, job: &VolumeJob) -> anyhow::Result<()> {
         let Some(service) = state.services.get(&task.service_id) else {
             continue;
         };
-        let (name, label) = (&service.spec.name, labels::BACKUP);
+        let (name, label) = (&service.spec.name, backup_labels::BACKUP);
         ensure!(
-            !labels::is_excluded_cluster(&service.spec) || job.recovery_point.is_some(),
+            !backup_labels::is_excluded_cluster(&service.spec) || job.recovery_point.is_some(),
             "service {name} is a cluster that copies its own data, and an old copy could break it. The label {label}=on allows backups"
         );
         let stays = task.preassigned

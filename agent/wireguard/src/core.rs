@@ -1,4 +1,4 @@
-//! Pure functions for WireGuard devices. `core/device.rs` computes changes, and `core/text.rs` encodes them for a user-space device.
+//! Pure functions for WireGuard devices. `core/device.rs` computes changes, and `core/uapi.rs` encodes them for a user-space device.
 
 pub mod device;
-pub mod text;
+pub mod uapi;

@@ -1,4 +1,4 @@
-//! Generates WireGuard key pairs (X25519). `agent/src/network/core/tunnel.rs` decides when a node's keys are replaced.
+//! Generates WireGuard key pairs (X25519). `agent/network/src/core/tunnel.rs` decides when a node's keys are replaced.
 
 use std::fmt;
 
@@ -41,7 +41,7 @@ impl fmt::Debug for PrivateKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::text::from_hex;
+    use crate::core::uapi::from_hex;
 
     /// RFC 7748, section 6.1: Bob's keys.
     #[test]

@@ -1,3 +1,3 @@
 //! The parts of this crate that use async tasks and the clock.
 
-pub mod places;
+pub mod limiter;

@@ -2,31 +2,29 @@
 //! gets its address from the swarm ("Could not attach to network ..."). `docker restart` only stops a task's container, because the
 //! swarm starts a new one.
 //!
-//! The Engine serves these requests. If the container belongs to a task on another node, that node's Engine does (`visits.rs`). Responses show the swarm's networks instead of the local Docker networks that represent them.
+//! The Engine serves these requests. If the container belongs to a task on another node, that node's Engine does (`remote.rs`). Responses show the swarm's networks instead of the local Docker networks that represent them.
 
 pub mod default_route;
-mod is_task;
-mod show;
-
-pub use is_task::TASK_LABEL;
+mod rewrite;
+mod task_filter;
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use skep_common::chain;
 use skep_orchestrator::labels::Scope;
 
-use crate::answer::{ApiResult, api_error, bad_request, json as json_answer, look_up, read_bytes};
-use crate::core::container::{self, EndpointRequest, NewAttachment};
+use crate::core::container::{self, EndpointRequest, NewAttachment, TASK_LABEL};
+use crate::core::engine_compat::{self, MULTIPLE_ENDPOINTS};
 use crate::core::find;
-use crate::core::older::{self, MULTIPLE_ENDPOINTS};
 use crate::core::query::{Query, encode};
 use crate::daemon::{ApiError, Membership};
 use crate::io::engine::read_json_response;
-use crate::networks::overlays::{find_overlay, known_networks};
-use crate::pass::{ApiRequest, proxy_request, proxy_with_body, stream_response};
-use crate::visits::{self, Caller, Location};
+use crate::overlays::{find_overlay, known_networks};
+use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response};
+use crate::remote::{self, Caller, Location};
+use crate::response::{ApiResult, api_error, bad_request, json as json_answer, look_up, read_bytes};
 use crate::{Api, labels};
-use show::forward_and_rewrite;
+use rewrite::forward_and_rewrite;
 
 pub async fn handle(
     api: &Api,
@@ -42,7 +40,7 @@ pub async fn handle(
     let is_found = matches!(call.request.extensions().get(), Some(Caller::Manager(_)));
     let location = match is_found {
         true => Location::Local(None),
-        false => visits::locate(api, reference).await?,
+        false => remote::locate(api, reference).await?,
     };
     match location {
         Location::Local(None) => handle_local(api, method, segments, call, query).await,
@@ -51,7 +49,7 @@ pub async fn handle(
             call.path = format!("/{}", segments.join("/"));
             handle_local(api, method, &segments, call, query).await
         }
-        Location::Remote(remote) => visits::send(api, call, &remote, action).await,
+        Location::Remote(remote) => remote::send(api, call, &remote, action).await,
     }
 }
 
@@ -64,12 +62,13 @@ async fn handle_local(
 ) -> ApiResult {
     match (method, segments) {
         ("POST", ["containers", "create"]) => create(api, call, query).await,
-        ("GET", ["containers", "json"]) => is_task::list_filtered(api, call, query).await,
+        ("GET", ["containers", "json"]) => task_filter::list_filtered(api, call, query).await,
         ("GET", ["containers", _, "json"]) => forward_and_rewrite(api, call).await,
         ("DELETE", ["containers", id]) => remove(api, id, call).await,
         ("POST", ["containers", id, verb @ ("stop" | "restart")]) => {
             if !query.get("signal").is_empty()
-                && let Some(reason) = older::unsupported_signal(api.engine.version_range().await?.newest)
+                && let Some(reason) =
+                    engine_compat::unsupported_signal(api.engine.version_range().await?.newest)
             {
                 return Err(bad_request(reason));
             }
@@ -158,13 +157,13 @@ async fn create_attached(
         .iter()
         .filter(|attachment| attachment.request.network == mode);
     let engine = api.engine.version_range().await?.newest;
-    if let Some(reason) = older::unsupported_option(&body, engine) {
+    if let Some(reason) = engine_compat::unsupported_option(&body, engine) {
         return Err(bad_request(reason));
     }
     let is_old = engine < MULTIPLE_ENDPOINTS;
     // On an overlay, the MAC address is derived from the IP address.
     if is_old && mode_attachments.clone().next().is_none() {
-        older::move_mac_address(&mut body);
+        engine_compat::move_mac_address(&mut body);
     }
     if !attachments.is_empty() {
         container::write_attachments(&mut body, attachments);

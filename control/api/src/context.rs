@@ -6,13 +6,13 @@ use skep_manager::Manager;
 use skep_orchestrator::state::ClusterState;
 use tokio_util::sync::CancellationToken;
 
-use crate::answer::require_manager;
 use crate::daemon::{ApiError, Membership, NodeDaemon};
 use crate::events::log::EventLog;
 use crate::io::engine::Engine;
-use crate::measures::cache::UsageCache;
-use crate::visits::Execs;
-use crate::watch::shown::Watch;
+use crate::remote::Execs;
+use crate::response::require_manager;
+use crate::usage::cache::UsageCache;
+use crate::watch::shared_state::Watch;
 
 pub struct Api {
     pub daemon: Arc<dyn NodeDaemon>,

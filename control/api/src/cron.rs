@@ -1,20 +1,20 @@
 //! Serves `/skep/cron` for `skep cron`. Lists scheduled services and their runs, starts manual runs, and turns support for
-//! swarm-cronjob labels on or off. `swarm/src/core/cron.rs` interprets the labels, and `swarm/src/core/apply/cron.rs` checks the
+//! swarm-cronjob labels on or off. `control/orchestrator/src/cron.rs` interprets the labels, and `control/orchestrator/src/apply/cron.rs` checks the
 //! changes.
 
 use hyper::body::Incoming;
 use skep_model::api::cron::{CronConfig, CronList, CronRun, CronService, RunStarted, StartRun};
 use skep_model::*;
-use skep_orchestrator::cron::schedule::find_zone;
 use skep_orchestrator::cron::{
     SWARM_CRONJOB_LABEL, Settings, TIMEZONE_LABEL, raw_schedule, settings, swarm_labels,
 };
+use skep_orchestrator::cron_schedule::find_zone;
 use skep_orchestrator::state::ClusterState;
 
 use crate::Api;
-use crate::answer::{ApiResult, api_error, bad_request, look_up, ok, read_skep_json, require_manager};
 use crate::core::find;
 use crate::events::now;
+use crate::response::{ApiResult, api_error, bad_request, look_up, ok, read_skep_json, require_manager};
 use crate::swarm::set_labels;
 
 const NO_SCHEDULE: &str = "it has no schedule: give it the label skep.cron.schedule";
@@ -66,7 +66,7 @@ fn run_json(run: &Run, settings: Option<&Settings>) -> CronRun {
     let time = |at: Timestamp| match settings {
         _ if at == 0 => None,
         Some(settings) => Some(settings.schedule.format_time(at)),
-        None => Some(crate::core::shape::format_time(at)),
+        None => Some(crate::core::dto::format_time(at)),
     };
     CronRun {
         time: time(run.tick),

@@ -1,20 +1,19 @@
 //! The interface between the Docker API and its node. The API uses it to init, join, leave or unlock a swarm, and to get addresses for
-//! standalone containers. `agent/src/daemon.rs` implements it, so the API needs no access to the network driver, the kernel or files.
+//! standalone containers. `agent/node/src/daemon.rs` implements it, so the API needs no access to the network driver, the kernel or files.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use skep_manager::Manager;
-use skep_manager::UnlockKey;
+use skep_manager::{Manager, UnlockKey};
 use skep_model::api::ingress::IngressStatus;
 use skep_model::api::status::Status;
 use skep_model::api::volumes::InventoryResponse;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
 use skep_model::{Assignments, Availability, ClusterSpec, Flow, NetworkAssignment, NodeUsageStats};
-use skep_orchestrator::network::zones::ZoneServerStatus;
-use skep_orchestrator::sockets::Sockets;
+use skep_orchestrator::docker_socket::Sockets;
+use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
 

@@ -1,5 +1,5 @@
 //! Serves `/skep/dns/zones` for `skep dns zone`. Lists, adds and removes the DNS zones that all nodes serve. The first zone is added
-//! only if port 53 is free on every node. `swarm/src/core/zones.rs` validates zone names.
+//! only if port 53 is free on every node. `control/orchestrator/src/network/dns_zones.rs` validates zone names.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use skep_model::Node;
 use skep_model::api::dns::{AddZone, ZoneAdded, ZoneList, ZoneRemoved, ZoneServer};
-use skep_orchestrator::network::zones::{
+use skep_orchestrator::network::dns_zones::{
     LABEL, ZoneServerStatus, add_zone, parse, port_conflict_for_zone, remove_zone, zones,
 };
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::time::timeout;
 
-use crate::answer::{ApiResult, api_error, bad_request, ok, read_skep_json};
 use crate::daemon::ApiError;
 use crate::io::engine::read_from_node;
+use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
 use crate::swarm::set_labels;
-use crate::{Api, visits};
+use crate::{Api, remote};
 
 /// The endpoint where a node reports the state of its DNS ports.
 const STATUS_ENDPOINT: &str = "dns/answering";
@@ -118,7 +118,7 @@ async fn query_node(api: &Api, node_id: &str) -> Result<ZoneServerStatus, String
         return own.ok_or_else(|| "its network is not up".to_string());
     }
     let path = format!("/skep/{STATUS_ENDPOINT}");
-    let response = visits::get(api, node_id, &path).await;
+    let response = remote::get(api, node_id, &path).await;
     let response = response.map_err(|error: ApiError| error.message)?;
     let body = read_from_node(response.into_body(), &path).await;
     let body = body.map_err(|error| error.to_string())?;

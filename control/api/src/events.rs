@@ -1,4 +1,4 @@
-//! `docker events`: merges the Engine's events with the swarm's events (`api/core/change.rs`). Adds an event whenever a container is
+//! `docker events`: merges the Engine's events with the swarm's events (`core/event.rs`). Adds an event whenever a container is
 //! accessed from another node. Defines the filters, and decides when a slow client is disconnected.
 
 pub mod log;
@@ -19,13 +19,13 @@ use skep_orchestrator::state::ClusterState;
 use tokio::sync::mpsc;
 
 use crate::Api;
-use crate::answer::{ApiResult, BoxError, bad_request, channel_body, filters};
-use crate::core::change::{Event, changes};
+use crate::core::event::{Event, changes};
 use crate::core::filter::Filters;
 use crate::core::query::Query;
 use crate::core::time::parse_timestamp;
-use crate::networks::overlays::known_networks;
-use crate::pass::{ApiRequest, proxy_with_body, stream_response as pass_stream};
+use crate::overlays::known_networks;
+use crate::proxy::{ApiRequest, proxy_with_body, stream_response as pass_stream};
+use crate::response::{ApiResult, BoxError, bad_request, channel_body, filters};
 use log::TimeRange;
 
 /// The number of lines buffered for a slow client. A full buffer blocks the Engine's stream. A client that misses more than [`log::HISTORY`] swarm events is disconnected, so that it resubscribes.

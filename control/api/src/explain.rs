@@ -1,13 +1,13 @@
-//! `/skep/explain/REFERENCE`: explains a task or service for `skep explain`. The texts are in `swarm/src/core/explain.rs`.
+//! `/skep/explain/REFERENCE`: explains a task or service for `skep explain`. The texts are in `control/orchestrator/src/explain.rs`.
 
 use skep_model::Task;
 use skep_orchestrator::explain;
 use skep_orchestrator::state::{ClusterState, is_wanted};
 
 use crate::Api;
-use crate::answer::{ApiResult, api_error, ok};
 use crate::core::find;
 use crate::events::now;
+use crate::response::{ApiResult, api_error, ok};
 
 /// `reference` is a service's name or id, or a task's id, container name or slot name such as `web.3`.
 pub async fn show(api: &Api, reference: &str) -> ApiResult {

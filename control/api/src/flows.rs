@@ -13,9 +13,9 @@ use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::answer::{ApiResult, BoxError, channel_body, require_manager, with_content_type};
 use crate::daemon::ApiError;
-use crate::{Api, visits};
+use crate::response::{ApiResult, BoxError, channel_body, require_manager, with_content_type};
+use crate::{Api, remote};
 
 /// The number of line batches buffered for a slow reader. Further batches are dropped.
 const CHANNEL_CAPACITY: usize = 64;
@@ -52,7 +52,7 @@ pub fn subscribe_all(api: &Arc<Api>) -> Result<Lines, ApiError> {
     Ok(lines)
 }
 
-fn stream(api: &Api, mut lines: Lines) -> Response<crate::answer::Body> {
+fn stream(api: &Api, mut lines: Lines) -> Response<crate::response::Body> {
     let (sender, frames) = mpsc::channel::<Result<Bytes, BoxError>>(1);
     let shutdown = api.shutdown.clone();
     tokio::spawn(async move {
@@ -160,7 +160,7 @@ async fn read_node(api: Arc<Api>, node_id: String, sender: mpsc::Sender<Bytes>) 
 }
 
 async fn read_remote(api: &Api, node_id: &str, sender: &mpsc::Sender<Bytes>) -> Result<(), ApiError> {
-    let mut body = visits::get(api, node_id, "/skep/flow").await?.into_body();
+    let mut body = remote::get(api, node_id, "/skep/flow").await?.into_body();
     let mut buffer = BytesMut::new();
     while let Some(Ok(frame)) = body.frame().await {
         let Ok(data) = frame.into_data() else { continue };

@@ -9,7 +9,7 @@ use skep_orchestrator::gateway::{no_network_error, routes};
 use skep_orchestrator::state::{ClusterState, serves};
 
 use crate::Api;
-use crate::answer::{ApiResult, ok};
+use crate::response::{ApiResult, ok};
 
 pub async fn show(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
@@ -46,7 +46,7 @@ fn gateway_json(state: &ClusterState) -> Value {
     })
 }
 
-/// Uses the format in which the nodes' gateways receive a service: see `ingress/src/feed.rs`.
+/// Uses the format in which the nodes' gateways receive a service: see `ingress/gateway/src/feed.rs`.
 fn service_json(service: &ExposedServiceAssignment, tasks: &[&Task]) -> Value {
     let on_overlay = tasks.iter().filter_map(|task| {
         let mut networks = task.networks.iter();

@@ -7,7 +7,7 @@ use prost::Message;
 use skep_model::{Change, Command};
 
 use crate::Api;
-use crate::answer::{ApiResult, bad_request, empty, read_bytes};
+use crate::response::{ApiResult, bad_request, empty, read_bytes};
 
 /// The body is an encoded [`Command`]. Only its change is used.
 pub async fn propose(api: &Api, mut body: Incoming) -> ApiResult {

@@ -1,6 +1,6 @@
 //! Serves `/skep/ingress/addresses`, which lists, adds, removes and moves ingress addresses. Also serves `/skep/ingress/allow` and
-//! `/skep/ingress/ipv6`, which control who may connect to published ports. `swarm/src/core/apply/ingress.rs` and
-//! `swarm/src/core/check/ingress.rs` check the changes. The agent's endpoint `/skep/ingress` shows which node holds each address.
+//! `/skep/ingress/ipv6`, which control who may connect to published ports. `control/orchestrator/src/apply/floating_ip.rs` and
+//! `control/orchestrator/src/check/floating_ip.rs` check the changes. The agent's endpoint `/skep/ingress` shows which node holds each address.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
@@ -13,16 +13,16 @@ use skep_model::id::object_id;
 use skep_model::{
     Change, CreateIngressAddress, IngressAddressSpec, MoveIngressAddress, RemoveIngressAddress,
 };
-use skep_orchestrator::network::ingress::format_ip;
-use skep_orchestrator::network::{allow, ingress_ipv6};
+use skep_orchestrator::floating_ip::format_ip;
+use skep_orchestrator::network::{allow_list, ingress_ipv6};
 use skep_orchestrator::state::{node_name, uses_ingress};
 
 use crate::Api;
-use crate::answer::{
+use crate::core::dto::floating_ip::addresses;
+use crate::core::find;
+use crate::response::{
     ApiResult, bad_request, empty, json as json_answer, look_up, ok, read_skep_json, require_manager,
 };
-use crate::core::find;
-use crate::core::shape::ingress::addresses;
 use crate::swarm::set_label;
 
 pub fn list(api: &Api) -> ApiResult {
@@ -80,8 +80,8 @@ pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> ApiResult {
 /// `GET /skep/ingress/allow`: the swarm's default, and the services with a label of their own.
 pub async fn allowed(api: &Api) -> ApiResult {
     let (_, state) = api.fresh_state().await?;
-    let default = allow::default_networks(&state);
-    let services = allow::service_overrides(&state)
+    let default = allow_list::default_networks(&state);
+    let services = allow_list::service_overrides(&state)
         .into_iter()
         .map(|own| ServiceAllowList {
             service: own.service.to_string(),
@@ -95,7 +95,7 @@ pub async fn allowed(api: &Api) -> ApiResult {
 
 fn format_networks(networks: &[IpNet]) -> Vec<String> {
     match networks {
-        [] => vec![allow::ALL.to_string()],
+        [] => vec![allow_list::ALL.to_string()],
         _ => networks.iter().map(ToString::to_string).collect(),
     }
 }
@@ -103,9 +103,9 @@ fn format_networks(networks: &[IpNet]) -> Vec<String> {
 /// `POST /skep/ingress/allow`: sets the swarm's label, for which the docker CLI has no option. Responds like `GET`.
 pub async fn allow(api: &Api, body: Incoming) -> ApiResult {
     let body: SetAllowList = read_skep_json(body).await?;
-    let networks = allow::parse(&body.allow).map_err(bad_request)?;
+    let networks = allow_list::parse(&body.allow).map_err(bad_request)?;
     let value = (!networks.is_empty()).then(|| format_networks(&networks).join(","));
-    set_label(api, allow::LABEL, value).await?;
+    set_label(api, allow_list::LABEL, value).await?;
     allowed(api).await
 }
 

@@ -1,23 +1,23 @@
 //! Serves `/skep/swarm/tokens` for `skep swarm token`. Creates, lists and removes join tokens that expire or have a limited number of
 //! uses. The docker CLI has no option for such tokens. Validates the requested role, lifetime and number of uses.
-//! `swarm/src/core/apply/join_token.rs` limits the number of tokens.
+//! `control/orchestrator/src/apply/join_token.rs` limits the number of tokens.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use skep_manager::Clock;
-use skep_manager::invitation::token_digest;
-use skep_manager::token;
+use skep_manager::token_auth::token_digest;
+use skep_manager::{Clock, token};
 use skep_model::api::tokens::{CreateToken, TokenCreated, TokenInfo};
-use skep_model::duration;
 use skep_model::id::object_id;
-use skep_model::{Change, CreateJoinToken, JoinToken, RemoveJoinToken, Role, StringEnum, Timestamp};
+use skep_model::{
+    Change, CreateJoinToken, JoinToken, RemoveJoinToken, Role, StringEnum, Timestamp, duration,
+};
 
 use crate::Api;
-use crate::answer::{
+use crate::core::dto::format_time;
+use crate::daemon::ApiError;
+use crate::response::{
     ApiResult, bad_request, empty, json as json_answer, ok, read_skep_json, require_manager,
 };
-use crate::core::shape::format_time;
-use crate::daemon::ApiError;
 
 fn parse_role(text: &str) -> Result<Role, ApiError> {
     match text {

@@ -1,4 +1,4 @@
-//! Refuses requests that add an unknown, misplaced or invalid `skep.*` label. `swarm/src/core/labels/table.rs` lists the labels.
+//! Refuses requests that add an unknown, misplaced or invalid `skep.*` label. `control/orchestrator/src/labels/table.rs` lists the labels.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use skep_model::{Code, Labels, ServiceSpec};
 use skep_orchestrator::labels::{Entry, Scope, entries, service_entries};
 
 use crate::Api;
-use crate::answer::rpc_error;
 use crate::daemon::ApiError;
+use crate::response::rpc_error;
 
 /// Checks the labels of an object. For an update, `old` has its stored labels.
 pub fn check(api: &Api, scope: Scope, new: &Labels, old: Option<&Labels>) -> Result<(), ApiError> {

@@ -6,17 +6,16 @@
 //!
 //! This file accepts connections and sets their timeouts.
 
-mod answer;
 mod containers;
 mod context;
 mod core;
 mod cron;
 mod daemon;
+mod dashboard;
 mod dns;
 mod events;
 mod explain;
 mod flows;
-mod forward;
 mod gateway;
 mod import;
 mod ingress;
@@ -24,23 +23,25 @@ mod io;
 mod join_tokens;
 mod labels;
 mod logs;
-mod measures;
 mod metrics;
 mod networks;
 mod nodes;
-mod pass;
-mod payloads;
+pub mod overlays;
+mod port_forward;
+mod proxy;
 mod recovery;
+mod remote;
+mod response;
 mod route;
+mod secrets_configs;
 mod services;
 mod swarm;
 mod system;
 mod tasks;
 #[cfg(test)]
 mod tests;
-mod ui;
 mod upgrade;
-mod visits;
+mod usage;
 mod volumes;
 mod watch;
 
@@ -64,14 +65,14 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use answer::{ApiResult, Body, api_error, error_response};
 use context::Api;
 use events::log::EventLog;
 use io::engine::Engine;
 use io::linger::{Lingering, RefusedFlag};
-use measures::cache::UsageCache;
-use visits::{Caller, Execs};
-use watch::shown::Watch;
+use remote::{Caller, Execs};
+use response::{ApiResult, Body, api_error, error_response};
+use usage::cache::UsageCache;
+use watch::shared_state::Watch;
 
 pub use self::core::moves::{MoveRow, Proposal, ProposedMove};
 pub use daemon::{
@@ -79,9 +80,9 @@ pub use daemon::{
     NodeDaemon,
 };
 pub use logs::container_log;
-pub use measures::fetch_node_usage;
+pub use remote::InboundTunnel;
 pub use route::is_swarm_path;
-pub use visits::InboundTunnel;
+pub use usage::fetch_node_usage;
 pub use volumes::moves::MoveRequest;
 
 /// How long open requests may take to finish at shutdown. Streams in follow mode never end by themselves.

@@ -1,10 +1,10 @@
-//! Serves `docker service logs` for a service or a task. Checks `--tail` and `--since`, and passes the options on. `logs/gather.rs`
-//! selects the tasks and reports missing logs, `logs/follow.rs` implements `--follow`, and `api/core/log.rs` formats the lines.
+//! Serves `docker service logs` for a service or a task. Checks `--tail` and `--since`, and passes the options on. `logs/collector.rs`
+//! selects the tasks and reports missing logs, `logs/follow.rs` implements `--follow`, and `core/log.rs` formats the lines.
 //!
 //! If one log cannot be read, the client still gets the others, and the stream ends with Swarm's warning.
 
+mod collector;
 mod follow;
-mod gather;
 mod source;
 
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use skep_manager::ControlError;
 use tokio::sync::mpsc;
 
 use crate::Api;
-use crate::answer::{ApiResult, bad_request, channel_body, look_up, require_manager, with_content_type};
 use crate::core::find;
 use crate::core::query::Query;
 use crate::core::time::parse_timestamp;
 use crate::core::version::ApiVersion;
 use crate::daemon::{ApiError, Membership};
+use crate::response::{ApiResult, bad_request, channel_body, look_up, require_manager, with_content_type};
+use collector::{LogCollector, Selector};
 use follow::{Stopped, follow_all};
-use gather::{LogCollector, Selector};
 
 pub use source::container_log;
 

@@ -1,4 +1,4 @@
-//! Serves `POST /skep/metrics` for `skep metrics on` and `off`, which affect all nodes. `agent/src/metrics.rs` serves the metrics, and handles the `GET` request for a node's own status.
+//! Serves `POST /skep/metrics` for `skep metrics on` and `off`, which affect all nodes. `agent/monitoring/src/metrics.rs` serves the metrics, and handles the `GET` request for a node's own status.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
@@ -8,7 +8,7 @@ use skep_orchestrator::metrics::{
 };
 
 use crate::Api;
-use crate::answer::{ApiResult, api_error, bad_request, ok, read_skep_json};
+use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
 use crate::swarm::set_labels;
 
 /// Responds with the settings that the nodes are about to apply.

@@ -1,10 +1,9 @@
 //! Handles `docker network ls`, `create` and `rm`. Decides whether a network belongs to the swarm or to the Docker Engine, and hides
 //! the local Docker networks that represent swarm networks. Refuses wrong drivers and names ("network with name ... already exists").
-//! `networks/plugin.rs` handles plugin drivers. `swarm/src/core/apply/network.rs` handles subnets, gateways and the error "in use by".
+//! `networks/plugin.rs` handles plugin drivers. `control/orchestrator/src/apply/network.rs` handles subnets, gateways and the error "in use by".
 
 mod connect;
 mod inspect;
-pub mod overlays;
 mod plugin;
 mod prune;
 
@@ -20,20 +19,22 @@ use skep_model::{
 };
 use skep_orchestrator::labels::Scope;
 
-use crate::answer::{
+use crate::core::container::is_predefined;
+use crate::core::dto::network::{driver_name, inspect as shown};
+use crate::core::filter::Filters;
+use crate::core::query::Query;
+use crate::core::{engine_compat, unsupported};
+use crate::daemon::ApiError;
+use crate::io::engine::read_json_response;
+use crate::overlays::{
+    find_overlay, find_overlay_by_prefix, known_networks, manager_for_scope, used_networks,
+};
+use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response, take_body};
+use crate::response::{
     ApiResult, api_error, bad_request, empty, filters, json as json_answer, not_implemented, ok, parse_json,
     require_manager, rpc_error,
 };
-use crate::core::container::is_predefined;
-use crate::core::filter::Filters;
-use crate::core::query::Query;
-use crate::core::shape::network::{driver_name, inspect as shown};
-use crate::core::{older, unbuilt};
-use crate::daemon::ApiError;
-use crate::io::engine::read_json_response;
-use crate::pass::{ApiRequest, proxy_request, proxy_with_body, stream_response, take_body};
 use crate::{Api, labels};
-use overlays::{find_overlay, find_overlay_by_prefix, known_networks, manager_for_scope, used_networks};
 
 const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
 
@@ -117,7 +118,7 @@ async fn create(api: &Api, call: ApiRequest) -> ApiResult {
         _ => manager_for_scope(api)?,
     };
     check_drivers(&request)?;
-    if let Some(feature) = unbuilt::network_feature(&request) {
+    if let Some(feature) = unsupported::network_feature(&request) {
         return Err(not_implemented(feature));
     }
     if !request.name.is_empty() && is_predefined(&request.name) {
@@ -149,8 +150,8 @@ async fn create(api: &Api, call: ApiRequest) -> ApiResult {
 /// Creates a network on this node's Engine.
 async fn create_local(api: &Api, call: ApiRequest, bytes: &Bytes, request: &NetworkSpec) -> ApiResult {
     let engine = api.engine.version_range().await?.newest;
-    let checked = older::needs_emulation(call.version, engine, older::UNIQUE_NETWORK_NAMES)
-        .then(|| older::with_check_duplicate(bytes))
+    let checked = engine_compat::needs_emulation(call.version, engine, engine_compat::UNIQUE_NETWORK_NAMES)
+        .then(|| engine_compat::with_check_duplicate(bytes))
         .flatten();
     let body = checked.unwrap_or_else(|| bytes.to_vec());
     if plugin::uses_plugin_driver(request) {

@@ -9,18 +9,18 @@ use hyper::header::USER_AGENT;
 use hyper::{HeaderMap, StatusCode};
 use skep_manager::Manager;
 use skep_model::{Change, Node, NodeSpec, NodeState, RemoveNode, Role, StringEnum, UpdateNode};
-use skep_orchestrator::address::Subnets;
+use skep_orchestrator::ipam::Subnets;
 use skep_orchestrator::labels::Scope;
 use skep_orchestrator::state::ClusterState;
 
-use crate::answer::{
+use crate::core::dto::Labels;
+use crate::core::dto::node::{ManagerStatus, NodeDto, TlsInfos, node_dto};
+use crate::core::find;
+use crate::core::query::Query;
+use crate::response::{
     ApiResult, bad_request, empty, filters, json_array, look_up, ok, read_json, require_manager,
     version_index,
 };
-use crate::core::find;
-use crate::core::query::Query;
-use crate::core::shape::Labels;
-use crate::core::shape::node::{ManagerStatus, NodeDto, TlsInfos, node_dto};
 use crate::{Api, labels};
 
 /// How long a promotion waits for the end of a demotion.

@@ -1,5 +1,5 @@
 //! Handles the requests of `skep backup`, `skep restore` and `skep swarm reconnect`, and creates the swarm's backup key.
-//! `swarm/src/core/backup.rs` defines the backup file.
+//! `control/orchestrator/src/backup.rs` defines the backup file.
 //!
 //! All these requests use `POST`, so a proxy that allows only `GET` exposes neither the key nor a backup.
 
@@ -14,9 +14,9 @@ use skep_orchestrator::backup::{Backup, BackupKey, KEY_SECRET};
 use skep_orchestrator::state::ClusterState;
 
 use crate::Api;
-use crate::answer::{ApiResult, api_error, bad_request, full_body, ok, read_skep_json, with_content_type};
 use crate::daemon::ApiError;
 use crate::events::now;
+use crate::response::{ApiResult, api_error, bad_request, full_body, ok, read_skep_json, with_content_type};
 
 /// Larger than any state that managers can send to each other.
 const MAX_BACKUP_SIZE: usize = 2 << 30;

@@ -8,15 +8,15 @@ use hyper::{Method, Request, StatusCode};
 use serde::Serialize;
 use skep_model::PayloadKind;
 
-use crate::answer::{ApiResult, api_error, bad_request, ok, require_manager};
 use crate::core::query::{Query, decode};
 use crate::core::version;
-use crate::pass::{ApiRequest, proxy_request};
-use crate::visits::{self, Caller, caller_uid};
+use crate::proxy::{ApiRequest, proxy_request};
+use crate::remote::{self, Caller, caller_uid};
+use crate::response::{ApiResult, api_error, bad_request, ok, require_manager};
 use crate::{
-    Api, containers, cron, dns, events, explain, flows, forward, gateway, import, ingress, join_tokens, logs,
-    measures, metrics, networks, nodes, payloads, recovery, services, swarm, system, tasks, ui, upgrade,
-    volumes, watch,
+    Api, containers, cron, dashboard, dns, events, explain, flows, gateway, import, ingress, join_tokens,
+    logs, metrics, networks, nodes, port_forward, recovery, secrets_configs, services, swarm, system, tasks,
+    upgrade, usage, volumes, watch,
 };
 
 /// Parses the request target, and calls the matching handler.
@@ -42,7 +42,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         api.daemon.wait_started().await;
     }
     if let Some(Caller::Manager(order)) = call.request.extensions().get().cloned() {
-        visits::check(api, &order, method.as_str(), &segments).await?;
+        remote::check(api, &order, method.as_str(), &segments).await?;
     }
     match (method.as_str(), segments.as_slice()) {
         ("GET" | "HEAD", ["_ping"]) => system::ping(api, &method).await,
@@ -71,11 +71,11 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
             dns::handle(api, method.as_str(), rest, call.request.into_body()).await
         }
         ("GET", ["skep", "explain", reference]) => explain::show(api, reference).await,
-        ("GET", ["skep", "forward", reference]) => forward::open(api, reference, &query, call).await,
+        ("GET", ["skep", "forward", reference]) => port_forward::open(api, reference, &query, call).await,
         ("GET", ["skep", "containers"]) => tasks::containers(api, &query).await,
-        ("GET", ["skep", "measures"]) => measures::show(api).await,
+        ("GET", ["skep", "measures"]) => usage::show(api).await,
         (_, ["skep", "volumes", rest @ ..]) => {
-            volumes::everywhere::handle(api, &method, rest, &query, caller_uid(&call)).await
+            volumes::all_nodes::handle(api, &method, rest, &query, caller_uid(&call)).await
         }
         (_, ["skep", "moves", rest @ ..]) => {
             volumes::moves::handle(api, method.as_str(), rest, call.request.into_body()).await
@@ -85,7 +85,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         ("GET", ["skep", "flow"]) => flows::stream_local(api).await,
         ("GET", ["skep", "flows"]) => flows::stream_all(api).await,
         ("GET", ["skep", "watch"]) => watch::stream(api, &query).await,
-        ("POST", ["skep", "ui"]) => ui::update_settings(api, call.request.into_body()).await,
+        ("POST", ["skep", "ui"]) => dashboard::update_settings(api, call.request.into_body()).await,
         ("GET", ["skep", "upgrade"]) => upgrade::show(api).await,
         ("POST", ["skep", "upgrade", "finish"]) => upgrade::finish(api).await,
         ("GET", ["skep", "swarm", "tokens"]) => join_tokens::list(api).await,
@@ -110,7 +110,7 @@ pub async fn route_request(api: &Arc<Api>, request: Request<Incoming>) -> ApiRes
         (_, ["networks", ..]) => networks::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["volumes", ..]) => volumes::handle(api, method.as_str(), &segments, call, &query).await,
         (_, ["containers", ..]) => containers::handle(api, method.as_str(), &segments, call, &query).await,
-        (_, ["exec", id, ..]) => visits::exec(api, id, call).await,
+        (_, ["exec", id, ..]) => remote::exec(api, id, call).await,
         _ => proxy_request(api, call).await,
     }
 }
@@ -228,10 +228,10 @@ async fn route_swarm(
         ("GET", ["tasks", id]) => tasks::inspect(api, id).await,
         ("GET", ["tasks", id, "logs"]) => logs::task(api, id, call.version, query).await,
         (_, ["secrets", rest @ ..]) => {
-            payloads::handle(api, PayloadKind::Secret, method, rest, call, query).await
+            secrets_configs::handle(api, PayloadKind::Secret, method, rest, call, query).await
         }
         (_, ["configs", rest @ ..]) => {
-            payloads::handle(api, PayloadKind::Config, method, rest, call, query).await
+            secrets_configs::handle(api, PayloadKind::Config, method, rest, call, query).await
         }
         _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
     }

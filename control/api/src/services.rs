@@ -1,5 +1,5 @@
 //! Handles `docker service create`, `update`, `ls`, `inspect` and `rm`, including filters, `--rollback`, registry credentials and
-//! networks. `swarm/src/core/validate.rs` checks the other options, and `swarm/src/core/apply/service.rs` allocates ports and VIPs.
+//! networks. `control/orchestrator/src/validate.rs` checks the other options, and `control/orchestrator/src/apply/service.rs` allocates ports and VIPs.
 
 use std::sync::Arc;
 
@@ -9,22 +9,22 @@ use serde_json::json;
 use skep_manager::Manager;
 use skep_model::id::object_id;
 use skep_model::{Change, Code, CreateService, RemoveService, ServiceSpec, UpdateService};
-use skep_orchestrator::network::{allow, zones};
+use skep_orchestrator::network::{allow_list, dns_zones};
 use skep_orchestrator::overview::ServiceStatus;
 use skep_orchestrator::state::mode_of;
 use skep_orchestrator::volume::moves;
 use skep_orchestrator::{defaults, gateway, validate};
 
-use crate::answer::{
+use crate::core::container::is_predefined;
+use crate::core::dto::service::ServiceDto;
+use crate::core::query::Query;
+use crate::core::version::ApiVersion;
+use crate::core::{find, image, names, unsupported, version_gate};
+use crate::daemon::ApiError;
+use crate::response::{
     ApiResult, api_error, bad_request, bool_value, decode, empty, filters, json as json_answer, json_array,
     look_up, not_implemented, ok, parse_value, read_bytes, require_manager, rpc_error, version_index,
 };
-use crate::core::container::is_predefined;
-use crate::core::query::Query;
-use crate::core::shape::service::ServiceDto;
-use crate::core::version::ApiVersion;
-use crate::core::{find, gate, image, names, unbuilt};
-use crate::daemon::ApiError;
 use crate::{Api, labels};
 
 /// First version with `?status`.
@@ -65,14 +65,14 @@ pub async fn inspect(api: &Api, reference: &str, query: &Query) -> ApiResult {
 /// Parses a spec according to the client's API version.
 async fn read_spec(mut body: Incoming, version: Option<ApiVersion>) -> Result<ServiceSpec, ApiError> {
     let value = parse_value(&read_bytes(&mut body).await?)?;
-    if let Some(feature) = unbuilt::service_feature(&value) {
+    if let Some(feature) = unsupported::service_feature(&value) {
         return Err(not_implemented(feature));
     }
-    if unbuilt::has_unknown_runtime(&value) {
+    if unsupported::has_unknown_runtime(&value) {
         return Err(bad_request("unsupported runtime"));
     }
     let mut spec = decode(value)?;
-    gate::adjust(version, &mut spec);
+    version_gate::adjust(version, &mut spec);
     normalize_container(&mut spec)?;
     Ok(spec)
 }
@@ -137,7 +137,7 @@ pub async fn update(
     if !rollback {
         labels::check_service(api, &spec, Some(&service.spec))?;
     }
-    allow::carry_over(&service.spec.labels, &mut spec.labels);
+    allow_list::carry_over(&service.spec.labels, &mut spec.labels);
     spec.task.container.registry_auth = match registry_auth(&parts.headers) {
         Some(given) => Some(given),
         None => stored_auth(&service, query.get("registryAuthFrom"))?,
@@ -182,7 +182,7 @@ async fn resolve_spec(api: &Api, manager: &Manager, mut spec: ServiceSpec) -> Re
         let text = format!("secret {secret} is for ordering certificates: no service can use it");
         return Err(rpc_error(Code::InvalidArgument, &text));
     }
-    if let Some(text) = zones::port_conflict_for_service(&manager.state().borrow(), &spec) {
+    if let Some(text) = dns_zones::port_conflict_for_service(&manager.state().borrow(), &spec) {
         return Err(rpc_error(Code::FailedPrecondition, &text));
     }
     for target in spec.task.networks.iter_mut().chain(spec.networks.iter_mut()) {

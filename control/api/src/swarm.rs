@@ -6,27 +6,26 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skep_manager::ControlError;
-use skep_manager::{Authority, AuthorityError, UnlockKey, token};
+use skep_manager::{Authority, AuthorityError, ControlError, UnlockKey, token};
 use skep_model::api::net::{Encryption, SetEncryption};
 use skep_model::{
     Availability, Change, Cluster, ClusterSpec, Code, RestoreInfo, RootRotation, StringEnum, Timestamp,
     UpdateCluster,
 };
 use skep_orchestrator::labels::Scope;
-use skep_orchestrator::network::{encryption, reach};
-use skep_orchestrator::newest::restore_warning;
+use skep_orchestrator::network::{connectivity, encryption};
+use skep_orchestrator::restore_warning::restore_warning;
 
-use crate::answer::{
-    ApiResult, LOCKED_MESSAGE, api_error, bad_request, bool_value, decode, empty, not_implemented, ok,
-    read_json, require_manager, rpc_error, unavailable, version_index,
-};
+use crate::core::dto::cluster::ClusterInfo;
 use crate::core::query::Query;
-use crate::core::shape::cluster::ClusterInfo;
-use crate::core::unbuilt;
+use crate::core::unsupported;
 use crate::daemon::{ApiError, InitRequest, JoinRequest, Member, Membership};
 use crate::events::now;
 use crate::nodes::is_manager;
+use crate::response::{
+    ApiResult, LOCKED_MESSAGE, api_error, bad_request, bool_value, decode, empty, not_implemented, ok,
+    read_json, require_manager, rpc_error, unavailable, version_index,
+};
 use crate::{Api, labels};
 
 #[derive(Deserialize, Default)]
@@ -147,7 +146,7 @@ fn check_pools(pools: &[String], size: u32) -> Result<(), ApiError> {
 }
 
 fn parse_spec(body: Value) -> Result<ClusterSpec, ApiError> {
-    if let Some(feature) = unbuilt::swarm_feature(&body) {
+    if let Some(feature) = unsupported::swarm_feature(&body) {
         return Err(not_implemented(feature));
     }
     let mut spec: ClusterSpec = decode(if body.is_null() { json!({}) } else { body })?;
@@ -411,7 +410,8 @@ fn membership_info(api: &Api) -> Value {
             let two = (managers == 2).then(|| TWO_MANAGERS_WARNING.to_string());
             let restored = state.cluster.as_ref().and_then(|cluster| cluster.restored);
             let restored = restored.and_then(|restored| recent_restore_warning(&restored, now()));
-            let split = reach::is_split(&state).then(|| format!("WARNING: {}", reach::SPLIT_WARNING));
+            let split =
+                connectivity::is_split(&state).then(|| format!("WARNING: {}", connectivity::SPLIT_WARNING));
             let warnings: Vec<String> = two.into_iter().chain(restored).chain(split).collect();
             if !warnings.is_empty() {
                 info["Warnings"] = json!(warnings);

@@ -1,4 +1,4 @@
-//! Handles `docker version`, `docker info` and `/_ping`. Adds Skep's version and the swarm's state to the Engine's response. `api/swarm.rs` builds the `Swarm` section of `docker info`, and `api/core/version.rs` defines the API versions.
+//! Handles `docker version`, `docker info` and `/_ping`. Adds Skep's version and the swarm's state to the Engine's response. `swarm.rs` builds the `Swarm` section of `docker info`, and `core/version.rs` defines the API versions.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use skep_common::chain;
 use tokio::time::timeout;
 
 use crate::Api;
-use crate::answer::{ApiResult, full_body, json as json_answer, ok, with_content_type};
 use crate::core::version::{ApiVersion, MIN_VERSION, advertised};
 use crate::daemon::Membership;
+use crate::response::{ApiResult, full_body, json as json_answer, ok, with_content_type};
 
 /// How long `/_ping` waits for the Engine's first response. Swarm commands must work without the Engine.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,20 +1,20 @@
 //! Lists and filters tasks for `docker service ps`, `node ps` and `stack ps`. Also lists containers for `skep ps`.
-//! `api/core/shape/task.rs` builds a task's JSON, and `swarm/src/core/plan/reap.rs` decides how many old tasks are kept.
+//! `core/dto/task.rs` builds a task's JSON, and `control/orchestrator/src/plan/task_reaper.rs` decides how many old tasks are kept.
 
 use std::sync::Arc;
 
 use skep_model::api::containers::ContainerInfo;
 use skep_model::{StringEnum, Task, TaskState};
-use skep_orchestrator::dirty;
 use skep_orchestrator::state::{By, ClusterState, has_ended, node_name, task_name};
+use skep_orchestrator::task_diff;
 
 use crate::Api;
-use crate::answer::{ApiResult, bad_request, filters, look_up, ok, require_manager};
+use crate::core::dto::format_time;
+use crate::core::dto::task::{TaskDto, is_task_state, task_dto};
 use crate::core::find;
 use crate::core::query::Query;
-use crate::core::shape::format_time;
-use crate::core::shape::task::{TaskDto, is_task_state, task_dto};
-use crate::core::visit::task_container_id;
+use crate::core::remote_access::task_container_id;
+use crate::response::{ApiResult, bad_request, filters, look_up, ok, require_manager};
 
 const FILTERS: [&str; 8] = [
     "id",
@@ -80,7 +80,7 @@ fn up_to_date(state: &ClusterState, task: &Arc<Task>) -> bool {
     state
         .services
         .get(&task.service_id)
-        .is_some_and(|service| dirty::is_up_to_date(service, task, node))
+        .is_some_and(|service| task_diff::is_up_to_date(service, task, node))
 }
 
 /// Lists the task containers of all nodes, sorted by name. Includes stopped ones only with `all`.

@@ -3,18 +3,18 @@
 
 mod cli;
 mod clients;
+mod engine_proxy;
 mod engine_stub;
 mod errors;
+mod floating_ips;
 mod fuzz;
 mod golden;
-mod ingress;
 mod join_tokens;
 mod labels;
-mod passing;
-mod payloads;
-mod stopping;
+mod remote_access;
+mod secrets_configs;
+mod shutdown;
 mod swarm_stub;
-mod visits;
 
 use std::sync::Arc;
 

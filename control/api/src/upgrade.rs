@@ -1,12 +1,12 @@
-//! Serves `skep upgrade`. `status` shows the swarm's feature level and the newest level that each node supports. `finish` raises the level, unless a node "needs a newer version of Skep". `swarm/src/core/level.rs` defines the levels.
+//! Serves `skep upgrade`. `status` shows the swarm's feature level and the newest level that each node supports. `finish` raises the level, unless a node "needs a newer version of Skep". `control/orchestrator/src/feature_level.rs` defines the levels.
 
 use skep_model::api::upgrade::{NodeLevel, UpgradeStatus};
 use skep_model::{Change, Code, RaiseLevel};
-use skep_orchestrator::level;
+use skep_orchestrator::feature_level;
 use skep_orchestrator::state::node_name;
 
 use crate::Api;
-use crate::answer::{ApiResult, ok, rpc_error};
+use crate::response::{ApiResult, ok, rpc_error};
 
 /// `GET`: the swarm's feature level, and the newest one that each node supports.
 pub async fn show(api: &Api) -> ApiResult {
@@ -18,8 +18,8 @@ pub async fn show(api: &Api) -> ApiResult {
     });
     ok(&UpgradeStatus {
         level: state.level(),
-        common: level::common_level(&state),
-        due: level::auto_raise_at(&state).map(crate::core::shape::format_time),
+        common: feature_level::common_level(&state),
+        due: feature_level::auto_raise_at(&state).map(crate::core::dto::format_time),
         nodes: rows.collect(),
     })
 }
@@ -29,7 +29,7 @@ pub async fn finish(api: &Api) -> ApiResult {
     let (manager, state) = api.fresh_state().await?;
     let newest = state.nodes.values().map(|node| node.max_level).max();
     let level = newest.unwrap_or(0);
-    let behind = level::outdated_nodes(&state, level);
+    let behind = feature_level::outdated_nodes(&state, level);
     if !behind.is_empty() {
         let text = format!(
             "feature level {level} needs a newer version of Skep on: {}",

@@ -1,21 +1,21 @@
-//! Handles `docker volume create` and `prune` on this node. Refuses cluster volumes (CSI). `prune` keeps named volumes, even if an old Docker Engine would remove them. The Engine serves all other requests. `volumes/everywhere.rs` handles the volumes of all nodes.
+//! Handles `docker volume create` and `prune` on this node. Refuses cluster volumes (CSI). `prune` keeps named volumes, even if an old Docker Engine would remove them. The Engine serves all other requests. `volumes/all_nodes.rs` handles the volumes of all nodes.
 
-pub mod everywhere;
+pub mod all_nodes;
 pub mod moves;
 
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use skep_orchestrator::labels::Scope;
 
-use crate::answer::{
+use crate::core::dto::Labels;
+use crate::core::engine_compat::{self, is_anonymous};
+use crate::core::filter::Filters;
+use crate::core::query::{Query, encode};
+use crate::daemon::ApiError;
+use crate::proxy::{ApiRequest, proxy_request, proxy_with_body, stream_response};
+use crate::response::{
     ApiResult, bad_request, filters, not_implemented, ok, parse_json, read_bytes, read_skep_json,
 };
-use crate::core::filter::Filters;
-use crate::core::older::{self, is_anonymous};
-use crate::core::query::{Query, encode};
-use crate::core::shape::Labels;
-use crate::daemon::ApiError;
-use crate::pass::{ApiRequest, proxy_request, proxy_with_body, stream_response};
 use crate::{Api, labels};
 
 pub async fn handle(
@@ -54,7 +54,7 @@ async fn create(api: &Api, mut call: ApiRequest) -> ApiResult {
 /// Newer clients expect named volumes to be kept unless they send `all`. An older Engine always removes them.
 async fn prune(api: &Api, mut call: ApiRequest, query: &Query) -> ApiResult {
     let engine = api.engine.version_range().await?.newest;
-    if !older::needs_emulation(call.version, engine, older::PRUNE_KEEPS_NAMED_VOLUMES) {
+    if !engine_compat::needs_emulation(call.version, engine, engine_compat::PRUNE_KEEPS_NAMED_VOLUMES) {
         return proxy_request(api, call).await;
     }
     let mut filters = filters(query, &["all", "label", "label!"])?;

@@ -1,8 +1,8 @@
-//! Serves `GET /skep/watch`, which streams the swarm's state and its changes to the dashboard as server-sent events. Decides how often the state is read, and when a stalled client is disconnected. `api/core/live.rs`, `api/core/load.rs` and `api/core/traffic.rs` build the content.
+//! Serves `GET /skep/watch`, which streams the swarm's state and its changes to the dashboard as server-sent events. Decides how often the state is read, and when a stalled client is disconnected. `core/dashboard.rs`, `core/load.rs` and `core/traffic.rs` build the content.
 //!
 //! One task builds the snapshot of the swarm for all readers, and ends when the last reader has gone. A slow reader gets fewer events, each with all changes since the previous event.
 
-pub mod shown;
+pub mod shared_state;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +15,7 @@ use hyper::Response;
 use hyper::body::Frame;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use skep_common::chain;
-use skep_manager::Leader;
-use skep_manager::Manager;
+use skep_manager::{Leader, Manager};
 use skep_model::NodeUsageStats;
 use skep_model::api::ingress::IngressStatus;
 use tokio::sync::{mpsc, watch};
@@ -24,17 +23,19 @@ use tokio::time::{interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::answer::{ApiResult, BoxError, require_manager};
+use crate::core::dashboard::{
+    RuntimeStatus, Snapshot, SnapshotInput, build_snapshot, delta_event, full_event,
+};
 use crate::core::latest::Latest;
-use crate::core::live::{RuntimeStatus, Snapshot, SnapshotInput, build_snapshot, delta_event, full_event};
 use crate::core::load::{self, Load, load};
 use crate::core::objects::Objects;
 use crate::core::query::Query;
 use crate::core::traffic::{self, Traffic};
 use crate::events::now;
-use crate::visits::local_node_name;
-use crate::{Api, flows, measures};
-use shown::{DashboardState, Sender};
+use crate::remote::local_node_name;
+use crate::response::{ApiResult, BoxError, require_manager};
+use crate::{Api, flows, usage};
+use shared_state::{DashboardState, Sender};
 
 /// Limits change events to ten per second.
 const MIN_CHANGE_INTERVAL: Duration = Duration::from_millis(100);
@@ -185,7 +186,7 @@ async fn publish_load(api: &Api, updates: &Sender) {
     let mut before: Option<Arc<BTreeMap<String, NodeUsageStats>>> = None;
     let mut published = Latest::default();
     loop {
-        match measures::fetch_all(api).await {
+        match usage::fetch_all(api).await {
             Ok(measured) => {
                 if let Some(before) = &before {
                     let new = load(before, &measured, Some(&published.current));

@@ -1,12 +1,12 @@
 //! Provides the time on a manager. The manager uses its own clock, or the time of most managers if its own clock is wrong.
-//! `swarm/src/core/clock.rs` sets the tolerance, and `raft/time.rs` sets how often managers compare their clocks.
+//! `control/orchestrator/src/clock_skew.rs` sets the tolerance, and `raft/clock_sync.rs` sets how often managers compare their clocks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 use skep_model::{Nanos, Timestamp};
-use skep_orchestrator::clock::{effective_time, median};
+use skep_orchestrator::clock_skew::{effective_time, median};
 use tokio::time::Instant;
 
 /// A node's own clock, which may be wrong. Clones share the same offset.

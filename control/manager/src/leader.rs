@@ -21,24 +21,24 @@
 //! | [`probe_key`] | state, what nodes acknowledged | `RotateProbeKey` |
 
 pub mod audit;
-pub mod clocks;
+pub mod clock_skew;
+pub mod commit_broadcast;
 pub mod dispatcher;
 pub mod joins;
 pub mod liveness;
 mod log;
 pub mod members;
-pub mod newcomers;
-pub mod pace;
+pub mod membership_repair;
 pub mod planner;
 pub mod probe_key;
 pub mod progress;
-pub mod reach;
-pub mod repair;
+pub mod reachability;
 pub mod reports;
-pub mod rotation;
-pub mod seen;
+pub mod root_rotation;
+pub mod stale_joins;
 #[cfg(test)]
 mod tests;
+pub mod throttle;
 pub mod upgrade;
 
 use std::sync::Arc;
@@ -48,8 +48,8 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 
 use crate::raft::group::Group;
+use crate::raft::heartbeat::Heartbeats;
 use crate::raft::propose::Proposer;
-use crate::raft::pulse::Heartbeats;
 use audit::Audit;
 use dispatcher::{Dispatcher, NodeEvent};
 use joins::Joins;
@@ -137,15 +137,15 @@ impl LeaderRunner {
         loops.spawn(planner::plan_and_propose(proposer()));
         loops.spawn(dispatcher::feed::dispatch(dispatcher(), self.group.state()));
         loops.spawn(liveness::watch(proposer(), dispatcher()));
-        loops.spawn(clocks::watch(proposer(), dispatcher()));
-        loops.spawn(reach::watch(proposer(), dispatcher()));
+        loops.spawn(clock_skew::watch(proposer(), dispatcher()));
+        loops.spawn(reachability::watch(proposer(), dispatcher()));
         loops.spawn(reports::propose(proposer(), dispatcher(), self.events.clone()));
-        loops.spawn(repair::repair(group(), members(), self.joins.clone()));
-        loops.spawn(rotation::finish(proposer()));
+        loops.spawn(membership_repair::repair(group(), members(), self.joins.clone()));
+        loops.spawn(root_rotation::finish(proposer()));
         loops.spawn(upgrade::finish(proposer()));
         loops.spawn(audit::watch(self.audit.clone()));
-        loops.spawn(seen::broadcast(group(), dispatcher()));
-        loops.spawn(newcomers::remove(group(), members()));
+        loops.spawn(commit_broadcast::broadcast(group(), dispatcher()));
+        loops.spawn(stale_joins::remove(group(), members()));
         loops.spawn(probe_key::rotate(proposer(), dispatcher()));
         loops
     }

@@ -18,7 +18,7 @@ mod clock;
 #[cfg(test)]
 mod fuzz;
 mod leader;
-pub mod leading;
+pub mod leader_task;
 mod manager;
 mod node_requests;
 mod raft;
@@ -33,7 +33,7 @@ pub use clock::Clock;
 
 // A node's calls to the managers.
 pub use rpc::channel::Credentials;
-pub use rpc::client::greet::{PingError, ping_manager};
+pub use rpc::client::ping::{PingError, ping_manager};
 pub use rpc::client::{
     ClientError, NodeClient, NodeMessage, SessionConfig, SessionEvent, SessionHandle, start_session,
 };
@@ -41,20 +41,20 @@ pub use rpc::wire::{LogChunk, LogRequest, TunnelRequest};
 pub use rpc::wire::{NodeStatus, Reachability};
 
 // Connections between two nodes, for the transfer of volumes.
-pub use rpc::line::ByteStream;
-pub use rpc::peer::{accept_peer, connect_peer};
+pub use rpc::byte_stream::ByteStream;
+pub use rpc::peer_tls::{accept_peer, connect_peer};
 
 // A running manager.
 pub use manager::{Manager, ManagerApi};
 pub use node_requests::{LogError, NodeLog};
 pub use raft::group::{Leader, LogStats};
+pub use raft::inspect::{Inspector, RaftStatus, observe};
 pub use raft::propose::{ControlError, LOSS_OF_QUORUM};
-pub use raft::witness::{Inspector, RaftStatus, observe};
 
 // Creating and joining a swarm, and starting its manager.
-pub use run::alone::force_new_cluster;
 pub use run::error::{JoinError, RECOVERY_HINT, RunError};
 pub use run::files::MemberInfo;
+pub use run::force_new_cluster::force_new_cluster;
 pub use run::init::{InitParams, init, new_keys};
 pub use run::join::{JoinParams, join};
 pub use run::promote::{demote, join_raft, promote};
@@ -64,11 +64,11 @@ pub use run::step::Step;
 
 /// A node's stored swarm data.
 pub mod state_dir {
+    pub use crate::run::autolock::relock;
     pub use crate::run::files::{check_format, store_member_info};
-    pub use crate::run::kept::{list_retained, restore_retained};
-    pub use crate::run::lock::relock;
-    pub use crate::run::whole::{MARKER_FILE, begin, clear, finish, load, unfinished_step};
+    pub use crate::run::integrity::{MARKER_FILE, begin, clear, finish, load, unfinished_step};
+    pub use crate::run::retained_store::{list_retained, restore_retained};
 }
 
 // Keys and tokens, which the API creates.
-pub use ca::{AuthorityError, invitation, token, web};
+pub use ca::{AuthorityError, dashboard_cert, token, token_auth};

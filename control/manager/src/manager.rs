@@ -17,8 +17,8 @@ use crate::node_requests::{LogError, NodeLog, NodeRequests};
 use crate::raft::group::{Group, Leader, LogStats};
 use crate::raft::health::Health;
 use crate::raft::propose::{ControlError, Proposer};
-use crate::raft::recall;
-use crate::rpc::line::ByteStream;
+use crate::raft::rollback_detection;
+use crate::rpc::byte_stream::ByteStream;
 
 /// A manager that has just started knows the leader and the reachable members within this time.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(6);
@@ -154,7 +154,7 @@ impl ManagerApi for LocalManager {
     }
 
     async fn find_led_peer(&self) -> Option<String> {
-        recall::find_peer_with_leader(&self.group).await
+        rollback_detection::find_peer_with_leader(&self.group).await
     }
 
     fn halted(&self) -> watch::Receiver<Option<String>> {

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use crate::raft::group::Group;
 use crate::raft::propose::{ControlError, Proposer, REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::raft::types::Member;
+use crate::rpc::byte_stream::ByteStream;
 use crate::rpc::channel::request_with_timeout;
-use crate::rpc::inbox::PendingStreams;
-use crate::rpc::line::ByteStream;
+use crate::rpc::pending_streams::PendingStreams;
 use crate::rpc::wire::{ForwardLogRequest, ForwardResponse, ForwardTunnelRequest, LogRequest, TunnelRequest};
 
 /// Timeout for the leader to forward a request to a node.

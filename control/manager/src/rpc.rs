@@ -6,17 +6,17 @@
 //! - The node's side: [`client`] (its session, and all other calls).
 //! - The manager's side: [`orders`] and [`inbox`] (logs and reverse tunnels that a manager requests from nodes), [`server`].
 
+pub mod address_overrides;
+pub mod byte_stream;
 pub mod channel;
+pub mod chunking;
 pub mod client;
 pub mod contents;
 pub mod core;
 pub mod gate;
 pub mod hello;
-pub mod inbox;
-pub mod line;
-pub mod moves;
-pub mod peer;
-pub mod pieces;
+pub mod peer_tls;
+pub mod pending_streams;
 mod report;
 pub mod tls;
 pub mod wire;

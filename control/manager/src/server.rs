@@ -1,19 +1,19 @@
-//! The managers' side of calls between nodes. In `rpc/server/`, `port.rs` sets the connection timeouts, `guard.rs` decides who may
-//! call, `budget.rs` limits each node, `door.rs` limits callers without a certificate, and `ca.rs` issues certificates.
+//! The managers' side of calls between nodes. In `server/`, `listener.rs` sets the connection timeouts, `authorization.rs` decides who may
+//! call, `budget.rs` limits each node, `admission.rs` limits callers without a certificate, and `ca.rs` issues certificates.
 
+mod admission;
+mod authorization;
 mod budget;
 mod ca;
 mod control;
-mod door;
-mod guard;
+mod heartbeat;
 mod joining;
+mod listener;
 mod logs;
 mod membership;
-mod port;
-mod pulses;
 mod raft;
+mod reverse_tunnel;
 mod session;
-mod visits;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,18 +23,18 @@ use tonic::{Status, Streaming};
 use crate::leader::LeaderRunner;
 use crate::node_requests::NodeRequests;
 use crate::raft::group::Group;
+use crate::raft::heartbeat::Heartbeats;
 use crate::raft::propose::Proposer;
-use crate::raft::pulse::Heartbeats;
 use crate::rpc::gate::Gate;
-use door::AdmissionControl;
+use admission::AdmissionControl;
 
-pub use guard::Authorizer;
-pub use pulses::serve_heartbeats;
+pub use authorization::Authorizer;
+pub use heartbeat::serve_heartbeats;
 
 #[cfg(test)]
-pub(crate) use guard::METHODS;
+pub(crate) use authorization::METHODS;
 
-pub use port::{ServerError, bind, serve};
+pub use listener::{ServerError, bind, serve};
 
 /// State shared by the gRPC services. Each service is implemented on this type, in its own file in `server/`.
 pub struct ServerState {

@@ -1,5 +1,5 @@
 //! An IP address with its prefix length, such as `10.0.1.3/24`. This file also converts it to text and to its stored form.
-//! `core/address/book.rs` allocates addresses.
+//! `control/orchestrator/src/ipam/allocator.rs` allocates addresses.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

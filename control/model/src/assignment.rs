@@ -1,4 +1,4 @@
-//! The records (*assignments*) that managers send to a node. They describe tasks, networks, services, other nodes and floating IPs. `core/assign.rs` selects each node's assignments. A node first gets the COMPLETE set, and then INCREMENTAL changes. This file also defines the modes of published ports (`skep.ingress.mode`).
+//! The records (*assignments*) that managers send to a node. They describe tasks, networks, services, other nodes and floating IPs. `control/orchestrator/src/assign.rs` selects each node's assignments. A node first gets the COMPLETE set, and then INCREMENTAL changes. This file also defines the modes of published ports (`skep.ingress.mode`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,10 +7,10 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 
 mod encoded;
-mod items;
+mod set;
 
 pub use encoded::{EncodedAssignment, EncodedChanges};
-pub use items::{Assignment, AssignmentChanges, Assignments, AssignmentsKind, AssignmentsMessage};
+pub use set::{Assignment, AssignmentChanges, Assignments, AssignmentsKind, AssignmentsMessage};
 
 use super::object::*;
 use super::spec::*;
@@ -26,7 +26,7 @@ use crate::trust::ManagerId;
 /// The max size of a message between nodes, in bytes. The largest messages are Raft appends with many entries, and a node's complete set of assignments.
 pub const MAX_MESSAGE_SIZE: usize = 64 << 20;
 
-/// Proof, signed by a manager, that a log entry was committed. Each node keeps the newest proof that it has received (see `control/src/ca/proof.rs`).
+/// Proof, signed by a manager, that a log entry was committed. Each node keeps the newest proof that it has received (see `control/manager/src/ca/commit_proof.rs`).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct CommitProof {
     /// Raft index of a committed entry.
@@ -374,7 +374,7 @@ pub struct TaskAssignment {
     /// The max time to wait for the task's open connections before sending the stop signal. 0 if the service was removed.
     #[prost(int64, tag = "12")]
     pub drain: Nanos,
-    /// The task counts as running only once it listens on a port. See `runs_when_listening` in `core/rollout.rs`.
+    /// The task counts as running only once it listens on a port. See `runs_when_listening` in `control/orchestrator/src/rollout.rs`.
     #[prost(bool, tag = "13")]
     pub runs_when_listening: bool,
     /// The node's generic resources that are assigned to the task.

@@ -1,4 +1,4 @@
-//! The commands that managers write to the Raft log, such as `CreateService`. Add new kinds of change here. `core/apply/` applies
+//! The commands that managers write to the Raft log, such as `CreateService`. Add new kinds of change here. `control/orchestrator/src/apply/` applies
 //! them.
 //!
 //! Each change carries its own ids, times and random seeds, because `apply` may read neither a clock nor a random number.
@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message, Oneof};
 
-use super::ingress::*;
+use super::floating_ip::*;
 use super::join_token::*;
 use super::object::*;
-use super::payload::*;
 use super::probe_key::*;
+use super::secret_config::*;
 use super::spec::*;
 use super::volume_backup::*;
 use super::volume_move::*;
@@ -23,7 +23,7 @@ use crate::network::NetworkSpec;
 use crate::time::Timestamp;
 use crate::volume_replication::{PlanReplication, ReportLease, ReportReplication, SetReplicationInterval};
 
-/// Tag 1000 is reserved for log entries with several commands (`control/src/raft/batch.rs`).
+/// Tag 1000 is reserved for log entries with several commands (`control/manager/src/raft/batch.rs`).
 #[derive(Clone, PartialEq, Message)]
 pub struct Command {
     /// The current time by the proposer's clock.

@@ -1,12 +1,12 @@
 //! The container options of a service, such as environment, mounts and health check. Both the API and the storage use these types. Add
-//! new options here first. Resources, restart policy and placement are in `model/spec.rs`.
+//! new options here first. Resources, restart policy and placement are in `spec.rs`.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use crate::json::{AsString, Labels, StringEnum, base64, is_empty};
-use crate::payload::{PayloadReference, configs, secrets};
+use crate::secret_config::{PayloadReference, configs, secrets};
 use crate::time::Nanos;
 
 /// Mirrors moby api/types/swarm/container.go.

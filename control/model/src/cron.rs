@@ -1,5 +1,5 @@
 //! The state that managers store for each service that has a cron schedule. This state records the scheduled times that were handled,
-//! and the results of the last runs. This file also defines the command that starts or ends a run. `core/cron.rs` interprets the
+//! and the results of the last runs. This file also defines the command that starts or ends a run. `control/orchestrator/src/cron.rs` interprets the
 //! labels.
 
 use prost::{Enumeration, Message};

@@ -1,4 +1,4 @@
-//! Helpers for the API's JSON format. They omit empty fields, write enums as strings such as `on-failure`, and encode data as base64. Unknown enum strings and invalid base64 are errors. `control/src/api/core/json.rs` parses the JSON of requests.
+//! Helpers for the API's JSON format. They omit empty fields, write enums as strings such as `on-failure`, and encode data as base64. Unknown enum strings and invalid base64 are errors. `control/api/src/core/json.rs` parses the JSON of requests.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;

@@ -1,4 +1,4 @@
-//! Types that are stored and sent, with one file for each subject. The options that users set are in `model/spec.rs` (services and
+//! Types that are stored and sent, with one file for each subject. The options that users set are in `spec.rs` (services and
 //! nodes), `container.rs`, `network.rs` and `cluster.rs` (the swarm). The rest of the managers' state is in `object.rs`.
 //!
 //! Field tags are part of the disk and wire formats. A new field gets a new tag, and no tag is reused. A spec that users write uses
@@ -14,23 +14,23 @@ pub mod container;
 pub mod cron;
 pub mod desired;
 pub mod duration;
+pub mod floating_ip;
 pub mod flow;
 pub mod id;
 pub mod import;
-pub mod ingress;
 pub mod inventory;
 pub mod join_token;
 pub mod json;
-pub mod measure;
 pub mod network;
 pub mod object;
-pub mod payload;
 pub mod predefined;
 pub mod probe_key;
 pub mod provider;
 pub mod restore;
+pub mod secret_config;
 mod shared;
 pub mod spec;
+pub mod stats;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -48,20 +48,20 @@ pub use cluster::*;
 pub use command::*;
 pub use container::*;
 pub use cron::*;
+pub use floating_ip::*;
 pub use flow::*;
 pub use import::*;
-pub use ingress::*;
 pub use join_token::*;
 pub use json::{Labels, StringEnum};
-pub use measure::*;
 pub use network::*;
 pub use object::*;
-pub use payload::*;
 pub use predefined::*;
 pub use probe_key::*;
 pub use provider::*;
+pub use secret_config::*;
 pub use shared::Shared;
 pub use spec::*;
+pub use stats::*;
 pub use time::*;
 pub use trust::*;
 pub use update::*;

@@ -1,5 +1,5 @@
 //! The data that managers store about the swarm, nodes, services, tasks, networks and plain containers. Examples are the states of
-//! nodes and tasks, allocated ports, and each node's report about itself. The options that users set are in `model/spec.rs`.
+//! nodes and tasks, allocated ports, and each node's report about itself. The options that users set are in `spec.rs`.
 
 use std::collections::BTreeMap;
 
@@ -316,7 +316,7 @@ pub struct Service {
     /// The cron state, while the service has a schedule. Such a service also has a `job`, whatever its mode.
     #[prost(message, optional, tag = "13")]
     pub cron: Option<CronStatus>,
-    /// The names in the service's route labels that have resolved inside its stack. See `core/gateway/bindings.rs`.
+    /// The names in the service's route labels that have resolved inside its stack. See `control/orchestrator/src/gateway/bindings.rs`.
     #[prost(message, repeated, tag = "15")]
     pub bound_names: Vec<RouteName>,
     /// The import state, if the service was imported from Docker Swarm.

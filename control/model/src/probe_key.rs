@@ -1,5 +1,5 @@
 //! The stored state of a probe key rotation: the second key and the current step. Every node signs its probes with one key, but
-//! accepts both the old and the new key during a rotation. `core/probe_key.rs` decides when to take the next step.
+//! accepts both the old and the new key during a rotation. `control/orchestrator/src/network/probe_key.rs` decides when to take the next step.
 
 use prost::Message;
 

@@ -1,5 +1,5 @@
 //! The options of services and nodes, such as resources, placement, published ports and role. Both the API and the storage use these
-//! types. Container options are in `model/container.rs`, and update options are in `model/update.rs`.
+//! types. Container options are in `container.rs`, and update options are in `update.rs`.
 //!
 //! The API returns the options exactly as it received them, without adding defaults. It omits empty fields wherever moby's Go structs omit them. Both rules matter because tools compare what they read with what they sent.
 

@@ -1,4 +1,4 @@
-//! The list of managers that each node keeps. The list, like every certificate, records the log position at which it was created. `core/trust.rs` uses these positions to decide which managers to accept.
+//! The list of managers that each node keeps. The list, like every certificate, records the log position at which it was created. `control/orchestrator/src/authorization.rs` uses these positions to decide which managers to accept.
 
 use prost::Message;
 

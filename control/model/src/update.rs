@@ -1,5 +1,5 @@
 //! The options of updates and rollbacks, such as `--update-parallelism`, and the stored state of a running update.
-//! `core/plan/update.rs` carries out updates.
+//! `control/orchestrator/src/plan/update.rs` carries out updates.
 
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};

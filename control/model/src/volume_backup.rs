@@ -1,4 +1,4 @@
-//! The stored records of volume backups: the repository, and the jobs that nodes run. This file also defines the related commands and assignments. `core/volume_backups.rs` has the rules.
+//! The stored records of volume backups: the repository, and the jobs that nodes run. This file also defines the related commands and assignments. `control/orchestrator/src/volume/backups.rs` has the rules.
 //!
 //! A *volume* is the name of a local Docker volume, or the absolute path of a directory listed in the label `skep.volume.folders`.
 

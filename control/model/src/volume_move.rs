@@ -1,4 +1,4 @@
-//! The stored record of `skep volume move`, its commands, and the assignments of the two nodes. `core/plan/moves.rs` describes the steps.
+//! The stored record of `skep volume move`, its commands, and the assignments of the two nodes. `control/orchestrator/src/plan/volume_moves.rs` describes the steps.
 //!
 //! A *volume* is the name of a local Docker volume, or the absolute path of a directory listed in the label `skep.volume.folders`.
 

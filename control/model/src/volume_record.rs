@@ -1,5 +1,5 @@
 //! The identity of local volumes: the managers' record of each volume, the marker stored next to its data, and the related messages.
-//! `core/volume_records.rs` has the rules.
+//! `control/orchestrator/src/volume_data/records.rs` has the rules.
 //!
 //! A volume's *name* is the name of a local Docker volume, or the absolute path of a directory listed in the label `skep.volume.folders`.
 

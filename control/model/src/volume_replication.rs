@@ -1,4 +1,4 @@
-//! The stored records of volume replication, and of the leases for automatic failover. This file also defines the related commands and assignments. `core/volume_replication.rs` has the rules.
+//! The stored records of volume replication, and of the leases for automatic failover. This file also defines the related commands and assignments. `control/orchestrator/src/volume/replication.rs` has the rules.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -91,7 +91,7 @@ pub struct ReplicationStatus {
     pub history_bytes: u64,
 }
 
-/// A node's right to run the tasks that use certain volumes. Other nodes renew the lease. See `core/volume_replication/lease.rs`.
+/// A node's right to run the tasks that use certain volumes. Other nodes renew the lease. See `control/orchestrator/src/volume/replication/lease.rs`.
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeLease {
     #[prost(message, required, tag = "1")]

@@ -5,29 +5,29 @@
 
 mod attachment;
 mod cluster;
+mod context;
 mod cron;
-mod entry;
+mod feature_level;
+mod floating_ip;
 mod import;
-mod ingress;
 mod join_token;
-mod level;
-mod moves;
 pub(super) mod network;
 mod node;
-mod payload;
 mod probe_key;
-mod retire;
+mod secret_config;
 mod service;
 mod task;
+mod task_teardown;
 mod volume_backups;
+mod volume_moves;
 mod volume_records;
 mod volume_replication;
 
 use skep_model::*;
 
-use crate::refusal::{failed_precondition, refuse};
+use crate::errors::{failed_precondition, refuse};
 use crate::state::ClusterState;
-use entry::{ApplyContext, ApplyResult};
+use context::{ApplyContext, ApplyResult};
 
 impl ClusterState {
     /// Applies the log entry at `index`. A duplicate command changes nothing and gets the same response as the first attempt.
@@ -53,7 +53,7 @@ impl ClusterState {
         };
         let result = match &command.change {
             Some(change) => self.apply_change(at, change),
-            // An unknown command does not get here, because it makes the manager halt (`control/src/raft/halt.rs`).
+            // An unknown command does not get here, because it makes the manager halt (`control/manager/src/raft/halt.rs`).
             None => Err(refuse(Code::Unimplemented, "the command is empty")),
         };
         match result {
@@ -77,7 +77,7 @@ impl ClusterState {
             Change::InitCluster(c) => cluster::init(self, at, c),
             Change::UpdateCluster(c) => cluster::update(self, at, c),
             Change::ForceNewCluster(c) => node::force_new_cluster(self, at, c).inspect(|_| {
-                moves::abandon(self, at);
+                volume_moves::abandon(self, at);
                 volume_backups::abandon(self, at);
                 volume_replication::abandon(self);
                 volume_records::reports::on_state_restored(self, at);
@@ -97,25 +97,25 @@ impl ClusterState {
             Change::ReportTasks(c) => task::report(self, at, c),
             Change::CreateAttachment(c) => attachment::create(self, at, c),
             Change::UpdateAttachment(c) => attachment::update(self, at, c),
-            Change::CreateIngressAddress(c) => ingress::create(self, at, c),
-            Change::RemoveIngressAddress(c) => ingress::remove(self, c),
-            Change::RankIngressAddresses(c) => ingress::rank(self, at, c),
-            Change::MoveIngressAddress(c) => ingress::move_to(self, at, c),
-            Change::RaiseLevel(c) => level::raise(self, at, c),
-            Change::CreatePayload(c) => payload::create(self, at, c),
-            Change::UpdatePayload(c) => payload::update(self, at, c),
-            Change::RemovePayload(c) => payload::remove(self, c),
+            Change::CreateIngressAddress(c) => floating_ip::create(self, at, c),
+            Change::RemoveIngressAddress(c) => floating_ip::remove(self, c),
+            Change::RankIngressAddresses(c) => floating_ip::rank(self, at, c),
+            Change::MoveIngressAddress(c) => floating_ip::move_to(self, at, c),
+            Change::RaiseLevel(c) => feature_level::raise(self, at, c),
+            Change::CreatePayload(c) => secret_config::create(self, at, c),
+            Change::UpdatePayload(c) => secret_config::update(self, at, c),
+            Change::RemovePayload(c) => secret_config::remove(self, c),
             Change::CreateJoinToken(c) => join_token::create(self, at, c),
             Change::RemoveJoinToken(c) => join_token::remove(self, at, c),
             Change::RotateProbeKey(c) => probe_key::rotate(self, at, c),
             Change::RunService(c) => cron::run(self, at, c),
-            Change::StartMoves(c) => moves::start(self, at, c),
-            Change::CancelMove(c) => moves::cancel(self, at, c),
-            Change::ReportMove(c) => moves::report(self, at, c),
+            Change::StartMoves(c) => volume_moves::start(self, at, c),
+            Change::CancelMove(c) => volume_moves::cancel(self, at, c),
+            Change::ReportMove(c) => volume_moves::report(self, at, c),
             Change::ReportVolumes(c) => volume_records::reports::report(self, at, c),
-            Change::ChooseVolume(c) => volume_records::choice::choose(self, at, c),
-            Change::ImportVolumes(c) => volume_records::choice::import(self, at, c),
-            Change::ForgetVolume(c) => volume_records::choice::forget(self, c),
+            Change::ChooseVolume(c) => volume_records::operator::choose(self, at, c),
+            Change::ImportVolumes(c) => volume_records::operator::import(self, at, c),
+            Change::ForgetVolume(c) => volume_records::operator::forget(self, c),
             Change::SetBackupRepository(c) => volume_backups::set_repository(self, at, c),
             Change::SetBackupPassword(c) => volume_backups::set_password(self, c),
             Change::StartVolumeJob(c) => volume_backups::start(self, at, c),

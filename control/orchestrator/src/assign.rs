@@ -1,13 +1,13 @@
-//! Computes each node's assignments: the node's own tasks with their networks and secrets, the list of nodes, and all published ports. `model/assignment.rs` defines the messages. `in_tables` in `core/state.rs` decides when a task receives connections.
+//! Computes each node's assignments: the node's own tasks with their networks and secrets, the list of nodes, and all published ports. `control/model/src/assignment.rs` defines the messages. `in_tables` in `state.rs` decides when a task receives connections.
 //!
 //! Nodes receive nothing else from the state.
 //!
 //! [`assign`] defines the assignments of one node, and reads the whole state to do so. The leader serves thousands of nodes, so it uses a [`catalog::Catalog`], which must produce the same result. Add new kinds of assignments to `common_assignments` or `volume_assignments`, which both implementations share.
 
 pub mod catalog;
-mod names;
+mod dns_names;
+mod invalidation;
 mod peers;
-mod stale;
 pub mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,13 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::*;
 
 use super::state::*;
-use crate::network::allow::AllowLists;
+use crate::network::allow_list::AllowLists;
 use crate::network::encryption::{self, EncryptionPeers};
 use crate::network::ports::fill_dynamic;
-use crate::network::{affinity, ingress, ingress_ipv6, sources, zones};
-use crate::volume::local::{self, is_live};
-use crate::volume::{backups, moves, records, replication};
-use crate::{gateway, metrics, payload, rollout, root, trust};
+use crate::network::{affinity, dns_zones, ingress_ipv6, routed_sources};
+use crate::volume::{backups, moves, replication};
+use crate::volume_data::local::{self, is_live};
+use crate::volume_data::records;
+use crate::{authorization, floating_ip, gateway, metrics, rollout, root_ca, secret_config};
 
 /// Whether the task was withdrawn from DNS and load balancing but may still run. Such a task may be stopped once every reachable node
 /// has applied its assignments up to the Raft index `withdrawn_at`.
@@ -93,7 +94,7 @@ pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) 
 
 /// Assignments that are the same for all nodes. The leader builds them once for each state.
 fn common_assignments(state: &ClusterState) -> Assignments {
-    let mut items = zones::assignments(state);
+    let mut items = dns_zones::assignments(state);
     ingress_addresses(state)
         .into_iter()
         .for_each(|item| items.put(item));
@@ -102,10 +103,10 @@ fn common_assignments(state: &ClusterState) -> Assignments {
 
 /// A node's volume assignments. They may depend on anything in the state, so the leader builds them for each node and each state. This must be very cheap for a node that has none.
 fn volume_assignments(state: &ClusterState, node_id: &str) -> Assignments {
-    let mut items = backups::items::assignments(state, node_id);
+    let mut items = backups::assignments::assignments(state, node_id);
     items.extend([
-        replication::items::assignments(state, node_id),
-        records::items::assignments(state, node_id),
+        replication::assignments::assignments(state, node_id),
+        records::assignments::assignments(state, node_id),
     ]);
     moves::assignments(state, node_id)
         .into_iter()
@@ -117,7 +118,7 @@ fn volume_assignments(state: &ClusterState, node_id: &str) -> Assignments {
 fn dependencies(state: &ClusterState, node_id: &str) -> Assignments {
     let mut items = Assignments::default();
     for task in live_tasks(state, node_id) {
-        payload::assignments(state, task).for_each(|item| items.put(item));
+        secret_config::assignments(state, task).for_each(|item| items.put(item));
     }
     for attachment in state.attachments.by(By::Node, node_id) {
         items.put(AttachmentAssignment {
@@ -167,9 +168,9 @@ fn swarm_assignment(state: &ClusterState, cluster: &Cluster) -> SwarmAssignment 
         data_path_port: cluster.data_path_port,
         ingress_network_id: state.ingress().map(|n| n.id.clone()).unwrap_or_default(),
         managers: managers.map(|n| n.manager_address.clone()).collect(),
-        trust_digest: root::digest(&root::trusted(cluster)),
+        trust_digest: root_ca::digest(&root_ca::trusted(cluster)),
         mesh_encrypted: encryption::is_mesh_encrypted(state),
-        manager_ids: trust::manager_ids(state),
+        manager_ids: authorization::manager_ids(state),
         generation: cluster.generation,
         secondary_probe_key: cluster
             .probe_key_rotation
@@ -220,7 +221,7 @@ fn peer_assignment(node: &Node) -> PeerAssignment {
         ready: node.state() != NodeState::Down,
         mtu: description.map_or(0, |d| d.mtu),
         tunnel_keys: description.map(|d| d.tunnel_keys.clone()).unwrap_or_default(),
-        client_addresses: zones::client_addresses(&node.spec.labels),
+        client_addresses: dns_zones::client_addresses(&node.spec.labels),
         local_address: description.and_then(|d| d.local_address.parse().ok()),
         site: node.spec.labels.get(SITE_LABEL).cloned(),
     }
@@ -264,8 +265,8 @@ fn published_assignment(state: &ClusterState, service: &Service) -> Option<Publi
         tasks: tasks.collect(),
         service_name: service.spec.name.clone(),
         ingress_vni: ingress.vni,
-        mode: ingress::mode_of(&service.spec).unwrap_or(IngressMode::Mesh) as i32,
-        ingress_address: ingress::scope_of(service).map(Address::from),
+        mode: floating_ip::mode_of(&service.spec).unwrap_or(IngressMode::Mesh) as i32,
+        ingress_address: floating_ip::scope_of(service).map(Address::from),
         has_ipv6,
         allowed: AllowLists::from_state(state).for_labels(&service.spec.labels),
         client_affinity: affinity::is_by_client(&service.spec),
@@ -279,7 +280,7 @@ fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressAssignment> {
     let dedicated_ips: BTreeSet<_> = state
         .services
         .values()
-        .filter_map(|s| ingress::scope_of(s))
+        .filter_map(|s| floating_ip::scope_of(s))
         .collect();
     let reports: BTreeMap<u32, &ProviderReport> = state
         .nodes
@@ -353,12 +354,12 @@ fn task_endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointAssignment> 
     let Some(draining) = in_tables(state, task).or_else(|| is_starting(state, task).then_some(true)) else {
         return Vec::new();
     };
-    let names = names::task_dns_names(state, task);
+    let names = dns_names::task_dns_names(state, task);
     let item = |network: &NetworkAttachment| EndpointAssignment {
         id: task.id.clone(),
         network_id: network.network_id.clone(),
         service_id: task.service_id.clone(),
-        sources: sources::task_sources(state, task),
+        sources: routed_sources::task_sources(state, task),
         addresses: network.addresses.clone(),
         node_index: node_index(state, &task.node_id),
         names: names.clone(),

@@ -1,21 +1,21 @@
-//! Refuses invalid requests before they are written to the Raft log. `core/validate.rs` checks services, `core/payload.rs` checks
-//! secrets and configs, and `core/check/` checks networks and ingress addresses. `core/size.rs` refuses what is too large.
+//! Refuses invalid requests before they are written to the Raft log. `validate.rs` checks services, `secret_config.rs` checks
+//! secrets and configs, and `check/` checks networks and ingress addresses. `size_limits.rs` refuses what is too large.
 //!
 //! These checks need no state. They never run in `apply`, because a later version may have stricter checks. That version must still
 //! compute the same state from an old log as the other managers.
 
-mod ingress;
+mod floating_ip;
 mod network;
 
 use skep_model::*;
 
-use crate::refusal::invalid;
-use crate::{labels, payload, size, validate};
+use crate::errors::invalid;
+use crate::{labels, secret_config, size_limits, validate};
 
 /// # Errors
 /// The command is invalid. The message tells the user why.
 pub fn validate_change(change: &Change) -> Result<(), Rejection> {
-    size::check(change)?;
+    size_limits::check(change)?;
     match change {
         Change::InitCluster(c) => validate_cluster(&c.cluster.spec),
         Change::UpdateCluster(c) => c.spec.as_ref().map_or(Ok(()), validate_cluster),
@@ -28,8 +28,8 @@ pub fn validate_change(change: &Change) -> Result<(), Rejection> {
         // A rollback needs no check, because the previous spec was already accepted.
         Change::UpdateService(c) if !c.rollback => validate_service(&c.spec),
         Change::CreateNetwork(c) => network::validate_spec(&c.spec),
-        Change::CreateIngressAddress(c) => ingress::validate_spec(&c.spec),
-        Change::CreatePayload(c) => payload::check_spec(c.kind(), &c.spec),
+        Change::CreateIngressAddress(c) => floating_ip::validate_spec(&c.spec),
+        Change::CreatePayload(c) => secret_config::check_spec(c.kind(), &c.spec),
         _ => Ok(()),
     }
 }
@@ -42,5 +42,5 @@ fn validate_cluster(spec: &ClusterSpec) -> Result<(), Rejection> {
 
 fn validate_service(spec: &ServiceSpec) -> Result<(), Rejection> {
     validate::service(spec)?;
-    size::check_service(spec)
+    size_limits::check_service(spec)
 }

@@ -1,5 +1,5 @@
 //! Parses placement constraints (`--constraint node.role==manager`) and checks whether a node meets them. Returns the errors
-//! "key ... is invalid" and "constraint expected one operator". `core/plan/schedule/ask.rs` checks a task's other requirements.
+//! "key ... is invalid" and "constraint expected one operator". `scheduler/filter.rs` checks a task's other requirements.
 //!
 //! In Swarm: swarmkit manager/constraint/constraint.go.
 

@@ -1,16 +1,15 @@
 //! Reads the `skep.cron.*` labels of scheduled services. After `skep cron on`, also reads swarm-cronjob's `swarm.cronjob.*` labels.
-//! Defines the default time zone, start deadline and history length. `cron/schedule.rs` computes when a schedule is due, and
-//! `core/plan/orchestrate/cron.rs` starts the runs.
+//! Defines the default time zone, start deadline and history length. `cron_schedule.rs` computes when a schedule is due, and
+//! `plan/orchestrate/cron.rs` starts the runs.
 
-pub mod schedule;
 #[cfg(test)]
 mod tests;
 
 use skep_model::*;
 
+use crate::cron_schedule::Schedule;
 use crate::labels::{Entry, Scope, duration, entries};
 use crate::state::ClusterState;
-use schedule::Schedule;
 
 pub const SCHEDULE_LABEL: &str = "skep.cron.schedule";
 /// This label sets the time zone of a service's schedule. On the swarm, the same label sets the default for all services.

@@ -1,5 +1,5 @@
 //! Implements `skep explain`. The command says why a task waits, failed or was stopped, and what is wrong with a service. It also
-//! suggests remedies. `core/plan/schedule/why.rs` explains why a node cannot take a task. `core/plan/schedule/ask.rs` has the short
+//! suggests remedies. `scheduler/explain.rs` explains why a node cannot take a task. `scheduler/filter.rs` has the short
 //! reasons that `docker service ps` shows.
 
 use std::collections::BTreeMap;
@@ -9,8 +9,8 @@ use skep_model::*;
 
 use super::state::*;
 use crate::overview::ServiceTasks;
-use crate::plan::schedule::why::{NodeExplanation, Reason, explain_nodes};
-use crate::{constraint, faults};
+use crate::scheduler::explain::{NodeExplanation, Reason, explain_nodes};
+use crate::{constraint, health};
 
 /// One finding of `skep explain`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,10 +30,10 @@ fn explanation(text: impl Into<String>, remedy: impl Into<String>) -> Explanatio
     }
 }
 
-/// Lists the service's health issues (`core/faults.rs`), or a summary if there are none. Then lists the problems of the service's tasks. A problem that several tasks share is reported once.
+/// Lists the service's health issues (`health.rs`), or a summary if there are none. Then lists the problems of the service's tasks. A problem that several tasks share is reported once.
 pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<Explanation> {
     let counted = ServiceTasks::from_state(state, service);
-    let faults = faults::find_for_service(state, &counted).into_iter();
+    let faults = health::find_for_service(state, &counted).into_iter();
     let mut all: Vec<_> = faults
         .map(|fault| explanation(fault.finding.text, fault.finding.remedy))
         .collect();

@@ -1,12 +1,12 @@
 //! Decides which services get an HTTP route, and which networks the gateway joins to reach them. Managers treat the gateway as a
 //! service with the image `skep-own:gateway` and one task on each node. `gateway/hosts.rs` resolves host names in labels.
-//! `gateway/on_host.rs` handles services on the network `host`. The crate `ingress/` interprets everything else in the labels.
+//! `gateway/host_network.rs` handles services on the network `host`. The crate `ingress/gateway/` interprets everything else in the labels.
 //!
 //! The gateway's tasks join networks while they run, so a new route restarts no task.
 
 pub(super) mod bindings;
+mod host_network;
 mod hosts;
-mod on_host;
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,7 +63,7 @@ pub fn is_strict(state: &ClusterState) -> bool {
     !matches!(value, Some("0" | "f" | "F" | "false" | "FALSE" | "False"))
 }
 
-/// Whether a service's labels ask for a route. The gateway applies the same rules in `ingress/src/core/labels.rs`.
+/// Whether a service's labels ask for a route. The gateway applies the same rules in `ingress/gateway/src/core/labels.rs`.
 pub fn is_exposed(labels: &Labels, is_strict: bool) -> bool {
     let has_own = labels.keys().any(|key| {
         starts_with_ignore_case(key, SKEP_HTTP_PREFIX) && !starts_with_ignore_case(key, MIDDLEWARES_PREFIX)
@@ -194,15 +194,15 @@ pub fn routes(state: &ClusterState) -> Assignments {
             hosts: directory.resolve_for_gateway(&gateway.spec),
         });
     }
-    let mesh_ports = LazyCell::new(|| on_host::mesh_ports(state));
+    let mesh_ports = LazyCell::new(|| host_network::mesh_ports(state));
     for service in state.services.values() {
         let (spec, labels) = (&service.spec, gateway_labels(&service.spec.labels));
         if labels.is_empty() || is_gateway(spec) {
             continue;
         }
-        let is_on_host = on_host::is_on_host(state, spec);
+        let is_on_host = host_network::is_on_host(state, spec);
         let network = network_of(state, spec).filter(|_| is_exposed(&labels, false));
-        let conflict = is_on_host.then(|| on_host::port_conflict(spec, &mesh_ports));
+        let conflict = is_on_host.then(|| host_network::port_conflict(spec, &mesh_ports));
         items.put(ExposedServiceAssignment {
             service_id: service.id.clone(),
             name: spec.name.clone(),
@@ -214,7 +214,7 @@ pub fn routes(state: &ClusterState) -> Assignments {
             bound_load_balancers: bound_names(service, RouteNameKind::LoadBalancer),
             on_host: conflict.map(|conflict| HostNetworkBackends {
                 tasks: serving(state, &service.id)
-                    .filter_map(|task| on_host::host_task(state, task))
+                    .filter_map(|task| host_network::host_task(state, task))
                     .collect(),
                 error: conflict.unwrap_or_default(),
             }),

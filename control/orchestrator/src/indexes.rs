@@ -7,8 +7,8 @@ use skep_model::*;
 use crate::gateway::{self, bindings};
 use crate::state::{has_ended, is_wanted, networks_of};
 use crate::table::{By, Indexed};
-use crate::volume::local::is_live;
-use crate::{payload, placement};
+use crate::volume_data::local::is_live;
+use crate::{placement, secret_config};
 
 type Key<'a> = (By, Cow<'a, str>);
 
@@ -34,7 +34,7 @@ impl Indexed for Task {
         if !has_ended(self) {
             keys.extend(self.networks.iter().map(|on| key(By::Network, &on.network_id)));
             keys.extend(
-                payload::references(&self.spec.container).map(|(_, used)| key(By::Payload, &used.id)),
+                secret_config::references(&self.spec.container).map(|(_, used)| key(By::Payload, &used.id)),
             );
         }
         keys.extend(mark(By::Gateway, gateway::is_gateway_task(self)));

@@ -1,11 +1,11 @@
 //! Reads the swarm labels that `skep metrics on` sets. The labels say whether nodes serve Prometheus metrics, on which port, and who
-//! may read the metrics. `agent/src/metrics/` produces the metrics.
+//! may read the metrics. `agent/monitoring/src/metrics/` produces the metrics.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use skep_model::*;
 
-use crate::network::allow;
+use crate::network::allow_list;
 use crate::state::ClusterState;
 
 /// These labels are set on the swarm, not on a service.
@@ -56,7 +56,7 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 /// # Errors
 /// The list is invalid. The message tells the user why.
 pub fn parse_allowed(text: &str) -> Result<Vec<Address>, String> {
-    let networks = allow::parse(text)?;
+    let networks = allow_list::parse(text)?;
     if networks.is_empty() {
         let everybody = [
             IpAddr::V4(Ipv4Addr::UNSPECIFIED),

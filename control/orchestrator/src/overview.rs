@@ -1,4 +1,4 @@
-//! Counts the swarm's nodes, its managers, and the tasks of each service. The API, the rules in `core/faults.rs`, `skep status` and
+//! Counts the swarm's nodes, its managers, and the tasks of each service. The API, the rules in `health.rs`, `skep status` and
 //! the metrics all use these numbers.
 
 use std::collections::{BTreeMap, BTreeSet};

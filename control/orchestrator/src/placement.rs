@@ -4,7 +4,7 @@
 use skep_model::*;
 
 use crate::labels;
-use crate::volume::bind_mounts;
+use crate::volume_data::bind_mounts;
 
 /// The value `binpack` fills one node after another, based on the tasks' reservations. The default is `spread`, as in Swarm.
 pub const STRATEGY_LABEL: &str = "skep.placement.strategy";

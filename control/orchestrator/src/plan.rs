@@ -1,35 +1,35 @@
 //! Runs one round of planning on the leader. In `plan/`, `orchestrate.rs` decides how many tasks a service has, and `schedule.rs`
-//! chooses their nodes. `restart.rs` and `update.rs` replace tasks, and `reap.rs` deletes them.
+//! chooses their nodes. `restart.rs` and `update.rs` replace tasks, and `task_reaper.rs` deletes them.
 //!
 //! A plan is only data. The leader proposes its steps, and plans again until no step is left.
 //!
 //! A round is level-triggered: it reads the state, not the changes. [`SkipCache`] only lets a round skip idle services.
 
-mod enforce;
+mod constraint_enforcer;
+mod floating_ip;
 mod gateway;
-mod ingress;
-mod moves;
 mod orchestrate;
-mod reap;
 mod rebalance;
-mod rest;
 mod restart;
 mod round;
-pub(super) mod schedule;
+mod schedule;
+mod skip_cache;
 mod slot;
+mod task_reaper;
 mod update;
+mod volume_moves;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 
 use super::state::*;
-use crate::address::AddressAllocator;
 use crate::failures::FailureTracker;
-use rest::DirtyServices;
-pub use rest::SkipCache;
+use crate::ipam::AddressAllocator;
 pub use round::Plan;
 use round::{MAX_STEPS_PER_ROUND, Round, Services, Slots};
+use skip_cache::DirtyServices;
+pub use skip_cache::SkipCache;
 
 /// Plans one round. The plan creates, updates, schedules and deletes tasks, and ranks the nodes for each floating IP. `new_id` generates object ids. `skip_cache` says which services can be skipped. `SkipCache::default()` skips no service.
 ///
@@ -49,7 +49,7 @@ pub fn plan(
         now,
         new_id,
         plan: Plan {
-            ranks: ingress::rank(state),
+            ranks: floating_ip::rank(state),
             ..Plan::default()
         },
         touched: BTreeSet::new(),
@@ -75,9 +75,9 @@ pub fn plan(
         round.service_id = &service.id;
         orchestrate::reconcile(&mut round, service, &Slots::new());
     }
-    moves::advance(&mut round);
+    volume_moves::advance(&mut round);
     restart::start_waiting(&mut round, &services);
-    enforce::enforce(
+    constraint_enforcer::enforce(
         &mut round,
         &services,
         dirty.is_all() || skip_cache.have_nodes_changed(state),
@@ -87,7 +87,7 @@ pub fn plan(
     gateway::connect(&mut round);
     allocate(&mut round, &waiting);
     schedule::schedule(&mut round, &waiting, failures, &skip_cache.loads);
-    reap::reap(&mut round, &services);
+    task_reaper::reap(&mut round, &services);
     round.plan.steps.truncate(MAX_STEPS_PER_ROUND);
     round.plan
 }

@@ -1,5 +1,5 @@
 //! Builds the swarm's state after `skep restore`. The new host replaces the manager that made the backup, and becomes the only
-//! manager. `backup.rs` defines the backup file, and `control/src/run/restore.rs` writes the state to disk.
+//! manager. `backup.rs` defines the backup file, and `control/manager/src/run/restore.rs` writes the state to disk.
 //!
 //! These changes do not depend on the swarm's feature level, because no other manager ever applies them.
 
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use skep_model::*;
 
 use crate::backup::{Backup, BackupError};
-use crate::root;
+use crate::root_ca;
 use crate::state::ClusterState;
 
 /// Nodes and clients may have seen indexes that were written after the backup. The restored Raft log therefore skips this many
@@ -73,8 +73,8 @@ pub fn take_over(
     node.description = Some(host.description.clone());
     node.max_level = host.newest_level;
     (node.key, node.previous_key) = (key, Vec::new());
-    node.trust_digest = root::digest(&root::trusted(cluster));
-    node.issuer_digest = root::digest(root::signing(cluster));
+    node.trust_digest = root_ca::digest(&root_ca::trusted(cluster));
+    node.issuer_digest = root_ca::digest(root_ca::signing(cluster));
     // The host has not reported yet whether it can take tasks.
     (node.state, node.down_since) = (NodeState::Unknown as i32, 0);
     (node.message, node.is_isolated, node.clock_ahead_s) = (String::new(), false, 0);

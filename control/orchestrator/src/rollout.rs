@@ -1,4 +1,4 @@
-//! Labels and defaults for the updates that `core/plan/update.rs` runs. `skep.update.deadline` limits how long a new task may take to
+//! Labels and defaults for the updates that `plan/update.rs` runs. `skep.update.deadline` limits how long a new task may take to
 //! start. `skep.drain` limits how long a stopping task may keep its open connections.
 
 use skep_model::*;

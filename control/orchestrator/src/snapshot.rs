@@ -1,5 +1,5 @@
 //! Encodes and decodes the swarm's state for Raft snapshots. Each new kind of object needs a field here.
-//! `control/src/raft/snapshots.rs` decides when a snapshot is made.
+//! `control/manager/src/raft/snapshots.rs` decides when a snapshot is made.
 //!
 //! The protobuf tags are part of the disk and wire format.
 
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use prost::Message;
 use skep_model::*;
 
-use crate::answers::ProposerRecord;
+use crate::response_cache::ProposerRecord;
 use crate::state::{ClusterState, Quarantine, SubnetCache};
 
 /// The version of the snapshot format. Raise it if older versions of Skep would misread a new snapshot.

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::answers::ResponseCache;
-pub use crate::resting::{LOST_QUARANTINE_PERIOD, QUARANTINE_PERIOD, Quarantine, QuarantinedAddresses};
+pub use crate::quarantine::{LOST_QUARANTINE_PERIOD, QUARANTINE_PERIOD, Quarantine, QuarantinedAddresses};
+use crate::response_cache::ResponseCache;
 pub use crate::shared_map::Records;
+pub use crate::subnet_cache::SubnetCache;
 pub use crate::table::{By, Table};
-pub use crate::taken::SubnetCache;
 use skep_model::*;
 
 /// The whole state of the swarm at one Raft index. Copies of the state share their memory, so the state is cheap to clone and publish
@@ -57,7 +57,7 @@ pub struct ClusterState {
 }
 
 impl ClusterState {
-    /// The swarm's feature level, which selects the rules for commands ([`crate::level`]). It is 0 before the first command.
+    /// The swarm's feature level, which selects the rules for commands ([`crate::feature_level`]). It is 0 before the first command.
     pub fn level(&self) -> u32 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.level)
     }

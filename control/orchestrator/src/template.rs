@@ -1,5 +1,5 @@
 //! Expands templates in services, secrets and configs, and defines the values that templates can use, such as `{{.Node.Hostname}}`.
-//! `template/spec.rs` lists the options that allow templates. Functions are in `template/functions.rs`, limits in `template/run.rs`.
+//! `template/spec.rs` lists the options that allow templates. Functions are in `template/functions.rs`, limits in `template/exec.rs`.
 //!
 //! The syntax is a subset of Go's text/template. It has what Swarm's users need: fields, variables, pipelines, `if`, `with`, `range`
 //! and Swarm's functions. `define`, `template` and `block` are refused.
@@ -7,10 +7,10 @@
 //! `lex` splits a text into tokens, `parse` builds a tree, and `run` evaluates the tree. Error texts are the same as in Go,
 //! because users search for them.
 
+mod exec;
 mod functions;
 mod lex;
 mod parse;
-mod run;
 pub mod spec;
 #[cfg(test)]
 mod tests;
@@ -50,7 +50,7 @@ pub fn expand(
         return Ok(text.to_string());
     }
     let tree = parse::parse(text, functions.is_some())?;
-    run::run(text, &tree, root(values, functions.is_some()), functions)
+    exec::run(text, &tree, root(values, functions.is_some()), functions)
 }
 
 fn root(values: &TemplateValues, is_payload: bool) -> Value {

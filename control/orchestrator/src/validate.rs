@@ -1,5 +1,5 @@
 //! Checks a service's name, mode, ports, minimum CPU and memory ("invalid memory value ..."), and restart and update settings. Also
-//! checks network names, and warns about options that have no effect. `core/validate/container.rs` checks the container's options.
+//! checks network names, and warns about options that have no effect. `validate/container.rs` checks the container's options.
 //!
 //! These checks do not need the swarm's state. If swarmkit (manager/controlapi) has the same check, Skep uses the same error text.
 
@@ -8,8 +8,8 @@ use std::net::IpAddr;
 
 use skep_model::*;
 
-use crate::refusal::{invalid, refuse};
-use crate::{constraint, cron, labels, payload, template};
+use crate::errors::{invalid, refuse};
+use crate::{constraint, cron, labels, secret_config, template};
 
 mod container;
 
@@ -49,7 +49,7 @@ pub fn service(spec: &ServiceSpec) -> Result<(), Rejection> {
         .try_for_each(labels::Entry::check_value)
         .map_err(invalid)?;
     mode(spec)?;
-    crate::volume::bind_mounts::check_label(spec).map_err(invalid)?;
+    crate::volume_data::bind_mounts::check_label(spec).map_err(invalid)?;
     crate::volume::replication::labels::check(spec).map_err(invalid)?;
     if let Some(e) = &spec.endpoint {
         endpoint(e)?;
@@ -104,7 +104,7 @@ fn task(spec: &TaskSpec) -> Result<(), Rejection> {
     if let Some(p) = &spec.placement {
         placement(p)?;
     }
-    payload::check_targets(&spec.container)
+    secret_config::check_targets(&spec.container)
 }
 
 fn resources(nano_cpus: i64, memory: i64) -> Result<(), Rejection> {

@@ -1,8 +1,6 @@
-//! The managers' rules for volumes: which node has a volume's data, and when that data is moved, backed up or replicated.
+//! Decides when volumes are moved, backed up, replicated and failed over.
 
 pub mod backups;
-pub mod bind_mounts;
-pub mod local;
+pub mod data_choice;
 pub mod moves;
-pub mod records;
 pub mod replication;

@@ -18,7 +18,7 @@ use hickory_server::zone_handler::{
     ZoneTransfer, ZoneType,
 };
 
-use crate::core::answer::shuffle;
+use crate::core::lookup::shuffle;
 use crate::zones::{Entry, Names, SERVER};
 
 /// The TTL of all answers, including negative ones. A client may call a dead node for this many seconds.

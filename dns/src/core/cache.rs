@@ -1,5 +1,5 @@
 //! Caches answers of other name servers, including negative answers. Limits how long an answer is cached and how many records it may
-//! have. `replies.rs` caches the replies that come from the node's own table.
+//! have. `reply_cache.rs` caches the replies that come from the node's own table.
 //!
 //! The cache only absorbs repeated queries, such as one name that many containers look up in the same second. Entries live for seconds.
 

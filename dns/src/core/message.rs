@@ -1,5 +1,5 @@
 //! Parses a DNS query and writes the reply. Sets error codes such as REFUSED or NOTIMP, and truncates replies that are too large for
-//! UDP. `answer.rs` chooses the addresses for containers. Valid queries of outside clients go to `../catalog.rs`.
+//! UDP. `lookup.rs` chooses the addresses for containers. Valid queries of outside clients go to `../catalog.rs`.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, Res
 use hickory_proto::rr::rdata::{A, AAAA, PTR};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
-use super::answer::{LookupResult, QueryKind, TTL_S, TableQuery, lookup};
+use super::lookup::{LookupResult, QueryKind, TTL_S, TableQuery, lookup};
 use crate::table::Table;
 
 /// The UDP payload size that avoids fragmentation (DNS flag day 2020), in bytes. This server also advertises it with EDNS.

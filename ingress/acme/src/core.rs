@@ -14,13 +14,13 @@
 //! - [`shown`]: the rows of `skep gateway certificate ls`.
 
 pub mod certificate;
+pub mod desired;
+pub mod inventory;
 pub mod names;
+pub mod order_status;
 pub mod plan;
 pub mod progress;
+pub mod rate_limit;
 pub mod renewal;
 pub mod settings;
-pub mod shown;
-pub mod stand;
-pub mod stock;
-pub mod turns;
-pub mod wanted;
+pub mod status;

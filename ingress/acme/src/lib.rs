@@ -1,7 +1,7 @@
-//! Orders and renews the gateway's certificates from an ACME server such as Let's Encrypt. `certificates/core/` decides what to order
-//! and when to retry. `certificates/io/acme.rs` implements the protocol.
+//! Orders and renews the gateway's certificates from an ACME server such as Let's Encrypt. `core/` decides what to order
+//! and when to retry. `io/acme.rs` implements the protocol.
 //!
-//! Only the leader orders certificates. It stores its progress in secrets and configs (`certificates/core/stock.rs`), so the next
+//! Only the leader orders certificates. It stores its progress in secrets and configs (`core/inventory.rs`), so the next
 //! leader can continue an order.
 //!
 //! For an order, the leader first stores a key for the certificate and places the order. It then stores the challenge responses, and waits until all gateways have them, because the server may query any gateway. Finally it sends the public key and stores the certificate, which all gateways then receive.
@@ -9,16 +9,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_manager::leading::run_while_leader;
+use skep_manager::leader_task::run_while_leader;
 use skep_manager::{Clock, Manager};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use work::Controller;
+use controller::Controller;
 
+mod controller;
 pub mod core;
 pub mod io;
-mod work;
 
 /// How long state changes are collected before a pass. They come in bursts, and most do not concern certificates.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(500);

@@ -11,8 +11,10 @@
 pub mod balance;
 pub mod chain;
 pub mod compression;
+pub mod eviction;
 pub mod forwarding;
 pub mod framing;
+pub mod known_labels;
 pub mod labels;
 pub mod meter;
 pub mod middlewares;
@@ -22,11 +24,9 @@ pub mod problem;
 pub mod proxy_protocol;
 pub mod report;
 pub mod request;
+pub mod request_target;
 pub mod rule;
 pub mod settings;
-pub mod share;
-pub mod supported;
 pub mod table;
-pub mod target;
 #[cfg(test)]
-pub(crate) mod trial;
+pub(crate) mod test_util;

@@ -3,5 +3,5 @@
 
 mod frames;
 mod labels;
-mod passage;
+mod pipeline;
 mod requests;

@@ -4,7 +4,7 @@
 
 mod accept;
 mod access_log;
-mod ask;
+mod body_tracker;
 mod certificates;
 mod connection;
 mod dial;
@@ -13,14 +13,14 @@ mod handover;
 mod handshakes;
 mod http2;
 mod limits;
-mod passwords;
+mod memory_budget;
+mod password_queue;
 mod proxy;
 mod proxy_protocol;
-mod room;
 mod state;
+mod subrequest;
 pub mod supervisor;
-mod tasks;
 mod tls;
-mod transit;
 mod upload;
+mod upstream;
 pub mod worker;

@@ -6,9 +6,9 @@ use ipnet::IpNet;
 use prost::Message;
 use skep_model::*;
 use skep_orchestrator::assign::assign;
-use skep_orchestrator::faults::{self, Observations};
+use skep_orchestrator::health::{self, Observations};
 use skep_orchestrator::state::{ClusterState, holds_addresses, replicas_of};
-use skep_orchestrator::{address, explain, overview, snapshot};
+use skep_orchestrator::{explain, ipam, overview, snapshot};
 
 /// No swarm has the memory for a service with more tasks.
 const MAX_TASKS: u64 = 1_000_000;
@@ -35,7 +35,7 @@ pub fn check(state: &ClusterState, now: Timestamp) {
         now: now / 1_000_000_000,
         ..Observations::default()
     };
-    faults::find(state, &facts);
+    health::find(state, &facts);
     overview::overview(state, &BTreeSet::new());
     for service in state.services.values() {
         explain::service(state, service, now);
@@ -44,7 +44,7 @@ pub fn check(state: &ClusterState, now: Timestamp) {
 
 /// No subnets overlap. No address is given twice, or lies outside of its network.
 fn check_addresses(state: &ClusterState) {
-    let subnets = address::subnets(state);
+    let subnets = ipam::subnets(state);
     for (at, (subnet, _)) in subnets.iter().enumerate() {
         let overlaps = |(other, _): &(IpNet, &str)| subnet.contains(other) || other.contains(subnet);
         assert!(

@@ -11,7 +11,7 @@ use skep_orchestrator::assign::assign;
 use skep_orchestrator::failures::FailureTracker;
 use skep_orchestrator::plan::{SkipCache, plan};
 use skep_orchestrator::state::{ClusterState, has_ended, is_assigned};
-use skep_orchestrator::{check, level};
+use skep_orchestrator::{check, feature_level};
 
 /// The same id as the manager of the API's tests has.
 pub const MANAGER: &str = "node1aaaaaaaaaaaaaaaaaaaa";
@@ -57,7 +57,7 @@ impl World {
     /// Applies a change, and does nothing else.
     pub fn apply(&mut self, change: Change) -> Applied {
         let checked = check::validate_change(&change);
-        if let Err(refused) = checked.and_then(|()| level::check(&self.state, &change)) {
+        if let Err(refused) = checked.and_then(|()| feature_level::check(&self.state, &change)) {
             reach("refused by a check");
             let refused = Some(refused);
             return Applied {
@@ -208,7 +208,7 @@ fn node(id: &str, hostname: &str, address: &str) -> Node {
         description: Some(description(hostname)),
         state: NodeState::Ready as i32,
         had_session: true,
-        max_level: level::LATEST,
+        max_level: feature_level::LATEST,
         ..Node::default()
     }
 }
@@ -251,7 +251,7 @@ fn first_changes() -> Vec<Change> {
     manager.manager_address = "192.0.2.1:2377".to_string();
     let cluster = Cluster {
         id: "cluster".to_string(),
-        level: level::LATEST,
+        level: feature_level::LATEST,
         mesh_seed: 7,
         ..Cluster::default()
     };

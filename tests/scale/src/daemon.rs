@@ -10,7 +10,7 @@ use skep_api::*;
 use skep_manager::*;
 use skep_model::restore::{ReconnectRequest, RestoreRequest};
 use skep_model::{Assignments, Flow};
-use skep_orchestrator::sockets::Sockets;
+use skep_orchestrator::docker_socket::Sockets;
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
 

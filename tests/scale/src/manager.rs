@@ -13,7 +13,7 @@ use skep_manager::*;
 use skep_model::id::object_id;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, has_ended, is_wanted};
-use skep_orchestrator::{level, root, trust};
+use skep_orchestrator::{authorization, feature_level, root_ca};
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -107,7 +107,7 @@ async fn begin(start: &Start) -> Result<RunningManager> {
             data_path_address: String::new(),
             description: NodeDescription::default(),
             availability: Availability::Drain,
-            newest_level: level::LATEST,
+            newest_level: feature_level::LATEST,
             clock: Clock::default(),
         };
         return Ok(init(&folder, listen, &advertise, params).await?.0);
@@ -117,7 +117,7 @@ async fn begin(start: &Start) -> Result<RunningManager> {
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Drain,
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
         clock: Clock::default(),
     };
     let remotes = std::slice::from_ref(address);
@@ -162,7 +162,7 @@ fn stay_ready(running: &RunningManager) -> impl Future<Output = ()> + use<> {
     };
     let hello = NodeStatus {
         address: LOOPBACK.to_string(),
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
         ..NodeStatus::default()
     };
     crate::nodes::work(
@@ -184,8 +184,8 @@ async fn enroll(running: &RunningManager, cluster: &Cluster, number: u32) -> Res
         state: NodeState::Unknown as i32,
         max_level: hello.newest_level,
         key: request.key_digest(),
-        trust_digest: root::digest(&cluster.root_ca_cert),
-        issuer_digest: root::digest(&cluster.root_ca_cert),
+        trust_digest: root_ca::digest(&cluster.root_ca_cert),
+        issuer_digest: root_ca::digest(&cluster.root_ca_cert),
         ..Node::default()
     };
     running
@@ -196,7 +196,7 @@ async fn enroll(running: &RunningManager, cluster: &Cluster, number: u32) -> Res
         node_id: id,
         cluster_id: cluster.id.clone(),
         raft_id: 0,
-        since: trust::log_position(&state(running)),
+        since: authorization::log_position(&state(running)),
     };
     let authority = Authority {
         root_pem: cluster.root_ca_cert.clone(),

@@ -11,7 +11,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use skep_manager::*;
 use skep_model::*;
-use skep_orchestrator::level;
+use skep_orchestrator::feature_level;
 use tokio::sync::watch;
 
 use crate::child::Parent;
@@ -96,7 +96,7 @@ pub fn node_status(number: u32) -> NodeStatus {
         description: Some(description),
         data_path_address: address.clone(),
         address,
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
         ..NodeStatus::default()
     }
 }

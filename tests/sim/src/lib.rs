@@ -2,14 +2,14 @@
 //! simulated disk ([`SimDisk`]), and a [`scheduler`] for threads on a simulated clock. Also chooses ports for test servers
 //! ([`free_address`]). Only tests depend on this crate. `docs/testing.md` describes the tests.
 
-mod chance;
 mod disk;
 mod port;
+mod rng;
 pub mod scheduler;
 mod search;
 
-pub use chance::SeededRng;
 pub use disk::image::{Crash, Image};
 pub use disk::{Failure, Fault, SimDisk, SimFile};
 pub use port::free_address;
+pub use rng::SeededRng;
 pub use search::{search, totals_dir};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::chance::SeededRng;
+use crate::rng::SeededRng;
 
 pub type Thread = usize;
 pub type Process = usize;

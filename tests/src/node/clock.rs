@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::{COMMAND_TIMEOUT, Node};
-use crate::space::Namespaces;
+use crate::namespaces::Namespaces;
 use crate::{client, command, http};
 
 impl Node {

@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use super::{COMMAND_TIMEOUT, Node};
-use crate::space::Namespaces;
+use crate::namespaces::Namespaces;
 use crate::{command, wait};
 
 /// Without barriers, an fsync does not wait for the host's disk. Data counts as stored once the loop device has it.

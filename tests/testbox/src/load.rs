@@ -1,12 +1,12 @@
 //! `skep-testbox load`: sends as much traffic as the target can handle, and prints throughput, CPU time and latency percentiles.
-//! `load/talk.rs` sends TCP, `load/flood.rs` sends UDP, and `load/questions.rs` sends DNS queries. The server is in `load/target.rs`.
+//! `load/tcp.rs` sends TCP, `load/udp.rs` sends UDP, and `load/dns.rs` sends DNS queries. The server is in `load/target.rs`.
 
 pub mod cpu;
-mod flood;
-mod questions;
+mod dns;
 mod run;
-mod talk;
 pub mod target;
+mod tcp;
+mod udp;
 
 use std::time::Duration;
 
@@ -32,11 +32,11 @@ pub fn load(arguments: &Arguments<'_>) -> Result<(), String> {
         Duration::ZERO
     };
     let outcome = match kind {
-        "stream" => talk::stream(&options),
-        "requests" => talk::requests(&options),
-        "connects" => talk::connects(&options),
-        "datagrams" => flood::flood(&options),
-        "questions" => questions::questions(&options, arguments.value("--name").unwrap_or("localhost")),
+        "stream" => tcp::stream(&options),
+        "requests" => tcp::requests(&options),
+        "connects" => tcp::connects(&options),
+        "datagrams" => udp::flood(&options),
+        "questions" => dns::questions(&options, arguments.value("--name").unwrap_or("localhost")),
         _ => Err(format!(
             "--kind {kind}: stream, requests, connects, datagrams or questions"
         )),
@@ -87,11 +87,11 @@ mod tests {
             length: Duration::from_millis(200),
         };
         for (kind, outcome) in [
-            ("stream", talk::stream(&options)),
-            ("requests", talk::requests(&options)),
-            ("connects", talk::connects(&options)),
-            ("datagrams", flood::flood(&options)),
-            ("questions", questions::questions(&options, "web.example")),
+            ("stream", tcp::stream(&options)),
+            ("requests", tcp::requests(&options)),
+            ("connects", tcp::connects(&options)),
+            ("datagrams", udp::flood(&options)),
+            ("questions", dns::questions(&options, "web.example")),
         ] {
             let outcome = outcome.unwrap();
             assert!(
@@ -117,7 +117,7 @@ mod tests {
             flows: 1,
             length: Duration::from_millis(10),
         };
-        assert!(talk::requests(&options).is_err() && talk::stream(&options).is_err());
+        assert!(tcp::requests(&options).is_err() && tcp::stream(&options).is_err());
         assert!(target::fetch_report(options.address).is_err());
     }
 

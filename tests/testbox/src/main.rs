@@ -1,21 +1,21 @@
 //! `skep-testbox`, the helper program inside test nodes and test images. It is linked statically, so that it runs in an otherwise
 //! empty image. Each command has its own file. See `arguments.rs` for all options.
 
-mod answers;
 mod arguments;
 mod arp;
+mod availability;
 mod cable;
 mod connect;
-mod datagrams;
 mod fetch;
 mod init;
 mod json;
 mod load;
-mod overhear;
 mod registry;
 mod resolve;
 mod serve;
 mod session;
+mod sniffer;
+mod udp_server;
 mod websocket;
 
 use std::process::ExitCode;
@@ -43,9 +43,9 @@ fn main() -> ExitCode {
         "load" => load::load(&rest),
         "target" => load::target::serve(&rest),
         "awake" => load::cpu::awake(&rest),
-        "answers" => answers::answers(&rest),
+        "answers" => availability::answers(&rest),
         "arp" => arp::arp(&rest),
-        "overhear" => overhear::overhear(&rest),
+        "overhear" => sniffer::overhear(&rest),
         "resolve" => resolve::resolve(&rest),
         "names" => resolve::serve(&rest),
         "registry" => registry::serve(&rest),

@@ -1,10 +1,10 @@
-//! `skep-testbox serve`: the test server for HTTP requests and sessions. Each response contains the server's name, and the client's address as the server sees it. See `datagrams.rs` for UDP.
+//! `skep-testbox serve`: the test server for HTTP requests and sessions. Each response contains the server's name, and the client's address as the server sees it. See `udp_server.rs` for UDP.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use crate::{datagrams, json, websocket};
+use crate::{json, udp_server, websocket};
 
 /// Serves HTTP on this port of an address, and UDP on that of all IPv4 addresses, until the process is killed.
 ///
@@ -15,10 +15,10 @@ use crate::{datagrams, json, websocket};
 pub fn serve(address: &str, port: u16) -> Result<(), String> {
     let listener =
         TcpListener::bind((address, port)).map_err(|error| format!("listen on TCP {port}: {error}"))?;
-    let socket = datagrams::bind(port)?;
+    let socket = udp_server::bind(port)?;
     if address == "::" {
         std::thread::spawn(move || {
-            datagrams::serve_ipv6(port, |client| server_info(client, None))
+            udp_server::serve_ipv6(port, |client| server_info(client, None))
                 .inspect_err(|error| eprintln!("UDP over IPv6: {error}"))
         });
     }
@@ -30,7 +30,7 @@ pub fn serve(address: &str, port: u16) -> Result<(), String> {
 
 /// Serves for as long as the process lives.
 pub fn serve_forever(listener: TcpListener, socket: UdpSocket) {
-    std::thread::spawn(move || datagrams::serve(&socket, |client| server_info(client, None)));
+    std::thread::spawn(move || udp_server::serve(&socket, |client| server_info(client, None)));
     for connection in listener.incoming() {
         match connection {
             Ok(connection) => {

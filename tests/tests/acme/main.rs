@@ -1,23 +1,23 @@
 //! Tests that the leader orders certificates from a real ACME server (`pebble`). That server checks the challenges at a gateway. The
-//! manager is real, too. `stage.rs` simulates the swarm's only node, including the agent and the gateway.
+//! manager is real, too. `fixture.rs` simulates the swarm's only node, including the agent and the gateway.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests, too")]
 
-mod proofs;
+mod challenge_server;
+mod fixture;
 mod renewal;
-mod stage;
 
 use std::time::Duration;
 
 use rcgen::{CertificateParams, KeyPair};
 use skep_acme::core::certificate::{bundle, read};
+use skep_acme::core::inventory::{ACME_LABEL, IMPORTED};
 use skep_acme::core::names::{from_title, title};
-use skep_acme::core::shown::CertificateRow;
-use skep_acme::core::stock::{ACME_LABEL, IMPORTED};
+use skep_acme::core::status::CertificateRow;
 use skep_orchestrator::gateway::CERTIFICATE_LABEL;
 use skep_orchestrator::state::ClusterState;
 
-use stage::Fixture;
+use fixture::Fixture;
 
 const HTTPS: &str = "traefik.http.routers.web.tls";
 const RULE: &str = "traefik.http.routers.web.rule";

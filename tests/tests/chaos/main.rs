@@ -3,7 +3,7 @@
 //!
 //! The test runs only on request: `SKEP_CHAOS_MINUTES=60 cargo test --workspace --test chaos`. Set `SKEP_CHAOS_SEED` to repeat a run.
 
-mod acts;
+mod actions;
 mod world;
 
 use std::time::{Duration, Instant};
@@ -37,7 +37,7 @@ fn main() -> Result<()> {
     while begin.elapsed() < Duration::from_secs(minutes * 60) {
         round += 1;
         println!("round {round} after {:.0?}: {:?}", begin.elapsed(), world.roles);
-        let played = acts::play(&mut world).and_then(|()| world.settle());
+        let played = actions::play(&mut world).and_then(|()| world.settle());
         played
             .and_then(|()| world.write())
             .with_context(|| format!("round {round} of SKEP_CHAOS_SEED={seed}"))?;

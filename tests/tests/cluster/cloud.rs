@@ -2,12 +2,12 @@
 
 mod bgp;
 mod fixture;
-mod floating;
+mod floating_ip;
 
 use std::process::ExitCode;
 
 use skep_tests::suite;
 
 pub fn run() -> ExitCode {
-    suite::run(fixture::Cloud::build, &[bgp::TESTS, floating::TESTS].concat())
+    suite::run(fixture::Cloud::build, &[bgp::TESTS, floating_ip::TESTS].concat())
 }

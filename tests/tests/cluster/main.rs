@@ -1,22 +1,22 @@
 //! Basic tests on three nodes with the stock docker CLI. Most tests share one swarm and run in a fixed order, beginning with `basics.rs` (the first service). Four groups have their own clusters: `autolock_quorum.rs` with `recovery.rs`, `node_lifecycle.rs` (one node), `cloud.rs`, and `migrate_rescue.rs` (migration from Docker Swarm). `tests/tests/swarm/` has more tests, sorted by topic.
 
+mod agent_restarts;
+mod alert_rules;
 mod alerts;
-mod causes;
+mod autolock_quorum;
+mod basics;
 mod cloud;
+mod connectivity;
+mod docker_socket;
 mod doctor;
+mod everyday_use;
 mod faults;
-mod life;
-mod limits;
-mod lone;
-mod moves;
-mod passing;
-mod points;
-mod reach;
+mod migrate_port_forwarding;
+mod migrate_rescue;
+mod node_lifecycle;
 mod recovery;
-mod relay;
-mod rescue;
-mod restarts;
-mod users;
+mod user_errors;
+mod volumes;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -32,21 +32,21 @@ fn main() -> ExitCode {
     if std::env::var_os("SKEP_BASICS_ONLY").is_some() {
         return suite::run(
             build,
-            &[points::BEFORE, users::TESTS, faults::TESTS, points::AFTER].concat(),
+            &[basics::BEFORE, everyday_use::TESTS, faults::TESTS, basics::AFTER].concat(),
         );
     }
     let tests: Vec<suite::Test<Cluster>> = [
-        points::BEFORE,
-        users::TESTS,
-        limits::TESTS,
-        relay::TESTS,
+        basics::BEFORE,
+        everyday_use::TESTS,
+        user_errors::TESTS,
+        docker_socket::TESTS,
         doctor::TESTS,
-        reach::TESTS,
+        connectivity::TESTS,
         alerts::TESTS,
-        restarts::TESTS,
+        agent_restarts::TESTS,
         faults::TESTS,
-        causes::TESTS,
-        points::AFTER,
+        alert_rules::TESTS,
+        basics::AFTER,
     ]
     .concat();
     let shared = suite::run(build, &tests);
@@ -54,15 +54,28 @@ fn main() -> ExitCode {
     let [lone, others, moves] = std::thread::scope(|scope| {
         let lone = scope.spawn(|| {
             suite::all([
-                suite::run(|| Ok(()), &[lone::TESTS, moves::identity::TESTS].concat()),
+                suite::run(
+                    || Ok(()),
+                    &[autolock_quorum::TESTS, volumes::newest_data::TESTS].concat(),
+                ),
                 cloud::run(),
             ])
         });
         let others = suite::run(
             || Ok(()),
-            &[life::TESTS, rescue::TESTS, passing::TESTS, &moves::full::tests()].concat(),
+            &[
+                node_lifecycle::TESTS,
+                migrate_rescue::TESTS,
+                migrate_port_forwarding::TESTS,
+                &volumes::disk_full::tests(),
+            ]
+            .concat(),
         );
-        let moves = suite::run_with_reset(moves::Fixture::build, moves::Fixture::reset, &moves::tests());
+        let moves = suite::run_with_reset(
+            volumes::Fixture::build,
+            volumes::Fixture::reset,
+            &volumes::tests(),
+        );
         [lone.join().unwrap_or(ExitCode::FAILURE), others, moves]
     });
     suite::all([shared, lone, others, moves])

@@ -1,5 +1,5 @@
 //! Tests the procedures in docs/recovery.md for changed addresses and lost hosts. Covers `skep swarm reconnect`, `skep backup` and
-//! `restore`, and copying the state directory to another host. These tests reuse the cluster of `lone.rs`.
+//! `restore`, and copying the state directory to another host. These tests reuse the cluster of `autolock_quorum.rs`.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use skep_tests::{Cluster, Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
-use super::life::readdress;
+use super::node_lifecycle::readdress;
 
 const SPARE: [Ipv4Addr; 2] = [Ipv4Addr::new(192, 168, 50, 35), Ipv4Addr::new(192, 168, 50, 36)];
 

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use skep_tests::{Node, http, wait};
 
 use crate::RECOVERY_TIMEOUT;
-use crate::healed::Healthy;
+use crate::health_checks::Healthy;
 use crate::schedule::{Fault, Kind};
 
 /// A program that does not answer within this time counts as silent.

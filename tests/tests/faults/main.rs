@@ -2,24 +2,24 @@
 //!
 //! `schedule.rs` turns a seed into waves of faults, and `run.rs` plays them with `inject.rs`. Meanwhile, `registers.rs`, `services.rs` and `traffic.rs` are the clients. `linearizability.rs` and `health_checks.rs` check the result, and `planted.rs` tests these checks.
 
-mod healed;
-mod history;
+mod counters;
+mod health_checks;
 mod inject;
+mod linearizability;
 mod planted;
 mod registers;
 mod run;
 mod schedule;
 mod services;
-mod tally;
 mod traffic;
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use counters::Counters;
 use run::{OPERATIONS, Run};
 use schedule::Schedule;
-use tally::Counters;
 
 /// The longest that an election or the healing of the cluster may take, on a machine with far too much load.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::Node;
 
-use crate::healed;
+use crate::health_checks;
 use crate::run::Run;
 use crate::schedule::{Fault, Kind};
 
@@ -25,7 +25,7 @@ fn planted_faults_are_reported() -> Result<()> {
     node.engine(&["run", "--detach", "--name", "stray", "skep-test"])?
         .ok()?;
     expect(
-        healed::check_once(&run.cluster, run.managers(), &run.services),
+        health_checks::check_once(&run.cluster, run.managers(), &run.services),
         "orphan container",
     )?;
     node.engine(&["rm", "--force", "stray"])?.ok()?;

@@ -13,7 +13,7 @@ use serde_json::json;
 use skep_sim::SeededRng;
 use skep_tests::{Node, http};
 
-use crate::history::{self, Event, INITIAL, Operation, Outcome, Value};
+use crate::linearizability::{self, Event, INITIAL, Operation, Outcome, Value};
 
 const REGISTERS: usize = 3;
 /// Each manager has one client for each of these deadlines. The first client gives up early, which cancels its request in the agent.
@@ -151,7 +151,7 @@ impl Registers {
     /// Checks the history of each register. No client may be running.
     pub fn check(&self) -> Result<()> {
         self.registers.iter().try_for_each(|register| {
-            history::check(&register.history.lock()).map_err(|violation| {
+            linearizability::check(&register.history.lock()).map_err(|violation| {
                 anyhow!(
                     "the history of {} is not linearizable: {violation}",
                     register.name

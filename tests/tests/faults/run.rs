@@ -10,13 +10,13 @@ use skep_sim::SeededRng;
 use skep_tests::{Cluster, Node, client, swarm, until, wait};
 
 use crate::RECOVERY_TIMEOUT;
-use crate::healed::{self, Healthy};
-use crate::history::{Event, Outcome};
+use crate::counters::Counters;
+use crate::health_checks::{self, Healthy};
 use crate::inject::inject;
+use crate::linearizability::{Event, Outcome};
 use crate::registers::{CLIENT_TIMEOUTS, Registers};
 use crate::schedule::{Fault, spares_a_majority};
 use crate::services::Services;
-use crate::tally::Counters;
 use crate::traffic::{AffectedNodes, Traffic};
 
 /// The name in the tally of the reads and writes with a definite answer.
@@ -218,7 +218,7 @@ impl Run {
             "a healthy cluster",
             RECOVERY_TIMEOUT,
             || {
-                let healthy = healed::check_once(&self.cluster, self.managers(), &self.services);
+                let healthy = health_checks::check_once(&self.cluster, self.managers(), &self.services);
                 healthy.map(Some).inspect_err(|error| last = format!("{error:#}"))
             },
         )?;

@@ -8,7 +8,7 @@ use skep_tests::client::Background;
 use skep_tests::session::Sessions;
 use skep_tests::{Cluster, SessionKind};
 
-use crate::healed::Healthy;
+use crate::health_checks::Healthy;
 use crate::schedule::Kind;
 use crate::services::PORT;
 

@@ -4,48 +4,48 @@
 //! The tests share their swarm, so each test must leave all nodes running. The tests print timings, but fail only if a guarantee is
 //! broken.
 
-mod allow;
-mod alone;
-mod holder;
-mod load;
-mod managers;
-mod marks;
+mod allow_list;
+mod dns_zones;
+mod ecmp;
+mod failover;
+mod failure_detection;
+mod fixture;
+mod handover;
+mod isolated_node;
 mod modes;
-mod outside;
-mod pair;
-mod planned;
+mod quorum_loss;
 mod scaling;
-mod stage;
-mod zones;
+mod sessions;
+mod two_nodes;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use skep_tests::suite;
 
-use stage::Fixture;
+use fixture::Fixture;
 
 /// The timeout for anything whose speed is not under test.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     let five: Vec<suite::Test<Fixture>> = [
-        stage::TESTS,
+        fixture::TESTS,
         modes::TESTS,
-        allow::TESTS,
-        zones::TESTS,
-        outside::TESTS,
-        planned::TESTS,
-        marks::TESTS,
-        alone::TESTS,
-        holder::TESTS,
+        allow_list::TESTS,
+        dns_zones::TESTS,
+        ecmp::TESTS,
+        handover::TESTS,
+        failure_detection::TESTS,
+        isolated_node::TESTS,
+        failover::TESTS,
         scaling::BEGIN,
-        managers::TESTS,
+        quorum_loss::TESTS,
     ]
     .concat();
     let code = suite::all([
         suite::run_with_reset(|| Fixture::build("ingress", 5, 3), Fixture::reset, &five),
-        suite::run_with_reset(|| Fixture::build("pair", 2, 2), Fixture::reset, pair::TESTS),
+        suite::run_with_reset(|| Fixture::build("pair", 2, 2), Fixture::reset, two_nodes::TESTS),
         suite::run(|| Ok(()), scaling::END),
     ]);
     scaling::clean_up();

@@ -9,7 +9,7 @@ use skep_tests::suite::Test;
 use skep_tests::{Node, SessionKind, client, until};
 
 use super::DEFAULT_TIMEOUT;
-use super::stage::{ADDRESS, Fixture};
+use super::fixture::{ADDRESS, Fixture};
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("bad_labels_are_refused", bad_labels_are_refused),

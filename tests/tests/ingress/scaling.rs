@@ -10,8 +10,8 @@ use skep_tests::suite::Test;
 use skep_tests::{Session, SessionKind, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
-use super::load::{SessionGroup, ensure_survived, hosts_on};
-use super::stage::{ADDRESS, Fixture, PORT};
+use super::fixture::{ADDRESS, Fixture, PORT};
+use super::sessions::{SessionGroup, ensure_survived, hosts_on};
 
 /// The first step. It runs in the suite of another swarm, so that its load disturbs no test of that swarm.
 pub const BEGIN: &[Test<Fixture>] = &[("flows_survive_scaling", |other| {

@@ -2,15 +2,15 @@
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as the next version, and supports the test-only feature level (`level::TEST_ONLY`). Once a release exists, `SKEP_PACKAGE_RELEASED` names its package, and `release_upgrade.rs` runs last.
 
+mod apt_repository;
 mod firewall;
-mod hosts;
-mod in_place;
 mod inventory;
-mod living;
-mod mesh;
-mod moving;
-mod released;
-mod repository;
+mod migrate_by_hand;
+mod migrate_multi_host;
+mod migrate_routing_mesh;
+mod migrate_single_host;
+mod operations;
+mod release_upgrade;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -49,7 +49,7 @@ impl Fixture {
 fn main() -> ExitCode {
     // `cargo xtask vm --target machines` sets this variable, on a kernel with IPVS.
     if std::env::var_os("SKEP_DOCKERS_MESH").is_some() {
-        return mesh::run();
+        return migrate_routing_mesh::run();
     }
     let story = run_main_suite();
     let Some(package) = std::env::var_os("SKEP_PACKAGE_RELEASED") else {
@@ -57,17 +57,23 @@ fn main() -> ExitCode {
         return story;
     };
     let upgrade = suite::run(
-        || released::build_fixture(boot(&[0; 3])?, package.as_ref()),
-        released::TESTS,
+        || release_upgrade::build_fixture(boot(&[0; 3])?, package.as_ref()),
+        release_upgrade::TESTS,
     );
     suite::all([story, upgrade])
 }
 
 fn run_main_suite() -> ExitCode {
-    let story: Vec<Test<Fixture>> = [moving::TO_SKEP, living::TESTS, moving::BACK].concat();
+    let story: Vec<Test<Fixture>> =
+        [migrate_by_hand::TO_SKEP, operations::TESTS, migrate_by_hand::BACK].concat();
     std::thread::scope(|scope| {
-        let beside = scope.spawn(|| suite::run(|| boot(&[0]), in_place::TESTS));
-        let hosts = scope.spawn(|| suite::run(|| hosts::Swarm::make(boot(&[0; 3])?), &hosts::tests()));
+        let beside = scope.spawn(|| suite::run(|| boot(&[0]), migrate_single_host::TESTS));
+        let hosts = scope.spawn(|| {
+            suite::run(
+                || migrate_multi_host::Swarm::make(boot(&[0; 3])?),
+                &migrate_multi_host::tests(),
+            )
+        });
         let story = suite::run(build, &story);
         match (beside.join(), hosts.join()) {
             (Ok(one), Ok(three)) if [one, three] == [ExitCode::SUCCESS; 2] => story,

@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use skep_tests::overhear::Sniffer;
+use skep_tests::sniffer::Sniffer;
 use skep_tests::{Node, client, until};
 
 use super::DEFAULT_TIMEOUT;

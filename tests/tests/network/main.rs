@@ -1,13 +1,13 @@
 //! Tests a node's network with a real kernel and dockerd. Covers interfaces, routes, firewall rules, DNS, virtual IPs and published
 //! ports. Also checks which `docker run` and `network create` commands are refused, and that a leaving node cleans up.
 
-mod alone;
-mod crowded;
 mod encrypted;
 mod fixture;
-mod ingress;
+mod floating_ip;
+mod flow_eviction;
 mod outgoing;
 mod ports;
+mod standalone;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use skep_tests::{suite, until};
 
-use crowded::a_full_flow_table_gets_room_and_is_told;
 use encrypted::an_encrypted_network_can_be_read_by_nobody;
 use fixture::{Fixture, inside, start};
-use ingress::an_ingress_address_lives_on_its_holder;
+use floating_ip::an_ingress_address_lives_on_its_holder;
+use flow_eviction::a_full_flow_table_gets_room_and_is_told;
 use outgoing::a_published_port_takes_no_answers_of_outgoing_connections;
 
 /// The timeout for anything whose speed is not under test.
@@ -27,8 +27,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let part = match arguments.first().map(String::as_str) {
-        Some("alone") => Some(alone::run(&arguments[1..])),
-        Some("tunnel") => Some(alone::tunnel()),
+        Some("alone") => Some(standalone::run(&arguments[1..])),
+        Some("tunnel") => Some(standalone::tunnel()),
         _ => None,
     };
     if let Some(result) = part {

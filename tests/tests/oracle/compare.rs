@@ -1,9 +1,9 @@
-//! Lists the differences between the responses of Docker's Swarm and Skep. `normal.rs` first normalizes ids, times and addresses, and `known.rs` reads which differences are allowed.
+//! Lists the differences between the responses of Docker's Swarm and Skep. `normalize.rs` first normalizes ids, times and addresses, and `known_differences.rs` reads which differences are allowed.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::normal::Leaves;
+use super::normalize::Leaves;
 
 /// One part of a response that differs between the two sides.
 #[derive(Clone, Debug)]

@@ -1,13 +1,13 @@
 //! Sends random API requests, many of them invalid, to Docker's Swarm and to Skep. Skep may answer 5xx only where Swarm does. It must
 //! not hang, cut a connection, or change anything when it rejects a request.
 //!
-//! The requests follow the API's schema (`schema.json`, the swarm paths of version 1.41). `maker.rs` generates requests that name
+//! The requests follow the API's schema (`schema.json`, the swarm paths of version 1.41). `generator.rs` generates requests that name
 //! existing objects, and schemathesis generates the rest.
 //!
 //! Every run makes the same requests, so that a new failure comes from a change of the code. `SKEP_FUZZ_SEED` selects other requests,
-//! and `SKEP_FUZZ_SECONDS` lets `maker.rs` make more.
+//! and `SKEP_FUZZ_SECONDS` lets `generator.rs` make more.
 
-mod maker;
+mod generator;
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -22,7 +22,7 @@ use super::http::RESET;
 use super::random::Random;
 use super::side::Side;
 use super::{DIRECTORY, Fixture, read};
-use maker::RequestGenerator;
+use generator::RequestGenerator;
 
 const SEED: u32 = 1;
 const SECONDS: u64 = 30;

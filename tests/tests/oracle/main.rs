@@ -4,11 +4,11 @@
 //! All requests use version 1.41 of the API, the newest that this dockerd speaks.
 
 mod compare;
+mod container_probes;
 mod fuzz;
 mod http;
-mod inside;
-mod known;
-mod normal;
+mod known_differences;
+mod normalize;
 mod random;
 mod script;
 mod side;
@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use skep_tests::{images, suite, testbox};
 
 use compare::Difference;
-use known::KnownDifferences;
+use known_differences::KnownDifferences;
 use script::Step;
 use side::{Side, Variables};
 
@@ -223,9 +223,9 @@ fn main() -> ExitCode {
 /// The only script that runs on two nodes.
 fn inside_containers(fixture: &Fixture) -> Result<()> {
     let steps = script::parse("inside", &read("scripts/inside.txt")?)?;
-    let _servers = fixture.both(|side| inside::set_up(&side.cluster))?;
+    let _servers = fixture.both(|side| container_probes::set_up(&side.cluster))?;
     let compared = fixture.compare(&steps);
-    let removed = fixture.both(|side| inside::tear_down(&side.cluster));
+    let removed = fixture.both(|side| container_probes::tear_down(&side.cluster));
     compared.and(removed)?;
     fixture.both(Side::clean).map(drop)
 }

@@ -4,7 +4,7 @@
 //! - `api METHOD PATH [BODY]` sends a request. It uses API version 1.41 unless the path begins with `/v`.
 //! - `wait TEXT == ARGUMENTS` waits until `docker ARGUMENTS` prints TEXT. Output lines are joined with spaces.
 //! - `let NAME = ARGUMENTS` stores the output of `docker ARGUMENTS` in `${NAME}`. Each of the two clusters has its own value.
-//! - `in NAME COMMAND` runs a shell command in a container. NAME is a container's name, or `SERVICE.SLOT`. See `inside.rs`.
+//! - `in NAME COMMAND` runs a shell command in a container. NAME is a container's name, or `SERVICE.SLOT`. See `container_probes.rs`.
 //! - `netns NAME COMMAND` runs a shell command with the node's programs in the container's network namespace.
 //! - `inspect NAME FORMAT` inspects the container on its node.
 //!

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use skep_tests::{Cluster, Engine, Output, command, swarm};
 
-use super::normal::{self, Leaves, normalize};
+use super::normalize::{self, Leaves, normalize};
 use super::script::{Action, Step, words};
-use super::{http, inside};
+use super::{container_probes, http};
 
 /// The version that dockerd here speaks, on both sides.
 pub const VERSION: &str = "1.41";
@@ -71,7 +71,7 @@ impl Side {
             Action::Cli(arguments) => {
                 let output = self.docker_past_race(&fill(arguments, variables))?;
                 seen.insert(".exit".to_string(), output.code.to_string());
-                normal::leaves(".stdout", &ordered(&output.stdout), &mut seen);
+                normalize::leaves(".stdout", &ordered(&output.stdout), &mut seen);
                 seen.insert(".stderr".to_string(), normalize(output.stderr.trim()));
             }
             Action::Probe {
@@ -79,19 +79,19 @@ impl Side {
                 container,
                 argument,
             } => {
-                let output = inside::probe(&self.cluster, *kind, container, argument)?;
+                let output = container_probes::probe(&self.cluster, *kind, container, argument)?;
                 // A command that fails on both sides would compare nothing.
                 if self.oracle && output.code != 0 {
                     seen.insert(".failed-in-swarm".to_string(), output.stderr);
                 }
                 seen.insert(".exit".to_string(), output.code.to_string());
-                normal::leaves(".stdout", &ordered(&output.stdout), &mut seen);
+                normalize::leaves(".stdout", &ordered(&output.stdout), &mut seen);
             }
             Action::Api { method, path, body } => {
                 let body = body.as_ref().map(|body| fill(body, variables));
                 let reply = self.request(method, &fill(path, variables), body.as_deref())?;
                 seen.insert(".status".to_string(), reply.status.to_string());
-                normal::leaves(".body", &reply.body, &mut seen);
+                normalize::leaves(".body", &reply.body, &mut seen);
             }
             Action::Wait { text, arguments } => {
                 let short = unbuilt && !self.oracle;

@@ -19,7 +19,7 @@ use crate::kernel::{self, HostId};
 use states::States;
 pub use states::stamp_of;
 
-/// Once the successor leads, a leader transfer waits at most this long for the successor's response (`control/src/raft/hand_over.rs`).
+/// Once the successor leads, a leader transfer waits at most this long for the successor's response (`control/manager/src/raft/leader_transfer.rs`).
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A manager takes a step in this time. A longer gap between two steps is a pause of its process.
 const MAX_STEP_GAP: Duration = Duration::from_millis(250);

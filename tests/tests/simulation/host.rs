@@ -1,4 +1,4 @@
-//! A simulated host with its agent. The agent is put together as in `agent/src/agent.rs`, but has no data plane.
+//! A simulated host with its agent. The agent is put together as in `agent/node/src/agent.rs`, but has no data plane.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -12,8 +12,8 @@ use skep_docker::gateway_files::GatewayFiles;
 use skep_docker::task_files::TaskFiles;
 use skep_manager::Clock;
 use skep_network::Driver;
-use skep_node::common::Common;
 use skep_node::daemon::{Daemon, resume};
+use skep_node::state::Common;
 use skep_sim::SeededRng;
 use skep_sim::scheduler::Process;
 use tokio::net::UnixListener;

@@ -13,14 +13,14 @@ mod host;
 mod network;
 mod operator;
 mod runner;
+mod scenario;
 mod services;
-mod story;
 mod world;
 
 use skep_sim_kernel as kernel;
 
 use runner::run;
-use story::Length;
+use scenario::Length;
 
 /// This seed makes a swarm of three managers with slow heartbeats, which takes the least CPU time.
 const CHEAP_SEED: u64 = 3;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skep_api::Membership;
-use skep_orchestrator::level::TEST_ONLY;
+use skep_orchestrator::feature_level::TEST_ONLY;
 use tokio::time::sleep;
 
 use crate::checks;

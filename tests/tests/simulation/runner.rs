@@ -14,8 +14,8 @@ use skep_sim::SeededRng;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 
-use crate::story::Length;
-use crate::{checks, host, kernel, story};
+use crate::scenario::{self, Length};
+use crate::{checks, host, kernel};
 
 const SEED_VAR: &str = "SKEP_SIMULATED_SEED";
 /// Is set for [`Length::Short`].
@@ -125,7 +125,7 @@ pub fn simulate() {
             .enable_all()
             .build()
             .unwrap();
-        let checked = runtime.block_on(story::run_scenario(rng, length));
+        let checked = runtime.block_on(scenario::run_scenario(rng, length));
         let (steps, digest) = kernel::with(|kernel| (kernel.scheduler.steps(), kernel.scheduler.digest()));
         println!("{steps} steps\n{PASSED}{checked} {digest}");
         end(0)

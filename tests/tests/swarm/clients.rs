@@ -2,9 +2,9 @@
 
 pub mod api;
 pub mod attachments;
-pub mod elsewhere;
-pub mod forward;
 pub mod logs;
 pub mod metrics;
+pub mod port_forward;
+pub mod remote_tasks;
 pub mod sockets;
 pub mod tools;

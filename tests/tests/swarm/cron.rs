@@ -12,7 +12,7 @@ use skep_tests::suite::Test;
 use skep_tests::{Node, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
-use super::stage::Fixture;
+use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("a_service_changes_while_it_runs", a_service_changes_while_it_runs),

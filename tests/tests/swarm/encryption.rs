@@ -7,13 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use skep_tests::overhear::Sniffer;
+use skep_tests::sniffer::Sniffer;
 use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Node, SessionKind, client, until};
 
 use super::DEFAULT_TIMEOUT;
-use super::stage::Fixture;
+use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     (

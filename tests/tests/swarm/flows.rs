@@ -8,7 +8,7 @@ use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::until;
 
 use super::DEFAULT_TIMEOUT;
-use super::stage::Fixture;
+use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[("who_talks_to_whom_is_told", who_talks_to_whom_is_told)];
 

@@ -10,9 +10,9 @@ use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{client, until};
 
 use super::DEFAULT_TIMEOUT;
+use super::fixture::Fixture;
 use super::flows::wait_for_flow;
 use super::networks::remove_ingress;
-use super::stage::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("a_network_has_both_families", a_network_has_both_families),

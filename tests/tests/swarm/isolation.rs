@@ -10,7 +10,7 @@ use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::until;
 
 use super::DEFAULT_TIMEOUT;
-use super::stage::Fixture;
+use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[("networks_do_not_see_each_other", networks_do_not_see_each_other)];
 

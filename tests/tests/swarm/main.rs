@@ -6,53 +6,53 @@
 
 mod clients;
 mod cron;
-mod disks;
+mod disk_faults;
+mod dns;
 mod encryption;
 mod export;
+mod fixture;
 mod flows;
-mod host;
+mod host_networking;
 mod ipv6;
 mod isolation;
-mod load;
-mod members;
-mod modes;
-mod moves;
-mod names;
 mod networks;
-mod nodes;
-mod options;
+mod node_rejoin;
 mod placement;
 mod registry;
+mod roles_and_tokens;
 mod secrets;
-mod stage;
+mod service_modes;
+mod service_options;
 mod updates;
+mod updates_under_load;
+mod volume_moves;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use skep_tests::suite;
 
-use stage::Fixture;
+use fixture::Fixture;
 
 /// The timeout for anything whose speed is not under test.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     let tests: Vec<suite::Test<Fixture>> = [
-        stage::TESTS,
+        fixture::TESTS,
         updates::TESTS,
-        load::TESTS,
-        modes::TESTS,
+        updates_under_load::TESTS,
+        service_modes::TESTS,
         cron::TESTS,
         secrets::TESTS,
         export::TESTS,
-        options::TESTS,
+        service_options::TESTS,
         placement::TESTS,
-        moves::TESTS,
+        volume_moves::TESTS,
         networks::TESTS,
-        names::TESTS,
+        dns::TESTS,
         flows::TESTS,
-        host::TESTS,
+        host_networking::TESTS,
         ipv6::TESTS,
         isolation::TESTS,
         registry::TESTS,
@@ -61,13 +61,13 @@ fn main() -> ExitCode {
         clients::api::TESTS,
         clients::attachments::TESTS,
         clients::sockets::TESTS,
-        clients::elsewhere::TESTS,
-        clients::forward::TESTS,
+        clients::remote_tasks::TESTS,
+        clients::port_forward::TESTS,
         clients::tools::TESTS,
         clients::metrics::TESTS,
-        members::TESTS,
-        nodes::TESTS,
-        disks::TESTS,
+        roles_and_tokens::TESTS,
+        node_rejoin::TESTS,
+        disk_faults::TESTS,
     ]
     .concat();
     suite::run_with_reset(Fixture::build, Fixture::reset, &tests)

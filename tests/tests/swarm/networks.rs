@@ -11,7 +11,7 @@ use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Output, client, command, until};
 
 use super::DEFAULT_TIMEOUT;
-use super::stage::Fixture;
+use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("several_subnets_are_one_network", several_subnets_are_one_network),

@@ -9,7 +9,7 @@ use skep_tests::suite::Test;
 use skep_tests::{swarm, until};
 
 use super::DEFAULT_TIMEOUT;
-use super::stage::Fixture;
+use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("constraints_and_their_texts", constraints_and_their_texts),

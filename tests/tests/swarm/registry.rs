@@ -10,7 +10,7 @@ use skep_tests::suite::Test;
 use skep_tests::{Output, command, http, swarm, until};
 
 use super::DEFAULT_TIMEOUT;
-use super::stage::Fixture;
+use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[("credentials_reach_who_pulls", credentials_reach_who_pulls)];
 

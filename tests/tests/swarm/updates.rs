@@ -1,12 +1,12 @@
 //! Tests updates that fail, pause or roll back, forced updates, and updates that find no node (`skep.update.deadline`). Also tests
-//! that clients reach only healthy tasks. See `load.rs` for requests during an update.
+//! that clients reach only healthy tasks. See `updates_under_load.rs` for requests during an update.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{swarm, until};
 
 use super::DEFAULT_TIMEOUT;
-use super::stage::Fixture;
+use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     (

@@ -1,7 +1,7 @@
 //! The checks that run on every topology.
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::overhear::Sniffer;
+use skep_tests::sniffer::Sniffer;
 use skep_tests::{Output, client};
 
 use crate::fixture::{Fixture, HOST_PORT, MESH_PORT, Topology, address, eventually, host, words};

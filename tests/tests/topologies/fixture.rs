@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use skep_tests::space::Namespaces;
+use skep_tests::namespaces::Namespaces;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Cluster, Node, Output, command, wait};
 

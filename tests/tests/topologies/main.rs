@@ -4,9 +4,9 @@ mod checks;
 mod dual_stack;
 mod fixture;
 mod ipv6_only;
-mod local;
+mod loopback;
 mod nat;
-mod repair;
+mod self_repair;
 mod table;
 
 use std::process::ExitCode;
@@ -22,7 +22,7 @@ const TESTS: &[Test<()>] = &[
     ("bridge", |()| checks::run(&table::BRIDGE)),
     ("two_interfaces", |()| checks::run(&table::TWO_INTERFACES)),
     ("ipv6_only", |()| checks::run(&table::IPV6_ONLY)),
-    ("one_host_on_loopback", |()| local::one_host_on_loopback()),
+    ("one_host_on_loopback", |()| loopback::one_host_on_loopback()),
 ];
 
 fn main() -> ExitCode {

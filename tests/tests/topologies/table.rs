@@ -5,7 +5,7 @@ use anyhow::Result;
 use skep_tests::network;
 
 use crate::fixture::{Fixture, Path, Topology, sh};
-use crate::{checks, ipv6_only, nat, repair};
+use crate::{checks, ipv6_only, nat, self_repair};
 
 const LAN: Path = Path {
     client: "192.168.50.250",
@@ -25,7 +25,7 @@ const BASE: Topology = Topology {
 pub const FLAT: Topology = Topology {
     // Unlike tcx links, filters can be deleted by other programs.
     agent_options: &["--attach", "clsact"],
-    extra: repair::everything_is_restored,
+    extra: self_repair::everything_is_restored,
     ..BASE
 };
 

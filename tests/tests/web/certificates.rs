@@ -8,7 +8,7 @@ use skep_tests::suite::Test;
 use skep_tests::until;
 
 use super::DEFAULT_TIMEOUT;
-use super::stage::Fixture;
+use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("a_certificate_is_ordered", a_certificate_is_ordered),

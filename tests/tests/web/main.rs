@@ -3,23 +3,23 @@
 //!
 //! The tests share the swarm. They print timings, but fail only if a guarantee is broken.
 
-mod balancer;
 mod certificates;
-mod changes;
-mod live;
+mod dashboard_api;
+mod dashboard_browser;
+mod fail_closed;
+mod fixture;
+mod load_balancer;
 mod networks;
-mod page;
-mod protection;
 mod routes;
-mod stacks;
-mod stage;
+mod traefik_stacks;
+mod updates_under_load;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use skep_tests::suite;
 
-use stage::Fixture;
+use fixture::Fixture;
 
 /// The timeout for anything whose speed is not under test.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,15 +27,15 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 fn main() -> ExitCode {
     let tests: Vec<suite::Test<Fixture>> = [
         routes::TESTS,
-        stacks::TESTS,
+        traefik_stacks::TESTS,
         networks::TESTS,
-        balancer::TESTS,
-        page::TESTS,
+        load_balancer::TESTS,
+        dashboard_browser::TESTS,
         certificates::TESTS,
-        changes::TESTS,
-        live::TESTS,
-        protection::TESTS,
-        stage::TESTS,
+        updates_under_load::TESTS,
+        dashboard_api::TESTS,
+        fail_closed::TESTS,
+        fixture::TESTS,
     ]
     .concat();
     suite::run_with_reset(Fixture::build, Fixture::reset, &tests)

@@ -6,7 +6,7 @@ use skep_tests::suite::Test;
 use skep_tests::{swarm, until};
 
 use super::DEFAULT_TIMEOUT;
-use super::stage::Fixture;
+use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[(
     "it_joins_networks_and_leaves_them",

@@ -6,7 +6,7 @@ use skep_tests::suite::Test;
 use skep_tests::until;
 
 use super::DEFAULT_TIMEOUT;
-use super::stage::Fixture;
+use super::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("every_node_serves_a_route", every_node_serves_a_route),

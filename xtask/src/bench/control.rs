@@ -1,23 +1,23 @@
 //! `cargo xtask bench control` and its options. The benchmark compares the speed and fault tolerance of the control planes of Docker
-//! Swarm and Skep. `control/figures.rs` lists the measurements and their goals.
+//! Swarm and Skep. `control/metrics.rs` lists the measurements and their goals.
 
 mod api;
 mod faults;
-mod figures;
+mod metrics;
+mod operations;
 mod overload;
 mod report;
-mod side;
 mod size;
-mod work;
+mod test_swarm;
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use self::figures::{Measure, Metric};
+use self::metrics::{Measure, Metric};
 use self::report::Row;
-use self::side::TestSwarm;
 use self::size::Size;
+use self::test_swarm::TestSwarm;
 use super::agent::Agent;
 use crate::setup::{self, Purpose, require_root};
 use crate::step;
@@ -47,7 +47,7 @@ pub fn run(options: &Options) -> Result<()> {
         }
         options.only.iter().any(|part| figure.name.contains(part))
     };
-    let metrics: Vec<&Metric> = figures::ALL.iter().filter(is_selected).collect();
+    let metrics: Vec<&Metric> = metrics::ALL.iter().filter(is_selected).collect();
     ensure!(
         !metrics.is_empty(),
         "no figure has such a name: {:?}",

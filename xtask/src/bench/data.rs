@@ -2,7 +2,7 @@
 //!
 //! After the first pass, 1 % of the directory's 8 KiB pages change at random. The last pass has to find and send all of these changes while the service is stopped.
 
-mod folder;
+mod dataset;
 mod replication;
 
 use std::time::Duration;
@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use skep_tests::{Cluster, Node, swarm, wait};
 
-use self::folder::{DATA_DIR, MB, TIMEOUT, change_pages, prepare, sh};
+use self::dataset::{DATA_DIR, MB, TIMEOUT, change_pages, prepare, sh};
 use super::agent::Agent;
 use super::report::{Report, table};
 use crate::setup::{self, Purpose, require_root};

@@ -1,25 +1,25 @@
 //! `cargo xtask bench gateway` and its options. The benchmark compares the gateway with HAProxy, nginx, Caddy and Traefik. It measures
-//! requests per CPU second, latency at half load, and memory. `gateway/work.rs` defines the loads, and `gateway/report.rs` has the goals.
+//! requests per CPU second, latency at half load, and memory. `gateway/workload.rs` defines the loads, and `gateway/report.rs` has the goals.
 
-mod configuration;
-mod cost;
-mod feed;
+mod config;
 mod memory;
-mod place;
+mod mock_agent;
 mod report;
+mod resource_usage;
+mod testbed;
 mod traefik;
-mod work;
+mod workload;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use skep_tests::testbox;
 
-use self::place::{PROXIES, Peers, Testbed};
 use self::report::Row;
-use self::work::Workload;
+use self::testbed::{PROXIES, Peers, Testbed};
+use self::workload::Workload;
 use super::agent::Agent;
-use super::awake::KeepAwake;
+use super::keep_awake::KeepAwake;
 use super::statistics::{estimate_remaining, median};
 use crate::setup::{self, Purpose, require_root};
 use crate::step;
@@ -110,9 +110,9 @@ fn measure(options: &Options, testbed: &Testbed, rows: &mut Vec<Row>, notes: &mu
     let wants_latency = options.is_selected(report::P50) || options.is_selected(report::P99);
     // Half load is derived from the throughput of the first workload.
     let wanted = |workload: &&Workload| {
-        options.is_selected(workload.name) || wants_latency && workload.name == work::KEEP_ALIVE
+        options.is_selected(workload.name) || wants_latency && workload.name == workload::KEEP_ALIVE
     };
-    let workloads: Vec<&Workload> = work::ALL.iter().filter(wanted).collect();
+    let workloads: Vec<&Workload> = workload::ALL.iter().filter(wanted).collect();
     let _awake = (!smoke)
         .then(|| KeepAwake::start(&testbox::build()?))
         .transpose()?;
@@ -123,7 +123,7 @@ fn measure(options: &Options, testbed: &Testbed, rows: &mut Vec<Row>, notes: &mu
             let samples = testbed.for_each_proxy(|index| testbed.run(workload, index, options.seconds))?;
             for (index, (side, sample)) in testbed.proxy_names.iter().zip(samples).enumerate() {
                 rows.push(Row::new(workload.name, side, sample.responses_per_cpu_second()));
-                if workload.name == work::KEEP_ALIVE {
+                if workload.name == workload::KEEP_ALIVE {
                     rates[index].push(sample.responses_per_second());
                 }
             }

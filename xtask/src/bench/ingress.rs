@@ -1,11 +1,11 @@
 //! `cargo xtask bench ingress`: repeatedly kills the node that holds a floating IP, alternating between Skep and keepalived. Measures how long the address is unreachable, and which connections are lost.
 
+mod detection;
 mod keepalived;
-mod marks;
-mod measure;
 mod report;
 mod stress;
 mod swarm;
+mod traffic;
 
 use std::time::{Duration, Instant};
 

@@ -1,28 +1,28 @@
 //! `cargo xtask bench net` and its options. The benchmark measures container traffic over Skep, over Docker's overlay network, and
-//! over a plain kernel bridge with VXLAN. `net/contest.rs` lists the comparisons and their goals.
+//! over a plain kernel bridge with VXLAN. `net/comparison.rs` lists the comparisons and their goals.
 
-mod alone;
-mod contest;
-mod figures;
+mod baseline;
+mod comparison;
+mod flows_overhead;
 mod overlay;
-mod place;
-mod plain;
+mod packet_cost;
 mod plot;
-mod programs;
 mod report;
-mod watching;
+mod runner;
+mod skep_only;
 mod wireguard;
+mod workload;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use self::contest::{Comparison, Testbed};
-use self::place::{NetworkPath, Testbox};
+use self::comparison::{Comparison, Testbed};
 use self::report::{Results, Row};
+use self::runner::{NetworkPath, Testbox};
 use super::agent::Agent;
-use super::awake::KeepAwake;
+use super::keep_awake::KeepAwake;
 use super::statistics::estimate_remaining;
 use crate::setup::{self, Purpose, require_root};
 use crate::{build_ebpf, step};
@@ -56,9 +56,9 @@ impl Options {
 
     /// Rejects an `--only` pattern that matches no part, even if another pattern does.
     fn check(&self) -> Result<()> {
-        let contests = contest::ALL.iter().map(|contest| contest.name);
+        let contests = comparison::ALL.iter().map(|contest| contest.name);
         let parts: Vec<&str> = contests
-            .chain([alone::NAME, programs::NAME, watching::NAME])
+            .chain([skep_only::NAME, packet_cost::NAME, flows_overhead::NAME])
             .collect();
         for pattern in &self.only {
             ensure!(
@@ -86,7 +86,7 @@ pub fn run(options: &Options) -> Result<()> {
     setup::run(Purpose::BENCH, false)?;
     build_ebpf::run()?;
     let binary = options.agent.binary()?;
-    let comparisons: Vec<&'static Comparison> = contest::ALL
+    let comparisons: Vec<&'static Comparison> = comparison::ALL
         .iter()
         .filter(|contest| options.is_selected(contest.name))
         .collect();
@@ -107,15 +107,15 @@ fn measure(
 ) -> Result<()> {
     let smoke = options.agent.smoke;
     // Run these first, while nothing else is running.
-    if options.is_selected(programs::NAME) {
-        results.packet_cost = step::timed("run the programs by themselves", || programs::run(smoke))?;
+    if options.is_selected(packet_cost::NAME) {
+        results.packet_cost = step::timed("run the programs by themselves", || packet_cost::run(smoke))?;
     }
-    if options.is_selected(watching::NAME) {
+    if options.is_selected(flows_overhead::NAME) {
         results.flows_overhead = step::timed("run the programs with a reader of `skep flows`", || {
-            watching::run(smoke)
+            flows_overhead::run(smoke)
         })?;
     }
-    if comparisons.is_empty() && !options.is_selected(alone::NAME) {
+    if comparisons.is_empty() && !options.is_selected(skep_only::NAME) {
         return Ok(());
     }
     let testbox = Testbox::build(smoke)?;
@@ -146,12 +146,12 @@ fn measure(
                 round + 1,
                 comparison.name,
                 left.as_secs().div_ceil(60),
-                place::load_average()?,
+                runner::load_average()?,
             );
         }
         report::build(comparisons, results).write(smoke)?;
     }
-    if options.is_selected(alone::NAME) {
+    if options.is_selected(skep_only::NAME) {
         results.skep_only = testbed.skep.measure_skep_only()?;
     }
     Ok(())
@@ -178,7 +178,7 @@ fn run_round(
                     comparison: comparison.name,
                     workload: workload.name,
                     candidate: side.name,
-                    load: place::load_average()?,
+                    load: runner::load_average()?,
                     sample: path.run(workload, duration)?,
                 });
             }
@@ -220,7 +220,7 @@ mod tests {
             only: only.iter().map(ToString::to_string).collect(),
             agent: Agent::default(),
         };
-        assert!(options(&[]).is_selected(programs::NAME) && options(&[]).check().is_ok());
+        assert!(options(&[]).is_selected(packet_cost::NAME) && options(&[]).check().is_ok());
         let vip = options(&["VIP"]);
         assert!(vip.is_selected("VIP on one node") && !vip.is_selected("names") && vip.check().is_ok());
         let error = options(&["VIP", "vpi"]).check().unwrap_err().to_string();

@@ -10,8 +10,8 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::acme::{AcmeEndpoints, AcmeServer};
 use skep_tests::{Node, Reply, swarm, until};
 
-use super::points;
-use super::stage::{DemoRunner, WAIT_TIMEOUT};
+use super::runner::{DemoRunner, WAIT_TIMEOUT};
+use super::tour;
 
 const FLOATING_IP: &str = "192.168.50.100";
 const HOST: &str = "shop.example.com";
@@ -23,7 +23,7 @@ const KILL_DELAY: Duration = Duration::from_secs(3);
 /// Runs all steps.
 pub fn run(demo: &DemoRunner<'_>) -> Result<()> {
     demo.print_skep_legend(demo.cluster.node(1));
-    demo.step("1. A swarm of three managers", || points::form_swarm(demo))?;
+    demo.step("1. A swarm of three managers", || tour::form_swarm(demo))?;
     demo.step("2. A service with the labels of its Traefik stack", || {
         deploy(demo)
     })?;

@@ -10,8 +10,8 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use skep_tests::{Node, SessionKind, swarm, until};
 
-use super::points;
-use super::stage::{DemoRunner, WAIT_TIMEOUT};
+use super::runner::{DemoRunner, WAIT_TIMEOUT};
+use super::tour;
 
 const FLOATING_IP: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 100);
 /// The port of `web`, whose tasks avoid the active node. The next port belongs to `doomed`, whose only task runs on the active node.
@@ -23,7 +23,7 @@ const KILL_DELAY: Duration = Duration::from_secs(3);
 /// Runs all steps. The killed node is restarted, so three nodes remain.
 pub fn run(demo: &DemoRunner<'_>) -> Result<()> {
     demo.print_skep_legend(demo.cluster.node(1));
-    demo.step("1. A swarm of three managers", || points::form_swarm(demo))?;
+    demo.step("1. A swarm of three managers", || tour::form_swarm(demo))?;
     demo.step("2. An address that belongs to the swarm", || add_address(demo))?;
     demo.step("3. A service whose tasks are not on the active node", || {
         deploy(demo)

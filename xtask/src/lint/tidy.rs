@@ -43,7 +43,7 @@ const THIS_FILE: &str = "xtask/src/lint/tidy.rs";
 
 /// Files outside `ebpf/` that may use `unsafe`. Each makes a call that no crate wraps, or replaces functions of the C library for the simulation.
 const UNSAFE_ALLOWED: &[&str] = &[
-    "agent/network/src/io/readable.rs",
+    "agent/network/src/io/async_fd.rs",
     "ingress/failover/src/io/priority.rs",
     "tests/fuzz/src/coverage.rs",
     "tests/fuzz/src/memory.rs",

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use super::needs::Prerequisite;
+use super::prerequisites::Prerequisite;
 use super::programs::in_path;
 use crate::step;
 

@@ -11,7 +11,7 @@ use skep_tests::suite::report;
 use super::layer::{Job, Layer};
 use super::smoke;
 use super::summary::Outcome;
-use crate::release::trial;
+use crate::release::test_key;
 use crate::{package, step};
 
 /// Unit tests at a time for each core. Many of them wait for sockets or child processes.
@@ -126,7 +126,7 @@ impl Runner {
                 .env("SKEP_BINARY", &self.agent)
                 .env("SKEP_PACKAGE", package::current_package())
                 .env("SKEP_PACKAGE_NEXT", package::next_package())
-                .env("SKEP_REPOSITORY", trial::repository_dir())
+                .env("SKEP_REPOSITORY", test_key::repository_dir())
                 .envs(
                     self.released
                         .iter()

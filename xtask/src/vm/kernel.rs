@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use skep_tests::command;
 
-use super::tree;
+use super::rootfs;
 use crate::architecture::Architecture;
 use crate::step;
 
@@ -38,7 +38,7 @@ impl Kernel {
         let newest = format!("linux-image-cloud-{}", architecture.debian_name());
         let rootfs = match architecture.is_native() {
             true => None,
-            false => Some(tree::get(dir, architecture, &newest)?),
+            false => Some(rootfs::get(dir, architecture, &newest)?),
         };
         let root = match (package, &rootfs) {
             (Some(package), _) => unpack(dir, package, architecture)?,

@@ -1,10 +1,10 @@
-//! The target `machines` of `cargo xtask vm`: prepares the test of a migration with Docker's routing mesh (`tests/tests/machines/mesh.rs`). That mesh needs IPVS, which the cloud kernel has.
+//! The target `machines` of `cargo xtask vm`: prepares the test of a migration with Docker's routing mesh (`tests/tests/machines/migrate_routing_mesh.rs`). That mesh needs IPVS, which the cloud kernel has.
 
 use std::path::Path;
 
 use anyhow::Result;
 use skep_tests::command::quote;
-use skep_tests::machines::tree;
+use skep_tests::machines::rootfs;
 use skep_tests::{images, testbox, wait};
 
 use crate::setup::{self, Purpose};
@@ -20,7 +20,7 @@ const TIMEOUT_FACTOR: u32 = 5;
 /// Builds on the host everything that would be slow in the guest. Returns the guest's command, which runs `tests` with a package of `program`.
 pub fn command(program: &Path, tests: &str) -> Result<String> {
     setup::run(Purpose::TEST_MACHINES, false)?;
-    tree::make()?;
+    rootfs::make()?;
     let testbox = testbox::build()?;
     images::archive(&testbox)?;
     step::timed("make two packages", || package::build_upgrade_packages(program))?;

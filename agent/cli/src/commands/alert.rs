@@ -1,5 +1,5 @@
 //! Defines the options of `skep alert set`, `test`, `ls` and `off`, and prints the table of `ls`. The webhook address is stored as a
-//! secret (`alerts/core/webhook.rs`). `alerts/core/memory.rs` decides when an alert is sent.
+//! secret (`agent/monitoring/src/alerts/core/webhook.rs`). `agent/monitoring/src/alerts/core/tracker.rs` decides when an alert is sent.
 
 use std::io::stdin;
 
@@ -15,11 +15,11 @@ use skep_host::say;
 use skep_model::api::Fallible;
 use skep_model::api::alerts::AlertTest;
 use skep_model::duration;
-use skep_monitoring::alerts::core::shown::{AlertRow, AlertStatus};
+use skep_monitoring::alerts::core::status::{AlertRow, AlertStatus};
 use skep_monitoring::alerts::core::webhook::{WEBHOOK_LABEL, Webhook, host};
 
 use super::objects::Secret;
-use super::show::table;
+use super::tables::table;
 
 #[derive(Debug, Subcommand)]
 pub enum AlertCommand {

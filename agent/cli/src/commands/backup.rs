@@ -1,5 +1,5 @@
 //! `skep backup`: writes the swarm's state to an encrypted file, shows the key, and removes old backups from a folder.
-//! `swarm/src/core/backup.rs` defines the file's contents, and `restore.rs` restores a backup.
+//! `control/orchestrator/src/backup.rs` defines the file's contents, and `restore.rs` restores a backup.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};

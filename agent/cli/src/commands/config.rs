@@ -7,7 +7,7 @@ use skep_host::config::ConfigFile;
 use skep_host::say;
 use skep_host::setting::{ConfigResponse, Setting, Source};
 
-use super::show;
+use super::tables;
 
 #[derive(Serialize)]
 struct Report {
@@ -64,11 +64,11 @@ fn print(report: &Report) {
         );
     }
     if !report.settings.is_empty() {
-        say!("{}", show::settings(&report.settings));
+        say!("{}", tables::settings(&report.settings));
     }
     if !report.after_restart.is_empty() {
         say!("\nThis changes when the agent restarts (systemctl restart skep):\n");
-        say!("{}", show::settings(&report.after_restart));
+        say!("{}", tables::settings(&report.after_restart));
     }
 }
 

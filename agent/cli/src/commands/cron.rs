@@ -1,5 +1,5 @@
 //! Defines the options of `skep cron ls`, `run`, `format_history`, `on` and `off`, and prints their tables. Schedules are stored as service
-//! labels, which `swarm/src/core/cron.rs` interprets.
+//! labels, which `control/orchestrator/src/cron.rs` interprets.
 
 use clap::Subcommand;
 use skep_client::escape;
@@ -7,7 +7,7 @@ use skep_client::output::{Format, Output};
 use skep_host::say;
 use skep_model::api::cron::{CronConfig, CronList, CronRun, RunStarted, StartRun};
 
-use super::show::{render_table, text_or};
+use super::tables::{render_table, text_or};
 
 #[derive(Debug, Subcommand)]
 pub enum CronCommand {

@@ -1,4 +1,4 @@
-//! Defines the options and tables of `skep dns zone add`, `ls` and `rm`. `control/src/api/dns.rs` checks the requests and zone names.
+//! Defines the options and tables of `skep dns zone add`, `ls` and `rm`. `control/api/src/dns.rs` checks the requests and zone names.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use skep_host::say;
 use skep_model::api::dns::{AddZone, ZoneAdded, ZoneList, ZoneRemoved, ZoneServer};
 use tokio::time::{sleep, timeout};
 
-use super::show::table;
+use super::tables::table;
 
 const ENDPOINT: &str = "/skep/dns/zones";
 /// How long to wait until all nodes serve a new zone.

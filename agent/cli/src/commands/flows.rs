@@ -1,5 +1,5 @@
 //! `skep flows`: shows who talks to whom and which packets are dropped, as a table or line by line (`--follow`).
-//! `swarm/src/model/flow.rs` defines a flow.
+//! `control/model/src/flow.rs` defines a flow.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use skep_model::api::status::Status;
 use skep_model::{Flow, FlowEnd};
 use tokio::time::{Instant, timeout_at};
 
-use super::show::table;
+use super::tables::table;
 
 /// How long flows are collected without `--follow`.
 const SAMPLE_DURATION: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! `skep forward`: listens on local ports and forwards each connection to a task. `control/src/api/forward.rs` chooses the task and
+//! `skep forward`: listens on local ports and forwards each connection to a task. `control/api/src/port_forward.rs` chooses the task and
 //! connects to it.
 
 use std::convert::Infallible;

@@ -1,5 +1,5 @@
 //! Implements `skep ingress` with its subcommands `ls`, `move`, `allow`, `ipv6` and `address`. Sets how long `move` waits for the target node
-//! to take over the ingress address. The table columns are in `cli/show.rs`.
+//! to take over the ingress address. The table columns are in `tables.rs`.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use skep_model::api::ingress::{
     Ipv6Status, MoveAddress, SetAllowList, SetIpv6,
 };
 
-use super::show;
+use super::tables;
 
 /// How long the target node may take to hold the address. It must first have been seen alive for a few seconds.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -92,7 +92,7 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
     match command {
         IngressCommand::Ls(output) => output
             .output
-            .print(fetch_floating_ips().await?.as_slice(), show::ingress),
+            .print(fetch_floating_ips().await?.as_slice(), tables::ingress),
         IngressCommand::Move {
             address,
             node,
@@ -107,7 +107,7 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
                 networks = vec!["all".to_string()];
             }
             let response = allow(&networks).await?;
-            output.output.print(&response, show::allowed)
+            output.output.print(&response, tables::allowed)
         }
         IngressCommand::Ipv6 { state, output } => {
             let response = match state {
@@ -117,7 +117,7 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
                 }
                 None => skep_client::get(IPV6_ENDPOINT).await?,
             };
-            output.output.print(&response, show::ingress_ipv6)
+            output.output.print(&response, tables::ingress_ipv6)
         }
         IngressCommand::Address { command } => match command {
             AddressCommand::Add {
@@ -127,7 +127,9 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
             } => add(&address, interface, nodes).await,
             AddressCommand::Ls(output) => {
                 let addresses: Vec<AddressInfo> = skep_client::get("/skep/ingress/addresses").await?;
-                output.output.print(addresses.as_slice(), show::ingress_addresses)
+                output
+                    .output
+                    .print(addresses.as_slice(), tables::ingress_addresses)
             }
             AddressCommand::Rm { addresses } => remove(&addresses).await,
         },
@@ -233,7 +235,7 @@ async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
             bail!(
                 "the provider has not moved {address} after {} s ({})",
                 PROVIDER_TIMEOUT.as_secs(),
-                show::provider(status)
+                tables::provider(status)
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;

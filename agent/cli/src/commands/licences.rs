@@ -4,7 +4,7 @@
 use serde::Serialize;
 use skep_client::output::Format;
 
-use super::show;
+use super::tables;
 
 /// Each line has a name, a version and a licence, separated by tabs.
 const COMPONENTS: &str = include_str!(concat!(env!("OUT_DIR"), "/parts.tsv"));
@@ -53,7 +53,7 @@ fn table(parts: &[Part]) -> String {
         "Skep itself is under the Apache License 2.0. It contains these parts, unchanged. The MPL and the LGPL give you a right to\n\
          the source of {}, and to use Skep with a changed version of it.\n\n{}",
         named.join(", "),
-        show::render_table(&["PART", "VERSION", "LICENCE", "SOURCE"], rows).unwrap_or_default()
+        tables::render_table(&["PART", "VERSION", "LICENCE", "SOURCE"], rows).unwrap_or_default()
     )
 }
 

@@ -1,5 +1,5 @@
 //! `skep metrics on` and `off`. Waits a limited time for the change to take effect on this node, and prints where to find the metrics.
-//! `agent/src/metrics.rs` serves the metrics.
+//! `agent/monitoring/src/metrics.rs` serves the metrics.
 
 use std::time::Duration;
 

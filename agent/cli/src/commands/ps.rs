@@ -3,7 +3,7 @@
 use skep_client::output::Format;
 use skep_model::api::containers::ContainerInfo;
 
-use super::show;
+use super::tables;
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -37,7 +37,7 @@ fn table(containers: Vec<ContainerInfo>) -> String {
         let node = row.node.as_deref().unwrap_or_default();
         [id, name, node, &row.state, &row.since, &row.image]
     });
-    let shown = show::render_table(&["CONTAINER ID", "NAME", "NODE", "STATE", "SINCE", "IMAGE"], rows);
+    let shown = tables::render_table(&["CONTAINER ID", "NAME", "NODE", "STATE", "SINCE", "IMAGE"], rows);
     shown.unwrap_or_else(|| "no container of a task".to_string())
 }
 

@@ -1,5 +1,5 @@
 //! Defines the options of `skep restore` and `skep swarm reconnect`. Reads the backup's key, and tells the user what to do next. The
-//! agent does the work in `daemon/restore.rs` and `daemon/reconnect.rs`.
+//! agent does the work in `agent/node/src/daemon/restore.rs` and `agent/node/src/daemon/reconnect.rs`.
 
 use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use skep_client::{decode, post_long_running};
 use skep_host::{say, say_error};
 use skep_model::restore::ReconnectRequest;
 use skep_orchestrator::backup::{self, Backup, BackupKey};
-use skep_orchestrator::level;
+use skep_orchestrator::feature_level;
 use skep_orchestrator::state::node_name;
 
 use super::backup::summary;
@@ -36,7 +36,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let file = std::fs::read(&options.file).with_context(|| format!("read {name}"))?;
     backup::check(&file).with_context(|| name.clone())?;
     let key = read_key(options.key_file.as_deref())?;
-    let backup = Backup::open(&file, &key, level::LATEST).with_context(|| name.clone())?;
+    let backup = Backup::open(&file, &key, feature_level::LATEST).with_context(|| name.clone())?;
     if options.check {
         say!("{name} is whole, and the key opens it: {}", summary(&backup));
         return Ok(());

@@ -1,5 +1,5 @@
 //! `skep stats`: shows CPU, memory and traffic of the tasks on all nodes, as `docker stats` does for one node. Sets the refresh
-//! interval. `swarm/src/model/measure.rs` defines the figures.
+//! interval. `control/model/src/stats.rs` defines the figures.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -10,7 +10,7 @@ use skep_client::output::Format;
 use skep_model::NodeUsageStats;
 use skep_model::api::containers::ContainerInfo;
 
-use super::show::render_table;
+use super::tables::render_table;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -55,7 +55,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         if is_once {
             return options.output.print(rows.as_slice(), table);
         }
-        skep_host::say::redraw(&table(&rows));
+        skep_host::terminal::redraw(&table(&rows));
         before = now;
     }
 }

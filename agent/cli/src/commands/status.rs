@@ -1,5 +1,5 @@
 //! `skep status`: summarises the swarm's health on one screen, with each problem and its remedy. Sets the line limit, and chooses the
-//! extra rows that `--all` shows. The values come from `daemon/page.rs`.
+//! extra rows that `--all` shows. The values come from `agent/node/src/daemon/endpoints.rs`.
 
 use std::path::{Path, PathBuf};
 
@@ -7,11 +7,11 @@ use anyhow::anyhow;
 use skep_client::output::Format;
 use skep_docker::engine::Engine;
 use skep_host::docker_socket::{self, swarm_mode_message};
-use skep_migrate::forwarding::{self, wrong_side};
+use skep_migrate::port_forwarding::{self, redeploy_check};
 use skep_model::api::finding::Finding;
 use skep_model::api::status::{Count, Status, SwarmStatus};
 
-use super::show::{render_table, table};
+use super::tables::{render_table, table};
 
 /// The output fits a terminal of 24 by 80 characters, including the prompt.
 const MAX_LINES: usize = 23;
@@ -50,8 +50,8 @@ async fn explain_unreachable(error: anyhow::Error, engine: Option<&Path>) -> any
     }
     let problem = async {
         // Workers cannot list services.
-        let wrong = wrong_side::conflict_warning(&forwarding::state_dir()?, &engine).await;
-        anyhow::Ok(wrong.unwrap_or_default().or(forwarding::migration_notice()?))
+        let wrong = redeploy_check::conflict_warning(&port_forwarding::state_dir()?, &engine).await;
+        anyhow::Ok(wrong.unwrap_or_default().or(port_forwarding::migration_notice()?))
     };
     match problem.await {
         Ok(Some(problem)) => anyhow!(problem),

@@ -1,5 +1,5 @@
 //! `skep swarm encrypt` sets whether all overlay networks are encrypted. `skep net rekey` replaces the WireGuard keys, and waits a
-//! limited time until every node uses them. The commands for join tokens are in `cli/token.rs`.
+//! limited time until every node uses them. The commands for join tokens are in `token.rs`.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use skep_host::{say, say_error};
 use skep_model::api::net::{Encryption, SetEncryption, Tunnel};
 
 use super::token::{self, TokenCommand};
-use super::{restore, show};
+use super::{restore, tables};
 
 /// How long other nodes may take to learn a new key. Nodes that are down are not waited for.
 const REKEY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -78,7 +78,7 @@ async fn encrypt(which: Option<EncryptionMode>, allow_public: bool) -> anyhow::R
             response
         }
     };
-    say!("{}", show::encryption(&response));
+    say!("{}", tables::encryption(&response));
     if response.allow_public {
         say!("unencrypted traffic between public addresses is accepted");
     }

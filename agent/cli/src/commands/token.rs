@@ -1,5 +1,5 @@
 //! `skep swarm token`: creates, lists and revokes join tokens that expire (`--expires`) or work for a limited number of nodes
-//! (`--uses`). `control/src/api/join_tokens.rs` validates the values.
+//! (`--uses`). `control/api/src/join_tokens.rs` validates the values.
 
 use clap::Subcommand;
 use serde::de::IgnoredAny;
@@ -8,7 +8,7 @@ use skep_client::output::Output;
 use skep_host::say;
 use skep_model::api::tokens::{CreateToken, TokenCreated, TokenInfo};
 
-use super::show;
+use super::tables;
 
 const ENDPOINT: &str = "/skep/swarm/tokens";
 
@@ -45,7 +45,7 @@ pub async fn run(command: TokenCommand) -> anyhow::Result<()> {
         TokenCommand::Manager(limits) => create("manager", limits).await,
         TokenCommand::Ls(output) => {
             let tokens: Vec<TokenInfo> = skep_client::get(ENDPOINT).await?;
-            output.output.print(tokens.as_slice(), show::join_tokens)
+            output.output.print(tokens.as_slice(), tables::join_tokens)
         }
         TokenCommand::Rm { ids } => {
             for id in ids {

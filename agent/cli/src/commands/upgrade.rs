@@ -1,4 +1,4 @@
-//! `skep upgrade status` and `finish`. They print the swarm's feature level and the nodes that need a newer Skep. `control/src/leader/upgrade.rs` raises the level automatically.
+//! `skep upgrade status` and `finish`. They print the swarm's feature level and the nodes that need a newer Skep. `control/manager/src/leader/upgrade.rs` raises the level automatically.
 
 use clap::Subcommand;
 use skep_host::say;

@@ -3,8 +3,8 @@
 mod backups;
 mod choose;
 mod jobs;
-mod moving;
-mod render;
+mod move_format;
+mod moves;
 mod replication;
 mod repository;
 mod unpack;
@@ -24,8 +24,8 @@ use skep_volume::backups::worker;
 use skep_volume::freezer;
 use skep_volume::leases::watchdog;
 
-use super::show::{join_or, render_table};
 use super::stats::format_bytes;
+use super::tables::{join_or, render_table};
 
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
@@ -41,7 +41,7 @@ pub enum VolumeCommand {
         node: Option<String>,
     },
     /// Move a volume and its tasks to another node, or move all volumes off a node. The tasks stop only while the last changes are copied
-    Move(moving::MoveOptions),
+    Move(moves::MoveOptions),
     /// List the current and the recent moves
     Moves(Output),
     /// Cancel a move, a backup, a restore or a test. The data and its tasks stay where they were
@@ -140,14 +140,14 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
             let VolumeRemoved { node } = skep_client::delete(&path).await?;
             say!("{volume} was removed from {node}");
         }
-        VolumeCommand::Move(options) => moving::start(options).await?,
+        VolumeCommand::Move(options) => moves::start(options).await?,
         VolumeCommand::Moves(output) => output
             .output
-            .print_unsorted(moving::fetch_all().await?, render::moves)?,
+            .print_unsorted(moves::fetch_all().await?, move_format::moves)?,
         VolumeCommand::Cancel { volume, .. } => {
             let volume = volume.as_deref().map(|volume| volume.trim_end_matches('/'));
             // Cancel the moves first, so that a job that cannot be cancelled does not prevent that.
-            let has_moves = moving::cancel(volume).await?;
+            let has_moves = moves::cancel(volume).await?;
             let has_jobs = jobs::cancel(volume).await?;
             anyhow::ensure!(
                 has_moves || has_jobs,

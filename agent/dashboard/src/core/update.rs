@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 
-use super::hide::redact;
+use super::redact::redact;
 
 const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
 /// JSON pointers to the fields of the spec that the dashboard may change.
@@ -58,7 +58,7 @@ pub enum UpdateError {
     Rollback,
 }
 
-/// Returns the service's spec with the requested changes. The browser derived `requested` from a spec that `hide.rs` had redacted.
+/// Returns the service's spec with the requested changes. The browser derived `requested` from a spec that `redact.rs` had redacted.
 ///
 /// # Errors
 /// Fails if the version is outdated, or if the request would change anything that the dashboard may not change.

@@ -134,7 +134,7 @@ async fn a_connection_without_a_token_is_closed_in_every_state() {
     http2.read_u8().await.unwrap();
     // No other timeout of the server has expired by then.
     tokio::time::pause();
-    tokio::time::advance(visit::UNAUTHENTICATED_TIMEOUT + LINGER_TIMEOUT).await;
+    tokio::time::advance(limits::UNAUTHENTICATED_TIMEOUT + LINGER_TIMEOUT).await;
     tokio::time::resume();
     let closed = async {
         // A connection may end with a reset, or without a TLS close_notify.

@@ -1,4 +1,4 @@
-//! The JSON requests and responses between Docker and Skep's network driver, in libnetwork's remote driver protocol (moby libnetwork/drivers/remote/api/api.go). `network/core/records.rs` and `network/driver.rs` build the responses.
+//! The JSON requests and responses between Docker and Skep's network driver, in libnetwork's remote driver protocol (moby libnetwork/drivers/remote/api/api.go). `agent/network/src/core/records.rs` and `agent/network/src/driver.rs` build the responses.
 
 use std::collections::BTreeMap;
 

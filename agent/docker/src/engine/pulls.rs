@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, WeakShared};
 use parking_lot::Mutex;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use tokio::time::Instant;
 
 use super::{Engine, EngineError};

@@ -2,7 +2,7 @@
 //! cover its socket, its storage driver, `live-restore` and support for memory limits.
 
 use skep_docker::engine::EngineInfo;
-use skep_docker::socket::hosts::{ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
+use skep_docker::socket::listen_addresses::{ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
 use skep_model::api::finding::Finding;
 
 /// The oldest version that Skep works with.

@@ -5,11 +5,11 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 use skep_model::api::finding::Finding;
-use skep_network::core::fixed::RESOLVER;
+use skep_network::core::constants::RESOLVER;
 use skep_network::core::links::HOST_NAME;
 
-use super::opening::{self, Frontend};
-use super::packets::{Action, Packet, RuleMatch, Table, dropped_by};
+use super::open_ports::{self, Frontend};
+use super::rule_eval::{Action, Packet, RuleMatch, Table, dropped_by};
 use super::{iptables, nft};
 
 /// Docker's chain for the user's own rules.
@@ -118,7 +118,7 @@ fn check_ports(facts: &Facts) -> Option<Finding> {
         ..Finding::error(
             "firewall-ports",
             text,
-            opening::command(&frontend, &facts.peers, &closed),
+            open_ports::command(&frontend, &facts.peers, &closed),
         )
     })
 }

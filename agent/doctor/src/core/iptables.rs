@@ -2,7 +2,7 @@
 
 use skep_host::core::iptables::split_words;
 
-use super::packets::{Action, Chain, Packet, Rule, RuleMatch, Table, match_interface};
+use super::rule_eval::{Action, Chain, Packet, Rule, RuleMatch, Table, match_interface};
 
 /// `None`: the text has no such table.
 pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
@@ -108,7 +108,7 @@ fn has_port(range: &str, port: u16) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::packets::dropped_by;
+    use crate::core::rule_eval::dropped_by;
 
     /// The rules that ufw 0.36.2 installs. They allow SSH.
     const UFW: &str = include_str!("recorded/ufw.txt");

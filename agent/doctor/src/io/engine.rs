@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::Context;
-use skep_docker::socket::hosts::ListenConfig;
-use skep_docker::socket::switch;
+use skep_docker::socket::listen_addresses::ListenConfig;
+use skep_docker::socket::takeover;
 use skep_host::io::system;
 use skep_host::io::systemd::property;
 use tokio::process::Command;
@@ -55,5 +55,5 @@ pub async fn listen_config() -> anyhow::Result<ListenConfig> {
     if !sd_notify::booted()? {
         return Ok(ListenConfig::default());
     }
-    switch::listen_config().await
+    takeover::listen_config().await
 }

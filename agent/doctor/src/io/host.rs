@@ -15,14 +15,14 @@ use skep_host::core::address::DEFAULT_PORT;
 use skep_host::core::disk_space::DiskSpace;
 use skep_host::io::system;
 use skep_manager::{Clock, Identity};
-use skep_network::core::fixed::VXLAN_PORT;
+use skep_network::core::constants::VXLAN_PORT;
 use skep_network::io::links::Links;
 use skep_network::io::{namespace, nft, sysctl};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::core::agent_report::AgentReport;
 use crate::core::host::Facts;
-use crate::core::known::AgentReport;
 
 const BPFFS: &str = "/sys/fs/bpf";
 /// Commands that the agent runs, and the packages that provide them.

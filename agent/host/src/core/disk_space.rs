@@ -1,5 +1,5 @@
 //! Decides when the disk of the state directory counts as full or read-only. Sets how many bytes and inodes must be free, and how much
-//! space a full disk must regain before it is used again. `storage.rs` reacts to the result.
+//! space a full disk must regain before it is used again. `agent/node/src/state_store.rs` reacts to the result.
 
 /// Bytes that must be free. The node needs less, but other programs write to the disk, too.
 const MIN_FREE_BYTES: u64 = 1 << 20;

@@ -1,4 +1,4 @@
-//! The addresses of a node behind one-to-one NAT. `io/nat.rs` detects and stores them, and `network/core/paths.rs` chooses which one
+//! The addresses of a node behind one-to-one NAT. `agent/node/src/io/nat.rs` detects and stores them, and `agent/network/src/core/peer_addresses.rs` chooses which one
 //! other nodes use.
 
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Chooses a node's addresses for `--force-new-cluster` and `skep swarm reconnect`. The node keeps a stored address if this host has it, and replaces the addresses that belonged to a lost host. `address.rs` checks the options, and `card.rs` handles DHCP changes.
+//! Chooses a node's addresses for `--force-new-cluster` and `skep swarm reconnect`. The node keeps a stored address if this host has it, and replaces the addresses that belonged to a lost host. `address.rs` checks the options, and `agent/node/src/core/nic.rs` handles DHCP changes.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

@@ -8,7 +8,7 @@ use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Response};
 use rustls::crypto::ring::default_provider;
 
-use crate::causes::chain;
+use crate::error_format::chain;
 
 /// ACME servers ask clients to name themselves (RFC 8555, 6.1).
 const USER_AGENT_VALUE: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));

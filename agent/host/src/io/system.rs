@@ -1,5 +1,5 @@
 //! Reads facts about the host, such as its interfaces, memory, free disk space, hostname, and Docker installation with its plugins.
-//! Also finds the source address for reaching a manager. `core/address.rs` chooses an address, and `core/room.rs` decides when a disk
+//! Also finds the source address for reaching a manager. `core/address.rs` chooses an address, and `core/disk_space.rs` decides when a disk
 //! is full.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -11,9 +11,9 @@ use skep_model::*;
 use skep_orchestrator::state::{By, ClusterState, is_job, replicas_of};
 
 use super::inventory::{Inventory, TaskContainer};
-use super::needs::{has_host_data, has_variable_source, is_global};
-use super::old::{OldService, OldSwarm};
-use super::served::not_running_in_docker;
+use super::requirements::{has_host_data, has_variable_source, is_global};
+use super::serving::not_running_in_docker;
+use super::swarmkit::{OldService, OldSwarm};
 
 /// The inventory of each host, by node id.
 pub type Inventories = BTreeMap<String, Inventory>;

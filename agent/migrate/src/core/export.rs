@@ -3,7 +3,7 @@
 //!
 //! Each setting is removed from the API's JSON when it is written to the file. Whatever remains is reported, so a setting that this module does not know is never dropped silently.
 
-mod declared;
+mod declarations;
 mod service;
 mod values;
 mod yaml;
@@ -13,7 +13,7 @@ mod tests;
 
 use serde_json::{Value, json};
 
-use declared::{Declarations, STACK_LABEL};
+use declarations::{Declarations, STACK_LABEL};
 use values::{put, remaining, text};
 
 /// A stack file, and what the file cannot express.

@@ -12,14 +12,14 @@ use std::str::FromStr;
 
 use skep_host::core::iptables::{DEFAULT_BRIDGE, GATEWAY_BRIDGE};
 use skep_model::{PortConfig, Protocol, PublishMode, StringEnum};
-use skep_orchestrator::network::allow;
+use skep_orchestrator::network::allow_list;
 use skep_orchestrator::state::{networks_of, uses_ingress};
 
 use self::host::{Filter, Port};
 pub use self::host::{HostRules, Listings};
-use skep_network::core::clients::{AddressSet, NOBODY};
+use skep_network::core::address_set::{AddressSet, NOBODY};
 
-use super::old::{OldService, OldSwarm};
+use super::swarmkit::{OldService, OldSwarm};
 
 /// Who may connect to published ports: the value of `--allow [SERVICE=]NETWORKS`.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -38,7 +38,7 @@ impl FromStr for AllowRule {
             Some((service, networks)) => (Some(service.to_string()), networks),
             None => (None, text),
         };
-        allow::parse(networks)?;
+        allow_list::parse(networks)?;
         let networks = networks.to_string();
         Ok(AllowRule { service, networks })
     }
@@ -86,13 +86,13 @@ pub fn combine(old: &OldSwarm, hosts: &[HostRules], overrides: &[AllowRule]) -> 
         services.sort_by_key(|service| &service.spec.name);
         for service in services {
             let name = &service.spec.name;
-            let own = service.spec.labels.get(allow::LABEL);
+            let own = service.spec.labels.get(allow_list::LABEL);
             let clients = match user_rule(Some(name.as_str())) {
                 Some(user_rule) => {
-                    AddressSet::from_allow_list(&allow::parse(&user_rule.networks).unwrap_or_default())
+                    AddressSet::from_allow_list(&allow_list::parse(&user_rule.networks).unwrap_or_default())
                 }
                 // The label is in the service's stack file already.
-                None if own.is_some_and(|label| allow::parse(label).is_ok()) => continue,
+                None if own.is_some_and(|label| allow_list::parse(label).is_ok()) => continue,
                 None => firewall.translate(old, &hosts, service),
             };
             default = default.intersection(&clients);
@@ -122,7 +122,7 @@ impl Firewall {
         {
             reasons.push(format!("Skep cannot limit port {}", port_name(port)));
         }
-        if let Err(reason) = allow::parse(&clients.to_label()) {
+        if let Err(reason) = allow_list::parse(&clients.to_label()) {
             reasons.push(reason);
         }
         let label = self.allow(Some(name.as_str()), &clients);
@@ -139,7 +139,7 @@ impl Firewall {
 
     /// Adds a label, and returns its value. A list that is too long for a label admits nobody.
     fn allow(&mut self, service: Option<&str>, clients: &AddressSet) -> String {
-        let label = Some(clients.to_label()).filter(|label| allow::parse(label).is_ok());
+        let label = Some(clients.to_label()).filter(|label| allow_list::parse(label).is_ok());
         let networks = label.unwrap_or_else(|| NOBODY.to_string());
         self.allowed.push(AllowRule {
             service: service.map(String::from),
@@ -163,9 +163,9 @@ impl Firewall {
                 ""
             };
             let subject = service.unwrap_or("the default for all services");
-            lines.push(format!("{subject}: {}={networks}{remark}", allow::LABEL));
+            lines.push(format!("{subject}: {}={networks}{remark}", allow_list::LABEL));
         }
-        let default = labels.get(&None).copied().unwrap_or(allow::ALL);
+        let default = labels.get(&None).copied().unwrap_or(allow_list::ALL);
         if labels.values().any(|networks| *networks != default) {
             lines.push(
                 "Deployments keep these labels, but a service that is removed and made again gets the default: put them into your stack files.".to_string(),

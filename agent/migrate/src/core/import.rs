@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use skep_model::*;
-use skep_orchestrator::payload::references;
+use skep_orchestrator::secret_config::references;
 use skep_orchestrator::state::{ClusterState, networks_of};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,4 +1,4 @@
-//! The task containers and volumes of one host, as its Docker Engine lists them. `holds.rs` decides what to protect, and
+//! The task containers and volumes of one host, as its Docker Engine lists them. `prune_protection.rs` decides what to protect, and
 //! `baseline.rs` compares the tasks before and after a migration.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,9 +7,9 @@ use skep_orchestrator::placement::is_local_volume;
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::groups::{Group, groups};
-use super::needs::{host_data, is_global};
 use super::notes::lines;
-use super::old::OldSwarm;
+use super::requirements::{host_data, is_global};
+use super::swarmkit::OldSwarm;
 use super::translate::Translation;
 
 /// The differences that apply to every migration.

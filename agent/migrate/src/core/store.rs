@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use zeroize::Zeroizing;
 
-use super::seal::{KeyError, Keys};
+use super::decrypt::{KeyError, Keys};
+use super::protobuf::Message;
 use super::wal::{self, Log};
-use super::wire::Message;
 
 /// The values of `StoreActionKind`.
 const CREATE: u64 = 1;

@@ -1,11 +1,11 @@
 //! Builds Skep's state from the old Docker swarm, keeping all ids. Every object is validated and applied like an API request, so all invariants hold. Rejected objects are reported. `translate/services.rs` translates the services.
 //!
 //! The result is a backup, which the agent restores. The local host is then the only manager, and waits for the other nodes
-//! (`swarm/src/core/awaited.rs`).
+//! (`control/orchestrator/src/awaited_nodes.rs`).
 
 mod builder;
 mod history;
-mod idle;
+mod idle_services;
 mod services;
 
 use std::borrow::Cow;
@@ -15,15 +15,15 @@ use std::sync::Arc;
 use skep_model::*;
 use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::{ClusterState, networks_of, node_name};
-use skep_orchestrator::{awaited, labels, level};
+use skep_orchestrator::{awaited_nodes, feature_level, labels};
 
 pub use self::builder::TranslateOptions;
 use self::builder::{Builder, builtin};
 pub(crate) use self::services::with_allocated_ports;
 use super::firewall::{self, Firewall};
-use super::needs::is_global;
 use super::notes::{Loss, Notes};
-use super::old::OldSwarm;
+use super::requirements::is_global;
+use super::swarmkit::OldSwarm;
 
 /// The network drivers that Skep knows. With any other driver, each node creates its own local network.
 const DRIVERS: [&str; 6] = [OVERLAY, "bridge", "macvlan", "ipvlan", "host", "null"];
@@ -91,7 +91,7 @@ pub fn translate(old: &OldSwarm, start: &TranslateOptions) -> Result<Translation
     builder
         .notes
         .differences
-        .extend(super::container_view::differences(
+        .extend(super::network_differences::differences(
             &builder.state,
             &start.firewalls,
         ));
@@ -141,7 +141,7 @@ impl Builder<'_> {
             subnet_size: old.cluster.subnet_size,
             data_path_port: old.cluster.data_path_port,
             unlock_key: old.cluster.unlock_key.clone(),
-            level: level::LATEST,
+            level: feature_level::LATEST,
             ..self.options.keys.clone()
         };
         self.set_allow_label(None, &mut cluster.spec.labels);
@@ -248,7 +248,7 @@ impl Builder<'_> {
                 let report = ReportNode {
                     id: old.id.clone(),
                     state: Some(NodeState::Down.into()),
-                    message: Some(awaited::STATUS_MESSAGE.to_string()),
+                    message: Some(awaited_nodes::STATUS_MESSAGE.to_string()),
                     ..ReportNode::default()
                 };
                 self.apply_required(&old.id, Change::ReportNode(report))?;
@@ -302,7 +302,7 @@ fn ready_node(old: &Node, role: Role) -> Node {
         imported_role: Some(old.spec.role),
         state: NodeState::Ready.into(),
         manager_address: String::new(),
-        max_level: level::LATEST,
+        max_level: feature_level::LATEST,
         ..old.clone()
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::wire::Message;
+use super::protobuf::Message;
 
 /// The record types.
 const METADATA: u64 = 1;

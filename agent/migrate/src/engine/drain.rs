@@ -13,8 +13,8 @@ use skep_orchestrator::backup::Backup;
 
 use super::engine_api::EngineApi;
 use super::retry::retry;
-use super::{back, inventory, progress};
-use crate::core::old::OldSwarm;
+use super::{inventory, progress, write_back};
+use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::AVAILABILITY_LABEL;
 
 /// How long tasks may take to stop, in addition to their grace period.
@@ -62,7 +62,7 @@ pub async fn unlock(old: &OldSwarm) -> anyhow::Result<()> {
 async fn update_docker_node(old: &OldSwarm, change: impl Fn(&mut serde_json::Value)) -> anyhow::Result<()> {
     unlock(old).await?;
     let (socket, path) = (engine_socket(None), format!("/nodes/{}", old.read_from));
-    let update = async || back::update(EngineApi(&socket), &path, None, &change).await;
+    let update = async || write_back::update(EngineApi(&socket), &path, None, &change).await;
     retry(UPDATE_TIMEOUT, update)
         .await
         .context("update this node in Docker Swarm")

@@ -1,5 +1,5 @@
 //! Creates and removes the containers that protect this host's volumes and images from `docker system prune` during a migration.
-//! `migrate/src/core/holds.rs` decides what they hold. Each container's label describes its hold, so there is no other state.
+//! `core/prune_protection.rs` decides what they hold. Each container's label describes its hold, so there is no other state.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,8 +15,8 @@ use skep_orchestrator::state::ClusterState;
 
 use super::engine_api::{EngineApi, EngineApiError};
 use super::inventory;
-use crate::core::holds::{Hold, missing, retained};
 use crate::core::inventory::Inventory;
+use crate::core::prune_protection::{Hold, missing, retained};
 
 pub const NOT_ALL_RUNNING: &str = "not all services run yet: `docker service ls` shows which. Volumes and images stay protected from pruning \
                             until you run `skep migrate release` on each host";

@@ -10,7 +10,7 @@ use serde_json::Value;
 use skep_client::prompt::confirm;
 use skep_common::{default_if_not_found, disk};
 use skep_docker::engine::Engine;
-use skep_docker::socket::switch;
+use skep_docker::socket::takeover;
 use skep_host::core::own_addresses::is_local_address;
 use skep_host::docker_socket::engine_socket;
 use skep_host::io::system::interfaces;
@@ -21,15 +21,15 @@ use skep_model::restore::AddressOptions;
 use skep_orchestrator::state::node_name;
 use tokio::time::{Instant, sleep};
 
-use super::parcel::SealedState;
-use super::progress::{self, Counts};
-use super::reading::{
+use super::common::{
     ConsentOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm, remember_data_root, start_in_skep,
 };
+use super::progress::{self, Counts};
 use super::retry::retry;
+use super::sealed_state::SealedState;
 use super::verify::{self, BaselineFile};
-use super::{back, drain, files, holds, inventory, measure};
-use crate::core::old::OldSwarm;
+use super::{downtime, drain, holds, inventory, swarm_dir_backup, write_back};
+use crate::core::swarmkit::OldSwarm;
 use crate::core::translate::Translation;
 
 pub const MIGRATION_INCOMPLETE: &str = "This host is between Docker Swarm and Skep, and its services do not run. \
@@ -58,7 +58,7 @@ pub fn print_undo_hint(swarm_dir: &Path) {
             "\n`skep migrate undo` goes back to Docker Swarm, on the host where the move began. When you no longer need that, delete {} and {}: \
              they may have old secrets.",
             saved_swarm_dir(swarm_dir).display(),
-            files::backup_path(swarm_dir).display()
+            swarm_dir_backup::backup_path(swarm_dir).display()
         );
     }
 }
@@ -84,13 +84,13 @@ pub async fn run(
         if !baseline.exists() {
             return Ok(());
         }
-        baseline.retain(&back::skep_state().await?.state)?;
+        baseline.retain(&write_back::skep_state().await?.state)?;
         return finish(&baseline, baseline.wait_for_skep().await).await;
     }
     let old = reader.read(if is_in_docker { &swarm_dir } else { &saved })?;
     let mut translated = reader.translate(&old, Some(only_node(&old)?))?;
     keep_address(only_node(&old)?, &mut addresses)?;
-    switch::check().await?;
+    takeover::check().await?;
     say!("{}\n", reader.plan(&old, &translated));
     let mut question = "The services start in Skep. Go on?".to_string();
     let mut estimate = None;
@@ -98,7 +98,7 @@ pub async fn run(
         // An earlier attempt may have stopped Docker.
         start_docker().await?;
         inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
-        let pause = estimate.insert(measure::estimate_in_place(&translated.backup.state).await?);
+        let pause = estimate.insert(downtime::estimate_in_place(&translated.backup.state).await?);
         say!("{}\n", pause.summary());
         question = format!(
             "Docker restarts. All containers of this host stop, and start again after {pause}. Go on?"
@@ -107,7 +107,7 @@ pub async fn run(
     reader.check(&translated, &consent)?;
     confirm(consent.yes, &question)?;
     if is_in_docker {
-        files::save(&swarm_dir, &files::backup_path(&swarm_dir)).await?;
+        swarm_dir_backup::save(&swarm_dir, &swarm_dir_backup::backup_path(&swarm_dir)).await?;
         baseline.hold_and_record(&translated.backup).await?;
     }
     let begin = Instant::now();
@@ -116,7 +116,7 @@ pub async fn run(
     }
     baseline.retain(&translated.backup.state)?;
     let started = async {
-        switch::take().await?;
+        takeover::take().await?;
         start_plain_containers().await?;
         agent_info().await?;
         start_in_skep(&translated.backup, addresses).await
@@ -177,7 +177,7 @@ pub async fn resume_docker_swarm(reader: &mut SwarmReader, swarm_dir: &Path) -> 
     .await;
     if all_run.is_ok() {
         holds::release().await?;
-        files::remove(&files::backup_path(swarm_dir))?;
+        swarm_dir_backup::remove(&swarm_dir_backup::backup_path(swarm_dir))?;
     }
     file.delete()?;
     all_run.context(holds::NOT_ALL_RUNNING)

@@ -10,9 +10,9 @@ use serde_json::Value;
 use skep_client::json::{list, text};
 use skep_host::say;
 use skep_model::TaskState;
-use skep_orchestrator::awaited;
+use skep_orchestrator::awaited_nodes;
 
-use crate::core::old::{OldSwarm, OldTask};
+use crate::core::swarmkit::{OldSwarm, OldTask};
 
 pub async fn get(path: &str) -> anyhow::Result<Value> {
     skep_client::get(path).await
@@ -148,7 +148,7 @@ fn join_commands(swarm: &Value, nodes: &Value) -> Vec<String> {
     let address = leader.map_or("MANAGER".to_string(), |node| text(&node["ManagerStatus"]["Addr"]));
     let line = |node: &Value| {
         let role = node["AwaitedAs"].as_str()?;
-        let token = awaited::join_token(&text(&swarm["JoinTokens"]["Manager"]), &text(&node["ID"]));
+        let token = awaited_nodes::join_token(&text(&swarm["JoinTokens"]["Manager"]), &text(&node["ID"]));
         let name = text(&node["Description"]["Hostname"]);
         let (id, seen_at) = (text(&node["ID"]), text(&node["Status"]["Addr"]));
         Some(format!(

@@ -13,16 +13,16 @@ use skep_host::docker_socket::engine_socket;
 use skep_host::io::system::hostname;
 use skep_host::say;
 
-use super::engine_api::EngineApi;
-use super::hosts::MigrationRecord;
-use super::in_place::is_member;
-use super::parcel::SealedState;
-use super::reading::{
+use super::common::{
     ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm, start_in_skep,
 };
-use super::{files, holds, inventory, progress};
+use super::engine_api::EngineApi;
+use super::in_place::is_member;
+use super::multi_host::MigrationRecord;
+use super::sealed_state::SealedState;
+use super::{holds, inventory, progress, swarm_dir_backup};
 use crate::core::translate::node_named;
-use crate::forwarding;
+use crate::port_forwarding;
 
 /// Takes this host out of its swarm: Docker's, or Skep's after an unfinished migration. Can be repeated.
 pub async fn leave(yes: bool) -> anyhow::Result<()> {
@@ -44,7 +44,7 @@ pub async fn leave(yes: bool) -> anyhow::Result<()> {
     holds::acquire(&images).await?;
     abandon_migration(&swarm_dir).await?;
     if is_in_docker_swarm(&swarm_dir) {
-        files::save(&swarm_dir, &swarm_dir.with_file_name("swarm.before-leave")).await?;
+        swarm_dir_backup::save(&swarm_dir, &swarm_dir.with_file_name("swarm.before-leave")).await?;
         EngineApi(&engine_socket(None))
             .post("/swarm/leave?force=true", &Value::Null, None)
             .await?;
@@ -105,12 +105,12 @@ pub async fn release(yes: bool) -> anyhow::Result<()> {
         record.is_none_or(|record| record.is_done()),
         "a migration is under way: finish it with `skep migrate run` or `skep migrate undo`"
     );
-    if forwarding::migration_notice()?.is_some() {
+    if port_forwarding::migration_notice()?.is_some() {
         confirm(
             yes,
             "This host still forwards ports for a migration. Was that migration abandoned?",
         )?;
-        forwarding::clear().await?;
+        port_forwarding::clear().await?;
     }
     holds::release().await?;
     say!("This host's volumes and images are no longer protected from pruning.");
@@ -119,7 +119,7 @@ pub async fn release(yes: bool) -> anyhow::Result<()> {
 
 /// Removes what an unfinished migration of several hosts has left on this host.
 async fn abandon_migration(swarm_dir: &Path) -> anyhow::Result<()> {
-    forwarding::clear().await?;
+    port_forwarding::clear().await?;
     let record = MigrationRecord::path(swarm_dir);
     if record.exists() {
         SealedState::beside(swarm_dir).delete()?;

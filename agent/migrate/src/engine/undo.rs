@@ -1,6 +1,6 @@
 //! `skep migrate undo` on one host: returns to the Docker swarm that `skep migrate run` has preserved, and applies to it the changes made in Skep since.
 //!
-//! The command can be repeated after a crash. Skep's state is on disk (`parcel.rs`) before the host leaves Skep's swarm, and stays there until Docker has applied all of it.
+//! The command can be repeated after a crash. Skep's state is on disk (`sealed_state.rs`) before the host leaves Skep's swarm, and stays there until Docker has applied all of it.
 
 use std::path::{Path, PathBuf};
 
@@ -9,21 +9,21 @@ use serde_json::Value;
 use skep_client::post_long_running;
 use skep_client::prompt::confirm;
 use skep_docker::engine::Engine;
-use skep_docker::socket::switch;
+use skep_docker::socket::takeover;
 use skep_host::docker_socket::engine_socket;
 use skep_host::say;
 use skep_orchestrator::backup::Backup;
 
+use super::common::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm};
 use super::in_place::{
     UNDO_INCOMPLETE, agent_info, is_member, rename, resume_docker_swarm, saved_swarm_dir, start_docker,
     start_plain_containers, stop_docker,
 };
-use super::parcel::SealedState;
-use super::reading::{ConsentOptions, SourceOptions, SwarmReader, docker_swarm_dir, is_in_docker_swarm};
+use super::sealed_state::SealedState;
 use super::verify::BaselineFile;
-use super::{back, drain, holds};
-use crate::core::back::{Difference, Scope, Step, compare};
-use crate::core::old::OldSwarm;
+use super::{drain, holds, write_back};
+use crate::core::swarmkit::OldSwarm;
+use crate::core::undo::{Difference, Scope, Step, compare};
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -72,7 +72,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
     let is_in_skep = is_migrated && is_alone_in_skep(&agent_info().await?)?;
     let running = match is_in_skep {
-        true => Some(back::skep_state().await?),
+        true => Some(write_back::skep_state().await?),
         false => None,
     };
     // An interrupted `undo` may have drained the node. The saved state then predates that drain.
@@ -81,7 +81,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         .is_some_and(|skep| !(drain::is_drained(skep) && sealed_state.exists()));
     let skep = match (options.discard_changes, is_current) {
         (true, _) => None,
-        (false, true) => Some(back::skep_state().await?),
+        (false, true) => Some(write_back::skep_state().await?),
         (false, false) => sealed_state.load()?,
     };
     // A multi-host undo was interrupted at its very end. Its saved state lacks the services that were never migrated.
@@ -181,7 +181,7 @@ impl Changes {
 
     /// Reads Skep's state again, because somebody may have deployed while the prompt was waiting.
     async fn refresh(&mut self, consent: &ConsentOptions) -> anyhow::Result<()> {
-        self.skep = back::skep_state().await?;
+        self.skep = write_back::skep_state().await?;
         self.difference = difference(&self.skep, &self.docker, true)?;
         Ok(self.difference.notes.check(&consent.accept_loss)?)
     }
@@ -192,7 +192,7 @@ impl Changes {
         let socket = engine_socket(None);
         drain::unlock(&self.docker).await?;
         let compare = || difference(&self.skep, &reader.read(swarm_dir)?, true);
-        back::write_with_retry(&socket, compare).await?;
+        write_back::write_with_retry(&socket, compare).await?;
         let left = difference(&self.skep, &reader.read(swarm_dir)?, false)?.steps;
         if left.is_empty() {
             say!("compared again: Docker has taken all changes");
@@ -221,8 +221,8 @@ pub async fn restore_swarm_dir(swarm_dir: &Path, is_in_skep: bool) -> anyhow::Re
         say!("leaving Skep's swarm");
         post_long_running("/swarm/leave?force=true", bytes::Bytes::new()).await?;
     }
-    switch::release().await?;
-    switch::remove_live_restore().await?;
+    takeover::release().await?;
+    takeover::remove_live_restore().await?;
     ensure!(
         !Engine::new(engine_socket(None)).info().await?.live_restore,
         "Docker does not start in Swarm mode with live-restore: remove that option of dockerd, restart Docker, and repeat this command"

@@ -10,8 +10,8 @@ use skep_common::{disk, if_found};
 use skep_orchestrator::backup::Backup;
 use skep_orchestrator::state::ClusterState;
 
-use super::back::skep_state;
 use super::retry::retry;
+use super::write_back::skep_state;
 use super::{holds, inventory};
 use crate::core::baseline::{Baseline, Inventories};
 

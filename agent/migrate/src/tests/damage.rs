@@ -1,7 +1,7 @@
 //! Tests the migration with wrong keys, rotated keys, damaged files, and changes that were never committed.
 
 use super::*;
-use crate::core::seal::KeyError;
+use crate::core::decrypt::KeyError;
 use crate::core::store::Kind;
 
 fn secrets(store: &Store) -> usize {

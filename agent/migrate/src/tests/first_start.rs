@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use skep_model::*;
-use skep_orchestrator::imported::STARTUP_PERIOD;
+use skep_orchestrator::imported_services::STARTUP_PERIOD;
 use skep_orchestrator::state::{ClusterState, is_wanted};
 
 use super::planners::{apply, apply_at, join, open_session, settle, settle_at};
 use super::*;
-use crate::core::back::{Scope, Step, compare};
 use crate::core::import::{ImportScope, import, without_services};
-use crate::core::needs::data_hosts;
+use crate::core::requirements::data_hosts;
+use crate::core::undo::{Scope, Step, compare};
 
 /// A swarm with the single service `far`, which has no constraints and runs on host4. host4 is paused, and host3 is drained.
 fn swarm(change: impl FnOnce(&mut ServiceSpec)) -> OldSwarm {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, node_name, occupies_slot};
-use skep_orchestrator::{awaited, level, newcomers, plan};
+use skep_orchestrator::{abandoned_joins, awaited_nodes, feature_level, plan};
 
 use super::*;
 
@@ -56,7 +56,7 @@ pub fn join(state: &mut ClusterState, id: &str, awaited_as: Option<Role>) -> Opt
         id: id.to_string(),
         imported_role: awaited_as.map(i32::from),
         description: state.nodes[id].description.clone(),
-        max_level: level::LATEST,
+        max_level: feature_level::LATEST,
         ..Node::default()
     };
     apply(state, Change::CreateNode(CreateNode { node })).rejection
@@ -86,8 +86,11 @@ fn a_task_waits_for_the_host_with_its_volume() {
     let old = Recording::new("debian-13", "three").old();
     let mut state = migrate_on(&old, "another host").backup.state;
     assert_eq!(settle(&mut state), ["db@", "far@"]);
-    let late = NOW + 2 * newcomers::FIRST_SESSION_TIMEOUT;
-    assert_eq!(newcomers::overdue(&state, &BTreeSet::new(), late).count(), 0);
+    let late = NOW + 2 * abandoned_joins::FIRST_SESSION_TIMEOUT;
+    assert_eq!(
+        abandoned_joins::overdue(&state, &BTreeSet::new(), late).count(),
+        0
+    );
     let host1 = node_named(&old, "host1").unwrap();
     assert_eq!(join(&mut state, &host1.id, Some(Role::Manager)), None);
     open_session(&mut state, &host1.id);
@@ -104,7 +107,7 @@ fn an_awaited_node_is_taken_once_and_only_by_its_token() {
     // The host's first join fails before its first session.
     for _ in 0..2 {
         assert_eq!(
-            awaited::claimable_role(&state.nodes[&host4.id]),
+            awaited_nodes::claimable_role(&state.nodes[&host4.id]),
             Some(Role::Worker)
         );
         assert_eq!(join(&mut state, &host4.id, Some(Role::Worker)), None);
@@ -112,7 +115,7 @@ fn an_awaited_node_is_taken_once_and_only_by_its_token() {
     open_session(&mut state, &host4.id);
     let node = &state.nodes[&host4.id];
     assert_eq!(
-        (&node.spec, node.index, awaited::claimable_role(node)),
+        (&node.spec, node.index, awaited_nodes::claimable_role(node)),
         (&host4.spec, index, None)
     );
     assert!(join(&mut state, &host4.id, Some(Role::Worker)).is_some());

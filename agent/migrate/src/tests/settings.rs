@@ -7,9 +7,9 @@ use skep_model::*;
 
 use super::*;
 use crate::core::notes::lines;
+use crate::core::protobuf::Message;
 use crate::core::store::Kind;
 use crate::core::translate::TranslateError;
-use crate::core::wire::Message;
 use crate::core::{firewall, plan};
 
 fn list(value: &Value) -> &[Value] {

@@ -5,7 +5,7 @@
 //! - [`message`]: the alert's JSON body.
 //! - [`shown`]: the output of `skep alert ls` and `skep status`.
 
-pub mod memory;
 pub mod message;
-pub mod shown;
+pub mod status;
+pub mod tracker;
 pub mod webhook;

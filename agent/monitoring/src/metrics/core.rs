@@ -1,8 +1,8 @@
 //! Pure functions that define the metrics with their names, labels and help texts, and decide who may read them.
 
+pub mod access;
 pub mod cadvisor;
-pub mod exporter;
 pub mod node;
-pub mod readers;
+pub mod node_exporter;
 pub mod swarm;
 pub mod usage;

@@ -4,10 +4,10 @@ use std::fs::{read_dir, read_to_string};
 
 use nix::sys::statvfs::statvfs;
 
-use super::core::exporter::HostStats;
 use super::core::node::ProcessStats;
-use crate::measure::core::parse_value;
-use crate::measure::io::disks;
+use super::core::node_exporter::HostStats;
+use crate::stats::core::parse_value;
+use crate::stats::io::disks;
 
 /// Reads the agent's own resource usage. Values that cannot be read are 0.
 pub fn process() -> ProcessStats {

@@ -16,7 +16,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use skep_common::accept;
 use skep_common::limiter::{FairLimiter, FairPermit, Limits};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_model::MetricsAssignment;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -24,8 +24,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::core::readers::{forbidden_message, may_read};
-use super::facts::Collector;
+use super::collect::Collector;
+use super::core::access::{forbidden_message, may_read};
 
 #[cfg(test)]
 mod tests;

@@ -11,18 +11,18 @@ use skep_gateway::feed::{Counts, RouterCounts};
 use skep_host::core::prometheus::TextEncoder;
 use skep_manager::LogStats;
 use skep_model::*;
-use skep_network::gateway::core::tally::GatewayStats;
-use skep_orchestrator::faults;
+use skep_network::gateway::core::stats::GatewayStats;
+use skep_orchestrator::health;
 use skep_orchestrator::state::ClusterState;
 
+use super::core::access::{may_read, targets};
 use super::core::cadvisor::{self, Container};
-use super::core::exporter::{self, HostStats};
 use super::core::node::{self, ProcessStats, Validity};
-use super::core::readers::{may_read, targets};
+use super::core::node_exporter::{self, HostStats};
 use super::core::swarm::{self, TaskFailures};
 use super::core::usage::Usage;
-use crate::measure::core::{DiskStats, InterfaceStats};
-use crate::measure::io::MemoryUse;
+use crate::stats::core::{DiskStats, InterfaceStats};
+use crate::stats::io::MemoryUse;
 
 mod queries;
 
@@ -208,18 +208,18 @@ fn a_manager_says_this_of_the_swarm() {
     with_task(&mut state, "new", TaskState::Failed);
     failures.update(&state);
     failures.update(&state);
-    let certificate = faults::Certificate {
+    let certificate = health::Certificate {
         not_before: 1_790_000_000,
         not_after: 1_800_000_000,
-        ..faults::Certificate::default()
+        ..health::Certificate::default()
     };
-    let known = faults::Observations {
+    let known = health::Observations {
         reachable_managers: [1, 2].into(),
         certificates: [("shop.example.com".to_string(), certificate)].into(),
-        ..faults::Observations::default()
+        ..health::Observations::default()
     };
     let facts = swarm::Facts {
-        issues: faults::find(&state, &known),
+        issues: health::find(&state, &known),
         health_facts: known,
         is_leader: true,
         has_leader: true,
@@ -286,7 +286,7 @@ fn boards_for_cadvisor_get_this() {
     let mut text = TextEncoder::default();
     cadvisor::containers(&mut text, &[container], &host);
     cadvisor::node(&mut text, "n1", "one");
-    exporter::write(&mut text, &host);
+    node_exporter::write(&mut text, &host);
     let mut state = state();
     with_task(&mut state, "t", TaskState::Running);
     cadvisor::services(&mut text, &state);

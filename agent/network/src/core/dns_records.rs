@@ -1,5 +1,5 @@
 //! Builds the table of names that containers can resolve. If a container is on a non-internal network, it can also resolve names
-//! outside the swarm. Some containers also use Docker's own resolver. `dns/src/core/answer.rs` answers the queries.
+//! outside the swarm. Some containers also use Docker's own resolver. `dns/src/core/lookup.rs` answers the queries.
 //!
 //! The names are the same as in Swarm (moby daemon/libnetwork `addServiceBinding`). A service's name and aliases resolve to its VIP,
 //! or to its tasks if it has no VIP (dnsrr). `tasks.NAME` resolves to the tasks, and each container has its own names, which

@@ -1,5 +1,5 @@
 //! Builds the DNS zones for clients outside the swarm. A zone has the gateway's host names, SRV records, and the services that publish
-//! ports. `dns/src/catalog/zone.rs` answers the queries. `core/names.rs` has the names for containers.
+//! ports. `dns/src/catalog/zone.rs` answers the queries. `dns_records.rs` has the names for containers.
 //!
 //! A name resolves only to reachable addresses: the service's floating IP if it has one, or else the nodes that are alive.
 

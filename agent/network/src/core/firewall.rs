@@ -1,5 +1,5 @@
 //! The node's firewall rules: the nftables table `skep`, and rules in the iptables chain DOCKER-USER or FORWARD. They control traffic
-//! to and from containers, `docker run -p` on overlays, and masquerading. `network/io/nft.rs` runs `nft`.
+//! to and from containers, `docker run -p` on overlays, and masquerading. `io/nft.rs` runs `nft`.
 //!
 //! The table and the rules are always recomputed as a whole.
 
@@ -11,10 +11,10 @@ use skep_ebpf_loader::{
 };
 
 use crate::core::bridges::first_alias;
-use crate::core::fixed::RESOLVER;
-use crate::core::forwarding::host::MARK_ACCEPTED;
+use crate::core::constants::RESOLVER;
 use crate::core::host_ports::PortRecord;
 use crate::core::links::{ENDPOINT_GROUP, HOST_NAME, NAME_PREFIX};
+use crate::core::port_forwarding::host::MARK_ACCEPTED;
 use crate::core::ports::{Port, protocol_name, ranges};
 use crate::core::records::ConnectedEndpoint;
 
@@ -42,7 +42,7 @@ pub struct FirewallInputs<'a> {
     pub data_path_port: u16,
     /// The node's advertised address, if the node is behind one-to-one NAT.
     pub public_address: Option<IpAddr>,
-    /// The text of additional chains, which come from `network/core/limits.rs` and `network/core/source_ports.rs`.
+    /// The text of additional chains, which come from `allow_lists.rs` and `source_ports.rs`.
     pub extra_chains: String,
 }
 
@@ -409,7 +409,7 @@ const COMMENT: &str = "skep";
 /// The comment that marks [`forwarded_rule`].
 const FORWARDED_COMMENT: &str = "skep-move";
 
-/// The `iptables` arguments of the rule that accepts forwarded connections (`network/core/passing/`). The forwarding host has already checked them.
+/// The `iptables` arguments of the rule that accepts forwarded connections (`port_forwarding/`). The forwarding host has already checked them.
 pub fn forwarded_rule() -> Vec<String> {
     let rule = format!(
         "-m connmark --mark {MARK_ACCEPTED:#x}/{MARK_ACCEPTED:#x} -m comment --comment {FORWARDED_COMMENT} -j ACCEPT"

@@ -1,5 +1,5 @@
 //! Reads the ports that a container on an overlay publishes on its node (`docker run -p`, `mode=host`), and finds conflicts.
-//! `network/io/host_ports.rs` reserves the ports, and `firewall.rs` forwards them.
+//! `io/host_ports.rs` reserves the ports, and `firewall.rs` forwards them.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -1,5 +1,5 @@
 //! Describes the node's interfaces, names Skep's own, and computes the MTU of containers (option `com.docker.network.driver.mtu`).
-//! `network/io/links.rs` makes the interfaces. The MTU of encrypted networks is in `network/core/tunnel.rs`.
+//! `io/links.rs` makes the interfaces. The MTU of encrypted networks is in `tunnel.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

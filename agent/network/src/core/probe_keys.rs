@@ -1,4 +1,4 @@
-//! The managers send the keys that sign probes. This file reads them from the received state. `swarm/src/core/probe_key.rs` decides
+//! The managers send the keys that sign probes. This file reads them from the received state. `control/orchestrator/src/network/probe_key.rs` decides
 //! when to replace a key.
 
 use skep_failover::Keys;

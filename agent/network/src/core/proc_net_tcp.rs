@@ -1,5 +1,5 @@
 //! Parses `/proc/[pid]/net/tcp` to find a container's listening ports and count its open connections. Ignores loopback sockets, and
-//! decides which TCP states count. `reconciler/work.rs` waits for ports to open and for connections to end.
+//! decides which TCP states count. `agent/node/src/reconciler/worker.rs` waits for ports to open and for connections to end.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! When a container joins an overlay, this file checks the container's address and chooses the container's routes, gateway and MAC
 //! address. The check can fail with "is not assigned to this node" or "is in use by another container". Timeouts, MTU and
-//! `docker run -p` are in `network/driver.rs`.
+//! `docker run -p` are in `driver.rs`.
 //!
 //! The driver stores each network's options, because Docker sends them only once. Docker does not send them again after Docker or the
 //! agent restarts. The driver also stores each endpoint, because the endpoint's veth outlives the agent.

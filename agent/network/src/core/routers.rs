@@ -3,7 +3,7 @@
 use ipnet::IpNet;
 use skep_ebpf_loader::{MAX_ROUTED_NETWORKS, RouterEntry};
 use skep_model::{Assignments, parse_ip, v4};
-use skep_orchestrator::network::sources::{LABEL, MAX_NETWORKS, overlaps};
+use skep_orchestrator::network::routed_sources::{LABEL, MAX_NETWORKS, overlaps};
 
 const _: () = assert!(MAX_NETWORKS <= MAX_ROUTED_NETWORKS);
 

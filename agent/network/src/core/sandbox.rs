@@ -1,5 +1,5 @@
 //! The nftables rules inside a container's network namespace. They redirect DNS queries from Docker's resolver to the node's DNS, and
-//! exempt connections from connection tracking. `network/io/sandbox.rs` and `reconciler/work.rs` apply the rules.
+//! exempt connections from connection tracking. `io/sandbox.rs` and `agent/node/src/reconciler/worker.rs` apply the rules.
 
 use std::net::SocketAddrV4;
 

@@ -2,7 +2,7 @@
 //! query the kernel's connection tracking, so it would deliver the replies to the service that publishes the port.
 //!
 //! The kernel's masquerading keeps a container's source port if it can, even if the agent has a socket on that port
-//! (`network/io/guard.rs`). So these rules run before Docker's rules and give such a connection another port.
+//! (`io/port_guard.rs`). So these rules run before Docker's rules and give such a connection another port.
 
 use std::collections::BTreeSet;
 

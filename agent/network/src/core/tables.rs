@@ -18,13 +18,13 @@ use skep_model::{
 };
 use skep_orchestrator::network::ingress_ipv6;
 
-use crate::core::fixed::RESOLVER;
+use crate::core::constants::RESOLVER;
 use crate::core::floating_ips::{self, Placements};
 use crate::core::links::network_mtu;
 use crate::core::ports::{Port, protocol_of};
 use crate::core::records::ConnectedEndpoint;
 use crate::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
-use crate::core::{limits, paths, routers};
+use crate::core::{allow_lists, peer_addresses, routers};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
@@ -125,7 +125,7 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
     }
     let key = |entry: &PublishedEntry| (entry.protocol, entry.published_port, entry.ingress_address);
     let in_mesh: BTreeSet<_> = built.tables.published.iter().map(key).collect();
-    for entry in limits::host_entries(inputs.items, &built.tables.ingress) {
+    for entry in allow_lists::host_entries(inputs.items, &built.tables.ingress) {
         // While a port changes between host mode and ingress mode, the ingress entry takes precedence.
         if in_mesh.contains(&key(&entry)) {
             continue;
@@ -252,7 +252,7 @@ fn node_entries(inputs: &Inputs<'_>) -> Vec<NodeEntry> {
         };
         Some(NodeEntry {
             index: peer.index,
-            underlay: paths::peer_address(inputs.items, peer)?,
+            underlay: peer_addresses::peer_address(inputs.items, peer)?,
             mtu,
             encrypted_mtu: encrypted_mtu(mtu),
             tunnel: inputs
@@ -353,7 +353,7 @@ fn add_published_ports(inputs: &Inputs<'_>, published: &PublishedServiceAssignme
     let tasks_v6 = published
         .has_ipv6
         .then(|| published_tasks(inputs, published, |addresses| v6(addresses).map(Into::into)));
-    let allowed = limits::networks(&published.allowed);
+    let allowed = allow_lists::networks(&published.allowed);
     let ports = published.ports.iter();
     for port in ports.filter(|port| port.publish_mode == PublishMode::Ingress as i32) {
         let (port, target_port) = match validate_port(port) {

@@ -1,5 +1,5 @@
 //! The rules of encrypted networks: the lifetime of WireGuard key pairs, the UDP ports, the peers and the MTU. The task in
-//! `network/tunnel.rs` applies these rules.
+//! `agent/network/src/tunnel.rs` applies these rules.
 //!
 //! Each key pair has its own WireGuard device. The device's number is called the *slot*. During a key rotation, the old key's device
 //! keeps working until all nodes have learned the new key. So no packet is delayed or lost.
@@ -13,7 +13,7 @@ use skep_model::{Assignments, PeerAssignment, TunnelKey};
 use skep_wireguard::device::Peer;
 use skep_wireguard::key::{Bytes, PrivateKey};
 
-use crate::core::paths;
+use crate::core::peer_addresses;
 
 /// The UDP port of the first WireGuard device (slot 0). The second device uses the next port.
 const FIRST_PORT: u16 = 7947;
@@ -72,7 +72,7 @@ pub fn peers(items: &Assignments) -> BTreeMap<Bytes, Peer> {
     let mut peers = BTreeMap::new();
     let mut duplicates = BTreeSet::new();
     for node in nodes(items) {
-        let Some(underlay) = paths::peer_address(items, node) else {
+        let Some(underlay) = peer_addresses::peer_address(items, node) else {
             continue;
         };
         for (slot, key) in keys(node) {

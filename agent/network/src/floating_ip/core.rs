@@ -8,8 +8,8 @@
 //! - [`foreign`]: whether packets with another node's source address arrive;
 //! - [`shown`]: the active node of each address, for `skep ingress ls`.
 
+pub mod address_plan;
 pub mod announce;
-pub mod carry;
-pub mod ended;
-pub mod foreign;
-pub mod shown;
+pub mod dsr_check;
+pub mod ended_tasks;
+pub mod status;

@@ -1,4 +1,4 @@
 //! Pure functions that build the configuration for this node's gateway and sum its counters.
 
-pub mod tally;
-pub mod told;
+pub mod config;
+pub mod stats;

@@ -1,4 +1,4 @@
-//! Creates, serves and removes the Unix socket `skep.sock`, on which Docker calls Skep's network driver (`network/driver.rs`).
+//! Creates, serves and removes the Unix socket `skep.sock`, on which Docker calls Skep's network driver (`driver.rs`).
 //!
 //! Every response has status 200, and errors go in the body's `Err` field (moby pkg/plugins). Dockerd retries a call that times out, so every call must be idempotent.
 
@@ -12,7 +12,7 @@ use axum::http::Uri;
 use axum::{Json, Router};
 use serde_json::{Value, json};
 use skep_common::{FileContext, FileError, default_if_not_found};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use tokio::net::UnixListener;
 
 use crate::driver::Driver;

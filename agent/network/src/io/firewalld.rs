@@ -1,5 +1,5 @@
 //! Makes firewalld trust Skep's interfaces, as dockerd does for its bridges. Otherwise firewalld rejects containers' packets to the
-//! outside and to their node. The errors "firewalld did not" and "firewalld refused to" come from here. `network/lookout.rs` decides
+//! outside and to their node. The errors "firewalld did not" and "firewalld refused to" come from here. `firewall_watcher.rs` decides
 //! how often the setting is checked.
 //!
 //! The settings are not permanent: a reload of firewalld or a reboot undoes them.
@@ -13,7 +13,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::core::links::NAME_PREFIX;
-use crate::io::tool::ToolError;
+use crate::io::tool_error::ToolError;
 
 /// The timeout is long because firewalld does not respond while it reloads its rules.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);

@@ -12,7 +12,7 @@ use socket2::{Domain, Socket, Type};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::core::fixed::RESOLVER;
+use crate::core::constants::RESOLVER;
 use crate::core::host_ports::{PortRecord, candidates};
 use crate::core::links::Snapshot;
 use crate::core::ports::{Port, protocol_name};

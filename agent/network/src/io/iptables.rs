@@ -1,5 +1,5 @@
-//! Runs `iptables` to let Skep's packets pass, with rules in Docker's chain DOCKER-USER or in FORWARD. `network/core/firewall.rs`
-//! defines the rules and chooses the chain. `network/lookout.rs` decides how often the rules are checked.
+//! Runs `iptables` to let Skep's packets pass, with rules in Docker's chain DOCKER-USER or in FORWARD. `core/firewall.rs`
+//! defines the rules and chooses the chain. `firewall_watcher.rs` decides how often the rules are checked.
 //!
 //! An accept in our own table cannot override FORWARD's DROP policy, because a packet must pass every base chain of a hook (nft(8)).
 
@@ -13,9 +13,9 @@ use tokio::time::timeout;
 use crate::core::firewall::{
     Chain, bridged_rule, chain_for_rules, forwarded_rule, is_forwarded_rule_first, is_own_rule, may_block,
 };
-use crate::core::refusal::first_error;
+use crate::core::tool_errors::first_error;
 use crate::io::sysctl;
-use crate::io::tool::ToolError;
+use crate::io::tool_error::ToolError;
 
 const IPV4: &str = "iptables";
 const IPV6: &str = "ip6tables";

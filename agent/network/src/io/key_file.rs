@@ -1,5 +1,5 @@
 //! The file `tunnel.json` with this node's WireGuard keys. Because the keys are stored, other nodes recognise this node even if it
-//! starts while no manager can be reached. `network/core/tunnel.rs` decides when the keys are replaced.
+//! starts while no manager can be reached. `core/tunnel.rs` decides when the keys are replaced.
 
 use std::path::{Path, PathBuf};
 

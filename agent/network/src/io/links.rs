@@ -1,8 +1,8 @@
-//! Creates and removes the interfaces, addresses and routes of the node and its containers, through rtnetlink. Creating the VXLAN device fails if another VXLAN device already uses the `--data-path-port`. The names and MTUs of interfaces are in `network/core/links.rs`.
+//! Creates and removes the interfaces, addresses and routes of the node and its containers, through rtnetlink. Creating the VXLAN device fails if another VXLAN device already uses the `--data-path-port`. The names and MTUs of interfaces are in `core/links.rs`.
 
 mod ingress_ipv6;
 mod ipv6_routes;
-pub mod read;
+pub mod parse;
 mod repair;
 mod tunnel;
 
@@ -22,13 +22,13 @@ use rtnetlink::{
 };
 use skep_common::FileError;
 use skep_ebpf_loader::GATEWAY_MAC;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
-use self::read::{is_bridge, is_floating_ip, read_hops, read_link, read_route, read_route_v6, read_subnet};
+use self::parse::{is_bridge, is_floating_ip, read_hops, read_link, read_route, read_route_v6, read_subnet};
 use crate::core::bridges::alias_routes;
-use crate::core::fixed::{MESH_ADDRESS, RESOLVER, ROUTE_PROTOCOL};
+use crate::core::constants::{MESH_ADDRESS, RESOLVER, ROUTE_PROTOCOL};
 use crate::core::links::{
     HOST_MAC, HOST_NAME, HOST_PEER_NAME, Link, NODE_LINKS, Snapshot, TUNNEL_NAME, VXLAN_NAME, Vxlan,
 };

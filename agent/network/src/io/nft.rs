@@ -1,5 +1,5 @@
 //! Runs the `nft` command with a deadline, for the node's firewall and inside containers. The errors "nft did not" and
-//! "nft refused to" come from here. The rules are in `network/core/firewall.rs` and `network/core/sandbox.rs`.
+//! "nft refused to" come from here. The rules are in `core/firewall.rs` and `core/sandbox.rs`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,10 +11,10 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::core::firewall::TABLE;
-use crate::core::refusal::first_error;
 use crate::core::sandbox::NOTRACK_SCRIPT;
-use crate::core::{forwarding, questions, samples};
-use crate::io::tool::ToolError;
+use crate::core::tool_errors::first_error;
+use crate::core::{dns_rate_limit, port_forwarding, sample_rules};
+use crate::io::tool_error::ToolError;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -39,7 +39,7 @@ pub async fn exists() -> Result<bool, ToolError> {
 /// # Errors
 /// When nft is not installed.
 pub async fn has_forwarding_table() -> Result<bool, ToolError> {
-    has_chain(["ip", forwarding::rules::TABLE, "skep_signs"]).await
+    has_chain(["ip", port_forwarding::rules::TABLE, "skep_signs"]).await
 }
 
 /// Replaces or removes the port forwarding table.
@@ -77,7 +77,7 @@ pub async fn apply_dns_rate_limit(script: &str) -> Result<(), ToolError> {
 /// # Errors
 /// When nft is missing or refuses the script.
 pub async fn remove() -> Result<(), ToolError> {
-    let dns_removal = questions::script(&BTreeSet::new());
+    let dns_removal = dns_rate_limit::script(&BTreeSet::new());
     let script = format!("{dns_removal}table inet {TABLE}\ndelete table inet {TABLE}\n");
     run("remove table skep", &["-f", "-"], &script).await
 }
@@ -100,7 +100,7 @@ pub async fn disable_conntrack(namespace: &str) -> Result<(), ToolError> {
 /// # Errors
 /// When nft is missing or refuses a rule.
 pub async fn check() -> Result<(), ToolError> {
-    for script in samples::scripts() {
+    for script in sample_rules::scripts() {
         run("take Skep's rules", &["-c", "-f", "-"], &script).await?;
     }
     Ok(())

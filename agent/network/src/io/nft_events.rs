@@ -1,5 +1,5 @@
 //! Listens for nftables events to notice when Skep's rules are removed, for example by `nft flush ruleset` or a firewall restart.
-//! `network/lookout.rs` reacts to such a loss.
+//! `firewall_watcher.rs` reacts to such a loss.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -11,8 +11,8 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::core::losses::RuleLossDetector;
-use crate::io::readable::register_readable;
+use crate::core::rule_loss::RuleLossDetector;
+use crate::io::async_fd::register_readable;
 
 /// The bit mask of the netlink multicast group NFNLGRP_NFTABLES.
 const GROUP: u32 = 1 << 6;

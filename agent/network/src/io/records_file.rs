@@ -1,4 +1,4 @@
-//! Stores the network driver's records (`network/core/records.rs`), so that the driver knows its networks and containers after a
+//! Stores the network driver's records (`core/records.rs`), so that the driver knows its networks and containers after a
 //! restart. There are two copies of `driver.json`, one on disk and one in memory. This module handles a full disk and damaged files.
 //!
 //! The file in memory can be written even when the disk is full or broken. So containers can still join and leave networks, and a
@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use skep_common::blocking::in_place;
-use skep_common::checked_file::{self, Content};
+use skep_common::checksummed_file::{self, Content};
 use skep_common::{FileContext, FileError, disk};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 
 use crate::core::records::DriverRecords;
 
@@ -59,7 +59,7 @@ impl RecordsFile {
     pub fn save(&mut self, records: &DriverRecords) -> Result<(), FileError> {
         let operation = "write the network driver's records";
         let bytes = serde_json::to_vec(records).on_file(operation, &self.memory)?;
-        checked_file::write(&self.memory, &bytes, false).on_file(operation, &self.memory)?;
+        checksummed_file::write(&self.memory, &bytes, false).on_file(operation, &self.memory)?;
         let networks = persistent_part(records);
         let written = match self.on_disk.as_ref() == Some(&networks) {
             true => Ok(()),
@@ -80,7 +80,7 @@ impl RecordsFile {
 
     fn write_to_disk(&self, networks: &DriverRecords) -> io::Result<()> {
         in_place(|| disk::create_dir_all(self.disk.parent().unwrap_or(Path::new("/"))))?;
-        checked_file::write(&self.disk, &serde_json::to_vec(networks)?, true)
+        checksummed_file::write(&self.disk, &serde_json::to_vec(networks)?, true)
     }
 
     /// Whether the file on disk is older than the one in memory, so that the records should be saved again.
@@ -99,7 +99,7 @@ fn persistent_part(records: &DriverRecords) -> DriverRecords {
 }
 
 fn read(path: &Path) -> Option<DriverRecords> {
-    let reason = match checked_file::read(path) {
+    let reason = match checksummed_file::read(path) {
         Content::Missing => return None,
         Content::Intact(bytes) => match serde_json::from_slice(&bytes) {
             Ok(records) => return Some(records),
@@ -107,7 +107,7 @@ fn read(path: &Path) -> Option<DriverRecords> {
         },
         Content::Damaged(reason) => reason,
     };
-    let aside = checked_file::retain_damaged(path);
+    let aside = checksummed_file::retain_damaged(path);
     tracing::error!(path = %path.display(), reason, ?aside, "the network driver's records are damaged");
     None
 }
@@ -145,7 +145,7 @@ mod tests {
         let damage = || fs::write(disk.join("network/driver.json"), "{}").unwrap();
         damage();
         assert_eq!(file.load(), records(0));
-        assert_eq!(checked_file::list_damaged(&disk.join("network")).len(), 1);
+        assert_eq!(checksummed_file::list_damaged(&disk.join("network")).len(), 1);
         // Only the file on disk is damaged. It must be marked for rewriting, because a reboot would remove the copy in memory.
         file.save(&records(3)).unwrap();
         damage();

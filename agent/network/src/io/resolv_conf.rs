@@ -1,5 +1,5 @@
 //! Finds the upstream name servers for names outside the swarm. They come from Docker's `daemon.json`, `/etc/resolv.conf` or
-//! systemd-resolved. `core/resolv.rs` handles the resolv.conf of containers.
+//! systemd-resolved. `core/resolv_conf.rs` handles the resolv.conf of containers.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -59,7 +59,7 @@ pub fn daemon_json() -> Result<String, FileError> {
 }
 
 fn read_servers(path: &'static str) -> Result<Vec<SocketAddr>, FileError> {
-    Ok(skep_dns::core::upstreams::parse_nameservers(&read_or_empty(
+    Ok(skep_dns::core::resolv_conf::parse_nameservers(&read_or_empty(
         path,
     )?))
 }

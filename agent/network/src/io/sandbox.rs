@@ -1,5 +1,5 @@
 //! Opens DNS sockets inside a container and redirects its queries to them. Undoes that when the container leaves the swarm's networks.
-//! The nftables rules are in `network/core/sandbox.rs`. Also finds the ports on which a container listens only for IPv4.
+//! The nftables rules are in `core/sandbox.rs`. Also finds the ports on which a container listens only for IPv4.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,12 +7,12 @@ use std::path::Path;
 
 use skep_common::{FileContext, FileError, default_if_not_found};
 use skep_dns::{ServerError, Sockets};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 
 use crate::core::ports::{Port, protocol_name};
 use crate::core::proc_net_tcp::server_ports;
 use crate::core::sandbox::{LISTEN_ADDRESS, dns_redirect_removal_script, dns_redirect_script};
-use crate::io::tool::ToolError;
+use crate::io::tool_error::ToolError;
 use crate::io::{namespace, nft};
 
 #[derive(Debug, thiserror::Error)]

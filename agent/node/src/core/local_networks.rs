@@ -4,7 +4,7 @@
 use ipnet::{IpNet, Ipv4Net};
 use skep_model::Assignments;
 use skep_model::api::finding::Finding;
-use skep_orchestrator::address::{is_narrow_route, overlap, overlap_warning};
+use skep_orchestrator::ipam::{is_narrow_route, overlap, overlap_warning};
 
 /// A router may have a million routes, so only the largest networks are reported to the managers.
 const MAX_NETWORKS: usize = 200;

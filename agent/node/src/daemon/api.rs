@@ -16,22 +16,21 @@ use skep_model::api::finding::Finding;
 use skep_model::api::ingress::IngressStatus;
 use skep_model::api::status::Status;
 use skep_model::api::volumes::InventoryResponse;
-use skep_model::restore::ReconnectRequest;
-use skep_model::restore::RestoreRequest;
+use skep_model::restore::{ReconnectRequest, RestoreRequest};
 use skep_model::{Assignments, Flow, NodeUsageStats};
-use skep_monitoring::measure::measure;
+use skep_monitoring::stats::measure;
 use skep_network::core::host_ports::PortRecord;
 use skep_network::core::ports::protocol_name;
-use skep_orchestrator::network::zones::ZoneServerStatus;
-use skep_orchestrator::sockets::Sockets;
+use skep_orchestrator::docker_socket::Sockets;
+use skep_orchestrator::network::dns_zones::ZoneServerStatus;
 use skep_volume::local::inventory;
 use skep_volume::local::store::Store;
 use skep_volume::requests;
 use tokio::net::TcpStream;
 use tokio::sync::{broadcast, watch};
 
-use super::{Daemon, State, attach, dial, errors, managers, page, reach, restart};
-use crate::common::View;
+use super::{Daemon, State, attach, dial, endpoints, errors, managers, restart, warnings};
+use crate::state::View;
 
 #[async_trait]
 impl NodeDaemon for Daemon {
@@ -121,7 +120,10 @@ impl NodeDaemon for Daemon {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let findings = self.view().map(|view| reach::findings(&view)).unwrap_or_default();
+        let findings = self
+            .view()
+            .map(|view| warnings::findings(&view))
+            .unwrap_or_default();
         findings.iter().map(Finding::to_line).collect()
     }
 
@@ -175,7 +177,7 @@ impl NodeDaemon for Daemon {
     }
 
     fn check_route_label(&self, key: &str) -> Result<(), String> {
-        skep_gateway::core::supported::check_skep_label(key)
+        skep_gateway::core::known_labels::check_skep_label(key)
     }
 
     fn sockets(&self) -> Sockets {
@@ -183,11 +185,11 @@ impl NodeDaemon for Daemon {
     }
 
     async fn status(&self) -> Status {
-        page::status(self).await
+        endpoints::status(self).await
     }
 
     fn ingress(&self) -> IngressStatus {
-        page::ingress(self)
+        endpoints::ingress(self)
     }
 
     async fn measure(&self) -> Option<NodeUsageStats> {
@@ -208,22 +210,22 @@ impl NodeDaemon for Daemon {
     }
 
     async fn handle_get(&self, path: &str) -> Option<serde_json::Value> {
-        page::handle_get(self, path).await
+        endpoints::handle_get(self, path).await
     }
 
     async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
-        page::subscribe_flows(self).await
+        endpoints::subscribe_flows(self).await
     }
 
     async fn handle_post(&self, path: &str) -> Option<Result<serde_json::Value, ApiError>> {
-        page::handle_action(self, path).await
+        endpoints::handle_action(self, path).await
     }
 
     async fn backups(&self, request: serde_json::Value) -> Result<serde_json::Value, ApiError> {
         let view = self.member_view()?;
         let manager = view
             .manager()
-            .ok_or_else(|| errors::error(503, page::NO_MANAGER))?;
+            .ok_or_else(|| errors::error(503, endpoints::NO_MANAGER))?;
         let response = requests::handle_request(&manager, &view.node_id, request).await;
         response.map_err(|error| errors::error(409, format!("{error:#}")))
     }

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use skep_api::{Addresses, ApiError, GrantedAttachment};
 use skep_docker::core::autostart::NOT_UP;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_model::id::object_id;
 use skep_model::{Address, Change, CreateAttachment, NetworkAssignment, UpdateAttachment, v4, v6};
 use skep_network::Network;
 
 use super::errors::{error, from_client_error, from_control_error};
-use crate::common::View;
 use crate::core::condition::{Component, Condition};
+use crate::state::View;
 
 /// Max wait for a committed change to reach this node's assignments or data plane.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);

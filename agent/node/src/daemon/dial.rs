@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use skep_api::ApiError;
 use skep_common::blocking::blocking;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_network::io::namespace::run_at_path;
 
-use crate::common::View;
+use crate::state::View;
 
 /// On loopback, a listener accepts at once unless its backlog is full.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

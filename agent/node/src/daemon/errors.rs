@@ -30,7 +30,7 @@ pub fn join_timeout() -> ApiError {
 pub fn from_client_error(failure: &ClientError) -> ApiError {
     match failure {
         ClientError::Refused(reason) => reason.into(),
-        other => error(503, skep_host::causes::chain(other)),
+        other => error(503, skep_host::error_format::chain(other)),
     }
 }
 

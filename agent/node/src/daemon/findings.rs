@@ -1,11 +1,11 @@
 //! Lists this node's known problems with its network, storage, manager, clock, session and files. `skep doctor` and `skep status` show
-//! them (`GET /skep/findings`). Faults of the whole swarm are in `swarm/src/core/faults.rs`.
+//! them (`GET /skep/findings`). Faults of the whole swarm are in `control/orchestrator/src/health.rs`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 use skep_common::blocking::in_place;
-use skep_common::checked_file;
+use skep_common::checksummed_file;
 use skep_dashboard::controller;
 use skep_docker::core::autostart::NOT_UP;
 use skep_doctor::{AgentReport, MemberInfo};
@@ -15,14 +15,14 @@ use skep_host::io::system;
 use skep_manager::ControlError;
 use skep_manager::state_dir::list_retained;
 use skep_model::api::finding::Finding;
+use skep_network::core::connectivity::messages::data_path_port;
 use skep_network::core::problems::Problem;
-use skep_network::core::reach::words::data_path_port;
-use skep_network::core::{paths, tunnel};
+use skep_network::core::{peer_addresses, tunnel};
 
-use super::{Daemon, State, reach};
-use crate::common::{Common, View};
+use super::{Daemon, State, warnings};
 use crate::core::condition::Component;
 use crate::io::nat;
+use crate::state::{Common, View};
 
 const RECOVERY_REMEDY: &str = "docs/recovery.md says what to do";
 /// Warns against `--force-new-cluster`: if the other managers still work, it creates a second swarm.
@@ -85,7 +85,7 @@ pub fn damaged_files(common: &Common) -> Vec<PathBuf> {
     let dirs = [common.state_dir.clone(), common.state_dir.join("network")];
     in_place(|| {
         dirs.iter()
-            .flat_map(|dir| checked_file::list_damaged(dir))
+            .flat_map(|dir| checksummed_file::list_damaged(dir))
             .collect()
     })
 }
@@ -151,7 +151,7 @@ fn member_findings(view: &View) -> Vec<Finding> {
         found.push(Finding::warning("nat", text, "systemctl restart skep"));
     }
     found.extend(manager_findings(view));
-    found.extend(reach::findings(view));
+    found.extend(warnings::findings(view));
     found
 }
 
@@ -224,7 +224,7 @@ fn member_info(view: &View) -> Option<MemberInfo> {
         address: local_address(view.nat, advertised),
         is_manager: view.manager().is_some(),
         peers: others
-            .filter_map(|peer| ipv4(paths::peer_address(&desired.items, peer)?))
+            .filter_map(|peer| ipv4(peer_addresses::peer_address(&desired.items, peer)?))
             .collect(),
         data_path_port: data_path_port(&desired.items),
         tunnel_ports: if is_encrypted {

@@ -1,28 +1,28 @@
 //! Implements `docker swarm init` and `join`. Sets how long `join` waits before it continues in the background. Chooses the node's
-//! addresses if the options omit them. `core/address.rs` validates the addresses.
+//! addresses if the options omit them. `agent/host/src/core/address.rs` validates the addresses.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use skep_api::{ApiError, InitRequest, JoinRequest};
 use skep_common::blocking::in_place;
-use skep_host::causes::chain;
 use skep_host::core::address::{self, AddressError, DEFAULT_PORT, Interface, advertise, parse};
 use skep_host::core::own_addresses::OwnAddresses;
+use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_manager::{InitParams, JoinError, JoinParams};
 use skep_model::NodeDescription;
 use skep_model::desired::DesiredState;
 use skep_network::io::nft;
-use skep_network::io::tool::ToolError;
+use skep_network::io::tool_error::ToolError;
 use skep_network::remove_local_networks;
 use tokio::sync::oneshot;
 
 use super::errors::{already_in_a_swarm, error, join_timeout};
 use super::{Daemon, MemberGuard, State};
-use crate::common::Common;
 use crate::io::{local_networks, nat};
 use crate::member::StartParams;
+use crate::state::Common;
 
 /// After this time, Docker responds and continues in the background (moby daemon/cluster: swarmConnectTimeout).
 const JOIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);

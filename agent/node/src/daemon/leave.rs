@@ -1,5 +1,5 @@
 //! `docker swarm leave`: warns if a manager needs `--force`, removes the containers with a few retries, and deletes the node's files.
-//! `farewell.rs` tells the managers. `network/remove.rs` removes firewall rules, interfaces and networks.
+//! `leave_notification.rs` tells the managers. `agent/network/src/remove.rs` removes firewall rules, interfaces and networks.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,16 +8,16 @@ use skep_api::ApiError;
 use skep_common::blocking::in_place;
 use skep_docker::engine::Engine;
 use skep_docker::engine::create::label;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_host::io::memory;
 use skep_manager::state_dir;
 use tokio::task::JoinSet;
 
-use super::broken::mark_leave;
+use super::degraded::mark_leave;
 use super::errors::{error, not_in_a_swarm};
-use super::farewell::notify_managers;
+use super::leave_notification::notify_managers;
 use super::{Daemon, State};
-use crate::common::View;
+use crate::state::View;
 
 /// Upper bound for other nodes to take over this node's floating IPs.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);

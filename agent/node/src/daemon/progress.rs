@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_model::NodeState;
 
-use crate::common::View;
+use crate::state::View;
 
 /// Every member responds with its `node_id`. The leader adds `index`, a Raft index that includes all changes committed before the request. It also adds `applied`, which maps the id of each ready node to the index that the node's network has applied.
 pub async fn report(view: &View) -> Value {

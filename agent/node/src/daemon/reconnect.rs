@@ -1,5 +1,5 @@
 //! `skep swarm reconnect`: tells this node a manager's current address. If this host no longer has the node's stored address,
-//! `core/own_addresses.rs` chooses a new one. `member/search.rs` looks for managers automatically.
+//! `agent/host/src/core/own_addresses.rs` chooses a new one. `member/manager_discovery.rs` looks for managers automatically.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -7,22 +7,21 @@ use std::time::Duration;
 
 use skep_api::ApiError;
 use skep_common::blocking::in_place;
-use skep_host::causes::chain;
 use skep_host::core::own_addresses::OwnAddresses;
+use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_manager::{MemberInfo, PingError, UnlockKey, ping_manager, state_dir};
 use skep_model::desired::DesiredState;
-use skep_model::restore::AddressOptions;
-use skep_model::restore::ReconnectRequest;
+use skep_model::restore::{AddressOptions, ReconnectRequest};
 use tokio::time::{Instant, sleep};
 
 use super::errors::{error, not_in_a_swarm};
 use super::join::{interfaces, resolve};
 use super::{Daemon, MemberGuard, State, restart};
-use crate::common::View;
-use crate::io::cards::InterfaceFile;
-use crate::io::ledger::AssignmentCache;
+use crate::io::assignment_cache::AssignmentCache;
+use crate::io::interface_record::InterfaceFile;
 use crate::io::nat;
+use crate::state::View;
 
 /// How long the manager may take to respond. It may be this node's own manager, which is starting at its new address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,18 +1,18 @@
 //! Resumes the swarm membership after the agent restarts, and chooses the node's initial address and the first managers to contact.
-//! Also handles `docker swarm unlock` ("swarm is not locked", "invalid key provided"). `daemon/broken.rs` handles missing files.
+//! Also handles `docker swarm unlock` ("swarm is not locked", "invalid key provided"). `degraded.rs` handles missing files.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use skep_api::ApiError;
 use skep_common::blocking::in_place;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_manager::{Identity, MemberInfo, RunError, RunningManager, UnlockKey, state_dir};
 use skep_model::desired::DesiredState;
 
 use super::errors::error;
-use super::{Daemon, MANAGER_START_TIMEOUT, State, broken, cards};
-use crate::io::ledger::AssignmentCache;
+use super::{Daemon, MANAGER_START_TIMEOUT, State, degraded, interfaces};
+use crate::io::assignment_cache::AssignmentCache;
 use crate::member::{Member, StartParams};
 
 /// Resumes the stored membership. The node acts on its cached assignments at once. Its manager, if it has one, starts concurrently and is retried forever. A locked manager waits for its key. If the stored state is damaged, the agent still runs and reports the problem, because the node's tasks need it.
@@ -33,7 +33,7 @@ pub(super) async fn resume_membership(daemon: &Daemon, unlock: Option<UnlockKey>
             daemon.common.driver.set_startup_error(Some(reason.to_string()));
             daemon.state.send_replace(State::Locked(node_id));
         }
-        (error, _) => broken::start_degraded(daemon, &error, slot),
+        (error, _) => degraded::start_degraded(daemon, &error, slot),
     }
 }
 
@@ -76,7 +76,7 @@ async fn try_resume_membership(
         return Ok(());
     };
     let mut desired = AssignmentCache::new(state_dir).load(&identity.node_id);
-    cards::update_addresses(&daemon.common, &mut facts, &mut desired).await;
+    interfaces::update_addresses(&daemon.common, &mut facts, &mut desired).await;
     tracing::info!(node = %identity.node_id, index = desired.index, items = desired.items.len(), "resume");
     let start = start_params(facts, identity, None, unlock, desired);
     daemon.start_member(start, slot);

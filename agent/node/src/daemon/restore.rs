@@ -1,10 +1,10 @@
 //! The agent's side of `skep restore`: decides whether to refuse the restore, and chooses the node's addresses.
-//! `control/src/run/restore.rs` writes the files, and `cli/restore.rs` defines the command.
+//! `control/manager/src/run/restore.rs` writes the files, and `agent/cli/src/commands/restore.rs` defines the command.
 
 use bytes::Bytes;
 use skep_api::ApiError;
 use skep_common::blocking::blocking;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_manager::RunError;
 use skep_model::desired::DesiredState;
 use skep_model::restore::{AddressOptions, RestoreRequest};

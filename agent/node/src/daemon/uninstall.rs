@@ -11,20 +11,19 @@ use anyhow::{Context, bail};
 use skep_docker::engine::Engine;
 use skep_docker::engine::create::label;
 use skep_docker::task_files::TaskFiles;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_host::options::Options;
-use skep_host::{config, docker_socket};
-use skep_host::{say, say_error};
+use skep_host::{config, docker_socket, say, say_error};
 use skep_manager::{Clock, Identity, MemberInfo, state_dir};
-use skep_migrate::forwarding;
-use skep_network::io::forwarding_file::PortForwardingFile;
+use skep_migrate::port_forwarding;
+use skep_network::io::port_forwarding_file::PortForwardingFile;
 use skep_network::{NetworkCleanup, remove_driver_socket, serve_driver};
 
 use super::leave::{remove_containers, wipe};
 use super::restart::start_params;
-use crate::common::View;
-use crate::io::ledger::AssignmentCache;
+use crate::io::assignment_cache::AssignmentCache;
+use crate::state::View;
 
 /// Directory of the saved program, which `packaging/scripts/postrm` runs. systemd creates `/var/lib/skep` on each host.
 const UNINSTALL_DIR: &str = "/var/lib/skep/uninstall";
@@ -111,7 +110,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
             .err()
             .map(|failure| chain(&failure)),
     );
-    let passed = forwarding::kernel::remove(&options.state_dir).await;
+    let passed = port_forwarding::forwarder::remove(&options.state_dir).await;
     errors.extend(passed.err().map(|failure| format!("{failure:#}")));
     errors.extend(wipe(&options.state_dir, true));
     for error in errors {

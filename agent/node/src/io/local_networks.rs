@@ -8,13 +8,13 @@ use futures_util::TryStreamExt;
 use ipnet::Ipv4Net;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::{RouteMessageBuilder, new_connection};
-use skep_host::causes::chain;
-use skep_network::core::fixed::ROUTE_PROTOCOL;
+use skep_host::error_format::chain;
+use skep_network::core::constants::ROUTE_PROTOCOL;
 use skep_network::io::links::{LinkError, Links, netlink_error};
 use tokio::time::sleep;
 
-use crate::common::View;
 use crate::core::local_networks::local_networks;
+use crate::state::View;
 
 /// Changes come in bursts, most of them for containers.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);

@@ -5,12 +5,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use skep_common::checked_file::{self, Content};
+use skep_common::checksummed_file::{self, Content};
 use skep_common::disk;
-use skep_host::causes::chain;
 use skep_host::core::address::DEFAULT_PORT;
 use skep_host::core::nat::Nat;
 use skep_host::core::own_addresses::{OwnAddresses, is_local_address};
+use skep_host::error_format::chain;
 use skep_host::io::system::{self, SystemError};
 
 const FILE: &str = "nat.json";
@@ -60,7 +60,7 @@ pub fn is_obsolete(nat: Nat) -> bool {
 /// A damaged file counts as missing. The network then stays down, and reports that no interface has the address.
 pub fn load(state_dir: &Path) -> Option<Nat> {
     let path = state_dir.join(FILE);
-    let nat = match checked_file::read(&path) {
+    let nat = match checksummed_file::read(&path) {
         Content::Missing => return None,
         Content::Intact(bytes) => serde_json::from_slice(&bytes).ok(),
         Content::Damaged(_) => None,
@@ -76,7 +76,7 @@ pub fn load(state_dir: &Path) -> Option<Nat> {
 pub fn store(state_dir: &Path, nat: Option<Nat>) -> io::Result<()> {
     let path = state_dir.join(FILE);
     match nat {
-        Some(nat) => checked_file::write(&path, &serde_json::to_vec(&nat)?, true),
+        Some(nat) => checksummed_file::write(&path, &serde_json::to_vec(&nat)?, true),
         None if disk::exists(&path) => disk::remove(&path),
         None => Ok(()),
     }

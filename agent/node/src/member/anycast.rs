@@ -1,19 +1,19 @@
 //! Advertises this node's anycast addresses while the node can serve. The routes outlive the agent, as the data plane does, so a
-//! restart moves no traffic. `ingress/core/anycast.rs` decides when to withdraw them.
+//! restart moves no traffic. `core/anycast.rs` decides when to withdraw them.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_network::floating_ip::io::anycast::AnycastRoutes;
 use skep_network::io::links::LinkError;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::common::View;
 use crate::core::anycast::reason_to_withdraw;
 use crate::core::condition::Component;
+use crate::state::View;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Most hosts have no anycast address.

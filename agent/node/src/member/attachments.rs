@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use skep_docker::engine::{Engine, EngineError};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_model::{AttachmentAssignment, UpdateAttachment};
 use tokio::time::Instant;
 
-use crate::common::View;
+use crate::state::View;
 
 /// Interval for comparing all attachments with all containers. A container's removal also triggers a sweep.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);

@@ -1,6 +1,6 @@
 //! Starts standalone containers (`docker run --restart=always`) that Docker could not restart because this node's network was down.
 //! That happens after a boot, while the manager is locked, and while the agent is not running. Sets how often containers are checked.
-//! `core/autostart.rs` selects the containers.
+//! `agent/docker/src/core/autostart.rs` selects the containers.
 //!
 //! Swarm also starts such containers when the node is back in its swarm (moby daemon/daemon.go, RestartSwarmContainers).
 
@@ -10,9 +10,9 @@ use std::time::Duration;
 use skep_common::backoff::Backoff;
 use skep_docker::core::autostart::should_start;
 use skep_docker::engine::{Engine, EngineError};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 
-use crate::common::View;
+use crate::state::View;
 
 /// The first check after the network is up finds nearly all containers. Later checks catch starts that failed on an overloaded node.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);

@@ -9,8 +9,8 @@ use skep_model::ProviderReport;
 use skep_model::api::finding::Finding;
 use tokio::sync::watch;
 
-use crate::common::View;
 use crate::core::condition::Component;
+use crate::state::View;
 
 /// Runs until it is dropped.
 pub async fn run(view: View) {

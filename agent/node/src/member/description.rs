@@ -1,5 +1,5 @@
 //! Tells the managers when the labels or plugins of this node's Docker Engine change. Sets how often the node polls the Engine and
-//! looks for new volume drivers. `io/docker.rs` defines what is reported.
+//! looks for new volume drivers. `agent/docker/src/engine.rs` defines what is reported.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use skep_common::blocking::blocking;
 use skep_common::publish::publish;
 use skep_docker::engine::{Engine, EngineError};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_host::io::system;
 use skep_model::NodeDescription;
 use tokio::sync::watch;

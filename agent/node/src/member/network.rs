@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use skep_common::backoff::Backoff;
 use skep_common::publish::publish;
-use skep_host::causes::chain;
 use skep_host::core::nat::local_address;
+use skep_host::error_format::chain;
 use skep_model::desired::DesiredState;
-use skep_network::core::reach::words::data_path_port;
-use skep_network::floating_ip::core::ended::ended_task_hashes;
+use skep_network::core::connectivity::messages::data_path_port;
+use skep_network::floating_ip::core::ended_tasks::ended_task_hashes;
 use skep_network::{DesiredNetworkState, NetworkConfig};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::common::{Common, View};
 use crate::core::condition::Component;
+use crate::state::{Common, View};
 
 /// Runs until it is dropped. `is_new`: the node has just joined.
 pub async fn run(common: Common, view: View, is_new: bool) {

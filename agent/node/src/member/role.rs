@@ -9,19 +9,19 @@ use std::time::Duration;
 use skep_common::backoff::Backoff;
 use skep_common::blocking::blocking;
 use skep_common::publish::publish;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_manager::{
     ClientError, Identity, InvalidKey, JoinError, RunError, RunningManager, UnlockKey, state_dir,
 };
 use skep_model::desired::DesiredState;
-use skep_orchestrator::root;
+use skep_orchestrator::root_ca;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use crate::common::{RoleStatus, View};
 use crate::core::condition::Component;
 use crate::core::role::{RoleState, Step, may_replace, next_step, renewal_delay};
+use crate::state::{RoleStatus, View};
 
 /// The system clock may be changed, so the renewal time is recomputed at least this often.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
@@ -158,7 +158,7 @@ impl Setup {
         let identity = self.view.identity.borrow().clone();
         RoleState {
             cert_raft_id: identity.raft_id,
-            trust_digest: root::digest(&identity.root_pem),
+            trust_digest: root_ca::digest(&identity.root_pem),
             is_renewal_due: due,
             raft_id: running.as_ref().map(|r| r.raft_id),
             is_raft_member: running.as_ref().is_some_and(RunningManager::is_member),
@@ -234,7 +234,7 @@ impl Setup {
         let assigned = self.view.desired.borrow().items.swarm.clone();
         let is_stale = assigned.is_some_and(|assigned| {
             let role = assigned.raft_id != renewed.raft_id;
-            role || assigned.trust_digest != root::digest(&renewed.root_pem)
+            role || assigned.trust_digest != root_ca::digest(&renewed.root_pem)
         });
         self.view.identity.send_replace(renewed);
         self.save().await?;

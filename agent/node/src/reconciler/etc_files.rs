@@ -1,4 +1,4 @@
-//! Writes the `/etc/resolv.conf` and `/etc/hosts` of tasks on overlay networks. `core/resolv.rs` and `core/hosts.rs` build the texts.
+//! Writes the `/etc/resolv.conf` and `/etc/hosts` of tasks on overlay networks. `agent/network/src/core/resolv_conf.rs` and `core/etc_hosts.rs` build the texts.
 //!
 //! Older Engines start a container without waiting until Skep listens at 127.0.0.11 inside it. So resolv.conf first names the node's
 //! link-local resolver, and is changed once the listener is ready. That normally happens before the container's process starts.
@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use skep_common::blocking::{blocking, in_place};
 use skep_common::{FileContext, FileError, if_found};
-use skep_docker::core::remap::UsernsRemap;
+use skep_docker::core::userns_remap::UsernsRemap;
 use skep_docker::engine::{Engine, EngineError};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_model::{Assignments, TaskAssignment, v4};
 use skep_network::Network;
+use skep_network::core::constants::RESOLVER;
 use skep_network::core::dns_records::DOCKER_RESOLVER;
-use skep_network::core::fixed::RESOLVER;
 use skep_network::core::resolv_conf::resolv_conf as format_resolv_conf;
 use skep_network::io::resolv_conf;
 
-use crate::core::hosts;
+use crate::core::etc_hosts;
 
 const RESOLV_CONF: &str = "resolv.conf";
 const HOSTS: &str = "hosts";
@@ -56,7 +56,7 @@ pub fn create(
         RESOLV_CONF,
         format_resolv_conf(RESOLVER, &resolv_conf::defaults()?, dns),
     )];
-    if hosts::own_addresses(task, items).is_some() {
+    if etc_hosts::own_addresses(task, items).is_some() {
         files.push((HOSTS, String::new()));
     }
     // Root in a container may edit the files.
@@ -78,7 +78,7 @@ pub async fn fill_hosts(
     items: &Assignments,
     container_id: &str,
 ) -> Result<(), HostsError> {
-    let Some(addresses) = hosts::own_addresses(task, items) else {
+    let Some(addresses) = etc_hosts::own_addresses(task, items) else {
         return Ok(());
     };
     let mut extra_hosts = task.spec.container.hosts.clone();
@@ -87,13 +87,13 @@ pub async fn fill_hosts(
             *entry = host_gateway(engine).await? + names;
         }
     }
-    let text = hosts::hosts_file(&extra_hosts, &engine.hostname(container_id).await?, &addresses);
+    let text = etc_hosts::hosts_file(&extra_hosts, &engine.hostname(container_id).await?, &addresses);
     let path = dir.join(HOSTS);
     Ok(tokio::fs::write(&path, text).await.on_file("write", &path)?)
 }
 
 async fn host_gateway(engine: &Engine) -> Result<String, HostsError> {
-    match hosts::configured_gateway(&in_place(resolv_conf::daemon_json)?) {
+    match etc_hosts::configured_gateway(&in_place(resolv_conf::daemon_json)?) {
         Some(address) => Ok(address),
         None => engine.bridge_gateway().await?.ok_or(HostsError::NoGateway),
     }

@@ -9,7 +9,7 @@ use skep_docker::core::container::Container;
 use skep_docker::engine::{Engine, EngineError};
 use tokio::task::JoinSet;
 
-use super::turns::CallLimiter;
+use super::call_limiter::CallLimiter;
 
 const MAX_CONCURRENT: usize = 8;
 /// An inspection that takes longer releases its permit.

@@ -1,10 +1,10 @@
 //! Tests the reconciler's loop against a scripted Docker Engine, with a paused clock.
 
-mod creating;
-mod engine;
-mod observing;
-mod pulling;
-mod stopping;
+mod container_events;
+mod create_start;
+mod fake_engine;
+mod image_pull;
+mod stop_remove;
 
 use skep_model::TaskState::{Assigned, Failed, Running, Starting};
 use skep_model::{Assignments, TaskAssignment, TaskStatus};
@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use engine::{Fault, ScriptedEngine};
+use fake_engine::{Fault, ScriptedEngine};
 
 /// Measured on the paused clock. Shorter than one hanging call, for tests that expect something "at once".
 const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -214,7 +214,7 @@ async fn a_start_that_keeps_failing_says_why_and_is_tried_until_it_works() {
     node.assign("late", Assigned, Some(Fault::AddressIsTaken));
     sleep(SEVERAL_LIST_INTERVALS).await;
     let status = node.reaches("late", Starting, SHORT_TIMEOUT).await;
-    assert_eq!(status.err, work::ADDRESS_IN_USE);
+    assert_eq!(status.err, worker::ADDRESS_IN_USE);
     let starts = node.engine.count("POST /containers/late/start");
     assert!((2..30).contains(&starts), "the pauses grow: {starts} starts");
     node.engine.script().faults.clear();

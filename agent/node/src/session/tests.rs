@@ -13,7 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
 use crate::core::condition::Component;
-use crate::io::ledger::AssignmentCache;
+use crate::io::assignment_cache::AssignmentCache;
 
 /// The paused clock moves on only when every task waits and no write is under way.
 async fn settle() {

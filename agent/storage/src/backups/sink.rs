@@ -14,8 +14,8 @@ use crate::core::path;
 use crate::core::wire::Attributes;
 use crate::error::Error;
 use crate::io::attributes;
-use crate::io::folder::{RootDir, create_file};
-use crate::io::size::disk_space_of;
+use crate::io::disk_usage::disk_space_of;
+use crate::io::root_dir::{RootDir, create_file};
 
 /// A block of zeros of this size, in bytes, is written as a hole.
 const BLOCK_SIZE: usize = 16 << 10;

@@ -15,7 +15,7 @@ use crate::core::wire::Attributes;
 use crate::error::Error;
 use crate::io::attributes;
 use crate::io::content::data_ranges;
-use crate::io::folder::RootDir;
+use crate::io::root_dir::RootDir;
 use crate::io::scan::scan;
 use crate::options::Options;
 

@@ -127,7 +127,7 @@ impl Replica {
     }
 
     /// Moves these names and their files to a new replica. `paths` must have either all names of a file or
-    /// none. The slots in `files` stay empty until the next [`arrange`](super::arrange::arrange).
+    /// none. The slots in `files` stay empty until the next [`arrange`](super::tree_diff::arrange).
     pub fn split_off(&mut self, paths: &BTreeSet<Vec<u8>>) -> Self {
         let mut subset = Self::default();
         let mut numbers = HashMap::new();

@@ -3,7 +3,7 @@
 use rustix::fs::{self, AtFlags, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::{Errno, Result};
 
-use super::folder::Handle;
+use super::root_dir::Handle;
 use crate::core::entry::{Entry, Kind, Time};
 use crate::core::wire::{Attributes, MAX_XATTR_BYTES, MAX_XATTRS, Xattr};
 

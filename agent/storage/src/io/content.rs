@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use rustix::fs::{self, OFlags, SeekFrom};
 use rustix::io::Errno;
 
-use super::folder::{RootDir, none_if_changed};
+use super::root_dir::{RootDir, none_if_changed};
 use crate::core::blocks::{self, BLOCK_SIZE, BlockBitmap, HOLE, Hash, SPAN_SIZE, UNREAD};
 use crate::core::entry::Entry;
 use crate::error::Error;

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use rustix::fs::{self, Dir, OFlags};
 use rustix::io::Errno;
 
-use super::folder::{Handle, RootDir, none_if_changed, resolve_beneath};
+use super::root_dir::{Handle, RootDir, none_if_changed, resolve_beneath};
 use crate::core::entry::{Entry, Kind, Tree, name_memory};
 use crate::core::path;
 use crate::error::Error;

@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 
-use super::folder::RootDir;
+use super::root_dir::RootDir;
 use super::threads;
 use crate::core::entry::Entry;
 use crate::core::path;

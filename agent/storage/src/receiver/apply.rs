@@ -11,9 +11,9 @@ use crate::core::path;
 use crate::core::wire::{Body, Extent};
 use crate::error::Error;
 use crate::io::attributes;
-use crate::io::folder::{Handle, RootDir, create_file};
-use crate::io::link::CancelCheck;
-use crate::io::size::disk_space_of;
+use crate::io::connection::CancelCheck;
+use crate::io::disk_usage::disk_space_of;
+use crate::io::root_dir::{Handle, RootDir, create_file};
 
 /// Up to this many changed files are synced individually. `syncfs` also waits for the data of all other programs, which can be slow.
 const MAX_SINGLE_SYNCS: usize = 128;

@@ -15,7 +15,7 @@ use crate::core::entry::Kind;
 use crate::core::index::Index;
 use crate::core::wire::{self, Attributes, Body, Commit, Extent, Write, Xattr};
 use crate::error::Error;
-use crate::io::folder::RootDir;
+use crate::io::root_dir::RootDir;
 use crate::options::Options;
 
 const FOLDERS: usize = 2;

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::core::wire::{Body, Commit};
 use crate::error::Error;
-use crate::io::link::Connection;
+use crate::io::connection::Connection;
 use crate::options::Options;
 use crate::sender::PassStats;
 use crate::sender::driver::Driver;

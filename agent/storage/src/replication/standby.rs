@@ -12,9 +12,9 @@ use super::store::{Store, repair};
 use crate::core::index::Index;
 use crate::core::wire::{Body, ListEntry};
 use crate::error::Error;
+use crate::io::connection::{self, Connection, run_blocking};
 use crate::io::content;
-use crate::io::folder::RootDir;
-use crate::io::link::{self, Connection, run_blocking};
+use crate::io::root_dir::RootDir;
 use crate::options::Options;
 use crate::receiver::{lock, send_hashes};
 
@@ -33,7 +33,7 @@ pub async fn run_standby(
     options: Options,
     status: watch::Sender<StandbyStatus>,
 ) -> Error {
-    let (conn, mut io_task) = link::connect(stream);
+    let (conn, mut io_task) = connection::connect(stream);
     let layout = Layout(location.to_path_buf());
     let ended = run_blocking(move || {
         let Err(error) = serve(&conn, &layout, dirs, options, &status);

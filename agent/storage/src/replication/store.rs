@@ -19,9 +19,9 @@ use crate::core::entry::{Kind, name_memory};
 use crate::core::index::{self, File, Id, Index};
 use crate::core::wire::{Body, Commit};
 use crate::error::Error;
-use crate::io::folder::RootDir;
-use crate::io::link::CancelCheck;
-use crate::io::size::disk_space_of;
+use crate::io::connection::CancelCheck;
+use crate::io::disk_usage::disk_space_of;
+use crate::io::root_dir::RootDir;
 use crate::options::Options;
 use crate::receiver::apply::Target;
 
@@ -54,7 +54,7 @@ pub struct Store<'a> {
 }
 
 impl<'a> Store<'a> {
-    /// Opens the store. `files` is the `files/` directory of a copy that `repair::prepare_for_writing` has prepared.
+    /// Opens the store. `files` is the `tests/tests/oracle/files/` directory of a copy that `repair::prepare_for_writing` has prepared.
     pub fn open(
         layout: &'a Layout,
         files: &'a RootDir,

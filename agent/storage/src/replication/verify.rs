@@ -9,9 +9,9 @@ use crate::core::checksum::{self, Checksum};
 use crate::core::index::Index;
 use crate::core::path;
 use crate::error::Error;
+use crate::io::connection::CancelCheck;
 use crate::io::content::{self, Chunk};
-use crate::io::folder::RootDir;
-use crate::io::link::CancelCheck;
+use crate::io::root_dir::RootDir;
 use crate::io::threads;
 
 /// Reads all files in `location`, which contains the restored directory with this number. Fails with [`Error::Damaged`] if any checksum differs.

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 
-use crate::core::arrange::STAGING_DIR_PREFIX;
 use crate::core::entry::{Time, Tree};
 use crate::core::path;
 use crate::core::replica::Replica;
+use crate::core::tree_diff::STAGING_DIR_PREFIX;
 use crate::error::Error;
-use crate::io::folder::RootDir;
-use crate::io::link::CancelCheck;
+use crate::io::connection::CancelCheck;
+use crate::io::root_dir::RootDir;
 use crate::io::scan::{Omitted, Scanner};
 use crate::io::stamps;
 

@@ -6,7 +6,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::pass::PassStats;
 use crate::error::Error;
-use crate::io::link::{self, Connection, IoTask, run_blocking};
+use crate::io::connection::{self, Connection, IoTask, run_blocking};
 
 /// After a pass this short, another pass cannot save much time.
 const SHORT_PASS_THRESHOLD: Duration = Duration::from_millis(500);
@@ -21,7 +21,7 @@ pub struct Driver<S> {
 
 impl<S: Send + 'static> Driver<S> {
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static, session: S) -> Self {
-        let (conn, io_task) = link::connect(stream);
+        let (conn, io_task) = connection::connect(stream);
         let state = Some((conn, session));
         Self { state, io_task }
     }

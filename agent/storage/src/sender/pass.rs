@@ -23,10 +23,10 @@ use crate::core::entry::Time;
 use crate::core::replica::Replica;
 use crate::core::wire::Body;
 use crate::error::Error;
-use crate::io::folder::RootDir;
-use crate::io::link::Connection;
-use crate::io::pages::Changes;
+use crate::io::connection::Connection;
+use crate::io::root_dir::RootDir;
 use crate::io::scan;
+use crate::io::tracer::Changes;
 use crate::options::Options;
 
 /// Below this number of names, checking all timestamps a second time is faster than [`delta::barrier`].

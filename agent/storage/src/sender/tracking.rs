@@ -1,4 +1,4 @@
-//! Decides which files of a session the kernel watches (`io/pages.rs`): the largest ones, on ext4 and XFS.
+//! Decides which files of a session the kernel watches (`io/tracer.rs`): the largest ones, on ext4 and XFS.
 
 use std::cmp::Reverse;
 use std::io;
@@ -6,8 +6,8 @@ use std::io;
 use skep_common::chain;
 
 use crate::core::entry::Tree;
-use crate::io::folder::RootDir;
-use crate::io::pages::{Changes, Watch};
+use crate::io::root_dir::RootDir;
+use crate::io::tracer::{Changes, Watch};
 
 /// Smaller files are not traced, because reading them completely takes only milliseconds.
 const MIN_TRACED_BYTES: u64 = 20 << 20;

@@ -9,19 +9,18 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
 
-use crate::core::arrange::{TreeDiff, sync_tree};
 use crate::core::blocks::{self, BLOCK_SIZE, BlockBitmap, BlockContent, Hash, SPAN_SIZE, UNREAD};
 use crate::core::entry::{Entry, Time, Tree};
 use crate::core::path;
 use crate::core::replica::{File, Replica};
+use crate::core::tree_diff::{TreeDiff, sync_tree};
 use crate::core::wire::{Body, Extent, Write};
 use crate::error::Error;
-use crate::io::attributes;
+use crate::io::connection::Connection;
 use crate::io::content::{self, Chunk, Job};
-use crate::io::folder::{RootDir, none_if_changed};
-use crate::io::link::Connection;
-use crate::io::pages::{Changes, now};
-use crate::io::threads;
+use crate::io::root_dir::{RootDir, none_if_changed};
+use crate::io::tracer::{Changes, now};
+use crate::io::{attributes, threads};
 
 /// Smaller files are read directly, which is faster than taking a snapshot.
 const MIN_BYTES_FOR_SNAPSHOT: u64 = 1 << 20;

@@ -8,7 +8,7 @@ use skep_storage::Error;
 use skep_storage::backups::{Backup, DirStorage, Identity, Repository, Storage, VolumeDir};
 
 use crate::disk::{Disk, EXT4, assert_same, list, sh};
-use crate::kinds::EVERYTHING;
+use crate::file_types::EVERYTHING;
 
 const DAY: i64 = 24 * 3600 * 1_000_000_000;
 const RESTIC: &str = "RESTIC_PASSWORD=password restic --no-cache --quiet --repo ../repository";

@@ -4,7 +4,7 @@
 mod backups;
 mod disk;
 mod failures;
-mod kinds;
+mod file_types;
 mod passes;
 mod random;
 mod replication;

@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use skep_model::{BackupRef, SECOND, Timestamp, VolumeRecord};
 use skep_orchestrator::duration::format_age;
 use skep_orchestrator::state::ClusterState;
-use skep_orchestrator::volume::records::lookup;
+use skep_orchestrator::volume_data::records::lookup;
 use skep_storage::backups::Backup;
 
 /// The value of `--recover` that takes over nothing.

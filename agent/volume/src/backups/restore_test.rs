@@ -11,14 +11,14 @@ use skep_common::blocking::in_place;
 use skep_docker::engine::EngineError;
 use skep_docker::engine::backups::service_of;
 use skep_docker::engine::create::CreateParams;
-use skep_orchestrator::volume::bind_mounts::is_within;
+use skep_orchestrator::volume_data::bind_mounts::is_within;
 use skep_storage::backups::VolumeDir;
 use tokio::time::{Instant, sleep};
 
 use super::client::Work;
 use super::job::Job;
 use crate::error::VolumeError;
-use crate::local::hazard::has_symlink_component;
+use crate::local::path_safety::has_symlink_component;
 
 /// A container without a health check passes if it runs for this long.
 const MIN_UPTIME: Duration = Duration::from_secs(10);

@@ -18,7 +18,7 @@ use reqwest::{Body, Client, StatusCode, Url};
 use rusty_s3::signing::sign;
 use rusty_s3::{Bucket, Method, UrlStyle};
 use serde::Deserialize;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_host::io::http_client::{self, HttpError};
 use skep_model::RepositoryAssignment;
 use skep_storage::backups::Storage;

@@ -7,7 +7,7 @@ use bollard::models::{ContainerInspectResponse, HealthConfig};
 use futures_util::future::{join_all, try_join_all};
 use skep_common::blocking::in_place;
 use skep_docker::engine::backups::{hidden_volume, service_of};
-use skep_orchestrator::volume::backups::labels::{BEFORE, PAUSE};
+use skep_orchestrator::volume_data::backup_labels::{BEFORE, PAUSE};
 use skep_storage::backups::{Backup, Identity, VolumeDir};
 use skep_storage::worker::Sender;
 use skep_storage::{Error, Options, Progress};

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use skep_common::blocking::{blocking, in_place};
 use skep_common::{FileContext, disk, if_found};
 use skep_model::Assignments;
-use skep_orchestrator::root::digest;
-use skep_orchestrator::volume::bind_mounts::{bind_sources, is_within};
+use skep_orchestrator::root_ca::digest;
+use skep_orchestrator::volume_data::bind_mounts::{bind_sources, is_within};
 use skep_storage::backups::VolumeDir;
 
 use crate::error::VolumeError;
-use crate::local::hazard::has_symlink_component;
+use crate::local::path_safety::has_symlink_component;
 use crate::local::paths::{VolumePaths, exists, transfer_path};
 
 const MANIFEST_DIR: &str = "volume-work";

@@ -17,8 +17,8 @@ use skep_model::{
     Assignments, Mount, RepositoryAssignment, TaskAssignment, TaskState, VolumeAssignment, VolumeJobPhase,
     VolumeMarker, VolumeSource,
 };
-use skep_orchestrator::volume::bind_mounts::is_within;
-use skep_orchestrator::volume::records::node::{Step, step};
+use skep_orchestrator::volume_data::bind_mounts::is_within;
+use skep_orchestrator::volume_data::records::node::{Step, step};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep};
 

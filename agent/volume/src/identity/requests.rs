@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use skep_model::id::object_id;
 use skep_model::{BackupRef, Change, Timestamp};
 use skep_orchestrator::state::ClusterState;
-use skep_orchestrator::volume::records::candidates;
-use skep_orchestrator::volume::records::choice::{self, Choice};
-use skep_orchestrator::volume::records::decision::{Decision, decide};
-use skep_orchestrator::volume::records::group::VolumeGroup;
+use skep_orchestrator::volume::data_choice::{self, Choice};
+use skep_orchestrator::volume_data::records::candidates;
+use skep_orchestrator::volume_data::records::decision::{Decision, decide};
+use skep_orchestrator::volume_data::records::group::VolumeGroup;
 
 /// A volume, and the data that the user can choose for it.
 #[derive(Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub struct ChooseRequest {
 /// # Errors
 /// When the volume is not found. The message is meant for users.
 pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow::Result<VolumeDescription> {
-    let record = choice::find(state, reference).map_err(|text| anyhow!(text))?;
+    let record = data_choice::find(state, reference).map_err(|text| anyhow!(text))?;
     let group = VolumeGroup::for_volume(state, record);
     let problem = match decide(&group) {
         Decision::Wait(cause, reason) => Some(candidates::problem(state, cause, reason)),
@@ -68,11 +68,12 @@ pub fn describe(state: &ClusterState, reference: &str, now: Timestamp) -> anyhow
 /// # Errors
 /// When the volume is not found or has changed, or the choice is invalid. The message is meant for users.
 pub fn choose(state: &ClusterState, request: ChooseRequest) -> anyhow::Result<Change> {
-    let record = choice::find(state, &request.id).map_err(|text| anyhow!(text))?;
+    let record = data_choice::find(state, &request.id).map_err(|text| anyhow!(text))?;
     ensure!(
         record.generation == request.generation,
         "volume {} has changed: run the command again",
         record.name
     );
-    choice::change(state, record, request.choice, object_id(rand::random())).map_err(|text| anyhow!(text))
+    data_choice::change(state, record, request.choice, object_id(rand::random()))
+        .map_err(|text| anyhow!(text))
 }

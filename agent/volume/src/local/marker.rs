@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use serde_json::json;
 use skep_common::{FileContext, FileError, chain, disk, if_found};
 use skep_model::VolumeMarker;
-use skep_orchestrator::root::digest;
-use skep_orchestrator::volume::bind_mounts::is_dir;
+use skep_orchestrator::root_ca::digest;
+use skep_orchestrator::volume_data::bind_mounts::is_dir;
 
 /// The directory in Docker's data root that lists the labelled directories with a marker. It outlives the node's membership.
 const DIR_INDEX: &str = "skep-folders";

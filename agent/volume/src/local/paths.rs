@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use skep_common::{FileContext, FileError, disk, if_found};
 use skep_model::MoveAssignment;
-use skep_orchestrator::volume::bind_mounts::is_dir;
+use skep_orchestrator::volume_data::bind_mounts::is_dir;
 
 /// Why data is retained.
 #[derive(Clone, Copy, Debug)]

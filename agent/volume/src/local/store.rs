@@ -12,9 +12,9 @@ use skep_common::{FileContext, disk};
 use skep_docker::engine::Engine;
 use skep_docker::engine::volumes::is_local;
 use skep_model::MoveAssignment;
-use skep_orchestrator::volume::bind_mounts::{check_path, is_dir, is_within};
+use skep_orchestrator::volume_data::bind_mounts::{check_path, is_dir, is_within};
 
-use super::hazard::{find_writable_parent, has_symlink_component};
+use super::path_safety::{find_writable_parent, has_symlink_component};
 use super::paths::{
     RetainReason, VolumePaths, exists, failed_path_precondition, has_data, is_on_other_mount, rename,
 };

@@ -1,13 +1,13 @@
 //! Compares a volume on this node with what the managers expect, and marks its data. The rules are in
-//! `swarm/src/core/volume_records/node.rs`.
+//! `control/orchestrator/src/volume_data/records/node.rs`.
 
 use std::path::PathBuf;
 
 use skep_common::FileError;
 use skep_common::blocking::blocking;
 use skep_model::{VolumeAssignment, VolumeMarker};
-use skep_orchestrator::volume::bind_mounts::is_dir;
-use skep_orchestrator::volume::records::node::{DiskState, Step, step};
+use skep_orchestrator::volume_data::bind_mounts::is_dir;
+use skep_orchestrator::volume_data::records::node::{DiskState, Step, step};
 
 use super::marker;
 use crate::context::NodeContext;

@@ -7,10 +7,10 @@ use async_trait::async_trait;
 use futures_util::future::{select_all, try_join_all};
 use parking_lot::Mutex;
 use skep_common::blocking::in_place;
-use skep_docker::engine::own_image;
-use skep_host::causes::chain;
+use skep_docker::engine::builtin_images;
+use skep_host::error_format::chain;
 use skep_model::{MoveAssignment, MoveStatus};
-use skep_orchestrator::volume::bind_mounts::is_within;
+use skep_orchestrator::volume_data::bind_mounts::is_within;
 use skep_storage::worker::Sender;
 use skep_storage::{Options, Progress};
 use tokio::sync::{mpsc, watch};
@@ -24,7 +24,7 @@ use crate::local::store::Store;
 use crate::local::verify::verify;
 use crate::process::TRANSFER;
 use crate::replication::store::StandbyStore;
-use crate::transport::link::{self, Connection, Handshake};
+use crate::transport::connection::{self, Connection, Handshake};
 use crate::transport::listener::Listener;
 
 /// The longest time that a pull may make no progress.
@@ -86,7 +86,7 @@ impl Source for Host {
                 root_uid: self.store.root_uid(),
                 ..Handshake::default()
             };
-            let stream = link::dial(
+            let stream = connection::dial(
                 &self.context,
                 &item.peer,
                 item.target.port,
@@ -177,7 +177,7 @@ impl Target for Host {
             }
         }
         for image in &item.images {
-            if own_image::is_builtin(&image.name) || engine.has_image(&image.name).await? {
+            if builtin_images::is_builtin(&image.name) || engine.has_image(&image.name).await? {
                 continue;
             }
             let pulled = engine

@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use skep_model::id::object_id;
 use skep_model::*;
 use skep_orchestrator::state::{ClusterState, is_wanted, node_name};
-use skep_orchestrator::volume::local;
 use skep_orchestrator::volume::replication::policy::{self, stall_reason};
 use skep_orchestrator::volume::replication::{failover, labels};
+use skep_orchestrator::volume_data::local;
 
 /// A replication request. The variants' comments name their responses.
 #[derive(Serialize, Deserialize)]

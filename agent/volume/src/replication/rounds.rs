@@ -23,7 +23,7 @@ use crate::local::paths::transfer_path;
 use crate::local::store::Store;
 use crate::local::verify::verify;
 use crate::process::TRANSFER;
-use crate::transport::link::{Handshake, VolumeDescriptor, dial};
+use crate::transport::connection::{Handshake, VolumeDescriptor, dial};
 
 pub struct RoundRunner {
     store: Store,

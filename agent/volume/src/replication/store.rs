@@ -2,7 +2,7 @@
 //!
 //! | path | what it holds |
 //! |---|---|
-//! | `copy/` | the copy itself (`volume/src/replication/layout.rs`) |
+//! | `copy/` | the copy itself (`agent/storage/src/replication/layout.rs`) |
 //! | `handshake` | what the source has said about the volumes |
 //! | `generation` | the swarm's generation at the last session |
 
@@ -15,7 +15,7 @@ use prost::Message;
 use skep_common::blocking::{blocking, in_place};
 use skep_common::{FileContext, FileError, disk, if_found};
 use skep_model::MoveAssignment;
-use skep_orchestrator::faults::{DISK_FREE_DIVISOR, DISK_MIN_FREE_BYTES};
+use skep_orchestrator::health::{DISK_FREE_DIVISOR, DISK_MIN_FREE_BYTES};
 use skep_storage::Options;
 use skep_storage::replication::{StandbyStatus, read_status};
 
@@ -23,7 +23,7 @@ use crate::error::VolumeError;
 use crate::local::paths::transfer_path;
 use crate::local::store::Store;
 use crate::process::TRANSFER;
-use crate::transport::link::Handshake;
+use crate::transport::connection::Handshake;
 
 /// A standby that the managers dropped while the agent was down is kept for this long after its last change.
 const ORPHAN_RETENTION: Duration = Duration::from_secs(24 * 3600);

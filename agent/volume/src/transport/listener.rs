@@ -1,4 +1,4 @@
-//! Accepts the incoming connections of all volume moves and replications, either direct or relayed by a manager. The node listens only while it expects such a connection. `link.rs` has the client side.
+//! Accepts the incoming connections of all volume moves and replications, either direct or relayed by a manager. The node listens only while it expects such a connection. `connection.rs` has the client side.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use skep_common::next_connection;
-use skep_host::causes::chain;
 use skep_host::core::address::wildcard;
+use skep_host::error_format::chain;
 use skep_manager::{ByteStream, TunnelRequest, accept_peer};
 use skep_model::MovePeer;
 use tokio::net::{TcpListener, TcpStream};
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::link::{Connection, HANDSHAKE_TIMEOUT};
+use super::connection::{Connection, HANDSHAKE_TIMEOUT};
 use crate::context::NodeContext;
 
 /// The preferred TCP port. If it is in use, the kernel chooses another.

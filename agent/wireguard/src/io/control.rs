@@ -12,7 +12,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use crate::core::device::{Change, DeviceStatus};
-use crate::core::text;
+use crate::core::uapi;
 
 /// A device that does not respond within this time is treated as dead.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -22,7 +22,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// Fails if no process listens on the socket, or if the device does not respond.
 pub async fn get(socket: &Path) -> io::Result<DeviceStatus> {
-    Ok(text::parse_status(&send_request(socket, text::GET).await?))
+    Ok(uapi::parse_status(&send_request(socket, uapi::GET).await?))
 }
 
 /// Applies a change to the device.
@@ -30,7 +30,7 @@ pub async fn get(socket: &Path) -> io::Result<DeviceStatus> {
 /// # Errors
 /// Fails like [`get`], or if the device rejects the change.
 pub async fn set(socket: &Path, change: &Change) -> io::Result<()> {
-    send_request(socket, &text::encode_set(change)).await.map(drop)
+    send_request(socket, &uapi::encode_set(change)).await.map(drop)
 }
 
 /// Kills the process that listens on the socket, if there is one.
@@ -61,7 +61,7 @@ async fn send_request(socket: &Path, request: &str) -> io::Result<String> {
         io::Result::Ok(response)
     });
     let response = exchange.await.map_err(io::Error::from)??;
-    match text::parse_errno(&response) {
+    match uapi::parse_errno(&response) {
         Some(0) => Ok(response),
         Some(number) => Err(io::Error::from_raw_os_error(number)),
         None => Err(io::ErrorKind::UnexpectedEof.into()),

@@ -6,7 +6,7 @@ use skep_model::NO_GATEWAY_OPTION;
 
 use crate::Api;
 use crate::daemon::ApiError;
-use crate::networks::overlays::known_networks;
+use crate::overlays::known_networks;
 
 /// Whether one of the networks has a gateway and is not an overlay. `endpoints` is keyed by network name or id.
 pub async fn has_local_gateway(api: &Api, mode: Option<&str>, endpoints: &Value) -> Result<bool, ApiError> {

@@ -5,10 +5,13 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
-use skep_orchestrator::network::sources;
-use skep_orchestrator::sockets::{self, Sockets};
+use skep_orchestrator::docker_socket::{self, Sockets};
+use skep_orchestrator::network::routed_sources;
 
 use crate::daemon::Addresses;
+
+/// The label that every task container has.
+pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 /// A network endpoint that a create request asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -140,7 +143,9 @@ pub fn endpoint_requests(body: &Value) -> Vec<EndpointRequest> {
 
 /// The label `skep.network.sources` in a create body, or in `Config` of an inspected container.
 pub fn sources(config: &Value) -> Option<String> {
-    config["Labels"][sources::LABEL].as_str().map(str::to_string)
+    config["Labels"][routed_sources::LABEL]
+        .as_str()
+        .map(str::to_string)
 }
 
 pub fn parse_endpoint_request(network: &str, endpoint: &Value) -> EndpointRequest {
@@ -231,7 +236,7 @@ pub fn split_endpoints(body: &mut Value, mode_names: &[&str]) -> Vec<(String, Va
 
 /// Replaces binds of Docker's socket with the one that the container should get. True if one was replaced.
 pub fn redirect_socket(body: &mut Value, sockets: &Sockets) -> bool {
-    let label = body["Labels"][sockets::LABEL].as_str().map(str::to_string);
+    let label = body["Labels"][docker_socket::LABEL].as_str().map(str::to_string);
     let replacement = |source: &str| sockets.replacement_for(source, label.as_deref());
     let mut changed = false;
     for bind in array_mut(body, "/HostConfig/Binds") {

@@ -1,12 +1,12 @@
 //! Parses filters (`--filter` of `docker ... ls` and `prune`), which clients send as `{"key":["v"]}` or `{"key":{"v":true}}`. A value
 //! matches exactly, by prefix, or as a label. Returns the error "invalid filter". The filters of each kind of object are in that
-//! object's file, such as `api/services.rs`.
+//! object's file, such as `services.rs`.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::shape::Labels;
+use super::dto::Labels;
 
 /// Filter values by key. Any one value of a key must match, except for labels, which must all match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Parses the JSON of requests as Go does: field names are case-insensitive, and `null` means absent. Reports missing fields, and "invalid JSON: ..." with the field's path. `swarm/src/model/json.rs` writes JSON.
+//! Parses the JSON of requests as Go does: field names are case-insensitive, and `null` means absent. Reports missing fields, and "invalid JSON: ..." with the field's path. `control/model/src/json.rs` writes JSON.
 
 use std::fmt;
 

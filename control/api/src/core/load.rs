@@ -1,4 +1,4 @@
-//! Computes the load figures for the dashboard, as rates between two measurements of each node (`agent/src/measure/`). The figures are rounded to the displayed precision, so that only visible changes are sent.
+//! Computes the load figures for the dashboard, as rates between two measurements of each node (`agent/monitoring/src/stats/`). The figures are rounded to the displayed precision, so that only visible changes are sent.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Builds the proposal that `skep volume move` shows before it asks for confirmation: what moves where, how large it is, and what has to stay. Chooses the targets for `--from`. Also builds the rows of `skep volume moves`. The rules are in `swarm/src/core/moves.rs`.
+//! Builds the proposal that `skep volume move` shows before it asks for confirmation: what moves where, how large it is, and what has to stay. Chooses the targets for `--from`. Also builds the rows of `skep volume moves`. The rules are in `control/orchestrator/src/volume/moves.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use skep_model::inventory::Inventory;
 use skep_model::{MovePhase, Node, NodeState, StringEnum, TaskState, VolumeMove};
 use skep_orchestrator::state::{ClusterState, is_wanted, node_name};
-use skep_orchestrator::volume::local;
 use skep_orchestrator::volume::moves::{MoveGroup, VolumeUsers};
+use skep_orchestrator::volume_data::local;
 
-use super::older::is_anonymous;
+use super::engine_compat::is_anonymous;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Proposal {

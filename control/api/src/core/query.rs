@@ -1,4 +1,4 @@
-//! Reads and writes query strings and percent-encoding. Decides which values of a flag such as `force` count as false. `api/answer.rs`
+//! Reads and writes query strings and percent-encoding. Decides which values of a flag such as `force` count as false. `response.rs`
 //! handles the flags that accept only true and false.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};

@@ -1,4 +1,4 @@
-//! Sums the network flows of all nodes by service, for the traffic view of the web UI. `api/flows.rs` collects the flows.
+//! Sums the network flows of all nodes by service, for the traffic view of the web UI. `flows.rs` collects the flows.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Defines the API versions that Skep accepts ("client version ... is too old"), advertises, and uses with the Docker Engine.
-//! `api/core/gate.rs` handles the options that a version lacks.
+//! `version_gate.rs` handles the options that a version lacks.
 
 use std::fmt;
 

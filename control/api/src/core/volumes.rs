@@ -7,14 +7,14 @@ use skep_model::api::volumes::{ReplicationInfo, VolumeInfo};
 use skep_model::inventory::Inventory;
 use skep_model::{MountKind, Node, SECOND, Task, TaskState, Timestamp};
 use skep_orchestrator::state::{ClusterState, node_name};
-use skep_orchestrator::volume::backups::due;
 use skep_orchestrator::volume::backups::policy::Policy;
-use skep_orchestrator::volume::bind_mounts::is_dir;
-use skep_orchestrator::volume::local;
+use skep_orchestrator::volume::backups::schedule;
 use skep_orchestrator::volume::moves::VolumeUsers;
 use skep_orchestrator::volume::replication::policy::{self, ConsistencyGroup};
+use skep_orchestrator::volume_data::bind_mounts::is_dir;
+use skep_orchestrator::volume_data::local;
 
-use super::change::Event;
+use super::event::Event;
 use super::moves::failed_precondition;
 
 /// The rows for one node. `listed` is the Engine's list of volumes. `inventory` is absent if the node did not measure its volumes.
@@ -116,7 +116,7 @@ fn no_backup_reason<'a>(state: &ClusterState, policy: &'a Policy, volume: &Value
         (Some(_), _) if state.backup_repository.is_none() => {
             Some("the swarm has no backup repository ('skep volume repository')")
         }
-        (Some(group), _) => due::schedules(state, group)
+        (Some(group), _) => schedule::schedules(state, group)
             .is_empty()
             .then_some("the schedule is off"),
     }

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use skep_model::Timestamp;
 use tokio::sync::broadcast;
 
-use crate::core::change::Event;
+use crate::core::event::Event;
 
 /// Events kept for `since`; as many as moby keeps.
 pub(super) const HISTORY: usize = 256;

@@ -1,4 +1,4 @@
-//! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of this node did not answer") and the size limit for responses. Rereads the Engine's version regularly. The agent's own calls are in `agent/src/io/docker.rs`.
+//! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of this node did not answer") and the size limit for responses. Rereads the Engine's version regularly. The agent's own calls are in `agent/docker/src/engine.rs`.
 //!
 //! Each request has its own connection, because hijacked and endless streams would block a pool. With a new connection for each
 //! request, Skep also notices a restart of the Engine at once.
@@ -19,10 +19,10 @@ use skep_common::http::send_request;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout};
 
-use crate::answer::{Body, BoxError, api_error, empty_body, full_body};
 use crate::core::query::encode_name;
 use crate::core::version::ApiVersion;
 use crate::daemon::ApiError;
+use crate::response::{Body, BoxError, api_error, empty_body, full_body};
 
 /// How long the Engine may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ use skep_orchestrator::state::{ClusterState, has_ended};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::gather::{LogCollector, Selector};
+use super::collector::{LogCollector, Selector};
 use crate::core::log::Rewriter;
 use crate::core::query::Query;
 use crate::events::now;

@@ -10,9 +10,9 @@ use hyper::{Request, StatusCode};
 use skep_manager::LogError;
 use tokio::sync::mpsc;
 
-use crate::answer::empty_body;
 use crate::core::query::encode;
 use crate::io::engine::{Engine, read};
+use crate::response::empty_body;
 
 /// A log being read.
 pub enum Source {

@@ -5,13 +5,13 @@ use hyper::body::Incoming;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::overlays::{find_overlay, known_networks};
 use crate::Api;
-use crate::answer::{ApiResult, api_error, bad_request, json as json_answer, parse_json};
 use crate::containers::{self, default_route};
 use crate::core::container::{self, NewAttachment};
 use crate::daemon::ApiError;
-use crate::pass::{ApiRequest, proxy_with_body, stream_response, take_body};
+use crate::overlays::{find_overlay, known_networks};
+use crate::proxy::{ApiRequest, proxy_with_body, stream_response, take_body};
+use crate::response::{ApiResult, api_error, bad_request, json as json_answer, parse_json};
 
 /// Connects a container to an overlay as an attachment of the swarm.
 pub async fn connect(api: &Api, reference: &str, call: ApiRequest) -> ApiResult {

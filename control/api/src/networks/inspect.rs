@@ -1,21 +1,21 @@
 //! Handles `docker network inspect`. Decides whether a name refers to a swarm network or a local network (`--scope`), and adds this
-//! node's containers. `api/core/shape/network.rs` and `members.rs` define the fields.
+//! node's containers. `core/dto/network.rs` and `network_members.rs` define the fields.
 
 use hyper::StatusCode;
 use serde_json::Value;
 use skep_common::chain;
 use skep_model::{NetworkAssignment, predefined};
 
-use super::overlays::{find_overlay, find_overlay_by_prefix, known_networks};
 use crate::Api;
-use crate::answer::{ApiResult, api_error, bool_value, ok};
+use crate::core::dto::network::inspect as describe;
+use crate::core::dto::network_members;
+use crate::core::local_networks::LocalNetworks;
 use crate::core::query::Query;
-use crate::core::shape::members;
-use crate::core::shape::network::inspect as describe;
-use crate::core::twin::LocalNetworks;
 use crate::core::version::ApiVersion;
 use crate::daemon::{ApiError, Membership};
-use crate::pass::{ApiRequest, proxy_request};
+use crate::overlays::{find_overlay, find_overlay_by_prefix, known_networks};
+use crate::proxy::{ApiRequest, proxy_request};
+use crate::response::{ApiResult, api_error, bool_value, ok};
 
 pub async fn inspect(api: &Api, reference: &str, call: ApiRequest, query: &Query) -> ApiResult {
     let options = InspectOptions {
@@ -74,9 +74,9 @@ async fn inspect_overlay(
     if let Membership::Manager(_, manager) = api.daemon.membership() {
         let state = manager.state().borrow().clone();
         if let Some(network) = state.networks.get(&overlay.network_id) {
-            members::add(&state, network, options.verbose, &mut response);
+            network_members::add(&state, network, options.verbose, &mut response);
             if options.status {
-                response["Status"] = members::status(&state, network);
+                response["Status"] = network_members::status(&state, network);
             }
         }
     }

@@ -9,14 +9,14 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 use skep_model::{Code, NetworkSpec, OVERLAY};
 
-use super::overlays::{NO_SWARM_MESSAGE, manager_for_scope};
 use crate::Api;
-use crate::answer::{ApiResult, json as json_answer, not_implemented, rpc_error};
 use crate::core::json::with_member;
 use crate::core::query::encode;
 use crate::daemon::Membership;
 use crate::io::engine::read_json_response;
-use crate::pass::{ApiRequest, proxy_with_body, stream_response};
+use crate::overlays::{NO_SWARM_MESSAGE, manager_for_scope};
+use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
+use crate::response::{ApiResult, json as json_answer, not_implemented, rpc_error};
 
 /// The Engine's error for the scope `local` with a driver of global scope. It comes before the driver is called.
 const GLOBAL_DRIVER_MESSAGE: &str = "cannot downgrade network scope";

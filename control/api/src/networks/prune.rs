@@ -5,20 +5,19 @@ use std::collections::BTreeMap;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use skep_common::chain;
-use skep_model::duration;
-use skep_model::{Change, GWBRIDGE, RemoveNetwork, Timestamp};
+use skep_model::{Change, GWBRIDGE, RemoveNetwork, Timestamp, duration};
 
-use super::overlays::{known_networks, used_networks};
 use crate::Api;
-use crate::answer::{ApiResult, bad_request, filters, ok};
 use crate::core::filter::Filters;
+use crate::core::local_networks::LocalNetworks;
 use crate::core::query::{Query, encode};
 use crate::core::time::parse_timestamp;
-use crate::core::twin::LocalNetworks;
 use crate::daemon::{ApiError, Membership};
 use crate::events::now;
 use crate::io::engine::read_json_response;
-use crate::pass::{ApiRequest, proxy_with_body, stream_response};
+use crate::overlays::{known_networks, used_networks};
+use crate::proxy::{ApiRequest, proxy_with_body, stream_response};
+use crate::response::{ApiResult, bad_request, filters, ok};
 
 /// Prunes the Engine's networks one by one, so that currently unused local networks of overlays are kept. On a manager, also prunes unused overlays.
 pub async fn prune(api: &Api, call: ApiRequest, query: &Query) -> ApiResult {

@@ -26,7 +26,7 @@ async fn one_name_is_one_network() {
     }
 }
 
-/// With a real Engine and real drivers: `tests/tests/cluster/life/plugins.rs`.
+/// With a real Engine and real drivers: `tests/tests/cluster/node_lifecycle/plugins.rs`.
 #[tokio::test]
 async fn an_installed_plugin_is_not_called_legacy() {
     let served = manager().await;

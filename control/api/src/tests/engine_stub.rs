@@ -17,9 +17,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::answer::{Body, empty_body, full_body};
 use crate::core::query::Query;
 use crate::core::time::parse_timestamp;
+use crate::response::{Body, empty_body, full_body};
 
 #[derive(Clone, Default)]
 pub struct EngineStub {

@@ -1,5 +1,5 @@
 //! Fuzzes the API. Each line of an input is a request: `METHOD TARGET`, and optionally a body. The requests pass the real server, and
-//! their changes go to the swarm of `fuzz/world.rs`. `version=NOW` stands for the current version of the object.
+//! their changes go to the swarm of `tests/fake-swarm/src/lib.rs`. `version=NOW` stands for the current version of the object.
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -11,8 +11,8 @@ use skep_fuzz::{Format, Run, Target, reach};
 use skep_orchestrator::state::{ClusterState, node_name};
 
 use super::{TestServer, manager};
-use crate::answer::full_body;
 use crate::is_swarm_path;
+use crate::response::full_body;
 
 /// Later requests of an input are ignored, because each input must be quick.
 const MAX_REQUESTS: usize = 8;

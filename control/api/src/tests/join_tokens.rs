@@ -1,7 +1,7 @@
 //! Tests the API requests with which `skep swarm token` manages expiring join tokens.
 
 use serde_json::{Value, json};
-use skep_manager::invitation::validate_token;
+use skep_manager::token_auth::validate_token;
 use skep_model::Role;
 
 use super::manager;

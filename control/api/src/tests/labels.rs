@@ -1,7 +1,7 @@
 //! Tests that a wrong label which came with a migration only causes warnings.
 
 use skep_model::{Change, CreateService};
-use skep_orchestrator::faults::{Observations, find};
+use skep_orchestrator::health::{Observations, find};
 
 use super::*;
 

@@ -9,18 +9,16 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skep_fake_swarm::World;
-use skep_manager::ByteStream;
-use skep_manager::LogError;
-use skep_manager::UnlockKey;
-use skep_manager::{ControlError, LOSS_OF_QUORUM};
-use skep_manager::{Leader, LogStats};
-use skep_manager::{Manager, ManagerApi};
+use skep_manager::{
+    ByteStream, ControlError, LOSS_OF_QUORUM, Leader, LogError, LogStats, Manager, ManagerApi, UnlockKey,
+};
 use skep_model::id::{RaftId, object_id};
+use skep_model::restore::{ReconnectRequest, RestoreRequest};
 use skep_model::*;
 use skep_orchestrator::check;
+use skep_orchestrator::docker_socket::Sockets;
 use skep_orchestrator::failures::FailureTracker;
 use skep_orchestrator::plan::{SkipCache, plan};
-use skep_orchestrator::sockets::Sockets;
 use skep_orchestrator::state::ClusterState;
 use tokio::net::TcpStream;
 use tokio::sync::{broadcast, mpsc, watch};
@@ -28,7 +26,6 @@ use tokio::sync::{broadcast, mpsc, watch};
 use crate::daemon::{
     Addresses, ApiError, GrantedAttachment, InitRequest, JoinRequest, Member, Membership, NodeDaemon,
 };
-use skep_model::restore::{ReconnectRequest, RestoreRequest};
 
 /// Shortly after 2026-11-24T08:00:00Z. Each log entry is one millisecond later.
 const START: Timestamp = 1_795_507_200_000_500_000;

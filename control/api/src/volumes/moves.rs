@@ -1,4 +1,4 @@
-//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Asks the nodes for sizes and free space, and stores the moves that the user has confirmed. From then on the leader's planner drives them. `api/core/moves.rs` builds the responses.
+//! Serves `/skep/moves` for `skep volume move`, `moves` and `cancel`. Asks the nodes for sizes and free space, and stores the moves that the user has confirmed. From then on the leader's planner drives them. `core/moves.rs` builds the responses.
 
 use futures_util::{StreamExt, stream};
 use hyper::StatusCode;
@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 use skep_model::id::object_id;
 use skep_model::{CancelMove, Change, Node, NodeState, StartMoves, VolumeMove};
 use skep_orchestrator::state::{ClusterState, node_name};
-use skep_orchestrator::volume::local;
 use skep_orchestrator::volume::moves::VolumeUsers;
+use skep_orchestrator::volume_data::local;
 
-use super::everywhere::{MAX_CONCURRENT_REQUESTS, NodeClient};
+use super::all_nodes::{MAX_CONCURRENT_REQUESTS, NodeClient};
 use crate::Api;
-use crate::answer::{ApiResult, api_error, bad_request, ok, read_skep_json};
 use crate::core::find;
 use crate::core::moves::{self, MoveSelection, Proposal, Target};
 use crate::daemon::ApiError;
+use crate::response::{ApiResult, api_error, bad_request, ok, read_skep_json};
 
 /// `POST /skep/moves/proposal`. Without a volume, the request is about everything on `from`.
 #[derive(Debug, Serialize, Deserialize)]

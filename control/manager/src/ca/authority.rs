@@ -1,5 +1,5 @@
 //! Creates root certificates and signs node certificates. Decides which keys are accepted, and sets the default of `--cert-expiry`
-//! (also in `swarm/src/model/cluster.rs`). `rpc/server/ca.rs` decides who gets a certificate.
+//! (also in `control/model/src/cluster.rs`). `server/ca.rs` decides who gets a certificate.
 //!
 //! Every certificate is valid from 1970 on, so even a node with a wrong clock never sees a start date in the future. A root
 //! certificate does not expire; a new one replaces it (`docker swarm ca --rotate`).
@@ -11,7 +11,7 @@ use rcgen::{
 use skep_model::{Cluster, ClusterSpec, LogPosition, Node, Subject};
 use time::{Duration, OffsetDateTime};
 
-use super::names::{SERIAL_NUMBER, key_digest, role_name, serial_number};
+use super::subject::{SERIAL_NUMBER, key_digest, role_name, serial_number};
 
 /// swarmkit `DefaultNodeCertExpiration`: 90 days.
 pub const DEFAULT_NODE_CERT_LIFETIME: Duration = Duration::days(90);
@@ -203,7 +203,7 @@ mod tests {
     use skep_model::Role;
 
     use super::*;
-    use crate::ca::names::parse_names;
+    use crate::ca::subject::parse_names;
 
     fn subject(raft_id: u64) -> Subject {
         Subject {

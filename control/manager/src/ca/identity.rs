@@ -1,5 +1,5 @@
 //! Stores a node's certificate, its key and the root certificate in `node.crt` and `root.crt`. Detects damaged files, and keys that
-//! need the unlock key. `agent/src/core/role.rs` decides when to renew the certificate.
+//! need the unlock key. `agent/node/src/core/role.rs` decides when to renew the certificate.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use skep_common::{FileContext, FileError, disk, if_found};
 use skep_model::{CertClaims, Role};
 
 use super::UnlockKey;
-use super::names::parse_names;
+use super::subject::parse_names;
 
 /// A node's certificate. Cheap to clone; the key is PEM text and is never logged.
 #[derive(Clone, PartialEq, Eq)]

@@ -9,15 +9,15 @@ use prost::Message;
 use skep_fake_swarm::{SECOND, WORKER, World};
 use skep_fuzz::{Format, Run, Target, reach};
 use skep_model::*;
-use skep_orchestrator::clock;
-use skep_orchestrator::network::reach as reachability;
+use skep_orchestrator::clock_skew;
+use skep_orchestrator::network::connectivity as reachability;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::mpsc;
 
 use super::samples::{self, Body, Calls};
 use crate::ca::authority::{Authority, DEFAULT_NODE_CERT_LIFETIME, SigningRequest};
-use crate::ca::invitation::{awaited_node, validate_token};
 use crate::ca::token;
+use crate::ca::token_auth::{awaited_node, validate_token};
 use crate::clock::{Clock, SwarmClock};
 use crate::leader::dispatcher::{Dispatcher, NodeEvent};
 use crate::raft::record::EntryRecord;
@@ -138,8 +138,8 @@ fn handle_message(world: &mut World, word: AgentMessage) {
     }
     reachability::cut_off_changes(&world.state, &dispatcher.unreachable_peers());
     for own in dispatcher.clock_offsets().into_values() {
-        let ahead_s = clock::skew(&[own.min(0), own.max(0)], own) / SECOND;
-        clock::format_skew(clock::skew_update(0, ahead_s).unwrap_or(0));
+        let ahead_s = clock_skew::skew(&[own.min(0), own.max(0)], own) / SECOND;
+        clock_skew::format_skew(clock_skew::skew_update(0, ahead_s).unwrap_or(0));
     }
 }
 

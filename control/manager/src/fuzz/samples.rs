@@ -3,7 +3,7 @@
 use prost::{Message, Oneof};
 use skep_fake_swarm::{MANAGER, SECOND, WORKER, World, description, network, service_spec};
 use skep_model::*;
-use skep_orchestrator::level;
+use skep_orchestrator::feature_level;
 
 use crate::ca::token;
 use crate::raft::record::EntryRecord;
@@ -65,7 +65,7 @@ fn hello(hostname: &str) -> Body {
         description: Some(description(hostname)),
         address: "192.0.2.2".to_string(),
         data_path_address: "192.0.2.2".to_string(),
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
         reach: Some(Reachability { unreachable: vec![1] }),
         ..NodeStatus::default()
     }))
@@ -119,7 +119,7 @@ fn issue() -> Body {
         availability: Availability::Pause as i32,
         address: "192.0.2.3".to_string(),
         description: Some(description("three")),
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
         ..IssueRequest::default()
     }))
 }

@@ -1,5 +1,5 @@
 //! Runs the leader's sessions with nodes, and records their heartbeats. Sets the default heartbeat period (also in
-//! `swarm/src/model/cluster.rs`), and refuses cloned machines ("another machine, at ..., is this node already").
+//! `control/model/src/cluster.rs`), and refuses cloned machines ("another machine, at ..., is this node already").
 //! `dispatcher/feed.rs` sends each node its tasks, networks and services. `liveness.rs` handles nodes whose heartbeats stop.
 
 pub mod feed;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use skep_model::*;
-use skep_orchestrator::size;
+use skep_orchestrator::size_limits;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -238,7 +238,7 @@ impl Dispatcher {
             AgentMessage::Report(Report { mut reports }) => {
                 reports
                     .iter_mut()
-                    .for_each(|report| size::truncate_status(&mut report.status));
+                    .for_each(|report| size_limits::truncate_status(&mut report.status));
                 NodeEvent::Tasks {
                     node_id: node_id.to_string(),
                     session: id,

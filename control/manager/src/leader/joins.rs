@@ -17,8 +17,8 @@ use tokio::time::{Instant, timeout};
 use super::members::{MemberError, Members};
 use crate::raft::catch_up::{bytes_to_copy, wait_caught_up};
 use crate::raft::group::Group;
+use crate::raft::heartbeat::Heartbeats;
 use crate::raft::network::rpc_timeout;
-use crate::raft::pulse::Heartbeats;
 use crate::raft::types::Member;
 
 /// How long a new manager may take to respond at its advertised address.
@@ -234,7 +234,7 @@ impl Joins {
         }
     }
 
-    /// Undoes the joins of managers that have stopped sending requests. Their nodes stay, because a crashed manager resumes its join when it is back. [`super::newcomers`] removes the nodes that never return.
+    /// Undoes the joins of managers that have stopped sending requests. Their nodes stay, because a crashed manager resumes its join when it is back. [`super::stale_joins`] removes the nodes that never return.
     pub(super) async fn undo_abandoned(&self) -> Result<(), MemberError> {
         let (membership, voters) = (self.group.membership(), self.members.voters());
         let state = self.group.state().borrow().clone();

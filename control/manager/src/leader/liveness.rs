@@ -1,10 +1,10 @@
 //! Marks a node as down after it misses several heartbeats ("heartbeat failure"), and as ready when its heartbeats resume. This status
-//! decides when the node's tasks are replaced. `dispatcher.rs` sets the heartbeat period. `liveness/patience.rs` gives nodes more time
+//! decides when the node's tasks are replaced. `dispatcher.rs` sets the heartbeat period. `liveness/grace_period.rs` gives nodes more time
 //! if the leader is slow, or if many nodes are late together.
 //!
 //! The data plane skips dead nodes sooner, because nodes also watch each other with probes.
 
-mod patience;
+mod grace_period;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::dispatcher::{Dispatcher, ReportedState, heartbeat_period};
 use super::log::Log;
-use patience::{LateNodes, StallTracker, TICK_INTERVAL};
+use grace_period::{LateNodes, StallTracker, TICK_INTERVAL};
 
 /// The number of heartbeats that a node may miss, as in swarmkit manager/dispatcher.
 const MAX_MISSED_HEARTBEATS: u32 = 3;

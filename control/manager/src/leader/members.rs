@@ -12,8 +12,8 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::dispatcher::Dispatcher;
 use crate::raft::group::Group;
+use crate::raft::heartbeat::Heartbeats;
 use crate::raft::propose::{LAST_MANAGER, LOSS_OF_QUORUM, Proposer};
-use crate::raft::pulse::Heartbeats;
 use crate::raft::types::Member;
 
 /// How long a change may take to commit.

@@ -1,5 +1,5 @@
 //! Runs the planners after every change of the swarm's state, and writes their steps to the Raft log. Slows down if the planners keep
-//! producing steps ("the planners find no end"), and retries failed writes. The planners are in `swarm/src/core/plan/`.
+//! producing steps ("the planners find no end"), and retries failed writes. The planners are in `control/orchestrator/src/plan/`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use skep_orchestrator::failures::FailureTracker;
 use skep_orchestrator::plan::{SkipCache, plan};
 
 use super::log::Log;
-use super::pace::{self, Throttle};
+use super::throttle::{self, Throttle};
 use crate::raft::propose::ControlError;
 
 /// The max number of consecutive rounds without a delay. More means that apply skips the planned steps, which must not fill the log.
@@ -30,7 +30,7 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
     let mut throttle = Throttle::default();
     loop {
         let current = state.borrow_and_update().clone();
-        let period = pace::period(&current);
+        let period = throttle::period(&current);
         let time = log.now();
         failures.observe(&current, time);
         skip_cache.prepare(&current);
@@ -58,7 +58,7 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
                 }
             }
             // A small swarm plans the next step at once.
-            if period > pace::MIN_PERIOD {
+            if period > throttle::MIN_PERIOD {
                 throttle.wait(period).await;
             }
             let other_entries = state.borrow().index.saturating_sub(before + own);
@@ -92,7 +92,7 @@ async fn sleep_until(now: Timestamp, wake_at: Option<Timestamp>) {
         Some(at) => {
             let nanos = u64::try_from(at.saturating_sub(now)).unwrap_or(0);
             // Avoids a busy loop if the planner asks to wake at a time when there is nothing to do.
-            tokio::time::sleep(Duration::from_nanos(nanos).max(pace::MIN_PERIOD)).await;
+            tokio::time::sleep(Duration::from_nanos(nanos).max(throttle::MIN_PERIOD)).await;
         }
         None => std::future::pending().await,
     }

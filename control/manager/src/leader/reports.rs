@@ -11,7 +11,7 @@ use tokio::sync::{Mutex, mpsc};
 
 use super::dispatcher::{Dispatcher, NodeEvent};
 use super::log::Log;
-use super::pace::{self, Throttle};
+use super::throttle::{self, Throttle};
 use crate::raft::propose::ControlError;
 
 /// What is proposed for one node, in this order.
@@ -37,7 +37,7 @@ pub async fn propose(
             return;
         };
         add_to_batch(&mut batches, first);
-        let period = pace::period(&log.state().borrow());
+        let period = throttle::period(&log.state().borrow());
         throttle.wait(period).await;
         while let Ok(next) = events.try_recv() {
             add_to_batch(&mut batches, next);

@@ -2,9 +2,9 @@
 
 mod assignments;
 mod heartbeats;
-mod keys;
 mod planning;
 mod reporting;
+mod rotation;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use prost::Message;
 use skep_model::*;
-use skep_orchestrator::level;
+use skep_orchestrator::feature_level;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
@@ -153,13 +153,13 @@ impl Leader {
                 index,
                 state: NodeState::Ready as i32,
                 had_session: true,
-                max_level: level::LATEST,
+                max_level: feature_level::LATEST,
                 ..Default::default()
             };
             (node.id.clone(), Arc::new(node))
         });
         let cluster = Cluster {
-            level: level::LATEST,
+            level: feature_level::LATEST,
             ..Default::default()
         };
         let state = ClusterState {
@@ -261,7 +261,7 @@ impl Session {
 fn hello(message: &str) -> NodeStatus {
     NodeStatus {
         message: message.to_string(),
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
         ..Default::default()
     }
 }

@@ -1,11 +1,11 @@
-//! Finishes an upgrade of Skep automatically by raising the swarm's feature level. This happens once all nodes have supported the next level for a while. `swarm/src/core/level.rs` sets how long. `skep upgrade finish` raises the level sooner.
+//! Finishes an upgrade of Skep automatically by raising the swarm's feature level. This happens once all nodes have supported the next level for a while. `control/orchestrator/src/feature_level.rs` sets how long. `skep upgrade finish` raises the level sooner.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_common::chain;
 use skep_model::*;
-use skep_orchestrator::level;
+use skep_orchestrator::feature_level;
 
 use super::log::Log;
 
@@ -16,8 +16,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 pub async fn finish(log: Arc<impl Log>) {
     loop {
         let state = log.state().borrow().clone();
-        if level::auto_raise_at(&state).is_some_and(|due| due <= log.now()) {
-            let level = level::common_level(&state);
+        if feature_level::auto_raise_at(&state).is_some_and(|due| due <= log.now()) {
+            let level = feature_level::common_level(&state);
             match log.propose(Change::RaiseLevel(RaiseLevel { level })).await {
                 Ok(_) => tracing::info!(
                     level,

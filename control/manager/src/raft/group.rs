@@ -15,10 +15,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::halt::Halt;
-use super::hearing::LeaderLease;
+use super::heartbeat_rounds::{is_quorum, keeps_quorum};
 use super::history::History;
+use super::leader_lease::LeaderLease;
 use super::network::Peers;
-use super::rounds::{is_quorum, keeps_quorum};
 use super::store::{GroupError, StoreOptions};
 use super::timing::{CORE_LEASE, EMPTY_APPEND_INTERVAL, KEEP_ENTRIES, LEASE};
 use super::types::*;
@@ -55,7 +55,7 @@ pub struct LogStats {
     pub snapshot: u64,
 }
 
-/// This manager as a member of the Raft group. Heartbeats ([`super::pulse::Heartbeats`]) and proposals ([`super::propose::Proposer`]) build on it.
+/// This manager as a member of the Raft group. Heartbeats ([`super::heartbeat::Heartbeats`]) and proposals ([`super::propose::Proposer`]) build on it.
 pub struct Group {
     raft: Raft,
     raft_id: u64,
@@ -373,7 +373,7 @@ impl Group {
         &self.raft
     }
 
-    pub fn high_water_mark(&self) -> &super::past::HighWaterMark {
+    pub fn high_water_mark(&self) -> &super::high_water_mark::HighWaterMark {
         &self.history.high_water_mark
     }
 

@@ -1,5 +1,5 @@
 //! Records which log entries this manager has stored and applied. Also records what is known about the entries that it had earlier.
-//! `admit.rs`, `recall.rs` and `audit.rs` use this history to detect a disk that was rolled back.
+//! `admission.rs`, `rollback_detection.rs` and `audit.rs` use this history to detect a disk that was rolled back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use skep_orchestrator::state::ClusterState;
 use tokio::sync::watch;
 
+use super::high_water_mark::HighWaterMark;
 use super::lineage::Lineage;
 use super::log::WeakLogReader;
-use super::machine::StateMachine;
-use super::past::HighWaterMark;
+use super::state_machine::StateMachine;
 use super::types::*;
 use crate::rpc::wire::StateHash;
 

@@ -1,4 +1,4 @@
-//! Remembers which leader wrote which log entries, to find the first entry at which two managers' logs differ. `admit.rs` reacts to
+//! Remembers which leader wrote which log entries, to find the first entry at which two managers' logs differ. `admission.rs` reacts to
 //! such a difference.
 //!
 //! A lineage keeps only the first entry of each leader. Managers with the same entries have the same lineage, so the first

@@ -6,8 +6,8 @@
 mod disk;
 mod file;
 mod offline;
-mod peek;
 mod sizes;
+mod weak_reader;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ use disk::{Bounds, COMMITTED, Shared, VOTE};
 use writer::{Op, Writer};
 
 pub use disk::{LogError, RECOVERY_HINT};
-pub use peek::WeakLogReader;
+pub use weak_reader::WeakLogReader;
 
 /// Attempts to open a store that a stopped member may still hold. With the delay below, 20 seconds in total.
 const OPEN_ATTEMPTS: u32 = 400;

@@ -1,5 +1,5 @@
 //! Sends log entries, snapshots and votes to the other managers. Sets the timeouts for slow managers and links, and the delay before
-//! retrying an unreachable manager. `log.rs` limits the size of an append, and `answer.rs` is the receiving side.
+//! retrying an unreachable manager. `log.rs` limits the size of an append, and `handlers.rs` is the receiving side.
 
 use std::collections::BTreeMap;
 use std::future::Future;

@@ -10,15 +10,15 @@ use prost::Message;
 use skep_common::chain;
 use skep_model::Code;
 use skep_model::*;
-use skep_orchestrator::refusal::refuse;
-use skep_orchestrator::{check, level};
+use skep_orchestrator::errors::refuse;
+use skep_orchestrator::{check, feature_level};
 use tokio::time::{Instant, sleep};
 
 use super::batcher::{Batcher, WriteError};
 use super::group::{Group, Leader};
-use super::hand_over::LeaderTransfer;
-use super::pulse::{Heartbeats, QUORUM_CHECK_TIMEOUT};
-use super::tickets::RequestIds;
+use super::heartbeat::{Heartbeats, QUORUM_CHECK_TIMEOUT};
+use super::leader_transfer::LeaderTransfer;
+use super::request_ids::RequestIds;
 use super::types::*;
 use crate::rpc::channel::request_with_timeout;
 use crate::rpc::wire::ProposeRequest;
@@ -118,10 +118,10 @@ impl Proposer {
     ) -> Result<Applied, ControlError> {
         self.check_available()?;
         check::validate_change(&change).map_err(ControlError::Refused)?;
-        if level::check(&self.group.state().borrow(), &change).is_err() {
+        if feature_level::check(&self.group.state().borrow(), &change).is_err() {
             // The cluster version may have been raised in an entry that this member has not applied yet.
             self.barrier().await?;
-            level::check(&self.group.state().borrow(), &change).map_err(ControlError::Refused)?;
+            feature_level::check(&self.group.state().borrow(), &change).map_err(ControlError::Refused)?;
         }
         let pending = self.request_ids.allocate();
         let command = Command {

@@ -1,4 +1,4 @@
-//! Encrypts the Raft data that a manager stores. The keys are in `raft.key`, which can be locked with the unlock key (`ca/lock.rs`).
+//! Encrypts the Raft data that a manager stores. The keys are in `raft.key`, which can be locked with the unlock key (`ca/unlock_key.rs`).
 //! Contains the errors for a locked or damaged key file and for damaged records.
 //!
 //! Each record is sealed with XChaCha20-Poly1305 under a data key of this node, and can be decrypted only at the position for which it

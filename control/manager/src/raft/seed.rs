@@ -13,9 +13,9 @@ use skep_orchestrator::snapshot::encode;
 use skep_orchestrator::state::ClusterState;
 
 use super::log::LogStore;
-use super::machine::StateMachine;
 use super::record::BodyRecord;
 use super::seal::{self, Sealer};
+use super::state_machine::StateMachine;
 use super::store::{GroupError, KEY_FILE, LOG_FILE, SNAPSHOT_FILE};
 use super::types::*;
 use crate::ca::{Identity, UnlockKey};

@@ -10,11 +10,11 @@ use openraft::error::RaftError;
 use redb::DatabaseError;
 use skep_common::disk;
 
-use super::hearing::LeaderLease;
+use super::high_water_mark::HighWaterMark;
+use super::leader_lease::LeaderLease;
 use super::log::{LogError, LogStore, RECOVERY_HINT};
-use super::machine::{MachineError, StateMachine};
-use super::past::HighWaterMark;
 use super::seal::{SealError, Sealer};
+use super::state_machine::{MachineError, StateMachine};
 use super::types::*;
 use crate::ca::UnlockKey;
 

@@ -1,5 +1,5 @@
 //! Connects to managers. Sets the connect timeout, and how soon a dead connection is noticed. Returns the errors "did not answer in
-//! time" and "is not a manager of this swarm". `server/port.rs` accepts the connections.
+//! time" and "is not a manager of this swarm". `server/listener.rs` accepts the connections.
 //!
 //! Channels connect on demand, present this node's certificate, and accept only the expected manager.
 
@@ -11,8 +11,7 @@ use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use skep_model::{CertClaims, Managers, Roster};
-use skep_orchestrator::trust::Denied;
-use skep_orchestrator::trust::check_manager;
+use skep_orchestrator::authorization::{Denied, check_manager};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -21,8 +20,8 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use super::address_overrides::AddressOverrides;
 use super::gate::{Closable, Gate, LastRead, Peer};
-use super::moves::AddressOverrides;
 use super::tls::{self, TlsError};
 use crate::ca::Identity;
 use crate::clock::Clock;
@@ -33,7 +32,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long each end of a session waits for the other end, while the other end's kernel still acknowledges packets. Such a peer is
-/// slow or frozen, but not gone. A node leaves a frozen leader sooner (`client/silence.rs`).
+/// slow or frozen, but not gone. A node leaves a frozen leader sooner (`client/leader_check.rs`).
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// DNS name in every manager's certificate.
@@ -121,7 +120,7 @@ pub enum Kind {
     Calls,
     /// Messages of any size. HTTP/2 pings are off, because they would queue behind the data. The caller must detect a dead peer by other means.
     Bulk,
-    /// Heartbeats between managers, which a dedicated thread serves ([`crate::raft::pulse`]).
+    /// Heartbeats between managers, which a dedicated thread serves ([`crate::raft::heartbeat`]).
     Heartbeats,
     /// A node's session. It detects a dead host as quickly as other channels, but waits longer for a slow manager.
     Session,

@@ -1,9 +1,9 @@
 //! A node's session with the leader. Sends heartbeats, and sets the timeout for opening the session and the delay between attempts.
-//! `client/silence.rs` decides when to leave a silent manager. The node's other calls are in `client/single.rs`.
+//! `client/leader_check.rs` decides when to leave a silent manager. The node's other calls are in `client/node_client.rs`.
 
-pub mod greet;
-mod silence;
-mod single;
+mod leader_check;
+mod node_client;
+pub mod ping;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,18 +18,18 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::channel::{ANY_MANAGER, Credentials, Dialer, SESSION_TIMEOUT, Trust, describe_status};
+use super::chunking::Reassembler;
 use super::contents::ContentCache;
 use super::gate::LastRead;
-use super::pieces::Reassembler;
 use super::wire::dispatcher_client::DispatcherClient;
 use super::wire::{
     AgentMessage, LogRequest, ManagerMessage, ManagerToNode, NodeHeartbeat, NodeStatus, NodeToManager,
     Report, TunnelRequest,
 };
 use crate::clock::Clock;
-use silence::{LeaderLookup as _, RpcLeaderLookup, until_replaced};
+use leader_check::{LeaderLookup as _, RpcLeaderLookup, until_replaced};
 
-pub use single::{ClientError, NodeClient};
+pub use node_client::{ClientError, NodeClient};
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);

@@ -1,5 +1,5 @@
 //! Pure functions that limit callers.
 
 pub mod framing;
-pub mod joins;
-pub mod strangers;
+pub mod join_limiter;
+pub mod unauthenticated;

@@ -1,5 +1,5 @@
 //! Closes connections between nodes on demand: all connections when this manager stops, or one node's connections when that node is
-//! removed. `server/guard.rs` decides when a node loses its connections.
+//! removed. `server/authorization.rs` decides when a node loses its connections.
 
 use std::io;
 use std::net::IpAddr;

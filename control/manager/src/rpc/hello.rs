@@ -1,7 +1,7 @@
 //! Turns the status that a node sends in its session into a change of the swarm's state.
 
 use skep_model::*;
-use skep_orchestrator::size;
+use skep_orchestrator::size_limits;
 
 use super::wire::NodeStatus;
 
@@ -18,7 +18,7 @@ impl NodeStatus {
     /// Returns `message`, truncated to the size that the state can store.
     pub(crate) fn problems(&self) -> String {
         let mut message = self.message.clone();
-        size::truncate_text(&mut message);
+        size_limits::truncate_text(&mut message);
         message
     }
 

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, message, skip_field};
 use prost::{DecodeError, Message};
 use skep_model::TaskReport;
-use skep_orchestrator::size;
+use skep_orchestrator::size_limits;
 
 const MAX_TASKS: usize = 1024;
 /// The max size of a message with several tasks. It is half of the session's limit in `control/manager/proto/`.
@@ -22,7 +22,7 @@ impl Report {
         let mut messages: Vec<Report> = Vec::new();
         let mut bytes = 0;
         for mut report in reports {
-            size::truncate_status(&mut report.status);
+            size_limits::truncate_status(&mut report.status);
             let length = message::encoded_len(REPORTS_TAG, &report);
             bytes += length;
             match messages.last_mut() {

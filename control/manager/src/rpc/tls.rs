@@ -1,9 +1,9 @@
 //! Configures TLS between nodes: the trusted root certificates, and which callers need a certificate. The expiry of certificates is
-//! ignored here; `swarm/src/core/trust.rs` decides when it matters.
+//! ignored here; `control/orchestrator/src/authorization.rs` decides when it matters.
 //!
 //! A handshake between members proves only that the other end has the key of a certificate signed by the swarm's root. If TLS checked
 //! the expiry, a node with a wrong clock would be disconnected. Also, a swarm whose certificates expired while it was off could never
-//! restart. `swarm/src/core/trust.rs` explains the trade-off.
+//! restart. `control/orchestrator/src/authorization.rs` explains the trade-off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, S
 use skep_model::CertClaims;
 
 use crate::ca::Identity;
-use crate::ca::names::parse_names;
+use crate::ca::subject::parse_names;
 
 /// The ALPN protocol of heartbeat connections. They use HTTP/2 like all others, but are served on a dedicated thread.
 pub const HEARTBEAT_ALPN: &[u8] = b"skep-pulses";

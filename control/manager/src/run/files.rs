@@ -1,4 +1,4 @@
-//! Reads, writes and removes a node's swarm files: `node.json`, certificates and `raft/`. `whole.rs` checks that they are complete,
+//! Reads, writes and removes a node's swarm files: `node.json`, certificates and `raft/`. `integrity.rs` checks that they are complete,
 //! and `ca/identity.rs` handles the certificate files.
 
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use skep_common::{FileContext, disk, if_found};
 use super::error::RunError;
 use crate::ca::Identity;
 use crate::ca::identity::write_private;
-use crate::raft::past;
+use crate::raft::high_water_mark;
 
 pub(super) const NODE_FILE: &str = "node.json";
 pub(super) const RAFT_DIR: &str = "raft";
@@ -122,7 +122,7 @@ pub fn store_member_info(state_dir: &Path, facts: &MemberInfo) -> Result<(), Run
 /// Removes the Raft store, for a node that is no longer a manager, or not yet one.
 pub(super) fn clear_raft(state_dir: &Path) -> Result<(), RunError> {
     let path = raft_dir(state_dir);
-    remove(&past::file_path(&path))?;
+    remove(&high_water_mark::file_path(&path))?;
     Ok(disk::remove_dir_all(&path).on_file("remove", &path)?)
 }
 

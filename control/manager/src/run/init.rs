@@ -6,13 +6,13 @@ use std::path::Path;
 use skep_model::Subject;
 use skep_model::id::object_id;
 use skep_model::*;
-use skep_orchestrator::root;
+use skep_orchestrator::root_ca;
 
 use super::error::RunError;
 use super::files::{self, MemberInfo};
+use super::integrity;
 use super::start::{self, ManagerConfig, RunningManager};
 use super::step::Step;
-use super::whole;
 use crate::ca::authority::{Authority, SigningRequest, generate_csr, node_cert_lifetime};
 use crate::ca::{Identity, UnlockKey, token};
 use crate::clock::Clock;
@@ -48,7 +48,7 @@ pub async fn init(
     advertise: &str,
     params: InitParams,
 ) -> Result<(RunningManager, Identity), RunError> {
-    whole::prepare(state_dir, Step::Init)?;
+    integrity::prepare(state_dir, Step::Init)?;
     let authority = Authority::generate()?;
     let subject = Subject {
         node_id: object_id(rand::random()),
@@ -81,13 +81,13 @@ pub async fn init(
             .await
             .map_err(RunError::FirstCommand)?;
         files::store(state_dir, &identity, &facts)?;
-        whole::finish(state_dir)
+        integrity::finish(state_dir)
     };
     match bootstrap.await {
         Ok(()) => Ok((running, identity)),
         Err(error) => {
             running.stop().await;
-            whole::clear(state_dir)?;
+            integrity::clear(state_dir)?;
             Err(error)
         }
     }
@@ -161,8 +161,8 @@ fn first_command(
         state: NodeState::Unknown as i32,
         max_level: params.newest_level,
         key,
-        trust_digest: root::digest(&authority.root_pem),
-        issuer_digest: root::digest(&authority.root_pem),
+        trust_digest: root_ca::digest(&authority.root_pem),
+        issuer_digest: root_ca::digest(&authority.root_pem),
         ..Default::default()
     };
     Change::InitCluster(

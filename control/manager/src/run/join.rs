@@ -1,6 +1,6 @@
 //! `docker swarm join`: gets a certificate, and starts a manager if the token is a manager token. Undoes everything on an error.
-//! Decides when a new manager may abandon its join. `first_calls.rs` calls the managers, `leader/joins.rs` is the leader's side, and
-//! `agent/src/daemon/join.rs` chooses the node's addresses.
+//! Decides when a new manager may abandon its join. `bootstrap_calls.rs` calls the managers, `leader/joins.rs` is the leader's side, and
+//! `agent/node/src/daemon/join.rs` chooses the node's addresses.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -10,12 +10,12 @@ use skep_common::chain;
 use skep_model::*;
 use tokio::sync::watch;
 
+use super::bootstrap_calls::{fetch_root, issue};
 use super::error::{JoinError, RunError};
 use super::files::{self, MemberInfo};
-use super::first_calls::{fetch_root, issue};
+use super::integrity;
 use super::start::{self, ManagerConfig, RunningManager};
 use super::step::Step;
-use super::whole;
 use crate::ca::authority::generate_csr;
 use crate::ca::{Identity, token};
 use crate::clock::Clock;
@@ -61,7 +61,7 @@ pub async fn join(
     join_token: &str,
     params: JoinParams,
 ) -> Result<JoinOutcome, JoinError> {
-    whole::prepare(state_dir, Step::Join)?;
+    integrity::prepare(state_dir, Step::Join)?;
     let newest_level = params.newest_level;
     // Bind before requesting a certificate, because a node that cannot listen must not become a manager. A worker needs no port, so the error is checked later.
     let listener = bind(listen).await;
@@ -83,7 +83,9 @@ pub async fn join(
             // Persist before the other managers rely on this node, so that it resumes the join after a crash.
             files::store(state_dir, &identity, &facts)?;
             if identity.role == Role::Worker {
-                return whole::finish(state_dir).map(|()| None).map_err(JoinError::from);
+                return integrity::finish(state_dir)
+                    .map(|()| None)
+                    .map_err(JoinError::from);
             }
             let config = ManagerConfig {
                 newest_level,
@@ -113,7 +115,7 @@ pub async fn join(
     };
     let joined = joined.await;
     if joined.is_err() {
-        whole::clear(state_dir)?;
+        integrity::clear(state_dir)?;
     }
     joined
 }
@@ -204,7 +206,7 @@ async fn become_member(
 ) -> Result<RunningManager, JoinError> {
     let client = NodeClient::new(running.credentials(others));
     // Finish the step before this manager can become a voter, because nothing may fail after that.
-    let result = match whole::finish(state_dir) {
+    let result = match integrity::finish(state_dir) {
         Ok(()) => client.join("").await.map_err(JoinError::NotMember),
         Err(error) => Err(error.into()),
     };

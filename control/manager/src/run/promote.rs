@@ -8,7 +8,7 @@ use skep_model::{Managers, Roster};
 
 use super::error::{JoinError, RunError};
 use super::files::{self, MemberInfo};
-use super::kept;
+use super::retained_store;
 use super::start::{self, ManagerConfig, RunningManager};
 use crate::ca::{Identity, UnlockKey};
 use crate::clock::Clock;
@@ -71,7 +71,7 @@ pub async fn join_raft(running: &RunningManager, managers: Managers) -> Result<(
     }
 }
 
-/// Stops a demoted node's manager, if it is running, and removes its store. `generation` is the swarm's current generation. If it is newer than the one that the manager knew, the swarm continued without this manager. The store is then retained (`super::kept`), locked with `lock`.
+/// Stops a demoted node's manager, if it is running, and removes its store. `generation` is the swarm's current generation. If it is newer than the one that the manager knew, the swarm continued without this manager. The store is then retained (`super::retained_store`), locked with `lock`.
 pub async fn demote(
     state_dir: &Path,
     running: Option<RunningManager>,
@@ -85,7 +85,7 @@ pub async fn demote(
         let identity = running.identity.clone();
         running.stop().await;
         if known.is_some_and(|known| known < generation) {
-            kept::retain(state_dir, &facts, &identity, lock, generation)?;
+            retained_store::retain(state_dir, &facts, &identity, lock, generation)?;
         }
     }
     files::store_member_info(state_dir, &MemberInfo { raft_id: 0, ..facts })?;

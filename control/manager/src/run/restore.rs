@@ -1,5 +1,5 @@
 //! `skep restore`: restores a swarm from a backup, with this node as its only manager. Refuses while a manager of that swarm still
-//! answers. `swarm/src/core/restore.rs` changes the swarm's state.
+//! answers. `control/orchestrator/src/restore.rs` changes the swarm's state.
 //!
 //! The node gets a new key, and a new certificate signed by the backup's root, so the age of the backup does not matter. The node
 //! becomes a member when `node.json` is written, and contacts no other node before that.
@@ -11,20 +11,20 @@ use futures_util::future::join_all;
 use skep_orchestrator::backup::Backup;
 use skep_orchestrator::restore::{Host, take_over};
 use skep_orchestrator::state::ClusterState;
-use skep_orchestrator::{root, trust};
+use skep_orchestrator::{authorization, root_ca};
 
 use super::error::RunError;
 use super::files::{self, MemberInfo};
+use super::integrity;
 use super::start::{self, ManagerConfig, RunningManager};
 use super::step::Step;
-use super::whole;
 use crate::ca::authority::{SigningRequest, generate_csr, issue_node_certificate};
 use crate::ca::{Identity, UnlockKey};
 use crate::clock::Clock;
 use crate::manager::Manager;
 use crate::raft::seed::seed;
 use crate::raft::store::StoreOptions;
-use crate::rpc::client::greet::is_manager_at;
+use crate::rpc::client::ping::is_manager_at;
 
 /// The port to try for a node that is a worker in the backup, because it may have been promoted since.
 const DEFAULT_MANAGER_PORT: u16 = 2377;
@@ -53,17 +53,17 @@ pub async fn restore(
         clock,
         ..facts.manager_config(state_dir, identity, lock.clone())
     };
-    whole::prepare(state_dir, Step::Restore)?;
+    integrity::prepare(state_dir, Step::Restore)?;
     let started = store_and_start(config, &facts, state).await;
     if started.is_err() {
-        whole::clear(state_dir)?;
+        integrity::clear(state_dir)?;
     }
     Ok((started?, lock))
 }
 
 /// Returns the address of a node from the backup on which a manager of that swarm still responds.
 async fn find_running_manager(state: &ClusterState, clock: &Clock) -> Option<String> {
-    let root_pem = root::trusted(state.cluster.as_ref()?);
+    let root_pem = root_ca::trusted(state.cluster.as_ref()?);
     let addresses = state.nodes.values().filter_map(|node| {
         let usual = || Some(SocketAddr::new(node.address.parse().ok()?, DEFAULT_MANAGER_PORT));
         node.manager_address.parse().ok().or_else(usual)
@@ -89,11 +89,11 @@ fn new_state(backup: Backup, host: &Host, clock: &Clock) -> Result<(ClusterState
     let cert_pem = issue_node_certificate(
         cluster,
         node,
-        trust::log_position(&state),
+        authorization::log_position(&state),
         &request,
         clock.now_s(),
     )?;
-    let identity = Identity::from_pem(cert_pem, key_pem, root::trusted(cluster));
+    let identity = Identity::from_pem(cert_pem, key_pem, root_ca::trusted(cluster));
     Ok((state, identity.ok_or(RunError::Certificate)?))
 }
 
@@ -121,7 +121,7 @@ async fn store_and_start(
     let finish = |_: &RunningManager| {
         config.identity.store(state_dir, lock.as_ref())?;
         files::store_member_info(state_dir, facts)?;
-        whole::finish(state_dir)
+        integrity::finish(state_dir)
     };
     start::start_sole_manager(config.clone(), store, barrier, finish).await
 }

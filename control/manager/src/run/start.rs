@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_model::{Managers, Roster};
-use skep_orchestrator::level;
+use skep_orchestrator::feature_level;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -15,24 +15,24 @@ use tokio_util::task::TaskTracker;
 
 use super::error::RunError;
 use super::files::{self, MemberInfo};
-use super::whole;
+use super::integrity;
 use crate::ca::{Identity, UnlockKey};
 use crate::clock::Clock;
 use crate::leader::LeaderRunner;
 use crate::manager::{LocalManager, Manager};
 use crate::node_requests::NodeRequests;
-use crate::raft::elect::run_elections;
+use crate::raft::clock_sync::run_clock_sync;
+use crate::raft::election::run_elections;
 use crate::raft::group::Group;
 use crate::raft::health::Health;
-use crate::raft::meet::run;
+use crate::raft::heartbeat::{self, Heartbeats};
+use crate::raft::inspect;
 use crate::raft::network::Peers;
+use crate::raft::peer_discovery::run;
 use crate::raft::propose::{ControlError, Proposer};
-use crate::raft::pulse::{self, Heartbeats};
-use crate::raft::recall::{persist_high_water_mark, run_rollback_detection};
+use crate::raft::rollback_detection::{persist_high_water_mark, run_rollback_detection};
 use crate::raft::snapshots::run_snapshot_trigger;
 use crate::raft::store::StoreOptions;
-use crate::raft::time::run_clock_sync;
-use crate::raft::witness;
 use crate::rpc::channel::{Credentials, Dialer, Trust};
 use crate::rpc::gate::Gate;
 use crate::server::{Authorizer, ServerState, bind, serve, serve_heartbeats};
@@ -88,7 +88,7 @@ impl MemberInfo {
             identity,
             raft_id: self.raft_id,
             unlock,
-            newest_level: level::LATEST,
+            newest_level: feature_level::LATEST,
             initial_roster: Roster::default(),
             clock: Clock::default(),
         }
@@ -135,7 +135,7 @@ impl Drop for ShutdownGuard {
 pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
     let store = StoreOptions {
         newest_level: config.newest_level,
-        must_exist: whole::store_must_exist(&config.state_dir)?,
+        must_exist: integrity::store_must_exist(&config.state_dir)?,
         unlock: config.unlock.clone(),
         force_new_cluster_addr: None,
     };
@@ -206,7 +206,7 @@ pub(super) async fn assemble_on(
     .await?;
     let heartbeats = Arc::new(Heartbeats::new(group.clone()));
     let proposer = Arc::new(Proposer::new(group.clone(), heartbeats.clone()));
-    witness::notify_observer(&proposer);
+    inspect::notify_observer(&proposer);
     let health = Arc::new(Health::new(group.clone()));
     let node_requests = Arc::new(NodeRequests::new(proposer.clone()));
     let lead = Arc::new(LeaderRunner::new(proposer.clone(), heartbeats.clone()));
@@ -251,7 +251,7 @@ pub(super) async fn assemble_on(
     spawn(Box::pin(serving));
     let heartbeat_thread = {
         let (group, server) = (group.clone(), server.clone());
-        pulse::spawn_on_thread(stop.clone(), async move {
+        heartbeat::spawn_on_thread(stop.clone(), async move {
             tokio::join!(
                 server.heartbeats.clone().run(),
                 run_elections(group),

@@ -1,4 +1,4 @@
-//! Names the steps that change a node's membership. `whole.rs` detects a step that was interrupted.
+//! Names the steps that change a node's membership. `integrity.rs` detects a step that was interrupted.
 
 /// An operation that changes a node's membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

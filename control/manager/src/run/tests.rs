@@ -10,22 +10,22 @@ use std::time::Duration;
 use skep_model::Subject;
 use skep_model::id::object_id;
 use skep_model::*;
-use skep_orchestrator::level;
+use skep_orchestrator::feature_level;
 use skep_sim::free_address;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::alone::force_new_cluster;
+use super::autolock::relock;
 use super::error::{JoinError, RunError};
 use super::files::{self, MemberInfo, store_member_info};
+use super::force_new_cluster::force_new_cluster;
 use super::init::{InitParams, init};
+use super::integrity::{self, load};
 use super::join::{JoinOutcome, JoinParams, join};
-use super::kept::{list_retained, restore_retained};
-use super::lock::relock;
 use super::promote::{demote, join_raft, promote};
+use super::retained_store::{list_retained, restore_retained};
 use super::start::{ManagerConfig, RunningManager, start};
-use super::whole::{self, load};
 use crate::ca::authority::{Authority, SigningRequest, generate_csr};
 use crate::ca::{Identity, UnlockKey, token};
 use crate::clock::Clock;
@@ -64,13 +64,13 @@ fn join_params() -> JoinParams {
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Active,
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
         clock: Clock::default(),
     }
 }
 
 async fn first_manager() -> Node {
-    first_manager_at(level::LATEST).await
+    first_manager_at(feature_level::LATEST).await
 }
 
 /// Starts the first manager of a swarm, with a version whose newest feature level is `newest_level`.
@@ -233,7 +233,7 @@ fn init_again() -> InitParams {
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Active,
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
         clock: Clock::default(),
     }
 }
@@ -422,7 +422,7 @@ fn credentials(identity: &Identity, managers: Vec<String>) -> Credentials {
 fn hello() -> NodeStatus {
     NodeStatus {
         address: "127.0.0.9".to_string(),
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
         ..Default::default()
     }
 }
@@ -544,23 +544,23 @@ async fn start_again(config: ManagerConfig) -> Result<RunningManager, RunError> 
     }
 }
 
-mod access;
-mod addresses;
+mod address_change;
 mod attacks;
-mod chance;
-mod clocks;
-mod contents;
+mod authorization;
+mod clock_skew;
 mod crashes;
-mod disk;
+mod disk_rollback;
 mod joins;
-mod leading;
+mod large_assignments;
+mod leader_loops;
 mod limits;
 mod load;
 mod members;
-mod pieces;
-mod port;
+mod missing_files;
+mod random_faults;
 mod restore;
 mod roles;
-mod slow;
+mod slow_leader;
 mod terms;
+mod unauthenticated;
 mod versions;

@@ -6,14 +6,14 @@
 
 use skep_model::*;
 use skep_orchestrator::state::ClusterState;
-use skep_orchestrator::{root, trust};
+use skep_orchestrator::{authorization, root_ca};
 use tonic::{Request, Response, Status};
 
-use super::guard::Caller;
+use super::authorization::Caller;
 use super::{ServerState, joining};
 use crate::ca::authority::{AuthorityError, SigningRequest, issue_node_certificate};
-use crate::ca::invitation::{TokenGrant, awaited_node};
 use crate::ca::token;
+use crate::ca::token_auth::{TokenGrant, awaited_node};
 use crate::raft::propose::ControlError;
 use crate::rpc::wire::ca_server::Ca;
 use crate::rpc::wire::*;
@@ -49,7 +49,7 @@ impl ServerState {
             return Err(Status::unavailable("this manager does not know the node yet"));
         };
         let now = self.group.clock().now_s();
-        issue_node_certificate(cluster, node, trust::log_position(state), request, now)
+        issue_node_certificate(cluster, node, authorization::log_position(state), request, now)
             .map_err(signing_status)
     }
 
@@ -65,7 +65,7 @@ impl ServerState {
             cert_pem: self.sign(&state, key_request, node_id)?,
             raft_id,
             managers: self.managers(),
-            roster: Some(trust::roster(&state)),
+            roster: Some(authorization::roster(&state)),
         }))
     }
 
@@ -127,8 +127,8 @@ impl Ca for ServerState {
             max_level: request.newest_level,
             key: key_request.key_digest(),
             // The node has already fetched this root certificate, to verify the token.
-            trust_digest: root::digest(&cluster.root_ca_cert),
-            issuer_digest: root::digest(root::signing(&cluster)),
+            trust_digest: root_ca::digest(&cluster.root_ca_cert),
+            issuer_digest: root_ca::digest(root_ca::signing(&cluster)),
             join_token,
             imported_role: awaited_as.map(i32::from),
             ..Default::default()
@@ -149,7 +149,7 @@ impl Ca for ServerState {
         self.proposer.barrier().await.map_err(proposal_status)?;
         let state = self.group.state().borrow().clone();
         let cluster = state.cluster.as_ref().ok_or_else(unknown_swarm)?;
-        let root_pem = root::trusted(cluster);
+        let root_pem = root_ca::trusted(cluster);
         let node_id = &names.subject.node_id;
         let cert_pem = self.sign(&state, &key_request, node_id)?;
         let report = ReportNode {
@@ -158,8 +158,8 @@ impl Ca for ServerState {
                 key: key_request.key_digest(),
                 previous_key: names.key.clone(),
             }),
-            trust_digest: Some(root::digest(&root_pem)),
-            issuer_digest: Some(root::digest(root::signing(cluster))),
+            trust_digest: Some(root_ca::digest(&root_pem)),
+            issuer_digest: Some(root_ca::digest(root_ca::signing(cluster))),
             ..Default::default()
         };
         self.proposer

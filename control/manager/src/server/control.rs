@@ -7,7 +7,7 @@ use skep_orchestrator::state::By;
 use tonic::{Request, Response, Status};
 
 use super::ServerState;
-use super::guard::caller;
+use super::authorization::caller;
 use crate::raft::catch_up::learner_progress;
 use crate::raft::propose::ControlError;
 use crate::rpc::wire::control_server::Control;

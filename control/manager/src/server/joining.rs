@@ -1,14 +1,14 @@
 //! Checks a joining node's token, and generates the node's id. Returns the errors "invalid join token" and "too many nodes have joined
-//! from this address or with this token". The limits are in `core/joins.rs`.
+//! from this address or with this token". The limits are in `rpc/core/join_limiter.rs`.
 
 use skep_model::id::object_id;
 use skep_model::{Cluster, Role};
 use tonic::{Extensions, Status};
 
 use super::ServerState;
-use crate::ca::invitation::{TokenGrant, token_digest, validate_token};
-use crate::ca::names::role_name;
+use crate::ca::subject::role_name;
 use crate::ca::token;
+use crate::ca::token_auth::{TokenGrant, token_digest, validate_token};
 
 /// Derives a joining node's id from its key, so that a retry gets the same id.
 pub fn node_id(csr_pem: &str) -> String {

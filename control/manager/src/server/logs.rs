@@ -1,5 +1,5 @@
 //! Requests a log from a node for `docker service logs`, and receives it. The request goes through the leader, but the node sends the
-//! log directly to the manager that serves the client. `rpc/inbox.rs` sets the timeout, and `api/logs.rs` handles the API request.
+//! log directly to the manager that serves the client. `rpc/pending_streams.rs` sets the timeout, and `control/api/src/logs.rs` handles the API request.
 
 use std::pin::Pin;
 
@@ -8,7 +8,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::guard::caller;
+use super::authorization::caller;
 use super::{ServerState, first_message};
 use crate::node_requests::LogError;
 use crate::rpc::wire::logs_server::Logs;

@@ -5,7 +5,7 @@ use skep_model::{Code, Rejection};
 use tonic::{Request, Response, Status};
 
 use super::ServerState;
-use super::guard::{caller, source};
+use super::authorization::{caller, source};
 use crate::leader::joins::JoinStatus;
 use crate::leader::members::MemberError;
 use crate::rpc::wire::membership_server::Membership;

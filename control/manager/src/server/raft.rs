@@ -1,17 +1,17 @@
-//! Receives the Raft requests of other managers, and limits the size of a snapshot. `raft/answer.rs` handles the requests.
+//! Receives the Raft requests of other managers, and limits the size of a snapshot. `raft/handlers.rs` handles the requests.
 //!
 //! Each request must come from the Raft member that the caller's certificate names, and must be meant for this member.
 
 use skep_model::Subject;
-use skep_orchestrator::trust::Access;
+use skep_orchestrator::authorization::Access;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::ServerState;
-use super::guard::{Caller, caller};
-use crate::raft::admit::{admit_snapshot, stopped_status};
-use crate::raft::answer;
-use crate::raft::hand_over::take_over;
-use crate::raft::meet::handle_announcement;
+use super::authorization::{Caller, caller};
+use crate::raft::admission::{admit_snapshot, stopped_status};
+use crate::raft::handlers;
+use crate::raft::leader_transfer::take_over;
+use crate::raft::peer_discovery::handle_announcement;
 use crate::raft::types::*;
 use crate::rpc::wire::raft_server::Raft;
 use crate::rpc::wire::*;
@@ -51,7 +51,7 @@ impl Raft for ServerState {
             request.get_ref().vote.unwrap_or_default().leader,
         )?;
         self.check_recipient(request.get_ref().to)?;
-        let reply = answer::append(&self.group, request.into_inner()).await?;
+        let reply = handlers::append(&self.group, request.into_inner()).await?;
         Ok(Response::new(reply))
     }
 
@@ -61,7 +61,7 @@ impl Raft for ServerState {
             request.get_ref().vote.unwrap_or_default().leader,
         )?;
         self.check_recipient(request.get_ref().to)?;
-        let reply = answer::vote(&self.group, request.into_inner()).await?;
+        let reply = handlers::vote(&self.group, request.into_inner()).await?;
         Ok(Response::new(reply))
     }
 
@@ -96,7 +96,7 @@ impl Raft for ServerState {
         self.guard
             .admit(&names, Access::Member)
             .map_err(|denied| Status::permission_denied(denied.to_string()))?;
-        let reply = answer::install_snapshot(&self.group, vote, meta, data).await?;
+        let reply = handlers::install_snapshot(&self.group, vote, meta, data).await?;
         Ok(Response::new(reply))
     }
 
@@ -123,7 +123,7 @@ impl Raft for ServerState {
     ) -> Result<Response<HeartbeatResponse>, Status> {
         check_sender(&caller(&request)?, request.get_ref().leader)?;
         self.check_recipient(request.get_ref().to)?;
-        Ok(Response::new(answer::heartbeat(
+        Ok(Response::new(handlers::heartbeat(
             &self.group,
             request.into_inner(),
         )))
@@ -131,7 +131,7 @@ impl Raft for ServerState {
 
     async fn pre_vote(&self, request: Request<PreVoteRequest>) -> Result<Response<PreVoteResponse>, Status> {
         let raft_id = caller(&request)?.raft_id;
-        let reply = answer::pre_vote(&self.group, raft_id, request.into_inner());
+        let reply = handlers::pre_vote(&self.group, raft_id, request.into_inner());
         Ok(Response::new(reply))
     }
 }

@@ -3,18 +3,18 @@
 
 use std::pin::Pin;
 
-use skep_orchestrator::level;
+use skep_orchestrator::feature_level;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::authorization::{caller, source};
 use super::budget::Budget;
-use super::guard::{caller, source};
 use super::{ServerState, first_message};
-use crate::raft::recall::check_node_index;
+use crate::raft::rollback_detection::check_node_index;
 use crate::rpc::wire::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
-use crate::rpc::{contents, pieces};
+use crate::rpc::{chunking, contents};
 
 /// What a `NodeStatus` costs of the node's budget, in bytes. It becomes a log entry, and may change the assignments of all nodes.
 const HELLO_COST: usize = 64 << 10;
@@ -70,7 +70,7 @@ impl Dispatcher for ServerState {
         let Some(AgentMessage::Status(mut hello)) = first.message else {
             return Err(Status::invalid_argument("a session begins with NodeStatus"));
         };
-        level::check_node_version(&self.group.state().borrow(), hello.newest_level)
+        feature_level::check_node_version(&self.group.state().borrow(), hello.newest_level)
             .map_err(|refused| Status::failed_precondition(refused.message))?;
         let budget = self.guard.budget(&node_id);
         // A redirect is cheap, and nodes ask for many during an election.
@@ -120,7 +120,7 @@ impl Dispatcher for ServerState {
             tokio_stream::iter(
                 contents::split(message, &held)
                     .into_iter()
-                    .flat_map(pieces::split),
+                    .flat_map(chunking::split),
             )
         };
         let parts = futures_util::StreamExt::flat_map(ReceiverStream::new(session.messages), in_parts);

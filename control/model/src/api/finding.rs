@@ -1,5 +1,5 @@
 //! A finding is a problem that a check found. It has a severity, a one-sentence description and a remedy. The swarm's rules
-//! (`core/faults.rs`), the agent and `skep doctor` all report findings.
+//! (`control/orchestrator/src/health.rs`), the agent and `skep doctor` all report findings.
 
 use serde::{Deserialize, Serialize};
 

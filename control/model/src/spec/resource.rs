@@ -1,5 +1,5 @@
 //! The JSON of generic resources, which users define with `dockerd --node-generic-resource`. A resource is an amount (`SSD=3`) or one
-//! named item (`GPU=UUID-1`). `core/generic.rs` assigns resources to tasks.
+//! named item (`GPU=UUID-1`). `control/orchestrator/src/generic_resources.rs` assigns resources to tasks.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{ApplyContext, ApplyResult};
-use crate::address::{self, AddressAllocator, Family, Unavailable};
-use crate::network::sources;
-use crate::refusal::{duplicate, failed_precondition, invalid, not_found, refuse};
+use super::context::{ApplyContext, ApplyResult};
+use crate::errors::{duplicate, failed_precondition, invalid, not_found, refuse};
+use crate::ipam::{self, AddressAllocator, Family, Unavailable};
+use crate::network::routed_sources;
 use crate::state::{ClusterState, Quarantine};
 
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) -> ApplyResult {
@@ -29,7 +29,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) 
         let message = format!("network {} not manually attachable", network.spec.name);
         return Err(refuse(Code::PermissionDenied, message));
     }
-    let sources = sources::check(state, c.sources.as_ref())?;
+    let sources = routed_sources::check(state, c.sources.as_ref())?;
     let mut book = AddressAllocator::new(state, at.now);
     let mut addresses = Vec::new();
     let requests = Family::ALL.into_iter().zip([&c.address, &c.address_v6]);
@@ -37,7 +37,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateAttachment) 
     for (family, requested) in requests.filter(|_| !network.spec.is_node_local()) {
         if !requested.is_empty() {
             addresses.push(allocate_requested(&mut book, &network, family, requested)?);
-        } else if address::subnets_of(&network, family).next().is_some() {
+        } else if ipam::subnets_of(&network, family).next().is_some() {
             let free = book.allocate_one(&network, family);
             let none = || failed_precondition("could not find an available IP");
             addresses.push(free.ok_or_else(none)?);

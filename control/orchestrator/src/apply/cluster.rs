@@ -1,17 +1,17 @@
 //! Stores a new swarm with its ingress network, and updates the swarm's settings, join tokens and unlock key. Decides when a new root
-//! certificate replaces the old one (`docker swarm ca --rotate`). `control/src/api/swarm.rs` validates the settings.
+//! certificate replaces the old one (`docker swarm ca --rotate`). `control/api/src/swarm.rs` validates the settings.
 
 use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{ApplyContext, ApplyResult, check_version};
+use super::context::{ApplyContext, ApplyResult, check_version};
 use super::{cron, network};
-use crate::address::{FIRST_VNI, ingress_subnet};
 use crate::cron::swarm_labels;
-use crate::network::allow;
-use crate::refusal::failed_precondition;
-use crate::root;
+use crate::errors::failed_precondition;
+use crate::ipam::{FIRST_VNI, ingress_subnet};
+use crate::network::allow_list;
+use crate::root_ca;
 use crate::state::ClusterState;
 
 /// The name that the API shows for the ingress network.
@@ -27,7 +27,7 @@ pub fn init(state: &mut ClusterState, at: ApplyContext, c: &InitCluster) -> Appl
         meta: at.new_meta(),
         ..c.cluster.clone()
     }));
-    allow::check_swarm(&next, &c.cluster.spec)?;
+    allow_list::check_swarm(&next, &c.cluster.spec)?;
     let applied = super::node::create(&mut next, at, &CreateNode { node: c.node.clone() })?;
     // If the user specified address pools, the ingress subnet comes from the first pool.
     let subnet = match c.ingress_subnet.as_str() {
@@ -55,7 +55,7 @@ pub fn init(state: &mut ClusterState, at: ApplyContext, c: &InitCluster) -> Appl
 
 pub fn update(state: &mut ClusterState, at: ApplyContext, c: &UpdateCluster) -> ApplyResult {
     if let Some(spec) = &c.spec {
-        allow::check_swarm(state, spec)?;
+        allow_list::check_swarm(state, spec)?;
         cron::check_swarm(state, &spec.labels)?;
     }
     let labels = swarm_labels(state);
@@ -103,7 +103,7 @@ pub fn finish_rotation(state: &mut ClusterState, at: ApplyContext, c: &FinishRoo
     let Some(rotation) = rotation.filter(|r| r.ca_cert == c.ca_cert) else {
         return Err(failed_precondition("no rotation to this root is under way"));
     };
-    let issuer = root::digest(&rotation.ca_cert);
+    let issuer = root_ca::digest(&rotation.ca_cert);
     if let Some(node) = state.nodes.values().find(|n| n.issuer_digest != issuer) {
         return Err(failed_precondition(format!(
             "node {} has no certificate of the new root yet",

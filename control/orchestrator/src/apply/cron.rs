@@ -1,5 +1,5 @@
 //! Starts and ends the runs of a scheduled service, keeps their history, and updates the schedule when labels change. Returns the
-//! errors "it has no schedule" and "runs already". `core/plan/orchestrate/cron.rs` decides when a run is due.
+//! errors "it has no schedule" and "runs already". `plan/orchestrate/cron.rs` decides when a run is due.
 //!
 //! Each scheduled time is handled only once: a command is refused unless its scheduled time is later than the last handled time.
 
@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{ApplyContext, ApplyResult};
+use super::context::{ApplyContext, ApplyResult};
 use crate::cron::{SWARM_CRONJOB_LABEL, is_swarm_cronjob, raw_schedule, swarm_labels};
-use crate::refusal::{failed_precondition, not_found};
+use crate::errors::{failed_precondition, not_found};
 use crate::state::*;
 
 pub fn run(state: &mut ClusterState, at: ApplyContext, c: &RunService) -> ApplyResult {

@@ -1,10 +1,10 @@
-//! Creates a service that is migrated from a running Docker swarm, with its task history. `migrate/src/core/import.rs` builds the command.
+//! Creates a service that is migrated from a running Docker swarm, with its task history. `agent/migrate/src/core/import.rs` builds the command.
 
 use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{ApplyContext, ApplyResult};
+use super::context::{ApplyContext, ApplyResult};
 use super::{service, task};
 use crate::state::{ClusterState, has_ended};
 

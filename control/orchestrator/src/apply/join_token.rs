@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{ApplyContext, ApplyResult};
-use crate::refusal::{failed_precondition, not_found};
+use super::context::{ApplyContext, ApplyResult};
+use crate::errors::{failed_precondition, not_found};
 use crate::state::ClusterState;
 
 /// The maximum number of join tokens that are valid at the same time.

@@ -1,4 +1,4 @@
-//! Creates and removes networks, with their subnets, gateways, IP ranges and VNIs. `core/address.rs` finds free subnets. Returns the
+//! Creates and removes networks, with their subnets, gateways, IP ranges and VNIs. `ipam.rs` finds free subnets. Returns the
 //! errors "Pool overlaps with other one" and "network ... is in use by".
 //!
 //! A new network is refused unless its subnets and VNI can be allocated immediately.
@@ -10,11 +10,11 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use skep_model::*;
 
-use super::entry::{ApplyContext, ApplyResult};
+use super::context::{ApplyContext, ApplyResult};
 use super::task;
-use crate::address::{self, Family};
+use crate::errors::{duplicate, failed_precondition, invalid, not_found, refuse};
 use crate::gateway::is_gateway_task;
-use crate::refusal::{duplicate, failed_precondition, invalid, not_found, refuse};
+use crate::ipam::{self, Family};
 use crate::state::*;
 
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNetwork) -> ApplyResult {
@@ -34,7 +34,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNetwork) -> 
     let (ipam, vni) = if c.spec.is_node_local() {
         (Vec::new(), 0)
     } else {
-        state.subnet_cache = address::taken(state);
+        state.subnet_cache = ipam::taken(state);
         (
             allocate_subnets(state, at, &c.spec)?,
             allocate_vni(state, &c.spec)?,
@@ -67,7 +67,7 @@ fn allocate_vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Rej
         };
     }
     let vni =
-        address::next_vni(state).ok_or_else(|| failed_precondition("no VNI is left for another network"))?;
+        ipam::next_vni(state).ok_or_else(|| failed_precondition("no VNI is left for another network"))?;
     state.last_vni = vni;
     Ok(vni)
 }
@@ -81,11 +81,11 @@ pub fn requested_vni(spec: &NetworkSpec) -> Result<Option<u32>, Rejection> {
         return Ok(None);
     };
     let parse_vni = |text: &str| match text.trim().parse() {
-        Ok(vni) if address::VNIS.contains(&vni) => Ok(vni),
+        Ok(vni) if ipam::VNIS.contains(&vni) => Ok(vni),
         _ => Err(invalid(format!(
             "invalid vxlan id value {text:?} passed: it must be from {} to {}",
-            address::VNIS.start(),
-            address::VNIS.end()
+            ipam::VNIS.start(),
+            ipam::VNIS.end()
         ))),
     };
     let all: Vec<u32> = list.split(',').map(parse_vni).collect::<Result<_, _>>()?;
@@ -147,7 +147,7 @@ fn next_subnet(
     if several {
         return Err(invalid("a network with several subnets must name each of them"));
     }
-    address::next_subnet(state, at.now, family).ok_or_else(|| {
+    ipam::next_subnet(state, at.now, family).ok_or_else(|| {
         let kind = match family {
             Family::V4 => "IPv4",
             Family::V6 => "IPv6",
@@ -168,25 +168,25 @@ fn requested_subnet(
         Ok(subnet) => subnet.trunc(),
         Err(_) => return Err(invalid(format!("invalid subnet {}: not a CIDR", config.subnet))),
     };
-    let others = address::subnets(state);
+    let others = ipam::subnets(state);
     let own = taken
         .iter()
         .filter_map(|c| Some((c.subnet.parse().ok()?, "itself")));
     if let Some((other, name)) = others
         .into_iter()
         .chain(own)
-        .find(|(o, _)| address::overlap(o, &subnet))
+        .find(|(o, _)| ipam::overlap(o, &subnet))
     {
         return Err(invalid(format!(
             "invalid pool request: Pool overlaps with other one on this address space: {subnet} overlaps {other} of network {name}"
         )));
     }
-    if let Some((inside, node)) = address::node_addresses(state).find(|(a, _)| subnet.contains(a)) {
+    if let Some((inside, node)) = ipam::node_addresses(state).find(|(a, _)| subnet.contains(a)) {
         return Err(invalid(format!(
             "invalid pool request: {subnet} contains {inside}, the address of node {node}"
         )));
     }
-    if let Some(inside) = address::floating_ips(state).find(|a| subnet.contains(a)) {
+    if let Some(inside) = ipam::floating_ips(state).find(|a| subnet.contains(a)) {
         return Err(invalid(format!(
             "invalid pool request: {subnet} contains {inside}, an ingress address of the swarm"
         )));
@@ -210,11 +210,9 @@ fn parse_ip_range(config: &IpamConfig, subnet: &IpNet) -> Result<String, Rejecti
 fn resolve_gateway(config: &IpamConfig, subnet: &IpNet) -> Result<IpAddr, Rejection> {
     let requested = config.gateway.parse::<IpAddr>();
     let gateway = if config.gateway.is_empty() {
-        address::first_host(subnet)
+        ipam::first_host(subnet)
     } else {
-        requested
-            .ok()
-            .filter(|gateway| address::is_host(subnet, *gateway))
+        requested.ok().filter(|gateway| ipam::is_host(subnet, *gateway))
     };
     gateway.ok_or_else(|| {
         invalid(format!(

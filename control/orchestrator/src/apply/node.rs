@@ -1,5 +1,5 @@
 //! Stores new nodes and the reports from nodes. Changes a node's role and availability. Applies `--force-new-cluster`. Returns the
-//! errors "attempting to demote the last manager" and "is not down and can't be removed". `control/src/leader/liveness.rs` decides
+//! errors "attempting to demote the last manager" and "is not down and can't be removed". `control/manager/src/leader/liveness.rs` decides
 //! when a node is down.
 //!
 //! Node indexes and Raft ids come from monotonic counters.
@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{ApplyContext, ApplyResult, check_version};
-use super::{join_token, probe_key, retire, volume_records};
-use crate::newest::last_modified;
-use crate::refusal::{duplicate, failed_precondition, invalid, not_found};
+use super::context::{ApplyContext, ApplyResult, check_version};
+use super::{join_token, probe_key, task_teardown, volume_records};
+use crate::errors::{duplicate, failed_precondition, invalid, not_found};
+use crate::restore_warning::last_modified;
 use crate::state::{By, ClusterState, QUARANTINE_PERIOD, Quarantine};
 use crate::volume::replication::failover;
-use crate::{awaited, level};
+use crate::{awaited_nodes, feature_level};
 
 /// Refuses a node whose data path uses an IP family that no other node uses, because it could not reach them.
 fn check_address_family(state: &ClusterState, node: &Node) -> Result<(), Rejection> {
@@ -41,11 +41,11 @@ fn check_address_family(state: &ClusterState, node: &Node) -> Result<(), Rejecti
 pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> ApplyResult {
     let former = state.nodes.get(&c.node.id).cloned();
     let may_take =
-        |former: &Node| c.node.imported_role.is_some() && awaited::claimable_role(former).is_some();
+        |former: &Node| c.node.imported_role.is_some() && awaited_nodes::claimable_role(former).is_some();
     if former.as_ref().is_some_and(|former| !may_take(former)) {
         return Err(duplicate("node", &c.node.id));
     }
-    level::check_node_version(state, c.node.max_level)?;
+    feature_level::check_node_version(state, c.node.max_level)?;
     for text in [&c.node.address, &c.node.data_path_address] {
         let taken = parse_ip(text).filter(|address| state.ingress_address(*address).is_some());
         if let Some(address) = taken {
@@ -83,7 +83,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> App
         ..Default::default()
     };
     state.nodes.insert(node.id.clone(), Arc::new(node));
-    super::level::track_next_level(state, at);
+    super::feature_level::track_next_level(state, at);
     Ok(applied)
 }
 
@@ -229,7 +229,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportNode) -> App
     if node != **record {
         at.touch(&mut node.meta);
         *record = Arc::new(node);
-        super::level::track_next_level(state, at);
+        super::feature_level::track_next_level(state, at);
     }
     if is_back {
         // A returning node stops all containers that are no longer assigned to it, so their addresses will soon be free.
@@ -268,7 +268,7 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNode) -> App
     }
     let orphans: Vec<String> = state.tasks.by(By::Node, &c.id).map(|t| t.id.clone()).collect();
     for id in orphans {
-        retire::mark_orphaned(
+        task_teardown::mark_orphaned(
             state,
             at,
             &id,
@@ -284,6 +284,6 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveNode) -> App
             &Quarantine::held(&c.id, at.now + QUARANTINE_PERIOD),
         );
     }
-    super::level::track_next_level(state, at);
+    super::feature_level::track_next_level(state, at);
     Ok(Applied::default())
 }

@@ -1,11 +1,11 @@
-//! After a node leaves or is removed, replaces the key that signs liveness probes. `core/probe_key.rs` decides when each step is due.
+//! After a node leaves or is removed, replaces the key that signs liveness probes. `network/probe_key.rs` decides when each step is due.
 
 use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{ApplyContext, ApplyResult};
-use crate::refusal::failed_precondition;
+use super::context::{ApplyContext, ApplyResult};
+use crate::errors::failed_precondition;
 use crate::state::ClusterState;
 
 /// Records that a departed node knows the probe keys. The leader generates the new key, because `apply` cannot use random numbers.

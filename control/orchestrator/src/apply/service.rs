@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{ApplyContext, ApplyResult, check_version};
-use super::{cron, ingress, retire};
-use crate::address::{self, AddressAllocator, Family};
+use super::context::{ApplyContext, ApplyResult, check_version};
+use super::{cron, floating_ip, task_teardown};
 use crate::cron::{raw_schedule, swarm_labels};
+use crate::errors::{failed_precondition, invalid, name_conflict, not_found, refuse};
+use crate::floating_ip::{address_of, scope_of};
 use crate::gateway::{self, bindings};
-use crate::network::ingress::{address_of, scope_of};
+use crate::ipam::{self, AddressAllocator, Family};
 use crate::network::ports::check_port_limit;
-use crate::payload::check_references;
-use crate::refusal::{failed_precondition, invalid, name_conflict, not_found, refuse};
+use crate::secret_config::check_references;
 use crate::state::*;
 
 /// The load-balancing table of a published service always has 2^12 rows. A node stores the table only if the node has room for it.
@@ -31,7 +31,7 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateService) -> 
     }
     cron::check_service(state, &c.spec)?;
     check_networks(state, &c.spec)?;
-    ingress::check_labels(state, &c.spec, None)?;
+    floating_ip::check_labels(state, &c.spec, None)?;
     check_port_conflicts(state, &c.spec, "")?;
     check_port_limit(state, &c.spec, "")?;
     check_references(state, &c.spec.task.container)?;
@@ -132,7 +132,7 @@ fn with_spec(
 ) -> Result<Service, Rejection> {
     cron::check_service(state, &spec)?;
     check_networks(state, &spec)?;
-    ingress::check_labels(state, &spec, Some(&old.spec))?;
+    floating_ip::check_labels(state, &spec, Some(&old.spec))?;
     check_port_conflicts(state, &spec, &old.id)?;
     check_port_limit(state, &spec, &old.id)?;
     check_references(state, &spec.task.container)?;
@@ -196,7 +196,7 @@ pub fn remove(state: &mut ClusterState, at: ApplyContext, c: &RemoveService) -> 
     }
     let tasks: Vec<String> = state.tasks.by(By::Service, &c.id).map(|t| t.id.clone()).collect();
     for id in tasks {
-        retire::raise_desired_state(state, at, &id, TaskState::Remove);
+        task_teardown::raise_desired_state(state, at, &id, TaskState::Remove);
     }
     Ok(Applied::default())
 }
@@ -272,7 +272,7 @@ fn allocate_ports(state: &ClusterState, service: &Service) -> Result<Vec<PortCon
     if requested.iter().all(|p| p.published_port != 0) {
         return Ok(requested.to_vec());
     }
-    let mut used = address::used_ports(state, service);
+    let mut used = ipam::used_ports(state, service);
     used.extend(
         requested
             .iter()
@@ -292,7 +292,7 @@ fn allocate_ports(state: &ClusterState, service: &Service) -> Result<Vec<PortCon
             });
             port.published_port = match kept {
                 Some(existing) => existing.published_port,
-                None => address::take_port(&mut used, port.protocol)
+                None => ipam::take_port(&mut used, port.protocol)
                     .ok_or_else(|| failed_precondition("no dynamic port is left to publish"))?,
             };
         }

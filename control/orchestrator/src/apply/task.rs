@@ -1,20 +1,20 @@
-//! Stores new tasks with their addresses and nodes. Also stores the status that nodes report. `core/plan/` makes the decisions, and
-//! `retire.rs` ends tasks.
+//! Stores new tasks with their addresses and nodes. Also stores the status that nodes report. `plan/` makes the decisions, and
+//! `task_teardown.rs` ends tasks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{ApplyContext, ApplyResult};
+use super::context::{ApplyContext, ApplyResult};
 use super::volume_records::tasks as bind;
-use super::{cron, moves, retire, service};
-use crate::address::AddressAllocator;
+use super::{cron, service, task_teardown, volume_moves};
 use crate::gateway::{bindings, is_gateway_task};
+use crate::ipam::AddressAllocator;
 use crate::state::*;
-use crate::volume::local::{self, node_with_data};
-use crate::volume::records::placement::DataPlacement;
-use crate::{imported, placement};
+use crate::volume_data::local::{self, node_with_data};
+use crate::volume_data::records::placement::DataPlacement;
+use crate::{imported_services, placement};
 
 /// The status messages that managers set on tasks. The texts are the same as in Swarm.
 const MESSAGE_CREATED: &str = "created";
@@ -84,7 +84,7 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanTasks) -> ApplyR
                     continue;
                 };
                 let was_wanted = state.tasks.get(&step.id).is_some_and(|t| occupies_slot(t));
-                retire::raise_desired_state(state, at, &step.id, desired);
+                task_teardown::raise_desired_state(state, at, &step.id, desired);
                 if let (Some(context), Some(task)) = (&mut context, state.tasks.get(&step.id))
                     && was_wanted
                     && !is_wanted(task)
@@ -93,14 +93,14 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanTasks) -> ApplyR
                 }
             }
             TaskAction::Explain(step) => set_pending_error(state, at, step),
-            TaskAction::Delete(id) => retire::delete(state, at, id),
+            TaskAction::Delete(id) => task_teardown::delete(state, at, id),
             TaskAction::UpdateStatus(step) => set_update_status(state, at, step),
-            TaskAction::Orphan(id) => retire::orphan_unreachable(state, at, id),
-            TaskAction::Evict(id) => retire::evict(state, at, id),
+            TaskAction::Orphan(id) => task_teardown::orphan_unreachable(state, at, id),
+            TaskAction::Evict(id) => task_teardown::evict(state, at, id),
             // `cron::run_json` refuses a second decision about the same run. The first decision stays, so the error is ignored.
             TaskAction::Run(step) => drop(cron::run(state, at, step)),
             TaskAction::Move(step) => {
-                moves::advance(state, at, step);
+                volume_moves::advance(state, at, step);
                 // The step may have changed where the slots have their data.
                 context = None;
             }
@@ -239,7 +239,7 @@ fn create(state: &mut ClusterState, at: ApplyContext, step: &CreateTask, context
         .annotations
         .get_or_insert_with(|| task.service.clone());
     task.service.share_with(first);
-    imported::expire_pin(state, &service, slot_key_of(&task), at.now);
+    imported_services::expire_pin(state, &service, slot_key_of(&task), at.now);
     bind::on_created(state, &mut task);
     state.tasks.insert(step.id.clone(), Arc::new(task));
     allocate(state, at, &step.id, &mut context.addresses);
@@ -321,7 +321,7 @@ fn connect(state: &mut ClusterState, at: ApplyContext, step: &ConnectTask, book:
         });
     }
     at.touch(&mut task.meta);
-    retire::quarantine_addresses(state, &left, &Quarantine::free(at.now));
+    task_teardown::quarantine_addresses(state, &left, &Quarantine::free(at.now));
     state.tasks.insert(step.id.clone(), Arc::new(task));
 }
 
@@ -345,7 +345,7 @@ fn assign(state: &mut ClusterState, at: ApplyContext, step: &AssignTask) {
     // An earlier step of the same plan may have placed a volume that this task shares.
     let fit = found.is_some_and(|(node, task)| {
         node.state() == NodeState::Ready
-            && imported::is_available(state, node, task)
+            && imported_services::is_available(state, node, task)
             && DataPlacement::for_task(state, task).allows(&node.id)
     });
     let Some(task) = state.tasks.get(&step.id) else {
@@ -357,7 +357,7 @@ fn assign(state: &mut ClusterState, at: ApplyContext, step: &AssignTask) {
         return;
     }
     let service_id = task.service_id.clone();
-    let startup_until = imported::begin_startup(state, &service_id, at.now);
+    let startup_until = imported_services::begin_startup(state, &service_id, at.now);
     let Some(mut task) = state.tasks.edit(&step.id) else {
         return;
     };
@@ -425,7 +425,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> Ap
         }
         if is_evicted(task) {
             if reported.state > TaskState::Running as i32 {
-                retire::mark_stopped(state, at, &report.task_id);
+                task_teardown::mark_stopped(state, at, &report.task_id);
             }
             continue;
         }
@@ -454,7 +454,7 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportTasks) -> Ap
         }
         at.touch(&mut task.meta);
         if held && !holds_addresses(&task) {
-            retire::quarantine_task_addresses(state, &task, &Quarantine::free(at.now));
+            task_teardown::quarantine_task_addresses(state, &task, &Quarantine::free(at.now));
         }
         state.tasks.insert(report.task_id.clone(), Arc::new(task));
     }

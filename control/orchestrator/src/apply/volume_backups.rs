@@ -1,17 +1,17 @@
-//! Stores the backup repository, the jobs on volumes, and each volume's last backup. `core/volume_backups.rs` has the rules.
+//! Stores the backup repository, the jobs on volumes, and each volume's last backup. `volume/backups.rs` has the rules.
 
 use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{ApplyContext, ApplyResult};
+use super::context::{ApplyContext, ApplyResult};
 use super::volume_records::generation::{
     ensure_records, start_generation, start_generation_from_backup, update,
 };
-use crate::refusal::{failed_precondition, invalid, not_found};
+use crate::errors::{failed_precondition, invalid, not_found};
 use crate::state::ClusterState;
-use crate::volume::backups::due::{busy_reason, invalid_data_reason};
-use crate::volume::local;
+use crate::volume::backups::schedule::{busy_reason, invalid_data_reason};
+use crate::volume_data::local;
 
 /// The number of finished jobs that the state keeps for `skep volume jobs`.
 const HISTORY_LIMIT: usize = 100;

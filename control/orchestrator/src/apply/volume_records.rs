@@ -1,8 +1,8 @@
-//! Stores volume records. `core/volume_records.rs` has the rules.
+//! Stores volume records. `volume_data/records.rs` has the rules.
 //!
-//! `tasks.rs` binds tasks to volumes, `reports.rs` stores node reports, and `choice.rs` applies operator commands. All of them change records through `generation.rs`.
+//! `tasks.rs` binds tasks to volumes, `reports.rs` stores node reports, and `operator.rs` applies operator commands. All of them change records through `generation.rs`.
 
-pub mod choice;
 pub mod generation;
+pub mod operator;
 pub mod reports;
 pub mod tasks;

@@ -1,16 +1,16 @@
-//! Stores volume replications, leases, and the nodes' reports. `core/volume_replication.rs` has the rules. This module checks again that no lease gets a new epoch during its failover, and that no automatic failover starts before the lease is revoked.
+//! Stores volume replications, leases, and the nodes' reports. `volume/replication.rs` has the rules. This module checks again that no lease gets a new epoch during its failover, and that no automatic failover starts before the lease is revoked.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_model::*;
 
-use super::entry::{ApplyContext, ApplyResult};
-use super::moves;
+use super::context::{ApplyContext, ApplyResult};
+use super::volume_moves;
 use super::volume_records::generation::ensure_records;
 use crate::state::ClusterState;
-use crate::volume::local;
 use crate::volume::replication::{failover, policy};
+use crate::volume_data::local;
 
 /// Enough for one recovery point per minute for a day, plus a margin.
 const MAX_RECOVERY_POINTS: usize = 1500;
@@ -72,7 +72,7 @@ pub fn plan(state: &mut ClusterState, at: ApplyContext, c: &PlanReplication) -> 
         };
         if requested.recovery_point.is_some() && requested.volumes.iter().all(is_free) {
             // A refusal changes nothing, and the leader proposes the fail-over again.
-            drop(moves::start(
+            drop(volume_moves::start(
                 state,
                 at,
                 &StartMoves {

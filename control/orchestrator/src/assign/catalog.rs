@@ -1,19 +1,19 @@
 //! Caches the assignments of all nodes, and rebuilds only those whose objects have changed. Each assignment is encoded once for all its nodes. So the cost of a change depends only on the changed objects and on the nodes that receive them.
 //!
-//! `stale.rs` says which objects an assignment depends on. `core/tests/catalog.rs` compares the catalog with `assign`.
+//! `invalidation.rs` says which objects an assignment depends on. `tests/catalog.rs` compares the catalog with `assign`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_model::*;
 
+use super::invalidation::StaleSet;
 use super::peers::{Peer, Peers};
-use super::stale::StaleSet;
 use super::view::{NetworkAssignments, NodeAssignments, View};
 use crate::shared_map::SharedMap;
 use crate::state::*;
-use crate::volume::local::is_live;
-use crate::{assign, gateway, payload};
+use crate::volume_data::local::is_live;
+use crate::{assign, gateway, secret_config};
 
 #[derive(Default)]
 pub struct Catalog {
@@ -357,7 +357,7 @@ impl Catalog {
         let Some(host) = self.hosts.get_mut(&task.node_id).filter(|_| is_live(task)) else {
             return;
         };
-        if assign::runs_gateway(task) || payload::references(&task.spec.container).next().is_some() {
+        if assign::runs_gateway(task) || secret_config::references(&task.spec.container).next().is_some() {
             touched.hosts.insert(task.node_id.clone());
         }
         if touched.hosts.contains(&task.node_id) {

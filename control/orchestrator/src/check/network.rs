@@ -1,5 +1,5 @@
 //! Refuses invalid options of `docker network create`: an MTU that is too small, a subnet of the wrong size, or an ingress network
-//! that is `--attachable`. `core/apply/network.rs` checks for conflicts with other networks.
+//! that is `--attachable`. `apply/network.rs` checks for conflicts with other networks.
 //!
 //! Without these checks, a mistake would show only later, when every task on every node fails.
 
@@ -7,8 +7,8 @@ use ipnet::IpNet;
 use skep_model::*;
 
 use crate::apply::network::{has_ipv6, requested_vni};
-use crate::refusal::invalid;
-use crate::{address, validate};
+use crate::errors::invalid;
+use crate::{ipam, validate};
 
 /// The minimum MTU of IPv4 (RFC 791) and of IPv6 (RFC 8200), each plus 50 bytes for the outer headers.
 const MIN_MTU: u32 = 68 + 50;
@@ -64,7 +64,7 @@ fn validate_subnet(text: &str) -> Result<(), Rejection> {
         )));
     }
     if let IpNet::V6(subnet) = subnet
-        && !address::is_routable(&subnet)
+        && !ipam::is_routable(&subnet)
     {
         return Err(invalid(format!(
             "invalid subnet {subnet}: IPv6 networks are of unique local (fc00::/7) or global (2000::/3) addresses"

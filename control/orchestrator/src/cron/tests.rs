@@ -6,8 +6,8 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp as Moment, ZonedDateTime};
 use proptest::prelude::*;
 
-use super::schedule::{DueTimes, Schedule, find_zone};
 use super::*;
+use crate::cron_schedule::{DueTimes, Schedule, find_zone};
 
 const MINUTE: Nanos = 60 * SECOND;
 

@@ -273,7 +273,7 @@ pub(super) fn hosts_in_labels(labels: &Labels) -> impl Iterator<Item = String> {
     addresses.filter_map(|(_, url)| Some(url.trim().parse::<Uri>().ok()?.host()?.to_ascii_lowercase()))
 }
 
-/// Lists all ways to split a name, in the order of `dns/src/core/answer.rs`. The whole name is first, then each split from the right.
+/// Lists all ways to split a name, in the order of `dns/src/core/lookup.rs`. The whole name is first, then each split from the right.
 pub(super) fn name_splits(name: &str) -> Vec<NameSplit<'_>> {
     let name = name.strip_suffix('.').unwrap_or(name);
     let split = name

@@ -3,11 +3,10 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
-use skep_model::duration;
-use skep_model::{Nanos, parse_ip};
+use skep_model::{Nanos, duration, parse_ip};
 
 use crate::constraint;
-use crate::cron::schedule::{Schedule, find_zone};
+use crate::cron_schedule::{Schedule, find_zone};
 
 /// The max number of networks in one label.
 const MAX_NETWORKS: usize = 1024;

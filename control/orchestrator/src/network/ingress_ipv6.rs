@@ -1,7 +1,7 @@
 //! Decides which services accept IPv6 clients on their published ports (`skep.ingress.ipv6`), and at which addresses their tasks do.
 //!
 //! Docker cannot add a subnet to a network that has containers. So if the ingress network has no IPv6 subnet, a task's IPv6 address is
-//! derived from its IPv4 address, and `agent/src/network/ingress_ipv6.rs` adds it to the running container.
+//! derived from its IPv4 address, and `agent/network/src/ingress_ipv6.rs` adds it to the running container.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -35,7 +35,7 @@ pub fn is_enabled_by_default(state: &ClusterState) -> bool {
 
 /// Whether the service accepts IPv6 clients. A service with a dedicated floating IP accepts only the family of that address.
 pub fn is_enabled(state: &ClusterState, service: &Service) -> bool {
-    match super::ingress::scope_of(service) {
+    match crate::floating_ip::scope_of(service) {
         Some(address) => address.is_ipv6(),
         None => labels::flag(&service.spec.labels, LABEL).unwrap_or_else(|| is_enabled_by_default(state)),
     }

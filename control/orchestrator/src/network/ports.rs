@@ -1,9 +1,9 @@
 //! Limits the number of ports that the swarm can publish through the routing mesh. The managers refuse a service that would exceed the
-//! limit. `core/apply/service.rs` checks for port conflicts.
+//! limit. `apply/service.rs` checks for port conflicts.
 
 use skep_model::*;
 
-use crate::refusal::failed_precondition;
+use crate::errors::failed_precondition;
 use crate::state::ClusterState;
 
 /// The maximum number of published ports per protocol. The eBPF maps have room for this many (`MAX_PUBLISHED` in

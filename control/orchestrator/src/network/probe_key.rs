@@ -1,4 +1,4 @@
-//! Decides when the next step of a probe key rotation is due, and which nodes delay it. `core/apply/probe_key.rs` applies the steps.
+//! Decides when the next step of a probe key rotation is due, and which nodes delay it. `apply/probe_key.rs` applies the steps.
 //!
 //! Nodes sign their probes with a shared key. A node that leaves or is removed still knows that key, so the key is replaced in three
 //! steps. First, every node learns and accepts the new key. Then all nodes sign with the new key, and still accept the old one. Last,

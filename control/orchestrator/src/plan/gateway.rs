@@ -1,13 +1,13 @@
 //! Connects the gateway's tasks to the networks of services with routes. Disconnects the tasks from networks that nothing else uses.
-//! `core/gateway.rs` selects the networks.
+//! `control/orchestrator/src/gateway.rs` selects the networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 
 use super::round::Round;
-use crate::address::AddressAllocator;
 use crate::gateway::{gateway, is_network_in_use, required_networks};
+use crate::ipam::AddressAllocator;
 use crate::state::*;
 
 pub fn connect(round: &mut Round<'_, '_>) {

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use skep_model::*;
 
 use super::round::{Round, Services, Slots};
-use super::schedule::ask::TaskFilters;
-use super::schedule::loads::Loads;
-use super::schedule::room::NodeInfo;
-use crate::dirty::is_up_to_date;
 use crate::failures::FailureTracker;
 use crate::placement;
+use crate::scheduler::filter::TaskFilters;
+use crate::scheduler::loads::Loads;
+use crate::scheduler::node_info::NodeInfo;
 use crate::state::*;
+use crate::task_diff::is_up_to_date;
 
 /// Rebalancing of a service pauses for this long after a moved task has failed.
 const FAILURE_BACKOFF: Nanos = 600 * 1_000_000_000;

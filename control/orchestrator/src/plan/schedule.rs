@@ -1,14 +1,8 @@
-//! Finds a node for every pending task. `schedule/ask.rs` decides which nodes can take the task ("no suitable node").
-//! `schedule/tree.rs` picks one of those nodes. `schedule/room.rs` counts the resources that a node has left.
-//! In the common case, `fast_path_nodes` first narrows the choice to the least loaded nodes, which `schedule/loads.rs` keeps in order.
+//! Finds a node for every pending task. `scheduler/filter.rs` decides which nodes can take the task ("no suitable node").
+//! `scheduler/decision_tree.rs` picks one of those nodes. `scheduler/node_info.rs` counts the resources that a node has left.
+//! In the common case, `fast_path_nodes` first narrows the choice to the least loaded nodes, which `scheduler/loads.rs` keeps in order.
 //!
 //! In Swarm: swarmkit manager/scheduler.
-
-pub mod ask;
-pub mod loads;
-pub mod room;
-mod tree;
-pub mod why;
 
 use std::collections::BTreeMap;
 
@@ -16,14 +10,14 @@ use skep_model::*;
 
 use super::round::{MAX_STEPS_PER_ROUND, Round};
 use crate::failures::FailureTracker;
-use crate::imported;
+use crate::imported_services;
+use crate::scheduler::decision_tree::{DecisionTree, NodeRank};
+use crate::scheduler::filter::{Filter, TaskFilters};
+use crate::scheduler::loads::Loads;
+use crate::scheduler::node_info::NodeInfo;
 use crate::state::{By, ClusterState, is_wanted};
-use crate::volume::local;
-use crate::volume::records::lookup;
-use ask::{Filter, TaskFilters};
-use loads::Loads;
-use room::NodeInfo;
-use tree::{DecisionTree, NodeRank};
+use crate::volume_data::local;
+use crate::volume_data::records::lookup;
 
 pub(super) fn schedule<'a>(
     round: &mut Round<'a, '_>,
@@ -40,7 +34,7 @@ pub(super) fn schedule<'a>(
         return;
     }
     // Imported tasks that are pinned go first, so that other tasks do not take the resources of their nodes.
-    let is_free = |task: &Task| imported::pinned_node(round.state, task).is_none();
+    let is_free = |task: &Task| imported_services::pinned_node(round.state, task).is_none();
     pending.sort_by_cached_key(|t| (is_free(t), t.meta.created_at, &t.service_id, t.slot, &t.id));
     let mut loads = loads.updated(round.state);
     let failures = failures.by_version(round.now);
@@ -85,7 +79,7 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
                 &task.service_id,
                 task.spec_version,
                 data,
-                imported::pinned_node(state, task),
+                imported_services::pinned_node(state, task),
             ))
             .or_insert_with(|| {
                 groups.push(Vec::new());
@@ -159,7 +153,7 @@ fn schedule_unpinned<'a>(
         });
         if !placed {
             let nodes = infos.iter().map(|info| info.node);
-            explain(round, task, ask::explain(&failed, nodes));
+            explain(round, task, crate::scheduler::filter::explain(&failed, nodes));
         }
     }
 }
@@ -188,7 +182,11 @@ fn schedule_pinned<'a>(round: &mut Round<'a, '_>, filters: &TaskFilters, loads: 
             if others > 0 && !task.preassigned {
                 failed.insert(Filter::Volume, others);
             }
-            explain(round, task, ask::explain(&failed, [info.node]));
+            explain(
+                round,
+                task,
+                crate::scheduler::filter::explain(&failed, [info.node]),
+            );
         }
     }
 }

@@ -4,8 +4,8 @@ use skep_model::*;
 
 use super::restart::{self, ReplaceReason};
 use super::round::Round;
-use crate::dirty::is_up_to_date;
 use crate::state::*;
+use crate::task_diff::is_up_to_date;
 
 /// The state of a slot (or a node of a global service) before this planning round changes anything.
 #[derive(Clone, Copy)]

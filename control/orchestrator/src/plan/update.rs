@@ -5,7 +5,7 @@
 //!
 //! For a global service, each node counts as a slot. The planner is stateless between rounds. Instead, each task records which update created it, when it ran and how it ended. The service records when the update began and how many slots needed a new task.
 //!
-//! Updates follow these rules, which `core/tests/updates.rs` tries to break:
+//! Updates follow these rules, which `tests/updates.rs` tries to break:
 //! - The first task that a slot gets during an update is its *new task*. The update, the restart policy or a drain may create it. If that task's node is lost within the monitor time, the slot's next task becomes the new task.
 //! - While `parallelism` slots are waiting for their new task to run or fail, the update does not empty another slot.
 //! - A new task counts as a failure of the update if it ends by itself, either before it runs or within the monitor time.
@@ -21,9 +21,9 @@ use skep_model::*;
 use super::restart;
 use super::round::{Round, Slots, tasks_at};
 use super::slot::{self, SlotState};
-use crate::dirty::is_up_to_date;
 use crate::rollout;
 use crate::state::*;
+use crate::task_diff::is_up_to_date;
 
 /// If `--update-delay` is at least as long as `--update-monitor`, the last new task is monitored for the delay plus this margin.
 const MONITOR_MARGIN: Nanos = 1_000_000_000;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use skep_model::*;
 
 use super::world::*;
-use crate::newcomers::{FIRST_SESSION_TIMEOUT, overdue};
+use crate::abandoned_joins::{FIRST_SESSION_TIMEOUT, overdue};
 
 fn create_token(world: &mut World, id: &str, expires_at: Timestamp, uses_left: Option<u32>) -> Applied {
     world.apply(Change::CreateJoinToken(CreateJoinToken {
@@ -81,7 +81,7 @@ fn a_new_root_ends_all_tokens() {
     }));
     world.apply(Change::ReportNode(ReportNode {
         id: "m1".into(),
-        issuer_digest: Some(crate::root::digest("new")),
+        issuer_digest: Some(crate::root_ca::digest("new")),
         ..Default::default()
     }));
     let finish = FinishRootRotation {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use prost::Message;
 use skep_model::*;
 
-use super::allow::{create, limited, set_default, swarm, try_apply, update};
+use super::allow_list::{create, limited, set_default, swarm, try_apply, update};
 use super::world::*;
 use crate::assign::assign;
 use crate::gateway;

@@ -1,8 +1,8 @@
 //! Runs updates while tasks and nodes fail at random, and checks the rules in `core::plan::update`. Also checks that only failures use
 //! up restart attempts.
 
-mod referee;
-mod trial;
+mod checker;
+mod scenario;
 
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -10,7 +10,7 @@ use skep_model::*;
 
 use super::world::*;
 use crate::state::*;
-use trial::{Scenario, any_scenario};
+use scenario::{Scenario, any_scenario};
 
 /// Lists all service modes. Each mode is set up to give exactly one task in a swarm with one active node.
 fn modes() -> Vec<ServiceMode> {
@@ -83,23 +83,26 @@ proptest! {
 #[test]
 fn the_last_place_is_watched_as_long_as_it_starts() {
     let mut trial = Scenario::plain(2);
-    trial.courses = vec![trial::TaskBehaviour::runs(), trial::TaskBehaviour::FailsAfter(9)];
+    trial.courses = vec![
+        scenario::TaskBehaviour::runs(),
+        scenario::TaskBehaviour::FailsAfter(9),
+    ];
     assert_eq!(trial.run(), "paused");
 }
 
 #[test]
 fn a_single_replica_can_fail_an_update() {
     for course in [
-        trial::TaskBehaviour::Rejected,
-        trial::TaskBehaviour::FailsAfter(9),
-        trial::TaskBehaviour::ends(0),
+        scenario::TaskBehaviour::Rejected,
+        scenario::TaskBehaviour::FailsAfter(9),
+        scenario::TaskBehaviour::ends(0),
     ] {
         let mut trial = Scenario::plain(1);
         trial.courses = vec![course];
         assert_eq!(trial.run(), "paused");
         // The rollback's task has the old spec, and runs well.
         trial.update.failure_action = FailureAction::Rollback as i32;
-        trial.courses.push(trial::TaskBehaviour::runs());
+        trial.courses.push(scenario::TaskBehaviour::runs());
         assert_eq!(trial.run(), "rollback_completed");
     }
 }

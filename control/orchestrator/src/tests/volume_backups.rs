@@ -7,10 +7,11 @@ use skep_model::VolumeJobPhase::{Done, Failed, Swapping, Working};
 use skep_model::*;
 
 use super::world::{World, node, service_spec};
-use crate::faults::{Observations, find};
+use crate::health::{Observations, find};
 use crate::snapshot;
 use crate::volume::backups::policy::Policy;
-use crate::volume::backups::{due, labels};
+use crate::volume::backups::schedule;
+use crate::volume_data::backup_labels;
 
 const DAY: Nanos = 24 * 3600 * SECOND;
 
@@ -72,7 +73,7 @@ pub fn tick(world: &mut World) -> Vec<(VolumeJobKind, String)> {
         count += 1;
         format!("j{count}")
     };
-    for change in due::changes(&world.state, world.now, &mut new_id) {
+    for change in schedule::changes(&world.state, world.now, &mut new_id) {
         if let Change::StartVolumeJob(job) = &change {
             started.push((job.kind(), job.volumes.join(",")));
         }
@@ -140,7 +141,7 @@ fn backups_follow_their_schedule_and_are_tried_again() {
         faults(&world),
         ["the last backup of data, log on n1 failed: no room. There is no backup yet"]
     );
-    world.now += due::RETRY_DELAY;
+    world.now += schedule::RETRY_DELAY;
     assert_eq!(tick(&mut world), both());
     report(&mut world, "j2", Done);
     assert_eq!((tick(&mut world), faults(&world)), (vec![], vec![]));
@@ -161,7 +162,7 @@ fn a_backup_that_nobody_makes_is_a_fault() {
     let mut world = with_database();
     tick(&mut world);
     report(&mut world, "j1", Done);
-    world.now += DAY + due::GRACE_PERIOD - 60 * SECOND;
+    world.now += DAY + schedule::GRACE_PERIOD - 60 * SECOND;
     assert_eq!(faults(&world), [""; 0]);
     world.now += 120 * SECOND;
     assert_eq!(
@@ -193,7 +194,7 @@ fn a_removal_of_old_backups_gives_way_to_a_backup_that_has_waited() {
     assert_eq!(tick(&mut world), [(Prune, String::new())]);
     world.now += DAY;
     tick(&mut world);
-    world.now += due::MAX_WAIT_FOR_PRUNE - 60 * SECOND;
+    world.now += schedule::MAX_WAIT_FOR_PRUNE - 60 * SECOND;
     tick(&mut world);
     assert!(items(&world, "n1").volume_jobs.keys().eq(["j2"]));
     world.now += 60 * SECOND;
@@ -227,7 +228,8 @@ fn clusters_and_caches_are_left_out_with_a_reason() {
     });
     create(&mut world, "helper", &["members", "own"], |_| ());
     create(&mut world, "quiet", &["cache"], |spec| {
-        spec.labels.insert(labels::BACKUP.to_string(), "off".to_string());
+        spec.labels
+            .insert(backup_labels::BACKUP.to_string(), "off".to_string());
     });
     world.settle();
     assert_eq!(tick(&mut world), [(Backup, "own".to_string())]);

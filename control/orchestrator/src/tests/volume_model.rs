@@ -1,4 +1,4 @@
-//! A model test of the rule for volumes (`core/volume_records.rs`). Histories of what people and hosts do run through the real
+//! A model test of the rule for volumes (`volume_data/records.rs`). Histories of what people and hosts do run through the real
 //! planners, `apply`, and the nodes' side of the rule. Afterwards, a simulated person follows the printed advice until all tasks run.
 //!
 //! `oracle.rs` keeps its own record of the newest data, and checks each start of a task. `host.rs` simulates the agents, and
@@ -18,7 +18,7 @@ use skep_model::*;
 use super::world::{World, node};
 use crate::snapshot::{decode, encode};
 use crate::state::{ClusterState, is_wanted};
-use crate::volume::backups::due;
+use crate::volume::backups::schedule;
 use crate::volume::replication;
 use events::{Event, event};
 use host::{Host, Snapshot};
@@ -84,7 +84,7 @@ impl Model {
         self.world.now += SECOND;
         let (state, now) = (self.world.state.clone(), self.world.now);
         let mut changes = self.world.next_plan().changes();
-        changes.extend(due::changes(&state, now, &mut || self.new_id("j")));
+        changes.extend(schedule::changes(&state, now, &mut || self.new_id("j")));
         changes.extend(
             replication::plan::plan(&state, now, &mut || self.new_id("c")).map(Change::PlanReplication),
         );

@@ -5,9 +5,9 @@ use skep_model::*;
 use super::volume_backups::{accept, add_node, create, faults, items, report, tick, with_database};
 use super::world::World;
 use crate::state::is_wanted;
-use crate::volume::local;
-use crate::volume::records::choice::{self, Choice};
-use crate::volume::records::node::{DiskState, Step, step};
+use crate::volume::data_choice::{self, Choice};
+use crate::volume_data::local;
+use crate::volume_data::records::node::{DiskState, Step, step};
 
 /// `db` has run with `data` and `log` on `n1`, and both are in the backup `b1`. `n2` is empty.
 fn saved() -> World {
@@ -19,7 +19,7 @@ fn saved() -> World {
 }
 
 fn record(world: &World, name: &str) -> VolumeRecord {
-    choice::find(&world.state, name).unwrap().clone()
+    data_choice::find(&world.state, name).unwrap().clone()
 }
 
 /// The node reports these states, and these markers.
@@ -63,7 +63,7 @@ fn sources(world: &World, node_id: &str) -> Vec<VolumeSource> {
 }
 
 fn choose(world: &mut World, name: &str, choice: Choice) -> Option<Rejection> {
-    let change = choice::change(&world.state, &record(world, name), choice, "id".to_string());
+    let change = data_choice::change(&world.state, &record(world, name), choice, "id".to_string());
     world.apply(change.unwrap()).rejection
 }
 

@@ -8,7 +8,7 @@ use skep_model::*;
 use super::volume_backups::{accept, add_node, create};
 use super::world::World;
 use crate::assign::assign;
-use crate::faults::{Observations, find};
+use crate::health::{Observations, find};
 use crate::snapshot;
 use crate::state::is_wanted;
 use crate::volume::replication::{failover, labels, plan, policy};

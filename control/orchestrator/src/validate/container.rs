@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use skep_model::*;
 
-use crate::refusal::invalid;
+use crate::errors::invalid;
 
 /// The shortest duration that the Engine accepts in a health check, in nanoseconds.
 const MIN_HEALTH_DURATION: Nanos = 1_000_000;

@@ -1,18 +1,18 @@
-//! Decides which volumes and services move together, why a volume cannot be moved, and whether a node can take it. The API checks this before it stores a move. The planner (`plan/moves.rs`) checks again until the move is decided, because services may change meanwhile. Also builds the assignments of the source and target nodes.
+//! Decides which volumes and services move together, why a volume cannot be moved, and whether a node can take it. The API checks this before it stores a move. The planner (`plan/volume_moves.rs`) checks again until the move is decided, because services may change meanwhile. Also builds the assignments of the source and target nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_model::*;
 
-use super::records::lookup;
-use super::{bind_mounts, local};
 use crate::constraint;
 use crate::failures::FailureTracker;
 use crate::placement::{self, AFFINITY_LABEL, UNPIN_LABEL};
-use crate::plan::schedule::ask::{Filter, TaskFilters};
-use crate::plan::schedule::{room, why};
+use crate::scheduler::filter::{Filter, TaskFilters};
+use crate::scheduler::{explain, node_info};
 use crate::state::*;
+use crate::volume_data::records::lookup;
+use crate::volume_data::{bind_mounts, local};
 
 /// A task whose data is on a certain node.
 #[derive(Clone)]
@@ -289,7 +289,7 @@ impl MoveGroup<'_> {
         }
         let before: Vec<Task> = earlier.iter().flat_map(|group| group.successors(to)).collect();
         let own = self.successors(to);
-        let mut capacity = room::NodeInfo::new(state, &to.id)?;
+        let mut capacity = node_info::NodeInfo::new(state, &to.id)?;
         before.iter().for_each(|task| capacity.add(task, &[]));
         let has_not_reported = to.state() == NodeState::Unknown && to.message.is_empty();
         let has_not_reported = has_not_reported && to.spec.availability() == Availability::Active;
@@ -301,7 +301,7 @@ impl MoveGroup<'_> {
                 |filter: &Filter| *filter != Filter::Move && (*filter != Filter::Ready || !has_not_reported);
             let lack = requirements.failed_filters(&capacity).find(counts);
             if let Some(filter) = lack {
-                let reason = why::explain_filter(state, task, &capacity, filter).text;
+                let reason = explain::explain_filter(state, task, &capacity, filter).text;
                 let hint = unpin_hint(task, to).filter(|_| filter == Filter::Constraint);
                 let hint = hint.unwrap_or_default();
                 return Some(format!(

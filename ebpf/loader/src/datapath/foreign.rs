@@ -1,5 +1,5 @@
 //! Reads the test packets that arrived with another node's source address. They show whether published ports
-//! can use mode `dsr` on this network. `agent/src/ingress/core/foreign.rs` evaluates them.
+//! can use mode `dsr` on this network. `agent/network/src/floating_ip/core/dsr_check.rs` evaluates them.
 
 use aya::maps::{Map, MapData, MapError, Queue};
 use skep_ebpf_common::FOREIGN_LENGTH;

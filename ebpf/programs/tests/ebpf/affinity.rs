@@ -8,8 +8,8 @@ use std::net::{Ipv4Addr, TcpStream};
 use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, node_address};
-use crate::peers::*;
 use crate::scaling::echo;
+use crate::workloads::*;
 
 /// More tasks than a row can list.
 const TASKS: u8 = 8;

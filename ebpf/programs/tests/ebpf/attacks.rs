@@ -8,9 +8,9 @@ use std::time::Duration;
 use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT, Lab, node_address, uplink_mac};
+use crate::netns::NetNs;
 use crate::packets::{ACK, Frame, ICMP, SYN, TCP, UDP};
-use crate::peers::*;
-use crate::space::NetNs;
+use crate::workloads::*;
 
 /// A network that only the first node has.
 const FIRST_NODE_VNI: u32 = 4098;

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use skep_ebpf_loader::*;
 
 use crate::lab::Lab;
-use crate::peers::*;
+use crate::workloads::*;
 
 /// A client on node 0, a server on node 1, on an encrypted network.
 fn application() -> Lab {

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use skep_ebpf_loader::*;
 
-use crate::cases::{FAR, HERE, lab};
 use crate::lab::{CLIENT, Lab, node_address, uplink_mac};
 use crate::packets::{ACK, Frame, TCP, UDP};
+use crate::single_packets::{FAR, HERE, lab};
 
 const APP: u32 = 4097;
 

@@ -16,7 +16,7 @@ use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT, Lab, Node, node_address, uplink_mac};
 use crate::packets::{ACK, Frame, SYN, TCP};
-use crate::peers::{APP, INGRESS, ingress, published};
+use crate::workloads::{APP, INGRESS, ingress, published};
 
 /// The range of client ports that the packets cycle through.
 const PORTS: (u16, u16) = (1024, 65_023);

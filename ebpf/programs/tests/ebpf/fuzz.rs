@@ -9,11 +9,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use skep_ebpf_loader::*;
 use skep_fuzz::{Format, Run, Target, reach};
 
-use crate::cases::{CLOSED, FAR, HERE, NEIGHBOUR, TASK, lab};
 use crate::lab::{CLIENT, node_address, uplink_mac};
+use crate::netns::NetNs;
 use crate::packets::{ACK, Frame, ICMP, SYN, TCP, UDP};
-use crate::peers::APP;
-use crate::space::NetNs;
+use crate::single_packets::{CLOSED, FAR, HERE, NEIGHBOUR, TASK, lab};
+use crate::workloads::APP;
 
 const ETHERNET: usize = 14;
 /// Where the VXLAN header and the inner IP header begin in an input.

@@ -10,8 +10,8 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT_V6, Lab, node_address_v6};
-use crate::peers::*;
-use crate::space::NetNs;
+use crate::netns::NetNs;
+use crate::workloads::*;
 
 fn app_v6(last: u16) -> Ipv6Addr {
     Ipv6Addr::new(0xfd00, 1, 0, 0, 0, 0, 0, last)

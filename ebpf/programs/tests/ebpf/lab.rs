@@ -11,8 +11,8 @@ use aya::maps::MapInfo;
 use aya::programs::{ProgramInfo, loaded_programs};
 use skep_ebpf_loader::*;
 
-use crate::leftovers;
-use crate::space::NetNs;
+use crate::cleanup;
+use crate::netns::NetNs;
 
 pub const MESH: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
@@ -155,10 +155,10 @@ impl Lab {
 
     /// The first `opened` nodes have a data plane.
     fn build(count: u32, opened: u32, hook: Hook, max_flows: u32, tunnelled: bool) -> Self {
-        leftovers::sweep();
+        cleanup::sweep();
         let prefix = format!(
             "{}{}-{}",
-            leftovers::PREFIX,
+            cleanup::PREFIX,
             std::process::id(),
             NEXT.fetch_add(1, Ordering::Relaxed)
         );

@@ -13,8 +13,8 @@ use skep_ebpf_common::{ENDPOINT_VIP, EndpointKey, EndpointValue, PublishedKey, P
 use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node};
-use crate::peers::published;
-use crate::space::NetNs;
+use crate::netns::NetNs;
+use crate::workloads::published;
 
 const VNI: u32 = 4097;
 

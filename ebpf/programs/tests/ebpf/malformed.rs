@@ -9,10 +9,10 @@ use std::net::Ipv4Addr;
 use skep_ebpf_common::hash::mix;
 use skep_ebpf_loader::*;
 
-use crate::cases::{CLOSED, FAR, HERE, NEIGHBOUR, OUTSIDE, TASK, VIP_FAR, VIP_HERE, VIP_NONE, lab};
 use crate::lab::{CLIENT, MESH, RESOLVER, node_address, uplink_mac};
 use crate::packets::{Frame, ICMP, TCP, UDP};
 use crate::reference::Reference;
+use crate::single_packets::{CLOSED, FAR, HERE, NEIGHBOUR, OUTSIDE, TASK, VIP_FAR, VIP_HERE, VIP_NONE, lab};
 
 /// Verdicts of a classifier (linux/pkt_cls.h): go on, drop, redirect.
 const UNSPEC: i32 = -1;
@@ -150,7 +150,7 @@ fn number(name: &str) -> Option<u64> {
 
 #[test]
 fn packets_of_all_shapes_are_decided_as_the_reference_says() {
-    let _lock = crate::traffic::lock_cpus();
+    let _lock = crate::traffic_generator::lock_cpus();
     let seed = number("SKEP_PACKET_SEED").unwrap_or_else(|| {
         let clock = Datapath::now().expect("a clock");
         mix(clock.as_nanos() as u64)

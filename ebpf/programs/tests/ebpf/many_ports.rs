@@ -10,10 +10,10 @@ use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{Address, LAYOUT, NO_ROWS, NO_TASK, PublishedKey, PublishedValue};
 use skep_ebpf_loader::*;
 
-use crate::cases::client_frame;
 use crate::lab::{CLIENT, Lab, node_address};
 use crate::packets::{Frame, UDP};
-use crate::peers::*;
+use crate::single_packets::client_frame;
+use crate::workloads::*;
 
 const FIRST: u16 = 20_000;
 const PORTS: u16 = 10_000;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT, Lab, MESH, node_address};
-use crate::peers::*;
+use crate::workloads::*;
 
 fn web(tasks: &[(u8, u32)]) -> PublishedEntry {
     let tasks = tasks.iter().map(|(last, node)| (ingress(*last), *node));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use skep_ebpf_loader::*;
 
 use crate::lab::Lab;
-use crate::peers::*;
+use crate::workloads::*;
 
 /// An application network on two nodes: a client on node 0, and tasks on nodes 0 and 1.
 fn application() -> Lab {

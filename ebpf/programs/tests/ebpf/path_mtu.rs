@@ -10,9 +10,9 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use skep_ebpf_loader::*;
 
 use crate::lab::{CLIENT, Lab, OUTER_HEADERS, node_address};
+use crate::netns::NetNs;
 use crate::packets::{Frame, UDP, icmp_error};
-use crate::peers::*;
-use crate::space::NetNs;
+use crate::workloads::*;
 
 const PORT: u16 = 5353;
 

@@ -1,5 +1,5 @@
 //! Tests that no packet is lost while agents are killed, restarted or upgraded, or change how they attach programs. Also tests that
-//! quiet connections survive an upgrade, and that the old programs stay if the kernel refuses the new ones. See `traffic.rs` for the
+//! quiet connections survive an upgrade, and that the old programs stay if the kernel refuses the new ones. See `traffic_generator.rs` for the
 //! traffic itself.
 
 use std::collections::BTreeSet;
@@ -12,9 +12,9 @@ use std::time::Duration;
 use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node, node_address};
-use crate::peers::*;
-use crate::space::NetNs;
-use crate::traffic::{Load, LossReport, Route, capacity, serve};
+use crate::netns::NetNs;
+use crate::traffic_generator::{Load, LossReport, Route, capacity, serve};
+use crate::workloads::*;
 
 /// Separate ports for calls through a VIP or a published port, and for direct calls. With one port, calls from the same client port would be one flow to the task.
 const SERVICE: u16 = 7;
@@ -91,7 +91,7 @@ fn start_all(lab: &mut Lab) {
 
 /// Runs the same traffic without and with `change`. Where nothing is lost without, nothing may be lost with it.
 fn compare(what: &str, lab: &mut Lab, change: impl Fn(&mut Lab)) {
-    let _lock = crate::traffic::lock_cpus();
+    let _lock = crate::traffic_generator::lock_cpus();
     let mut rate = capacity(&routes(lab)) / 2 / routes(lab).len() as u64;
     for _ in 0..4 {
         let load = Load::start(&routes(lab), rate);

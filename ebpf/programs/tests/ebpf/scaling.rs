@@ -11,7 +11,7 @@ use skep_ebpf_common::{LAYOUT, PublishedKey, PublishedValue, RouteKey, RouteValu
 use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node};
-use crate::peers::*;
+use crate::workloads::*;
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 200);
 const LEASE: Duration = Duration::from_secs(60);

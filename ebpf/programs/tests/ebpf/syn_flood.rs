@@ -1,5 +1,5 @@
 //! Tests a SYN flood over the wire against a published port: open connections go on, and nearly all new clients get in. See
-//! `pressure.rs` for floods of single test packets.
+//! `flow_table_pressure.rs` for floods of single test packets.
 
 use std::collections::HashMap;
 use std::io::IoSlice;
@@ -13,11 +13,11 @@ use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, sendmmsg, setsoc
 use nix::sys::time::{TimeVal, TimeValLike};
 use skep_ebpf_loader::{Datapath, DropReason};
 
+use crate::flow_table_pressure::{PORT, Pair, assert_all_alive, connect_in_parallel, lab_in_use};
 use crate::lab::{CLIENT, node_address, uplink_mac};
+use crate::netns::NetNs;
 use crate::packets::{Frame, SYN, TCP};
-use crate::peers::IO_TIMEOUT;
-use crate::pressure::{PORT, Pair, assert_all_alive, connect_in_parallel, lab_in_use};
-use crate::space::NetNs;
+use crate::workloads::IO_TIMEOUT;
 
 /// The number of fake clients.
 const CLIENTS: u32 = 1 << 18;
@@ -134,7 +134,7 @@ fn accept_all(listener: &TcpListener, clients: Vec<TcpStream>) -> Vec<Pair> {
 
 #[test]
 fn a_syn_flood_over_the_wire_costs_no_established_flow_and_few_new_ones() {
-    let _lock = crate::traffic::lock_cpus();
+    let _lock = crate::traffic_generator::lock_cpus();
     let (mut lab, listener, mut pairs) = lab_in_use();
     // The node gets a route to the fake clients, as on any network. Otherwise it would send ARP requests for each of them.
     lab.nodes[0].space.ip(&format!("route add default via {CLIENT}"));

@@ -5,10 +5,10 @@ use std::net::{Ipv4Addr, UdpSocket};
 
 use skep_ebpf_loader::*;
 
+use crate::flow_table_pressure::PORT;
 use crate::lab::{Lab, node_address, uplink_mac};
 use crate::packets::{Frame, UDP};
-use crate::peers::*;
-use crate::pressure::PORT;
+use crate::workloads::*;
 
 /// The address of the sender that floods. The lab's client has it, too.
 const BUSY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 101);

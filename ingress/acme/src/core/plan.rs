@@ -1,4 +1,4 @@
-//! Decides which certificates to order, renew or remove, and which orders to abandon or split. `core/turns.rs` limits new orders. A
+//! Decides which certificates to order, renew or remove, and which orders to abandon or split. `rate_limit.rs` limits new orders. A
 //! host name is never in two orders at once. Nothing is ordered for a name that a user's own certificate covers.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::PayloadKind;
 
 use super::certificate::Certificate;
+use super::desired::DesiredCertificate;
+use super::inventory::{Inventory, NameIndex, Order, StoredCertificate};
 use super::names::Names;
 use super::progress::Progress;
+use super::rate_limit::{Attempt, Candidate, admit};
 use super::renewal::{Renewals, renew_at};
 use super::settings::is_staging;
-use super::stock::{Inventory, NameIndex, Order, StoredCertificate};
-use super::turns::{Attempt, Candidate, admit};
-use super::wanted::DesiredCertificate;
 
 /// Max certificates whose renewal info is requested in one pass.
 const MAX_RENEWAL_QUERIES: usize = 5;

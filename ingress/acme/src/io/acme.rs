@@ -1,5 +1,5 @@
 //! The ACME client (RFC 8555) for servers such as Let's Encrypt. It handles accounts, orders, challenges (http-01 and tls-alpn-01) and
-//! renewal times (RFC 9773). Errors quote the server's message. Each call is one step of an order, and `core/stand.rs` chooses the
+//! renewal times (RFC 9773). Errors quote the server's message. Each call is one step of an order, and `core/order_status.rs` chooses the
 //! next step.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,8 +13,8 @@ use skep_manager::Clock;
 
 use super::http::Http;
 use crate::core::names::Names;
+use crate::core::order_status::{OrderFailure, OrderState, PendingChallenge};
 use crate::core::settings::Server;
-use crate::core::stand::{OrderFailure, OrderState, PendingChallenge};
 
 #[derive(Debug, thiserror::Error)]
 pub enum AcmeError {

@@ -1,5 +1,5 @@
 //! The keys that sign probe packets. A node signs with the first key, but accepts all keys, so that a new key
-//! can be introduced. `control/src/leader/probe_key.rs` decides when the key is replaced.
+//! can be introduced. `control/manager/src/leader/probe_key.rs` decides when the key is replaced.
 
 use std::fmt::{self, Debug, Formatter};
 

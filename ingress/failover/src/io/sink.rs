@@ -1,5 +1,5 @@
 //! Callbacks that run as soon as a node is marked as dead or an ingress address changes its holder. They run
-//! on the probes' own thread. `agent/src/ingress/io/sink.rs` implements them.
+//! on the probes' own thread. `agent/network/src/floating_ip/io/probe_sink.rs` implements them.
 
 use crate::core::held::Held;
 

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode};
 
-use super::middlewares::pass::{Flow, Middleware, RequestContext, RequestState, ResponseContext, Uptime};
+use super::middlewares::context::{Flow, Middleware, RequestContext, RequestState, ResponseContext, Uptime};
+use super::path;
 use super::request::*;
+use super::request::{self};
 use super::settings::TrustedProxies;
-use super::{path, request};
 
 /// The middlewares of a router, shared by all its requests. Cheap to clone.
 #[derive(Clone, Debug, Default)]

@@ -1,24 +1,24 @@
 //! Parses the labels of a service. The `traefik.*` labels mean the same as in Traefik's Swarm provider. The `skep.http.*` labels have
 //! the same grammar.
 //!
-//! [`ParsedLabels`] holds the result for one service, and `table/` combines the results of all services. `labels/sort.rs` reports unknown
-//! labels ("there is no such label"), and `labels/v1.rs` handles labels of Traefik v1.
+//! [`ParsedLabels`] holds the result for one service, and `table/` combines the results of all services. `labels/group.rs` reports unknown
+//! labels ("there is no such label"), and `labels/traefik_v1.rs` handles labels of Traefik v1.
 
+mod group;
 mod names;
 mod options;
 mod routers;
-mod sort;
 mod targets;
-mod v1;
+mod traefik_v1;
 
 use std::sync::Arc;
 
 use super::problem::{Problem, Severity};
 use crate::feed::Labels;
+pub use group::{MiddlewareSpec, group_labels};
 pub use names::{lookup_key, normalize};
 pub use options::{Fields, Options, flag, list};
 pub use routers::{RouterSpec, ServiceRef, TlsSpec};
-pub use sort::{MiddlewareSpec, group_labels};
 pub use targets::{Scheme, Sticky, TargetSpec};
 
 /// The parsed labels of one service.
@@ -52,7 +52,7 @@ pub fn parse(service: &str, labels: &Labels) -> ParsedLabels {
     let sorted = group_labels(labels);
     let mut problems = sorted.problems;
     let name = normalize(service);
-    let old = v1::translate(&name, labels, !sorted.routers.is_empty());
+    let old = traefik_v1::translate(&name, labels, !sorted.routers.is_empty());
     // A typo such as `traefik.enabled=false` must not expose a service.
     let is_misspelt = |key: &String| {
         let key = key.to_lowercase();

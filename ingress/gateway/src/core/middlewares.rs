@@ -5,25 +5,25 @@
 
 mod allow_list;
 mod basic_auth;
-mod delivery;
-pub mod find;
+pub mod context;
+mod error_pages;
 mod forward_auth;
 mod headers;
 mod in_flight;
-mod pages;
-pub mod pass;
 mod paths;
+mod proxy_options;
 mod rate_limit;
 mod redirects;
-pub mod shelf;
+pub mod registry;
+pub mod resolve;
 mod source;
 
 use std::sync::Arc;
 
+use super::known_labels::{self, Support};
 use super::labels::{Fields, Options};
 use super::settings::Settings;
-use super::supported::{self, Support};
-use pass::Middleware;
+use context::Middleware;
 
 type Build = fn(&Options<'_>, &Settings) -> Result<Arc<dyn Middleware>, String>;
 
@@ -31,11 +31,11 @@ type Build = fn(&Options<'_>, &Settings) -> Result<Arc<dyn Middleware>, String>;
 const KINDS: &[(&str, Build)] = &[
     ("addprefix", paths::add_prefix),
     ("basicauth", basic_auth::build),
-    ("buffering", delivery::buffering),
-    ("circuitbreaker", delivery::noop),
-    ("compress", delivery::compress),
-    ("contenttype", delivery::noop),
-    ("errors", pages::build),
+    ("buffering", proxy_options::buffering),
+    ("circuitbreaker", proxy_options::noop),
+    ("compress", proxy_options::compress),
+    ("contenttype", proxy_options::noop),
+    ("errors", error_pages::build),
     ("forwardauth", forward_auth::build),
     ("headers", headers::build),
     ("inflightreq", in_flight::build),
@@ -46,7 +46,7 @@ const KINDS: &[(&str, Build)] = &[
     ("redirectscheme", redirects::scheme),
     ("replacepath", paths::replace_path),
     ("replacepathregex", paths::replace_path_regex),
-    ("retry", delivery::retry),
+    ("retry", proxy_options::retry),
     ("stripprefix", paths::strip_prefix),
     ("stripprefixregex", paths::strip_prefix_regex),
 ];
@@ -66,7 +66,7 @@ pub fn build(fields: &Fields, settings: &Settings) -> Result<Arc<dyn Middleware>
     // An unread option is an error, because the user may rely on it to keep somebody out.
     let is_needed = |key: &&str| {
         let found =
-            supported::find(&format!("traefik.http.middlewares.x.{key}")).map(|found| found.label.support);
+            known_labels::find(&format!("traefik.http.middlewares.x.{key}")).map(|found| found.label.support);
         **key != *kind && found != Some(Support::Partly)
     };
     match options.unread().find(is_needed) {

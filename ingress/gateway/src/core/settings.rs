@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
-use super::labels;
 use super::problem::{Problem, Severity};
 use super::rule::parse_network;
-use super::supported;
+use super::{known_labels, labels};
 use crate::feed::Labels;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,9 +73,9 @@ impl Settings {
             let Some(name) = key.strip_prefix("skep.gateway.") else {
                 continue;
             };
-            let done = match supported::find(&key) {
+            let done = match known_labels::find(&key) {
                 Some(_) => settings.set(name, value.trim()),
-                None => Err(supported::nearest(&key).map_or_else(
+                None => Err(known_labels::nearest(&key).map_or_else(
                     || "there is no such setting".to_string(),
                     |near| format!("there is no such setting; is it `{near}`?"),
                 )),

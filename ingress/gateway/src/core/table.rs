@@ -1,11 +1,11 @@
-//! Builds the table of routers, and finds the router for a request. `table/memory.rs` reads the services' labels. `table/merge.rs`
+//! Builds the table of routers, and finds the router for a request. `table/catalog.rs` reads the services' labels. `table/merge.rs`
 //! resolves names that several services define. `table/link.rs` decides whether a router can serve requests. `table/index.rs` keeps
 //! look-ups fast. `table/invalid.rs` closes the paths of routers that cannot be parsed.
 
+mod catalog;
 mod index;
 mod invalid;
 mod link;
-mod memory;
 mod merge;
 mod router;
 
@@ -17,17 +17,17 @@ use http::Uri;
 use super::labels::ParsedLabels;
 pub use super::labels::{Scheme, Sticky};
 use super::meter::Meters;
-use super::middlewares::find::Resolver;
+use super::middlewares::resolve::Resolver;
 use super::problem::Problem;
 use super::request::Request;
 use super::rule::MatchInput;
 use crate::feed::{ExposedService, Feed};
+use catalog::Catalog;
+pub use catalog::RouterStatus;
 use index::{Index, Route};
 use invalid::InvalidRoutes;
 use link::Linker;
 pub use link::State;
-use memory::Catalog;
-pub use memory::RouterStatus;
 use merge::{RoutedService, Targets};
 pub use router::{Router, Target};
 

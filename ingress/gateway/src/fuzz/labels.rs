@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use skep_fuzz::{Format, Target, reach};
 
-use super::passage::pass;
-use crate::core::supported::{self, Label, Support};
+use super::pipeline::pass;
+use crate::core::known_labels::{self, Label, Support};
 use crate::core::table::Table;
-use crate::core::trial::{get, service};
+use crate::core::test_util::{get, service};
 use crate::feed::{ExposedService, Feed, Host, Labels};
 
 const ROUTE: &str = "traefik.enable=true
@@ -21,7 +21,7 @@ fn target() -> Target {
         name: "labels",
         format: Format::Text,
         samples: samples(),
-        words: supported::all().iter().map(line).collect(),
+        words: known_labels::all().iter().map(line).collect(),
         inputs_per_seed: 50,
         seeds: 8,
         memory: 32 << 20,
@@ -52,7 +52,7 @@ fn line(label: &Label) -> String {
 /// One route for each kind of middleware, with all of its options. A new middleware is therefore fuzzed without a change here.
 fn samples() -> Vec<Vec<u8>> {
     let mut kinds: BTreeMap<&str, String> = BTreeMap::new();
-    for label in supported::all()
+    for label in known_labels::all()
         .iter()
         .filter(|label| label.support == Support::Yes)
     {

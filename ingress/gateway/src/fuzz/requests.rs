@@ -1,5 +1,5 @@
 //! Fuzzes HTTP/1 requests. An input is the head of a request from a client that is not trusted. It passes pingora's parser, and then
-//! the steps of `io/proxy/entry.rs`. No request may get around a guard, forge its origin, or reach a task with two lengths.
+//! the steps of `io/proxy/routing.rs`. No request may get around a guard, forge its origin, or reach a task with two lengths.
 
 use std::io::Cursor;
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,13 +11,13 @@ use pingora_core::protocols::http::v1::server::HttpSession;
 use pingora_http::RequestHeader;
 use skep_fuzz::{Format, Run, Target, reach};
 
-use super::passage::pass;
+use super::pipeline::pass;
 use crate::core::forwarding::{self, Origin};
 use crate::core::framing;
 use crate::core::request::{Request, apply};
+use crate::core::request_target::RequestLine;
 use crate::core::table::Table;
-use crate::core::target::RequestLine;
-use crate::core::trial::{feed, service};
+use crate::core::test_util::{feed, service};
 
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 

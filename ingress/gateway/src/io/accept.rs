@@ -16,6 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
+use super::body_tracker::BodyTracker;
 use super::connection::{Connection, ConnectionState, Socket};
 use super::http2::{CONNECTION_WINDOW_SIZE, Http2Proxy};
 use super::limits::{CONNECTION_MEMORY, ConnectionPermit, MAX_CONCURRENT_STREAMS, REQUEST_MEMORY};
@@ -23,7 +24,6 @@ use super::proxy::Proxy;
 use super::proxy_protocol::read_client;
 use super::state::Gateway;
 use super::tls;
-use super::transit::BodyTracker;
 
 /// How many body bytes an HTTP/2 client may send before the task reads them. This allows 80 Mbit/s at a round-trip time of 100 ms.
 const STREAM_WINDOW_SIZE: u32 = 1 << 20;

@@ -21,16 +21,16 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, Sleep};
 
 use self::burst::Burst;
-use super::room::MemoryAccount;
-use super::transit::UnsentGuard;
-use crate::core::target::RequestLine;
-use crate::core::target::frames::FrameRewriter;
-pub use link::{ConnectionState, Phase};
+use super::body_tracker::UnsentGuard;
+use super::memory_budget::MemoryAccount;
+use crate::core::request_target::RequestLine;
+use crate::core::request_target::frames::FrameRewriter;
+pub use shared::{ConnectionState, Phase};
 pub use socket::Socket;
 
 mod burst;
-mod link;
 mod read;
+mod shared;
 mod socket;
 mod write;
 
@@ -97,7 +97,7 @@ impl Connection {
             is_http2: session.is_some_and(|session| session.alpn_protocol() == Some(b"h2")),
             tls: session
                 .map(|_| Arc::new(SslDigest::new("", link.tls.unwrap_or(""), None, None, Vec::new()))),
-            digest: Arc::new(link::digest(link.clone())),
+            digest: Arc::new(shared::digest(link.clone())),
             link,
             socket: Some(socket),
             read_ahead: Vec::new(),

@@ -13,10 +13,10 @@ use pingora_core::protocols::http::v2::server::H2Options;
 use pingora_core::server::ShutdownWatch;
 use pingora_proxy::HttpProxy;
 
+use super::body_tracker::BodyTracker;
 use super::connection::ConnectionState;
 use super::limits::REQUEST_MEMORY;
 use super::proxy::Proxy;
-use super::transit::BodyTracker;
 use super::upload::Upload;
 use crate::core::framing;
 

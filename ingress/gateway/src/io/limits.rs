@@ -1,5 +1,5 @@
 //! Limits that protect the gateway from slow or greedy clients. They cover timeouts, the connections and HTTP/2 requests per address,
-//! and the total memory for all clients (see [`super::room`]).
+//! and the total memory for all clients (see [`super::memory_budget`]).
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -14,7 +14,7 @@ use skep_common::limiter::Source;
 use tokio::sync::{Notify, Semaphore};
 
 use super::handshakes::HandshakeLimiter;
-use super::room::{MemoryAccount, MemoryBudget, Reservation};
+use super::memory_budget::{MemoryAccount, MemoryBudget, Reservation};
 
 /// The minimum number of bytes that a client must read within [`Timeouts::stall`].
 pub const MIN_READ_PROGRESS: usize = 16 * 1024;
@@ -30,7 +30,7 @@ pub const CANCEL_REFILL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The bytes reserved per connection, for its TLS state and the kernel's unsent data. The file descriptor limit is converted to bytes at the same rate.
 pub const CONNECTION_MEMORY: u64 = 64 * 1024;
-/// The bytes reserved per open request. They cover its head, pingora's buffers, and the connection to the task with its two file descriptors. A stalled body needs more; see [`super::transit`].
+/// The bytes reserved per open request. They cover its head, pingora's buffers, and the connection to the task with its two file descriptors. A stalled body needs more; see [`super::body_tracker`].
 pub const REQUEST_MEMORY: u64 = 256 * 1024;
 /// The smallest memory budget with which a web page can still load.
 const MIN_MEMORY_BUDGET: u64 = 16 << 20;

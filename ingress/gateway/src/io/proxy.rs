@@ -16,18 +16,18 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use pingora_proxy::{FailToProxy, ProxyHttp, ProxyWarnLogContext, Session};
 use tracing::warn;
 
-use self::call::{ProxyContext, error_status};
 use self::compression::Compression;
+use self::context::{ProxyContext, error_status};
 use super::connection::Phase;
 use super::dial::SentRequest;
 use super::state::Gateway;
 use crate::core::forwarding::{self, Origin};
 use crate::core::request;
 
-mod answer;
-mod call;
 mod compression;
-mod entry;
+mod context;
+mod response;
+mod routing;
 
 /// The minimum number of other tasks to try if a task does not accept a request.
 const MIN_RETRIES: usize = 2;
@@ -89,7 +89,7 @@ impl ProxyHttp for Proxy {
         let Some(reply) = call.reply.take() else {
             return Ok(false);
         };
-        answer::write(session, reply, call).await?;
+        response::write(session, reply, call).await?;
         Ok(true)
     }
 
@@ -256,7 +256,7 @@ impl ProxyHttp for Proxy {
         call: &mut ProxyContext,
     ) -> Result<()> {
         if let Some(transit) = &call.tracker {
-            transit.expect_body(answer::size(response));
+            transit.expect_body(response::size(response));
         }
         if response.status == StatusCode::SWITCHING_PROTOCOLS {
             call.expect(Phase::Streaming);
@@ -271,7 +271,7 @@ impl ProxyHttp for Proxy {
         }
         if call.changes.max_response_body.is_some()
             && session.req_header().method != Method::HEAD
-            && let Some(size) = answer::size(response)
+            && let Some(size) = response::size(response)
         {
             call.check_response_size(size)?;
         }
@@ -290,7 +290,7 @@ impl ProxyHttp for Proxy {
                 call.reply = Some(reply);
                 return Err(Error::new(REPLACED));
             }
-            answer::edit(response, &changes.headers)?;
+            response::edit(response, &changes.headers)?;
         }
         if let Some(cookie) = call.new_cookie() {
             response.append_header(SET_COOKIE, cookie)?;
@@ -319,7 +319,7 @@ impl ProxyHttp for Proxy {
     ) -> Result<()> {
         let version = session.req_header().version;
         forwarding::adapt_response(response, version);
-        if version == Version::HTTP_10 && answer::size(response).is_none() {
+        if version == Version::HTTP_10 && response::size(response).is_none() {
             session.set_keepalive(None);
         }
         Ok(())
@@ -342,7 +342,7 @@ impl ProxyHttp for Proxy {
             };
             session.set_keepalive(None);
             // If the write fails, the client is gone.
-            answer::write(session, reply, call).await.ok();
+            response::write(session, reply, call).await.ok();
         }
         // The connection is not reused, because it may be in the middle of a message.
         FailToProxy {

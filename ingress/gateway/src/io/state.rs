@@ -10,11 +10,11 @@ use http::HeaderValue;
 use tokio::time::Instant;
 
 use super::access_log::AccessLog;
-use super::ask::SubrequestClient;
 use super::certificates::Certificates;
 use super::limits::Limits;
-use super::passwords::PasswordQueue;
-use super::tasks::Tasks;
+use super::password_queue::PasswordQueue;
+use super::subrequest::SubrequestClient;
+use super::upstream::Tasks;
 use crate::core::settings::{Settings, TrustedProxies};
 use crate::core::table::Table;
 use crate::feed::{Feed, Labels};

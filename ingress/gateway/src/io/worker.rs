@@ -24,12 +24,12 @@ use tracing::info;
 
 use super::accept::Server;
 use super::access_log::AccessLog;
-use super::ask::SubrequestClient;
 use super::handover::{self, Listener, Protocol, READY};
 pub use super::limits::Timeouts;
 use super::limits::{Limits, memory_limit};
-use super::passwords::PasswordQueue;
+use super::password_queue::PasswordQueue;
 use super::state::Gateway;
+use super::subrequest::SubrequestClient;
 use super::{certificates, feed, tls};
 
 /// How many unsent bytes the kernel buffers for a client that is not reading (`TCP_NOTSENT_LOWAT`).

@@ -10,9 +10,9 @@ use hyper::body::Frame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::backend::{Task, feed};
 use crate::client::{PREFACE, fetch, frame, get, http2, raw, read_until_close, request, tls};
 use crate::stage::{Setting, Stage, until};
-use crate::task::{Task, feed};
 
 /// Starts a gateway whose client timeouts are one second.
 async fn with_short_timeouts(task: &Task) -> Stage {

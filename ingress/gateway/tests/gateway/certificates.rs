@@ -12,9 +12,9 @@ use skep_gateway::feed::{Certificate, Challenge, Feed};
 use tokio_rustls::TlsAcceptor;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::backend::{Task, feed};
 use crate::client::{fetch, request, tls};
 use crate::stage::Stage;
-use crate::task::{Task, feed};
 
 fn make(name: &str, domains: &[&str], algorithm: &'static SignatureAlgorithm) -> Certificate {
     let key = KeyPair::generate_for(algorithm).unwrap();

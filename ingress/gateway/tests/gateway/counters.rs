@@ -5,9 +5,9 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use skep_gateway::feed::Counts;
 
+use crate::backend::{Task, feed};
 use crate::client::{fetch, http2, request};
 use crate::stage::{Stage, until};
-use crate::task::{Task, feed};
 
 /// Returns the size of the response body.
 async fn get(stage: &Stage, path: &str) -> u64 {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use skep_gateway::core::supported;
+use skep_gateway::core::known_labels;
 
 const BEGIN: &str = "<!-- labels -->\n";
 const END: &str = "<!-- end of labels -->";
@@ -13,7 +13,7 @@ fn the_documentation_has_all_labels() {
     let text = fs::read_to_string(path).unwrap();
     let (before, rest) = text.split_once(BEGIN).unwrap();
     let (table, after) = rest.split_once(END).unwrap();
-    let wanted = supported::markdown();
+    let wanted = known_labels::markdown();
     if table != wanted && std::env::var("INSTA_UPDATE").is_ok_and(|update| update == "always") {
         fs::write(path, format!("{before}{BEGIN}{wanted}{END}{after}")).unwrap();
         return;

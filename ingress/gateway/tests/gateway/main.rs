@@ -5,18 +5,18 @@
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod attacks;
+mod backend;
 mod certificates;
 mod client;
+mod compatibility;
 mod counters;
-mod crowd;
-mod habits;
+mod fairness;
 mod labels;
+mod load_balancing;
 mod middlewares;
 mod proxy_protocol;
 mod requests;
 mod stage;
-mod task;
-mod tasks;
 mod upgrade;
 
 /// The tests of the gateway's memory need the allocator of the program `skep`.

@@ -5,9 +5,9 @@ use http_body_util::BodyExt;
 use skep_gateway::feed::{ExposedService, Feed, Labels};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::backend::{PORT, Task, service};
 use crate::client::{fetch, json_body, raw, request};
 use crate::stage::Stage;
-use crate::task::{PORT, Task, service};
 
 #[tokio::test]
 async fn another_service_decides_who_may_pass() {

@@ -1,13 +1,13 @@
-//! Tests who may send a PROXY header, and which limits then apply. `tests/tests/web/balancer.rs` tests with HAProxy.
+//! Tests who may send a PROXY header, and which limits then apply. `tests/tests/web/load_balancer.rs` tests with HAProxy.
 
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::backend::{Task, feed};
 use crate::client::{raw, read_until_close};
 use crate::stage::{Setting, Stage, until};
-use crate::task::{Task, feed};
 
 const HEADER: &str = "PROXY TCP4 203.0.113.7 192.0.2.1 4711 80\r\n";
 const REQUEST: &str =

@@ -13,9 +13,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
+use crate::backend::{Task, feed, service};
 use crate::client::{fetch, get, http2, json_body, raw, read_until_close, request, tls};
 use crate::stage::Stage;
-use crate::task::{Task, feed, service};
 
 #[tokio::test]
 async fn a_task_learns_who_asked_and_how() {

@@ -8,9 +8,9 @@ use nix::sys::signal::{Signal, kill};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::backend::{Task, feed};
 use crate::client::{fetch, get, http2, json_body, read_until_close, request};
 use crate::stage::{Stage, until};
-use crate::task::{Task, feed};
 
 #[tokio::test]
 async fn an_upgrade_costs_no_request_and_no_connection() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::chance::SeededRng;
+use crate::rng::SeededRng;
 
 const PAGE: usize = 4096;
 const SECTOR: usize = 512;

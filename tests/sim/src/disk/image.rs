@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::file::File;
-use crate::chance::SeededRng;
+use crate::rng::SeededRng;
 
 /// The number of a file or folder.
 pub(super) type Inode = u64;

@@ -4,7 +4,7 @@ use skep_common::disk;
 
 use super::image::Crash;
 use super::*;
-use crate::chance::SeededRng;
+use crate::rng::SeededRng;
 
 /// All contents that the file `name` has after many crashes of one kind. `None`: the file is missing.
 fn outcomes(image: &Image, crash: Crash, name: &str) -> BTreeSet<Option<Vec<u8>>> {

@@ -6,7 +6,7 @@ use skep_tests::suite::Test;
 use skep_tests::{http, swarm, until};
 
 use crate::DEFAULT_TIMEOUT;
-use crate::stage::Fixture;
+use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("every_version_is_answered_with_its_own_fields", versions),

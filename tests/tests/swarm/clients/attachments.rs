@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use skep_tests::suite::Test;
 use skep_tests::{http, swarm};
 
-use crate::stage::Fixture;
+use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[("quick_requests_see_the_attachments_of_earlier_ones", quick)];
 

@@ -12,7 +12,7 @@ use skep_tests::suite::Test;
 use skep_tests::{Node, http, swarm, until};
 
 use crate::DEFAULT_TIMEOUT;
-use crate::stage::Fixture;
+use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("logs_come_from_every_node_to_every_manager", logs_of_all_nodes),

@@ -9,7 +9,7 @@ use skep_tests::swarm::TaskContainer;
 use skep_tests::{Node, until, workspace};
 
 use crate::DEFAULT_TIMEOUT;
-use crate::stage::Fixture;
+use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[("prometheus_reads_all_nodes", prometheus_reads_all_nodes)];
 

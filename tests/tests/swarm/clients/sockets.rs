@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::Node;
 use skep_tests::suite::Test;
 
-use crate::stage::Fixture;
+use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     (

@@ -19,7 +19,7 @@ use skep_tests::suite::Test;
 use skep_tests::{Node, command, tools, until, workspace};
 
 use crate::DEFAULT_TIMEOUT;
-use crate::stage::Fixture;
+use crate::fixture::Fixture;
 
 pub const TESTS: &[Test<Fixture>] = &[
     ("the_python_sdk_runs_a_service", python),

@@ -8,7 +8,7 @@ use serde_json::json;
 use skep_tests::{Node, wait};
 
 use super::api;
-use super::side::{TIMEOUT, TestSwarm, until};
+use super::test_swarm::{TIMEOUT, TestSwarm, until};
 
 /// The interval between two writes.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use skep_tests::{Cluster, Node};
 
-use super::side::{OverloadResults, TestSwarm, until};
+use super::test_swarm::{OverloadResults, TestSwarm, until};
 use super::{api, faults};
 use crate::bench::statistics::summarize;
 use crate::bench::stress::Stress;

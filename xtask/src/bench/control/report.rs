@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::figures::{Goal, Metric};
+use super::metrics::{Goal, Metric};
 use crate::bench::goal::format_ratio;
 use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Median, summarize};

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::Value;
 use skep_tests::{Node, swarm, wait};
 
-use super::folder::{FILE_MB, MB, PAGE_SIZE, TIMEOUT, change_pages, sh};
+use super::dataset::{FILE_MB, MB, PAGE_SIZE, TIMEOUT, change_pages, sh};
 use crate::bench::usage;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

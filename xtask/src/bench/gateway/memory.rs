@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use nix::sys::resource::{Resource, getrlimit};
 use skep_tests::until;
 
-use super::place::Testbed;
 use super::report::{MEMORY_CONNECTIONS, MEMORY_IDLE, MEMORY_ROUTES, Row};
+use super::testbed::Testbed;
 
 /// The number of idle connections, if the open file limit allows it.
 const MAX_CONNECTIONS: u64 = 9000;

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::place::PROXIES;
-use super::work::{KEEP_ALIVE, MANY_ROUTES};
+use super::testbed::PROXIES;
+use super::workload::{KEEP_ALIVE, MANY_ROUTES};
 use crate::bench::goal::{Bound, MEDIANS, describe, format_median, format_ratio, interval_json, verdict};
 use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Median, median};
@@ -169,11 +169,11 @@ fn json(rows: &[Row]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::gateway::work;
+    use crate::bench::gateway::workload;
 
     #[test]
     fn every_work_has_its_figure() {
-        for work in work::ALL {
+        for work in workload::ALL {
             assert!(ALL.iter().any(|figure| figure.name == work.name), "{}", work.name);
         }
     }

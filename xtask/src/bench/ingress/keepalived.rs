@@ -15,12 +15,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo};
 use skep_tests::client::unix_ms;
-use skep_tests::command;
+use skep_tests::namespaces::Namespaces;
 use skep_tests::runs::Run;
-use skep_tests::space::Namespaces;
-use skep_tests::{Client, network, testbox, until};
+use skep_tests::{Client, command, network, testbox, until};
 
-use super::measure::{SMOKE_DURATION, Traffic, TrafficResults};
+use super::traffic::{SMOKE_DURATION, Traffic, TrafficResults};
 
 /// Each advertisement interval in seconds, with its address.
 pub const ADVERTS: [(&str, Ipv4Addr); 2] = [

@@ -3,9 +3,8 @@
 use serde_json::{Value, json};
 use skep_tests::Session;
 
-use super::keepalived;
-use super::measure::TrafficResults;
-use super::swarm;
+use super::traffic::TrafficResults;
+use super::{keepalived, swarm};
 use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Summary, summarize};
 

@@ -7,10 +7,10 @@ use anyhow::Result;
 use serde_json::{Value, json};
 use skep_tests::client::unix_ms;
 
-use super::marks;
-use super::measure::load_average;
+use super::detection;
 use super::report::Row;
 use super::swarm::{Swarm, Variant};
+use super::traffic::load_average;
 use crate::bench::stress::Stress;
 use crate::step;
 
@@ -42,7 +42,7 @@ fn without_kill(swarm: &Swarm, seconds: u64) -> Result<Value> {
     std::thread::sleep(Duration::from_secs(seconds));
     let load = load_average()?;
     drop(stress);
-    let false_positives = marks::count_false_positives(&swarm.cluster, None, begin_ms)?;
+    let false_positives = detection::count_false_positives(&swarm.cluster, None, begin_ms)?;
     let after = swarm.active_node(node)?;
     println!(
         "    {seconds} s, load {load:.1}: {false_positives} wrong marks; the holder {}",

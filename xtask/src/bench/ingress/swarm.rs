@@ -13,8 +13,8 @@ use skep_tests::client::unix_ms;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Cluster, Node, Session, command, until};
 
-use super::marks;
-use super::measure::{SMOKE_DURATION, Traffic, TrafficResults};
+use super::detection;
+use super::traffic::{SMOKE_DURATION, Traffic, TrafficResults};
 
 pub const FLOATING_IP: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 100);
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -201,7 +201,7 @@ impl Swarm {
             )?;
         }
         until("no mark on any node", TIMEOUT, || {
-            Ok(marks::all_cleared(&self.cluster, &self.restarted_ms.borrow())?.then_some(()))
+            Ok(detection::all_cleared(&self.cluster, &self.restarted_ms.borrow())?.then_some(()))
         })?;
         until("an active node", TIMEOUT, || self.active_node(node))?;
         // The published port must respond through every node before one is killed.
@@ -309,9 +309,9 @@ impl Swarm {
         Ok(Kill {
             variant,
             killed_ms,
-            detection_ms: marks::detection_ms(&self.cluster, index, killed_ms)?,
-            takeover_ms: marks::takeover_ms(&self.cluster, index, killed_ms)?,
-            false_positives: marks::count_false_positives(&self.cluster, Some(index), begin_ms)?,
+            detection_ms: detection::detection_ms(&self.cluster, index, killed_ms)?,
+            takeover_ms: detection::takeover_ms(&self.cluster, index, killed_ms)?,
+            false_positives: detection::count_false_positives(&self.cluster, Some(index), begin_ms)?,
             lost: lost.into_iter().cloned().collect(),
             ended: ended.into_iter().cloned().collect(),
             traffic,

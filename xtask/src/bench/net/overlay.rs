@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use skep_tests::flows::{FlowStream, is_watched};
 use skep_tests::{Cluster, Node, swarm, until};
 
-use super::alone::{self, Measurement};
-use super::place::{ANY, NORMAL_PRIORITY, NetworkPath, PORT, Testbox, serve};
+use super::runner::{ANY, NORMAL_PRIORITY, NetworkPath, PORT, Testbox, serve};
+use super::skep_only::{self, Measurement};
 use super::wireguard;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -279,9 +279,9 @@ impl Overlay {
         ];
         first.docker_ok(&[&create[..], &["--network", UNENCRYPTED.name, "skep-test"]].concat())?;
         first.wait_until_all_applied()?;
-        let refused = alone::refusal_time(&self.by_vip("nobody")?)?;
+        let refused = skep_only::refusal_time(&self.by_vip("nobody")?)?;
         first.docker_ok(&["service", "rm", "nobody"])?;
-        Ok(vec![refused, alone::map_memory(first)?])
+        Ok(vec![refused, skep_only::map_memory(first)?])
     }
 }
 

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::contest::Comparison;
-use super::figures::{Metric, Sample, Workload};
+use super::comparison::Comparison;
 use super::plot::{self, Line};
-use super::{alone, programs, watching};
+use super::workload::{Metric, Sample, Workload};
+use super::{flows_overhead, packet_cost, skep_only};
 use crate::bench::goal::{
     Bound, MEDIANS, describe, format_median, format_ratio, goal_cells, interval_json, verdict,
 };
@@ -151,13 +151,13 @@ fn paragraphs(comparisons: &[&Comparison], results: &Results) -> Vec<String> {
         );
     }
     if !results.skep_only.is_empty() {
-        parts.push(alone::format_table(&results.skep_only));
+        parts.push(skep_only::format_table(&results.skep_only));
     }
     if !results.packet_cost.is_empty() {
-        parts.push(programs::format_table(&results.packet_cost));
+        parts.push(packet_cost::format_table(&results.packet_cost));
     }
     if !results.flows_overhead.is_empty() {
-        parts.push(watching::format_table(&results.flows_overhead));
+        parts.push(flows_overhead::format_table(&results.flows_overhead));
     }
     parts.push(MEDIANS.to_string());
     if let Some(load) = results.load() {
@@ -191,9 +191,9 @@ fn comparison_table(comparison: &Comparison, rows: &[Row]) -> String {
 #[derive(Default)]
 pub struct Results {
     pub rows: Vec<Row>,
-    pub skep_only: Vec<alone::Measurement>,
-    pub packet_cost: Vec<programs::Cost>,
-    pub flows_overhead: Vec<watching::Cost>,
+    pub skep_only: Vec<skep_only::Measurement>,
+    pub packet_cost: Vec<packet_cost::Cost>,
+    pub flows_overhead: Vec<flows_overhead::Cost>,
 }
 
 impl Results {
@@ -220,9 +220,9 @@ pub fn build(comparisons: &[&Comparison], results: &Results) -> Report {
     let all = json!({
         "load": results.load().map(|load| json!({"median": load.p50, "max": load.max})),
         "contests": all,
-        "alone": results.skep_only.iter().map(alone::Measurement::json).collect::<Vec<_>>(),
-        "programs": programs::json(&results.packet_cost),
-        "watching": watching::json(&results.flows_overhead),
+        "alone": results.skep_only.iter().map(skep_only::Measurement::json).collect::<Vec<_>>(),
+        "programs": packet_cost::json(&results.packet_cost),
+        "watching": flows_overhead::json(&results.flows_overhead),
     });
     let mut report = Report::new("net", &all, paragraphs(comparisons, results));
     for contest in comparisons {

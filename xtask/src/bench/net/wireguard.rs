@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use skep_tests::network::node_address;
 use skep_tests::{Cluster, Node};
 
-use super::place::{NetworkPath, PORT, Testbox, serve};
+use super::runner::{NetworkPath, PORT, Testbox, serve};
 
 /// The network namespace of the agent's tunnel devices.
 const NAMESPACE: &str = "/run/skep/tunnel.net";

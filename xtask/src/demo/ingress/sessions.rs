@@ -8,7 +8,7 @@ use skep_tests::session::{AvailabilityProbe, Sessions};
 use skep_tests::swarm::TaskContainer;
 use skep_tests::{AvailabilityReport, Session, SessionKind};
 
-use crate::demo::stage::DemoRunner;
+use crate::demo::runner::DemoRunner;
 
 const QUERY_INTERVAL: Duration = Duration::from_millis(5);
 /// The demo ends its sessions long before this time.

@@ -6,7 +6,7 @@ use anyhow::Context;
 use tempfile::TempDir;
 
 use super::*;
-use crate::release::trial::{SIGNATURE_TIME, TestKey};
+use crate::release::test_key::{SIGNATURE_TIME, TestKey};
 
 const PACKAGE: &str = "skep_1.2.3_amd64.deb";
 

@@ -1,6 +1,6 @@
 //! `skep gateway certificate`: lists certificates (`ls`), manages the user's own certificates (`set`, `rm`), and imports Traefik's
-//! `acme.json` (`import`). Certificates are stored as secrets with the labels in `certificates/core/stock.rs`.
-//! `certificates/core/plan.rs` decides when to order a certificate.
+//! `acme.json` (`import`). Certificates are stored as secrets with the labels in `ingress/acme/src/core/inventory.rs`.
+//! `ingress/acme/src/core/plan.rs` decides when to order a certificate.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,9 +14,9 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use skep_acme::core::certificate::{Certificate, bundle};
+use skep_acme::core::inventory::{ACME_LABEL, IMPORTED};
 use skep_acme::core::names::{object_name, title};
-use skep_acme::core::shown::{CertificateList, CertificateRow};
-use skep_acme::core::stock::{ACME_LABEL, IMPORTED};
+use skep_acme::core::status::{CertificateList, CertificateRow};
 use skep_client::output::{Format, Output};
 use skep_host::time::format_time;
 use skep_host::{say, say_error};
@@ -24,7 +24,7 @@ use skep_model::api::Fallible;
 use skep_orchestrator::gateway::{CERTIFICATE_LABEL, ORDER_LABEL};
 
 use crate::commands::objects::Secret;
-use crate::commands::show::table;
+use crate::commands::tables::table;
 
 #[derive(Debug, Subcommand)]
 pub enum CertificateCommand {

@@ -22,7 +22,7 @@ use skep_host::say;
 use skep_orchestrator::gateway::STRICT_LABEL;
 
 use super::service::{find_service, update};
-use crate::commands::show::table;
+use crate::commands::tables::table;
 
 /// Prefix of the gateway service's labels that define shared middlewares.
 const MIDDLEWARE_PREFIX: &str = "skep.http.middlewares.";

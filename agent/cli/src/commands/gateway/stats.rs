@@ -1,10 +1,10 @@
-//! `skep gateway stats`: shows what this node's gateway served in the last minute. `gateway/core/tally.rs` does the counting.
+//! `skep gateway stats`: shows what this node's gateway served in the last minute. `agent/network/src/gateway/core/stats.rs` does the counting.
 
 use skep_client::output::Output;
 use skep_model::api::Fallible;
-use skep_network::gateway::core::tally::Row;
+use skep_network::gateway::core::stats::Row;
 
-use crate::commands::show::table;
+use crate::commands::tables::table;
 
 pub async fn show(output: &Output) -> anyhow::Result<()> {
     let response: Fallible<Vec<Row>> = skep_client::get("/skep/gateway/stats").await?;

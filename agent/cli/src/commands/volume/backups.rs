@@ -13,8 +13,8 @@ use skep_volume::requests::{Request, VolumeLocation};
 
 use super::jobs::{self, DataSource, request};
 use super::replication;
-use crate::commands::show::table;
 use crate::commands::stats::format_bytes;
+use crate::commands::tables::table;
 
 /// A backup may be this far ahead of this host's clock.
 const MAX_CLOCK_SKEW_S: i64 = 300;

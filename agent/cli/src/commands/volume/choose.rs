@@ -4,7 +4,7 @@ use anyhow::{Context, bail};
 use skep_client::prompt::confirm;
 use skep_host::say;
 use skep_model::BackupRef;
-use skep_orchestrator::volume::records::choice::Choice;
+use skep_orchestrator::volume::data_choice::Choice;
 use skep_volume::identity::requests::{ChooseRequest, VolumeDescription};
 use skep_volume::requests::Request;
 

@@ -10,8 +10,8 @@ use skep_model::{RecoveryPoint, VolumeJobKind};
 use skep_volume::requests::{JobRow, Request, VolumeLocation};
 use tokio::time::{Instant, sleep};
 
-use crate::commands::show::table;
 use crate::commands::stats::format_bytes;
+use crate::commands::tables::table;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a command waits for a manager that does not answer.

@@ -12,9 +12,9 @@ use skep_orchestrator::volume::replication::labels::{NODES, parse_interval};
 use skep_volume::replication::requests::{FailoverProposal, Overview, ReplicationRow, Request};
 use skep_volume::requests;
 
-use super::{jobs, moving};
-use crate::commands::show::table;
+use super::{jobs, moves};
 use crate::commands::stats::format_bytes;
+use crate::commands::tables::table;
 
 #[derive(Debug, clap::Args)]
 pub struct ReplicationOptions {
@@ -200,7 +200,7 @@ pub async fn fail_over(options: FailoverOptions) -> anyhow::Result<()> {
     );
     say!("Make sure that {from} is off. If it is only cut off, its tasks may still take writes.");
     confirm(options.yes, "Go on with the copy?")?;
-    moving::watch(
+    moves::watch(
         &request::<Vec<String>>(Request::StartFailover(eligible)).await?,
         options.detach,
     )

@@ -1,7 +1,7 @@
 //! The node-specific inputs for creating a task's container, and the reasons why a node may be unable to create it.
 
 use skep_model::NetworkAttachment;
-use skep_orchestrator::sockets::Sockets;
+use skep_orchestrator::docker_socket::Sockets;
 use skep_orchestrator::template::spec::ExpandError;
 
 use crate::task_files::FileMount;

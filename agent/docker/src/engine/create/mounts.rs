@@ -7,7 +7,7 @@ use std::path::Path;
 use bollard::models::*;
 use skep_model::json::is_empty;
 use skep_model::{ContainerSpec, Mount as MountSpec, MountKind, Propagation, StringEnum, VolumeOptions};
-use skep_orchestrator::sockets;
+use skep_orchestrator::docker_socket;
 
 use super::context::{CreateError, NodeContext};
 
@@ -50,7 +50,7 @@ fn mount(requested: &MountSpec, spec: &ContainerSpec, context: &NodeContext) -> 
         MountKind::Tmpfs => MountType::TMPFS,
     };
     let mut source = requested.source.clone();
-    let label = spec.labels.get(sockets::LABEL).map(String::as_str);
+    let label = spec.labels.get(docker_socket::LABEL).map(String::as_str);
     if typ == MountType::BIND
         && let Some(socket) = context.sockets.replacement_for(&source, label)
     {

@@ -6,7 +6,7 @@ use skep_model::{
     Annotations, AppArmor, DnsConfig, Driver, Mount as MountSpec, MountKind, PortConfig, Privileges,
     ResourceRequirements, Seccomp, TaskSpec, TmpfsOption, TmpfsOptions,
 };
-use skep_orchestrator::sockets::{self, Sockets};
+use skep_orchestrator::docker_socket::{self, Sockets};
 
 use super::*;
 
@@ -127,7 +127,7 @@ fn the_docker_socket_becomes_ours_unless_the_task_wants_the_engine_s() {
     task.spec
         .container
         .labels
-        .insert(sockets::LABEL.into(), "engine".into());
+        .insert(docker_socket::LABEL.into(), "engine".into());
     assert_eq!(source(&task), "/var/run/docker.sock");
 }
 

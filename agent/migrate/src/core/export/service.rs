@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::declared::{Declarations, STACK_LABEL};
+use super::declarations::{Declarations, STACK_LABEL};
 use super::values::{
     Setting, cpus, duration, identity, items, put, size, take, take_key, text, translate, unless_zero,
 };

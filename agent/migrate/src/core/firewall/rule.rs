@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use skep_host::core::iptables::split_words;
-use skep_network::core::clients::AddressSet;
+use skep_network::core::address_set::AddressSet;
 
 /// The match modules that add no condition beyond their options.
 const PLAIN_MODULES: [&str; 8] = [

@@ -2,13 +2,13 @@
 
 use skep_model::*;
 use skep_orchestrator::check;
-use skep_orchestrator::network::allow;
+use skep_orchestrator::network::allow_list;
 use skep_orchestrator::state::ClusterState;
 
 use crate::core::firewall::{AllowRule, HostRules};
 use crate::core::inventory::HostVolumes;
 use crate::core::notes::{Loss, Notes};
-use crate::core::old::OldSwarm;
+use crate::core::swarmkit::OldSwarm;
 
 /// The inputs of the translation that do not come from the old swarm.
 #[derive(Clone, Debug, Default)]
@@ -64,9 +64,9 @@ impl Builder<'_> {
     pub fn set_allow_label(&self, service: Option<&str>, labels: &mut Labels) {
         let mut all = self.allowed.iter();
         if let Some(allowed) = all.rfind(|allowed| allowed.service.as_deref() == service) {
-            labels.insert(allow::LABEL.to_string(), allowed.networks.clone());
+            labels.insert(allow_list::LABEL.to_string(), allowed.networks.clone());
             // Keep the label across deployments, because the service's stack file does not have it.
-            labels.extend(service.map(|_| (allow::KEEP_LABEL.to_string(), "true".to_string())));
+            labels.extend(service.map(|_| (allow_list::KEEP_LABEL.to_string(), "true".to_string())));
         }
     }
 }

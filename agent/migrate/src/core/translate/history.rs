@@ -9,9 +9,9 @@ use skep_orchestrator::placement::has_local_data;
 use skep_orchestrator::state::{is_job, replicas_of};
 
 use super::builder::Builder;
-use crate::core::needs::{can_run_on, has_host_data, is_global};
 use crate::core::notes::Loss;
-use crate::core::old::{OldService, OldTask};
+use crate::core::requirements::{can_run_on, has_host_data, is_global};
+use crate::core::swarmkit::{OldService, OldTask};
 
 impl Builder<'_> {
     /// Imports the service's task history. Adds the tasks that must start on their old nodes to `pins`, even if an error is returned.

@@ -3,12 +3,12 @@
 
 use skep_model::*;
 use skep_orchestrator::check;
-use skep_orchestrator::payload::references;
+use skep_orchestrator::secret_config::references;
 use skep_orchestrator::state::networks_of;
 
 use super::builder::{Builder, builtin};
 use crate::core::notes::Loss;
-use crate::core::old::OldService;
+use crate::core::swarmkit::OldService;
 
 impl Builder<'_> {
     pub(super) fn create_services(&mut self) {

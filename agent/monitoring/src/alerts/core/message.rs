@@ -5,7 +5,7 @@ use serde::Serialize;
 use skep_host::time::format_time;
 use skep_model::api::finding::Severity;
 
-use super::memory::{DueAlerts, TrackedIssue};
+use super::tracker::{DueAlerts, TrackedIssue};
 
 /// Max alerts listed in `text`. The rest are only counted.
 const MAX_TEXT_ALERTS: usize = 15;
@@ -103,10 +103,10 @@ fn escape_mentions(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use skep_model::api::finding::Finding;
-    use skep_orchestrator::faults::HealthIssue;
+    use skep_orchestrator::health::HealthIssue;
 
     use super::*;
-    use crate::alerts::core::memory::AlertTracker;
+    use crate::alerts::core::tracker::AlertTracker;
 
     fn due(count: usize) -> DueAlerts {
         let mut memory = AlertTracker::default();

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use skep_model::Payload;
 use skep_orchestrator::state::ClusterState;
 
-use super::memory::AlertTracker;
+use super::tracker::AlertTracker;
 
 /// Label of the secret. Its value is the server's name, which is not confidential.
 pub const WEBHOOK_LABEL: &str = "skep.alert";

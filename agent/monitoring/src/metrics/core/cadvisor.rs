@@ -1,5 +1,5 @@
 //! `/metrics/cadvisor`: exports one series per container, with cAdvisor's names and labels, so that existing dashboards and alerts
-//! work. The leader adds the metrics of swarm-scheduler-exporter. The metrics of node-exporter are in `exporter.rs`.
+//! work. The leader adds the metrics of swarm-scheduler-exporter. The metrics of node-exporter are in `node_exporter.rs`.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use skep_model::{Service, TaskUsageStats};
 use skep_orchestrator::overview::{self, ServiceTasks};
 use skep_orchestrator::state::ClusterState;
 
-use super::exporter::HostStats;
+use super::node_exporter::HostStats;
 use super::swarm::{STACK_LABEL, mode};
-use crate::measure::io::MemoryUse;
+use crate::stats::io::MemoryUse;
 
 /// Labels whose names are generated at run time.
 type OwnedLabels<'a> = Vec<(String, &'a str)>;

@@ -5,7 +5,7 @@ use skep_host::core::prometheus::{TextEncoder, seconds};
 use skep_model::NodeUsageStats;
 
 use super::usage::Usage;
-use crate::measure::core::InterfaceStats;
+use crate::stats::core::InterfaceStats;
 
 /// A certificate's validity period, in Unix seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

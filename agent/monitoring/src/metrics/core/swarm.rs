@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_host::core::prometheus::{Label, TextEncoder};
 use skep_manager::LogStats;
 use skep_model::{Availability, Node, NodeState, Service, ServiceMode, TaskState};
-use skep_orchestrator::faults::{self, HealthIssue};
+use skep_orchestrator::health::{self, HealthIssue};
 use skep_orchestrator::overview::{self, ServiceTasks, members, quorum};
 use skep_orchestrator::state::{ClusterState, is_job, node_name};
 
-use super::readers::unique_names;
+use super::access::unique_names;
 
 /// The label that `docker stack deploy` sets on a service.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
@@ -19,7 +19,7 @@ pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 /// What a manager knows beside the swarm's state.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    pub health_facts: faults::Observations,
+    pub health_facts: health::Observations,
     pub issues: Vec<HealthIssue>,
     pub is_leader: bool,
     /// This manager is the leader, or is in contact with it.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde_json::Value;
-use skep_orchestrator::faults::{
+use skep_orchestrator::health::{
     CERT_LIFETIME_DIVISOR, CERT_WARN_SECS, DISK_FREE_DIVISOR, DISK_MIN_FREE_BYTES,
 };
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use skep_dns::core::answer::{LookupResult, QueryKind, TableQuery, lookup};
+use skep_dns::core::lookup::{LookupResult, QueryKind, TableQuery, lookup};
 use skep_model::{AttachmentAssignment, DnsConfig};
 
 use super::*;

@@ -9,8 +9,8 @@ use netlink_packet_route::address::AddressScope;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder, new_connection};
 
-use crate::core::fixed::ROUTE_PROTOCOL;
-use crate::io::links::read::read_subnet;
+use crate::core::constants::ROUTE_PROTOCOL;
+use crate::io::links::parse::read_subnet;
 use crate::io::links::{LinkError, netlink_error};
 
 /// Users write this number into the configuration of their BGP daemon.

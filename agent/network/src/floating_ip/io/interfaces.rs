@@ -1,5 +1,5 @@
 //! Adds and removes ingress addresses and routes through rtnetlink. Sets the metric of the routes, and how long an address stays after
-//! the agent dies. `ingress/core/carry.rs` decides which changes to make.
+//! the agent dies. `floating_ip/core/address_plan.rs` decides which changes to make.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -13,9 +13,9 @@ use netlink_packet_route::route::{
 };
 use rtnetlink::{Handle, RouteMessageBuilder, new_connection};
 
-use crate::core::fixed::ROUTE_PROTOCOL;
-use crate::floating_ip::core::carry::{Change, Installed};
-use crate::io::links::read::{is_floating_ip, read_subnet};
+use crate::core::constants::ROUTE_PROTOCOL;
+use crate::floating_ip::core::address_plan::{Change, Installed};
+use crate::io::links::parse::{is_floating_ip, read_subnet};
 use crate::io::links::{self, LinkError};
 
 /// An address expires after this many seconds unless it is renewed.

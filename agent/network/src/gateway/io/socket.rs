@@ -12,7 +12,7 @@ use skep_common::{FileError, default_if_not_found, json_lines, next_connection};
 use skep_docker::gateway_files::GatewayFiles;
 use skep_failover::io::clock::monotonic;
 use skep_gateway::feed::{Feed, GatewayMessage};
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{sleep, timeout};
 
-use crate::gateway::core::tally::GatewayStats;
+use crate::gateway::core::stats::GatewayStats;
 
 /// Max number of connected gateway processes. During a handover there are two for each container.
 const MAX_CLIENTS: usize = 16;

@@ -7,7 +7,7 @@ use rtnetlink::{LinkUnspec, RouteMessageBuilder};
 use skep_orchestrator::network::ingress_ipv6::{GATEWAY, SUBNET, derive};
 
 use super::{LinkError, Links, netlink_error};
-use crate::core::fixed::MIN_MTU_V6;
+use crate::core::constants::MIN_MTU_V6;
 use crate::core::records::{ConnectedEndpoint, mac};
 use crate::io::{namespace, sysctl};
 

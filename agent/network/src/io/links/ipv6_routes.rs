@@ -6,7 +6,7 @@ use netlink_packet_route::route::RouteProtocol;
 use rtnetlink::RouteMessageBuilder;
 
 use super::{LinkError, Links, netlink_error};
-use crate::core::fixed::ROUTE_PROTOCOL;
+use crate::core::constants::ROUTE_PROTOCOL;
 use crate::core::links::Link;
 use crate::io::sysctl;
 

@@ -13,7 +13,7 @@ use rtnetlink::LinkUnspec;
 use skep_ebpf_loader::{GATEWAY_MAC, PLACEHOLDERS, PLACEHOLDERS_PREFIX};
 
 use super::{LinkError, Links, netlink_error, set_node_sysctls};
-use crate::core::fixed::MESH_ADDRESS;
+use crate::core::constants::MESH_ADDRESS;
 use crate::core::links::{ENDPOINT_GROUP, Route, Snapshot};
 use crate::core::records::{ConnectedEndpoint, mac};
 use crate::io::sysctl;

@@ -1,4 +1,4 @@
-//! Creates the VXLAN device and the kernel WireGuard devices of encrypted networks, when `network/tunnel.rs` needs them.
+//! Creates the VXLAN device and the kernel WireGuard devices of encrypted networks, when `agent/network/src/tunnel.rs` needs them.
 //!
 //! The VXLAN device's socket is in a network namespace that has only the WireGuard devices, so packets have no other way in or out.
 

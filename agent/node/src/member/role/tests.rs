@@ -9,8 +9,8 @@ use skep_model::{
     Assignments, Availability, CaConfig, Change, ClusterSpec, CreateNetwork, Managers, NetworkSpec,
     NodeDescription, SwarmAssignment,
 };
-use skep_orchestrator::level;
-use skep_orchestrator::trust::roster;
+use skep_orchestrator::authorization::roster;
+use skep_orchestrator::feature_level;
 use skep_sim::free_address;
 use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
@@ -47,7 +47,7 @@ impl Node {
                 stored_raft_id: None,
                 unlock_key: None,
                 is_unsaved: false,
-                newest_level: level::LATEST,
+                newest_level: feature_level::LATEST,
             }))),
             directory,
         }
@@ -80,7 +80,7 @@ async fn first(directory: &Path, listen: SocketAddr) -> RunningManager {
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Active,
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
         clock: Clock::default(),
     };
     let made = skep_manager::init(directory, listen, &listen.to_string(), params).await;
@@ -94,7 +94,7 @@ async fn second(directory: &Path, listen: SocketAddr, first: &RunningManager) ->
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Active,
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
         clock: Clock::default(),
     };
     let remotes = [first.advertise.clone()];
@@ -183,7 +183,7 @@ async fn a_manager_that_is_demoted_while_it_asks_to_vote_stops_asking() {
         stored_raft_id: None,
         unlock_key: None,
         is_unsaved: false,
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
     };
     let demote = async {
         tokio::task::yield_now().await;

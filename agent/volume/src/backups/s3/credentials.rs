@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rusty_s3::Credentials;
 use serde::Deserialize;
-use skep_host::causes::chain;
+use skep_host::error_format::chain;
 use skep_host::io::http_client::{self, HttpError};
 use skep_model::RepositoryAssignment;
 use tokio::sync::Mutex;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use skep_model::*;
 use skep_orchestrator::state::ClusterState;
-use skep_orchestrator::volume::replication::{failover, items, labels, plan};
+use skep_orchestrator::volume::replication::{assignments, failover, labels, plan};
 use skep_sim::SeededRng;
 
 use super::client::{LeaseClient, Verdict};
@@ -285,7 +285,7 @@ impl Sim {
         // Each node occasionally gets its assignments again, as after a new session.
         let (managers, index) = (self.hosts.len(), self.step as u64 + 1);
         let to = self.step % managers;
-        let item = items::assignments(&self.state, &name(to))
+        let item = assignments::assignments(&self.state, &name(to))
             .leases
             .into_values()
             .next();

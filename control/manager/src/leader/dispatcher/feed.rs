@@ -1,4 +1,4 @@
-//! Sends each node in session the changes to its assignments, in rounds. Paces the rounds, and limits how many nodes get their complete set at a time. `swarm/src/core/assign/catalog.rs` holds the assignments.
+//! Sends each node in session the changes to its assignments, in rounds. Paces the rounds, and limits how many nodes get their complete set at a time. `control/orchestrator/src/assign/catalog.rs` holds the assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

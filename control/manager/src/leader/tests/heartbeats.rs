@@ -1,9 +1,8 @@
 //! Tests what the leader concludes from heartbeats and node statuses: nodes that are down, wrong clocks, and nodes that are cut off.
 
 use super::*;
-use crate::leader::{clocks, liveness, reach};
-use crate::rpc::wire::Reachability;
-use crate::rpc::wire::Report;
+use crate::leader::{clock_skew, liveness, reachability};
+use crate::rpc::wire::{Reachability, Report};
 
 fn watching(node_ids: &[&str]) -> Leader {
     let leader = Leader::with_nodes(node_ids);
@@ -167,7 +166,7 @@ async fn another_machine_may_be_the_node_after_two_silent_periods() {
 #[tokio::test(start_paused = true)]
 async fn a_wrong_clock_is_recorded_once_despite_a_failure_and_cleared_when_it_is_set() {
     let leader = Leader::with_nodes(&["a", "b", "c"]);
-    tokio::spawn(clocks::watch(leader.log.clone(), leader.dispatcher.clone()));
+    tokio::spawn(clock_skew::watch(leader.log.clone(), leader.dispatcher.clone()));
     let [a, b, c] = ["a", "b", "c"].map(|node_id| leader.open(node_id));
     a.heartbeat(0);
     b.heartbeat(0);
@@ -184,7 +183,7 @@ async fn a_wrong_clock_is_recorded_once_despite_a_failure_and_cleared_when_it_is
 /// Three nodes of which `c` reaches no other.
 fn with_a_node_cut_off() -> (Leader, Session) {
     let leader = Leader::with_nodes(&["a", "b", "c"]);
-    tokio::spawn(reach::watch(leader.log.clone(), leader.dispatcher.clone()));
+    tokio::spawn(reachability::watch(leader.log.clone(), leader.dispatcher.clone()));
     let [a, b, c] = ["a", "b", "c"].map(|node_id| leader.open(node_id));
     a.send(connectivity_report(&[]));
     b.send(connectivity_report(&[]));

@@ -1,4 +1,4 @@
-//! Changes the Raft log before the manager starts. With `--force-new-cluster`, this manager becomes the only member. `run/alone.rs`
+//! Changes the Raft log before the manager starts. With `--force-new-cluster`, this manager becomes the only member. `run/force_new_cluster.rs`
 //! has the other steps for that option. Without the option, a former leader starts as a follower.
 
 use std::collections::{BTreeMap, BTreeSet};

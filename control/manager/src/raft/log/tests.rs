@@ -5,12 +5,12 @@ use openraft::storage::RaftLogStorageExt;
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload, RaftLogId};
 use proptest::prelude::*;
-use skep_orchestrator::level::LATEST;
+use skep_orchestrator::feature_level::LATEST;
 use tempfile::TempDir;
 
 use super::*;
 use crate::raft::halt::Halt;
-use crate::raft::machine::StateMachine;
+use crate::raft::state_machine::StateMachine;
 
 struct Builder;
 

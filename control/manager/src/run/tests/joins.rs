@@ -31,7 +31,7 @@ impl Node {
             None,
             roster,
             clock,
-            level::LATEST,
+            feature_level::LATEST,
         )
         .await;
         (directory, Arc::new(running.unwrap()))

@@ -1,6 +1,6 @@
 //! Tests a worker that sends a manager too much.
 
-use skep_orchestrator::trust::Access;
+use skep_orchestrator::authorization::Access;
 use tokio_stream::StreamExt;
 use tonic::Code;
 use tonic::codegen::http::uri::PathAndQuery;

@@ -5,7 +5,7 @@ use skep_orchestrator::restore::Host;
 use skep_orchestrator::state::ClusterState;
 
 use super::*;
-use crate::rpc::client::greet::{PingError, ping_manager};
+use crate::rpc::client::ping::{PingError, ping_manager};
 
 const YEAR: Nanos = 365 * 24 * 3600 * 1_000_000_000;
 
@@ -17,7 +17,7 @@ fn backup_of(node_id: &str, state: &ClusterState) -> Backup {
         node_id: node_id.to_string(),
         state: state.clone(),
     };
-    Backup::open(&backup.seal(&key, [4; 24]).unwrap(), &key, level::LATEST).unwrap()
+    Backup::open(&backup.seal(&key, [4; 24]).unwrap(), &key, feature_level::LATEST).unwrap()
 }
 
 fn state_of(node: &Node) -> ClusterState {
@@ -35,7 +35,7 @@ async fn restore_at(
         data_path_address: "127.0.0.1".to_string(),
         manager_address: listen.to_string(),
         description: NodeDescription::default(),
-        newest_level: level::LATEST,
+        newest_level: feature_level::LATEST,
     };
     crate::restore(directory, backup, listen, &host, clock.clone()).await
 }
@@ -89,10 +89,10 @@ async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
     let of_later = credentials_of(&later.unwrap().identity, Roster::default(), &clock);
     let refused = ping_manager(&of_later, &address).await;
     assert!(matches!(refused, Err(PingError::Refused { .. })), "{refused:?}");
-    let roster = skep_orchestrator::trust::roster(&state_of(&new));
+    let roster = skep_orchestrator::authorization::roster(&state_of(&new));
     assert_eq!(roster.managers.len(), 1);
     assert!(
-        skep_orchestrator::trust::check_manager(&roster, &lost.names().unwrap(), 0).is_err(),
+        skep_orchestrator::authorization::check_manager(&roster, &lost.names().unwrap(), 0).is_err(),
         "the lost host is no manager"
     );
     clock.set_ahead(0);
@@ -124,7 +124,7 @@ async fn a_restore_that_fails_or_crashes_can_be_repeated_and_keeps_the_lock() {
     // A crash before the last file.
     restore(free_address()).await.unwrap().0.stop().await;
     std::fs::remove_file(path.join(files::NODE_FILE)).unwrap();
-    whole::begin(path, crate::Step::Restore).unwrap();
+    integrity::begin(path, crate::Step::Restore).unwrap();
     let output = load(path, None).unwrap_err().to_string();
     assert!(
         output.contains("`skep restore` of this node was cut short"),

@@ -1,6 +1,6 @@
 //! Tests promotion, demotion, a new root certificate, locked managers, and a manager that continues alone.
 
-use skep_orchestrator::root;
+use skep_orchestrator::root_ca;
 
 use super::*;
 use crate::ca::UnlockKey;
@@ -55,7 +55,7 @@ async fn a_worker_is_promoted_and_demoted_again() {
         None,
         worker.managers.roster.clone(),
         Clock::default(),
-        level::LATEST,
+        feature_level::LATEST,
     )
     .await
     .unwrap();
@@ -149,7 +149,7 @@ async fn a_new_root_takes_over_when_every_node_has_it() {
     assert_eq!(cluster.root_ca_cert, new_root.root_pem);
     assert_eq!(
         token::parse(&cluster.worker_token).unwrap().to_vec(),
-        root::digest(&new_root.root_pem)
+        root_ca::digest(&new_root.root_pem)
     );
     let (_, _, joined) = two.join_as(&cluster.worker_token).await;
     assert_eq!(joined.unwrap().identity.root_pem, new_root.root_pem);
@@ -208,9 +208,17 @@ async fn a_manager_that_lost_the_others_goes_on_alone_with_what_it_knows() {
     assert!(error.to_string().starts_with("The swarm does not have a leader."));
     let (directory, listen, identity) = (two.directory, two.listen, two.running.identity.clone());
     two.running.stop().await;
-    let running = force_new_cluster(directory.path(), &identity, None, None, None, 0, level::LATEST)
-        .await
-        .unwrap();
+    let running = force_new_cluster(
+        directory.path(),
+        &identity,
+        None,
+        None,
+        None,
+        0,
+        feature_level::LATEST,
+    )
+    .await
+    .unwrap();
     let two = Node {
         directory,
         listen,

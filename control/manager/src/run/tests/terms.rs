@@ -3,14 +3,13 @@
 
 use tokio::sync::{Mutex, mpsc};
 
-use super::leading::service_spec;
+use super::leader_loops::service_spec;
 use super::*;
 use crate::leader::dispatcher::{Dispatcher, NodeEvent, OpenedSession};
 use crate::leader::joins::JoinStatus;
 use crate::leader::members::MemberError;
 use crate::leader::reports;
-use crate::rpc::wire::Reachability;
-use crate::rpc::wire::{AgentMessage, ManagerMessage, NodeHeartbeat, Report};
+use crate::rpc::wire::{AgentMessage, ManagerMessage, NodeHeartbeat, Reachability, Report};
 
 /// A node's session with one manager.
 struct Session<'a> {

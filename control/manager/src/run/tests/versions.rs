@@ -5,8 +5,8 @@ use skep_orchestrator::snapshot::encode;
 use super::*;
 
 /// The newest levels of the two versions in this swarm.
-const LATER: u32 = level::TEST_ONLY;
-const EARLIER: u32 = level::LATEST;
+const LATER: u32 = feature_level::TEST_ONLY;
+const EARLIER: u32 = feature_level::LATEST;
 
 async fn joined(node: &Node, newest_level: u32) -> Result<Node, JoinError> {
     let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
@@ -63,7 +63,7 @@ async fn use_new_feature(node: &Node) -> Result<Applied, ControlError> {
     let create = CreateNetwork {
         id: object_id(rand::random()),
         spec: NetworkSpec {
-            name: level::TEST_ONLY_NETWORK.to_string(),
+            name: feature_level::TEST_ONLY_NETWORK.to_string(),
             driver: "overlay".to_string(),
             ..Default::default()
         },

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use skep_model::id::object_id;
 use skep_model::*;
 
-use crate::apply::entry::ApplyContext;
-use crate::root::digest;
+use crate::apply::context::ApplyContext;
+use crate::root_ca::digest;
 use crate::state::ClusterState;
-use crate::volume::local;
 use crate::volume::moves::VolumeUsers;
-use crate::volume::records::lookup;
+use crate::volume_data::local;
+use crate::volume_data::records::lookup;
 
 /// The max number of users of one volume. A job may have many more slots; its task history keeps those slots on their node.
 const MAX_USERS: usize = 256;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use skep_model::*;
 
 use super::generation::{establish, relocate, transfer_replications, update};
-use crate::apply::entry::{ApplyContext, ApplyResult};
+use crate::apply::context::{ApplyContext, ApplyResult};
 use crate::state::{By, ClusterState};
-use crate::volume::records::decision::{is_unavailable, pending_scan};
-use crate::volume::records::lookup;
+use crate::volume_data::records::decision::{is_unavailable, pending_scan};
+use crate::volume_data::records::lookup;
 
 /// Generations come from Raft indexes. A generation above this limit is forged, and incrementing it could overflow.
 const MAX_GENERATION: u64 = 1 << 62;

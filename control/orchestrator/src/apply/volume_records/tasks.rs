@@ -6,12 +6,12 @@ use super::generation::{
     add_user, create, establish, relocate, remove_user, start_generation, start_generation_from_backup,
     update,
 };
-use crate::apply::entry::ApplyContext;
+use crate::apply::context::ApplyContext;
 use crate::state::{By, ClusterState};
-use crate::volume::local;
-use crate::volume::records::decision::{Decision, decide};
-use crate::volume::records::group::VolumeGroup;
-use crate::volume::records::lookup;
+use crate::volume_data::local;
+use crate::volume_data::records::decision::{Decision, decide};
+use crate::volume_data::records::group::VolumeGroup;
+use crate::volume_data::records::lookup;
 
 /// Makes the task's slot a user of its volumes, and records their node in the task.
 pub fn on_created(state: &mut ClusterState, task: &mut Task) {

@@ -6,8 +6,8 @@
 use skep_model::*;
 
 use super::jobs::{self, JobRun, Progress};
-use crate::cron::schedule::DueTimes;
 use crate::cron::{self, Settings};
+use crate::cron_schedule::DueTimes;
 use crate::plan::restart;
 use crate::plan::round::{Round, Slots};
 use crate::state::*;

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use skep_model::*;
 
-use crate::dirty::is_up_to_date;
 use crate::plan::restart::{self, ReplaceReason};
 use crate::plan::round::{Round, Slots, tasks_at};
 use crate::plan::slot::{self, SlotState, remove, replace, shut_down, slot_state};
 use crate::plan::update::Update;
 use crate::state::*;
-use crate::{constraint, imported};
+use crate::task_diff::is_up_to_date;
+use crate::{constraint, imported_services};
 
 pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) {
     let nodes = eligible_nodes(round, service);
@@ -44,7 +44,8 @@ pub fn reconcile<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Sl
         if let SlotState::Kept(task) | SlotState::Replaced(task, _) = fate {
             slot::shut_down_others(round, slot, task);
         }
-        let gets_no_task = is_paused(node) && !imported::is_pinned(round.state, service, key, round.now);
+        let gets_no_task =
+            is_paused(node) && !imported_services::is_pinned(round.state, service, key, round.now);
         match fate {
             SlotState::Finished(task) => round.set_desired_state(task, TaskState::Shutdown),
             SlotState::Replaced(task, _) if gets_no_task => {

@@ -5,11 +5,11 @@ use skep_model::*;
 use crate::failures::FailureTracker;
 use crate::plan::restart;
 use crate::plan::round::Round;
-use crate::plan::schedule::ask::TaskFilters;
-use crate::plan::schedule::room::NodeInfo;
 use crate::plan::slot::{new_task, serves};
+use crate::scheduler::filter::TaskFilters;
+use crate::scheduler::node_info::NodeInfo;
 use crate::state::*;
-use crate::volume::local;
+use crate::volume_data::local;
 
 /// Starts the new task while the old task keeps serving. Falls back to `stop-first` if no task of the slot is serving, or if the new task would wait forever for the old task's resources.
 pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a Task], task: &'a Task) {

@@ -7,7 +7,7 @@ use proptest::sample::select;
 use skep_model::*;
 
 use super::super::world::*;
-use crate::network::ingress::{ADDRESS_LABEL, MODE_LABEL};
+use crate::floating_ip::{ADDRESS_LABEL, MODE_LABEL};
 use crate::state::*;
 
 pub const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_model::*;
 
 use crate::assign::assign;
-use crate::network::ingress::{MAX_OWNERS, scope_of};
+use crate::floating_ip::{MAX_OWNERS, scope_of};
 use crate::state::*;
 
 /// Checks that no address, VNI, subnet or published port is allocated twice.

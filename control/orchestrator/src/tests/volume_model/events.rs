@@ -7,13 +7,13 @@ use super::super::script::moves::start;
 use super::super::world::service_spec;
 use super::host::{Contents, Host};
 use super::{HOSTS, Model};
-use crate::faults::{Observations, find};
+use crate::health::{Observations, find};
 use crate::state::node_name;
 use crate::volume::backups::policy::Policy;
-use crate::volume::local;
-use crate::volume::records::choice::{self, Choice};
-use crate::volume::records::group::VolumeGroup;
+use crate::volume::data_choice::{self, Choice};
 use crate::volume::replication::{failover, policy};
+use crate::volume_data::local;
+use crate::volume_data::records::group::VolumeGroup;
 
 const SERVICES: [(&str, &[&str]); 3] = [("db", &["a", "b"]), ("dump", &["b"]), ("app", &["c"])];
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
@@ -475,7 +475,7 @@ impl Model {
 
     fn choose(&mut self, volume: &str, candidate: &str) -> bool {
         let state = self.world.state.clone();
-        let record = choice::find(&state, volume).unwrap();
+        let record = data_choice::find(&state, volume).unwrap();
         let mut snapshots = self.repository.iter().rev();
         let snapshot =
             snapshots.find(
@@ -494,7 +494,7 @@ impl Model {
             }
             (_, _, None) => return false,
         };
-        let chosen = match choice::change(&state, record, choice, self.new_id("j")) {
+        let chosen = match data_choice::change(&state, record, choice, self.new_id("j")) {
             Ok(restore @ Change::StartVolumeJob(_)) => return self.apply(restore),
             Ok(Change::StartMoves(mut moves)) => return self.start_failover(moves.moves.remove(0)),
             Ok(Change::ChooseVolume(chosen)) => chosen,

@@ -1,4 +1,4 @@
-//! The simulated agents. Each step of theirs is that of `agent/src/volumes/`, `backups/`, `replication/` or `moves/`, on a disk in memory.
+//! The simulated agents. Each step of theirs is that of `agent/volume/src/identity/`, `backups/`, `replication/` or `agent/volume/src/moves/`, on a disk in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use skep_model::*;
 use super::Model;
 use super::oracle::Data;
 use crate::assign::assign;
-use crate::volume::records::node::{self, DiskState, Step};
+use crate::volume_data::records::node::{self, DiskState, Step};
 
 /// The data of some volumes at one point in time, by name.
 pub type Contents = BTreeMap<String, Option<Data>>;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_model::*;
 
-use super::labels::{self, exclusion};
 use crate::state::ClusterState;
-use crate::volume::local;
 use crate::volume::moves::VolumeUsers;
+use crate::volume_data::backup_labels::{self, exclusion};
+use crate::volume_data::local;
 
 /// Volumes on one node that are saved at the same point in time, because tasks write to several of them.
 #[derive(Default)]
@@ -38,7 +38,7 @@ impl<'a> Policy<'a> {
                 writers.push((&**service, task, written.clone()));
             }
             let reason = reason.unwrap_or_else(|| "no task writes to it".to_string());
-            if labels::is_excluded_cluster(&service.spec) {
+            if backup_labels::is_excluded_cluster(&service.spec) {
                 cluster_volumes.extend(written.iter().map(|volume| (volume.clone(), reason.clone())));
             }
             let all = local::task_volumes(state, task).into_iter();

@@ -1,12 +1,12 @@
-//! Decides whether a standby can take over from a node that is down, and builds the move that does so. `core/plan/moves.rs` drives that move, starting at the phase `Sending`. The standby node unpacks its copy, and the tasks start there. When the source comes back, it retains its newer data.
+//! Decides whether a standby can take over from a node that is down, and builds the move that does so. `plan/volume_moves.rs` drives that move, starting at the phase `Sending`. The standby node unpacks its copy, and the tasks start there. When the source comes back, it retains its newer data.
 
 use skep_model::*;
 
 use crate::state::{By, ClusterState, node_name};
-use crate::volume::local;
 use crate::volume::moves::VolumeUsers;
-use crate::volume::records::group::VolumeGroup;
-use crate::volume::records::{candidates, lookup};
+use crate::volume_data::local;
+use crate::volume_data::records::group::VolumeGroup;
+use crate::volume_data::records::{candidates, lookup};
 
 /// Returns the complete standby copies of the node's `volumes`, newest first.
 pub fn complete_standbys<'a>(

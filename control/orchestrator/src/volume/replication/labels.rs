@@ -5,7 +5,7 @@ use skep_model::*;
 use crate::constraint::{self, Constraint};
 use crate::labels;
 use crate::state::ClusterState;
-use crate::volume::backups::labels::{OFF, get};
+use crate::volume_data::backup_labels::{OFF, get};
 
 /// This label's value is `off`, `on`, or the replication interval.
 pub const REPLICATION: &str = "skep.volume.replication";

@@ -1,4 +1,4 @@
-//! The leader's role in the leases that make automatic failover safe. Chooses the witnesses, and decides when a standby takes over. The nodes' side is in `agent/src/leases/core/`.
+//! The leader's role in the leases that make automatic failover safe. Chooses the witnesses, and decides when a standby takes over. The nodes' side is in `agent/volume/src/leases/core/`.
 //!
 //! The node with the data runs its tasks only while half of the lease's *witnesses* renew the lease. Together with the node itself, they form a majority. Renewal needs no manager. A standby takes over only after more than half of the witnesses have *voted*. A witness votes once it has received nothing for the whole failover timeout, and has durably recorded that it will never renew this epoch again. The lease has then expired permanently.
 //!
@@ -8,7 +8,7 @@ use skep_model::*;
 
 use super::failover;
 use super::policy::{ConsistencyGroup, is_too_old};
-use crate::root::digest;
+use crate::root_ca::digest;
 use crate::state::ClusterState;
 
 /// The delay before retrying an automatic failover that failed or was cancelled.

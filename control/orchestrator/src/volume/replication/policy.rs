@@ -7,9 +7,9 @@ use skep_model::*;
 use super::labels;
 use crate::placement::AFFINITY_LABEL;
 use crate::state::ClusterState;
-use crate::volume::backups::labels::{OFF, get, is_cluster};
-use crate::volume::local;
 use crate::volume::moves::{MoveGroup, VolumeUsers};
+use crate::volume_data::backup_labels::{OFF, get, is_cluster};
+use crate::volume_data::local;
 
 /// The volumes on one node that are replicated together, because tasks mount several of them.
 pub struct ConsistencyGroup<'a> {

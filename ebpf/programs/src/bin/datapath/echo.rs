@@ -1,5 +1,5 @@
 //! Reflects the echo packets of other nodes. They show that this data plane works even while its agent is
-//! down. `probe/src/io/echo.rs` sends them.
+//! down. `ingress/failover/src/io/echo.rs` sends them.
 
 use skep_ebpf_common::{DropReason, ECHO_PAYLOAD};
 use skep_ebpf_programs::headers::{FORM_WHOLE, UDP};

@@ -74,7 +74,7 @@ fn decided<A: Family>(context: &TcContext, skb: &Skb, scratch: &Scratch<A>) {
     }
     match skb.cb(0) {
         VERDICT_DROP => info!(context, "  dropped, reason {}, answered {}", skb.cb(1), skb.cb(3)),
-        // The numbers are in `common/src/verdict.rs`.
+        // The numbers are in `ebpf/common/src/verdict.rs`.
         VERDICT_REDIRECT => info!(
             context,
             "  redirected, way {}, interface {}, VNI {}, node {:i}",

@@ -6,9 +6,9 @@ use proptest::prelude::*;
 use skep_model::PayloadSpec;
 
 use super::*;
+use crate::core::inventory::{ChallengeResponse, IMPORTED};
 use crate::core::names::{covers, from_title};
 use crate::core::renewal::Renewal;
-use crate::core::stock::{ChallengeResponse, IMPORTED};
 
 const SERVER: &str = "https://ca.example.com/directory";
 const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";

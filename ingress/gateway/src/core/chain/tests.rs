@@ -3,7 +3,7 @@
 use http::{HeaderMap, StatusCode};
 
 use super::*;
-use crate::core::trial::{chain, forward, get, headers, reply};
+use crate::core::test_util::{chain, forward, get, headers, reply};
 
 #[test]
 fn the_first_one_has_the_last_word() {

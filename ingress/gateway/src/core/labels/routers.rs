@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
+use super::group::LabelGroup;
 use super::names::lookup_key;
 use super::options::{self, Options};
-use super::sort::LabelGroup;
 use super::targets::TargetSpec;
 use crate::core::problem::{Problem, Severity};
 use crate::core::rule::{Rule, Syntax};

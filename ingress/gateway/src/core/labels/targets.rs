@@ -2,8 +2,8 @@
 
 use sha1::{Digest, Sha1};
 
+use super::group::LabelGroup;
 use super::options::Options;
-use super::sort::LabelGroup;
 use crate::core::problem::{Problem, Severity};
 
 /// A service in Traefik's sense, which routers refer to. One swarm service can have several, with different ports.

@@ -1,8 +1,8 @@
 //! Tests the parsing of labels, with and without Traefik's defaults.
 
 use super::*;
-use crate::core::supported::{self, Support};
-use crate::core::trial::labels;
+use crate::core::known_labels::{self, Support};
+use crate::core::test_util::labels;
 
 fn read_lines(lines: &[&str]) -> ParsedLabels {
     parse("shop_web", &labels(lines))
@@ -305,7 +305,7 @@ fn routes_of_v1_can_have_names() {
 /// The list of labels and the code agree.
 #[test]
 fn every_supported_label_has_an_effect() {
-    let labels = supported::all()
+    let labels = known_labels::all()
         .iter()
         .filter(|label| label.support == Support::Yes);
     let labels: Vec<_> = labels

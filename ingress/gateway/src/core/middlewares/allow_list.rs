@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use ipnet::IpNet;
 
-use super::pass::{Flow, Middleware, RequestContext};
+use super::context::{Flow, Middleware, RequestContext};
 use super::source::IpStrategy;
 use crate::core::labels::Options;
 use crate::core::request::Reply;

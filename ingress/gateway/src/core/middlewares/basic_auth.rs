@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, StatusCode};
 
-use super::pass::{Flow, Middleware, RequestContext};
+use super::context::{Flow, Middleware, RequestContext};
 use crate::core::labels::Options;
 use crate::core::request::{HeaderEdit, Reply, Request, header_name, header_value};
 use crate::core::settings::Settings;

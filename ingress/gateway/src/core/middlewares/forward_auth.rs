@@ -7,7 +7,7 @@ use http::header::{self, CONNECTION, HOST, HeaderName, LOCATION, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use regex::Regex;
 
-use super::pass::{BoundMiddleware, Flow, Middleware, RequestContext, ResponseContext, Scope};
+use super::context::{BoundMiddleware, Flow, Middleware, RequestContext, ResponseContext, Scope};
 use crate::core::labels::Options;
 use crate::core::pattern;
 use crate::core::request::{HeaderEdit, Reply, Subrequest, Subresponse, edited, header_name, header_value};

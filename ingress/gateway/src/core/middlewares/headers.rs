@@ -7,7 +7,7 @@ use std::sync::Arc;
 use http::header::{self, HeaderName, ORIGIN};
 use http::{HeaderValue, StatusCode};
 
-use super::pass::{Flow, Middleware, RequestContext, ResponseContext};
+use super::context::{Flow, Middleware, RequestContext, ResponseContext};
 use crate::core::labels::Options;
 use crate::core::request::{HeaderEdit, Reply, header_name, header_value};
 use crate::core::settings::Settings;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use parking_lot::Mutex;
 
-use super::pass::{Flow, Middleware, RequestContext};
+use super::context::{Flow, Middleware, RequestContext};
 use super::source::Source;
 use crate::core::labels::Options;
 use crate::core::request::Reply;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::{HeaderName, HeaderValue};
 use regex::Regex;
 
-use super::pass::{Flow, Middleware, RequestContext};
+use super::context::{Flow, Middleware, RequestContext};
 use crate::core::labels::Options;
 use crate::core::request::HeaderEdit;
 use crate::core::settings::Settings;

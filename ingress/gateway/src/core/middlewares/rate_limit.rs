@@ -10,7 +10,7 @@ use http::header::RETRY_AFTER;
 use http::{HeaderValue, StatusCode};
 use parking_lot::Mutex;
 
-use super::pass::{Flow, Middleware, RequestContext, Uptime};
+use super::context::{Flow, Middleware, RequestContext, Uptime};
 use super::source::{IpStrategy, Source};
 use crate::core::labels::Options;
 use crate::core::request::Reply;

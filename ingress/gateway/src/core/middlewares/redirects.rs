@@ -6,7 +6,7 @@ use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
 use regex::Regex;
 
-use super::pass::{Flow, Middleware, RequestContext};
+use super::context::{Flow, Middleware, RequestContext};
 use crate::core::labels::Options;
 use crate::core::pattern;
 use crate::core::request::Reply;

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use http::HeaderName;
 use ipnet::IpNet;
 
-use super::pass::RequestContext;
+use super::context::RequestContext;
 use crate::core::labels::{Options, flag};
 use crate::core::request::header_name;
 use crate::core::rule::parse_network;

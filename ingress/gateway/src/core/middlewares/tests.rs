@@ -1,13 +1,13 @@
 //! Tests the middlewares. Includes the cases of Traefik's own tests (`pkg/middlewares/*/*_test.go`).
 
 mod access;
-mod answers;
+mod responses;
 
 use http::StatusCode;
 
 use super::*;
-use crate::core::supported;
-use crate::core::trial::{chain, forward, get, headers, reply};
+use crate::core::known_labels;
+use crate::core::test_util::{chain, forward, get, headers, reply};
 
 /// The path that the service gets, or the status that the client gets.
 fn path(lines: &[&str], path: &str) -> String {
@@ -15,7 +15,7 @@ fn path(lines: &[&str], path: &str) -> String {
     let trial = get(&format!("http://localhost{path}"));
     match chain
         .start()
-        .next(&trial.request(), crate::core::trial::moment(0))
+        .next(&trial.request(), crate::core::test_util::moment(0))
     {
         crate::core::chain::Step::Forward(changes) => changes
             .path_and_query
@@ -125,7 +125,7 @@ fn redirect(lines: &[&str], trial: &TestRequest) -> Option<(u16, String)> {
     let step = chain(&["a"], lines, &[])
         .unwrap()
         .start()
-        .next(&trial.request(), crate::core::trial::moment(0));
+        .next(&trial.request(), crate::core::test_util::moment(0));
     let crate::core::chain::Step::Reply(reply) = step else {
         return None;
     };
@@ -133,7 +133,7 @@ fn redirect(lines: &[&str], trial: &TestRequest) -> Option<(u16, String)> {
     Some((reply.status.as_u16(), location.to_str().unwrap().to_string()))
 }
 
-use crate::core::trial::TestRequest;
+use crate::core::test_util::TestRequest;
 
 #[test]
 fn schemes_are_redirected() {
@@ -253,7 +253,7 @@ fn every_supported_option_has_an_effect() {
         ("replacepathregex", "regex"),
         ("retry", "attempts"),
     ];
-    let labels = supported::all()
+    let labels = known_labels::all()
         .iter()
         .filter_map(|label| Some((label.key.strip_prefix("http.middlewares.*.")?, label)));
     let examples: Vec<(String, &str)> = labels

@@ -11,9 +11,9 @@ use super::router::{Router, Target};
 use crate::core::chain::Chain;
 use crate::core::labels::{RouterSpec, Scheme, ServiceRef};
 use crate::core::meter::Meters;
-use crate::core::middlewares::find::Resolver;
-use crate::core::middlewares::pass::Middleware;
-use crate::core::middlewares::shelf::Owner;
+use crate::core::middlewares::context::Middleware;
+use crate::core::middlewares::registry::Owner;
+use crate::core::middlewares::resolve::Resolver;
 use crate::core::settings::{Ports, TrustedProxies};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

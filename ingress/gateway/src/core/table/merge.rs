@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::router::Target;
 use crate::core::labels::{ParsedLabels, RouterSpec, TargetSpec, lookup_key};
-use crate::core::middlewares::shelf::{Definition, Owner};
+use crate::core::middlewares::registry::{Definition, Owner};
 use crate::feed::{Backend, ExposedService};
 
 /// A routed service, with the configuration parsed from its labels.

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::core::rule::MatchMode;
-use crate::core::trial::{TestRequest, describe_route, feed, get, service};
+use crate::core::test_util::{TestRequest, describe_route, feed, get, service};
 
 fn table(settings: &[&str], services: Vec<crate::feed::ExposedService>) -> Table {
     Table::new(&feed(settings, services), None)
@@ -41,7 +41,11 @@ fn status(table: &Table, trial: &TestRequest) -> u16 {
     let RouteDecision::Router(router) = table.find(&request) else {
         panic!("nobody takes {trial:?}");
     };
-    match router.chain.start().next(&request, crate::core::trial::moment(0)) {
+    match router
+        .chain
+        .start()
+        .next(&request, crate::core::test_util::moment(0))
+    {
         crate::core::chain::Step::Reply(reply) => reply.status.as_u16(),
         crate::core::chain::Step::Forward(_) => 200,
         crate::core::chain::Step::Subrequest(_) => 0,
@@ -192,7 +196,7 @@ fn what_is_unchanged_is_kept() {
         let step = router
             .chain
             .start()
-            .next(&get("http://a.com").request(), crate::core::trial::moment(0));
+            .next(&get("http://a.com").request(), crate::core::test_util::moment(0));
         matches!(step, crate::core::chain::Step::Forward(_))
     };
     let first = Table::new(&feed(&[], vec![limited.clone()]), None);

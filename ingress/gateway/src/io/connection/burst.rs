@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::yield_now;
 
-use crate::core::target::frames::FrameStats;
+use crate::core::request_target::frames::FrameStats;
 
 /// The memory for one parsed request, excluding its headers, in bytes.
 const REQUEST_COST: usize = 4096;
@@ -71,7 +71,7 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
-    use crate::core::target::frames::FrameRewriter;
+    use crate::core::request_target::frames::FrameRewriter;
 
     #[tokio::test]
     async fn a_flood_of_frames_without_requests_waits_for_a_turn() {

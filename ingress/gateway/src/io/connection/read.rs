@@ -166,9 +166,9 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+    use crate::io::body_tracker::BodyTracker;
     use crate::io::connection::ConnectionState;
     use crate::io::limits::{Limits, Timeouts};
-    use crate::io::transit::BodyTracker;
 
     #[tokio::test]
     async fn empty_lines_before_a_request_come_in_one_read_with_its_head() {

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio_rustls::server::TlsStream;
 
-use super::link::ConnectionState;
+use super::shared::ConnectionState;
 
 /// The maximum time spent reading and discarding a client's remaining bytes.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);

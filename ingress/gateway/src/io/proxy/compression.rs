@@ -13,10 +13,10 @@ use pingora_core::modules::http::{HttpModule, HttpModuleBuilder, Module};
 use pingora_core::{ErrorType, OrErr, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 
-use super::answer;
+use super::response;
 use crate::core::compression;
-use crate::io::room::Reservation;
-use crate::io::transit::BodyTracker;
+use crate::io::body_tracker::BodyTracker;
+use crate::io::memory_budget::Reservation;
 
 /// The gzip level, from 1 to 9. Higher levels cost much more time for little gain.
 const GZIP_LEVEL: u32 = 4;
@@ -77,7 +77,7 @@ impl HttpModule for Compression {
         }
         let transit = self.tracker.as_ref().filter(|_| self.accepts_gzip && !is_end);
         let edits = compression::edits(&head.headers, transit.is_some());
-        answer::edit(head, &edits)?;
+        response::edit(head, &edits)?;
         if let Some(transit) = transit {
             if self.supports_chunked {
                 head.insert_header(TRANSFER_ENCODING, "chunked")?;

@@ -7,15 +7,15 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{CommittedLeaderId, RaftLogReader, RaftSnapshotBuilder, StorageHelper};
 use prost::Message;
 use skep_common::{chain, disk};
-use skep_orchestrator::level::LATEST;
+use skep_orchestrator::feature_level::LATEST;
 use skep_orchestrator::snapshot::encode;
 use skep_sim::SeededRng;
 
 use super::oracle::{Content, Leaders, StoreRun};
+use crate::raft::high_water_mark::HighWaterMark;
 use crate::raft::log::LogStore;
-use crate::raft::machine::{StateMachine, StateSnapshotBuilder};
-use crate::raft::past::HighWaterMark;
 use crate::raft::record::BodyRecord;
+use crate::raft::state_machine::{StateMachine, StateSnapshotBuilder};
 use crate::raft::store::StoreOptions;
 use crate::raft::types::*;
 

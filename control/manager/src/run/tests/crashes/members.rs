@@ -34,7 +34,9 @@ async fn start_up(path: &Path, keys: &[Option<UnlockKey>]) -> Result<StartOutcom
             Ok(None) => return Ok(Outside),
             Err(RunError::Locked) => continue,
             Err(RunError::Unfinished { step: Step::Leave }) => return Ok(Interrupted),
-            Err(RunError::Unfinished { step }) => return whole::prepare(path, step).map(|()| Interrupted),
+            Err(RunError::Unfinished { step }) => {
+                return integrity::prepare(path, step).map(|()| Interrupted);
+            }
             Err(error) => return Err(error),
         };
         if facts.raft_id == 0 {
@@ -45,11 +47,11 @@ async fn start_up(path: &Path, keys: &[Option<UnlockKey>]) -> Result<StartOutcom
             let opened = Sealer::open(&folder.join(KEY_FILE), cluster_id, node_id, other.as_ref());
             assert!(opened.is_err(), "two unlock keys open the store after a start");
         }
-        let must_exist = whole::store_must_exist(path)?;
+        let must_exist = integrity::store_must_exist(path)?;
         let store = StoreOptions {
             must_exist,
             unlock: key.clone(),
-            ..StoreOptions::new(level::LATEST)
+            ..StoreOptions::new(feature_level::LATEST)
         };
         let is_kept =
             |kept: &std::path::PathBuf| skep_common::disk::exists(&files::raft_dir(kept).join(KEY_FILE));
@@ -143,13 +145,13 @@ async fn changes(seed: u64) -> Result<u64, String> {
         None,
         Roster::default(),
         Clock::default(),
-        level::LATEST,
+        feature_level::LATEST,
     )
     .await;
     two.check("promote", &[Worker, Manager], open).await?;
     promoted.unwrap().stop().await;
-    whole::begin(&path, Step::Leave).unwrap();
-    whole::clear(&path).unwrap();
+    integrity::begin(&path, Step::Leave).unwrap();
+    integrity::clear(&path).unwrap();
     two.check("leave", &[Manager, Interrupted, Outside], open).await?;
     Ok(one.points + two.points)
 }

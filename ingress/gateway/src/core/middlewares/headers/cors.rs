@@ -4,7 +4,7 @@ use http::header::{self, HeaderName, ORIGIN, VARY};
 use http::{HeaderValue, Method, StatusCode};
 use regex::Regex;
 
-use super::super::pass::{RequestContext, ResponseContext};
+use super::super::context::{RequestContext, ResponseContext};
 use crate::core::labels::Options;
 use crate::core::pattern;
 use crate::core::request::{HeaderEdit, Reply, edited, header_value};

@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
 use crate::core::chain::{Chain, ChainRun, Step};
 use crate::core::request::{Subrequest, Subresponse};
-use crate::core::trial::{TestRequest, chain, forward, get, headers, moment, reply};
+use crate::core::test_util::{TestRequest, chain, forward, get, headers, moment, reply};
 
 /// `test` is the password of `ops` (MD5) and `web` (SHA-1).
 const USERS: &str =

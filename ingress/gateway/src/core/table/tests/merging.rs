@@ -130,8 +130,8 @@ fn the_gateway_s_own_middlewares_are_those_of_files() {
         let RouteDecision::Router(router) = table.find(&trial.request()) else {
             panic!("{table:?}");
         };
-        let changes = crate::core::trial::forward(&mut router.chain.start(), &trial);
-        crate::core::trial::headers(&Default::default(), &changes.headers).concat()
+        let changes = crate::core::test_util::forward(&mut router.chain.start(), &trial);
+        crate::core::test_util::headers(&Default::default(), &changes.headers).concat()
     };
     assert_eq!(value(vec![shared.clone()], "http://a.com"), "x: shared");
     assert_eq!(

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::core::chain::Step;
-use crate::core::trial::{forward, moment};
+use crate::core::test_util::{forward, moment};
 use crate::feed::{ExposedService, Host};
 
 const AUTH: &str = "middlewares.auth.forwardauth.address=http://Auth:9091/";

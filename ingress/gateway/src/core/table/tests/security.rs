@@ -126,7 +126,7 @@ fn whatever_is_wrong_with_a_middleware_closes_the_route() {
         let RouteDecision::Router(router) = table.find(&get("http://a.com/admin").request()) else {
             panic!();
         };
-        let reply = crate::core::trial::reply(&mut router.chain.start(), &get("http://a.com/admin"));
+        let reply = crate::core::test_util::reply(&mut router.chain.start(), &get("http://a.com/admin"));
         assert_eq!(reply.status, 503, "also for who does not look at `closed`");
     }
 }
@@ -303,7 +303,7 @@ fn pages_of_traefik_open_no_door() {
         panic!();
     };
     assert_eq!(
-        crate::core::trial::reply(&mut router.chain.start(), &get("http://t.com")).status,
+        crate::core::test_util::reply(&mut router.chain.start(), &get("http://t.com")).status,
         302
     );
     assert!(router.target.backends.is_empty());

@@ -1,0 +1,337 @@
+//! `skep test network`: starts a container on every node, and tests all kinds of connections between them within a time limit. It then
+//! prints the failures and cleans up. The containers run `network_test/peer.rs`, and `network_test/report.rs` formats the results.
+
+pub mod peer;
+mod report;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Subcommand;
+use futures_util::future::join_all;
+use serde::de::IgnoredAny;
+use serde_json::{Value, json};
+use skep_client::get;
+use skep_client::json::{list, text};
+use skep_docker::engine::builtin_images;
+use skep_host::{say, say_error};
+use skep_model::Availability;
+use skep_orchestrator::network::ingress_ipv6;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep};
+
+use self::peer::{ENCRYPTED, PLAIN, PeerOptions, PeerReport};
+use self::report::{ClientAddress, PortResult, Results, format_results};
+use super::objects::{Node, Task};
+
+/// How long to wait for the results of all containers.
+const RESULTS_TIMEOUT: Duration = Duration::from_secs(40);
+/// How long to wait for the hosts to diagnose a failure. They test the network to their neighbours four times a minute.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the removal of the test's services and networks may take.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Subcommand)]
+pub enum TestCommand {
+    /// Test the network between all nodes, and say what does not work: overlay networks, encrypted ones, names, virtual IPs, published
+    /// ports, client addresses and egress. Takes up to a minute, on a manager
+    Network {
+        /// Also connect from every node's container to this TCP server, such as example.com:443
+        #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
+        egress: Option<String>,
+    },
+    /// Run as a container of the test
+    #[command(hide = true)]
+    Peer(PeerOptions),
+}
+
+/// # Errors
+/// A check fails, or the test cannot be run.
+pub async fn run(command: TestCommand) -> anyhow::Result<()> {
+    match command {
+        TestCommand::Peer(peer) => peer::run(peer).await,
+        TestCommand::Network { egress } => network(egress).await,
+    }
+}
+
+fn host_and_port(text: &str) -> Result<String, &'static str> {
+    match text.rsplit_once(':') {
+        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(text.to_string()),
+        _ => Err("expected HOST:PORT"),
+    }
+}
+
+async fn network(egress: Option<String>) -> anyhow::Result<()> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    // Remove the leftovers of an earlier test that was killed.
+    clean_up().await?;
+    let results = tokio::select! {
+        results = run_checks(egress) => results,
+        _ = interrupt.recv() => Err(anyhow::anyhow!("interrupted")),
+        _ = terminate.recv() => Err(anyhow::anyhow!("interrupted")),
+    };
+    say_error!("removing the test's containers and networks");
+    let removed = clean_up().await;
+    let mut results = results?;
+    if !results.failures().is_empty() {
+        say_error!("asking the hosts for the reason");
+        results.problems = node_problems().await?;
+    }
+    say!("{}", format_results(&results));
+    removed?;
+    match results.failures().len() {
+        0 => Ok(()),
+        1 => bail!("one thing does not work"),
+        count => bail!("{count} things do not work"),
+    }
+}
+
+async fn create(path: &str, body: &Value) -> anyhow::Result<()> {
+    skep_client::post::<IgnoredAny>(path, body).await.map(drop)
+}
+
+async fn run_checks(egress: Option<String>) -> anyhow::Result<Results> {
+    let mut nodes: Vec<Node> = get("/nodes").await?;
+    nodes.retain(|node| node.status.state == "ready" && node.spec.availability() == Availability::Active);
+    let name = |node: &Node| node.description.hostname.clone();
+    let mut results = Results {
+        nodes: nodes.iter().map(name).collect(),
+        has_egress_target: egress.is_some(),
+        ..Results::default()
+    };
+    let own = text(&get::<Value>("/info").await?["Swarm"]["NodeAddr"]);
+    let own: IpAddr = own
+        .parse()
+        .with_context(|| format!("read this node's address {own:?}"))?;
+    say_error!("starting containers on {} nodes", nodes.len());
+    start(PLAIN, json!({}), own.is_ipv6(), nodes.len(), &[]).await?;
+    let service: Value = get(&format!("/services/{PLAIN}")).await?;
+    let port = service["Endpoint"]["Ports"][0]["PublishedPort"].as_u64();
+    let port = port
+        .and_then(|port| u16::try_from(port).ok())
+        .context("the test has no published port")?;
+    let entries = nodes.iter().filter_map(|node| {
+        let address: IpAddr = node.status.addr.parse().ok()?;
+        Some((name(node), SocketAddr::new(address, port)))
+    });
+    // Of two nodes, at least one is not the container's own.
+    let targets = entries
+        .clone()
+        .take(2)
+        .map(|(node, address)| format!("--entry={node}={address}"));
+    let targets: Vec<String> = targets
+        .chain(egress.map(|target| format!("--egress={target}")))
+        .collect();
+    start(
+        ENCRYPTED,
+        json!({"encrypted": ""}),
+        own.is_ipv6(),
+        nodes.len(),
+        &targets,
+    )
+    .await?;
+    let began = Instant::now();
+    let mut done = 0;
+    loop {
+        results.reports = read_reports().await?;
+        if results.reports.len() != done {
+            done = results.reports.len();
+            say_error!("{done} of {} tests are done", 2 * nodes.len());
+        }
+        if done == 2 * nodes.len() || began.elapsed() > RESULTS_TIMEOUT {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    read_tasks(&mut results, &nodes).await?;
+    results.entries =
+        join_all(entries.map(|(node, address)| check_published_port(node, address, own, nodes.len()))).await;
+    Ok(results)
+}
+
+/// Creates a network and a service, both called `name`. The containers need `ipv6` if the nodes have IPv6 addresses.
+async fn start(
+    name: &str,
+    options: Value,
+    ipv6: bool,
+    count: usize,
+    arguments: &[String],
+) -> anyhow::Result<()> {
+    let network = json!({"Name": name, "Driver": "overlay", "Options": options, "EnableIPv6": ipv6});
+    create("/networks/create", &network).await?;
+    let mut service = service_spec(name, count, arguments);
+    if ipv6 && name == PLAIN {
+        service["Labels"][ingress_ipv6::LABEL] = "true".into();
+    }
+    create("/services/create", &service).await
+}
+
+/// Waits until any node reports a problem, and returns the nodes' status messages.
+async fn node_problems() -> anyhow::Result<BTreeMap<String, String>> {
+    let began = Instant::now();
+    loop {
+        let nodes: Vec<Node> = get("/nodes").await?;
+        let notes = nodes
+            .into_iter()
+            .map(|node| (node.description.hostname, node.status.message));
+        let notes: BTreeMap<String, String> = notes.filter(|(_, note)| !note.is_empty()).collect();
+        if !notes.is_empty() || began.elapsed() > DIAGNOSIS_TIMEOUT {
+            return Ok(notes);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Connects to a published port often enough to reach most containers.
+async fn check_published_port(node: String, address: SocketAddr, own: IpAddr, count: usize) -> PortResult {
+    let results = join_all((0..2 * count).map(|_| peer::probe(address))).await;
+    let verdicts = results
+        .iter()
+        .flatten()
+        .map(|source| ClientAddress::classify(*source, own, address.ip()));
+    let client = verdicts.max().unwrap_or(ClientAddress::Untested);
+    let errors = results.into_iter().map(|result| result.err().unwrap_or_default());
+    PortResult {
+        node,
+        address: address.to_string(),
+        client,
+        errors: errors.collect(),
+    }
+}
+
+fn service_spec(name: &str, count: usize, arguments: &[String]) -> Value {
+    let count = count.to_string();
+    let command = [
+        builtin_images::PROGRAM,
+        "test",
+        "peer",
+        "--service",
+        name,
+        "--count",
+        &count,
+    ];
+    let env = format!("{}={{{{.Node.Hostname}}}}", peer::NODE_ENV);
+    let ports = if name == PLAIN {
+        json!([{"Protocol": "tcp", "TargetPort": peer::PORT, "PublishMode": "ingress"}])
+    } else {
+        json!([])
+    };
+    json!({
+        "Name": name,
+        "Labels": {"skep.drain": "0s"},
+        "Mode": {"Global": {}},
+        "EndpointSpec": {"Ports": ports},
+        "TaskTemplate": {
+            "ContainerSpec": {
+                "Image": builtin_images::TEST_IMAGE,
+                "Command": command,
+                "Args": arguments,
+                "Env": [env],
+                "StopGracePeriod": 1_000_000_000,
+            },
+            "RestartPolicy": {"Condition": "none"},
+            "Networks": [{"Target": name}],
+        },
+    })
+}
+
+/// The reports that the containers have printed so far.
+async fn read_reports() -> anyhow::Result<Vec<PeerReport>> {
+    let mut reports = Vec::new();
+    for service in [PLAIN, ENCRYPTED] {
+        let log = skep_client::get_bytes(&format!("/services/{service}/logs?stdout=1")).await?;
+        reports.extend(
+            log_lines(&log)
+                .iter()
+                .filter_map(|line| serde_json::from_slice::<PeerReport>(line).ok()),
+        );
+    }
+    Ok(reports)
+}
+
+/// Splits Docker's multiplexed log stream into lines. Each frame has an 8-byte header that ends with its length.
+fn log_lines(mut log: &[u8]) -> Vec<Vec<u8>> {
+    let mut text = Vec::new();
+    while let Some((header, rest)) = log.split_first_chunk::<8>() {
+        let [_, _, _, _, length @ ..] = *header;
+        let length = (u32::from_be_bytes(length) as usize).min(rest.len());
+        text.extend_from_slice(&rest[..length]);
+        log = &rest[length..];
+    }
+    text.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect()
+}
+
+/// Records which container has which address, and why some have not started.
+async fn read_tasks(results: &mut Results, nodes: &[Node]) -> anyhow::Result<()> {
+    let names: BTreeMap<String, String> = nodes
+        .iter()
+        .map(|node| (node.id.clone(), node.description.hostname.clone()))
+        .collect();
+    for service in [PLAIN, ENCRYPTED] {
+        let tasks: Vec<Task> = get(&format!(
+            "/tasks?filters=%7B%22service%22%3A%5B%22{service}%22%5D%7D"
+        ))
+        .await?;
+        for task in tasks {
+            let Some(node) = names.get(&task.node_id) else {
+                continue;
+            };
+            let error = task.status.err;
+            if !error.is_empty() {
+                results.unstarted.insert(node.clone(), error);
+            }
+            for address in task
+                .networks_attachments
+                .iter()
+                .flat_map(|network| &network.addresses)
+            {
+                let bare = address.split('/').next().unwrap_or(address);
+                results.addresses.insert(bare.to_string(), node.clone());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes everything that a test created. A network can be removed only when no container is attached.
+async fn clean_up() -> anyhow::Result<()> {
+    let began = Instant::now();
+    loop {
+        let mut left = Vec::new();
+        for (kind, path) in [("service", "services"), ("network", "networks")] {
+            let existing: Value = get(&format!("/{path}")).await?;
+            let named = |name: &str| {
+                let mut names = list(&existing).iter();
+                names.any(|one| one["Name"] == name || one["Spec"]["Name"] == name)
+            };
+            for name in [PLAIN, ENCRYPTED].into_iter().filter(|name| named(name)) {
+                if let Err(error) = skep_client::delete::<IgnoredAny>(&format!("/{path}/{name}")).await {
+                    left.push(format!("{kind} {name}: {error:#}"));
+                }
+            }
+        }
+        if left.is_empty() {
+            return Ok(());
+        }
+        if began.elapsed() > CLEANUP_TIMEOUT {
+            bail!("this is left of the test: {}", left.join("; "));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_is_read_in_pieces() {
+        let piece = |text: &str| [&[1, 0, 0, 0, 0, 0, 0, text.len() as u8], text.as_bytes()].concat();
+        let log = [piece("{\"a\""), piece(":1}\nb"), vec![1, 0]].concat();
+        assert_eq!(log_lines(&log), [b"{\"a\":1}".to_vec(), b"b".to_vec()]);
+        assert_eq!(log_lines(&[1, 0, 0, 0, 0, 0, 0, 9, b'x']), [b"x".to_vec()]);
+    }
+}

@@ -1,0 +1,370 @@
+//! Formats the results of `skep test network`. Each node gets a row, and failures are listed with their likely causes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use comfy_table::{Table, presets};
+use skep_network::core::peer_addresses::is_public;
+
+use super::peer::{ENCRYPTED, PLAIN, PeerReport, SourceAddress};
+
+/// All results of the test. Nodes are identified by host name.
+#[derive(Debug, Default)]
+pub struct Results {
+    pub nodes: Vec<String>,
+    pub reports: Vec<PeerReport>,
+    /// Nodes by the address of their container.
+    pub addresses: BTreeMap<String, String>,
+    /// Why the container of a node has not started.
+    pub unstarted: BTreeMap<String, String>,
+    pub entries: Vec<PortResult>,
+    /// Whether the user has named a server outside of the swarm.
+    pub has_egress_target: bool,
+    /// The problems that each node has reported to the managers.
+    pub problems: BTreeMap<String, String>,
+}
+
+/// The results of the connections to one node's published port.
+#[derive(Debug)]
+pub struct PortResult {
+    pub node: String,
+    pub address: String,
+    /// One for each connection, and empty on success.
+    pub errors: Vec<String>,
+    pub client: ClientAddress,
+}
+
+/// Whether a task saw its client's address. The worst result is the greatest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClientAddress {
+    Preserved,
+    Untested,
+    Replaced(IpAddr),
+}
+
+impl ClientAddress {
+    /// Classifies a connection from the node that advertises `own` to the node that advertises `entry`.
+    pub fn classify(source: SourceAddress, own: IpAddr, entry: IpAddr) -> Self {
+        let is_masqueraded = !is_public(source.sent) && is_public(source.seen) && source.seen != entry;
+        if entry == own {
+            // A node's own connections do not pass its uplink.
+            Self::Untested
+        } else if source.seen == source.sent || source.seen == own {
+            Self::Preserved
+        } else if is_masqueraded {
+            Self::Untested
+        } else {
+            Self::Replaced(source.seen)
+        }
+    }
+}
+
+/// Describes the kind of network that a test service uses.
+fn network_kind(service: &str) -> &'static str {
+    if service == PLAIN {
+        "an overlay network"
+    } else {
+        "an encrypted network"
+    }
+}
+
+impl Results {
+    fn report(&self, node: &str, service: &str) -> Option<&PeerReport> {
+        self.reports
+            .iter()
+            .find(|report| report.node == node && report.service == service)
+    }
+
+    /// The nodes whose containers responded to this one.
+    fn reached(&self, report: &PeerReport) -> BTreeSet<&str> {
+        let answered = report.tasks.iter().filter(|(_, error)| error.is_empty());
+        answered
+            .filter_map(|(address, _)| self.addresses.get(address).map(String::as_str))
+            .collect()
+    }
+
+    pub fn failures(&self) -> Vec<String> {
+        let mut failures = Vec::new();
+        for node in &self.nodes {
+            for service in [PLAIN, ENCRYPTED] {
+                match self.report(node, service) {
+                    Some(report) => self.failures_of(report, &mut failures),
+                    None => {
+                        let reason = self
+                            .unstarted
+                            .get(node)
+                            .map_or("it did not say anything", String::as_str);
+                        failures.push(format!(
+                            "{node}: no container on {}: {reason}",
+                            network_kind(service)
+                        ));
+                    }
+                }
+            }
+        }
+        for entry in &self.entries {
+            if let ClientAddress::Replaced(seen) = entry.client {
+                failures.push(format!(
+                    "{}: tasks see clients of the published port {} as {seen}",
+                    entry.node, entry.address
+                ));
+            }
+            let failed: Vec<&String> = entry.errors.iter().filter(|error| !error.is_empty()).collect();
+            if let Some(error) = failed.first() {
+                failures.push(format!(
+                    "{}: {} of {} connections to the published port {} failed: {error}",
+                    entry.node,
+                    failed.len(),
+                    entry.errors.len(),
+                    entry.address
+                ));
+            }
+        }
+        failures
+    }
+
+    fn failures_of(&self, report: &PeerReport, failures: &mut Vec<String>) {
+        let (node, network) = (&report.node, network_kind(&report.service));
+        let reached = self.reached(report);
+        let named: BTreeMap<&str, &str> = report
+            .tasks
+            .iter()
+            .filter_map(|(address, error)| Some((self.addresses.get(address)?.as_str(), error.as_str())))
+            .collect();
+        for other in self
+            .nodes
+            .iter()
+            .filter(|other| !reached.contains(other.as_str()))
+        {
+            // A node without a container is reported separately.
+            if self.report(other, &report.service).is_some() {
+                let error = named
+                    .get(other.as_str())
+                    .copied()
+                    .unwrap_or("DNS does not know its container");
+                failures.push(format!("{node} does not reach {other} on {network}: {error}"));
+            }
+        }
+        for (target, error) in report.egress.iter().filter(|(_, error)| !error.is_empty()) {
+            failures.push(format!(
+                "{node}: its containers do not reach {target} outside of the node: {error}"
+            ));
+        }
+        let failed: Vec<&String> = report.vip.iter().filter(|error| !error.is_empty()).collect();
+        if let Some(error) = failed.first() {
+            let (count, all) = (failed.len(), report.vip.len());
+            failures.push(format!(
+                "{node}: {count} of {all} connections to a virtual IP on {network} failed: {error}"
+            ));
+        }
+    }
+
+    fn client_address(&self, node: &str) -> ClientAddress {
+        let entry = self.entries.iter().find(|entry| entry.node == node);
+        entry.map_or(ClientAddress::Untested, |entry| entry.client)
+    }
+
+    fn untested(&self) -> String {
+        let mut lines = vec!["not tested:".to_string()];
+        if !self.has_egress_target {
+            lines.push("  egress beyond the other nodes: name a server with --egress HOST:PORT".to_string());
+        }
+        let nodes = self.nodes.iter().map(String::as_str);
+        let nodes: Vec<&str> = nodes
+            .filter(|node| self.client_address(node) == ClientAddress::Untested)
+            .collect();
+        if !nodes.is_empty() {
+            lines.push(format!(
+                "  the client's address on {}: this needs a client on another host, with a known address",
+                nodes.join(", ")
+            ));
+        }
+        lines.push("  ports in host mode, and clients on other interfaces than the swarm's".to_string());
+        lines.join("\n")
+    }
+
+    fn row(&self, node: &str) -> [String; 8] {
+        let ratio = |good: usize, all: usize| format!("{good}/{all}");
+        let good = |errors: &[String]| errors.iter().filter(|error| error.is_empty()).count();
+        let reaches = |service: &str| {
+            let found = self.report(node, service);
+            ratio(
+                found.map_or(0, |found| self.reached(found).len()),
+                self.nodes.len(),
+            )
+        };
+        let vip = |service: &str| {
+            self.report(node, service).map_or_else(
+                || "-".to_string(),
+                |found| ratio(good(&found.vip), found.vip.len()),
+            )
+        };
+        let entry = self.entries.iter().find(|entry| entry.node == node);
+        let entry = entry.map_or_else(
+            || "-".to_string(),
+            |entry| ratio(good(&entry.errors), entry.errors.len()),
+        );
+        let client = match self.client_address(node) {
+            ClientAddress::Preserved => "kept",
+            ClientAddress::Untested => "-",
+            ClientAddress::Replaced(_) => "lost",
+        };
+        let egress = match self.report(node, ENCRYPTED).map(|found| &found.egress) {
+            Some(egress) if !egress.is_empty() => ratio(
+                egress.values().filter(|error| error.is_empty()).count(),
+                egress.len(),
+            ),
+            _ => "-".to_string(),
+        };
+        [
+            node.to_string(),
+            reaches(PLAIN),
+            reaches(ENCRYPTED),
+            vip(PLAIN),
+            vip(ENCRYPTED),
+            entry,
+            client.to_string(),
+            egress,
+        ]
+    }
+}
+
+/// Formats the hosts' own diagnoses, and what to do next.
+fn format_diagnoses(problems: &BTreeMap<String, String>) -> String {
+    if problems.is_empty() {
+        return "the hosts' own tests of the network find nothing wrong: run sudo skep doctor on each host that is named above"
+            .to_string();
+    }
+    let reasons: Vec<String> = problems
+        .iter()
+        .map(|(node, note)| format!("  {node}: {note}"))
+        .collect();
+    let nodes: Vec<&str> = problems.keys().map(String::as_str).collect();
+    format!(
+        "what the hosts themselves find wrong:\n{}\nnext: run sudo skep doctor on {}",
+        reasons.join("\n"),
+        nodes.join(", ")
+    )
+}
+
+pub fn format_results(results: &Results) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    table.set_header([
+        "NODE",
+        "REACHES",
+        "ENCRYPTED",
+        "VIRTUAL IP",
+        "ENCRYPTED",
+        "PUBLISHED PORT",
+        "CLIENT ADDRESS",
+        "EGRESS",
+    ]);
+    for node in &results.nodes {
+        table.add_row(results.row(node));
+    }
+    let mut parts = vec![table.trim_fmt(), results.untested()];
+    let failures = results.failures();
+    if failures.is_empty() {
+        parts.push("all tests passed".to_string());
+        return parts.join("\n\n");
+    }
+    parts.push(failures.join("\n"));
+    parts.push(format_diagnoses(&results.problems));
+    parts.join("\n\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn results(broken: &[(&str, &str)]) -> Results {
+        let nodes = ["a", "b", "c"];
+        let found = [PLAIN, ENCRYPTED].into_iter().flat_map(|service| {
+            nodes.iter().map(move |node| PeerReport {
+                service: service.to_string(),
+                node: node.to_string(),
+                tasks: nodes
+                    .iter()
+                    .map(|other| {
+                        let fails = service == PLAIN && broken.contains(&(*node, *other));
+                        (
+                            format!("{service}.{other}"),
+                            if fails { "no answer" } else { "" }.to_string(),
+                        )
+                    })
+                    .collect(),
+                vip: vec![String::new(); 3],
+                egress: BTreeMap::new(),
+            })
+        });
+        Results {
+            nodes: nodes.map(String::from).to_vec(),
+            reports: found.collect(),
+            addresses: [PLAIN, ENCRYPTED]
+                .iter()
+                .flat_map(|service| nodes.map(|node| (format!("{service}.{node}"), node.to_string())))
+                .collect(),
+            ..Results::default()
+        }
+    }
+
+    #[test]
+    fn a_good_network_is_one_line_a_node() {
+        let text = format_results(&results(&[]));
+        assert!(
+            text.ends_with("all tests passed") && text.lines().position(str::is_empty) == Some(4),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn lost_client_addresses_and_broken_egress_are_failures() {
+        let [own, entry] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
+        let mut results = results(&[]);
+        for (node, seen) in [("a", own), ("b", entry), ("c", [203, 0, 113, 1].into())] {
+            results.entries.push(PortResult {
+                node: node.to_string(),
+                address: "10.0.0.2:80".to_string(),
+                errors: Vec::new(),
+                client: ClientAddress::classify(SourceAddress { sent: own, seen }, own, entry),
+            });
+        }
+        results.reports[3]
+            .egress
+            .insert("example.com:443".into(), "no answer".into());
+        assert_eq!(
+            results.failures(),
+            [
+                "a: its containers do not reach example.com:443 outside of the node: no answer",
+                "b: tasks see clients of the published port 10.0.0.2:80 as 10.0.0.2",
+            ]
+        );
+        assert!(format_results(&results).contains("the client's address on c:"));
+    }
+
+    #[test]
+    fn what_fails_is_said_with_its_likely_cause() {
+        let mut results = results(&[("a", "b")]);
+        results
+            .reports
+            .retain(|found| found.node != "c" || found.service == PLAIN);
+        results
+            .unstarted
+            .insert("c".to_string(), "no suitable node".to_string());
+        assert_eq!(
+            results.failures(),
+            [
+                "a does not reach b on an overlay network: no answer",
+                "c: no container on an encrypted network: no suitable node"
+            ]
+        );
+        assert!(format_results(&results).contains("own tests of the network find nothing wrong"));
+        let closed = "b does not receive UDP 4789 from a".to_string();
+        results.problems = BTreeMap::from([("b".to_string(), closed)]);
+        assert!(
+            format_results(&results)
+                .ends_with("  b: b does not receive UDP 4789 from a\nnext: run sudo skep doctor on b")
+        );
+    }
+}

@@ -1,0 +1,295 @@
+//! Prints the tables of `skep ingress ls`, `skep net` and `skep swarm token ls`, or a message if a table is empty. Most values come
+//! from `agent/node/src/daemon/endpoints.rs`. `skep status` is in `status.rs`.
+
+use comfy_table::{Row, Table, presets};
+use skep_host::setting::Setting;
+use skep_model::api::ingress::{AddressInfo, AddressStatus, AllowLists, Ipv6Status, ProviderInfo};
+use skep_model::api::net::{Drops, Encryption, FlowTables, Tunnel};
+use skep_model::api::tokens::TokenInfo;
+
+const NO_ADDRESS: &str = "no ingress address: add one with 'skep ingress address add ADDRESS/PREFIX'";
+
+pub fn drops(response: &Drops) -> String {
+    if let Some(error) = &response.error {
+        return error.clone();
+    }
+    let rows = response
+        .drops
+        .iter()
+        .map(|row| [row.reason.clone(), row.packets.to_string(), row.meaning.clone()]);
+    render_table(&["REASON", "PACKETS", "MEANING"], rows)
+        .unwrap_or_else(|| "no packet was dropped".to_string())
+}
+
+pub fn flows(response: &FlowTables) -> String {
+    let rows = response.tables.iter().map(|row| {
+        [
+            row.table.clone(),
+            row.used.to_string(),
+            row.limit.to_string(),
+            row.bytes.to_string(),
+        ]
+    });
+    let rows = render_table(&["TABLE", "USED", "LIMIT", "BYTES"], rows);
+    rows.or(response.error.clone()).unwrap_or_default()
+}
+
+pub fn tunnel(response: &Tunnel) -> String {
+    if let Some(Some(error)) = &response.error {
+        return error.clone();
+    }
+    if !response.up {
+        return "this node has no encrypted network".to_string();
+    }
+    let mut facts = table(&[]);
+    for key in &response.keys {
+        facts.add_row(["public key", key]);
+    }
+    let peers = response.peers.iter().map(|peer| {
+        [
+            peer.hostname.clone(),
+            peer.address.clone(),
+            peer.tunnel.to_string(),
+        ]
+    });
+    let peers = render_table(&["HOSTNAME", "ADDRESS", "IN THE TUNNEL"], peers);
+    peers.map_or_else(|| facts.to_string(), |peers| format!("{facts}\n\n{peers}"))
+}
+
+/// What is encrypted in the swarm.
+pub fn encryption(response: &Encryption) -> String {
+    if response.always {
+        return "every network is encrypted, and so is the routing mesh".to_string();
+    }
+    let rule = "networks are encrypted if they were made with --opt encrypted";
+    match response.plain.as_slice() {
+        [] => rule.to_string(),
+        plain => format!("{rule}\nnot encrypted: {}", plain.join(", ")),
+    }
+}
+
+/// Formats the join tokens that have a limit.
+pub fn join_tokens(tokens: &[TokenInfo]) -> String {
+    let rows = tokens.iter().map(|token| {
+        [
+            token.id.clone(),
+            token.role.clone(),
+            token.uses_left.map_or("any".to_string(), |uses| uses.to_string()),
+            text_or(token.expires_at.as_deref(), "never"),
+        ]
+    });
+    render_table(&["ID", "ROLE", "USES LEFT", "EXPIRES"], rows)
+        .unwrap_or_else(|| "no join token but those of 'docker swarm join-token'".to_string())
+}
+
+pub fn settings(settings: &[Setting]) -> String {
+    let mut rows = table(&["SETTING", "VALUE", "FROM"]);
+    for setting in settings {
+        let value = setting.value.as_deref().unwrap_or("-");
+        rows.add_row([&setting.name, value, &setting.from.to_string()]);
+    }
+    rows.to_string()
+}
+
+/// Formats each floating IP with its active node.
+pub fn ingress(addresses: &[AddressStatus]) -> String {
+    let has_provider = addresses.iter().any(|row| row.provider.is_some());
+    let mut header = vec!["ADDRESS", "HOLDER", "SINCE", "REASON", "PREVIOUS", "OWNERS"];
+    header.extend(has_provider.then_some("PROVIDER"));
+    let rows = addresses.iter().map(|row| {
+        let mut cells = vec![
+            row.address.clone(),
+            text_or(row.holder.as_deref(), "nobody"),
+            row.since.clone().unwrap_or_default(),
+            row.reason.clone().unwrap_or_default(),
+            text_or(row.previous.as_deref(), "-"),
+            join_or(&row.owners, "nobody"),
+        ];
+        cells.extend(has_provider.then(|| provider(row.provider.as_ref())));
+        cells
+    });
+    render_table(&header, rows).unwrap_or_else(|| NO_ADDRESS.to_string())
+}
+
+/// The cloud provider's view of an ingress address.
+pub fn provider(info: Option<&ProviderInfo>) -> String {
+    match info {
+        None => "-".to_string(),
+        Some(info) if info.detail.is_empty() => info.state.clone(),
+        Some(info) => format!("{}: {}", info.state, info.detail),
+    }
+}
+
+/// Formats the configured floating IPs, and the nodes that may hold each.
+pub fn ingress_addresses(addresses: &[AddressInfo]) -> String {
+    let rows = addresses.iter().map(|row| {
+        [
+            row.address.clone(),
+            text_or(Some(&row.interface), "-"),
+            join_or(&row.constraints, "all"),
+            join_or(&row.services, "all"),
+            join_or(&row.owners, "nobody"),
+        ]
+    });
+    render_table(&["ADDRESS", "INTERFACE", "NODES", "SERVICES", "OWNERS"], rows)
+        .unwrap_or_else(|| NO_ADDRESS.to_string())
+}
+
+/// Who may connect to published ports.
+pub fn allowed(response: &AllowLists) -> String {
+    let default = join_or(&response.allow, "all");
+    if response.services.is_empty() {
+        return format!("published ports let in: {default}");
+    }
+    let mut rows = table(&["SERVICE", "LETS IN"]);
+    for row in &response.services {
+        rows.add_row([&row.service, &join_or(&row.allow, "all")]);
+    }
+    rows.add_row(["all others", default.as_str()]);
+    rows.to_string()
+}
+
+/// Lists the services that accept IPv6 clients, and those that do not.
+pub fn ingress_ipv6(response: &Ipv6Status) -> String {
+    let state = |enabled| if enabled { "on" } else { "off" };
+    let mut rows = table(&["SERVICE", "IPV6"]);
+    for row in &response.services {
+        rows.add_row([row.service.as_str(), state(row.enabled)]);
+    }
+    rows.add_row(["(default)", state(response.enabled)]);
+    if !response.enabled {
+        return rows.to_string();
+    }
+    format!(
+        "{rows}\nTasks must listen on [::]. 'crate status' warns about services that listen only on IPv4."
+    )
+}
+
+/// Returns `none` for a missing or empty value.
+pub fn text_or(value: Option<&str>, none: &str) -> String {
+    value.filter(|text| !text.is_empty()).unwrap_or(none).to_string()
+}
+
+pub fn join_or(values: &[String], none: &str) -> String {
+    text_or(Some(&values.join(", ")), none)
+}
+
+/// Formats a table. Returns `None` if there are no rows.
+pub fn render_table(header: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) -> Option<String> {
+    let mut table = table(header);
+    table.add_rows(rows);
+    (!table.is_empty()).then(|| table.to_string())
+}
+
+pub fn table(header: &[&str]) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    if !header.is_empty() {
+        table.set_header(header);
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::from_json;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn drops_are_a_table_or_a_sentence() {
+        assert_eq!(drops(&from_json(json!({"drops": []}))), "no packet was dropped");
+        let row = json!({"reason": "Land", "packets": 3, "meaning": "packet from an address to itself"});
+        assert!(drops(&from_json(json!({"drops": [row]}))).contains("address to itself"));
+        assert_eq!(
+            drops(&from_json(json!({"drops": [], "error": "not up"}))),
+            "not up"
+        );
+    }
+
+    #[test]
+    fn a_tunnel_shows_whom_it_leads_to() {
+        let peer = json!({"hostname": "n2", "address": "192.0.2.2", "tunnel": "240.0.0.2"});
+        let shown = tunnel(&from_json(
+            json!({"up": true, "error": null, "keys": ["AAAA="], "peers": [peer]}),
+        ));
+        assert!(shown.contains("AAAA=") && shown.contains("240.0.0.2"), "{shown}");
+        assert!(tunnel(&from_json(json!({"up": false, "keys": []}))).contains("no encrypted network"));
+        assert_eq!(
+            tunnel(&from_json(json!({"up": false, "error": "not up"}))),
+            "not up"
+        );
+    }
+
+    #[test]
+    fn networks_that_are_not_encrypted_are_named() {
+        let shown = encryption(&from_json(json!({"always": true, "plain": []})));
+        assert!(shown.contains("every network is encrypted"), "{shown}");
+        let shown = encryption(&from_json(json!({"always": false, "plain": ["app"]})));
+        assert!(shown.ends_with("not encrypted: app"), "{shown}");
+        assert_eq!(
+            encryption(&from_json(json!({"always": false, "plain": []})))
+                .lines()
+                .count(),
+            1
+        );
+    }
+
+    #[test]
+    fn flow_tables_show_their_limits() {
+        let answer =
+            json!({"tables": [{"table": "established", "used": 7, "limit": 131_072, "bytes": 22_020_096}]});
+        let shown = flows(&from_json(answer));
+        assert!(
+            shown.contains("established") && shown.contains("131072"),
+            "{shown}"
+        );
+        assert_eq!(
+            flows(&from_json(json!({"tables": [], "error": "not up"}))),
+            "not up"
+        );
+    }
+
+    #[test]
+    fn ingress_addresses_are_told_with_who_holds_them() {
+        let held = json!([
+            {"address": "192.0.2.9", "holder": "n2", "since": "2026-11-24T13:20:07Z", "reason": "lease of n1 ended",
+             "previous": "n1", "owners": ["n2", "n3"]},
+            {"address": "192.0.2.10", "holder": null, "since": null, "reason": null, "owners": []},
+        ]);
+        let lines: Vec<String> = ingress(&from_json::<Vec<_>>(held)).lines().map(words).collect();
+        assert_eq!(lines[0], "ADDRESS HOLDER SINCE REASON PREVIOUS OWNERS");
+        assert_eq!(
+            lines[1],
+            "192.0.2.9 n2 2026-11-24T13:20:07Z lease of n1 ended n1 n2, n3"
+        );
+        assert_eq!(lines[2], "192.0.2.10 nobody - nobody");
+        let asked = json!([{"address": "192.0.2.9/24", "interface": "eth1", "constraints": ["node.role==worker"],
+            "services": [], "owners": ["n1"]}]);
+        let lines: Vec<String> = ingress_addresses(&from_json::<Vec<_>>(asked))
+            .lines()
+            .map(words)
+            .collect();
+        assert_eq!(lines[1], "192.0.2.9/24 eth1 node.role==worker all n1");
+        assert!(ingress(&[]).starts_with("no ingress address"));
+    }
+
+    #[test]
+    fn who_may_connect_is_told_for_services_with_a_label() {
+        let shown = allowed(&from_json(
+            json!({"allow": ["10.0.0.0/8", "fd00::/8"], "services": []}),
+        ));
+        assert_eq!(shown, "published ports let in: 10.0.0.0/8, fd00::/8");
+        let response = json!({"allow": ["all"], "services": [
+            {"service": "db", "allow": ["10.0.0.0/8"]},
+        ]});
+        let lines: Vec<String> = allowed(&from_json(response)).lines().map(words).collect();
+        assert_eq!(lines[1], "db 10.0.0.0/8");
+        assert_eq!(lines[2], "all others all");
+    }
+
+    fn words(line: &str) -> String {
+        line.split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+}

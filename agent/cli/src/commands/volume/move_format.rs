@@ -1,0 +1,200 @@
+//! Formats the output of `skep volume move` and `skep volume moves`, and estimates how long a move takes.
+
+use skep_api::{MoveRow, Proposal, ProposedMove};
+
+use crate::commands::stats::format_bytes;
+use crate::commands::tables::table;
+
+/// The estimate assumes a network of 1 Gbit/s, and disks that keep up with it.
+const BYTES_PER_SECOND: u64 = 100_000_000;
+
+fn estimate_duration(size: u64) -> String {
+    match size.div_ceil(BYTES_PER_SECOND) {
+        0..=10 => "a few seconds".to_string(),
+        seconds @ 11..=90 => format!("about {seconds} s"),
+        seconds => format!("about {} min", seconds.div_ceil(60)),
+    }
+}
+
+/// Describes a proposed move of volumes, for the user to confirm.
+pub fn proposal(proposal: &Proposal) -> String {
+    let (from, mut lines) = (&proposal.from, Vec::new());
+    for one in &proposal.moves {
+        lines.extend(describe_move(from, one));
+    }
+    for staying in &proposal.stays {
+        lines.push(format!(
+            "{} stays on {from}: {}",
+            staying.volumes.join(", "),
+            staying.reason
+        ));
+    }
+    if lines.is_empty() {
+        return format!("{from} has no data to move");
+    }
+    if !proposal.moves.is_empty() {
+        let total: u64 = proposal.moves.iter().filter_map(|one| one.bytes).sum();
+        let is_known = proposal.moves.iter().all(|one| one.bytes.is_some());
+        lines.push(match is_known {
+            true => format!("Copying {} takes {} at 1 Gbit/s.", format_bytes(total), estimate_duration(total)),
+            false => "Some data has too many files to measure now, so time and room are unknown. If a disk fills up, that move is undone.".to_string(),
+        });
+        lines.push(format!(
+            "The old data is kept on {from} under a new name, until you remove it. If it has a copy on another node, that copy begins anew, without its history."
+        ));
+    }
+    lines.join("\n")
+}
+
+fn describe_move(from: &str, one: &ProposedMove) -> Vec<String> {
+    let (volumes, to) = (one.volumes.join(", "), &one.to);
+    let mut lines = vec![match one.bytes {
+        Some(size) => format!(
+            "{volumes} ({}): {from} -> {to}, where {} stay free",
+            format_bytes(size),
+            format_bytes(one.free_after)
+        ),
+        None => format!(
+            "{volumes} (size unknown): {from} -> {to}, where {} are free",
+            format_bytes(one.free_after)
+        ),
+    }];
+    lines.push(match one.stopping.is_empty() {
+        true => "  No service stops.".to_string(),
+        false => format!(
+            "  Stops {} after the copy: for the program's own stop and start, and about 3 s more (longer if it writes to large files).",
+            one.stopping.join(", ")
+        ),
+    });
+    let replaced = one.replaced.iter();
+    lines.extend(
+        replaced
+            .map(|volume| format!("  {to} has other data in {volume}. That data is kept under a new name.")),
+    );
+    lines
+}
+
+/// Describes the progress of a move of volumes.
+pub fn progress(row: &MoveRow) -> String {
+    let share = format!(
+        "{} of {}",
+        format_bytes(row.done_bytes),
+        format_bytes(row.total_bytes)
+    );
+    let route = if row.is_relayed { ", through a manager" } else { "" };
+    let mut parts = vec![match row.phase.as_str() {
+        "waiting" => "waiting for its turn".to_string(),
+        "copying" if row.pass == 0 => "copying".to_string(),
+        "copying" => format!("copying, pass {}: {share}{route}", row.pass),
+        "stopping" => format!("stopping {}", row.services.join(", "))
+            .trim_end()
+            .to_string(),
+        "sending" if row.is_failover => format!("unpacking the copy on {}", row.to),
+        "moved" if row.is_failover => "failed over".to_string(),
+        "sending" => format!("sending the rest{route}"),
+        "failed" => format!("failed: {}", row.error),
+        other => other.to_string(),
+    }];
+    parts.extend(row.waits_for.iter().map(|what| format!("waiting for {what}")));
+    parts.extend(row.starting.iter().cloned());
+    parts.join("; ")
+}
+
+/// The lines for a move that is over.
+pub fn outcome(row: &MoveRow) -> Vec<String> {
+    let mut lines = Vec::new();
+    if row.phase == "moved" && row.is_failover {
+        lines.push(format!(
+            "The copy of {} on {} has taken over.",
+            row.volumes.join(", "),
+            row.to
+        ));
+    } else if row.phase == "moved" {
+        let route = if row.is_relayed { " through a manager" } else { "" };
+        lines.push(format!(
+            "{} moved to {}: {} sent{route}, and the last pass took {:.1} s",
+            row.volumes.join(", "),
+            row.to,
+            format_bytes(row.sent_bytes),
+            row.pause_ms as f64 / 1000.0
+        ));
+    }
+    for kept in &row.kept {
+        let node = &kept.node;
+        let name = &kept.name;
+        lines.push(match name.starts_with('/') {
+            true => format!("  kept on {node}: the folder {name}"),
+            false => format!("  kept on {node}: {name} (to remove it: skep volume rm {name})"),
+        });
+    }
+    lines.extend(
+        row.waits_for
+            .iter()
+            .map(|what| format!("  still waiting for {what}")),
+    );
+    lines
+}
+
+/// The error for a move that is over, unless the data has moved and all tasks run.
+pub fn failure(row: &MoveRow) -> Option<String> {
+    let (volumes, tasks) = (row.volumes.join(", "), row.starting.join("; "));
+    let not_yet = match tasks.is_empty() {
+        true => String::new(),
+        false => format!(" Not running yet: {tasks}"),
+    };
+    match row.phase.as_str() {
+        "moved" if tasks.is_empty() => None,
+        "moved" => Some(format!("{volumes} has moved to {}.{not_yet}", row.to)),
+        _ => Some(format!(
+            "{volumes} did not move: {}. The data and its tasks stay on {}.{not_yet}",
+            row.error, row.from
+        )),
+    }
+}
+
+/// The table of `skep volume moves`.
+pub fn moves(rows: Vec<MoveRow>) -> String {
+    if rows.is_empty() {
+        return "no volume has been moved".to_string();
+    }
+    let mut table = table(&["VOLUMES", "FROM", "TO", "STATE", "RETAINED"]);
+    for row in rows {
+        let kept = row
+            .kept
+            .iter()
+            .map(|kept| format!("{}: {}", kept.node, kept.name));
+        let (kept, state) = (kept.collect::<Vec<_>>().join(", "), progress(&row));
+        table.add_row([row.volumes.join(", "), row.from, row.to, state, kept]);
+    }
+    table.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proposal_names_size_time_space_and_the_services_that_stop() {
+        let one = ProposedMove {
+            volumes: vec!["data".into(), "wal".into()],
+            to: "n2".into(),
+            bytes: Some(20 << 30),
+            free_after: 5 << 30,
+            stopping: vec!["db".into()],
+            replaced: vec!["wal".into()],
+            ..ProposedMove::default()
+        };
+        let shown = proposal(&Proposal {
+            from: "n1".into(),
+            moves: vec![one],
+            ..Proposal::default()
+        });
+        let parts = [
+            "data, wal (20.0 GiB): n1 -> n2, where 5.0 GiB stay free",
+            "Stops db after the copy",
+            "n2 has other data in wal",
+            "takes about 4 min",
+        ];
+        assert!(parts.iter().all(|part| shown.contains(part)), "{shown}");
+    }
+}

@@ -1,0 +1,197 @@
+//! The allow list of API requests that the live page may send. The list deliberately excludes join tokens (`/swarm`), unlock keys,
+//! secrets, `exec` and the files of containers.
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use super::update::UpdateRequest;
+
+/// How an allowed request is forwarded to the API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Forwards the request to this path and query, and returns the response unchanged.
+    Forward(String),
+    /// Forwards the request, and redacts the response with `redact.rs`.
+    Redact(String),
+    /// Updates a service, within the limits of `update.rs`.
+    Update(UpdateRequest),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AccessError {
+    #[error("the live page cannot ask for this")]
+    Unknown,
+    #[error("this link is for reading only: 'skep ui --allow-changes' prints one that allows changes")]
+    ReadOnly,
+}
+
+/// Checks a request against the allow list. `path` is the part after `/api`, and `query` is the raw query string.
+///
+/// # Errors
+/// Fails if the request is not allowed.
+pub fn authorize(method: &str, path: &str, query: &str, can_change: bool) -> Result<Action, AccessError> {
+    let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
+    let target = |query: &str| match query {
+        "" => format!("/{}", segments.join("/")),
+        query => format!("/{}?{query}", segments.join("/")),
+    };
+    match (method, segments.as_slice()) {
+        ("GET", ["skep", "watch"]) => Ok(Action::Forward(target(&format!("changes={can_change}")))),
+        ("GET", ["events"]) => Ok(Action::Forward(target(&swarm_events_query(query)))),
+        // Queries are rejected, because a filter would let the client test guesses of a redacted label.
+        (
+            "GET",
+            ["services" | "tasks" | "nodes" | "networks"]
+            | ["services" | "tasks" | "nodes" | "networks", _]
+            | ["skep", "gateway"],
+        ) if query.is_empty() => Ok(Action::Redact(target(""))),
+        (
+            "GET",
+            ["version"]
+            | ["services" | "tasks", _, "logs"]
+            | ["skep", "cron" | "explain", _]
+            | ["skep", "cron" | "measures" | "ingress" | "containers"]
+            | ["skep", "ingress", "addresses" | "allow"],
+        ) => Ok(Action::Forward(target(query))),
+        ("POST", ["services", service, "update"]) if can_change => parse_update(service, query)
+            .map(Action::Update)
+            .ok_or(AccessError::Unknown),
+        ("POST", ["skep", "cron", _, "run"]) if can_change => Ok(Action::Forward(target(""))),
+        ("POST", ["services", _, "update"] | ["skep", "cron", _, "run"]) => Err(AccessError::ReadOnly),
+        _ => Err(AccessError::Unknown),
+    }
+}
+
+/// Parses an update request. Returns `None` if the query has an option that the dashboard does not use.
+fn parse_update(service: &str, query: &str) -> Option<UpdateRequest> {
+    let (version, is_rollback) = match query.strip_suffix("&rollback=previous") {
+        Some(version) => (version, true),
+        None => (query, false),
+    };
+    Some(UpdateRequest {
+        service: service.to_string(),
+        version: version.strip_prefix("version=")?.parse().ok()?,
+        is_rollback,
+    })
+}
+
+/// Restricts an events query to swarm events. Container events would reveal the commands that were run in this node's containers.
+fn swarm_events_query(query: &str) -> String {
+    let is_time = |pair: &&str| ["since=", "until="].iter().any(|key| pair.starts_with(key));
+    let times = query.split('&').filter(is_time).map(String::from);
+    let filters = json!({"scope": ["swarm"], "type": ["node", "service", "network", "secret", "config"]});
+    let filters = format!("filters={}", percent_encode(&filters));
+    times.chain([filters]).collect::<Vec<_>>().join("&")
+}
+
+fn percent_encode(value: &Value) -> String {
+    utf8_percent_encode(&value.to_string(), NON_ALPHANUMERIC).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PRIVATE: [&str; 24] = [
+        "/",
+        "/swarm",
+        "/swarm/unlockkey",
+        "/info",
+        "/secrets",
+        "/secrets/x",
+        "/configs",
+        "/configs/x",
+        "/containers/json",
+        "/containers/x/json",
+        "/containers/x/archive",
+        "/containers/x/export",
+        "/containers/x/logs",
+        "/containers/x/attach/ws",
+        "/images/json",
+        "/skep/config",
+        "/skep/swarm/tokens",
+        "/skep/status",
+        "/skep/services",
+        "/v1.41/swarm",
+        "/v1.41/services",
+        "/services/../swarm",
+        "//swarm",
+        "/%73warm",
+    ];
+
+    #[test]
+    fn nothing_secret_passes() {
+        for path in PRIVATE {
+            for method in ["GET", "HEAD", "POST", "PUT", "DELETE"] {
+                let way = authorize(method, path, "", true);
+                assert_eq!(way, Err(AccessError::Unknown), "{method} {path}");
+            }
+        }
+        for path in [
+            "/services/create",
+            "/nodes/x/update",
+            "/containers/x/exec",
+            "/exec/x/start",
+        ] {
+            assert_eq!(
+                authorize("POST", path, "", true),
+                Err(AccessError::Unknown),
+                "{path}"
+            );
+        }
+        assert_eq!(
+            authorize("DELETE", "/services/web", "", true),
+            Err(AccessError::Unknown)
+        );
+    }
+
+    #[test]
+    fn reading_is_not_changing() {
+        let read = "/services/web/logs";
+        let target = "/services/web/logs?follow=1".to_string();
+        assert_eq!(
+            authorize("GET", read, "follow=1", false),
+            Ok(Action::Forward(target))
+        );
+        for path in ["/services/web/update", "/skep/cron/dump/run"] {
+            assert_eq!(authorize("POST", path, "", false), Err(AccessError::ReadOnly));
+            assert!(authorize("POST", path, "version=7", true).is_ok());
+        }
+        let hidden = Action::Redact("/services/web".to_string());
+        assert_eq!(authorize("GET", "/services/web", "", true), Ok(hidden));
+    }
+
+    #[test]
+    fn the_page_cannot_choose_what_it_may_do() {
+        let watch = Action::Forward("/skep/watch?changes=false".to_string());
+        assert_eq!(authorize("GET", "/skep/watch", "changes=true", false), Ok(watch));
+        let Ok(Action::Forward(events)) = authorize("GET", "/events", "filters={}&since=1", false) else {
+            panic!("events are refused");
+        };
+        assert!(events.starts_with("/events?since=1&filters=%7B%22scope%22%3A%5B%22swarm%22%5D"));
+        assert!(!events.contains("{}"), "{events}");
+    }
+
+    #[test]
+    fn no_option_gets_past_the_checks() {
+        let update = |query| authorize("POST", "/services/web/update", query, true);
+        let Ok(Action::Update(order)) = update("version=7&rollback=previous") else {
+            panic!("a rollback is refused");
+        };
+        assert!(order.is_rollback);
+        assert_eq!(order.target(), "/services/web/update?version=7&rollback=previous");
+        for query in [
+            "rollback=previous&version=7",
+            "version=7&%72ollback=previous",
+            "version=7&registryAuthFrom=previous-spec",
+            "version=7&version=8",
+        ] {
+            assert_eq!(update(query), Err(AccessError::Unknown), "{query}");
+        }
+        let guess = r#"filters={"label":["password=hunter2"]}"#;
+        assert_eq!(
+            authorize("GET", "/services", guess, false),
+            Err(AccessError::Unknown)
+        );
+    }
+}

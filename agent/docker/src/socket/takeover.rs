@@ -1,0 +1,410 @@
+//! `skep docker-socket take` and `release`. Containers keep running during both commands, and both can be repeated after a failed
+//! step. The switch is refused if Docker is in Swarm mode, `docker.socket` is missing, `live-restore` is off, or dockerd opens its own
+//! socket.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::Value;
+use skep_common::default_if_not_found;
+use skep_host::docker_socket::{
+    DEFAULT_SOCKET, DROP_IN, ENGINE_SOCKET, engine_socket, is_taken, swarm_mode_message,
+};
+use skep_host::io::systemd::{is_active, property, systemctl};
+use skep_host::say;
+use tokio::time::sleep;
+
+use super::listen_addresses::{self, Hosts, ListenConfig, TCP_BYPASS_REMEDY, tcp_bypass_warning};
+use super::live_restore;
+use crate::engine::Engine;
+use crate::swarm_mode_cleanup;
+
+pub const DAEMON_JSON: &str = "/etc/docker/daemon.json";
+/// The drop-in's name during a release. systemd ignores it under this name.
+const RELEASED_DROP_IN: &str = "/etc/systemd/system/docker.socket.d/skep.released";
+/// Comment in the drop-in that tells `release` to switch live-restore off again.
+const LIVE_RESTORE_MARKER: &str = "# live-restore was off before.";
+const RELAY_UNIT: &str = "skep-docker.socket";
+const DOCKER_UNITS: [&str; 2] = ["docker.service", "docker.socket"];
+/// Docker reads its settings within milliseconds of a reload.
+const MAX_RELOAD_POLLS: u32 = 50;
+
+/// Lets plain `docker` commands reach Skep.
+///
+/// # Errors
+/// When this cannot be done on this host. Then everything is as before.
+pub async fn take() -> anyhow::Result<()> {
+    if is_taken() && is_active(RELAY_UNIT).await? && is_active("docker.socket").await? {
+        say!("plain docker commands reach Skep already");
+        return Ok(());
+    }
+    check_host()?;
+    // An earlier attempt may have ended before Docker's socket moved.
+    let has_moved = is_taken() && Path::new(ENGINE_SOCKET).exists();
+    let engine = Engine::new(if has_moved { ENGINE_SOCKET } else { DEFAULT_SOCKET }.into());
+    refuse_swarm_mode(&engine).await?;
+    let listening = check_listen_config().await?;
+    let command_line = dockerd_command().await?;
+    remove_swarm_leftovers(&command_line).await?;
+    let was_off = switch_live_restore_on(&engine, &command_line).await? || has_live_restore_marker(DROP_IN);
+    say!("moving the Docker Engine's socket to {ENGINE_SOCKET}; Docker restarts, and all containers go on");
+    // If an earlier try was interrupted, it has stopped Docker.
+    let was_running = is_taken() || is_running_or_starting("docker.service").await?;
+    if let Err(error) = move_engine_socket(was_off, was_running, listening.opens_own_socket).await {
+        return match restore_engine_socket(was_running).await {
+            Ok(()) => Err(error.context("everything is as before")),
+            Err(undo) => Err(undo.context(format!(
+                "{error:#}. Run skep docker-socket release to undo the rest"
+            ))),
+        };
+    }
+    say!("docker commands reach Skep now, without DOCKER_HOST. `skep docker-socket release` ends that");
+    print_containers_with_stale_socket().await;
+    if !listening.tcp.is_empty() {
+        say!("{}. {}", tcp_bypass_warning(&listening.tcp), TCP_BYPASS_REMEDY);
+    }
+    Ok(())
+}
+
+/// Gives the Docker Engine its socket back.
+///
+/// # Errors
+/// When a step fails. It can be repeated.
+pub async fn release() -> anyhow::Result<()> {
+    if !is_taken() && !Path::new(RELEASED_DROP_IN).exists() {
+        say!("plain docker commands reach the Docker Engine already");
+        return Ok(());
+    }
+    say!(
+        "moving the Docker Engine's socket back to {DEFAULT_SOCKET}; Docker restarts, and all containers go on"
+    );
+    let was_running = !is_taken() || is_running_or_starting("docker.service").await?;
+    restore_engine_socket(was_running).await?;
+    say!("docker commands reach the Docker Engine now");
+    print_containers_with_stale_socket().await;
+    Ok(())
+}
+
+/// Checks the preconditions of [`take`]. Changes nothing.
+///
+/// # Errors
+/// When [`take`] would refuse for another reason than Swarm mode.
+pub async fn check() -> anyhow::Result<()> {
+    check_host()?;
+    live_restore::check(Path::new(DAEMON_JSON))?;
+    check_listen_config().await.map(drop)
+}
+
+/// Takes live-restore out of Docker's settings, because Docker does not start in Swarm mode with it. [`release`] leaves the option
+/// there if [`take`] was interrupted before it had noted that the option was off.
+///
+/// # Errors
+/// When the settings cannot be changed, or Docker does not read them.
+pub async fn remove_live_restore() -> anyhow::Result<()> {
+    if !live_restore::is_configured(Path::new(DAEMON_JSON))? {
+        return Ok(());
+    }
+    say!("switching live-restore off in {DAEMON_JSON}: Docker's Swarm mode does not work with it");
+    switch_live_restore_off().await
+}
+
+async fn check_listen_config() -> anyhow::Result<ListenConfig> {
+    // The unit may have been fixed since Docker started.
+    systemctl(&["daemon-reload"]).await?;
+    let listening = listen_config().await?;
+    if let Some((text, remedy)) = &listening.blocker {
+        bail!("{text}. To fix it, {remedy}");
+    }
+    Ok(listening)
+}
+
+fn check_host() -> anyhow::Result<()> {
+    skep_ebpf_loader::check_programs()?;
+    if let Err(findings) = skep_ebpf_loader::check_kernel() {
+        bail!("Skep cannot run on this host:\n  {}", findings.join("\n  "));
+    }
+    ensure!(
+        sd_notify::booted()?,
+        "this host was not started by systemd, which holds the sockets"
+    );
+    ensure!(
+        has_unit(RELAY_UNIT),
+        "there is no systemd unit {RELAY_UNIT}, which the package of Skep has"
+    );
+    Ok(())
+}
+
+fn has_unit(unit: &str) -> bool {
+    let dirs = [
+        "/etc/systemd/system",
+        "/run/systemd/system",
+        "/usr/lib/systemd/system",
+        "/lib/systemd/system",
+    ];
+    dirs.iter().any(|dir| Path::new(dir).join(unit).exists())
+}
+
+/// Fails if the Engine is in Swarm mode. Checks the state file if the Engine is stopped: with live-restore on, it would not start in Swarm mode.
+async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
+    let is_in_swarm_mode = match engine.info().await {
+        Ok(info) => info.swarm_active,
+        Err(_) => data_root().join("swarm/docker-state.json").exists(),
+    };
+    ensure!(!is_in_swarm_mode, swarm_mode_message(engine.socket()));
+    Ok(())
+}
+
+/// Every migration from Docker's Swarm mode takes over the socket, so Swarm's leftovers are removed here.
+async fn remove_swarm_leftovers(command_line: &str) -> anyhow::Result<()> {
+    // Up to version 20.10, an Engine with this option has overlay networks that are in use outside of Swarm mode.
+    let settings = fs::read_to_string(DAEMON_JSON).unwrap_or_default();
+    if command_line.contains("cluster-store") || settings.contains("cluster-store") {
+        return Ok(());
+    }
+    let removed = swarm_mode_cleanup::remove_leftovers().await?;
+    if !removed.is_empty() {
+        say!(
+            "removed what Docker's Swarm mode left behind: {}",
+            removed.join(", ")
+        );
+    }
+    Ok(())
+}
+
+/// Docker's `data-root`, which holds its images, containers and swarm state.
+pub fn data_root() -> PathBuf {
+    let settings = fs::read_to_string(DAEMON_JSON).unwrap_or_default();
+    let settings: Value = serde_json::from_str(&settings).unwrap_or_default();
+    PathBuf::from(settings["data-root"].as_str().unwrap_or("/var/lib/docker"))
+}
+
+/// Where dockerd listens from its next start on.
+///
+/// # Errors
+/// When there is no systemctl, or Docker's settings cannot be read.
+pub async fn listen_config() -> anyhow::Result<ListenConfig> {
+    if !has_unit("docker.socket") {
+        let text = "Docker does not come from a package that Skep can work with: there is no systemd unit docker.socket";
+        let remedy = "install docker.io or docker-ce in place of it, then run: skep docker-socket take";
+        return Ok(ListenConfig {
+            blocker: Some((text.to_string(), remedy.to_string())),
+            ..ListenConfig::default()
+        });
+    }
+    let settings = live_restore::read(Path::new(DAEMON_JSON))?;
+    let (running, unit) = (
+        dockerd_command().await?,
+        property("docker.service", "ExecStart").await?,
+    );
+    let (now, next) = (Hosts::read(&running, &settings), Hosts::read(&unit, &settings));
+    // The unit may take its options from variables, whose values only the running process shows.
+    let hosts = if now.uses_socket_activation()
+        || (now.from_command_line && !next.from_command_line && unit.contains('$'))
+    {
+        now
+    } else {
+        next
+    };
+    let mut obstacle = hosts.blocker(None);
+    if obstacle.is_some() {
+        obstacle = hosts.blocker(file_with_options().await?.as_deref());
+    }
+    let tcp = hosts.tcp().into_iter().map(String::from).collect();
+    Ok(ListenConfig {
+        opens_own_socket: obstacle.is_none() && !hosts.uses_socket_activation(),
+        blocker: obstacle,
+        tcp,
+    })
+}
+
+/// Finds the unit file or drop-in that makes dockerd open a socket itself.
+async fn file_with_options() -> anyhow::Result<Option<String>> {
+    let own = property("docker.service", "FragmentPath").await?;
+    let more = property("docker.service", "DropInPaths").await?;
+    let mut files = own.split_whitespace().chain(more.split_whitespace()).rev();
+    let has_options = |file: &&str| fs::read_to_string(file).is_ok_and(|text| text.contains("unix://"));
+    Ok(files.find(has_options).map(String::from))
+}
+
+/// dockerd's command line. Prefers that of the running process, because the unit may take options from variables.
+async fn dockerd_command() -> anyhow::Result<String> {
+    let pid = property("docker.service", "MainPID").await?;
+    match fs::read(format!("/proc/{pid}/cmdline")) {
+        Ok(command) if pid != "0" => Ok(String::from_utf8_lossy(&command).replace('\0', " ")),
+        _ => property("docker.service", "ExecStart").await,
+    }
+}
+
+/// Enables live-restore, and returns whether it was off in Docker's settings. Docker restarts with these settings, and without the option it stops all containers that it finds.
+async fn switch_live_restore_on(engine: &Engine, command_line: &str) -> anyhow::Result<bool> {
+    // Docker does not start if an option is in both places.
+    let has_flag = command_line.contains("--live-restore");
+    let was_off = !has_flag && live_restore::enable(Path::new(DAEMON_JSON))?;
+    if was_off {
+        say!("switched live-restore on in {DAEMON_JSON}: containers go on while Docker restarts");
+    }
+    let read = match is_active("docker.service").await? {
+        true => reload(engine, true).await,
+        false => Ok(()),
+    };
+    if let Err(error) = read {
+        if was_off {
+            live_restore::remove_option(Path::new(DAEMON_JSON))?;
+        }
+        return Err(error);
+    }
+    Ok(was_off)
+}
+
+/// Makes Docker reload its settings, and waits until live-restore equals `is_on`.
+///
+/// # Errors
+/// When Docker does not change it.
+pub async fn reload(engine: &Engine, is_on: bool) -> anyhow::Result<()> {
+    if engine.info().await?.live_restore == is_on {
+        return Ok(());
+    }
+    // Send SIGHUP as the unit's reload does. systemd accepts no reload job while the host shuts down.
+    let pid: i32 = property("docker.service", "MainPID")
+        .await?
+        .parse()
+        .unwrap_or_default();
+    ensure!(pid > 0, "Docker does not run");
+    kill(Pid::from_raw(pid), Signal::SIGHUP).context("have Docker read its settings")?;
+    for _ in 0..MAX_RELOAD_POLLS {
+        if engine.info().await?.live_restore == is_on {
+            return Ok(());
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    bail!("Docker was reloaded, but did not change live-restore")
+}
+
+/// Moves the Engine's socket and starts the relay. `was_off`: live-restore was off. `opens_own`: dockerd does not take its socket from systemd yet.
+async fn move_engine_socket(was_off: bool, was_running: bool, opens_own: bool) -> anyhow::Result<()> {
+    let remark = if was_off { LIVE_RESTORE_MARKER } else { "" };
+    let before = fs::read_to_string(DROP_IN).unwrap_or_default();
+    let settings = Path::new(DAEMON_JSON);
+    let planned = if opens_own {
+        listen_addresses::plan_socket_activation(settings)?
+    } else {
+        None
+    };
+    let hosts = match &planned {
+        Some((_, remark)) => remark,
+        // Keep the undo comment of an earlier attempt, if there is one.
+        None => listen_addresses::undo_comment(&before).unwrap_or_default(),
+    };
+    let text = format!(
+        "# Made by `skep docker-socket take`, removed by `skep docker-socket release`.\n{remark}\n{hosts}\n\
+         [Socket]\nListenStream=\nListenStream={ENGINE_SOCKET}\n"
+    );
+    let dir = Path::new(DROP_IN).parent().context("the drop-in has a folder")?;
+    fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
+    fs::write(DROP_IN, text).with_context(|| format!("write {DROP_IN}"))?;
+    if let Some((text, _)) = planned {
+        live_restore::replace(settings, &text)?;
+    }
+    restart_docker(&["enable", "--now", RELAY_UNIT], was_running).await?;
+    if was_running {
+        let moved = Engine::new(ENGINE_SOCKET.into());
+        moved
+            .info()
+            .await
+            .context("the Docker Engine does not use its new socket")?;
+    }
+    Ok(())
+}
+
+async fn restore_engine_socket(was_running: bool) -> anyhow::Result<()> {
+    if is_taken() {
+        fs::rename(DROP_IN, RELEASED_DROP_IN).with_context(|| format!("rename {DROP_IN}"))?;
+    }
+    listen_addresses::restore(
+        Path::new(DAEMON_JSON),
+        &fs::read_to_string(RELEASED_DROP_IN).unwrap_or_default(),
+    )?;
+    let relay = ["disable", "--now", RELAY_UNIT, "skep-docker.service"];
+    restart_docker(&relay, was_running).await?;
+    // systemd leaves the stale socket file behind.
+    remove(Path::new(ENGINE_SOCKET).parent(), |dir| fs::remove_dir_all(dir))?;
+    if has_live_restore_marker(RELEASED_DROP_IN) {
+        switch_live_restore_off().await?;
+    }
+    remove(Some(Path::new(RELEASED_DROP_IN)), |file| fs::remove_file(file))?;
+    // Fails harmlessly if the directory has other drop-ins.
+    drop(Path::new(DROP_IN).parent().map(fs::remove_dir));
+    Ok(())
+}
+
+fn has_live_restore_marker(path: &str) -> bool {
+    fs::read_to_string(path).is_ok_and(|text| text.contains(LIVE_RESTORE_MARKER))
+}
+
+fn remove(path: Option<&Path>, how: impl Fn(&Path) -> std::io::Result<()>) -> anyhow::Result<()> {
+    let Some(path) = path else { return Ok(()) };
+    default_if_not_found(how(path)).with_context(|| format!("remove {}", path.display()))
+}
+
+async fn switch_live_restore_off() -> anyhow::Result<()> {
+    if !is_active("docker.service").await? {
+        say!(
+            "live-restore stays on in {DAEMON_JSON}: without it, Docker would stop running containers at its start"
+        );
+        return Ok(());
+    }
+    live_restore::disable(Path::new(DAEMON_JSON))?;
+    reload(&Engine::new(engine_socket(None)), false).await?;
+    live_restore::remove_option(Path::new(DAEMON_JSON))
+}
+
+/// Restarts Docker, and restarts the agent while Docker is stopped. The agent reads the Engine's socket path at its start, and Docker needs the agent's network driver at its own start. Continues after an error, because Docker must not stay down.
+async fn restart_docker(relay: &[&str], was_running: bool) -> anyhow::Result<()> {
+    // Units that need Docker would be stopped with it, and not started again.
+    let stop = [&["stop", "--job-mode=ignore-requirements"], &DOCKER_UNITS[..]].concat();
+    let mut steps = vec![vec!["daemon-reload"], stop];
+    if is_running_or_starting("skep.service").await? {
+        steps.push(vec!["restart", "skep.service"]);
+    }
+    steps.push(relay.to_vec());
+    // A few restarts within a minute count as a failure.
+    steps.push([&["reset-failed"], &DOCKER_UNITS[..]].concat());
+    steps.push(vec!["start", "docker.socket"]);
+    if was_running {
+        steps.push(vec!["start", "docker.service"]);
+    }
+    let mut result = Ok(());
+    for step in steps {
+        result = result.and(systemctl(&step).await);
+    }
+    result
+}
+
+/// Whether a unit runs, or is about to.
+async fn is_running_or_starting(unit: &str) -> anyhow::Result<bool> {
+    let state = property(unit, "ActiveState").await?;
+    Ok(!matches!(state.as_str(), "" | "inactive" | "failed"))
+}
+
+/// Lists the containers that mounted the old socket, on which nothing listens any more. The socket has already moved, so an error is only printed.
+async fn print_containers_with_stale_socket() {
+    // A request would start a stopped Docker through socket activation.
+    if !matches!(is_active("docker.service").await, Ok(true)) {
+        return;
+    }
+    match Engine::new(engine_socket(None))
+        .containers_that_mount(&skep_host::docker_socket::DEFAULT_SOCKET_PATHS)
+        .await
+    {
+        Ok(names) if names.is_empty() => {}
+        Ok(names) => say!(
+            "restart these containers, which have mounted Docker's socket: {}",
+            names.join(", ")
+        ),
+        Err(error) => say!("restart all containers that have mounted Docker's socket ({error})"),
+    }
+}

@@ -1,0 +1,156 @@
+//! Defines which hosts forward which published ports while some hosts are in Docker Swarm and others in Skep. Every host gets the same table. `port_forwarding.rs` stores the table and turns it into firewall rules.
+
+use std::collections::BTreeSet;
+
+use skep_model::{PortConfig, Protocol, PublishMode, Service, StringEnum};
+use skep_network::core::address_set::AddressSet;
+use skep_network::core::port_forwarding::table::{ForwardedPort, Transport};
+use skep_orchestrator::floating_ip::ADDRESS_LABEL;
+use skep_orchestrator::gateway::is_gateway;
+use skep_orchestrator::network::allow_list::AllowLists;
+use skep_orchestrator::state::ClusterState;
+
+use super::firewall::rule::parse_addresses;
+
+/// If this service label is `false`, none of the service's ports are forwarded.
+pub const LABEL: &str = "skep.migrate.pass-on";
+
+/// Returns the ports of `service` that can be forwarded, with empty `from` and `to`. [`plan_notes`] lists the other ports.
+pub fn forwardable_ports(state: &ClusterState, service: &Service) -> Vec<ForwardedPort> {
+    let allowed = AllowLists::from_state(state).for_labels(&service.spec.labels);
+    let forwarded = |port: &PortConfig| {
+        Some(ForwardedPort {
+            protocol: transport(service, port).ok()?,
+            number: u16::try_from(port.published_port).ok()?,
+            from: BTreeSet::new(),
+            to: BTreeSet::new(),
+            allowed: allowed.iter().map(|network| network.net()).collect(),
+            // Docker Swarm's routing mesh hides the client's address, so only services with ports in host mode can depend on it.
+            needs_address: port.publish_mode() == PublishMode::Host,
+        })
+    };
+    service.ports.iter().filter_map(forwarded).collect()
+}
+
+/// Returns the port's protocol, or the reason why the port cannot be forwarded.
+fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static str> {
+    if service
+        .spec
+        .labels
+        .get(LABEL)
+        .is_some_and(|value| value == "false")
+    {
+        return Err("its label says so");
+    }
+    if is_gateway(&service.spec) {
+        return Err("routes of the gateway may look at the client's address");
+    }
+    if service.spec.labels.contains_key(ADDRESS_LABEL) {
+        return Err("it answers only on its ingress address");
+    }
+    match port.protocol() {
+        _ if port.published_port == 0 => Err("each task gets another port"),
+        Protocol::Tcp => Ok(Transport::Tcp),
+        Protocol::Udp => Ok(Transport::Udp),
+        Protocol::Sctp => Err("only TCP and UDP can be passed on"),
+    }
+}
+
+/// Whether `service` is a Traefik with a route that allows the hosts' addresses, but not those of Docker's routing mesh. In Docker Swarm, that route was closed to outside clients. In Skep, it would be open to any client whose connection a host forwards with its own source address.
+pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
+    if !service.spec.task.container.image.contains("traefik") {
+        return false;
+    }
+    let parse_all = |texts: Vec<&str>| {
+        texts
+            .into_iter()
+            .filter_map(|text| parse_addresses(text.trim()))
+            .fold(AddressSet::default(), |all, more| all.union(&more))
+    };
+    let hosts = parse_all(state.nodes.values().map(|node| node.address.as_str()).collect());
+    let subnets = state.ingress().into_iter().flat_map(|network| &network.ipam);
+    let mesh = parse_all(subnets.map(|ipam| ipam.subnet.as_str()).collect());
+    let mut labels = state.services.values().flat_map(|service| &service.spec.labels);
+    labels.any(|(key, value)| {
+        key.to_lowercase().ends_with("list.sourcerange") && {
+            let admitted = parse_all(value.split(',').collect());
+            !admitted.intersection(&hosts).is_empty() && admitted.intersection(&mesh).is_empty()
+        }
+    })
+}
+
+/// Returns the plan's lines about ports that are not forwarded, or are forwarded only in some networks.
+pub fn plan_notes(state: &ClusterState) -> Vec<String> {
+    let (mut lines, mut hidden) = (Vec::new(), BTreeSet::new());
+    for service in state.services.values() {
+        for port in &service.ports {
+            let remark = match transport(service, port) {
+                Err(reason) => format!("is not passed on, because {reason}"),
+                Ok(_) if port.publish_mode() == PublishMode::Host => {
+                    "sees clients' addresses, so it is passed on only between hosts in one layer-2 network"
+                        .to_string()
+                }
+                Ok(_) if would_trust_hosts(state, service) => {
+                    "is not passed on once the service runs in Skep, because a route would take all clients for a host that it admits".to_string()
+                }
+                Ok(_) => {
+                    hidden.insert(service.spec.name.as_str());
+                    continue;
+                }
+            };
+            let number = match port.published_port {
+                0 => port.target_port,
+                number => number,
+            };
+            let (name, protocol) = (&service.spec.name, port.protocol().as_str());
+            lines.push(format!("{name}: port {number}/{protocol} {remark}"));
+        }
+    }
+    lines.sort();
+    if !hidden.is_empty() {
+        lines.push(format!(
+            "{}: in Skep, a client whose connection is passed on has the address of a host. If such a service trusts the hosts' \
+             addresses, give it the label {LABEL}=false",
+            Vec::from_iter(hidden).join(", ")
+        ));
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_model::Node;
+
+    use super::*;
+
+    #[test]
+    fn a_route_that_admits_the_hosts_is_not_opened() {
+        let remarks_for = |range: &str| {
+            let mut service = Service::default();
+            service.spec.name = "proxy".to_string();
+            service.spec.task.container.image = "traefik:v3".to_string();
+            let key = "traefik.http.middlewares.lan.ipAllowList.sourceRange";
+            service.spec.labels.insert(key.to_string(), range.to_string());
+            service.ports.push(PortConfig {
+                published_port: 443,
+                ..PortConfig::default()
+            });
+            let node = Node {
+                address: "192.168.1.5".to_string(),
+                ..Node::default()
+            };
+            let mut state = ClusterState::default();
+            state.nodes.insert("n".to_string(), Arc::new(node));
+            state.services.insert("s".to_string(), Arc::new(service));
+            plan_notes(&state).concat()
+        };
+        assert!(
+            remarks_for("127.0.0.1/32, 192.168.0.0/16").starts_with("proxy: port 443/tcp is not passed on")
+        );
+        assert!(
+            remarks_for("203.0.113.7").starts_with("proxy: in Skep, a client whose connection is passed on")
+        );
+    }
+}

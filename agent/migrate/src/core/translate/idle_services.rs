@@ -1,0 +1,105 @@
+//! Finds the hosts with the volumes of a service that has no task history, such as a service with 0 replicas. Docker Swarm deletes the
+//! tasks of such a service, so only the hosts' lists of volumes show where its data is.
+
+use skep_model::*;
+use skep_orchestrator::placement::is_local_volume;
+use skep_orchestrator::state::{is_job, node_name};
+use skep_orchestrator::template::{TemplateValues, expand};
+
+use super::builder::Builder;
+use crate::core::notes::Loss;
+use crate::core::requirements::{has_variable_source, host_data, is_global, meets_constraints};
+use crate::core::swarmkit::OldService;
+
+impl Builder<'_> {
+    /// Pins each slot to the only host that has its volumes. If several hosts have them, all but one copy are stale, and the user must
+    /// decide.
+    pub(super) fn pin_idle_slots(&mut self, service: &OldService, pins: &mut Vec<ImportPin>) {
+        let (old, spec) = (self.old, &service.spec);
+        let has_history = self
+            .state
+            .tasks
+            .values()
+            .any(|task| task.service_id == service.id);
+        if has_history || !pins.is_empty() || is_global(spec) || is_job(spec) {
+            return;
+        }
+        for slot in 1.. {
+            let volumes = volumes(service, slot);
+            let has_volume = |node: &Node| {
+                let known = self.options.volumes.get(&node.id)?;
+                Some(volumes.iter().any(|volume| known.contains(volume)))
+            };
+            // Slot 1 is assumed to exist. A higher slot counts only if a host lists one of its volumes.
+            let may_have =
+                |node: &&Node| meets_constraints(spec, node) && has_volume(node).unwrap_or(slot == 1);
+            let hosts: Vec<&Node> = old.nodes.iter().filter(may_have).collect();
+            if volumes.is_empty() || hosts.is_empty() {
+                return;
+            }
+            match self.current_host(&hosts, &volumes) {
+                Some(node_id) => pins.push(ImportPin { slot, node_id }),
+                None => self.note_ambiguous_host(service, &hosts, &volumes),
+            }
+            if volumes == self::volumes(service, slot + 1) {
+                return;
+            }
+        }
+    }
+
+    /// Picks the host with the current data: the only one in `hosts`, or else the only one on which another service runs with one of the volumes.
+    fn current_host(&self, hosts: &[&Node], volumes: &[String]) -> Option<String> {
+        let is_used_on = |node: &Node| {
+            let tasks = self.old.tasks.iter();
+            let mut running =
+                tasks.filter(|task| task.node_id == node.id && task.is_desired() && task.has_run());
+            running.any(|task| {
+                let service = self
+                    .old
+                    .services
+                    .iter()
+                    .find(|service| service.id == task.service_id);
+                service.is_some_and(|service| {
+                    self::volumes(service, task.slot)
+                        .iter()
+                        .any(|name| volumes.contains(name))
+                })
+            })
+        };
+        let mut found = hosts.iter().filter(|node| hosts.len() == 1 || is_used_on(node));
+        found
+            .next()
+            .filter(|_| found.next().is_none())
+            .map(|node| node.id.clone())
+    }
+
+    fn note_ambiguous_host(&mut self, service: &OldService, hosts: &[&Node], volumes: &[String]) {
+        let mut names: Vec<&str> = hosts.iter().map(|node| node_name(node)).collect();
+        names.sort_unstable();
+        let text = format!(
+            "{}: no task shows which of {} has the current volume {}. Give the service a constraint for that host, or remove the \
+             stale volumes",
+            self.title(&service.id),
+            names.join(", "),
+            volumes.join(", ")
+        );
+        self.notes.add_uncertainty(Loss::Data, text);
+    }
+}
+
+/// Returns the names of the slot's local volumes. Omits the names that depend on the node or on a task's id.
+fn volumes(service: &OldService, slot: u64) -> Vec<String> {
+    let values = TemplateValues {
+        service_id: &service.id,
+        service_name: &service.spec.name,
+        service_labels: Some(&service.spec.labels),
+        task_slot: slot.to_string(),
+        ..TemplateValues::default()
+    };
+    let local =
+        host_data(&service.spec).filter(|mount| is_local_volume(mount) && !has_variable_source(mount));
+    // A task with an invalid template never runs, so it has no volume.
+    local
+        .filter_map(|mount| expand(&mount.source, &values, None).ok())
+        .collect()
+}

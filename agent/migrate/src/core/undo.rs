@@ -1,0 +1,247 @@
+//! Compares Skep's state with a Docker swarm, for `skep migrate undo`. The result is a list of steps that make the Docker swarm match Skep, and notes on what cannot be migrated back. `engine/write_back.rs` executes the steps through the Engine API.
+//!
+//! Objects are matched by name, because Docker chooses the ids of new objects. The steps can be interrupted anywhere: the next
+//! comparison finds what is still to do.
+
+mod desired;
+mod normalized;
+mod scope;
+mod skep_only;
+mod step;
+
+use std::collections::BTreeSet;
+
+use skep_model::*;
+use skep_orchestrator::state::{ClusterState, is_job, mode_of, node_name, replicas_of};
+
+use self::desired::{DesiredState, docker_node};
+use self::normalized::{
+    Dependency, NormalizedState, comparable, is_same_network, stopped, with_hold_constraint,
+};
+pub use self::scope::{Scope, Services};
+pub use self::step::{Difference, Step, network_body};
+use super::notes::Loss;
+use super::swarmkit::OldSwarm;
+use super::translate::{TranslateError, TranslateOptions, translate};
+
+/// Returns the steps that make `docker` match `skep` within `scope`.
+///
+/// # Errors
+/// Skep rejects the settings or a node of the Docker swarm, so the two cannot be compared.
+pub fn compare(skep: &ClusterState, docker: &OldSwarm, scope: &Scope) -> Result<Difference, TranslateError> {
+    // Compare only the objects that can be migrated. The others are missing from Skep although nobody removed them.
+    let start = TranslateOptions {
+        node_id: docker.read_from.clone(),
+        ..TranslateOptions::default()
+    };
+    let migratable = NormalizedState::from_state(&translate(docker, &start)?.backup.state);
+    let mut difference = Difference::default();
+    let desired = DesiredState::new(skep, docker, &migratable, scope, &mut difference.notes);
+    let mut comparison = Comparison {
+        docker,
+        current: &migratable,
+        desired: &desired,
+        scope,
+        replaced: BTreeSet::new(),
+        difference,
+    };
+    comparison.compare_networks();
+    comparison.compare_secrets_and_configs();
+    comparison.compare_services();
+    comparison.compare_swarm_settings(skep);
+    comparison.compare_nodes(skep);
+    let mut difference = comparison.difference;
+    skep_only::add_notes(skep, docker, &desired.objects, scope, &mut difference.notes);
+    difference.steps.sort_by_key(Step::rank);
+    Ok(difference)
+}
+
+struct Comparison<'a> {
+    docker: &'a OldSwarm,
+    current: &'a NormalizedState,
+    desired: &'a DesiredState,
+    scope: &'a Scope,
+    /// The networks, secrets and configs that are removed from Docker. No service may use them at that moment.
+    replaced: BTreeSet<Dependency>,
+    difference: Difference,
+}
+
+impl Comparison<'_> {
+    /// Whether Docker has an object with this title, such as `secret key`. Objects that could not be migrated count too.
+    fn exists(&self, title: &str) -> bool {
+        self.docker.titles.values().any(|known| known == title)
+    }
+
+    fn is_removed(&self, service: &ServiceSpec) -> bool {
+        self.scope.prune
+            && self.scope.has_service(service)
+            && !self.desired.objects.services.contains_key(&service.name)
+    }
+
+    /// Returns a Docker service that uses `part` and that no step changes.
+    fn unchanged_user(&self, part: &Dependency) -> Option<&str> {
+        let is_unchanged = |spec: &&ServiceSpec| {
+            !self.is_removed(spec) && !self.desired.objects.services.contains_key(&spec.name)
+        };
+        let mut unchanged = self.current.services.values().filter(is_unchanged);
+        let user = unchanged.find(|spec| self.current.dependencies(spec).contains(part));
+        user.map(|spec| spec.name.as_str())
+    }
+
+    fn remove(&mut self, part: Dependency) {
+        if self.unchanged_user(&part).is_none() {
+            self.replaced.insert(part.clone());
+            self.difference.steps.push(match part {
+                Dependency::Network(name) => Step::RemoveNetwork(name),
+                Dependency::Payload(kind, name) => Step::RemovePayload(kind, name),
+            });
+        }
+    }
+
+    /// Networks, secrets and configs cannot be changed, so Docker's object of the same name is removed first.
+    fn create(&mut self, part: Dependency, step: Step) {
+        let title = part.title();
+        if let Some(user) = self.unchanged_user(&part) {
+            let text =
+                format!("{title}: Docker keeps its own version, because the service {user} uses it there");
+            self.difference.notes.add_loss(Loss::Objects, text);
+            return;
+        }
+        if self.exists(&title) {
+            self.remove(part);
+        }
+        self.difference.steps.push(step);
+    }
+
+    fn compare_networks(&mut self) {
+        let (current, desired) = (&self.current.networks, &self.desired.objects.networks);
+        for (name, network) in desired {
+            if !current.get(name).is_some_and(|own| is_same_network(network, own)) {
+                let step = Step::CreateNetwork(network.spec.clone());
+                self.create(Dependency::Network(name.clone()), step);
+            }
+        }
+        for (name, network) in current {
+            if self.scope.prune && self.scope.has_network(&network.spec) && !desired.contains_key(name) {
+                self.remove(Dependency::Network(name.clone()));
+            }
+        }
+    }
+
+    fn compare_secrets_and_configs(&mut self) {
+        let (current, desired) = (&self.current.payloads, &self.desired.objects.payloads);
+        for (key, spec) in desired {
+            let is_same = |own: &PayloadSpec| own.data == spec.data && own.templating == spec.templating;
+            match current.get(key) {
+                Some(own) if own == spec => {}
+                Some(own) if is_same(own) => {
+                    let step = Step::LabelPayload(key.0, spec.clone());
+                    self.difference.steps.push(step);
+                }
+                _ => {
+                    let step = Step::CreatePayload(key.0, spec.clone());
+                    self.create(Dependency::Payload(key.0, key.1.clone()), step);
+                }
+            }
+        }
+        for (key, spec) in current {
+            if self.scope.prune && self.scope.has_stack_of(&spec.labels) && !desired.contains_key(key) {
+                self.remove(Dependency::Payload(key.0, key.1.clone()));
+            }
+        }
+    }
+
+    fn compare_services(&mut self) {
+        let (current, desired) = (self.current, self.desired);
+        for spec in current.services.values() {
+            if self.is_removed(spec) {
+                self.difference.steps.push(Step::RemoveService(spec.name.clone()));
+            }
+        }
+        for (name, spec) in &desired.objects.services {
+            let existing = current.services.get(name);
+            let must_stop = existing
+                .is_some_and(|existing| !current.dependencies(existing).is_disjoint(&self.replaced))
+                || (self.scope.after_restart && desired.non_restarting.contains(name));
+            let matches_spec = |spec: &ServiceSpec| {
+                !must_stop
+                    && existing.is_some_and(|existing| comparable(existing, spec) == comparable(spec, spec))
+            };
+            match desired.dormant.get(name) {
+                _ if matches_spec(spec) => {}
+                Some(_) if matches_spec(&with_hold_constraint(spec)) => {}
+                Some(reason) => {
+                    self.difference.notes.differences.push(format!(
+                        "service {name}: {reason}. It goes back with the constraint {}, so that Docker does not start it",
+                        normalized::HOLD_CONSTRAINT
+                    ));
+                    self.reconcile_service(with_hold_constraint(spec), existing, must_stop);
+                }
+                None => self.reconcile_service(spec.clone(), existing, must_stop),
+            }
+        }
+    }
+
+    /// Adds the steps for one service. A service whose tasks change is stopped first, because a rolling update would let old tasks run on the new version's data.
+    ///
+    /// A service is recreated if its mode changes or if it uses the deprecated network list, because Docker cannot update those. Jobs are recreated too, because every update runs a job again.
+    fn reconcile_service(&mut self, spec: ServiceSpec, existing: Option<&ServiceSpec>, must_stop: bool) {
+        let exists = self.exists(&format!("service {}", spec.name));
+        let mut originals = self.docker.services.iter();
+        let has_old_list = originals.any(|old| old.spec.name == spec.name && !old.spec.networks.is_empty());
+        let steps = &mut self.difference.steps;
+        let Some(existing) = existing
+            .filter(|existing| mode_of(existing) == mode_of(&spec) && !is_job(existing) && !has_old_list)
+        else {
+            steps.extend(exists.then(|| Step::RemoveService(spec.name.clone())));
+            steps.push(Step::CreateService(spec));
+            return;
+        };
+        let (before, after) = (comparable(existing, &spec), comparable(&spec, &spec));
+        let is_scaled_to_zero = replicas_of(existing) > 0 && replicas_of(&spec) == 0;
+        let was_stopped =
+            must_stop || is_scaled_to_zero || before.task != after.task || before.endpoint != after.endpoint;
+        steps.extend(was_stopped.then(|| Step::StopService(stopped(existing))));
+        steps.push(Step::UpdateService { spec, was_stopped });
+    }
+
+    fn compare_swarm_settings(&mut self, skep: &ClusterState) {
+        let Some(cluster) = skep.cluster.as_ref().filter(|_| self.scope.settings) else {
+            return;
+        };
+        let (own, mut spec) = (
+            self.docker.cluster.spec.with_defaults(),
+            cluster.spec.with_defaults(),
+        );
+        spec.name.clone_from(&own.name);
+        spec.labels.retain(|key, _| !skep_only::is_skep_label(key));
+        let skeps = own.labels.iter().filter(|(key, _)| skep_only::is_skep_label(key));
+        spec.labels
+            .extend(skeps.map(|(key, value)| (key.clone(), value.clone())));
+        spec.ca.force_rotate = own.ca.force_rotate;
+        // Never turn autolock on. Docker would generate a new unlock key, which would be lost in a crash at that moment.
+        spec.encryption.auto_lock_managers &= own.encryption.auto_lock_managers;
+        if spec != own {
+            self.difference.steps.push(Step::UpdateSwarm(spec));
+        }
+    }
+
+    fn compare_nodes(&mut self, skep: &ClusterState) {
+        for node in self.scope.nodes.iter().filter_map(|id| skep.nodes.get(id)) {
+            let name = node_name(node).to_string();
+            let Some(own) = docker_node(self.docker, node) else {
+                let text = format!("node {name}: the Docker swarm does not have it");
+                self.difference.notes.add_loss(Loss::Objects, text);
+                continue;
+            };
+            let spec = NodeSpec {
+                role: own.spec.role,
+                ..node.spec.clone()
+            };
+            if spec != own.spec {
+                let id = own.id.clone();
+                self.difference.steps.push(Step::UpdateNode { id, name, spec });
+            }
+        }
+    }
+}

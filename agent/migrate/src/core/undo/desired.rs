@@ -1,0 +1,242 @@
+//! Selects the Skep objects to migrate back, and adapts them to Docker. For example, Docker needs a constraint to keep a task with its volume, and lets only one service publish a given port.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+use skep_model::*;
+use skep_orchestrator::placement::stays_with_data;
+use skep_orchestrator::state::{ClusterState, has_ended, is_job, is_wanted, mode_of, node_name, replicas_of};
+use skep_orchestrator::{constraint, cron, floating_ip, imported_services};
+
+use super::normalized::{Dependency, NormalizedState};
+use super::scope::Scope;
+use super::skep_only;
+use crate::core::notes::{Loss, Notes};
+use crate::core::requirements::has_host_data;
+use crate::core::swarmkit::OldSwarm;
+use crate::core::translate::node_named;
+
+#[derive(Default)]
+pub struct DesiredState {
+    pub objects: NormalizedState,
+    /// The services that should not run now but that Docker would start, each with the reason.
+    pub dormant: BTreeMap<String, &'static str>,
+    /// The running services whose tasks Docker would not replace once they have been stopped.
+    pub non_restarting: BTreeSet<String>,
+}
+
+impl DesiredState {
+    /// `current` is the current state of the Docker swarm.
+    pub fn new(
+        skep: &ClusterState,
+        docker: &OldSwarm,
+        current: &NormalizedState,
+        scope: &Scope,
+        notes: &mut Notes,
+    ) -> DesiredState {
+        let mut objects = NormalizedState::from_state(skep);
+        let is_selected =
+            |spec: &ServiceSpec| scope.has_service(spec) && !skep_only::is_internal_service(spec);
+        objects.services.retain(|_, spec| is_selected(spec));
+        let used: BTreeSet<Dependency> = objects
+            .services
+            .values()
+            .flat_map(|spec| objects.dependencies(spec))
+            .collect();
+        objects.networks.retain(|name, network| {
+            let is_used = !network.spec.ingress && used.contains(&Dependency::Network(name.clone()));
+            is_used || scope.has_network(&network.spec)
+        });
+        objects.payloads.retain(|(kind, name), spec| {
+            used.contains(&Dependency::Payload(*kind, name.clone()))
+                || (scope.has_stack_of(&spec.labels) && !skep_only::is_internal_secret_or_config(spec))
+        });
+        let mut desired = DesiredState {
+            objects,
+            ..DesiredState::default()
+        };
+        for service in skep.services.values() {
+            if let Some(spec) = desired.objects.services.get_mut(&service.spec.name) {
+                map_node_ids(skep, docker, spec);
+                pin_to_data(skep, docker, service, spec, notes);
+                desired.classify(skep, service);
+            }
+        }
+        desired.resolve_port_conflicts(notes);
+        desired.resolve_subnet_conflicts(current, scope, notes);
+        desired
+    }
+
+    fn classify(&mut self, skep: &ClusterState, service: &Service) {
+        let spec = &service.spec;
+        let tasks = || skep.tasks.values().filter(|task| task.service_id == service.id);
+        let is_live = tasks().any(|task| is_wanted(task) && !has_ended(task));
+        let condition = spec.task.restart.as_ref().map(RestartPolicy::condition);
+        let may_end = is_job(spec) || condition.is_some_and(|own| own != RestartCondition::Any);
+        let name = spec.name.clone();
+        if mode_of(spec) == "replicated" && replicas_of(spec) == 0 {
+            return;
+        }
+        if spec.labels.contains_key(cron::SCHEDULE_LABEL) {
+            self.dormant.insert(name, "Docker has no schedules");
+        } else if may_end && !is_live && tasks().next().is_some() {
+            self.dormant.insert(name, "its tasks have finished");
+        } else if may_end && is_live && !is_job(spec) {
+            self.non_restarting.insert(name);
+        }
+    }
+
+    /// Resolves port conflicts. In Skep, services on different floating IPs can publish the same port. The service without a floating IP keeps it.
+    fn resolve_port_conflicts(&mut self, notes: &mut Notes) {
+        let mut specs: Vec<&mut ServiceSpec> = self.objects.services.values_mut().collect();
+        specs.sort_by_key(|spec| spec.labels.contains_key(floating_ip::ADDRESS_LABEL));
+        let mut owners: BTreeMap<(u32, i32), String> = BTreeMap::new();
+        for spec in specs {
+            let Some(endpoint) = &mut spec.endpoint else {
+                continue;
+            };
+            endpoint.ports.retain(|port| {
+                if port.publish_mode() != PublishMode::Ingress || port.published_port == 0 {
+                    return true;
+                }
+                let owner = owners.entry((port.published_port, port.protocol));
+                let owner = owner.or_insert_with(|| spec.name.clone());
+                if *owner != spec.name {
+                    notes.add_loss(
+                        Loss::Settings,
+                        format!(
+                            "service {}: it loses the port {}, which in Docker only {owner} can publish",
+                            spec.name, port.published_port
+                        ),
+                    );
+                }
+                *owner == spec.name
+            });
+        }
+    }
+
+    /// Resolves subnet conflicts, which arise because both swarms allocate from the same pool. Docker accepts a network whose subnet is taken, but never starts its tasks.
+    fn resolve_subnet_conflicts(&mut self, current: &NormalizedState, scope: &Scope, notes: &mut Notes) {
+        let subnets = |network: &Network| -> Vec<IpNet> {
+            let configs = network
+                .spec
+                .subnets()
+                .iter()
+                .filter(|_| !network.spec.is_node_local());
+            configs.filter_map(|config| config.subnet.parse().ok()).collect()
+        };
+        let is_unchanged = |network: &&Network| {
+            let is_removed = scope.prune && scope.has_network(&network.spec);
+            !is_removed && !self.objects.networks.contains_key(&network.spec.name)
+        };
+        let taken: Vec<IpNet> = current
+            .networks
+            .values()
+            .filter(is_unchanged)
+            .flat_map(subnets)
+            .collect();
+        for (name, network) in &mut self.objects.networks {
+            let is_taken = |own: &IpNet| {
+                taken
+                    .iter()
+                    .any(|other| other.contains(own) || own.contains(other))
+            };
+            if let Some(subnet) = subnets(network).into_iter().find(is_taken) {
+                let text =
+                    format!("network {name}: it gets another subnet, because {subnet} is taken in Docker");
+                notes.differences.push(text);
+                network.spec.ipam.get_or_insert_default().configs.clear();
+            }
+        }
+    }
+}
+
+/// Returns Docker's node for the same host. A host that has rejoined has a new id, so the name is tried as well.
+pub fn docker_node<'a>(docker: &'a OldSwarm, node: &Node) -> Option<&'a Node> {
+    let same = docker.nodes.iter().find(|own| own.id == node.id);
+    let named = node_named(docker, node_name(node));
+    let is_up = |own: &&Node| own.state() != NodeState::Down;
+    same.filter(is_up).or(named.filter(is_up)).or(same).or(named)
+}
+
+fn map_node_ids(skep: &ClusterState, docker: &OldSwarm, spec: &mut ServiceSpec) {
+    let constraints = spec
+        .task
+        .placement
+        .iter_mut()
+        .flat_map(|own| &mut own.constraints);
+    for text in constraints.filter(|text| text.trim_start().starts_with("node.id")) {
+        let named = skep.nodes.values().find(|node| text.contains(&node.id));
+        if let Some((node, own)) = named.and_then(|node| Some((node, docker_node(docker, node)?))) {
+            *text = text.replace(&node.id, &own.id);
+        }
+    }
+}
+
+/// Adds constraints that restrict the service to the hosts that have its data.
+fn pin_to_data(
+    skep: &ClusterState,
+    docker: &OldSwarm,
+    service: &Service,
+    spec: &mut ServiceSpec,
+    notes: &mut Notes,
+) {
+    let has_data = stays_with_data(service) || has_host_data(spec) && !is_job(spec);
+    if !has_data || mode_of(spec).starts_with("global") {
+        return;
+    }
+    let tasks = || skep.tasks.values().filter(|task| task.service_id == service.id);
+    let any_is_wanted = tasks().any(|task| is_wanted(task));
+    let nodes = tasks()
+        .filter(|task| is_wanted(task) || !any_is_wanted)
+        .filter_map(|task| {
+            let has_run = task.ran_at != 0;
+            let known = skep
+                .nodes
+                .get(if has_run { &task.node_id } else { &task.volume_node });
+            known.or_else(|| skep.nodes.get(imported_services::pinned_node(skep, task)?))
+        });
+    let with_data: BTreeSet<&str> = nodes.map(|node| node_name(node)).collect();
+    // The constraints are checked against the labels that the nodes will have.
+    let constraints = service
+        .spec
+        .task
+        .placement
+        .as_ref()
+        .map_or(&[][..], |own| &own.constraints);
+    let is_known = |own: &&Node| skep.nodes.values().any(|node| node_name(node) == node_name(own));
+    let all = skep.nodes.values().map(AsRef::as_ref);
+    let all = all.chain(docker.nodes.iter().filter(|own| !is_known(own)));
+    let fitting = all.filter(|node| constraint::first_unmet(constraints, node).is_none());
+    let others: BTreeSet<&str> = fitting
+        .map(node_name)
+        .filter(|name| !with_data.contains(name))
+        .collect();
+    let added: Vec<String> = match Vec::from_iter(&with_data).as_slice() {
+        [] => return,
+        [_] if others.is_empty() => return,
+        [only] => vec![format!("node.hostname=={only}")],
+        _ => {
+            notes.add_uncertainty(Loss::Data, format!(
+                "service {}: its data is on several hosts, and Docker may start a task on the host of another task",
+                spec.name
+            ));
+            others
+                .iter()
+                .map(|name| format!("node.hostname!={name}"))
+                .collect()
+        }
+    };
+    if !added.is_empty() {
+        notes.differences.push(format!(
+            "service {}: it gets the constraint {}, which keeps it with its data. Put that into your stack file",
+            spec.name,
+            added.join(" and ")
+        ));
+        spec.task
+            .placement
+            .get_or_insert_default()
+            .constraints
+            .extend(added);
+    }
+}

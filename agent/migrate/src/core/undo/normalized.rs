@@ -1,0 +1,175 @@
+//! Normalizes a swarm's services, networks, secrets and configs, so that Skep's and Docker's can be compared. Objects refer to each other by name, and allocated values (ports, subnets) are explicit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::*;
+use skep_orchestrator::defaults;
+use skep_orchestrator::secret_config::references;
+use skep_orchestrator::state::{ClusterState, networks_of, uses_ingress};
+
+use crate::core::groups::STACK_LABEL;
+use crate::core::translate::with_allocated_ports;
+
+/// A constraint that no node meets. The next `docker stack deploy` removes it.
+pub const HOLD_CONSTRAINT: &str = "node.id==held-by-skep-migrate";
+
+#[derive(Default)]
+pub struct NormalizedState {
+    pub services: BTreeMap<String, ServiceSpec>,
+    pub networks: BTreeMap<String, Network>,
+    pub payloads: BTreeMap<(PayloadKind, String), PayloadSpec>,
+}
+
+/// A network, secret or config that a service uses, identified by name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Dependency {
+    Network(String),
+    Payload(PayloadKind, String),
+}
+
+impl Dependency {
+    pub fn title(&self) -> String {
+        match self {
+            Dependency::Network(name) => format!("network {name}"),
+            Dependency::Payload(kind, name) => format!("{} {name}", kind.as_str()),
+        }
+    }
+}
+
+impl NormalizedState {
+    pub fn from_state(state: &ClusterState) -> NormalizedState {
+        let mut named = NormalizedState::default();
+        for own in state.services.values() {
+            named
+                .services
+                .insert(own.spec.name.clone(), normalize_service(state, own));
+        }
+        for own in state.networks.values() {
+            named
+                .networks
+                .insert(own.spec.name.clone(), normalize_network(own));
+        }
+        for kind in [PayloadKind::Secret, PayloadKind::Config] {
+            for Payload { spec, .. } in state.payloads(kind).values().map(AsRef::as_ref) {
+                named.payloads.insert((kind, spec.name.clone()), spec.clone());
+            }
+        }
+        named
+    }
+
+    /// Returns the objects that the service uses. A port in the routing mesh counts as a use of the ingress network.
+    pub fn dependencies(&self, spec: &ServiceSpec) -> BTreeSet<Dependency> {
+        let networks = spec.task.networks.iter().map(|attachment| &attachment.target);
+        let ingress = self.networks.iter().filter(|(_, network)| {
+            network.spec.ingress && spec.endpoint.as_ref().is_some_and(|own| uses_ingress(&own.ports))
+        });
+        let networks = networks.chain(ingress.map(|(name, _)| name));
+        let payloads =
+            references(&spec.task.container).map(|(kind, own)| Dependency::Payload(kind, own.name.clone()));
+        networks
+            .cloned()
+            .map(Dependency::Network)
+            .chain(payloads)
+            .collect()
+    }
+}
+
+pub fn stack_of(labels: &Labels) -> Option<&String> {
+    labels.get(STACK_LABEL)
+}
+
+fn normalize_service(state: &ClusterState, service: &Service) -> ServiceSpec {
+    let mut spec = with_allocated_ports(&service.spec, &service.ports);
+    spec.task.networks = networks_of(&spec).to_vec();
+    spec.networks.clear();
+    for attachment in &mut spec.task.networks {
+        let stored = state
+            .networks
+            .get(&attachment.target)
+            .map(|own| own.spec.name.as_str());
+        if let Some(name) = stored.or(predefined_name(&attachment.target)) {
+            attachment.target = name.to_string();
+        }
+    }
+    let container = &mut spec.task.container;
+    for reference in container.secrets.iter_mut().chain(&mut container.configs) {
+        reference.id.clear();
+    }
+    container.isolation = "default".to_string();
+    spec.task.runtime = "container".to_string();
+    // The counter only records how often an update was forced in this swarm, so it is not comparable.
+    spec.task.force_update = 0;
+    spec
+}
+
+fn normalize_network(network: &Network) -> Network {
+    let mut spec = network.spec.clone();
+    if spec.driver.is_empty() {
+        spec.driver = OVERLAY.to_string();
+    }
+    spec.scope = "swarm".to_string();
+    let ipam = spec.ipam.get_or_insert_default();
+    if ipam.driver.is_empty() {
+        ipam.driver = "default".to_string();
+    }
+    if !network.ipam.is_empty() {
+        ipam.configs.clone_from(&network.ipam);
+    }
+    spec.ipv6 |= ipam.configs.iter().any(IpamConfig::is_ipv6);
+    Network {
+        id: network.id.clone(),
+        spec,
+        ..Network::default()
+    }
+}
+
+/// Whether two networks are equivalent. Networks are immutable, so equal ids are enough. Otherwise the comparison allows for two things: Docker allocates subnets to a network that specifies none, and it forgets reserved addresses.
+pub fn is_same_network(wanted: &Network, existing: &Network) -> bool {
+    let settings = |network: &Network| NetworkSpec {
+        ipam: None,
+        ..network.spec.clone()
+    };
+    let subnets = |network: &Network| -> BTreeSet<IpamConfig> {
+        let without_reserved = |config: &IpamConfig| IpamConfig {
+            reserved: Labels::new(),
+            ..config.clone()
+        };
+        network.spec.subnets().iter().map(without_reserved).collect()
+    };
+    let has_subnets = wanted.spec.is_node_local() || subnets(wanted).is_subset(&subnets(existing));
+    wanted.id == existing.id || (settings(wanted) == settings(existing) && has_subnets)
+}
+
+/// Returns `spec` with all defaults filled in. An update cannot remove a registry login, so the login is kept only if `wanted` has one.
+pub fn comparable(spec: &ServiceSpec, wanted: &ServiceSpec) -> ServiceSpec {
+    let mut spec = spec.clone();
+    defaults::insert(&mut spec);
+    spec.endpoint.get_or_insert_default();
+    if wanted.task.container.registry_auth.is_none() {
+        spec.task.container.registry_auth = None;
+    }
+    spec
+}
+
+/// Returns `spec` with a constraint that prevents all tasks from starting.
+pub fn with_hold_constraint(spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = spec.clone();
+    let constraints = &mut spec.task.placement.get_or_insert_default().constraints;
+    if !constraints.iter().any(|own| own == HOLD_CONSTRAINT) {
+        constraints.push(HOLD_CONSTRAINT.to_string());
+    }
+    spec
+}
+
+/// Returns a variant of `spec` that runs no tasks. It also releases its ports, networks, secrets and configs, so that these can be replaced.
+pub fn stopped(spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = with_hold_constraint(spec);
+    if let Some(ServiceMode::Replicated(mode)) = &mut spec.mode {
+        mode.replicas = Some(0);
+    }
+    spec.endpoint = Some(EndpointSpec::default());
+    spec.task.networks.clear();
+    spec.task.container.secrets.clear();
+    spec.task.container.configs.clear();
+    spec
+}

@@ -1,0 +1,450 @@
+//! `skep migrate run` for a swarm of several hosts. Migrates them one after the other, coordinated by one old manager, which goes last.
+//!
+//! In reading order:
+//! - `crate::core::steps` orders the steps, and `multi_host/format.rs` describes them (`plan`, `status`, the summary).
+//! - `multi_host/record.rs` persists the progress between two runs.
+//! - `multi_host/connection.rs` connects to a host through SSH, and `multi_host/serve.rs` handles the requests of `multi_host/protocol.rs` there.
+//! - `multi_host/migrator.rs` polls both swarms, and keeps the hosts' port forwarding up to date.
+//! - `multi_host/baseline.rs` records the running tasks before each step, and compares them at the end.
+//! - `multi_host/step.rs` executes a step, and `multi_host/undo.rs` rolls back. Both change roles in the old swarm through `multi_host/roles.rs`.
+
+mod baseline;
+mod connection;
+mod format;
+mod migrator;
+mod protocol;
+mod record;
+mod roles;
+pub mod serve;
+mod step;
+mod undo;
+
+use std::fs::File;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use skep_client::prompt::confirm;
+use skep_host::say;
+use skep_model::{Node, NodeState, TaskState};
+use skep_orchestrator::state::node_name;
+
+use self::migrator::{Migrator, ObservedState, SWARM_TIMEOUT, TASK_TIMEOUT};
+use self::protocol::{HostRequest, Swarm};
+pub use self::record::MigrationRecord;
+use skep_client::json::{list, text};
+use skep_host::docker_socket::engine_socket;
+
+use self::record::{Host, Ids, Phase};
+use self::step::first_not_running;
+use super::common::{ConsentOptions, SourceOptions, SwarmReader, is_in_docker_swarm};
+use super::engine_api::EngineApi;
+use super::progress::{self, Counts};
+use super::retry::retry;
+use super::sealed_state::SealedState;
+use super::{inventory, verify};
+use crate::core::groups::Group;
+use crate::core::import::{ImportError, name_collisions};
+use crate::core::requirements::may_overlap;
+use crate::core::steps::Step;
+use crate::core::swarmkit::{OldSwarm, OldTask};
+
+/// Prevents two commands from coordinating the same migration.
+const LOCK_FILE: &str = "/run/skep-migrate.lock";
+const RESUME_HINT: &str =
+    "the move has stopped. `skep migrate run` goes on, and `skep migrate undo` goes back";
+
+#[derive(Debug, clap::Args)]
+pub struct SshOptions {
+    /// The command that reaches another host as root, with {address} or {name} in the place of the host. For example:
+    /// 'ssh admin@{name} sudo' [default: ssh root@{address}]
+    #[arg(long, value_name = "COMMAND")]
+    ssh: Option<String>,
+}
+
+/// Whether this host has begun a multi-host migration, or is a manager of a Docker swarm that needs one.
+pub fn is_multi_host(swarm_dir: &Path, reader: &mut SwarmReader) -> anyhow::Result<bool> {
+    let is_in_docker = is_in_docker_swarm(swarm_dir);
+    Ok(MigrationRecord::path(swarm_dir).exists()
+        || (is_in_docker && reader.read_quietly(swarm_dir)?.nodes.len() > 1))
+}
+
+/// Connects to all hosts. Resumes the migration that this host has begun, or else prepares a new one. Changes nothing.
+async fn open(
+    swarm_dir: PathBuf,
+    mut reader: SwarmReader,
+    ssh_options: SshOptions,
+) -> anyhow::Result<Migrator> {
+    if let Some(mut record) = MigrationRecord::load(&swarm_dir)? {
+        record.ssh = ssh_options.ssh.unwrap_or(record.ssh);
+        record.choices = reader.follow(record.choices);
+        return Migrator::connect(swarm_dir, record, reader).await;
+    }
+    let old = reader.read(&swarm_dir)?;
+    // Translate once to detect invalid options, which later reads ignore.
+    reader.translate(&old, None)?;
+    let record = MigrationRecord {
+        hosts: hosts_of(&old).await?,
+        own: old.read_from.clone(),
+        ssh: ssh_options
+            .ssh
+            .unwrap_or_else(|| connection::DEFAULT_SSH_COMMAND.to_string()),
+        choices: Default::default(),
+        before: Counts::from_swarm(&old),
+        baseline: Default::default(),
+        places: Default::default(),
+        moved: Ids::new(),
+        phase: Phase::BetweenSteps,
+    };
+    record.own_host()?;
+    say!("checking {} hosts", record.hosts.len());
+    let mut migrator = Migrator::connect(swarm_dir, record, reader).await?;
+    let facts = migrator.facts().await?;
+    if let Some(host) = migrator
+        .record
+        .hosts
+        .iter()
+        .find(|host| !facts[&host.id].is_active_in(Swarm::Docker))
+    {
+        bail!(
+            "{} does not work in this Docker swarm. If a move has begun, go on where it was started",
+            host.name
+        );
+    }
+    let check = |host: &Host| HostRequest::Check {
+        address: host.address,
+    };
+    migrator.record.choices.firewalls = migrator.call_all(&migrator.record.hosts, check).await?;
+    let inventories = migrator.inventories(|_| HostRequest::Inventory).await?;
+    migrator.set_volumes(inventories);
+    Ok(migrator)
+}
+
+/// The addresses come from Docker's API. The files often have 0.0.0.0 or 127.0.0.1 as the address of a manager.
+async fn hosts_of(old: &OldSwarm) -> anyhow::Result<Vec<Host>> {
+    let listed = EngineApi(&engine_socket(None)).get("/nodes").await;
+    let listed = listed.context(
+        "the Docker swarm does not answer. A swarm that no longer works needs `skep migrate rescue`",
+    )?;
+    let address = |id: &str| -> Option<IpAddr> {
+        let node = list(&listed).iter().find(|node| node["ID"] == id)?;
+        let manager_address = text(&node["ManagerStatus"]["Addr"]).parse::<SocketAddr>().ok();
+        manager_address
+            .map(|address| address.ip())
+            .or_else(|| text(&node["Status"]["Addr"]).parse().ok())
+    };
+    let host = |node: &Node| {
+        let name = node_name(node).to_string();
+        ensure!(
+            node.state() != NodeState::Down,
+            "the node {name} is down: start it, or remove it with `docker node rm {}`",
+            node.id
+        );
+        Ok(Host {
+            id: node.id.clone(),
+            address: address(&node.id).with_context(|| format!("the node {name} has no address"))?,
+            spec: node.spec.clone(),
+            name,
+        })
+    };
+    let mut hosts = old
+        .nodes
+        .iter()
+        .map(host)
+        .collect::<anyhow::Result<Vec<Host>>>()?;
+    hosts.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(hosts)
+}
+
+fn lock() -> anyhow::Result<File> {
+    let file = File::create(LOCK_FILE).with_context(|| format!("create {LOCK_FILE}"))?;
+    ensure!(
+        file.try_lock().is_ok(),
+        "another `skep migrate` is at work on this host"
+    );
+    Ok(file)
+}
+
+/// `skep migrate plan`. If a host is not ready for the migration, the plan is still shown, and the command fails.
+pub async fn plan(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOptions) -> anyhow::Result<()> {
+    match open(swarm_dir.clone(), reader.clone(), ssh_options).await {
+        Ok(mut migrator) => {
+            show_plan(&mut migrator, None).await?;
+            say!("Nothing was changed. `skep migrate run` takes these steps.");
+            Ok(())
+        }
+        Err(error) if MigrationRecord::path(&swarm_dir).exists() => Err(error),
+        Err(error) => {
+            let mut reader = reader;
+            let old = reader.read_quietly(&swarm_dir)?;
+            let own = old.nodes.iter().find(|node| node.id == old.read_from);
+            say!("{}\n", reader.plan(&old, &reader.translate(&old, own)?));
+            Err(error.context("nothing was changed, and the move could not begin"))
+        }
+    }
+}
+
+async fn show_plan(migrator: &mut Migrator, until: Option<&str>) -> anyhow::Result<ObservedState> {
+    let observed = migrator.observe().await?;
+    let measured = migrator
+        .call_all(&migrator.record.hosts, |_| HostRequest::Measure)
+        .await?;
+    let ids = migrator.record.hosts.iter().map(|host| host.id.clone());
+    say!(
+        "{}\n",
+        format::plan(migrator, &observed, &ids.zip(measured).collect(), until)
+    );
+    let inventories = migrator.inventories(|_| HostRequest::Inventory).await?;
+    let hosts = migrator.record.hosts.iter();
+    inventory::show_anonymous_volumes(hosts.map(|host| (host.name.as_str(), &inventories[&host.id])));
+    Ok(observed)
+}
+
+pub async fn status(swarm_dir: PathBuf, reader: SwarmReader, ssh_options: SshOptions) -> anyhow::Result<()> {
+    let record = MigrationRecord::load(&swarm_dir)?.context("no move has begun")?;
+    say!("{}", format::phase(&record));
+    match record.phase {
+        Phase::Done => return progress::show().await,
+        // Skep's swarm may be gone already.
+        Phase::Undoing { .. } => return Ok(()),
+        _ => {}
+    }
+    // If another command is running, it keeps the port forwarding table up to date itself.
+    let lock = lock();
+    let mut migrator = open(swarm_dir, reader, ssh_options).await?;
+    let should_refresh = lock.is_ok() && migrator.record.phase == Phase::BetweenSteps;
+    if should_refresh {
+        migrator.read_firewalls().await?;
+    }
+    let observed = migrator.observe().await?;
+    let sealed = SealedState::beside(&migrator.swarm_dir)
+        .load()?
+        .map(|backup| backup.state);
+    say!(
+        "\n{}",
+        format::placement(&migrator.record, &observed, &sealed.unwrap_or_default())
+    );
+    if should_refresh {
+        migrator.update_forwarding(&observed).await?;
+    }
+    ensure_no_duplicates(&observed)
+}
+
+/// Migrates all hosts, or stops after the host `until`.
+pub async fn run(
+    swarm_dir: PathBuf,
+    reader: SwarmReader,
+    ssh_options: SshOptions,
+    consent: ConsentOptions,
+    until: Option<String>,
+) -> anyhow::Result<()> {
+    let _lock = lock()?;
+    let has_begun = MigrationRecord::path(&swarm_dir).exists();
+    let mut migrator = open(swarm_dir, reader, ssh_options).await?;
+    let until = until.map(|name| {
+        let host = migrator
+            .record
+            .hosts
+            .iter()
+            .find(|host| host.name == name || host.id == name);
+        host.map(|host| host.id.clone())
+            .with_context(|| format!("the swarm has no node {name}"))
+    });
+    let until = until.transpose()?;
+    match migrator.record.phase {
+        Phase::Done => {
+            say!("All hosts have moved already.");
+            progress::show().await?;
+            if migrator.record.baseline.is_empty() {
+                return Ok(());
+            }
+            migrator.forget_removed_services().await?;
+            return migrator.verify(verify::START_TIMEOUT).await;
+        }
+        Phase::Undoing { .. } => bail!("the move is being undone: finish that with `skep migrate undo`"),
+        _ => {}
+    }
+    if has_begun {
+        say!("{}", format::phase(&migrator.record));
+        confirm(consent.yes, "Go on with the move?")?;
+        migrator
+            .call_all::<()>(&migrator.record.hosts, |_| HostRequest::StartServices)
+            .await?;
+        migrator.read_firewalls().await?;
+        migrator.forget_removed_services().await?;
+    } else {
+        let observed = show_plan(&mut migrator, until.as_deref()).await?;
+        migrator.reader.check(&observed.docker, &consent)?;
+        confirm(consent.yes, "Take these steps?")?;
+        let managers = migrator.record.hosts.iter().filter(|host| host.is_manager());
+        migrator
+            .call_all::<()>(managers, |_| HostRequest::SaveFiles)
+            .await?;
+        migrator.enter_phase(Phase::BetweenSteps)?;
+    }
+    run_steps(&mut migrator, &consent, until.as_deref())
+        .await
+        .context(RESUME_HINT)?;
+    match migrator.record.moved.contains(&migrator.record.own) {
+        true => finish(&mut migrator).await,
+        false => {
+            let observed = migrator.refresh().await?;
+            say!(
+                "\n{}\n\n`skep migrate run` moves the other hosts.",
+                format::placement(&migrator.record, &observed, &Default::default())
+            );
+            Ok(())
+        }
+    }
+}
+
+/// The plan does not know where an unmigrated service has its data. A drain could start that service on an empty volume.
+fn ensure_no_data_left_behind(observed: &ObservedState, hosts: &Ids) -> anyhow::Result<()> {
+    let old = &observed.old;
+    let is_safe = |id: &String| {
+        let has_no_data = old
+            .services
+            .iter()
+            .any(|own| own.id == *id && may_overlap(&own.spec));
+        has_no_data || observed.docker.backup.state.services.contains_key(id)
+    };
+    let runs_there =
+        |task: &&OldTask| task.desired_state == TaskState::Running && hosts.contains(&task.node_id);
+    let mut tasks = old
+        .tasks
+        .iter()
+        .filter(runs_there)
+        .filter(|task| !is_safe(&task.service_id));
+    match tasks.find_map(|task| old.titles.get(&task.service_id)) {
+        Some(title) => bail!(
+            "the {title} is left behind, and may have data on a host that moves next: remove it, or scale it to 0"
+        ),
+        None => Ok(()),
+    }
+}
+
+async fn run_steps(
+    migrator: &mut Migrator,
+    consent: &ConsentOptions,
+    until: Option<&str>,
+) -> anyhow::Result<()> {
+    // A service that does not start stops the migration once. The user decides whether to continue without it.
+    let mut has_stepped = false;
+    loop {
+        if let Phase::Switching { hosts, services } = migrator.record.phase.clone() {
+            migrator.switch(hosts, services).await?;
+            has_stepped = true;
+        }
+        if migrator.record.moved.contains(&migrator.record.own) {
+            return Ok(());
+        }
+        let observed = match has_stepped {
+            true => migrator.wait_until(TASK_TIMEOUT, pending_reason).await?,
+            false => migrator.refresh().await?,
+        };
+        if until.is_some_and(|id| migrator.record.moved.contains(id)) {
+            return Ok(());
+        }
+        ensure_no_duplicates(&observed)?;
+        ensure_same_nodes(&migrator.record, &observed.old)?;
+        migrator.hold_and_record(&observed).await?;
+        // Retry, because a service update that has just begun makes the check fail only until it ends.
+        let observed = retry(SWARM_TIMEOUT, async || {
+            let observed = migrator.observe().await?;
+            migrator
+                .reader
+                .check(&observed.docker, consent)
+                .map(|()| observed)
+        });
+        let observed = observed.await?;
+        let sides = observed.sides(&migrator.record);
+        let step = sides.steps(until).into_iter().next().context("no step is left")?;
+        say!("\n{}", format::step(&sides, &step, None));
+        let ids = |groups: Vec<Group>| {
+            groups
+                .into_iter()
+                .flat_map(|group| group.services)
+                .collect::<Ids>()
+        };
+        match step {
+            Step::Overlap(groups) => migrator.overlap(&observed, &ids(groups)).await?,
+            Step::Switch { hosts, groups } => {
+                ensure_no_data_left_behind(&observed, &hosts)?;
+                migrator.begin_switch(&observed, hosts, ids(groups))?;
+            }
+        }
+    }
+}
+
+/// Why the last step is not finished: a migrated service does not run, or Docker Swarm is still replacing tasks of a drained host.
+fn pending_reason(observed: &ObservedState, record: &MigrationRecord) -> Option<String> {
+    let docker = &observed.docker.backup.state.services;
+    let moved = observed
+        .skep
+        .services
+        .keys()
+        .filter(|id| !docker.contains_key(*id));
+    first_not_running(observed, record, &moved.cloned().collect())
+        .or_else(|| undo::starting_in_docker(observed, record))
+}
+
+fn ensure_no_duplicates(observed: &ObservedState) -> anyhow::Result<()> {
+    match name_collisions(&observed.docker.backup.state, &observed.skep).as_slice() {
+        [] => Ok(()),
+        names => Err(ImportError::OnBothSides(names.join(", ")).into()),
+    }
+}
+
+fn ensure_same_nodes(record: &MigrationRecord, old: &OldSwarm) -> anyhow::Result<()> {
+    let (then, now): (Ids, Ids) = (
+        record.hosts.iter().map(|host| host.id.clone()).collect(),
+        old.nodes.iter().map(|node| node.id.clone()).collect(),
+    );
+    match then.symmetric_difference(&now).next() {
+        Some(id) => bail!(
+            "the node {id} has joined or left Docker Swarm since the move began: its nodes must stay the same"
+        ),
+        None => Ok(()),
+    }
+}
+
+/// Waits for the tasks, ends the port forwarding, and shows the result.
+async fn finish(migrator: &mut Migrator) -> anyhow::Result<()> {
+    say!("\nWaiting for the last tasks.");
+    let missing = |observed: &ObservedState, record: &MigrationRecord| {
+        first_not_running(
+            observed,
+            record,
+            &observed.skep.services.keys().cloned().collect(),
+        )
+    };
+    // After a timeout, the comparison names the missing tasks without waiting again.
+    let timeout = match migrator.wait_until(TASK_TIMEOUT, missing).await {
+        Ok(_) => verify::START_TIMEOUT,
+        Err(error) => {
+            say!("{error:#}");
+            Duration::ZERO
+        }
+    };
+    migrator.stop_forwarding().await.context(RESUME_HINT)?;
+    SealedState::beside(&migrator.swarm_dir).delete()?;
+    migrator.enter_phase(Phase::Done)?;
+    say!("\nAll hosts have moved.");
+    progress::show_after(&migrator.record.before).await?;
+    say!("\n{}", format::undo_hint(&migrator.swarm_dir));
+    migrator.verify(timeout).await
+}
+
+pub async fn undo(
+    swarm_dir: PathBuf,
+    ssh_options: SshOptions,
+    options: super::undo::Options,
+) -> anyhow::Result<()> {
+    let _lock = lock()?;
+    let reader = SwarmReader::new(SourceOptions::newest(options.key_file)).await?;
+    open(swarm_dir, reader, ssh_options)
+        .await?
+        .undo(&options.consent, options.discard_changes)
+        .await
+}

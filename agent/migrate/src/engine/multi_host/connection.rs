@@ -1,0 +1,160 @@
+//! The connection to one host of a migration: a `skep migrate serve` process, started through SSH. Skep opens no port for a migration, so only someone who may log in as root can control a host.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use skep_host::say;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::protocol::{HostRequest, Method, RESPONSE_PREFIX, Swarm, VERSION};
+use super::record::Host;
+use crate::engine::retry::ConnectionLost;
+
+/// `ssh` disconnects from a host that is silent for 20 s.
+pub const DEFAULT_SSH_COMMAND: &str =
+    "ssh -o ConnectTimeout=20 -o ServerAliveInterval=5 -o ServerAliveCountMax=4 root@{address}";
+/// Docker may take minutes to stop its containers.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(900);
+
+pub struct HostConnection {
+    name: String,
+    pipes: Mutex<(ChildStdin, Lines<BufReader<ChildStdout>>)>,
+    _process: Child,
+}
+
+impl HostConnection {
+    /// `ssh` is the command that reaches the host, or `None` for this host.
+    pub async fn open(host: &Host, ssh: Option<&str>) -> anyhow::Result<HostConnection> {
+        let mut argv = match ssh {
+            Some(ssh) => [command_for(ssh, host)?, vec!["skep".to_string()]].concat(),
+            None => vec![std::env::current_exe()?.display().to_string()],
+        };
+        argv.extend(["migrate", "serve"].map(String::from));
+        let mut command = Command::new(&argv[0]);
+        command.args(&argv[1..]).env_remove("DOCKER_HOST");
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = command.spawn().with_context(|| format!("start {}", argv[0]))?;
+        let pipes = process.stdin.take().zip(process.stdout.take());
+        let (input, output) = pipes.context("the process has no pipes")?;
+        let connection = HostConnection {
+            name: host.name.clone(),
+            pipes: Mutex::new((input, BufReader::new(output).lines())),
+            _process: process,
+        };
+        let version: String = connection.call(&HostRequest::Version).await.with_context(|| {
+            format!(
+                "`{}` does not answer. SSH must know the host's key and let root in, Skep must be installed there, and the command must \
+                 run without a terminal (see --ssh)",
+                argv.join(" ")
+            )
+        })?;
+        ensure!(
+            version == VERSION,
+            "{} has Skep {version}, and this host has {VERSION}: install the same version everywhere",
+            host.name
+        );
+        Ok(connection)
+    }
+
+    /// Sends a request and returns the response. Prints the host's other output meanwhile.
+    ///
+    /// # Errors
+    /// [`ConnectionLost`], or the host's own error.
+    pub async fn call<T: DeserializeOwned>(&self, order: &HostRequest) -> anyhow::Result<T> {
+        let line = serde_json::to_string(order)? + "\n";
+        let response = timeout(REQUEST_TIMEOUT, self.exchange(&line))
+            .await
+            .ok()
+            .flatten();
+        let response = response.ok_or_else(|| ConnectionLost(self.name.clone()))?;
+        // Discard serde's error, because it would quote the response.
+        let response = serde_json::from_str::<Result<T, String>>(&response).ok();
+        let response =
+            response.with_context(|| format!("{} gives an answer that Skep cannot read", self.name))?;
+        response.map_err(|error| anyhow!("{}: {error}", self.name))
+    }
+
+    /// Sends a request of the Docker API to the host's Engine or agent.
+    pub async fn call_api(
+        &self,
+        to: Swarm,
+        method: Method,
+        path: &str,
+        body: Option<Value>,
+    ) -> anyhow::Result<Value> {
+        let path = path.to_string();
+        self.call(&HostRequest::Api {
+            to,
+            method,
+            path,
+            body,
+        })
+        .await
+    }
+
+    async fn exchange(&self, request: &str) -> Option<String> {
+        let (input, output) = &mut *self.pipes.lock().await;
+        input.write_all(request.as_bytes()).await.ok()?;
+        loop {
+            let line = output.next_line().await.ok()??;
+            match line.split_once(RESPONSE_PREFIX) {
+                Some((_, response)) => return Some(response.to_string()),
+                // A terminal echoes the requests, and would show their secrets.
+                None if line.trim() == request.trim() => return None,
+                None => say!("    {}: {line}", self.name),
+            }
+        }
+    }
+}
+
+/// Builds the SSH command line. Every node chooses its own name, so no shell parses the command, and the name must not look like an option.
+fn command_for(ssh: &str, host: &Host) -> anyhow::Result<Vec<String>> {
+    ensure!(
+        ssh.contains("{address}") || ssh.contains("{name}"),
+        "--ssh needs {{address}} or {{name}} in the place of the host"
+    );
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
+    ensure!(
+        !ssh.contains("{name}") || (host.name.chars().all(is_plain) && !host.name.starts_with('-')),
+        "{:?} is no host name: use {{address}} in --ssh",
+        host.name
+    );
+    let substitute = |word: &str| {
+        word.replace("{address}", &host.address.to_string())
+            .replace("{name}", &host.name)
+    };
+    Ok(ssh.split_whitespace().map(substitute).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_cannot_put_options_into_the_command() {
+        let host = |name: &str| Host {
+            id: "id".to_string(),
+            name: name.to_string(),
+            address: [192, 0, 2, 1].into(),
+            spec: Default::default(),
+        };
+        let command = |ssh, name| command_for(ssh, &host(name)).map(|words| words.join("|")).ok();
+        assert_eq!(
+            command("ssh me@{name} sudo", "web-1").unwrap(),
+            "ssh|me@web-1|sudo"
+        );
+        assert_eq!(
+            command("ssh {address}", "-oProxyCommand=x").unwrap(),
+            "ssh|192.0.2.1"
+        );
+        assert_eq!(command("ssh {name}", "-oProxyCommand"), None);
+        assert_eq!(command("ssh {name}", "a;b"), None);
+        assert_eq!(command("ssh web-1", "web-1"), None);
+    }
+}

@@ -1,0 +1,229 @@
+//! Formats the output of a multi-host migration: the steps of the plan, what runs where, and how to undo it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use skep_model::ServiceSpec;
+use skep_orchestrator::state::ClusterState;
+
+use super::migrator::{Migrator, ObservedState};
+use super::protocol::Swarm;
+use super::record::{Host, Ids, MigrationRecord, Phase};
+use crate::core::downtime::{self, Container, Downtime, HostMeasurements};
+use crate::core::forwarded_ports::plan_notes;
+use crate::core::groups::{Group, groups};
+use crate::core::requirements::in_both_swarms;
+use crate::core::serving::not_running;
+use crate::core::steps::{MigrationState, Step};
+use crate::engine::in_place::saved_swarm_dir;
+use crate::engine::swarm_dir_backup::backup_path;
+
+/// The containers of each host, by node id.
+pub type Measurements = BTreeMap<String, HostMeasurements>;
+
+/// The plan with its steps, up to the step in which the node `until` moves.
+pub fn plan(
+    migrator: &Migrator,
+    observed: &ObservedState,
+    measured: &Measurements,
+    until: Option<&str>,
+) -> String {
+    let (sides, state) = (observed.sides(&migrator.record), &observed.docker.backup.state);
+    let mut steps = sides.steps(until);
+    let is_last = |step: &Step| matches!(step, Step::Switch { hosts, .. } if until.is_some_and(|id| hosts.contains(id)));
+    steps.truncate(steps.iter().position(is_last).map_or(usize::MAX, |at| at + 1));
+    let numbered = steps.iter().zip(1..).map(|(one, number)| {
+        format!(
+            "{number}. {}",
+            step(&sides, one, Some(measured)).replace('\n', "\n   ")
+        )
+    });
+    let both = in_both_swarms(state);
+    let both = titles(state, |group| group.services.is_subset(&both));
+    let mut meanwhile = plan_notes(state);
+    meanwhile.extend(
+        both.map(|title| format!("{title}: runs on both sides. Deploy it in Docker Swarm until the end")),
+    );
+    let without_ipv4 = migrator
+        .record
+        .hosts
+        .iter()
+        .filter(|host| !host.address.is_ipv4());
+    meanwhile.extend(
+        without_ipv4.map(|host| format!("{} has an IPv6 address, and passes no ports on", host.name)),
+    );
+    let first = steps.first().filter(|_| migrator.record.moved.is_empty());
+    if let Some(Step::Switch { hosts, .. }) = first
+        && !migrator.record.hosts_of(hosts).any(Host::is_manager)
+    {
+        let names = sides.names(hosts);
+        meanwhile.push(format!(
+            "a worker ({names}) manages Skep's swarm and holds its secrets, until a manager has moved"
+        ));
+    }
+    migrator.reader.plan(&observed.old, &observed.docker)
+        + &section("During the move", meanwhile)
+        + &section("Steps", numbered.collect())
+}
+
+fn section(heading: &str, lines: Vec<String>) -> String {
+    match lines.is_empty() {
+        true => String::new(),
+        false => format!("\n\n{heading}:\n  {}", lines.join("\n").replace('\n', "\n  ")),
+    }
+}
+
+fn titles(state: &ClusterState, predicate: impl Fn(&Group) -> bool) -> impl Iterator<Item = String> {
+    groups(state)
+        .into_iter()
+        .filter(predicate)
+        .map(|group| group.title())
+}
+
+/// Describes a step. With `measured`, each pause includes its estimated duration.
+pub fn step(sides: &MigrationState, step: &Step, measured: Option<&Measurements>) -> String {
+    let (hosts, groups) = match step {
+        Step::Overlap(groups) => {
+            let lines = groups.iter().map(|group| format!("\n  {}", group.title()));
+            return format!(
+                "Without a pause, these run on both sides for a moment:{}",
+                String::from_iter(lines)
+            );
+        }
+        Step::Switch { hosts, groups } => (hosts, groups),
+    };
+    let head = match hosts.len() {
+        0 => "No host moves.".to_string(),
+        1 => format!("{} moves.", sides.names(hosts)),
+        _ => format!("{} move together.", sides.names(hosts)),
+    };
+    let line = |group: &Group| {
+        let data = match sides.names(&sides.data_hosts(group)) {
+            names if names.is_empty() => String::new(),
+            names => format!("; its data is on {names}"),
+        };
+        let time = measured.map(|measured| format!(" for {}", estimate_pause(sides, hosts, group, measured)));
+        format!("\n  {} pauses{}{data}", group.title(), time.unwrap_or_default())
+    };
+    head + &String::from_iter(groups.iter().map(line))
+}
+
+/// The group waits for its own containers, and for those of the `hosts` that move with it.
+fn estimate_pause(sides: &MigrationState, hosts: &Ids, group: &Group, measured: &Measurements) -> Downtime {
+    let specs: Vec<&ServiceSpec> = sides.services(group).map(|service| &service.spec).collect();
+    let mut all = HostMeasurements::default();
+    for (id, host) in measured {
+        let is_own = |container: &Container| {
+            specs
+                .iter()
+                .any(|spec| container.service.as_ref() == Some(&spec.name))
+        };
+        let counted = host
+            .containers
+            .iter()
+            .filter(|container| hosts.contains(id) || is_own(container));
+        all.containers.extend(counted.cloned());
+        all.cpus = all.cpus.max(host.cpus);
+        all.has_start_interval |= host.has_start_interval;
+    }
+    match hosts.is_empty() {
+        true => downtime::for_services(&specs, &all),
+        false => downtime::for_host(&specs, &all, None),
+    }
+}
+
+pub fn phase(record: &MigrationRecord) -> String {
+    let names = |ids: &Ids| Vec::from_iter(record.hosts_of(ids).map(|host| host.name.as_str())).join(", ");
+    let count = format!(
+        "{} of {} hosts have moved to Skep.",
+        record.moved.len(),
+        record.hosts.len()
+    );
+    match &record.phase {
+        Phase::BetweenSteps => count,
+        Phase::Switching { hosts, .. } if hosts.is_empty() => {
+            format!(
+                "{count} A step is not finished, and its services may not run: `skep migrate run` goes on."
+            )
+        }
+        Phase::Switching { hosts, .. } => format!(
+            "{count} The step of {} is not finished, and its services may not run: `skep migrate run` goes on.",
+            names(hosts)
+        ),
+        Phase::Done => "All hosts have moved to Skep.".to_string(),
+        Phase::Undoing { .. } => {
+            "The move is half undone, and services may not run: `skep migrate undo` goes on.".to_string()
+        }
+    }
+}
+
+/// Describes for the user what runs in Docker Swarm and what runs in Skep. `sealed` has the services of an unfinished step.
+pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &ClusterState) -> String {
+    let host = |host: &Host| {
+        let facts = &observed.facts[&host.id];
+        let role = if facts.is_manager { "manager" } else { "worker" };
+        let role = if facts.trouble.is_empty() {
+            role
+        } else {
+            facts.trouble.as_str()
+        };
+        match facts.swarm {
+            Some(Swarm::Docker) => format!("{}: Docker Swarm, {role}", host.name),
+            Some(Swarm::Skep) => format!("{}: Skep, {role}", host.name),
+            None => format!("{}: between both", host.name),
+        }
+    };
+    let (docker, skep) = (&observed.docker.backup.state, &observed.skep);
+    let is_in = |state: &ClusterState, id: &String| state.services.contains_key(id);
+    let is_shared = |group: &Group| {
+        group
+            .services
+            .iter()
+            .all(|id| is_in(docker, id) && is_in(skep, id))
+    };
+    let mut missing: Vec<String> = skep
+        .services
+        .keys()
+        .filter_map(|id| not_running(skep, id, &record.places))
+        .collect();
+    if let Phase::Switching { services, .. } = &record.phase {
+        let between = services
+            .iter()
+            .filter(|id| !is_in(docker, id) && !is_in(skep, id));
+        let name = |id: &String| {
+            sealed
+                .services
+                .get(id)
+                .map_or(id.clone(), |service| service.spec.name.clone())
+        };
+        missing
+            .extend(between.map(|id| format!("{}: in neither swarm until the step is finished", name(id))));
+    }
+    let sections = [
+        section("Hosts", record.hosts.iter().map(host).collect()),
+        section(
+            "In Docker Swarm; deploy these there",
+            titles(docker, |group| !is_shared(group)).collect(),
+        ),
+        section(
+            "On both sides; deploy these in Docker Swarm",
+            titles(docker, is_shared).collect(),
+        ),
+        section(
+            "In Skep; deploy these on its manager",
+            titles(skep, |group| !is_shared(group)).collect(),
+        ),
+        section("Not running", missing),
+    ];
+    sections.concat().trim_start().to_string()
+}
+
+pub fn undo_hint(swarm_dir: &Path) -> String {
+    format!(
+        "`skep migrate undo` on this host goes back to Docker Swarm. When you no longer need that, delete {} on every host: on this \
+         host, it has all old secrets. Delete {} too, and {} on the old managers.",
+        saved_swarm_dir(swarm_dir).display(),
+        MigrationRecord::path(swarm_dir).display(),
+        backup_path(swarm_dir).display()
+    )
+}

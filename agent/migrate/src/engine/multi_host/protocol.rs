@@ -1,0 +1,107 @@
+//! The requests that `skep migrate` sends to each host, and their responses. `connection.rs` sends them, and `serve.rs` handles them. All hosts run the same version, so this format may change freely. Requests and responses contain secrets, and are never logged.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use skep_network::core::port_forwarding::table::ForwardingTable;
+
+/// Marks a line that holds a response. All other lines are for the user.
+pub const RESPONSE_PREFIX: &str = "skep-answer: ";
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Every request is idempotent. Bytes are in base64.
+#[derive(Serialize, Deserialize)]
+pub enum HostRequest {
+    /// Returns [`VERSION`].
+    Version,
+    /// Returns [`HostStatus`].
+    Status,
+    /// Fails if the host cannot be migrated. Returns the host's rules in `DOCKER-USER`.
+    Check {
+        address: IpAddr,
+    },
+    /// Returns the host's rules in `DOCKER-USER`.
+    Firewall,
+    /// Returns the data for estimating the downtime of the host's containers.
+    Measure,
+    /// Returns the host's task containers and volumes.
+    Inventory,
+    /// Protects the host's volumes, and these images, from pruning. Returns the same as `Inventory`.
+    Hold(BTreeSet<String>),
+    Release,
+    /// Copies the files of a manager of Docker Swarm.
+    SaveFiles,
+    RemoveSavedFiles,
+    /// Starts Docker and the agent, which an interrupted command may have stopped.
+    StartServices,
+    /// Sets the port forwarding table. Returns warnings.
+    Pass {
+        table: ForwardingTable,
+        own: Ipv4Addr,
+    },
+    EndPassing,
+    /// A Docker API request. `Get` returns the response's JSON.
+    Api {
+        to: Swarm,
+        method: Method,
+        path: String,
+        body: Option<Value>,
+    },
+    /// Returns the encoded state of Skep's swarm.
+    State,
+    /// Proposes encoded commands.
+    Import(Vec<String>),
+    /// Makes the host the only voter of its Docker swarm.
+    ForceNewCluster {
+        address: IpAddr,
+    },
+    LeaveDocker,
+    /// Creates Skep's swarm from an encoded state, as the node `node_id`.
+    CreateSwarm {
+        state: String,
+        node_id: String,
+        address: IpAddr,
+    },
+    Join {
+        token: String,
+        manager: String,
+        address: IpAddr,
+    },
+    /// Fails if the host cannot return to Docker Swarm.
+    CheckReturn,
+    ReturnToDocker,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum Method {
+    Get,
+    Post,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Swarm {
+    Docker,
+    Skep,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct HostStatus {
+    /// `None`: the host is in neither swarm.
+    pub swarm: Option<Swarm>,
+    /// Empty if the node works. Otherwise its state, such as `pending` or `locked`.
+    pub trouble: String,
+    pub node_id: String,
+    pub is_manager: bool,
+    /// The host is in Docker Swarm, and would start as a manager of that swarm.
+    pub has_manager_certificate: bool,
+    /// The ids of the services that have a running container on the host.
+    pub running: BTreeSet<String>,
+}
+
+impl HostStatus {
+    pub fn is_active_in(&self, swarm: Swarm) -> bool {
+        self.swarm == Some(swarm) && self.trouble.is_empty()
+    }
+}

@@ -1,0 +1,113 @@
+//! Stores the progress of a multi-host migration in a file on the manager that runs the command. The file has no secrets, and is kept afterwards for `skep migrate undo`. `engine/sealed_state.rs` stores the services that are in neither swarm.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
+use skep_common::disk;
+use skep_model::{NodeSpec, Role};
+
+use crate::core::baseline::Baseline;
+use crate::core::serving::ServiceNodes;
+use crate::engine::common::TranslationInputs;
+use crate::engine::progress::Counts;
+
+pub type Ids = BTreeSet<String>;
+
+#[derive(Serialize, Deserialize)]
+pub struct MigrationRecord {
+    pub hosts: Vec<Host>,
+    /// The node id of this host.
+    pub own: String,
+    /// The command that reaches another host.
+    pub ssh: String,
+    pub choices: TranslationInputs,
+    /// The object counts of the old swarm when the migration began.
+    pub before: Counts,
+    /// The tasks that must run at the end. Empty once they do.
+    pub baseline: Baseline,
+    /// Where the services have run in Docker Swarm during the migration.
+    pub places: ServiceNodes,
+    /// The nodes whose steps are done.
+    pub moved: Ids,
+    pub phase: Phase,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Host {
+    /// The node's id in both swarms.
+    pub id: String,
+    pub name: String,
+    pub address: IpAddr,
+    /// The role and the availability before the migration, which changes both in the old swarm.
+    pub spec: NodeSpec,
+}
+
+impl Host {
+    pub fn is_manager(&self) -> bool {
+        self.spec.role() == Role::Manager
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// The next step is derived from the state of the two swarms.
+    BetweenSteps,
+    /// These nodes and services (ids) are switching swarms. `Parcel` holds the services.
+    Switching {
+        hosts: Ids,
+        services: Ids,
+    },
+    Done,
+    /// `Parcel` holds Skep's state. If the migration was not finished, `only` names the services that go back.
+    Undoing {
+        only: Option<BTreeSet<String>>,
+    },
+}
+
+impl MigrationRecord {
+    /// The record lies next to Docker's `swarm` directory.
+    pub fn path(swarm_dir: &Path) -> PathBuf {
+        swarm_dir.with_file_name("swarm.move.json")
+    }
+
+    pub fn load(swarm_dir: &Path) -> anyhow::Result<Option<MigrationRecord>> {
+        let path = MigrationRecord::path(swarm_dir);
+        let what = || format!("read {}", path.display());
+        match disk::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => serde_json::from_slice(&read.with_context(what)?).with_context(what),
+        }
+    }
+
+    /// Writes the record durably.
+    pub fn store(&self, swarm_dir: &Path) -> anyhow::Result<()> {
+        let path = MigrationRecord::path(swarm_dir);
+        disk::replace(&path, &serde_json::to_vec_pretty(self)?)
+            .with_context(|| format!("write {}", path.display()))
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.phase == Phase::Done
+    }
+
+    pub fn own_host(&self) -> anyhow::Result<&Host> {
+        let own = self.hosts.iter().find(|host| host.id == self.own);
+        own.context("this host is no node of its swarm")
+    }
+
+    pub fn hosts_of<'a>(&'a self, ids: &'a Ids) -> impl Iterator<Item = &'a Host> {
+        self.hosts.iter().filter(|host| ids.contains(&host.id))
+    }
+
+    /// The nodes that are switching swarms.
+    pub fn switching(&self) -> Ids {
+        match &self.phase {
+            Phase::Switching { hosts, .. } => hosts.clone(),
+            _ => Ids::new(),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Changes roles in the old Docker swarm without losing its quorum.
+//!
+//! Docker demotes a manager in two steps: the node leaves Raft, and some seconds later it gets a worker's certificate (swarmkit
+//! manager/role_manager.go). If Docker restarts on that node between the steps, the node joins Raft again, then becomes a worker, and
+//! stays a voter that never answers. So a demotion is finished only with the new certificate. A power cut can still cause this, or
+//! interrupt a promotion. Then this host forces a new cluster, which is Docker's own remedy.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde_json::json;
+use skep_host::docker_socket::engine_socket;
+use skep_host::say;
+use skep_model::{Role, StringEnum};
+use tokio::time::Instant;
+
+use super::migrator::{Migrator, SWARM_TIMEOUT};
+use super::protocol::{HostRequest, HostStatus, Swarm};
+use super::record::Host;
+use crate::engine::engine_api::EngineApi;
+use crate::engine::retry::retry;
+
+/// Docker's managers begin an election after 10 to 20 s.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Docker's error texts for a swarm without quorum, and for a demotion that would lose it (swarmkit manager/state/raft/raft.go and manager/controlapi/node.go).
+const NO_QUORUM_ERRORS: [&str; 2] = ["does not have a leader", "loss of quorum"];
+
+impl Migrator {
+    /// Gives the host this role in Docker Swarm. On return, the host acts in that role, and the swarm has since accepted a write.
+    pub async fn set_role(&self, host: &Host, role: Role) -> anyhow::Result<()> {
+        let (socket, path) = (engine_socket(None), format!("/nodes/{}", host.id));
+        let attempt = async || {
+            let facts: HostStatus = self.connection(&host.id).call(&HostRequest::Status).await?;
+            let mut node = EngineApi(&socket).get(&path).await?;
+            node["Spec"]["Role"] = json!(role.as_str());
+            // Docker takes the next step of a demotion at once after any update of the node. Otherwise it waits for up to 5 s.
+            let update = format!("{path}/update?version={}", node["Version"]["Index"]);
+            EngineApi(&socket).post(&update, &node["Spec"], None).await?;
+            let has_role = match role {
+                Role::Manager => facts.is_manager && node["ManagerStatus"]["Reachability"] == "reachable",
+                Role::Worker => !facts.is_manager && !facts.has_manager_certificate,
+            };
+            let is_done = has_role && facts.is_active_in(Swarm::Docker);
+            ensure!(
+                is_done,
+                "{} is no {} of Docker Swarm yet",
+                host.name,
+                role.as_str()
+            );
+            Ok(())
+        };
+        retry_with_quorum(attempt, async || self.force_new_cluster().await).await
+    }
+
+    /// Makes this host the only voter of the Docker swarm. Refuses unless every majority includes this host, so no confirmed write is lost.
+    async fn force_new_cluster(&self) -> anyhow::Result<()> {
+        let (facts, own) = (self.facts().await?, self.record.own_host()?);
+        let may_vote = |(id, facts): &(&String, &HostStatus)| **id != own.id && facts.has_manager_certificate;
+        ensure!(
+            facts.iter().filter(may_vote).count() <= 1,
+            "the Docker swarm has no majority: look at `journalctl --unit docker` on its managers"
+        );
+        // Docker would forget the unlock key, and leave the swarm stopped.
+        ensure!(
+            self.reader
+                .clone()
+                .read_quietly(&self.swarm_dir)?
+                .cluster
+                .unlock_key
+                .is_empty(),
+            "the Docker swarm has no majority, and Docker cannot force a new cluster with autolock: see `skep migrate rescue`"
+        );
+        say!(
+            "  the Docker swarm has lost its majority: forcing a new cluster on {}",
+            own.name
+        );
+        let order = HostRequest::ForceNewCluster { address: own.address };
+        self.connection(&own.id).call(&order).await
+    }
+}
+
+/// Repeats `attempt` until it succeeds. Calls `regain` whenever Docker has reported a lost quorum for longer than an election takes.
+async fn retry_with_quorum(
+    mut attempt: impl AsyncFnMut() -> anyhow::Result<()>,
+    mut regain: impl AsyncFnMut() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut since = None;
+    retry(2 * SWARM_TIMEOUT, async || {
+        let Err(error) = attempt().await else {
+            return Ok(());
+        };
+        let text = format!("{error:#}");
+        if !NO_QUORUM_ERRORS.iter().any(|words| text.contains(words)) {
+            since = None;
+        } else if since.get_or_insert_with(Instant::now).elapsed() >= ELECTION_TIMEOUT {
+            regain().await.context(text)?;
+            since = None;
+        }
+        Err(error)
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use anyhow::{anyhow, bail};
+
+    use super::*;
+
+    const NO_LEADER: &str =
+        "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that …";
+
+    /// Docker responds with `error` for `lasts`, or until a new cluster is forced. Returns the time after which the cluster was forced.
+    async fn forced_after(error: &str, lasts: Duration) -> Option<Duration> {
+        let (begin, forced) = (Instant::now(), Cell::new(None));
+        let attempt = async || match forced.get().is_some() || begin.elapsed() >= lasts {
+            true => Ok(()),
+            false => Err(anyhow!("{error}")),
+        };
+        let regain = async || {
+            assert_eq!(forced.replace(Some(begin.elapsed())), None);
+            Ok(())
+        };
+        retry_with_quorum(attempt, regain).await.unwrap();
+        forced.get()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_lasting_lack_of_a_majority_forces_a_new_cluster() {
+        assert_eq!(forced_after(NO_LEADER, Duration::from_secs(25)).await, None);
+        assert_eq!(
+            forced_after("context deadline exceeded", SWARM_TIMEOUT).await,
+            None
+        );
+        let forced = forced_after(NO_LEADER, Duration::MAX).await;
+        assert_eq!(
+            forced.map(|after| after.as_secs()),
+            Some(ELECTION_TIMEOUT.as_secs())
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_last_error_says_why_no_cluster_was_forced() {
+        let error = retry_with_quorum(async || bail!(NO_LEADER), async || bail!("two other managers")).await;
+        assert!(format!("{:#}", error.unwrap_err()).ends_with("two other managers"));
+    }
+}

@@ -1,0 +1,279 @@
+//! `skep migrate serve`: handles the requests of a migration on one host. Reads one request per line of standard input, and responds on standard output. The host switches swarms as a single host does (`in_place.rs`): Docker's `swarm` directory is renamed, never deleted.
+
+use std::fs::{self, File};
+use std::net::IpAddr;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde_json::{Value, json};
+use skep_client::json::{list, text};
+use skep_client::post_long_running;
+use skep_docker::engine::create::label;
+use skep_docker::socket::takeover;
+use skep_host::core::own_addresses::is_local_address;
+use skep_host::docker_socket::{engine_socket, is_taken};
+use skep_host::io::system::interfaces;
+use skep_host::io::systemd::systemctl;
+use skep_manager::Clock;
+use skep_model::restore::AddressOptions;
+use skep_orchestrator::backup::Backup;
+use skep_orchestrator::snapshot;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, stdin, stdout};
+
+use super::protocol::{HostRequest, HostStatus, Method, RESPONSE_PREFIX, Swarm, VERSION};
+use crate::engine::common::{docker_swarm_dir, host_rules, is_in_docker_swarm, start_in_skep};
+use crate::engine::engine_api::EngineApi;
+use crate::engine::in_place::{
+    agent_info, rename, saved_swarm_dir, start_docker, start_plain_containers, stop_docker,
+};
+use crate::engine::undo::restore_swarm_dir;
+use crate::engine::write_back::skep_state;
+use crate::engine::{downtime, holds, inventory, progress, swarm_dir_backup};
+
+/// Held while the host switches swarms, because the process of an interrupted command may still be running.
+const LOCK_FILE: &str = "/run/skep-migrate-host.lock";
+
+/// # Errors
+/// The command that sends the requests has gone away.
+pub async fn run() -> anyhow::Result<()> {
+    ensure!(nix::unistd::geteuid().is_root(), "only root can move a host");
+    let swarm_dir = docker_swarm_dir().await;
+    let (mut requests, mut responses) = (BufReader::new(stdin()).lines(), stdout());
+    while let Some(line) = requests.next_line().await? {
+        // Discard serde's error, because it would quote the request.
+        let request = serde_json::from_str(&line).ok().context("this is no order")?;
+        let response = handle_request(request, &swarm_dir)
+            .await
+            .map_err(|error| format!("{error:#}"));
+        let line = format!("{RESPONSE_PREFIX}{}\n", serde_json::to_string(&response)?);
+        responses.write_all(line.as_bytes()).await?;
+        responses.flush().await?;
+    }
+    Ok(())
+}
+
+async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::Result<Value> {
+    match host_request {
+        HostRequest::Version => return Ok(json!(VERSION)),
+        HostRequest::Status => return Ok(json!(host_status(swarm_dir).await?)),
+        HostRequest::Check { address } => {
+            check(swarm_dir, address).await?;
+            return Ok(json!(host_rules().await?));
+        }
+        HostRequest::Firewall => return Ok(json!(host_rules().await?)),
+        HostRequest::Measure => {
+            return Ok(json!(
+                downtime::measure_containers(&engine_socket(None), &[]).await?
+            ));
+        }
+        HostRequest::Inventory => return Ok(json!(inventory::read().await?)),
+        HostRequest::Hold(images) => return Ok(json!(holds::acquire(&images).await?)),
+        HostRequest::Pass { table, own } => {
+            return Ok(json!(crate::port_forwarding::set(&table, own).await?));
+        }
+        HostRequest::Api {
+            to,
+            method,
+            path,
+            body,
+        } => return call_api(to, method, &path, body).await,
+        HostRequest::State => {
+            return Ok(json!(
+                STANDARD.encode(snapshot::encode(&skep_state().await?.state))
+            ));
+        }
+        HostRequest::Release => holds::release().await?,
+        HostRequest::SaveFiles => {
+            swarm_dir_backup::save(swarm_dir, &swarm_dir_backup::backup_path(swarm_dir)).await?
+        }
+        HostRequest::RemoveSavedFiles => swarm_dir_backup::remove(&swarm_dir_backup::backup_path(swarm_dir))?,
+        HostRequest::StartServices => start_services(swarm_dir).await?,
+        HostRequest::EndPassing => crate::port_forwarding::clear().await?,
+        HostRequest::Import(commands) => {
+            for command in commands {
+                post_long_running("/skep/import", STANDARD.decode(command)?.into()).await?;
+            }
+        }
+        HostRequest::ForceNewCluster { address } => {
+            let own = addresses(swarm_dir, address)?;
+            let request = json!({
+                "ListenAddr": own.listen, "AdvertiseAddr": own.advertise, "DataPathAddr": own.data_path, "ForceNewCluster": true,
+            });
+            EngineApi(&engine_socket(None))
+                .post("/swarm/init", &request, None)
+                .await?;
+        }
+        HostRequest::LeaveDocker => leave_docker(swarm_dir).await?,
+        HostRequest::CreateSwarm {
+            state,
+            node_id,
+            address,
+        } => {
+            let backup = Backup {
+                created_at: Clock::default().now(),
+                node_id,
+                state: snapshot::decode(&STANDARD.decode(state)?)?,
+            };
+            start_in_skep(&backup, addresses(&saved_swarm_dir(swarm_dir), address)?).await?;
+        }
+        HostRequest::Join {
+            token,
+            manager,
+            address,
+        } => {
+            let own = addresses(&saved_swarm_dir(swarm_dir), address)?;
+            let request = json!({
+                "ListenAddr": own.listen, "AdvertiseAddr": own.advertise, "DataPathAddr": own.data_path,
+                "RemoteAddrs": [manager], "JoinToken": token,
+            });
+            post_long_running("/swarm/join", serde_json::to_vec(&request)?.into()).await?;
+        }
+        HostRequest::CheckReturn => check_return(swarm_dir)?,
+        HostRequest::ReturnToDocker => return_to_docker(swarm_dir).await?,
+    }
+    Ok(Value::Null)
+}
+
+async fn call_api(to: Swarm, method: Method, path: &str, body: Option<Value>) -> anyhow::Result<Value> {
+    let (socket, body) = (engine_socket(None), body.unwrap_or_default());
+    match (to, method) {
+        (Swarm::Docker, Method::Get) => return EngineApi(&socket).get(path).await,
+        (Swarm::Skep, Method::Get) => return progress::get(path).await,
+        (Swarm::Docker, Method::Post) => EngineApi(&socket).post(path, &body, None).await?,
+        (Swarm::Skep, Method::Post) => drop(post_long_running(path, body.to_string().into()).await?),
+    }
+    Ok(Value::Null)
+}
+
+async fn host_status(swarm_dir: &Path) -> anyhow::Result<HostStatus> {
+    let swarm = if is_in_docker_swarm(swarm_dir) {
+        Swarm::Docker
+    } else {
+        Swarm::Skep
+    };
+    let info = call_api(swarm, Method::Get, "/info", None).await?;
+    let info = &info["Swarm"];
+    let state = text(&info["LocalNodeState"]);
+    let containers = call_api(Swarm::Docker, Method::Get, "/containers/json", None).await?;
+    let services = list(&containers)
+        .iter()
+        .filter_map(|container| container["Labels"][label::SERVICE_ID].as_str());
+    Ok(HostStatus {
+        swarm: (swarm == Swarm::Docker || state != "inactive").then_some(swarm),
+        trouble: match state.as_str() {
+            "active" => String::new(),
+            _ => format!("{state} {}", info["Error"].as_str().unwrap_or_default())
+                .trim()
+                .to_string(),
+        },
+        node_id: info["NodeID"].as_str().unwrap_or_default().to_string(),
+        is_manager: info["ControlAvailable"] == true,
+        has_manager_certificate: swarm == Swarm::Docker && has_manager_certificate(swarm_dir)?,
+        running: services.map(String::from).collect(),
+    })
+}
+
+/// The certificate's organizational unit names the role (swarmkit ca/config.go).
+fn has_manager_certificate(swarm_dir: &Path) -> anyhow::Result<bool> {
+    let path = swarm_dir.join("certificates/swarm-node.crt");
+    let what = || format!("read {}", path.display());
+    let der = CertificateDer::from_pem_file(&path).with_context(what)?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(&der).with_context(what)?;
+    let mut units = certificate.subject().iter_organizational_unit();
+    Ok(units.any(|unit| unit.as_str() == Ok("swarm-manager")))
+}
+
+async fn check(swarm_dir: &Path, address: IpAddr) -> anyhow::Result<()> {
+    ensure!(
+        !saved_swarm_dir(swarm_dir).exists(),
+        "{} is left from an earlier move: delete it, or move it elsewhere",
+        saved_swarm_dir(swarm_dir).display()
+    );
+    let data_path = addresses(swarm_dir, address)?
+        .data_path
+        .parse()
+        .unwrap_or(address);
+    ensure!(
+        is_local_address(data_path, &interfaces()?),
+        "no interface has the node's address {data_path}. Hosts behind NAT cannot move host by host"
+    );
+    takeover::check().await
+}
+
+/// The addresses with which the host had joined Docker Swarm. `seen` is its address as the old managers saw it.
+fn addresses(swarm_dir: &Path, seen: IpAddr) -> anyhow::Result<AddressOptions> {
+    let path = swarm_dir.join("docker-state.json");
+    let stored = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
+    let stored: Value =
+        serde_json::from_slice(&stored).with_context(|| format!("read {}", path.display()))?;
+    let field = |name: &str| {
+        stored[name]
+            .as_str()
+            .filter(|text| !text.is_empty())
+            .map(String::from)
+    };
+    Ok(AddressOptions {
+        listen: field("ListenAddr").unwrap_or_else(|| "0.0.0.0:2377".to_string()),
+        advertise: field("AdvertiseAddr").unwrap_or_else(|| seen.to_string()),
+        data_path: field("DataPathAddr").unwrap_or_default(),
+    })
+}
+
+fn lock() -> anyhow::Result<File> {
+    let file = File::create(LOCK_FILE).with_context(|| format!("create {LOCK_FILE}"))?;
+    file.lock().with_context(|| format!("lock {LOCK_FILE}"))?;
+    Ok(file)
+}
+
+/// An interrupted command may have left Docker stopped, or its socket half moved.
+async fn start_services(swarm_dir: &Path) -> anyhow::Result<()> {
+    let _lock = lock()?;
+    systemctl(&["start", "skep.service"]).await?;
+    start_docker().await?;
+    if host_status(swarm_dir)
+        .await
+        .is_ok_and(|facts| facts.swarm.is_some())
+        || is_in_docker_swarm(swarm_dir)
+    {
+        return Ok(());
+    }
+    match is_taken() {
+        true => takeover::take().await,
+        false => takeover::release().await,
+    }
+}
+
+async fn leave_docker(swarm_dir: &Path) -> anyhow::Result<()> {
+    let _lock = lock()?;
+    if is_in_docker_swarm(swarm_dir) {
+        stop_docker().await?;
+        rename(swarm_dir, &saved_swarm_dir(swarm_dir))?;
+    }
+    takeover::take().await?;
+    start_plain_containers().await?;
+    agent_info().await.map(drop)
+}
+
+fn check_return(swarm_dir: &Path) -> anyhow::Result<()> {
+    ensure!(
+        is_in_docker_swarm(swarm_dir) || is_in_docker_swarm(&saved_swarm_dir(swarm_dir)),
+        "there is no way back: {} is missing",
+        saved_swarm_dir(swarm_dir).display()
+    );
+    Ok(())
+}
+
+/// The host must have left Skep's swarm.
+async fn return_to_docker(swarm_dir: &Path) -> anyhow::Result<()> {
+    let _lock = lock()?;
+    if is_in_docker_swarm(swarm_dir) {
+        return start_plain_containers().await;
+    }
+    check_return(swarm_dir)?;
+    restore_swarm_dir(swarm_dir, false).await?;
+    start_plain_containers().await
+}

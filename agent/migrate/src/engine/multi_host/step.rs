@@ -1,0 +1,359 @@
+//! Executes one step of a multi-host migration (`crate::core::steps`). Every action first checks whether it is needed, so a step can be repeated from its beginning after a crash of any host.
+//!
+//! A service with data is never in both swarms. It is saved in an encrypted file ([`SealedState`]) and removed from Docker Swarm. Skep gets it only after every host has reported that none of its containers runs.
+
+use anyhow::{Context, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost::Message;
+use skep_host::docker_socket::engine_socket;
+use skep_host::say;
+use skep_model::{Availability, Command, NodeState, Role, TaskState};
+use skep_orchestrator::backup::Backup;
+use skep_orchestrator::state::{ClusterState, is_job};
+use skep_orchestrator::{awaited_nodes, snapshot};
+use tokio::time::sleep;
+
+use super::migrator::{Migrator, ObservedState, REQUEST_DRAIN_DELAY, SWARM_TIMEOUT, TASK_TIMEOUT};
+use super::protocol::{HostRequest, HostStatus, Swarm};
+use super::record::{Host, Ids, MigrationRecord, Phase};
+use crate::core::import::{ImportScope, copy_services, import, name_collisions, without_services};
+use crate::core::requirements::in_both_swarms;
+use crate::core::serving::not_running;
+use crate::core::swarmkit::OldSwarm;
+use crate::core::translate::node_named;
+use crate::engine::engine_api::EngineApi;
+use crate::engine::retry::retry;
+use crate::engine::sealed_state::SealedState;
+
+impl Migrator {
+    /// Starts the services in Skep, and removes them from Docker Swarm when they run. If somebody changes one of them meanwhile, all
+    /// stay in both swarms, and the next step is this one again.
+    pub async fn overlap(&mut self, observed: &ObservedState, services: &Ids) -> anyhow::Result<()> {
+        say!("  starting them in Skep");
+        self.import(
+            observed,
+            &observed.docker.backup.state,
+            services,
+            ImportScope::Needed,
+        )
+        .await?;
+        let missing = |observed: &ObservedState, record: &MigrationRecord| {
+            first_not_running(observed, record, services)
+        };
+        let stays = "Docker Swarm still serves these services, because they do not run in Skep";
+        self.wait_until(TASK_TIMEOUT, missing).await.context(stays)?;
+        sleep(REQUEST_DRAIN_DELAY).await;
+        let observed = self.wait_until(SWARM_TIMEOUT, missing).await.context(stays)?;
+        let (docker, skep) = (&observed.docker.backup.state.services, &observed.skep.services);
+        let is_changed = |id: &String| {
+            docker
+                .get(id)
+                .is_some_and(|old| skep.get(id).is_none_or(|new| new.spec != old.spec))
+        };
+        if services.iter().any(is_changed) {
+            say!("  somebody has changed them meanwhile");
+            return Ok(());
+        }
+        say!("  removing them from Docker Swarm");
+        Self::remove_from_docker(&observed.old, services).await
+    }
+
+    /// Records that these hosts and services are switching swarms. [`Migrator::switch`] does the work.
+    pub fn begin_switch(
+        &mut self,
+        observed: &ObservedState,
+        hosts: Ids,
+        services: Ids,
+    ) -> anyhow::Result<()> {
+        // In the first step, this host creates Skep's swarm.
+        let founder = self.record.hosts_of(&hosts).max_by_key(|host| host.is_manager());
+        let founder = founder.map_or(&self.record.own, |host| &host.id);
+        let translated = self
+            .reader
+            .translate(&observed.old, node_named(&observed.old, founder))?;
+        SealedState::beside(&self.swarm_dir).store(&translated.backup)?;
+        self.enter_phase(Phase::Switching { hosts, services })
+    }
+
+    pub async fn switch(&mut self, hosts: Ids, mut services: Ids) -> anyhow::Result<()> {
+        let parcel = SealedState::beside(&self.swarm_dir);
+        let mut backup = parcel
+            .load()?
+            .context("the sealed copy of the services is gone")?;
+        let mut observed = self.refresh().await?;
+        if observed.hosts_in(Swarm::Docker).contains(&self.record.own) {
+            self.demote(&observed, &hosts).await?;
+            // Somebody may have deployed since this step began.
+            observed = self.refresh().await?;
+            let leaving = observed.sides(&self.record).leaving_with(&hosts);
+            services.extend(leaving.into_iter().flat_map(|group| group.services));
+            copy_services(&mut backup.state, &observed.docker.backup.state, &services);
+            check_import(&backup.state, &observed.skep, &services)?;
+            parcel.store(&backup)?;
+            let (hosts, services) = (hosts.clone(), services.clone());
+            self.enter_phase(Phase::Switching { hosts, services })?;
+        }
+        self.drain_hosts(&observed, &hosts, &services).await?;
+        if !hosts.is_empty() {
+            say!("  leaving Docker Swarm");
+            let leaving = self.record.hosts_of(&hosts);
+            self.call_all::<()>(leaving, |_| HostRequest::LeaveDocker).await?;
+            say!("  joining Skep's swarm");
+            self.join(&backup, &hosts).await?;
+        }
+        say!("  starting the services in Skep");
+        let observed = self.refresh().await?;
+        let missing = services
+            .iter()
+            .filter(|id| !observed.skep.services.contains_key(*id));
+        let (missing, is_last): (Ids, bool) = (missing.cloned().collect(), hosts.contains(&self.record.own));
+        let duplicates = name_collisions(&observed.docker.backup.state, &backup.state);
+        let is_due = |name: &&String| {
+            backup
+                .state
+                .service_named(name)
+                .is_some_and(|service| missing.contains(&service.id))
+        };
+        if let Some(name) = duplicates.iter().find(is_due).filter(|_| !is_last) {
+            bail!(
+                "the service {name} is on its way to Skep, and was deployed in Docker Swarm again: remove it there"
+            );
+        }
+        self.import(&observed, &backup.state, &missing, ImportScope::Needed)
+            .await?;
+        self.import_others(is_last).await?;
+        self.record.moved.extend(hosts);
+        self.enter_phase(Phase::BetweenSteps)?;
+        parcel.delete()
+    }
+
+    /// Updates the services that run in both swarms. After the last host, imports everything that the old swarm still has, because somebody may have deployed during the step.
+    async fn import_others(&mut self, is_last: bool) -> anyhow::Result<()> {
+        let observed = self.refresh().await?;
+        let old = &observed.docker.backup.state;
+        if !is_last {
+            return self
+                .import(&observed, old, &in_both_swarms(old), ImportScope::Needed)
+                .await;
+        }
+        let duplicates = name_collisions(old, &observed.skep);
+        for name in &duplicates {
+            say!(
+                "    {name} was deployed in Docker Swarm after it had left. That version is LOST: deploy it again"
+            );
+        }
+        let left = old
+            .services
+            .values()
+            .filter(|service| !duplicates.contains(&service.spec.name));
+        let left: Ids = left.map(|service| service.id.clone()).collect();
+        self.import(&observed, old, &left, ImportScope::All).await
+    }
+
+    /// Managers become workers before they leave, so that the remaining managers keep their majority.
+    async fn demote(&self, observed: &ObservedState, hosts: &Ids) -> anyhow::Result<()> {
+        let votes = |host: &&Host| {
+            let facts = &observed.facts[&host.id];
+            facts.swarm == Some(Swarm::Docker)
+                && host.id != self.record.own
+                && (host.is_manager() || facts.has_manager_certificate)
+        };
+        for host in self.record.hosts_of(hosts).filter(votes) {
+            say!("  making {} a worker of Docker Swarm", host.name);
+            self.set_role(host, Role::Worker).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the services from Docker Swarm, and the tasks from the hosts.
+    async fn drain_hosts(
+        &mut self,
+        observed: &ObservedState,
+        hosts: &Ids,
+        services: &Ids,
+    ) -> anyhow::Result<()> {
+        let (own, in_docker) = (self.record.own.clone(), observed.hosts_in(Swarm::Docker));
+        // This host leaves only when all of this is done.
+        if !in_docker.contains(&own) {
+            return Ok(());
+        }
+        let (docker, hosts) = ((Swarm::Docker, own.as_str()), hosts & &in_docker);
+        say!("  stopping the tasks in Docker Swarm");
+        Self::remove_from_docker(&observed.old, services).await?;
+        for id in &hosts {
+            self.update_node(docker, id, |spec| spec.availability = Availability::Drain.into())
+                .await?;
+        }
+        let still_runs = |observed: &ObservedState, record: &MigrationRecord| {
+            let is_busy = |host: &&Host| {
+                let must_stop = |service: &String| {
+                    !service.is_empty() && (hosts.contains(&host.id) || services.contains(service))
+                };
+                let tasks = observed.old.tasks.iter().filter(|task| task.node_id == host.id);
+                let mut tasks = tasks
+                    .filter(|task| (TaskState::Assigned..=TaskState::Running).contains(&task.status.state()));
+                observed.facts[&host.id].running.iter().any(must_stop)
+                    || tasks.any(|task| must_stop(&task.service_id))
+            };
+            let host = record.hosts_of(&in_docker).find(is_busy)?;
+            Some(format!("tasks of Docker Swarm still run on {}", host.name))
+        };
+        self.wait_until(TASK_TIMEOUT, still_runs).await.map(drop)
+    }
+
+    /// Finished jobs are kept, because Docker would run a job again if an undo recreated it.
+    async fn remove_from_docker(old: &OldSwarm, services: &Ids) -> anyhow::Result<()> {
+        let socket = engine_socket(None);
+        let is_finished = |id: &String| {
+            let mut tasks = old
+                .tasks
+                .iter()
+                .filter(|task| task.service_id == *id && task.is_desired());
+            let mut jobs = old.services.iter().filter(|service| is_job(&service.spec));
+            jobs.any(|job| job.id == *id) && tasks.all(|task| task.status.state() > TaskState::Running)
+        };
+        for id in services.iter().filter(|id| !is_finished(id)) {
+            let path = format!("/services/{id}");
+            retry(SWARM_TIMEOUT, async || EngineApi(&socket).delete(&path).await).await?;
+        }
+        Ok(())
+    }
+
+    /// The first host creates Skep's swarm, and the others join it under their old node ids.
+    async fn join(&mut self, backup: &Backup, hosts: &Ids) -> anyhow::Result<()> {
+        let mut hosts: Vec<Host> = self.record.hosts_of(hosts).cloned().collect();
+        hosts.sort_by_key(|host| host.id != backup.node_id);
+        for host in &hosts {
+            retry(SWARM_TIMEOUT, async || {
+                let observed = self.observe().await?;
+                let node = observed.skep.nodes.get(&host.id);
+                let has_joined =
+                    node.is_some_and(|node| node.state() == NodeState::Ready && node.imported_role.is_none());
+                let facts = &observed.facts[&host.id];
+                match facts.swarm {
+                    Some(_)
+                        if has_joined
+                            && facts.trouble.is_empty()
+                            && (facts.is_manager || !host.is_manager()) =>
+                    {
+                        return Ok(());
+                    }
+                    Some(_) => {}
+                    None => self.admit(&observed, backup, host).await?,
+                }
+                bail!("{} is not ready in Skep's swarm", host.name)
+            })
+            .await?;
+        }
+        self.demote_interim_managers().await
+    }
+
+    async fn admit(&self, observed: &ObservedState, backup: &Backup, host: &Host) -> anyhow::Result<()> {
+        let (node_id, address) = (host.id.clone(), host.address);
+        let (Some(manager), Some(cluster)) = (observed.manager(), &observed.skep.cluster) else {
+            ensure!(host.id == backup.node_id, "Skep's swarm has no manager");
+            let state = STANDARD.encode(snapshot::encode(&without_services(&backup.state)));
+            return self
+                .connection(&host.id)
+                .call(&HostRequest::CreateSwarm {
+                    state,
+                    node_id,
+                    address,
+                })
+                .await;
+        };
+        // The node's labels may have changed since the first step.
+        if let Some(old) = node_named(&observed.old, &host.id) {
+            let skep = (Swarm::Skep, manager.as_str());
+            self.update_node(skep, &host.id, |spec| spec.labels.clone_from(&old.spec.labels))
+                .await?;
+        }
+        let manager = observed
+            .skep
+            .nodes
+            .get(manager)
+            .context("the manager is no node")?;
+        let join = HostRequest::Join {
+            token: awaited_nodes::join_token(&cluster.manager_token, &host.id),
+            manager: manager.manager_address.clone(),
+            address,
+        };
+        self.connection(&host.id).call(&join).await
+    }
+
+    /// Demotes a worker that created Skep's swarm, as soon as an old manager has joined.
+    async fn demote_interim_managers(&mut self) -> anyhow::Result<()> {
+        let observed = self.refresh().await?;
+        let manages = |host: &&Host| {
+            let facts: &HostStatus = &observed.facts[&host.id];
+            facts.is_active_in(Swarm::Skep) && facts.is_manager
+        };
+        let managers = self.record.hosts.iter().filter(manages).cloned();
+        let (old, interim): (Vec<Host>, Vec<Host>) = managers.partition(Host::is_manager);
+        let Some(manager) = old.first() else { return Ok(()) };
+        for host in interim {
+            say!("  making {} a worker again", host.name);
+            self.update_node((Swarm::Skep, manager.id.as_str()), &host.id, |spec| {
+                spec.role = Role::Worker.into()
+            })
+            .await?;
+            let manages = |observed: &ObservedState, _: &MigrationRecord| {
+                let facts = &observed.facts[&host.id];
+                (facts.is_manager || !facts.is_active_in(Swarm::Skep))
+                    .then(|| format!("{} is no worker yet", host.name))
+            };
+            self.wait_until(SWARM_TIMEOUT, manages).await?;
+        }
+        Ok(())
+    }
+
+    async fn import(
+        &self,
+        observed: &ObservedState,
+        from: &ClusterState,
+        services: &Ids,
+        rest: ImportScope,
+    ) -> anyhow::Result<()> {
+        let import = import(from, &observed.skep, services, rest)?;
+        import
+            .skipped
+            .iter()
+            .for_each(|reason| say!("    left out, because no service needs it: {reason}"));
+        let encode = |change| {
+            let command = Command {
+                change: Some(change),
+                ..Command::default()
+            };
+            STANDARD.encode(command.encode_to_vec())
+        };
+        let manager = observed.manager().context("Skep's swarm has no manager")?;
+        self.connection(manager)
+            .call(&HostRequest::Import(
+                import.changes.into_iter().map(encode).collect(),
+            ))
+            .await
+    }
+}
+
+/// Fails if Skep would refuse the services.
+fn check_import(from: &ClusterState, skep: &ClusterState, services: &Ids) -> anyhow::Result<()> {
+    let missing = services.iter().filter(|id| !skep.services.contains_key(*id));
+    let missing: Ids = missing.cloned().collect();
+    match skep.cluster {
+        Some(_) => import(from, skep, &missing, ImportScope::Needed)?,
+        None => import(from, &without_services(from), &missing, ImportScope::Needed)?,
+    };
+    Ok(())
+}
+
+/// Why one of these services does not run in Skep.
+pub fn first_not_running(
+    observed: &ObservedState,
+    record: &MigrationRecord,
+    services: &Ids,
+) -> Option<String> {
+    services
+        .iter()
+        .find_map(|id| not_running(&observed.skep, id, &record.places))
+}

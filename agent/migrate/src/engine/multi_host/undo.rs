@@ -1,0 +1,318 @@
+//! `skep migrate undo` for several hosts, at any point during or after the migration. All migrated hosts go back at the same time, and Skep's services pause meanwhile. Services that never left Docker Swarm keep running.
+//!
+//! Skep's state is saved in [`SealedState`] before the first host leaves Skep. From then on, every action is idempotent.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, bail};
+use serde_json::json;
+use skep_client::prompt::confirm;
+use skep_common::disk;
+use skep_host::docker_socket::engine_socket;
+use skep_host::say;
+use skep_model::{Availability, NodeSpec, NodeState, Role, TaskState};
+use skep_orchestrator::backup::Backup;
+use skep_orchestrator::state::{ClusterState, node_name};
+
+use super::migrator::{Migrator, ObservedState, SWARM_TIMEOUT, TASK_TIMEOUT};
+use super::protocol::{HostRequest, Method, Swarm};
+use super::record::{Host, Ids, MigrationRecord, Phase};
+use crate::core::import::copy_services;
+use crate::core::serving::not_running_after_undo;
+use crate::core::swarmkit::{OldSwarm, OldTask};
+use crate::core::translate::node_named;
+use crate::core::undo::{Difference, Scope, Services, compare};
+use crate::engine::common::ConsentOptions;
+use crate::engine::engine_api::EngineApi;
+use crate::engine::holds::NOT_ALL_RUNNING;
+use crate::engine::retry::retry;
+use crate::engine::sealed_state::SealedState;
+use crate::engine::write_back;
+
+type Names = BTreeSet<String>;
+
+impl Migrator {
+    /// With `discard_changes`, an interrupted undo drops the changes that Docker has not applied yet.
+    pub async fn undo(mut self, consent: &ConsentOptions, discard_changes: bool) -> anyhow::Result<()> {
+        self.call_all::<()>(&self.record.hosts, |_| HostRequest::StartServices)
+            .await?;
+        self.call_all::<()>(&self.record.hosts, |_| HostRequest::CheckReturn)
+            .await?;
+        let only = match self.record.phase.clone() {
+            Phase::Undoing { .. } if discard_changes => {
+                confirm(
+                    consent.yes,
+                    "All services that Docker has not taken yet are given up. Go on?",
+                )?;
+                Some(Names::new())
+            }
+            Phase::Undoing { only } => {
+                self.refresh_sealed_state(only.is_none()).await?;
+                only
+            }
+            _ if discard_changes => {
+                bail!("the old swarm no longer has the services that have moved: leave --discard-changes out")
+            }
+            _ => self.begin_undo(consent).await?,
+        };
+        let stopped = "the way back has stopped. `skep migrate undo` goes on";
+        let last = self.roll_back(only.as_ref()).await.context(stopped)?;
+        let missing = |observed: &ObservedState, record: &MigrationRecord| {
+            not_running_after_undo(&observed.old, &last, &record.places)
+        };
+        let all_run = self.wait_until(TASK_TIMEOUT, missing).await.map(drop);
+        if all_run.is_ok() {
+            self.release().await.context(stopped)?;
+            let removed = self.call_all::<()>(&self.record.hosts, |_| HostRequest::RemoveSavedFiles);
+            removed.await.context(stopped)?;
+        }
+        self.clean_up().await.context(stopped)?;
+        say!("\nAll hosts are in their Docker swarm again.");
+        all_run.context(NOT_ALL_RUNNING)
+    }
+
+    /// Asks the user, and saves Skep's state. Returns the names of the services that go back, or `None` for everything.
+    async fn begin_undo(&mut self, consent: &ConsentOptions) -> anyhow::Result<Option<Names>> {
+        let check = |difference: &Difference| difference.notes.check(&consent.accept_loss);
+        let (_, _, preview) = self.plan_undo().await?;
+        say!("{}\n", preview.summary());
+        check(&preview)?;
+        confirm(
+            consent.yes,
+            "The services that run in Skep stop, and start again in Docker Swarm. Go on?",
+        )?;
+        // Somebody may have deployed while the prompt was waiting.
+        let (backup, only, difference) = self.plan_undo().await?;
+        check(&difference)?;
+        SealedState::beside(&self.swarm_dir).store(&backup)?;
+        self.enter_phase(Phase::Undoing { only: only.clone() })?;
+        Ok(only)
+    }
+
+    /// If `undo` was interrupted before it changed anything, Skep's swarm has kept running, and may have newer services than the saved state.
+    async fn refresh_sealed_state(&mut self, is_full_undo: bool) -> anyhow::Result<()> {
+        let facts = retry(SWARM_TIMEOUT, async || self.facts().await).await?;
+        if !is_full_undo || facts.values().any(|facts| facts.swarm != Some(Swarm::Skep)) {
+            return Ok(());
+        }
+        let sealed_state = SealedState::beside(&self.swarm_dir);
+        let mut backup = sealed_state
+            .load()?
+            .context("the sealed copy of Skep's state is gone")?;
+        let skep = retry(SWARM_TIMEOUT, async || self.observe().await).await?.skep;
+        let availability =
+            |state: &ClusterState| Vec::from_iter(state.nodes.values().map(|node| node.spec.availability));
+        if availability(&skep) == availability(&backup.state) {
+            backup.state = skep;
+            sealed_state.store(&backup)?;
+        }
+        Ok(())
+    }
+
+    /// Returns what must be written back: the state, the names of its services or `None` for everything, and the steps for Docker.
+    async fn plan_undo(&mut self) -> anyhow::Result<(Backup, Option<Names>, Difference)> {
+        let observed = retry(SWARM_TIMEOUT, async || self.observe().await).await?;
+        let is_known = |id: &String| self.record.hosts.iter().any(|host| host.id == *id);
+        if let Some(node) = observed.skep.nodes.values().find(|node| !is_known(&node.id)) {
+            bail!(
+                "the node {} joined after the move began, and has no way back: remove it from Skep's swarm first",
+                node_name(node)
+            );
+        }
+        let sealed_state = SealedState::beside(&self.swarm_dir);
+        let docker = &observed.docker.backup.state;
+        let mut backup = Backup {
+            state: if observed.skep.cluster.is_some() {
+                observed.skep.clone()
+            } else {
+                docker.clone()
+            },
+            node_id: observed.docker.backup.node_id.clone(),
+            created_at: observed.docker.backup.created_at,
+        };
+        if let Phase::Switching { services, .. } = &self.record.phase {
+            let sealed = sealed_state
+                .load()?
+                .context("the sealed copy of the services is gone")?;
+            let missing = services
+                .iter()
+                .filter(|id| !backup.state.services.contains_key(*id));
+            let missing: Ids = missing.cloned().collect();
+            copy_services(&mut backup.state, &sealed.state, &missing);
+            // If the power fails before the record says `Undoing`, the new saved state must still work for the interrupted step.
+            backup.node_id = sealed.node_id;
+        }
+        let gone = backup
+            .state
+            .services
+            .values()
+            .filter(|service| !docker.services.contains_key(&service.id));
+        let only = (self.record.phase != Phase::Done)
+            .then(|| gone.map(|service| service.spec.name.clone()).collect::<Names>());
+        let difference = difference(&backup.state, &observed.old, only.as_ref())?;
+        Ok((backup, only, difference))
+    }
+
+    /// Returns the last state of Skep's swarm.
+    async fn roll_back(&mut self, only: Option<&Names>) -> anyhow::Result<Backup> {
+        let backup = SealedState::beside(&self.swarm_dir)
+            .load()?
+            .context("the sealed copy of Skep's state is gone")?;
+        self.hold(&backup.state).await?;
+        self.stop_skep_tasks().await?;
+        self.leave_skep().await?;
+        self.record.moved.clear();
+        say!("  returning to Docker Swarm");
+        self.call_all::<()>(&self.record.hosts, |_| HostRequest::ReturnToDocker)
+            .await?;
+        self.restore_nodes().await?;
+        say!("  starting the services in Docker Swarm");
+        let compare = || difference(&backup.state, &self.read_old()?, only);
+        write_back::write_with_retry(&engine_socket(None), compare).await?;
+        Ok(backup)
+    }
+
+    async fn clean_up(&mut self) -> anyhow::Result<()> {
+        self.stop_forwarding().await?;
+        // Remove the record first. Without it, nothing needs the saved state.
+        let path = MigrationRecord::path(&self.swarm_dir);
+        disk::remove(&path).with_context(|| format!("remove {}", path.display()))?;
+        SealedState::beside(&self.swarm_dir).delete()
+    }
+
+    /// Drains the nodes, because a host that leaves Skep kills its containers. Draining gives a database its grace period, and starts it nowhere else.
+    async fn stop_skep_tasks(&mut self) -> anyhow::Result<()> {
+        let facts = retry(SWARM_TIMEOUT, async || self.facts().await).await?;
+        let in_skep = facts.iter().filter(|(_, facts)| facts.is_active_in(Swarm::Skep));
+        let Some((manager, _)) = in_skep.clone().find(|(_, facts)| facts.is_manager) else {
+            return Ok(());
+        };
+        // An interrupted `undo` may have left Skep's swarm without a majority, after it had stopped the tasks.
+        if in_skep.clone().all(|(_, facts)| facts.running.is_empty()) {
+            return Ok(());
+        }
+        say!("  stopping the tasks in Skep");
+        let hosts: Ids = in_skep.map(|(id, _)| id.clone()).collect();
+        for availability in [Availability::Pause, Availability::Drain] {
+            for id in &hosts {
+                let skep = (Swarm::Skep, manager.as_str());
+                self.update_node(skep, id, |spec| {
+                    spec.availability = spec.availability.max(availability.into())
+                })
+                .await?;
+            }
+        }
+        retry(TASK_TIMEOUT, async || {
+            let facts = self.facts().await?;
+            match self
+                .record
+                .hosts_of(&hosts)
+                .find(|host| !facts[&host.id].running.is_empty())
+            {
+                Some(host) => bail!("tasks of Skep still run on {}", host.name),
+                None => Ok(()),
+            }
+        })
+        .await
+    }
+
+    /// Workers leave first, because a leaving node notifies a manager.
+    async fn leave_skep(&self) -> anyhow::Result<()> {
+        retry(SWARM_TIMEOUT, async || {
+            let facts = self.facts().await?;
+            let members = self
+                .record
+                .hosts
+                .iter()
+                .filter(|host| facts[&host.id].swarm == Some(Swarm::Skep));
+            let mut members: Vec<&Host> = members.collect();
+            members.sort_by_key(|host| facts[&host.id].is_manager);
+            for host in members {
+                say!("  {} leaves Skep's swarm", host.name);
+                self.connection(&host.id)
+                    .call_api(Swarm::Skep, Method::Post, "/swarm/leave?force=true", None)
+                    .await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// With autolock, this host's Docker is locked after its restart.
+    async fn unlock(&mut self) -> anyhow::Result<()> {
+        let key = json!({"UnlockKey": self.read_old()?.cluster.unlock_key});
+        let socket = engine_socket(None);
+        retry(SWARM_TIMEOUT, async || {
+            if EngineApi(&socket).get("/info").await?["Swarm"]["LocalNodeState"] != "locked" {
+                return Ok(());
+            }
+            say!("  unlocking the Docker swarm");
+            EngineApi(&socket).post("/swarm/unlock", &key, None).await
+        })
+        .await
+    }
+
+    /// Waits for all nodes, and restores the roles and the availability that they had before the migration.
+    async fn restore_nodes(&mut self) -> anyhow::Result<()> {
+        let own = self.record.own.clone();
+        self.unlock().await?;
+        // An interrupted role change may have cost the swarm its quorum.
+        self.set_role(self.record.own_host()?, Role::Manager).await?;
+        let away = |observed: &ObservedState, record: &MigrationRecord| {
+            let is_back = |host: &Host| {
+                let node = node_named(&observed.old, &host.id);
+                observed.facts[&host.id].is_active_in(Swarm::Docker)
+                    && node.is_some_and(|node| node.state() == NodeState::Ready)
+            };
+            let host = record.hosts.iter().find(|host| !is_back(host))?;
+            Some(format!("{} is not ready in Docker Swarm", host.name))
+        };
+        self.wait_until(SWARM_TIMEOUT, away).await?;
+        // Promote one at a time: Docker can fail if two managers join at once (swarmkit issue 2196). No task starts meanwhile, which keeps the hosts responsive.
+        for host in self
+            .record
+            .hosts
+            .iter()
+            .filter(|host| host.is_manager() && host.id != own)
+        {
+            say!("  making {} a manager of Docker Swarm", host.name);
+            self.set_role(host, Role::Manager).await?;
+        }
+        for host in &self.record.hosts {
+            let restore = |spec: &mut NodeSpec| spec.availability = host.spec.availability;
+            self.update_node((Swarm::Docker, own.as_str()), &host.id, restore)
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+fn difference(skep: &ClusterState, docker: &OldSwarm, only: Option<&Names>) -> anyhow::Result<Difference> {
+    let scope = match only {
+        None => Scope {
+            after_restart: true,
+            ..Scope::everything(skep)
+        },
+        Some(names) => Scope {
+            services: Services::Only {
+                stacks: Names::new(),
+                services: names.clone(),
+            },
+            ..Scope::default()
+        },
+    };
+    Ok(compare(skep, docker, &scope)?)
+}
+
+/// Names a task that Docker Swarm is starting, of a service that ran before.
+pub fn starting_in_docker(observed: &ObservedState, record: &MigrationRecord) -> Option<String> {
+    let hosts = observed.hosts_in(Swarm::Docker);
+    let is_starting = |task: &&OldTask| {
+        let is_new = task.node_id.is_empty() && task.status.err.is_empty();
+        let is_placed = (is_new || hosts.contains(&task.node_id)) && task.desired_state == TaskState::Running;
+        is_placed && record.places.contains_key(&task.service_id) && task.status.state() < TaskState::Running
+    };
+    let task = observed.old.tasks.iter().find(is_starting)?;
+    let title = observed.old.titles.get(&task.service_id)?;
+    Some(format!("a task of the {title} is starting in Docker Swarm"))
+}

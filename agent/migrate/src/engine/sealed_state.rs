@@ -1,0 +1,105 @@
+//! Stores a swarm's state on disk during `skep migrate`, because services leave one swarm before the other has their state. The state is encrypted like a backup, and stored in Docker's data root. Its key is in `/etc/skep`, so that a copy of either directory reveals no secret.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use skep_common::{disk, if_found};
+use skep_orchestrator::backup::{Backup, BackupKey};
+use skep_orchestrator::feature_level;
+
+const KEY_FILE: &str = "/etc/skep/migrate-undo.key";
+
+pub struct SealedState {
+    file: PathBuf,
+    key: PathBuf,
+}
+
+impl SealedState {
+    /// The file lies next to Docker's `swarm` directory.
+    pub fn beside(swarm_dir: &Path) -> SealedState {
+        SealedState {
+            file: swarm_dir.with_file_name("swarm.from-skep"),
+            key: PathBuf::from(KEY_FILE),
+        }
+    }
+
+    pub fn exists(&self) -> bool {
+        disk::exists(&self.file)
+    }
+
+    /// Stores the state durably and atomically: after a power cut, the file has the old or the new state.
+    pub fn store(&self, backup: &Backup) -> anyhow::Result<()> {
+        let key = match self.read_key()? {
+            Some(key) => key,
+            None => {
+                let key = BackupKey::new(rand::random());
+                let created = self.key.parent().map_or(Ok(()), disk::create_dir_all);
+                let written = created.and_then(|()| disk::replace(&self.key, key.text().as_bytes()));
+                written.with_context(|| format!("write {}", self.key.display()))?;
+                key
+            }
+        };
+        let sealed = backup.seal(&key, rand::random())?;
+        disk::replace(&self.file, &sealed).with_context(|| format!("write {}", self.file.display()))
+    }
+
+    pub fn load(&self) -> anyhow::Result<Option<Backup>> {
+        let reading = || format!("read {}", self.file.display());
+        let Some(sealed) = if_found(disk::read(&self.file)).with_context(reading)? else {
+            return Ok(None);
+        };
+        let missing = || format!("{}: its key {} is missing", reading(), self.key.display());
+        let key = self.read_key()?.with_context(missing)?;
+        Ok(Some(
+            Backup::open(&sealed, &key, feature_level::LATEST).with_context(reading)?,
+        ))
+    }
+
+    /// The key is deleted last, because an interrupted command could not resume from a state without its key.
+    pub fn delete(&self) -> anyhow::Result<()> {
+        for path in [
+            &disk::temp_path(&self.file),
+            &self.file,
+            &disk::temp_path(&self.key),
+            &self.key,
+        ] {
+            disk::remove(path).with_context(|| format!("remove {}", path.display()))?;
+        }
+        Ok(())
+    }
+
+    fn read_key(&self) -> anyhow::Result<Option<BackupKey>> {
+        let reading = || format!("read {}", self.key.display());
+        let text = if_found(disk::read(&self.key)).with_context(reading)?;
+        let key = text.map(|text| BackupKey::parse(&String::from_utf8_lossy(&text)));
+        key.transpose().with_context(reading)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_opens_only_with_its_key_and_both_are_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let parcel = SealedState {
+            file: dir.path().join("state"),
+            key: dir.path().join("etc/key"),
+        };
+        assert!(parcel.load().unwrap().is_none());
+        let backup = Backup {
+            created_at: 1,
+            node_id: "swordfish".to_string(),
+            state: Default::default(),
+        };
+        parcel.store(&backup).unwrap();
+        assert!(!String::from_utf8_lossy(&disk::read(&parcel.file).unwrap()).contains("swordfish"));
+        assert_eq!(parcel.load().unwrap().unwrap().node_id, "swordfish");
+        disk::remove(&parcel.key).unwrap();
+        assert!(parcel.load().err().unwrap().to_string().contains("is missing"));
+        parcel.store(&backup).unwrap();
+        parcel.delete().unwrap();
+        assert!(!parcel.exists() && !parcel.key.exists());
+    }
+}

@@ -1,0 +1,284 @@
+//! Writes Skep's state into a running Docker swarm through the Engine API. `core/undo.rs` decides on the steps.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+use skep_client::json::text;
+use skep_client::post_long_running;
+use skep_host::say;
+use skep_model::{ClusterSpec, PayloadKind, ServiceSpec};
+use skep_orchestrator::backup::{Backup, BackupKey};
+use skep_orchestrator::feature_level;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::engine_api::{EngineApi, EngineApiError};
+use crate::core::undo::{Difference, Step, network_body};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// An update is retried if Docker changed the object just before it.
+const MAX_UPDATE_ATTEMPTS: u32 = 10;
+/// Max attempts at the remaining steps.
+const MAX_ROUNDS: u32 = 3;
+/// How long Docker may refuse a network because the containers of its predecessor are still being removed.
+const NETWORK_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long Docker is given to create and schedule tasks.
+const SCHEDULING_DELAY: Duration = Duration::from_secs(1);
+/// How long tasks may take to stop, in addition to their grace period.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns the state of this manager's swarm, with all secrets. Changes nothing, and writes nothing to disk.
+///
+/// # Errors
+/// This host is not a Skep manager, or the swarm has no leader.
+pub async fn skep_state() -> anyhow::Result<Backup> {
+    let key = BackupKey::new(rand::random());
+    let sealed = post_long_running(
+        "/skep/backup/own-key",
+        json!({"key": key.text()}).to_string().into(),
+    )
+    .await?;
+    Ok(Backup::open(&sealed, &key, feature_level::LATEST)?)
+}
+
+/// Applies the steps that `compare` returns to the Docker manager at `socket`. A busy swarm may fail a request with a timeout but still execute it. So after a failure, this compares again and applies the remaining steps.
+///
+/// # Errors
+/// The Engine still does not respond, or still rejects steps.
+pub async fn write_with_retry(
+    socket: &Path,
+    mut compare: impl FnMut() -> anyhow::Result<Difference>,
+) -> anyhow::Result<()> {
+    for _ in 1..MAX_ROUNDS {
+        let Err(error) = write(socket, &compare()?).await else {
+            return Ok(());
+        };
+        say!("trying again, because of this error: {error:#}");
+        sleep(SCHEDULING_DELAY).await;
+    }
+    write(socket, &compare()?).await
+}
+
+/// Applies the steps once. If Docker rejects a step, the others are still applied.
+async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
+    let mut failures = Vec::new();
+    for step in &difference.steps {
+        say!("{step}");
+        let Err(error) = apply_step(EngineApi(socket), step).await else {
+            continue;
+        };
+        if !error.is::<EngineApiError>() {
+            return Err(error.context(step.to_string()));
+        }
+        say!("  Docker refuses: {error}");
+        // A service that never moved to Skep may still use the object.
+        if !matches!(step, Step::RemovePayload(..) | Step::RemoveNetwork(_)) {
+            failures.push(format!("{step}: {error}"));
+        }
+    }
+    ensure!(
+        failures.is_empty(),
+        "Docker has refused these steps:\n  {}",
+        failures.join("\n  ")
+    );
+    reset_rollback_specs(EngineApi(socket), difference).await
+}
+
+/// Gives each stopped service one more update that changes nothing. Otherwise `docker service rollback` would stop the service again. Skips services with pending tasks, because Docker would never schedule those tasks after an update.
+async fn reset_rollback_specs(api: EngineApi<'_>, difference: &Difference) -> anyhow::Result<()> {
+    let end = Instant::now() + SCHEDULING_DELAY;
+    for step in &difference.steps {
+        let Step::UpdateService {
+            spec,
+            was_stopped: true,
+        } = step
+        else {
+            continue;
+        };
+        sleep_until(end).await;
+        let is_pending = |task: &Value| {
+            task["DesiredState"] == "running"
+                && matches!(task["Status"]["State"].as_str(), Some("new" | "pending"))
+        };
+        if !tasks(api, &spec.name).await?.iter().any(is_pending) {
+            update(api, &path_of(api, "/services", &spec.name).await?, None, |_| {}).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn tasks(api: EngineApi<'_>, service: &str) -> anyhow::Result<Vec<Value>> {
+    let id = id_of(api, "/services", service).await?;
+    let id = id.with_context(|| format!("{service} was removed meanwhile"))?;
+    api.filtered("/tasks", "service", &id).await
+}
+
+async fn apply_step(api: EngineApi<'_>, step: &Step) -> anyhow::Result<()> {
+    match step {
+        Step::RemoveService(name) => remove(api, "/services", name).await,
+        Step::StopService(spec) => {
+            update_service(api, spec, 1).await?;
+            wait_until_stopped(api, spec).await
+        }
+        Step::RemovePayload(kind, name) => remove(api, collection_path(*kind), name).await,
+        Step::RemoveNetwork(name) => retry_rejected(async || remove(api, "/networks", name).await).await,
+        Step::CreateNetwork(spec) => {
+            retry_rejected(async || api.post("/networks/create", &network_body(spec), None).await).await
+        }
+        Step::CreatePayload(kind, spec) => {
+            let path = format!("{}/create", collection_path(*kind));
+            api.post(&path, &json!(spec), None).await
+        }
+        Step::LabelPayload(kind, spec) => {
+            let path = path_of(api, collection_path(*kind), &spec.name).await?;
+            update(api, &path, None, |current| current["Labels"] = json!(spec.labels)).await
+        }
+        Step::UpdateSwarm(spec) => update(api, "/swarm", None, |current| set_settings(current, spec)).await,
+        Step::UpdateService { spec, .. } => update_service(api, spec, 0).await,
+        Step::CreateService(spec) => {
+            let login = spec.task.container.registry_auth.as_deref();
+            api.post("/services/create", &with_ids(api, spec).await?, login)
+                .await
+        }
+        Step::UpdateNode { id, spec, .. } => {
+            update(api, &format!("/nodes/{id}"), None, |current| {
+                *current = json!(spec)
+            })
+            .await
+        }
+    }
+}
+
+/// Changes the spec of the object at `path`. Tries again if the object's version has changed meanwhile.
+///
+/// # Errors
+/// When the Engine does not answer, or refuses.
+pub async fn update(
+    api: EngineApi<'_>,
+    path: &str,
+    login: Option<&str>,
+    change: impl Fn(&mut Value),
+) -> anyhow::Result<()> {
+    let (mut object, mut tries) = (api.get(path).await?, 1);
+    loop {
+        let (version, mut spec) = (object["Version"]["Index"].take(), object["Spec"].take());
+        change(&mut spec);
+        let Err(error) = api
+            .post(&format!("{path}/update?version={version}"), &spec, login)
+            .await
+        else {
+            return Ok(());
+        };
+        object = api.get(path).await?;
+        if object["Version"]["Index"] == version || tries == MAX_UPDATE_ATTEMPTS {
+            return Err(error);
+        }
+        tries += 1;
+    }
+}
+
+/// `force` is added to Docker's counter of forced updates.
+async fn update_service(api: EngineApi<'_>, spec: &ServiceSpec, force: u64) -> anyhow::Result<()> {
+    let (path, new) = (
+        path_of(api, "/services", &spec.name).await?,
+        with_ids(api, spec).await?,
+    );
+    let change = |current: &mut Value| {
+        let count = current["TaskTemplate"]["ForceUpdate"]
+            .as_u64()
+            .unwrap_or_default();
+        current.clone_from(&new);
+        current["TaskTemplate"]["ForceUpdate"] = json!(count + force);
+    };
+    update(api, &path, spec.task.container.registry_auth.as_deref(), change).await
+}
+
+/// Replaces the swarm's spec, but keeps its certificate authority settings, which Skep does not have.
+fn set_settings(current: &mut Value, spec: &ClusterSpec) {
+    let authority = current["CAConfig"].take();
+    *current = json!(spec);
+    current["CAConfig"] = authority;
+    current["CAConfig"]["NodeCertExpiry"] = json!(spec.ca.node_cert_expiry);
+}
+
+/// Docker finds networks by name, but needs the ids of secrets and configs.
+async fn with_ids(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<Value> {
+    let mut spec = spec.clone();
+    let container = &mut spec.task.container;
+    let all = [
+        (PayloadKind::Secret, &mut container.secrets),
+        (PayloadKind::Config, &mut container.configs),
+    ];
+    for (kind, references) in all {
+        for reference in references {
+            // Docker refuses the service if the id is empty.
+            reference.id = id_of(api, collection_path(kind), &reference.name)
+                .await?
+                .unwrap_or_default();
+        }
+    }
+    Ok(json!(spec))
+}
+
+/// A node that is down never reports that its tasks have ended, so the wait has a limit.
+async fn wait_until_stopped(api: EngineApi<'_>, spec: &ServiceSpec) -> anyhow::Result<()> {
+    let grace = spec.task.container.stop_grace_period.unwrap_or_default();
+    let end = Instant::now() + STOP_TIMEOUT + Duration::from_nanos(grace.unsigned_abs());
+    let is_active = |task: &Value| {
+        matches!(task["DesiredState"].as_str(), Some("ready" | "running"))
+            || task["Status"]["State"] == "running"
+    };
+    while tasks(api, &spec.name).await?.iter().any(is_active) {
+        if Instant::now() >= end {
+            say!("  some of its tasks have not stopped yet");
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn retry_rejected(call: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let end = Instant::now() + NETWORK_RETRY_TIMEOUT;
+    loop {
+        match call().await {
+            Err(error) if error.is::<EngineApiError>() && Instant::now() < end => sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
+    }
+}
+
+fn collection_path(kind: PayloadKind) -> &'static str {
+    match kind {
+        PayloadKind::Secret => "/secrets",
+        PayloadKind::Config => "/configs",
+    }
+}
+
+async fn remove(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<()> {
+    match id_of(api, kind, name).await? {
+        Some(id) => api.delete(&format!("{kind}/{id}")).await,
+        None => Ok(()),
+    }
+}
+
+async fn path_of(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<String> {
+    let id = id_of(api, kind, name).await?;
+    Ok(format!(
+        "{kind}/{}",
+        id.with_context(|| format!("{name} was removed meanwhile"))?
+    ))
+}
+
+/// Matches the exact name. In a path, Docker would treat a name such as `db` as a prefix of another object's id.
+async fn id_of(api: EngineApi<'_>, kind: &str, name: &str) -> anyhow::Result<Option<String>> {
+    let id = |object: &Value| match kind {
+        "/networks" => (object["Name"] == name && object["Scope"] == "swarm").then(|| text(&object["Id"])),
+        _ => (object["Spec"]["Name"] == name).then(|| text(&object["ID"])),
+    };
+    Ok(api.filtered(kind, "name", name).await?.iter().find_map(id))
+}
+
+#[cfg(test)]
+mod tests;

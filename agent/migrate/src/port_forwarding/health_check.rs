@@ -1,0 +1,33 @@
+//! Tests whether another host answers on a TCP port. `agent/network/src/core/port_forwarding/targets.rs` chooses the tests and judges the answers.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use skep_network::core::port_forwarding::targets::{ConnectResult, ConnectTest};
+use socket2::SockRef;
+use tokio::net::TcpSocket;
+use tokio::time::timeout;
+
+const DEADLINE: Duration = Duration::from_millis(400);
+
+/// `mark` tells the firewall which source address the attempt gets.
+///
+/// The service does not notice the test, because the kernel delays the last packet of the handshake, and the test resets the connection
+/// before that packet is sent. Some servers, such as MySQL, would block a host that keeps connecting without logging in.
+///
+/// # Errors
+/// When no socket can be made.
+pub async fn run(test: ConnectTest, mark: u32) -> io::Result<ConnectResult> {
+    let socket = TcpSocket::new_v4()?;
+    let options = SockRef::from(&socket);
+    options.set_mark(mark)?;
+    options.set_tcp_quickack(false)?;
+    options.set_linger(Some(Duration::ZERO))?;
+    Ok(
+        match timeout(DEADLINE, socket.connect((test.host, test.port).into())).await {
+            Ok(Ok(_)) => ConnectResult::Accepted,
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => ConnectResult::Refused,
+            Ok(Err(_)) | Err(_) => ConnectResult::TimedOut,
+        },
+    )
+}

@@ -1,0 +1,52 @@
+//! Reports a migrated service as soon as somebody deploys it in Docker Swarm again. The agent runs this check even next to an Engine in Swarm mode, because no `skep migrate` runs between two steps of a migration.
+
+use std::path::Path;
+use std::time::Duration;
+
+use skep_docker::engine::Engine;
+use skep_host::io::systemd;
+use skep_network::io::port_forwarding_file::PortForwardingFile;
+
+use crate::core::import::ImportError;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Calls `show` whenever the warning changes. `None` means that the conflict is resolved. Never returns.
+pub async fn watch(state_dir: &Path, engine: &Engine, show: impl Fn(Option<&str>)) {
+    let mut last = None;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match conflict_warning(state_dir, engine).await {
+            Ok(current) if current == last => {}
+            Ok(current) => {
+                show(current.as_deref());
+                last = current;
+            }
+            // Workers cannot list services, and Docker restarts during a migration.
+            Err(error) => tracing::debug!(error = format!("{error:#}"), "list the services of Docker Swarm"),
+        }
+    }
+}
+
+/// Returns a warning for the user if a service exists in both Docker Swarm and Skep.
+///
+/// # Errors
+/// When the migration's table is damaged, or this host is not a working manager of Docker Swarm.
+pub async fn conflict_warning(state_dir: &Path, engine: &Engine) -> anyhow::Result<Option<String>> {
+    let Some(host) = PortForwardingFile::new(state_dir).load()? else {
+        return Ok(None);
+    };
+    // A request to the Engine's socket would start an Engine that the migration has stopped.
+    if systemd::property("docker.service", "ActiveState").await? != "active" {
+        return Ok(None);
+    }
+    let in_docker = engine.swarm_services().await?;
+    let has_other_id =
+        |(name, id): &(String, String)| host.table.in_skep.get(name).is_some_and(|own| own != id);
+    let names: Vec<String> = in_docker
+        .into_iter()
+        .filter(has_other_id)
+        .map(|(name, _)| name)
+        .collect();
+    Ok((!names.is_empty()).then(|| ImportError::OnBothSides(names.join(", ")).to_string()))
+}

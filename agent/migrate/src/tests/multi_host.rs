@@ -1,0 +1,317 @@
+//! Tests the order of a multi-host migration, the table of forwarded ports, and the import of services into a running swarm.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use skep_model::*;
+use skep_orchestrator::backup::Backup;
+use skep_orchestrator::state::ClusterState;
+
+use super::planners::{apply, settle};
+use super::*;
+use crate::core::import::{ImportError, ImportScope, import, without_services};
+use crate::core::serving::{ServiceNodes, Side, forwarding_table, not_running_after_undo};
+use crate::core::steps::{MigrationState, Step};
+use crate::core::swarmkit::{OldService, OldTask};
+
+fn ids(text: &str) -> BTreeSet<String> {
+    text.split_whitespace().map(String::from).collect()
+}
+
+/// A swarm of the managers `m1` and `m2` and the workers `w1` to `w3`. A service is `NAME WORD...`. A word is `global`, `nfs`,
+/// `stack:NAME`, `bind:PATH`, `data:HOST`, `mesh:PORT`, `host:PORT`, or else a constraint.
+fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
+    let (mut state, mut tasks) = (ClusterState::default(), Vec::new());
+    for id in ids("m1 m2 w1 w2 w3") {
+        let mut node = Node {
+            id: id.clone(),
+            ..Node::default()
+        };
+        node.spec.name.clone_from(&id);
+        node.spec.set_role(if id.starts_with('m') {
+            Role::Manager
+        } else {
+            Role::Worker
+        });
+        node.set_state(NodeState::Ready);
+        state.nodes.insert(id, Arc::new(node));
+    }
+    for line in services {
+        let mut words = line.split(' ');
+        let id = words.next().unwrap().to_string();
+        let mut service = Service {
+            id: id.clone(),
+            ..Service::default()
+        };
+        let spec = &mut service.spec;
+        spec.name.clone_from(&id);
+        let mut volume = Mount {
+            kind: MountKind::Volume.into(),
+            source: "data".into(),
+            ..Mount::default()
+        };
+        for word in words {
+            match word.split_once(':').unwrap_or((word, "")) {
+                ("global", _) => spec.mode = Some(ServiceMode::Global(Default::default())),
+                ("stack", name) => drop(
+                    spec.labels
+                        .insert("com.docker.stack.namespace".into(), name.into()),
+                ),
+                ("bind", source) => spec.task.container.mounts.push(Mount {
+                    source: source.into(),
+                    ..Mount::default()
+                }),
+                ("nfs", _) => {
+                    volume.volume.driver.options.insert("type".into(), "nfs".into());
+                    spec.task.container.mounts.push(volume.clone());
+                }
+                ("data", host) => {
+                    spec.task.container.mounts.push(volume.clone());
+                    tasks.push(OldTask {
+                        service_id: id.clone(),
+                        node_id: host.into(),
+                        ..OldTask::default()
+                    });
+                }
+                (mode @ ("mesh" | "host"), port) => service.ports.push(PortConfig {
+                    published_port: port.parse().unwrap(),
+                    publish_mode: if mode == "host" {
+                        PublishMode::Host
+                    } else {
+                        PublishMode::Ingress
+                    }
+                    .into(),
+                    ..PortConfig::default()
+                }),
+                _ => spec
+                    .task
+                    .placement
+                    .get_or_insert_default()
+                    .constraints
+                    .push(word.into()),
+            }
+        }
+        state.services.insert(id, Arc::new(service));
+    }
+    (state, tasks)
+}
+
+/// The steps, from `m1`: `[HOSTS] SERVICES` for a switch, and `~SERVICES` for an overlap.
+fn steps(services: &[&str], first: Option<&str>) -> String {
+    let (state, tasks) = swarm(services);
+    let sides = MigrationState {
+        state: &state,
+        tasks: &tasks,
+        nodes: state.nodes.values().map(|node| Node::clone(node)).collect(),
+        migrated: ids(""),
+        imported: ids(""),
+        last_node: "m1".to_string(),
+    };
+    let text = |step: Step| {
+        let (head, groups) = match step {
+            Step::Overlap(groups) => ("~".to_string(), groups),
+            Step::Switch { hosts, groups } => (format!("[{}]", Vec::from_iter(hosts).join(" ")), groups),
+        };
+        head + &Vec::from_iter(groups.into_iter().flat_map(|group| group.services)).join(",")
+    };
+    Vec::from_iter(sides.steps(first).into_iter().map(text)).join(" ")
+}
+
+#[test]
+fn workers_go_first_and_services_without_data_do_not_pause() {
+    let services = ["web", "db data:w2", "files nfs", "agent global bind:/var/run"];
+    assert_eq!(steps(&services, None), "[w1] [w2]db [w3] ~web []files [m2] [m1]");
+    assert_eq!(
+        steps(&services, Some("w2")),
+        "[w2]db [w1] [w3] ~web []files [m2] [m1]"
+    );
+    assert_eq!(steps(&services, Some("m1")), "[m1 m2 w1 w2 w3]db,files,web");
+}
+
+#[test]
+fn hosts_with_the_data_of_one_group_move_together() {
+    assert_eq!(
+        steps(&["store global bind:/srv"], None),
+        "[w1] [w2] [w3] []store [m2] [m1]"
+    );
+    let services = ["a stack:s data:w1", "b stack:s data:w3"];
+    assert_eq!(steps(&services, None), "[w2] [w1 w3]a,b [m2] [m1]");
+    let services = ["db stack:s data:w1", "proxy stack:s node.role==manager"];
+    assert_eq!(steps(&services, None), "[w2] [w3] [m2] [w1]db,proxy [m1]");
+    let services = ["a stack:s data:w1", "b stack:s data:m1"];
+    assert_eq!(steps(&services, None), "[w2] [w3] [m2] [m1 w1]a,b");
+    assert_eq!(
+        steps(&["store global data:w1 data:w2"], None),
+        "[w3] [w1 w2]store [m2] [m1]"
+    );
+}
+
+#[test]
+fn a_service_moves_before_its_last_host_does() {
+    assert_eq!(
+        steps(&["admin node.role==manager"], None),
+        "[w1] [w2] [w3] [m2] ~admin [m1]"
+    );
+    assert_eq!(steps(&["one node.id==w1"], None), "[w1]one [w2] [w3] [m2] [m1]");
+    // The first host manages Skep's swarm, so it is no worker there.
+    let services = ["db data:w1 node.role==worker"];
+    assert_eq!(steps(&services, None), "[w2] [w1]db [w3] [m2] [m1]");
+    assert_eq!(steps(&services, Some("w1")), "[w1 w2]db [w3] [m2] [m1]");
+}
+
+#[test]
+fn ports_are_passed_to_the_side_where_the_whole_group_runs() {
+    let (docker, _) = swarm(&["web stack:s mesh:80", "api stack:s", "db host:5432"]);
+    let places = |pairs: &[(&str, &str)]| {
+        ServiceNodes::from_iter(pairs.iter().map(|(id, hosts)| (id.to_string(), ids(hosts))))
+    };
+    let before = places(&[("web", "m1"), ("api", "m1"), ("db", "w2 m2")]);
+    let addresses = BTreeMap::from_iter(
+        docker
+            .nodes
+            .keys()
+            .cloned()
+            .zip((1..9).map(|n| [10, 0, 0, n].into())),
+    );
+    let passed = |running: &[&str]| {
+        let (mut skep, _) = swarm(&["web stack:s mesh:80", "api stack:s"]);
+        for id in running {
+            let mut task = Task {
+                service_id: id.to_string(),
+                node_id: "w1".into(),
+                ..Task::default()
+            };
+            task.status.set_state(TaskState::Running);
+            skep.tasks.insert(id.to_string(), Arc::new(task));
+        }
+        let docker = Side {
+            state: &docker,
+            hosts: ids("m1 m2 w3"),
+            service_nodes: before.clone(),
+        };
+        let skep = Side {
+            state: &skep,
+            hosts: ids("w1"),
+            service_nodes: places(&[("web", "w1")]),
+        };
+        let ports = forwarding_table(&addresses, &docker, &skep, &before).ports;
+        let hosts = |all: &BTreeSet<std::net::Ipv4Addr>| {
+            String::from_iter(all.iter().map(|host| host.octets()[3].to_string()))
+        };
+        Vec::from_iter(
+            ports
+                .iter()
+                .map(|port| format!("{port} {}>{}", hosts(&port.from), hosts(&port.to))),
+        )
+    };
+    // w2 is changing sides. Only w2 had the database's port before, so no other host opens it.
+    assert_eq!(passed(&["web"]), ["5432/tcp 4>2", "80/tcp 34>125"]);
+    assert_eq!(passed(&["web", "api"]), ["5432/tcp 4>2", "80/tcp 1245>3"]);
+}
+
+#[test]
+fn imported_services_are_planned_like_those_of_a_rescue() {
+    for engine in ENGINES {
+        let old = Recording::new(engine, "three").old();
+        let mut whole = migrate_on(&old, "host1").backup.state;
+        let mut state = without_services(&whole);
+        let all: BTreeSet<String> = whole.services.keys().cloned().collect();
+        for (id, rest) in all
+            .iter()
+            .map(|id| (ids(id), ImportScope::Needed))
+            .chain([(ids(""), ImportScope::All)])
+        {
+            for change in import(&whole, &state, &id, rest).unwrap().changes {
+                assert_eq!(apply(&mut state, change).rejection, None);
+            }
+        }
+        assert!(
+            import(&whole, &state, &all, ImportScope::All)
+                .unwrap()
+                .changes
+                .is_empty()
+        );
+        let kept = |state: &ClusterState| {
+            let services = state.services.values().map(|own| {
+                (
+                    own.id.clone(),
+                    own.spec.clone(),
+                    own.previous_spec.clone(),
+                    own.ports.clone(),
+                )
+            });
+            let payloads = state
+                .secrets
+                .values()
+                .chain(state.configs.values())
+                .map(|own| (own.id.clone(), own.spec.clone()));
+            (Vec::from_iter(services), Vec::from_iter(payloads))
+        };
+        assert!(kept(&state) == kept(&whole));
+        let mut again = whole.clone();
+        let mut service = again
+            .services
+            .edit(whole.services.keys().next().unwrap())
+            .unwrap();
+        service.id = "deployed again".to_string();
+        let refusal = ImportError::OnBothSides(service.spec.name.clone());
+        drop(service);
+        assert_eq!(
+            import(&again, &state, &all, ImportScope::Needed).err(),
+            Some(refusal)
+        );
+        assert_eq!(settle(&mut state), settle(&mut whole));
+    }
+}
+
+#[test]
+fn undo_waits_for_a_service_that_has_a_new_id_and_names_its_error() {
+    let (skep, _) = swarm(&["web"]);
+    let web = skep.service_named("web").unwrap();
+    let before = ServiceNodes::from([(web.id.clone(), ids("w1"))]);
+    let task = |state: TaskState, desired_state, err: &str| OldTask {
+        service_id: "new".to_string(),
+        node_id: "w1".to_string(),
+        desired_state,
+        status: TaskStatus {
+            state: state.into(),
+            err: err.to_string(),
+            ..TaskStatus::default()
+        },
+        ..OldTask::default()
+    };
+    let missing = |tasks: &[OldTask], before: &ServiceNodes| {
+        let service = OldService {
+            id: "new".to_string(),
+            spec: web.spec.clone(),
+            ..OldService::default()
+        };
+        let docker = OldSwarm {
+            services: vec![service],
+            tasks: tasks.to_vec(),
+            ..OldSwarm::default()
+        };
+        let last = Backup {
+            state: skep.clone(),
+            node_id: String::new(),
+            created_at: 0,
+        };
+        not_running_after_undo(&docker, &last, before)
+    };
+    let running = task(TaskState::Running, TaskState::Running, "");
+    let failed = task(TaskState::Failed, TaskState::Shutdown, "port is taken");
+    let restarting = task(TaskState::Ready, TaskState::Ready, "");
+    assert_eq!(missing(&[], &ServiceNodes::new()), None, "it never ran");
+    assert_eq!(missing(&[], &before).unwrap(), "web is starting in Docker Swarm");
+    assert_eq!(missing(&[running.clone(), failed.clone()], &before), None);
+    let earlier = OldTask {
+        created_at: -1,
+        ..failed.clone()
+    };
+    assert_eq!(
+        missing(&[earlier], &before).unwrap(),
+        "web is starting in Docker Swarm"
+    );
+    let output = missing(&[running, failed, restarting], &before).unwrap();
+    assert!(output.ends_with("Its last error: port is taken"), "{output}");
+}

@@ -1,0 +1,107 @@
+//! The output of `skep alert ls`, and the text about alerts in `skep status`. The column names are in `agent/cli/src/commands/alert.rs`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use skep_host::time::format_time;
+use skep_model::api::finding::{Finding, Severity};
+use skep_orchestrator::health::HealthIssue;
+use skep_orchestrator::state::ClusterState;
+
+use super::tracker::{TrackedIssue, key};
+use super::webhook::{StoredAlerts, host, stored_alerts};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AlertStatus {
+    /// The server's name; `None`: alerts are off.
+    pub server: Option<String>,
+    /// Seconds that an issue must last before an alert is sent.
+    pub after: i64,
+    /// The error of the last failed delivery.
+    pub error: String,
+    /// Time of the next retry, in RFC 3339.
+    pub next: Option<String>,
+    pub faults: Vec<AlertRow>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AlertRow {
+    pub check: String,
+    pub severity: Severity,
+    pub text: String,
+    pub remedy: String,
+    /// RFC 3339; `None`: the issue has just begun.
+    pub since: Option<String>,
+    /// RFC 3339; `None`: nothing was sent yet.
+    pub sent: Option<String>,
+}
+
+/// `found` holds the current issues, except those that only the leader checks for.
+pub fn alert_status(state: &ClusterState, found: Vec<HealthIssue>) -> AlertStatus {
+    let stored = stored_alerts(state);
+    let tracked = stored.as_ref().map(|stored| &stored.tracker.faults);
+    let mut faults: BTreeMap<String, AlertRow> = found
+        .into_iter()
+        .map(|fault| {
+            let key = key(&fault);
+            let tracked = tracked.and_then(|tracked| tracked.get(&key));
+            (key, row(&fault.finding, tracked))
+        })
+        .collect();
+    for (key, tracked) in tracked.into_iter().flatten() {
+        if has_text(tracked) {
+            faults
+                .entry(key.clone())
+                .or_insert_with(|| row(&tracked.finding, Some(tracked)));
+        }
+    }
+    let (webhook, memory) = stored.map(|stored| (stored.webhook, stored.tracker)).unzip();
+    let memory = memory.unwrap_or_default();
+    AlertStatus {
+        server: webhook.as_ref().and_then(|webhook| host(&webhook.url).ok()),
+        after: webhook.map_or(0, |webhook| webhook.after),
+        next: (memory.failures > 0).then(|| format_time(memory.next_at)),
+        error: memory.error,
+        faults: faults.into_values().collect(),
+    }
+}
+
+fn has_text(issue: &TrackedIssue) -> bool {
+    !issue.finding.text.is_empty()
+}
+
+fn row(finding: &Finding, issue: Option<&TrackedIssue>) -> AlertRow {
+    AlertRow {
+        check: finding.id.clone(),
+        severity: finding.severity,
+        text: finding.text.clone(),
+        remedy: finding.remedy.clone(),
+        since: issue.map(|issue| format_time(issue.since)),
+        sent: issue.and_then(|issue| issue.sent_at).map(format_time),
+    }
+}
+
+/// The issues that only the leader detects, and records for the other managers: full disks and failed alert deliveries.
+pub fn recorded_issues(state: &ClusterState) -> Vec<HealthIssue> {
+    let Some(StoredAlerts {
+        webhook,
+        tracker: memory,
+        ..
+    }) = stored_alerts(state)
+    else {
+        return Vec::new();
+    };
+    let disks = memory.faults.into_iter().filter_map(|(key, issue)| {
+        let node_id = key.strip_prefix("disk-full/")?;
+        (issue.gone_at.is_none() && has_text(&issue)).then(|| HealthIssue::new(node_id, issue.finding))
+    });
+    let mut found: Vec<HealthIssue> = disks.collect();
+    if memory.failures > 0 {
+        let server = host(&webhook.url).unwrap_or_default();
+        let text = format!("alerts cannot be sent to {server}: {}", memory.error);
+        let remedy = "skep alert test tries it now; skep alert set gives another address";
+        found.push(HealthIssue::new("", Finding::warning("alerts", text, remedy)));
+    }
+    found
+}

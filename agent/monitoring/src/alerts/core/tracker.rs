@@ -1,0 +1,210 @@
+//! Tracks when each health issue began and which alerts were sent about it. An alert is due when an issue has lasted for the alert delay. Further alerts are due when the issue gets worse and when it ends.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use skep_model::api::finding::Finding;
+use skep_orchestrator::health::HealthIssue;
+
+/// An issue is resolved once it has been absent for the alert delay divided by this. A service whose tasks keep starting and failing thus counts as one issue.
+const RESOLVE_DIVISOR: i64 = 4;
+/// An issue is persisted once it has lasted for the alert delay divided by this. Most issues end sooner.
+const PERSIST_DIVISOR: i64 = 4;
+/// A due alert waits for the alert delay divided by this, so that issues with a common cause are sent together.
+const GROUP_WAIT_DIVISOR: i64 = 12;
+/// Further issues are not tracked until some of the tracked ones have ended.
+const MAX_TRACKED_ISSUES: usize = 200;
+/// Seconds between retries of a failed delivery. The last value repeats.
+const RETRY_DELAYS: [i64; 5] = [5, 15, 60, 120, 300];
+const MAX_ERROR_CHARS: usize = 300;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AlertTracker {
+    /// By [`key`].
+    pub faults: BTreeMap<String, TrackedIssue>,
+    /// Number of consecutive failed deliveries.
+    pub failures: u32,
+    /// The error of the last failed delivery.
+    pub error: String,
+    /// Earliest time of the next retry, in Unix seconds.
+    pub next_at: i64,
+}
+
+/// Times are in Unix seconds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrackedIssue {
+    /// The finding that was sent, or will be sent.
+    pub finding: Finding,
+    pub since: i64,
+    pub gone_at: Option<i64>,
+    pub sent_at: Option<i64>,
+    step: u64,
+    /// A more severe finding that appeared after the alert was sent, and when it appeared.
+    #[serde(skip)]
+    worse: Option<(i64, Finding)>,
+}
+
+/// The alerts to send now.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct DueAlerts {
+    pub begun: Vec<(String, TrackedIssue)>,
+    pub ended: Vec<(String, TrackedIssue)>,
+}
+
+/// Identifies an issue across polls.
+pub fn key(fault: &HealthIssue) -> String {
+    format!("{}/{}", fault.finding.id, fault.object)
+}
+
+impl TrackedIssue {
+    fn new(fault: HealthIssue, now: i64) -> TrackedIssue {
+        TrackedIssue {
+            finding: fault.finding,
+            since: now,
+            gone_at: None,
+            sent_at: None,
+            step: fault.progress,
+            worse: None,
+        }
+    }
+
+    fn update(&mut self, fault: HealthIssue, now: i64) {
+        self.gone_at = None;
+        if self.sent_at.is_none() {
+            if self.step != fault.progress {
+                self.since = now;
+            }
+            self.step = fault.progress;
+            self.finding = fault.finding;
+        } else if fault.finding.severity > self.finding.severity {
+            let since = self.worse.take().map_or(now, |(since, _)| since);
+            self.worse = Some((since, fault.finding));
+        } else {
+            self.worse = None;
+        }
+    }
+
+    /// Whether the issue has been absent for long enough to count as resolved.
+    fn is_resolved(&self, now: i64, after: i64) -> bool {
+        self.gone_at
+            .is_some_and(|gone| now - gone >= after / RESOLVE_DIVISOR)
+    }
+
+    /// Whether the issue lasted long enough for an alert.
+    fn has_lasted(&self, now: i64, after: i64) -> bool {
+        self.gone_at.unwrap_or(now) - self.since >= after
+    }
+
+    /// When the alert for this issue, or for its escalation, becomes due.
+    fn due_at(&self, after: i64) -> Option<i64> {
+        let since = match (self.sent_at, &self.worse) {
+            (None, _) => self.since,
+            (Some(_), Some((since, _))) => *since,
+            (Some(_), None) => return None,
+        };
+        self.gone_at.is_none().then_some(since + after)
+    }
+}
+
+impl AlertTracker {
+    /// Records the current issues. `after` is the alert delay in seconds.
+    pub fn observe(&mut self, found: Vec<HealthIssue>, now: i64, after: i64) {
+        let mut found: BTreeMap<String, HealthIssue> =
+            found.into_iter().map(|fault| (key(&fault), fault)).collect();
+        for (key, issue) in &mut self.faults {
+            match found.remove(key) {
+                Some(fault) => issue.update(fault, now),
+                None => {
+                    issue.gone_at.get_or_insert(now);
+                }
+            }
+        }
+        self.faults.retain(|_, issue| {
+            issue.sent_at.is_some() || issue.has_lasted(now, after) || !issue.is_resolved(now, after)
+        });
+        let free_slots = MAX_TRACKED_ISSUES.saturating_sub(self.faults.len());
+        let new = found.into_iter().take(free_slots);
+        self.faults
+            .extend(new.map(|(key, fault)| (key, TrackedIssue::new(fault, now))));
+    }
+
+    /// Returns the alerts to send now, or `None` if there are none or the retry delay has not passed.
+    pub fn due(&self, now: i64, after: i64) -> Option<DueAlerts> {
+        if now < self.next_at {
+            return None;
+        }
+        let ready = |issue: &TrackedIssue| issue.due_at(after).is_some_and(|due| now >= due);
+        let gathered = |issue: &TrackedIssue| {
+            let due = issue.due_at(after);
+            due.is_some_and(|due| now >= due + after / GROUP_WAIT_DIVISOR)
+        };
+        let ended = self
+            .faults
+            .iter()
+            .filter(|(_, issue)| issue.is_resolved(now, after));
+        let mut due = DueAlerts {
+            begun: Vec::new(),
+            ended: ended.map(|(key, issue)| (key.clone(), issue.clone())).collect(),
+        };
+        if self.faults.values().any(gathered) {
+            let begun = self.faults.iter().filter(|(_, issue)| ready(issue));
+            let newest = |issue: &TrackedIssue| {
+                let finding = issue.worse.as_ref().map(|(_, finding)| finding.clone());
+                TrackedIssue {
+                    finding: finding.unwrap_or_else(|| issue.finding.clone()),
+                    ..issue.clone()
+                }
+            };
+            due.begun = begun.map(|(key, issue)| (key.clone(), newest(issue))).collect();
+        }
+        (due != DueAlerts::default()).then_some(due)
+    }
+
+    /// Records a successful delivery.
+    pub fn record_sent(&mut self, due: DueAlerts, now: i64) {
+        for (key, _) in due.ended {
+            self.faults.remove(&key);
+        }
+        for (key, issue) in due.begun {
+            let sent = TrackedIssue {
+                sent_at: Some(now),
+                worse: None,
+                ..issue
+            };
+            self.faults.insert(key, sent);
+        }
+        (self.failures, self.next_at) = (0, 0);
+        self.error.clear();
+    }
+
+    pub fn record_failure(&mut self, error: &str, now: i64) {
+        let delay = RETRY_DELAYS[(self.failures as usize).min(RETRY_DELAYS.len() - 1)];
+        self.failures = self.failures.saturating_add(1);
+        self.error = error.chars().take(MAX_ERROR_CHARS).collect();
+        self.next_at = now + delay;
+    }
+
+    /// Returns the state that the next leader needs. It omits what that leader can observe itself, so it rarely changes.
+    pub fn persistent_state(&self, now: i64, after: i64) -> AlertTracker {
+        let mut state = self.clone();
+        state
+            .faults
+            .retain(|_, issue| issue.sent_at.is_some() || now - issue.since >= after / PERSIST_DIVISOR);
+        for issue in state.faults.values_mut() {
+            issue.worse = None;
+            if issue.is_resolved(now, after) {
+                continue;
+            }
+            issue.gone_at = None;
+            if issue.sent_at.is_none() {
+                issue.finding.text.clear();
+                issue.finding.remedy.clear();
+            }
+        }
+        state
+    }
+}
+
+#[cfg(test)]
+mod tests;

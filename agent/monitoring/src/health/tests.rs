@@ -1,0 +1,92 @@
+//! Tests which facts are passed to the fault rules, and how a node lists faults.
+
+use std::sync::Arc;
+
+use skep_acme::core::certificate::Certificate;
+use skep_acme::core::inventory::{Order, StoredCertificate};
+use skep_acme::core::names::from_title;
+use skep_acme::core::progress::Progress;
+use skep_model::PayloadSpec;
+
+use super::*;
+
+const DAY: i64 = 24 * 3600;
+
+fn expiry_faults(stock: &Inventory) -> Vec<String> {
+    let facts = Observations {
+        certificates: certificates(stock),
+        ..Observations::default()
+    };
+    let faults = all(&ClusterState::default(), &facts).into_iter();
+    faults.map(|fault| fault.finding.text).collect()
+}
+
+#[test]
+fn a_certificate_that_ends_is_named() {
+    let stored = |title: &str, not_after: i64, acme: Option<&str>| StoredCertificate {
+        id: title.into(),
+        name: title.into(),
+        title: title.into(),
+        version: 1,
+        created_at: 0,
+        acme: acme.map(Into::into),
+        parsed: Ok(Arc::new(Certificate {
+            names: from_title(title),
+            not_before: not_after - 90 * DAY,
+            not_after,
+            id: String::new(),
+        })),
+    };
+    let order = Order {
+        id: "o".into(),
+        version: 1,
+        spec: PayloadSpec::default(),
+        names: from_title("a.example.com"),
+        progress: Progress::new("https://ca").failed("port 80 is closed", 0, None),
+    };
+    let stock = Inventory {
+        certificates: vec![
+            stored("a.example.com", 5 * DAY, Some("https://ca")),
+            stored("b.example.com", -DAY, None),
+            stored("c.example.com", 30 * DAY, None),
+            stored("d.example.com", DAY, None),
+            stored("*.example.com,d.example.com", 80 * DAY, None),
+        ],
+        orders: vec![order],
+        ..Inventory::default()
+    };
+    // Once the wildcard certificate exists, it covers the other names, too.
+    let only = |range: std::ops::Range<usize>| Inventory {
+        certificates: stock.certificates[range].to_vec(),
+        ..stock.clone()
+    };
+    assert_eq!(
+        expiry_faults(&only(0..3)),
+        [
+            "the certificate for a.example.com expires in 5 days, and ordering a new one fails: port 80 is closed",
+            "the certificate for b.example.com has expired"
+        ]
+    );
+    assert!(expiry_faults(&only(3..5)).is_empty(), "there is a newer one");
+}
+
+fn fault(id: &str, node: &str) -> HealthIssue {
+    HealthIssue::new(node, Finding::warning(id, format!("{id} {node}"), ""))
+}
+
+#[test]
+fn a_hundred_dead_nodes_leave_room_for_other_faults() {
+    let down = (0..100).map(|number| fault("node-down", &number.to_string()));
+    let found = to_findings(down.chain([fault("service", "web")]).collect(), "own");
+    let texts: Vec<&str> = found.iter().map(|finding| finding.text.as_str()).collect();
+    assert_eq!(
+        texts[MAX_LISTED_NODES - 1..],
+        ["node-down 4", "nodes that are down, too: 95 more", "service web"]
+    );
+}
+
+#[test]
+fn a_node_does_not_quote_itself() {
+    let faults = vec![fault("node", "n1"), fault("disk-full", "n1"), fault("node", "n2")];
+    assert_eq!(to_findings(faults, "n1"), [fault("node", "n2").finding]);
+}

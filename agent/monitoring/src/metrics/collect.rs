@@ -1,0 +1,166 @@
+//! Collects the values of the metrics from the other parts of the agent.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::blocking::blocking;
+use skep_dns::Outcome;
+use skep_docker::engine::create::label;
+use skep_host::error_format::chain;
+use skep_host::io::cgroup::mounts;
+use skep_manager::Manager;
+use skep_model::TaskAssignment;
+use skep_network::Driver;
+use skep_network::core::links::{TUNNEL_NAME, VXLAN_NAME};
+use skep_orchestrator::state::ClusterState;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::core::cadvisor::Container;
+use super::core::node::{self, Validity};
+use super::core::node_exporter::HostStats;
+use super::core::swarm::{self, TaskFailures};
+use super::core::usage::Usage;
+use super::io;
+use crate::context::{HostContext, NodeContext};
+use crate::health;
+use crate::stats::io::{MemoryUse, interfaces, memory};
+use crate::stats::{measure, task_pids};
+
+/// Longer than the election after a leader's failure.
+const ELECTION_GRACE_PERIOD: Duration = Duration::from_secs(10);
+
+/// The sources of all metrics.
+pub struct Collector {
+    pub host_context: HostContext,
+    pub context: NodeContext,
+    pub driver: Driver,
+    pub counters: Mutex<Counters>,
+}
+
+/// State that is kept between scrapes.
+#[derive(Default)]
+pub struct Counters {
+    pub usage: Usage,
+    pub failures: TaskFailures,
+    cache: health::Cache,
+    /// When this manager last had a leader.
+    leader_seen_at: Option<Instant>,
+}
+
+pub async fn node(source: &Collector) -> node::Facts {
+    let context = &source.context;
+    let measure = measure(&source.host_context, Some(context)).await;
+    let (process, interfaces) = blocking(|| (io::process(), interfaces())).await;
+    let mut facts = node::Facts {
+        measure,
+        process,
+        overlay: [VXLAN_NAME, TUNNEL_NAME].map(|name| interfaces.get(name).copied()),
+        certificate: context.identity.borrow().names().map(|names| Validity {
+            begin: names.issued,
+            end: names.not_after,
+        }),
+        ..node::Facts::default()
+    };
+    let network = context.network();
+    if let Some(network) = network {
+        facts.flows = match network.flow_usage().await {
+            Ok(usage) => Some(usage),
+            Err(error) => {
+                tracing::debug!(error = %chain(&error), "the flows were not counted");
+                None
+            }
+        };
+        let counts = network.dns_counts();
+        facts.dns_queries = Outcome::ALL
+            .map(|outcome| (outcome.name(), counts.get(outcome)))
+            .to_vec();
+        let items = context.desired.borrow().items.clone();
+        let own = items.swarm.as_ref().map(|swarm| swarm.self_index);
+        let held = network.floating_ip_owners().borrow().clone();
+        let addresses = items.ingress_addresses.values().filter_map(|item| {
+            let held = held.get(&item.index).filter(|held| held.holder == own)?;
+            Some((item.address.ip().to_string(), held.since_unix_ms))
+        });
+        facts.held = addresses.collect();
+    }
+    facts
+}
+
+pub fn is_leader(source: &Collector, manager: &Manager) -> bool {
+    let leader = manager.leader();
+    let leader = leader.borrow();
+    leader
+        .as_ref()
+        .is_some_and(|leader| leader.node_id == source.context.node_id)
+}
+
+pub fn swarm(
+    source: &Collector,
+    manager: &Manager,
+    state: &ClusterState,
+    counters: &mut Counters,
+) -> swarm::Facts {
+    let now = source.host_context.clock.now_s();
+    let health_facts = health::gather_facts(manager, state, &mut counters.cache, now);
+    let has_leader = manager.leader().borrow().is_some();
+    if has_leader {
+        counters.leader_seen_at = Some(Instant::now());
+    }
+    swarm::Facts {
+        issues: health::all(state, &health_facts),
+        health_facts,
+        is_leader: is_leader(source, manager),
+        has_leader,
+        is_current: counters
+            .leader_seen_at
+            .is_some_and(|at| at.elapsed() < ELECTION_GRACE_PERIOD),
+        log: manager.log_stats(),
+    }
+}
+
+/// The tasks' containers that run here, and the host.
+pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
+    let context = &source.context;
+    let mut measure = measure(&source.host_context, Some(context)).await;
+    let (pids, now) = (task_pids(context), source.host_context.clock.now_s());
+    let (mut host, memory) = blocking(move || {
+        let mounts = mounts();
+        let memory = pids
+            .into_iter()
+            .filter_map(|(task, pid)| Some((task, memory(&mounts, pid)?)));
+        (io::host(now), memory.collect::<BTreeMap<String, MemoryUse>>())
+    })
+    .await;
+    host.interfaces = std::mem::take(&mut measure.host.cards);
+    let items = context.desired.borrow().items.clone();
+    let statuses = Arc::clone(&context.statuses.borrow());
+    let containers = items.tasks.values().filter_map(|task| {
+        let status = statuses.get(&task.id)?;
+        Some(Container {
+            id: format!("/docker/{}", status.container.as_ref()?.container_id),
+            name: task.name(&context.node_id),
+            image: task.spec.container.image.clone(),
+            labels: labels(task, &context.node_id),
+            started_at: status.timestamp / 1_000_000_000,
+            measure: measure.tasks.remove(&task.id)?,
+            memory: memory.get(&task.id).copied().unwrap_or_default(),
+        })
+    });
+    (containers.collect(), host)
+}
+
+/// Rebuilds the labels of the task's container.
+fn labels(task: &TaskAssignment, node_id: &str) -> BTreeMap<String, String> {
+    let mut labels: BTreeMap<String, String> = task.spec.container.labels.clone().into_iter().collect();
+    let own = [
+        (label::TASK_ID, task.id.clone()),
+        (label::TASK_NAME, task.name(node_id)),
+        (label::NODE_ID, node_id.to_string()),
+        (label::SERVICE_ID, task.service_id.clone()),
+        (label::SERVICE_NAME, task.service.name.clone()),
+    ];
+    labels.extend(own.map(|(name, value)| (name.to_string(), value)));
+    labels
+}

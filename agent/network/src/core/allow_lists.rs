@@ -1,0 +1,285 @@
+//! Enforces `skep.ingress.allow` in two special cases. `control/orchestrator/src/network/allow_list.rs` decides who may connect.
+//! - Ports that the Docker Engine publishes (`mode=host`) get data plane entries of their own.
+//! - Packets that reach the node's network stack, such as packets from a GRE tunnel, are checked by firewall rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use skep_ebpf_loader::{
+    IngressEntry, Protocol, PublishedEntry, PublishedTask, Tables, UplinkEntry, published, rows,
+};
+use skep_model::{Address, Assignments, PublishMode, TaskAssignment};
+
+use crate::core::links::{ENDPOINT_GROUP, HOST_NAME};
+use crate::core::ports::{Port, protocol_name, protocol_of};
+
+/// Converts a list of allowed client networks to the data plane's type.
+pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
+    allowed.iter().map(|address| address.net()).collect()
+}
+
+/// Returns the data plane entries for host-mode ports that have an allow list. Each port gets one entry for the node's own addresses,
+/// and one for each dedicated ingress address. A dedicated address needs its own entries, because the eBPF programs use no other
+/// entries for that address.
+pub fn host_entries(items: &Assignments, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
+    let mut tasks: BTreeMap<Port, &TaskAssignment> = BTreeMap::new();
+    for task in items.tasks.values() {
+        for port in host_ports(task) {
+            let current = tasks.entry(port).or_insert(task);
+            // When a new task replaces an old one on the port, the new task's allow list applies.
+            if current.should_stop() {
+                *current = task;
+            }
+        }
+    }
+    let dedicated = ingress.iter().filter(|entry| entry.dedicated);
+    let dedicated = dedicated.map(|entry| Some(entry.address));
+    let addresses: Vec<Option<IpAddr>> = [None].into_iter().chain(dedicated).collect();
+    let limited = tasks.iter().filter(|(_, task)| !task.allowed.is_empty());
+    let mut lists: BTreeMap<&str, Arc<[IpNet]>> = BTreeMap::new();
+    let no_tasks: Arc<[PublishedTask]> = Arc::new([]);
+    let mut entries = Vec::new();
+    for (port, task) in limited {
+        let allowed = lists.entry(&task.id).or_insert_with(|| networks(&task.allowed));
+        entries.extend(addresses.iter().map(|address| PublishedEntry {
+            protocol: port.protocol,
+            published_port: port.number,
+            target_port: port.number,
+            seed: 0,
+            rows_log2: *rows::ROWS_LOG2.start(),
+            algorithm: rows::ALGORITHM,
+            ingress_vni: 0,
+            flags: published::HOST,
+            ingress_address: *address,
+            allowed: allowed.clone(),
+            tasks: no_tasks.clone(),
+        }));
+    }
+    entries
+}
+
+fn host_ports(task: &TaskAssignment) -> impl Iterator<Item = Port> {
+    let ports = task.ports.iter();
+    let ports = ports.filter(|port| port.publish_mode == PublishMode::Host as i32);
+    ports.filter_map(|port| {
+        Some(Port {
+            protocol: protocol_of(port.protocol)?,
+            number: u16::try_from(port.published_port).ok().filter(|n| *n != 0)?,
+        })
+    })
+}
+
+/// The addresses on which a port is served: one floating IP, or all addresses of one family.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum AddressScope {
+    Address(IpAddr),
+    V4,
+    V6,
+}
+
+/// Returns the firewall chains that enforce allow lists in the node's stack; empty if no port has a list. Connections are always
+/// allowed from this node's processes and containers, and from other nodes.
+///
+/// Packets from uplinks are checked here, too, because the uplink's eBPF program lets through packets that it cannot parse. Examples
+/// are packets with many IPv6 headers or stacked VLAN tags. The stack would deliver these to a host-mode port, or to the mesh.
+pub fn chain(tables: &Tables) -> String {
+    let v4 = tables.published.iter().map(|entry| (AddressScope::V4, entry));
+    let v6 = tables.published_v6.iter().map(|entry| (AddressScope::V6, entry));
+    let limited: Vec<_> = v4
+        .chain(v6)
+        .filter(|(_, entry)| !entry.allowed.is_empty())
+        .collect();
+    if limited.is_empty() {
+        return String::new();
+    }
+    // Each distinct allow list gets one chain, and a map leads from each port to its chain.
+    let mut lists: BTreeMap<&[IpNet], usize> = BTreeMap::new();
+    let mut ports: BTreeMap<(AddressScope, Protocol), BTreeMap<u16, usize>> = BTreeMap::new();
+    for shared in limited.chunk_by(|(_, one), (_, other)| Arc::ptr_eq(&one.allowed, &other.allowed)) {
+        let next = lists.len();
+        let list = *lists.entry(&shared[0].1.allowed).or_insert(next);
+        for (family, entry) in shared {
+            let scope = entry.ingress_address.map_or(*family, AddressScope::Address);
+            let numbers = ports.entry((scope, entry.protocol)).or_default();
+            numbers.insert(entry.published_port, list);
+        }
+    }
+    let lists: String = lists
+        .iter()
+        .map(|(allowed, list)| list_chain(*list, allowed))
+        .collect();
+    let rules = |is_dedicated: bool| -> String {
+        let ports = ports.iter();
+        let ports = ports.filter(|((scope, _), _)| matches!(scope, AddressScope::Address(_)) == is_dedicated);
+        ports.map(|(key, numbers)| dispatch_rule(*key, numbers)).collect()
+    };
+    let (dedicated_rules, other_rules) = (rules(true), rules(false));
+    let dedicated = tables.ingress.iter().filter(|entry| entry.dedicated);
+    let dedicated = accept_rules("", "daddr", dedicated.map(|entry| entry.address));
+    let uplinks = interface_set(tables.uplinks.iter());
+    let primary = interface_set(tables.uplinks.iter().filter(|uplink| !uplink.is_secondary));
+    let nodes = tables.nodes.iter().map(|node| node.underlay);
+    let nodes = accept_rules(
+        &format!("iif {primary} "),
+        "saddr",
+        nodes.chain(tables.node_aliases.keys().copied()),
+    );
+    // TCP resets are always accepted. When a client is no longer allowed, the uplink's eBPF program resets its connection. The client
+    // then sends a reset of its own, which tells the task that the connection is over.
+    format!(
+        "{lists}\tchain skep_limits {{
+\t\ttype filter hook prerouting priority mangle; policy accept;
+\t\tiifname {{ \"lo\", \"{HOST_NAME}\" }} accept
+{nodes}\t\tiifgroup {ENDPOINT_GROUP} accept
+\t\tmeta iifkind \"bridge\" iif != {uplinks} accept
+\t\tct direction reply accept
+\t\ttcp flags & (syn | rst) == rst accept
+{dedicated_rules}{dedicated}{other_rules}\t}}
+"
+    )
+}
+
+/// Formats a set of interfaces. No interface has the index 0.
+fn interface_set<'a>(uplinks: impl Iterator<Item = &'a UplinkEntry>) -> String {
+    nft_set(uplinks.map(|uplink| uplink.ifindex.to_string())).unwrap_or("{ 0 }".to_string())
+}
+
+/// Formats a set in nft's syntax. Returns `None` if there are no elements, because nft has no empty sets.
+fn nft_set(elements: impl Iterator<Item = String>) -> Option<String> {
+    let elements: BTreeSet<String> = elements.collect();
+    let elements: Vec<String> = elements.into_iter().collect();
+    (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
+}
+
+/// Returns the rules that accept packets that match `condition`, and whose `field` is one of `addresses`.
+fn accept_rules(condition: &str, field: &str, addresses: impl Iterator<Item = IpAddr>) -> String {
+    let (v4, v6): (Vec<IpAddr>, _) = addresses.partition(IpAddr::is_ipv4);
+    let rules = [("ip", v4), ("ip6", v6)]
+        .into_iter()
+        .filter_map(|(family, addresses)| {
+            let addresses = nft_set(addresses.iter().map(ToString::to_string))?;
+            Some(format!("\t\t{condition}{family} {field} {addresses} accept\n"))
+        });
+    rules.collect()
+}
+
+/// Returns the rule that sends each packet to the allow-list chain of its port. The rule also matches broadcasts and multicasts,
+/// because UDP sockets receive them.
+fn dispatch_rule((scope, protocol): (AddressScope, Protocol), lists: &BTreeMap<u16, usize>) -> String {
+    const TYPES: &str = "fib daddr type { local, broadcast, anycast, multicast }";
+    let destination = match scope {
+        AddressScope::Address(IpAddr::V4(address)) => format!("ip daddr {address}"),
+        AddressScope::Address(IpAddr::V6(address)) => format!("ip6 daddr {address}"),
+        AddressScope::V4 => format!("meta nfproto ipv4 {TYPES}"),
+        AddressScope::V6 => format!("meta nfproto ipv6 {TYPES}"),
+    };
+    let lists = lists
+        .iter()
+        .map(|(port, list)| format!("{port} : goto skep_allowed_{list}"));
+    let lists: Vec<String> = lists.collect();
+    let protocol = protocol_name(protocol);
+    format!(
+        "\t\t{destination} {protocol} dport vmap {{ {} }}\n",
+        lists.join(", ")
+    )
+}
+
+/// Returns the chain that accepts packets from the `allowed` networks and drops all others.
+fn list_chain(list: usize, allowed: &[IpNet]) -> String {
+    /// Lists up to this length get one rule per network instead of a set, because each set slows down the creation of further sets.
+    const MAX_INLINE_NETWORKS: usize = 32;
+    // Older versions of nft refuse networks that overlap.
+    let allowed = IpNet::aggregate(&allowed.to_vec());
+    let rules = |(family, is_v4): (&str, bool)| -> String {
+        let networks = allowed.iter().filter(|net| net.addr().is_ipv4() == is_v4);
+        let mut networks: Vec<String> = networks.map(ToString::to_string).collect();
+        if networks.len() > MAX_INLINE_NETWORKS {
+            networks = nft_set(networks.into_iter()).into_iter().collect();
+        }
+        let rule = |networks: &String| format!("\t\t{family} saddr {networks} accept\n");
+        networks.iter().map(rule).collect()
+    };
+    let rules = [("ip", true), ("ip6", false)].map(rules).concat();
+    format!("\tchain skep_allowed_{list} {{\n{rules}\t\tcounter drop\n\t}}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_model::{PortConfig, TaskState};
+
+    use super::*;
+
+    fn task(id: &str, state: TaskState, allowed: &[&str]) -> Assignments {
+        let port = PortConfig {
+            target_port: 80,
+            published_port: 8090,
+            publish_mode: PublishMode::Host as i32,
+            ..Default::default()
+        };
+        Assignments::single(TaskAssignment {
+            id: id.to_string(),
+            desired_state: state as i32,
+            ports: vec![port],
+            allowed: allowed.iter().map(|text| text.parse().unwrap()).collect(),
+            ..Default::default()
+        })
+    }
+
+    #[test]
+    fn the_task_that_stays_says_who_may_connect() {
+        let items = [
+            task("a", TaskState::Shutdown, &[]),
+            task("b", TaskState::Running, &["10.0.0.0/8", "fd00::/8"]),
+            task("c", TaskState::Shutdown, &["192.0.2.1"]),
+        ];
+        let items = items.into_iter().collect();
+        let dedicated = IngressEntry {
+            address: "192.0.2.200".parse().unwrap(),
+            ifindex: 1,
+            dedicated: true,
+        };
+        let entries = host_entries(&items, &[dedicated]);
+        assert_eq!(entries.len(), 2);
+        for (entry, address) in entries.iter().zip([None, Some(dedicated.address)]) {
+            assert_eq!((entry.published_port, entry.ingress_address), (8090, address));
+            assert_eq!(
+                *entry.allowed,
+                ["10.0.0.0/8", "fd00::/8"].map(|t| t.parse().unwrap())
+            );
+        }
+        assert!(host_entries(&task("a", TaskState::Running, &[]), &[]).is_empty());
+    }
+
+    #[test]
+    fn ports_with_equal_lists_share_a_chain() {
+        let limited = host_entries(&task("a", TaskState::Running, &["10.0.0.0/8"]), &[]).remove(0);
+        let mut tables = Tables {
+            published: vec![PublishedEntry {
+                allowed: Arc::new([]),
+                ..limited.clone()
+            }],
+            uplinks: vec![UplinkEntry {
+                ifindex: 7,
+                addresses: vec!["192.0.2.1".parse().unwrap()],
+                ..UplinkEntry::default()
+            }],
+            ..Tables::default()
+        };
+        assert_eq!(chain(&tables), "");
+        tables
+            .published
+            .extend((1..=10_000).map(|published_port| PublishedEntry {
+                published_port,
+                protocol: Protocol::Udp,
+                allowed: limited.allowed.to_vec().into(),
+                ..limited.clone()
+            }));
+        let text = chain(&tables);
+        assert!(text.lines().count() < 20);
+        assert!(text.contains("ip saddr 10.0.0.0/8 accept\n\t\tcounter drop"));
+        assert!(text.contains("udp dport vmap { 1 : goto skep_allowed_0, 2 : goto skep_allowed_0,"));
+        assert!(!text.contains("8090 : goto skep_allowed_1") && !text.contains("tcp dport"));
+    }
+}

@@ -1,0 +1,12 @@
+//! Decides how this host forwards published ports to other hosts during a migration from Docker Swarm. `agent/migrate/src/port_forwarding.rs` applies it.
+//!
+//! - [`host`]: this host's copy of the forwarding table, and the connection marks.
+//! - [`targets`]: chooses the hosts that get the connections, based on health checks.
+//! - [`rules`]: the text of the nftables table, and the routes for replies.
+//! - [`mesh`]: the changes to the data plane of a migrated host.
+
+pub mod host;
+pub mod mesh;
+pub mod rules;
+pub mod table;
+pub mod targets;

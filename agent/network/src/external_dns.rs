@@ -1,0 +1,204 @@
+//! Runs the DNS server for clients outside the swarm, but only while the swarm has zones. Chooses the addresses on which the server listens, and reports unusable addresses in `skep status`. `core/dns_zones.rs` defines the names, and the server is in the crate `dns`.
+
+mod certificates;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use skep_common::blocking::in_place;
+use skep_dns::ExternalServer;
+use skep_dns::external::{BindError, try_ports};
+use skep_gateway::core::table::{State, Table};
+use skep_gateway::feed::{ExposedService, Feed};
+use skep_host::error_format::chain;
+use skep_manager::Identity;
+use skep_model::Assignments;
+use skep_orchestrator::network::dns_zones::ZoneServerStatus;
+use tokio::sync::watch;
+use tokio::task::block_in_place;
+
+use self::certificates::Certificates;
+use crate::core::dns_rate_limit::script;
+use crate::core::dns_zones::{ZoneInputs, shared_addresses, zones};
+use crate::core::problems::Problems;
+use crate::io::{nft, port_owner};
+
+pub struct ZoneServer {
+    identity: watch::Receiver<Identity>,
+    certificates: Arc<Certificates>,
+    server: Option<ExternalServer>,
+    /// The addresses on which the server listens, or would listen if there were a zone.
+    addresses: BTreeSet<IpAddr>,
+    /// The gateway's routing table. It is cached so that unchanged labels are not parsed again.
+    routes: Option<Table>,
+    /// The nft script of the rate limits that are currently installed; empty if their state is unknown.
+    rate_limit_script: String,
+}
+
+impl ZoneServer {
+    pub fn new(identity: watch::Receiver<Identity>) -> ZoneServer {
+        ZoneServer {
+            identity,
+            certificates: Arc::default(),
+            server: None,
+            addresses: BTreeSet::new(),
+            routes: None,
+            rate_limit_script: String::new(),
+        }
+    }
+
+    /// Records that another program removed the rate limit rules, so that the next update installs them again.
+    pub fn invalidate_rate_limits(&mut self) {
+        self.rate_limit_script.clear();
+    }
+
+    /// Brings the server up to date after any change.
+    pub async fn sync(
+        &mut self,
+        items: &Assignments,
+        alive: &BTreeMap<u32, bool>,
+        silent: &BTreeSet<u32>,
+        self_index: u32,
+        own: &[IpAddr],
+        problems: &mut Problems,
+    ) {
+        self.addresses = own.iter().copied().chain(shared_addresses(items)).collect();
+        if items.zones.is_empty() {
+            self.stop();
+            problems.extend(self.apply_rate_limits(&BTreeSet::new()).await.err());
+            return;
+        }
+        // The DNS server must not run if the firewall's rate limits could not be installed.
+        if let Err(problem) = self.apply_rate_limits(&self.addresses.clone()).await {
+            self.stop();
+            problems.push(problem);
+            return;
+        }
+        problems.extend(self.certificates.sync(&self.identity.borrow_and_update(), items));
+        if self.server.is_none() {
+            let started = self
+                .certificates
+                .config()
+                .and_then(|tls| Ok(ExternalServer::start(tls)?));
+            match started {
+                Ok(server) => self.server = Some(server),
+                Err(error) => problems.push(format!(
+                    "the DNS server for the swarm's zones does not start: {error}"
+                )),
+            }
+        }
+        let hosts = self.hosts(items);
+        if let Some(server) = &self.server {
+            let scene = ZoneInputs {
+                items,
+                alive,
+                silent,
+                self_index,
+                own_addresses: own,
+                hosts: &hosts,
+            };
+            server.update(self.addresses.clone(), zones(&scene));
+            problems.extend(bind_errors(
+                server.status().borrow().bind_errors.iter().map(Arc::as_ref),
+            ));
+        }
+    }
+
+    async fn apply_rate_limits(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), String> {
+        let limits = script(addresses);
+        if limits == self.rate_limit_script {
+            return Ok(());
+        }
+        self.rate_limit_script.clear();
+        let applied = nft::apply_dns_rate_limit(&limits).await;
+        applied
+            .map_err(|error| format!("DNS questions from outside cannot be limited: {}", chain(&error)))?;
+        self.rate_limit_script = limits;
+        Ok(())
+    }
+
+    /// Returns the addresses that the DNS server listens on, and a message for each port that cannot be bound. If no server runs, this function tries to bind the ports as a test.
+    pub fn listeners(&self) -> ZoneServerStatus {
+        match &self.server {
+            Some(server) => {
+                let status = server.status().borrow().clone();
+                ZoneServerStatus {
+                    addresses: status.addresses.into_iter().collect(),
+                    obstacles: bind_errors(status.bind_errors.iter().map(Arc::as_ref)),
+                }
+            }
+            None => ZoneServerStatus {
+                addresses: Vec::new(),
+                obstacles: bind_errors(try_ports(&self.addresses).iter()),
+            },
+        }
+    }
+
+    fn stop(&mut self) {
+        self.routes = None;
+        if let Some(server) = self.server.take() {
+            block_in_place(|| drop(server));
+        }
+    }
+
+    /// The host names that the gateway's routers serve.
+    fn hosts(&mut self, items: &Assignments) -> BTreeSet<String> {
+        let Some(gateway) = items.named.values().find(|named| named.is_gateway) else {
+            self.routes = None;
+            return BTreeSet::new();
+        };
+        let others = items
+            .named
+            .values()
+            .filter(|named| !named.is_gateway && !named.labels.is_empty());
+        let services = others.map(|named| ExposedService {
+            id: named.service_id.clone(),
+            name: named.names.first().cloned().unwrap_or_default(),
+            labels: named.labels.clone(),
+            ..ExposedService::default()
+        });
+        let feed = Feed {
+            settings: gateway.labels.clone(),
+            services: services.collect(),
+            ..Feed::default()
+        };
+        let table = Table::new(&feed, self.routes.as_ref());
+        let served = table
+            .router_statuses()
+            .iter()
+            .filter(|listed| !matches!(listed.state, State::NotServed(_)));
+        let names = served.filter_map(|listed| Some(listed.spec.rule.as_ref().ok()?.names()));
+        let hosts = names
+            .flatten()
+            .filter(|name| !name.contains('*'))
+            .cloned()
+            .collect();
+        self.routes = Some(table);
+        hosts
+    }
+}
+
+/// Returns a message for each port that cannot be bound. The message names the process that uses the port.
+fn bind_errors<'a>(busy: impl Iterator<Item = &'a BindError>) -> Vec<String> {
+    let describe = |busy: &BindError| {
+        let BindError {
+            address,
+            port,
+            transport,
+            source,
+        } = busy;
+        let endpoint = format!("port {port}/{transport} of {address}");
+        if source.kind() != std::io::ErrorKind::AddrInUse {
+            return format!("DNS cannot answer on {endpoint}: {}", chain(source));
+        }
+        let owner = match in_place(|| port_owner::find(*address, *port, transport)) {
+            // A port that the agent itself has bound is reserved for a published service.
+            Some((_, pid)) if pid == std::process::id() => "a service that publishes it".to_string(),
+            Some((name, pid)) => format!("{name} (pid {pid})"),
+            None => "a service that publishes it, or by a process that could not be found".to_string(),
+        };
+        format!("DNS cannot answer on {endpoint}: it is taken by {owner}")
+    };
+    busy.map(describe).collect()
+}

@@ -1,0 +1,127 @@
+//! Plans the changes to this node's interfaces: which ingress addresses and routes to add or remove, and in which order. The routes
+//! lead to the addresses' subnets. `floating_ip/io/interfaces.rs` makes the changes, and sets how long an address stays after the agent
+//! dies.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use crate::core::floating_ips::Placements;
+
+/// Skep's addresses and routes on this node, each with its interface index.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Installed {
+    pub addresses: BTreeSet<(u32, IpAddr)>,
+    pub routes: BTreeSet<(u32, IpNet)>,
+}
+
+/// One change. Changes are applied in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    AddRoute(u32, IpNet),
+    /// Adds the address or extends its lifetime.
+    AddAddress(u32, IpAddr),
+    RemoveAddress(u32, IpAddr),
+    RemoveRoute(u32, IpNet),
+}
+
+/// Plans the changes that give this node exactly the addresses of `held` (lease indexes). Existing addresses are renewed. They expire otherwise, so that a dead agent's address does not stay.
+pub fn plan_changes(placements: &Placements, held: &BTreeSet<u32>, installed: &Installed) -> Vec<Change> {
+    let mut desired = Installed::default();
+    for (index, placement) in placements {
+        let Some(interface) = &placement.interface else {
+            continue;
+        };
+        if held.contains(index) {
+            desired.addresses.insert((interface.index, placement.address));
+        }
+        // Every node installs the route in advance, because replies need it right at the takeover.
+        desired
+            .routes
+            .extend(interface.route.map(|subnet| (interface.index, subnet)));
+    }
+    let routes = desired.routes.difference(&installed.routes);
+    let old_addresses = installed.addresses.difference(&desired.addresses);
+    let old_routes = installed.routes.difference(&desired.routes);
+    let mut changes: Vec<Change> = routes.map(|&(at, subnet)| Change::AddRoute(at, subnet)).collect();
+    changes.extend(
+        desired
+            .addresses
+            .iter()
+            .map(|&(at, address)| Change::AddAddress(at, address)),
+    );
+    changes.extend(old_addresses.map(|&(at, address)| Change::RemoveAddress(at, address)));
+    changes.extend(old_routes.map(|&(at, subnet)| Change::RemoveRoute(at, subnet)));
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::core::floating_ips::{Interface, Placement};
+
+    fn homes(routed: &[bool]) -> Placements {
+        let home = |(n, &routed): (usize, &bool)| {
+            let n = n as u8;
+            let interface = Interface {
+                index: u32::from(n % 3) + 2,
+                name: String::new(),
+                mac: [0; 6],
+                carrier: true,
+                own_address: None,
+                router: None,
+                route: routed.then(|| IpNet::new(Ipv4Addr::new(10, n, 0, 0).into(), 24).unwrap()),
+            };
+            let home = Placement {
+                address: IpAddr::from([10, n, 0, 9]),
+                dedicated: false,
+                interface: Some(interface),
+                is_two_node: false,
+                unconfirmed: BTreeSet::new(),
+            };
+            (u32::from(n), home)
+        };
+        routed.iter().enumerate().map(home).collect()
+    }
+
+    fn apply(standing: &mut Installed, changes: &[Change]) {
+        for change in changes {
+            match *change {
+                Change::AddRoute(at, subnet) => assert!(standing.routes.insert((at, subnet))),
+                Change::AddAddress(at, address) => {
+                    standing.addresses.insert((at, address));
+                }
+                Change::RemoveAddress(at, address) => assert!(standing.addresses.remove(&(at, address))),
+                Change::RemoveRoute(at, subnet) => assert!(standing.routes.remove(&(at, subnet))),
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn whatever_stood_the_same_stands_after(
+            before in prop::collection::vec(any::<bool>(), 0..6),
+            after in prop::collection::vec(any::<bool>(), 0..6),
+            held_before: BTreeSet<u32>,
+            held in prop::collection::btree_set(0u32..6, 0..6),
+        ) {
+            let mut standing = Installed::default();
+            apply(&mut standing, &plan_changes(&homes(&before), &held_before, &Installed::default()));
+            let wanted = homes(&after);
+            let now = plan_changes(&wanted, &held, &standing);
+            apply(&mut standing, &now);
+            let mut fresh = Installed::default();
+            apply(&mut fresh, &plan_changes(&wanted, &held, &Installed::default()));
+            prop_assert_eq!(&standing, &fresh);
+            // A second run only extends the lifetimes.
+            let again = plan_changes(&wanted, &held, &standing);
+            prop_assert!(again.iter().all(|change| matches!(change, Change::AddAddress(..))));
+            prop_assert_eq!(again.len(), standing.addresses.len());
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Does the slow part of holding floating IPs: keeps them on this node's interfaces, renews them regularly, and logs each addition and removal. Also clears the dead-node marks that a previous agent process left in the kernel.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_ebpf_loader::Liveness;
+use skep_failover::Held;
+use skep_host::error_format::chain;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use crate::core::floating_ips::Placements;
+use crate::floating_ip::LocalIngress;
+use crate::floating_ip::core::address_plan::{Change, plan_changes};
+use crate::floating_ip::io::interfaces::Interfaces;
+use crate::io::links::LinkError;
+
+/// An address's lifetime is about three times this interval.
+const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+/// The kernel responds at once unless something is badly wrong.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The channels that the task reads.
+pub struct Sources {
+    pub local_ingress: watch::Receiver<Arc<LocalIngress>>,
+    pub held: watch::Receiver<Arc<BTreeMap<u32, Held>>>,
+    pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
+    pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
+    /// Error messages from the sink.
+    pub errors: mpsc::Receiver<String>,
+}
+
+/// Handle of the running task.
+#[derive(Debug)]
+pub struct AddressReconciler {
+    stop: oneshot::Sender<bool>,
+    task: JoinHandle<()>,
+}
+
+impl AddressReconciler {
+    /// # Errors
+    /// The netlink socket cannot be opened, or the dead-node marks cannot be read.
+    pub fn start(self_index: u32, sources: Sources, liveness: Liveness) -> Result<Self, crate::NetworkError> {
+        let (stop, stopped) = oneshot::channel();
+        let worker = Worker {
+            self_index,
+            stale_marks: liveness.marked()?,
+            sources,
+            liveness,
+            interfaces: Interfaces::open()?,
+            placements: Placements::new(),
+            own_leases: BTreeSet::new(),
+        };
+        let task = tokio::spawn(worker.run(stopped));
+        Ok(Self { stop, task })
+    }
+
+    /// Removes all addresses. With `remove`, removes the routes as well.
+    pub async fn stop(mut self, remove: bool) {
+        if self.stop.send(remove).is_err() || timeout(STOP_TIMEOUT, &mut self.task).await.is_err() {
+            tracing::warn!("ingress addresses stay on the interfaces until they expire");
+            self.task.abort();
+        }
+    }
+}
+
+struct Worker {
+    self_index: u32,
+    sources: Sources,
+    liveness: Liveness,
+    interfaces: Interfaces,
+    /// All placements at the last refresh. The kernel's map may still have entries for their addresses.
+    placements: Placements,
+    /// Indexes of the leases that this node held at the last refresh.
+    own_leases: BTreeSet<u32>,
+    /// Nodes that a previous agent process marked as dead, and for which the probes have no result yet.
+    stale_marks: BTreeSet<u32>,
+}
+
+impl Worker {
+    async fn run(mut self, mut stopped: oneshot::Receiver<bool>) {
+        let mut renew = interval(RENEW_INTERVAL);
+        renew.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // If a channel closes, its last value stays in force.
+        let (mut is_held_open, mut is_ingress_open) = (true, true);
+        let remove = loop {
+            tokio::select! {
+                stop = &mut stopped => break stop.unwrap_or(false),
+                changed = self.sources.held.changed(), if is_held_open => is_held_open = changed.is_ok(),
+                changed = self.sources.local_ingress.changed(), if is_ingress_open => is_ingress_open = changed.is_ok(),
+                Some(fault) = self.sources.errors.recv() => {
+                    tracing::warn!(fault, "ingress");
+                    continue;
+                }
+                changed = self.sources.rtt.changed(), if !self.stale_marks.is_empty() => {
+                    if changed.is_err() {
+                        self.stale_marks.clear();
+                    }
+                    self.clear_stale_marks();
+                    continue;
+                }
+                _ = renew.tick() => {}
+            }
+            self.refresh();
+            self.reconcile(&self.placements, &self.own_leases).await;
+        };
+        let placements = if remove {
+            Placements::new()
+        } else {
+            self.placements.clone()
+        };
+        self.reconcile(&placements, &BTreeSet::new()).await;
+    }
+
+    /// Reads which addresses this node holds, and logs the changes.
+    fn refresh(&mut self) {
+        let placements = self.sources.local_ingress.borrow_and_update().placements.clone();
+        for (index, old) in &self.placements {
+            if placements
+                .get(index)
+                .is_none_or(|placement| placement.address != old.address)
+                && let Err(error) = self.liveness.forget(old.address)
+            {
+                tracing::warn!(error = %chain(&error), address = %old.address, "holder not forgotten");
+            }
+        }
+        let held = self.sources.held.borrow_and_update().clone();
+        let mut own = BTreeSet::new();
+        for (&index, placement) in &placements {
+            let Some(held) = held
+                .get(&index)
+                .filter(|held| held.holder == Some(self.self_index))
+            else {
+                continue;
+            };
+            own.insert(index);
+            if !self.own_leases.contains(&index) {
+                tracing::info!(address = %placement.address, reason = %held.reason, "this node holds the address now");
+            }
+        }
+        for index in self.own_leases.difference(&own) {
+            if let Some(placement) = placements.get(index) {
+                let reason = held.get(index).map(|held| held.reason.to_string());
+                tracing::info!(address = %placement.address, reason, "this node holds the address no more");
+            }
+        }
+        (self.placements, self.own_leases) = (placements, own);
+    }
+
+    async fn reconcile(&self, placements: &Placements, own: &BTreeSet<u32>) {
+        if let Err(error) = self.try_reconcile(placements, own).await {
+            tracing::warn!(error = %chain(&error), "ingress addresses on the interfaces");
+        }
+    }
+
+    /// # Errors
+    /// The first change that the kernel refused. The other changes are still applied.
+    async fn try_reconcile(&self, placements: &Placements, own: &BTreeSet<u32>) -> Result<(), LinkError> {
+        let installed = self.interfaces.installed().await?;
+        let mut result = Ok(());
+        for change in plan_changes(placements, own, &installed) {
+            let is_new = match change {
+                Change::AddAddress(at, address) => !installed.addresses.contains(&(at, address)),
+                _ => true,
+            };
+            if is_new {
+                tracing::debug!(?change, "ingress");
+            }
+            result = result.and(self.interfaces.apply(change).await);
+        }
+        result
+    }
+
+    /// A dead-node mark in the kernel outlives the agent. Clears it once the node responds, and keeps it if our own probes also find the node dead.
+    fn clear_stale_marks(&mut self) {
+        let rtt = self.sources.rtt.borrow_and_update().clone();
+        let alive = self.sources.alive.borrow().clone();
+        for node in self.stale_marks.clone() {
+            if alive.get(&node) == Some(&false) {
+                self.stale_marks.remove(&node);
+            } else if rtt.contains_key(&node) {
+                self.stale_marks.remove(&node);
+                if let Err(error) = self.liveness.mark(node, true) {
+                    tracing::warn!(node, error = %chain(&error), "an old mark stays");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Tests mode `dsr` by exchanging datagrams that have another node's source address. Contains the warning "packets with another node's
+//! source address ... do not arrive". `floating_ip/core/dsr_check.rs` decides when the datagrams count as dropped.
+//!
+//! The test must show only whether the network drops these datagrams, but the node's own network stack might drop them, too
+//! (rp_filter). So the data plane takes them off the uplink before the stack sees them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::publish::publish;
+use skep_ebpf_loader::{DatapathError, ForeignPackets};
+use skep_failover::DEFAULT_PORT;
+use skep_host::error_format::chain;
+use skep_model::{Assignments, Dsr};
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use crate::DesiredNetworkState;
+use crate::core::peer_addresses;
+use crate::core::probe_keys::probe_keys;
+use crate::floating_ip::core::dsr_check::{DsrDetector, SEND_INTERVAL, build_packet, verify_packet};
+use crate::floating_ip::core::status::node_name;
+
+/// Delay before the socket is reopened after an error.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+#[derive(Debug, thiserror::Error)]
+pub enum DsrCheckError {
+    #[error("open a raw socket to send packets with a foreign source: {0}")]
+    Open(#[source] io::Error),
+    #[error(transparent)]
+    Receive(#[from] DatapathError),
+}
+
+/// The test's result, which goes into the node's description.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DsrStatus {
+    pub dsr: i32,
+    /// Names the nodes whose packets are dropped.
+    pub text: String,
+}
+
+/// The task's inputs and output.
+pub struct Setup {
+    pub self_index: u32,
+    pub desired: watch::Receiver<DesiredNetworkState>,
+    pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
+    pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
+    pub status: watch::Sender<DsrStatus>,
+    pub received: ForeignPackets,
+}
+
+/// Runs until it is dropped.
+pub async fn run(mut setup: Setup) {
+    loop {
+        if let Err(error) = watch_and_send(&mut setup).await {
+            tracing::warn!(error = %chain(&error), "whether dsr would work is not known");
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+async fn watch_and_send(setup: &mut Setup) -> Result<(), DsrCheckError> {
+    let outgoing = open_raw_socket()?;
+    let start = Instant::now();
+    let mut detector = DsrDetector::default();
+    let mut tick = interval(SEND_INTERVAL);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tick.tick().await;
+        let now = start.elapsed();
+        let items = setup.desired.borrow().items.clone();
+        let keys = probe_keys(&items);
+        while let Some(packet) = setup.received.take()? {
+            if let Some(node) = keys.open(|key| verify_packet(key, setup.self_index, &packet)) {
+                detector.record_packet(node, now);
+            }
+        }
+        // The test packets are IPv4, so the result stays unknown in an IPv6 swarm.
+        let responsive = &responsive_nodes(setup) & &peers(&items).map(|(node, _)| node).collect();
+        let (verdict, missing) = detector.evaluate(&responsive, now);
+        let finding = dsr_status(&items, verdict, &missing);
+        publish(&setup.status, finding);
+        let Some(key) = keys.own() else { continue };
+        for (to, address) in peers(&items).filter(|(node, _)| responsive.contains(node)) {
+            let source = spoofed_source(&items, setup.self_index, to).unwrap_or(address);
+            let packet = build_packet(key, (setup.self_index, source), (to, address), DEFAULT_PORT);
+            let target = SocketAddr::from((address, 0));
+            if let Err(error) = outgoing.send_to(&packet, &target.into()) {
+                tracing::debug!(error = %chain(&error), node = to, "send a packet with a foreign source");
+            }
+        }
+    }
+}
+
+/// Nodes that are not marked as dead and have responded to a probe.
+fn responsive_nodes(setup: &Setup) -> BTreeSet<u32> {
+    let alive = setup.alive.borrow().clone();
+    let rtt = setup.rtt.borrow().clone();
+    let answering = rtt.keys().copied();
+    answering
+        .filter(|node| alive.get(node).copied().unwrap_or(false))
+        .collect()
+}
+
+fn dsr_status(items: &Assignments, verdict: Dsr, missing: &BTreeSet<u32>) -> DsrStatus {
+    let names: Vec<String> = missing
+        .iter()
+        .map(|&node| node_name(items, node).unwrap_or_else(|| format!("node {node}")))
+        .collect();
+    let text = match verdict {
+        Dsr::Dropped => format!(
+            "packets with another node's source address from {} do not arrive",
+            names.join(", ")
+        ),
+        Dsr::Unknown | Dsr::Works => String::new(),
+    };
+    DsrStatus {
+        dsr: verdict as i32,
+        text,
+    }
+}
+
+fn peers(items: &Assignments) -> impl Iterator<Item = (u32, Ipv4Addr)> {
+    items
+        .peers
+        .values()
+        .filter_map(|peer| match peer_addresses::peer_address(items, peer)? {
+            IpAddr::V4(address) => Some((peer.index, address)),
+            IpAddr::V6(_) => None,
+        })
+}
+
+/// Picks a third node's address as the source. A two-node swarm has none, so the caller uses the receiver's address.
+fn spoofed_source(items: &Assignments, own: u32, to: u32) -> Option<Ipv4Addr> {
+    let mut others = peers(items).filter(|&(node, _)| node != own && node != to);
+    others.next().map(|(_, address)| address)
+}
+
+fn open_raw_socket() -> Result<Socket, DsrCheckError> {
+    let open = || {
+        // IPPROTO_RAW: the IP header is ours (raw(7)).
+        let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::from(libc::IPPROTO_RAW)))?;
+        socket.set_nonblocking(true)?;
+        Ok(socket)
+    };
+    open().map_err(DsrCheckError::Open)
+}

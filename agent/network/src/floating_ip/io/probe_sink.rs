@@ -1,0 +1,178 @@
+//! Reacts at once when another node dies or this node takes over an ingress address: updates the kernel's maps and sends ARP. Also
+//! decides whether this node may hold an address. For that, the interface needs a carrier. In a two-node swarm, the router must also
+//! have answered recently.
+//!
+//! This code runs on the probe thread, so it must never block. Each map update is one system call, and the raw socket drops packets
+//! that it cannot send. Errors are queued for the log of `address_reconciler.rs`, and are dropped if the queue is full.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_ebpf_loader::Liveness;
+use skep_failover::io::clock::monotonic;
+use skep_failover::{Held, Sink};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use crate::core::floating_ips::Interface;
+use crate::floating_ip::LocalIngress;
+use crate::floating_ip::core::announce::{announcement_delay, announcements};
+use crate::floating_ip::io::provider::{Lease, Leases};
+use crate::floating_ip::io::raw_socket::RawSocket;
+use crate::floating_ip::io::router_check::LastReplies;
+
+/// A router that has not replied for this long counts as unreachable. Spans several requests.
+const ROUTER_TIMEOUT: Duration = Duration::from_millis(650);
+
+/// Applies the failure detector's decisions on this node.
+pub struct NodeSink {
+    pub liveness: Liveness,
+    pub socket: RawSocket,
+    pub local_ingress: watch::Receiver<Arc<LocalIngress>>,
+    pub routers: watch::Receiver<Arc<LastReplies>>,
+    /// Error messages for the log.
+    pub errors: mpsc::Sender<String>,
+    /// Addresses that this node holds.
+    pub announced: BTreeMap<u32, AnnounceProgress>,
+    /// The leases of this node, for `provider.rs`.
+    pub leases: watch::Sender<Leases>,
+    /// Nodes whose kernel no longer forwards packets.
+    pub dead: BTreeSet<u32>,
+}
+
+/// Progress of a takeover's announcements.
+#[derive(Debug, Clone, Copy)]
+pub struct AnnounceProgress {
+    since: Instant,
+    count: usize,
+}
+
+impl Sink for NodeSink {
+    fn mark(&mut self, node: u32, alive: bool) {
+        if alive {
+            self.dead.remove(&node);
+        } else {
+            self.dead.insert(node);
+        }
+        if let Err(error) = self.liveness.mark(node, alive) {
+            self.report_error(format!("node {node} not marked: {error}"));
+        }
+    }
+
+    fn silent(&mut self, node: u32) {
+        self.dead.remove(&node);
+        if let Err(error) = self.liveness.silent(node) {
+            self.report_error(format!("node {node} not marked as silent: {error}"));
+        }
+    }
+
+    fn lease(&mut self, index: u32, held: &Held, own_until_ns: Option<u64>) {
+        let local_ingress = self.local_ingress.borrow().clone();
+        let Some(placement) = local_ingress.placements.get(&index) else {
+            // The managers have removed the address, and the address reconciler has removed it from the kernel's map.
+            self.end_lease(index);
+            self.announced.remove(&index);
+            return;
+        };
+        match own_until_ns {
+            Some(until_ns) => self.renew_lease(index, placement.address, until_ns),
+            None => self.end_lease(index),
+        }
+        let written = if placement.awaits_provider(held, &self.dead) {
+            self.liveness.hold_in_transit(placement.address, own_until_ns)
+        } else {
+            self.liveness.hold(placement.address, held.holder, own_until_ns)
+        };
+        if let Err(error) = written {
+            self.report_error(format!("holder of {} not told: {error}", placement.address));
+        }
+        let Some(interface) = &placement.interface else {
+            return;
+        };
+        if own_until_ns.is_none() {
+            self.announced.remove(&index);
+            return;
+        }
+        let now = Instant::now();
+        let progress = self
+            .announced
+            .entry(index)
+            .or_insert(AnnounceProgress { since: now, count: 0 });
+        let times = progress.count;
+        // One announcement covers all that are due by now.
+        while announcement_delay(progress.count).is_some_and(|after| progress.since + after <= now) {
+            progress.count += 1;
+        }
+        if progress.count != times {
+            self.announce(&local_ingress, interface, placement.address);
+        }
+    }
+
+    fn may_hold(&mut self, index: u32, is_isolated: bool) -> bool {
+        let local_ingress = self.local_ingress.borrow();
+        let interface = local_ingress
+            .placements
+            .get(&index)
+            .and_then(|home| home.interface.as_ref());
+        let Some(interface) = interface.filter(|interface| interface.carrier) else {
+            return false;
+        };
+        let Some(router) = interface.router.filter(|_| is_isolated) else {
+            return true;
+        };
+        let replies = self.routers.borrow();
+        let last_reply = replies.get(&(interface.index, router));
+        last_reply.is_some_and(|at| at.elapsed() < ROUTER_TIMEOUT)
+    }
+}
+
+impl NodeSink {
+    fn renew_lease(&self, index: u32, address: IpAddr, until_ns: u64) {
+        // This clock is read first, so that a pause before the next line shortens the lease.
+        let now = Instant::now();
+        let expires = match monotonic() {
+            Ok(uptime) => now + Duration::from_nanos(until_ns).saturating_sub(uptime),
+            Err(error) => return self.report_error(format!("cannot read the clock: {error}")),
+        };
+        self.leases.send_if_modified(|leases| {
+            let old = leases.get(&index).copied();
+            let acquired = old.map_or(now, |old| old.acquired);
+            leases.insert(
+                index,
+                Lease {
+                    address,
+                    acquired,
+                    expires,
+                },
+            );
+            // Readers wait only for a lease that is missing or has expired.
+            old.is_none_or(|old| old.expires <= Instant::now())
+        });
+    }
+
+    fn end_lease(&self, index: u32) {
+        self.leases
+            .send_if_modified(|leases| leases.remove(&index).is_some());
+    }
+
+    fn announce(&self, local_ingress: &LocalIngress, interface: &Interface, address: IpAddr) {
+        let Some(device) = local_ingress.devices.get(&interface.index) else {
+            return self.report_error(format!(
+                "{address} not announced: interface {} is gone",
+                interface.name
+            ));
+        };
+        for frame in announcements(interface.mac, address) {
+            if let Err(error) = self.socket.send(device, &frame) {
+                self.report_error(format!("{address} not announced: {error}"));
+            }
+        }
+    }
+
+    fn report_error(&self, text: String) {
+        // If the queue is full, it already has enough errors to show the problem.
+        drop(self.errors.try_send(text));
+    }
+}

@@ -1,0 +1,126 @@
+//! Regularly checks whether the router behind an interface answers. When the nodes of a two-node swarm lose contact, this check tells
+//! each node whether its own link has failed. `probe_sink.rs` sets how long the router may be silent.
+//!
+//! The check runs continuously while an address depends on it. Starting it only after contact is lost would delay the takeover.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_host::error_format::chain;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use crate::core::floating_ips::Interface;
+use crate::floating_ip::LocalIngress;
+use crate::floating_ip::core::announce::{ARP_FRAME_LEN, arp_request, parse_arp_reply};
+use crate::floating_ip::io::raw_socket::{RawError, RawSocket};
+
+/// The time of each router's last ARP reply, by interface index and router address.
+pub type LastReplies = BTreeMap<(u32, Ipv4Addr), Instant>;
+
+const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval at which replies are read.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// After this long without a reply, the router's MAC may have changed, so requests are broadcast again.
+const MAC_CACHE_TTL: Duration = Duration::from_secs(1);
+/// Delay before the socket is reopened after an error.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Runs until it is dropped.
+pub async fn run(
+    mut local_ingress: watch::Receiver<Arc<LocalIngress>>,
+    replies: watch::Sender<Arc<LastReplies>>,
+) {
+    loop {
+        let needed = local_ingress.wait_for(|local_ingress| routers_to_check(local_ingress).next().is_some());
+        if needed.await.is_err() {
+            return;
+        }
+        if let Err(error) = check_routers(&mut local_ingress, &replies).await {
+            tracing::warn!(error = %chain(&error), "cannot check the router");
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+fn routers_to_check(local_ingress: &LocalIngress) -> impl Iterator<Item = (&Interface, Ipv4Addr)> {
+    let placements = local_ingress
+        .placements
+        .values()
+        .filter(|placement| placement.is_two_node);
+    placements
+        .filter_map(|placement| placement.interface.as_ref())
+        .filter_map(|interface| Some((interface, interface.router?)))
+}
+
+/// Sends ARP requests for as long as there is a router to check.
+async fn check_routers(
+    local_ingress: &mut watch::Receiver<Arc<LocalIngress>>,
+    replies: &watch::Sender<Arc<LastReplies>>,
+) -> Result<(), RawError> {
+    let socket = RawSocket::receiver()?;
+    let mut macs: BTreeMap<(u32, Ipv4Addr), [u8; 6]> = BTreeMap::new();
+    let mut tick = interval(POLL_INTERVAL);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut next = Instant::now();
+    loop {
+        let now = tick.tick().await;
+        let local_ingress = local_ingress.borrow_and_update().clone();
+        if routers_to_check(&local_ingress).next().is_none() {
+            return Ok(());
+        }
+        receive_replies(&socket, &local_ingress, replies, &mut macs)?;
+        if next <= now {
+            next = now + REQUEST_INTERVAL;
+            expire_macs(&mut macs, &replies.borrow());
+            send_requests(&socket, &local_ingress, &macs);
+        }
+    }
+}
+
+fn send_requests(
+    socket: &RawSocket,
+    local_ingress: &LocalIngress,
+    macs: &BTreeMap<(u32, Ipv4Addr), [u8; 6]>,
+) {
+    for (interface, router) in routers_to_check(local_ingress) {
+        let Some(device) = local_ingress.devices.get(&interface.index) else {
+            continue;
+        };
+        let mac = macs.get(&(interface.index, router)).copied();
+        let own = interface.own_address.unwrap_or(Ipv4Addr::UNSPECIFIED);
+        let frame = arp_request(interface.mac, own, router, mac);
+        if let Err(error) = socket.send(device, &frame) {
+            tracing::debug!(error = %chain(&error), %router, "cannot send an ARP request to the router");
+        }
+    }
+}
+
+fn receive_replies(
+    socket: &RawSocket,
+    local_ingress: &LocalIngress,
+    replies: &watch::Sender<Arc<LastReplies>>,
+    macs: &mut BTreeMap<(u32, Ipv4Addr), [u8; 6]>,
+) -> Result<(), RawError> {
+    let mut buffer = [0; ARP_FRAME_LEN];
+    while let Some((length, at)) = socket.receive(&mut buffer)? {
+        let Some((address, mac)) = parse_arp_reply(&buffer[..length]) else {
+            continue;
+        };
+        if routers_to_check(local_ingress)
+            .any(|(interface, router)| interface.index == at && router == address)
+        {
+            macs.insert((at, address), mac);
+            replies.send_modify(|replies| {
+                Arc::make_mut(replies).insert((at, address), Instant::now());
+            });
+        }
+    }
+    Ok(())
+}
+
+fn expire_macs(macs: &mut BTreeMap<(u32, Ipv4Addr), [u8; 6]>, replies: &LastReplies) {
+    macs.retain(|router, _| replies.get(router).is_some_and(|at| at.elapsed() < MAC_CACHE_TTL));
+}

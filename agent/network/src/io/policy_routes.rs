@@ -1,0 +1,19 @@
+//! Runs `ip` to change the routing rules for replies to forwarded connections. `core/port_forwarding/rules.rs` has the commands.
+
+use tokio::process::Command;
+
+use crate::io::nft::run_with_input;
+use crate::io::tool_error::ToolError;
+
+/// Runs all `commands`, even if the kernel refuses some. That is normal: a rule may already exist, or a host may be outside this host's network. Other hosts test the result, and do not forward client addresses to a host that cannot route the replies.
+///
+/// # Errors
+/// When `ip` cannot be run.
+pub async fn run_batch(commands: &str) -> Result<(), ToolError> {
+    let mut ip = Command::new("ip");
+    ip.args(["-4", "-force", "-batch", "-"]);
+    match run_with_input("ip", "change the routes of passed connections", ip, commands).await {
+        Err(ToolError::Refused(..)) => Ok(()),
+        result => result,
+    }
+}

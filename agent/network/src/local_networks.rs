@@ -1,0 +1,167 @@
+//! Gives the Docker Engine a local network for each swarm network that a container on this node uses. Removes the local network once
+//! the swarm network is gone and no container uses it. The options and the errors for clashes are in `agent/docker/src/engine/networks.rs`.
+//!
+//! Overlays use Skep's driver. *External* networks are those that another driver creates, such as macvlan.
+
+use std::sync::atomic::Ordering;
+
+use nix::net::if_::if_nametoindex;
+use skep_common::chain;
+use skep_docker::engine::networks::LocalNetworkError;
+use skep_docker::engine::{DRIVER, EngineError};
+use skep_model::{Assignments, NetworkAssignment};
+
+use crate::{Network, NetworkError};
+
+impl Network {
+    /// Creates the local Docker network for a swarm network, unless it exists. Returns the Engine's id of the local network.
+    ///
+    /// # Errors
+    /// When the Engine is down, or a local network overlaps this one (the error names it). See [`NetworkError::will_pass`].
+    pub async fn ensure_local_network(&self, network: &NetworkAssignment) -> Result<String, NetworkError> {
+        let _guard = self.local_network_lock.lock().await;
+        if self.is_leaving.load(Ordering::Acquire) {
+            return Err(NetworkError::Stopped);
+        }
+        if network.is_node_local() {
+            self.remove_unused_external_networks().await?;
+            let engine_id = self.engine.ensure_node_local(network).await?;
+            self.driver
+                .register_external_network(&engine_id, &network.network_id)
+                .await?;
+            return Ok(engine_id);
+        }
+        let engine_id = self.find_or_create_local_network(network).await?;
+        // The local network is created first, so that Docker does not choose its subnet for the bridge. Containers can run without the bridge, and the network reconciler reports that it is missing.
+        if !network.internal
+            && let Err(error) = self.ensure_gwbridge().await
+        {
+            tracing::warn!(error = %chain(&error), "cannot create docker_gwbridge");
+        }
+        Ok(engine_id)
+    }
+
+    async fn ensure_gwbridge(&self) -> Result<(), EngineError> {
+        if if_nametoindex(self.driver.bridges().await.gwbridge_name()).is_ok() {
+            return Ok(());
+        }
+        self.engine.ensure_gwbridge().await
+    }
+
+    async fn find_or_create_local_network(
+        &self,
+        network: &NetworkAssignment,
+    ) -> Result<String, NetworkError> {
+        let known = self.driver.local_networks().borrow().clone();
+        let items = self.desired.borrow().items.clone();
+        let mut has_leftover = false;
+        for local in self.engine.local_networks().await? {
+            if local.network_id != network.network_id {
+                // A new network can reuse the name and subnet of a removed network at once. The leftover local network of the removed one may then clash with it.
+                let removed = !is_assigned(&items, &local.network_id);
+                has_leftover |= removed && !self.engine.remove_network(&local.engine_id, &local.name).await?;
+                continue;
+            }
+            if !known.contains_key(&local.engine_id) {
+                // The driver has lost this network's options, and Docker will not resend them. So the agent reads them from the Engine
+                // and gives them to the driver.
+                self.driver.register_network(&local.create_request).await?;
+            }
+            return Ok(local.engine_id);
+        }
+        match self.engine.create_local_network(network).await {
+            Err(
+                LocalNetworkError::NameConflict { driver, .. } | LocalNetworkError::Overlap { driver, .. },
+            ) if has_leftover && driver == DRIVER => {
+                let network = network.name.clone();
+                Err(LocalNetworkError::RemovalPending { network }.into())
+            }
+            created => Ok(created?),
+        }
+    }
+
+    /// Removes the local Docker networks that no container uses and that the managers no longer assign to this node.
+    ///
+    /// # Errors
+    /// When the Engine does not respond.
+    pub async fn remove_unused_networks(&self) -> Result<(), NetworkError> {
+        let items = self.desired.borrow().items.clone();
+        let networks = self.driver.local_networks().borrow().clone();
+        if networks
+            .values()
+            .all(|network_id| is_assigned(&items, network_id))
+        {
+            return Ok(());
+        }
+        let _guard = self.local_network_lock.lock().await;
+        for local in self.engine.local_networks().await? {
+            let is_unused = !is_assigned(&items, &local.network_id);
+            if is_unused && !self.engine.remove_network(&local.engine_id, &local.name).await? {
+                tracing::debug!(network = local.name, "an unassigned network still has containers");
+            }
+        }
+        Ok(self.remove_unused_external_networks().await?)
+    }
+
+    /// Removes the local networks of other drivers (such as macvlan) that are unused and no longer assigned to this node.
+    async fn remove_unused_external_networks(&self) -> Result<(), EngineError> {
+        let items = self.desired.borrow().items.clone();
+        for (engine_id, network_id) in self.driver.external_networks().await {
+            if !is_assigned(&items, &network_id)
+                && self.engine.remove_network(&engine_id, &network_id).await?
+            {
+                self.driver.unregister_network(&engine_id).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_assigned(items: &Assignments, network_id: &str) -> bool {
+    items.networks.contains_key(network_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use bollard::models::Network;
+    use skep_docker::engine::networks::{local_network_request, parse_local_network};
+    use skep_model::{IpamConfig, NetworkAssignment};
+
+    use crate::core::records::DriverRecords;
+
+    /// The Engine lists a network with the options that it was created with.
+    #[test]
+    fn a_network_that_the_driver_forgot_is_learned_again() {
+        let mut app = NetworkAssignment {
+            name: "app".to_string(),
+            ipam: vec![IpamConfig::default()],
+            ..Default::default()
+        };
+        app.ipam[0].subnet = "10.0.1.0/24".to_string();
+        (app.network_id, app.vni, app.internal) = ("n1".to_string(), 4097, true);
+        app.ipam[0].gateway = "10.0.1.1/24".to_string();
+        let asked = local_network_request(&app);
+        let listed = Network {
+            id: Some("e1".to_string()),
+            name: Some(asked.name),
+            labels: asked.labels,
+            ipam: asked.ipam,
+            options: asked.options,
+            internal: asked.internal,
+            ..Default::default()
+        };
+        let mut records = DriverRecords::default();
+        records
+            .create_network(&parse_local_network(listed).unwrap().create_request)
+            .unwrap();
+        let known = &records.twins["e1"];
+        assert_eq!(
+            (known.network_id.as_str(), known.vni, known.internal),
+            ("n1", 4097, true)
+        );
+        assert_eq!(
+            (known.subnet.as_str(), known.gateway.to_string().as_str()),
+            ("10.0.1.0/24", "10.0.1.1")
+        );
+    }
+}

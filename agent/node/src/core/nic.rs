@@ -1,0 +1,215 @@
+//! Chooses a new address when this node loses its address, for example through DHCP. The new address must be on the same NIC, so that private traffic never leaves through a public NIC or a VPN. `daemon/address_change.rs` makes the change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+use skep_network::core::links::{Link, Snapshot};
+
+/// A NIC as it was when it had one of this node's addresses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Nic {
+    pub name: String,
+    /// Empty if the NIC has no hardware address, as with a VPN.
+    pub mac: Vec<u8>,
+    /// The NIC's other addresses. They do not count as a replacement.
+    pub beside: Vec<IpAddr>,
+}
+
+/// Maps each address of this node to the NIC that has it, or had it last.
+pub type NicsByAddress = BTreeMap<IpAddr, Nic>;
+
+/// What happened to an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AddressChange {
+    Unchanged(Nic),
+    /// The same NIC has exactly one new address instead.
+    Replaced(IpAddr),
+    /// The address is gone, and there is no clear replacement.
+    Gone,
+}
+
+impl Nic {
+    fn from_link(link: &Link, address: IpAddr) -> Nic {
+        let others = link.addresses.iter().filter(|other| **other != address);
+        Nic {
+            name: link.name.clone(),
+            mac: link.mac.clone(),
+            beside: others.copied().collect(),
+        }
+    }
+
+    /// Neither the name nor the hardware address alone identifies a NIC: NICs get renamed, and a VLAN has its parent's hardware address.
+    pub fn is_same(&self, other: &Nic) -> bool {
+        (&self.name, &self.mac) == (&other.name, &other.mac)
+    }
+}
+
+pub fn detect_change(address: IpAddr, known: &NicsByAddress, snapshot: &Snapshot) -> AddressChange {
+    if let Some(link) = snapshot.by_address(address) {
+        return AddressChange::Unchanged(Nic::from_link(link, address));
+    }
+    let Some(nic) = known.get(&address) else {
+        return AddressChange::Gone;
+    };
+    let links = snapshot
+        .links
+        .iter()
+        .filter(|link| link.up && nic.is_same(&Nic::from_link(link, address)));
+    let mut next = links.flat_map(|link| &link.addresses).filter(|next| {
+        let is_useful = match next {
+            // A NIC assigns itself a link-local address while no DHCP server responds.
+            IpAddr::V4(v4) => !v4.is_link_local(),
+            IpAddr::V6(v6) => !v6.is_unicast_link_local(),
+        };
+        is_useful && next.is_ipv4() == address.is_ipv4() && !nic.beside.contains(next)
+    });
+    match (next.next(), next.next()) {
+        (Some(next), None) => AddressChange::Replaced(*next),
+        _ => AddressChange::Gone,
+    }
+}
+
+/// Returns the NICs to remember for this node's addresses, and whether an address is gone and has a replacement. For `settled` addresses, the NIC's list of other addresses is not updated: an address that was added later may be the replacement, because some hosts have both for a while.
+pub fn update_nics(
+    own: &BTreeSet<IpAddr>,
+    settled: &BTreeSet<IpAddr>,
+    known: &NicsByAddress,
+    snapshot: &Snapshot,
+) -> (NicsByAddress, bool) {
+    let (mut nics, mut has_moved) = (NicsByAddress::new(), false);
+    for &address in own {
+        let before = known.get(&address).cloned();
+        let nic = match detect_change(address, known, snapshot) {
+            AddressChange::Unchanged(now) => {
+                let settled = before.filter(|before| settled.contains(&address) && before.is_same(&now));
+                Some(settled.unwrap_or(now))
+            }
+            AddressChange::Replaced(_) => {
+                has_moved = true;
+                before
+            }
+            AddressChange::Gone => before,
+        };
+        nics.extend(nic.map(|nic| (address, nic)));
+    }
+    (nics, has_moved)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    fn link(index: u32, name: &str, addresses: &[&str]) -> Link {
+        Link {
+            index,
+            name: name.to_string(),
+            mtu: 1500,
+            up: true,
+            running: true,
+            mac: vec![0x52, 0x54, 0, 0, 0, index as u8],
+            vxlan: None,
+            addresses: addresses.iter().map(|text| ip(text)).collect(),
+            ..Link::default()
+        }
+    }
+
+    fn node(links: Vec<Link>) -> Snapshot {
+        Snapshot {
+            links,
+            ..Snapshot::default()
+        }
+    }
+
+    /// Returns what happens to 10.0.0.5 on the private interface when the node later has these links.
+    fn later(links: Vec<Link>) -> AddressChange {
+        let own = ip("10.0.0.5");
+        let before = node(vec![
+            link(1, "private", &["10.0.0.5", "10.9.0.1", "fe80::1"]),
+            link(2, "public", &["203.0.113.5"]),
+        ]);
+        let AddressChange::Unchanged(card) = detect_change(own, &NicsByAddress::new(), &before) else {
+            panic!("it is there")
+        };
+        detect_change(own, &NicsByAddress::from([(own, card)]), &node(links))
+    }
+
+    #[test]
+    fn the_next_address_of_the_same_card_follows() {
+        let public = || link(2, "public", &["203.0.113.5"]);
+        let private = |addresses: &[&str]| link(1, "private", addresses);
+        assert_eq!(
+            later(vec![private(&["10.9.0.1", "10.0.0.7", "fe80::1"]), public()]),
+            AddressChange::Replaced(ip("10.0.0.7"))
+        );
+        // No new address, no reachable one, or more than one.
+        assert_eq!(later(vec![private(&["10.9.0.1"]), public()]), AddressChange::Gone);
+        assert_eq!(
+            later(vec![private(&["169.254.7.7"]), public()]),
+            AddressChange::Gone
+        );
+        assert_eq!(
+            later(vec![private(&["10.0.0.7", "10.0.0.8"]), public()]),
+            AddressChange::Gone
+        );
+        assert!(matches!(
+            later(vec![private(&["10.0.0.5", "10.0.0.7"])]),
+            AddressChange::Unchanged(_)
+        ));
+    }
+
+    #[test]
+    fn no_other_card_takes_its_place() {
+        let vpn = || Link {
+            mac: Vec::new(),
+            ..link(3, "tun0", &["10.8.0.2"])
+        };
+        assert_eq!(
+            later(vec![link(2, "public", &["203.0.113.5", "203.0.113.6"]), vpn()]),
+            AddressChange::Gone
+        );
+        // The names were swapped, or another interface replaced the private one.
+        assert_eq!(
+            later(vec![link(2, "private", &["203.0.113.5"])]),
+            AddressChange::Gone
+        );
+        // A VLAN on the same interface.
+        assert_eq!(
+            later(vec![link(1, "private.7", &["10.7.0.1"])]),
+            AddressChange::Gone
+        );
+        // The address itself may move to another interface.
+        assert!(matches!(
+            later(vec![link(4, "bond0", &["10.0.0.5"])]),
+            AddressChange::Unchanged(_)
+        ));
+    }
+
+    #[test]
+    fn an_address_that_comes_before_the_old_one_goes_follows_it() {
+        let own = BTreeSet::from([ip("10.0.0.5")]);
+        let look = |settled: &BTreeSet<IpAddr>, known: &NicsByAddress, addresses: &[&str]| {
+            update_nics(&own, settled, known, &node(vec![link(1, "eth0", addresses)]))
+        };
+        let (cards, _) = look(&BTreeSet::new(), &NicsByAddress::new(), &["10.0.0.5"]);
+        let (cards, has_moved) = look(&own, &cards, &["10.0.0.5", "10.0.0.7"]);
+        assert!(!has_moved);
+        let (after, has_moved) = look(&own, &cards, &["10.0.0.7"]);
+        assert!(has_moved);
+        assert_eq!(after, cards, "it is remembered until the node has moved");
+    }
+
+    #[test]
+    fn of_an_address_that_no_card_had_nothing_is_known() {
+        let behind_nat = ip("198.51.100.1");
+        let now = node(vec![link(1, "eth0", &["10.0.0.5"])]);
+        assert_eq!(
+            detect_change(behind_nat, &NicsByAddress::new(), &now),
+            AddressChange::Gone
+        );
+    }
+}

@@ -1,0 +1,78 @@
+//! Switches this node to a new address after a change, for example by DHCP. This also works if the agent was off during the change.
+//! Sets how long the old address must be gone before the switch. `core/nic.rs` chooses the new address. A manager also tells the
+//! other managers its new address.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_host::error_format::chain;
+use skep_network::io::links::Links;
+
+use super::interfaces::{addresses, record_interfaces};
+use super::{Daemon, State, restart};
+
+/// Debounces netlink notifications, which come in bursts. An address must also be gone this long before the switch.
+const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
+/// Fallback in case a notification is missed.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Records which interfaces have this node's addresses, and restarts the membership when an address changes. Runs for the agent's lifetime.
+pub async fn watch(daemon: Arc<Daemon>) {
+    let mut links = match Links::watch() {
+        Ok(links) => links,
+        Err(error) => return tracing::warn!(error = %chain(&error), "no change of address is followed"),
+    };
+    let mut state = daemon.state.subscribe();
+    let (mut seen, mut was_gone) = (BTreeSet::new(), false);
+    loop {
+        state.mark_unchanged();
+        links.mark_unchanged();
+        let is_gone = daemon.check_interfaces(&mut seen).await;
+        if is_gone && was_gone {
+            daemon.restart_at_new_address().await;
+        }
+        was_gone = is_gone && !was_gone;
+        if !is_gone {
+            tokio::select! {
+                Ok(()) = links.changed() => {}
+                Ok(()) = state.changed() => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+            }
+        }
+        tokio::time::sleep(DEBOUNCE_DELAY).await;
+    }
+}
+
+impl Daemon {
+    /// Returns `true` if an address is gone and its interface has another. `seen` holds the addresses whose interfaces were already checked in this run.
+    async fn check_interfaces(&self, seen: &mut BTreeSet<IpAddr>) -> bool {
+        let view = match &*self.state.borrow() {
+            State::Member(view) => view.clone(),
+            _ => return false,
+        };
+        let Ok(snapshot) = self.common.driver.links().snapshot().await else {
+            return false;
+        };
+        let own = addresses(&view.address, &view.data_path_address, view.nat);
+        let has_moved = record_interfaces(&self.common, &own, seen, &snapshot);
+        seen.extend(own);
+        has_moved
+    }
+
+    /// Restarts the membership at the new address. Containers and forwarding keep running meanwhile.
+    async fn restart_at_new_address(&self) {
+        let mut slot = self.lock_member().await;
+        let Some(member) = slot.take() else { return };
+        let lock = match restart::unlock_key_of(&member) {
+            Ok(lock) => lock,
+            Err(failure) => {
+                *slot = Some(member);
+                return tracing::warn!(error = %chain(&failure), "go on at another address");
+            }
+        };
+        self.suspend(member).await;
+        restart::resume_membership(self, lock, &mut slot).await;
+    }
+}

@@ -1,0 +1,444 @@
+//! Serves the data (`GET /skep/...`) for `skep status`, `skep net drops`, `flows` and `tunnel`, including errors and damaged files.
+//! Also starts `skep net rekey`, and receives the host's shutdown notice. The names of the rows and columns are in `agent/cli/src/commands/tables.rs`.
+//! `agent/network/src/floating_ip/core/status.rs` has the data for `skep ingress ls`, and `findings.rs` lists this node's problems.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use skep_acme::core::status as certificates;
+use skep_acme::core::status::certificates;
+use skep_api::ApiError;
+use skep_common::blocking::in_place;
+use skep_dashboard::controller;
+use skep_docker::core::autostart::NOT_UP;
+use skep_doctor::core::{engine, report};
+use skep_doctor::io::backup;
+use skep_doctor::io::engine::unit_status;
+use skep_ebpf_loader::{DropReason, TableUsage};
+use skep_failover::io::clock::monotonic;
+use skep_host::error_format::chain;
+use skep_host::setting::ConfigResponse;
+use skep_manager::state_dir::list_retained;
+use skep_model::api::Fallible;
+use skep_model::api::alerts::AlertTest;
+use skep_model::api::finding::{Finding, health};
+use skep_model::api::ingress::IngressStatus;
+use skep_model::api::net::{DropCount, Drops, FlowTable, FlowTables, Tunnel, TunnelPeer};
+use skep_model::api::status::{
+    AssignmentStatus, EngineStatus, MemberStatus, NetworkStatus, Overview, PeerSummary, SessionStatus,
+    Status, SwarmStatus, TaskSummary,
+};
+use skep_model::api::ui::{UiLink, UiStatus};
+use skep_model::{Flow, TaskState};
+use skep_monitoring::stats::disks;
+use skep_monitoring::{alerts, health, metrics};
+use skep_network::floating_ip::core::status::status_rows;
+use skep_network::gateway::core::stats;
+use skep_orchestrator::clock_skew;
+use skep_orchestrator::health::disk_is_full;
+use skep_orchestrator::overview::overview;
+use tokio::sync::broadcast;
+use tokio::time::{sleep, timeout};
+
+use super::{Daemon, State, errors, findings, managers, progress, warnings};
+use crate::core::condition::Component;
+use crate::state::View;
+
+/// How long a request waits for a manager that is starting. The CLI waits 15 s for the response.
+const MANAGER_SETTLE_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub const NO_MANAGER: &str = "this node is not a manager: run this command on one";
+
+/// Serves a `GET /skep/...` endpoint. Returns `None` for an unknown path.
+pub async fn handle_get(daemon: &Daemon, path: &str) -> Option<Value> {
+    Some(match path.trim_matches('/') {
+        "findings" => {
+            wait_for_settled_manager(daemon).await;
+            let mut agent_report = findings::agent_report(daemon);
+            add_health_issues(daemon, &mut agent_report.findings).await;
+            json!(agent_report)
+        }
+        "progress" => match daemon.view() {
+            Some(view) => progress::report(&view).await,
+            None => Value::Null,
+        },
+        "net/drops" => json!(drops(daemon).await),
+        "net/flows" => json!(flows(daemon).await),
+        "net/tunnel" => json!(tunnel(daemon)),
+        "alert" => json!(alerts(daemon).await),
+        "gateway/certificates" => json!(gateway_certificates(daemon)),
+        "gateway/stats" => json!(gateway_stats(daemon)),
+        "metrics" => json!(
+            daemon
+                .view()
+                .map(|view| metrics::shown(&view.monitoring(), view.problem(Component::Metrics)))
+        ),
+        "ui" => json!(ui(daemon).await),
+        "config" => json!(ConfigResponse {
+            settings: daemon.common.settings.to_vec()
+        }),
+        _ => return None,
+    })
+}
+
+/// Shortly after a start, waits until this node's manager knows the leader and which peers respond. Otherwise a restart would look like a failure.
+async fn wait_for_settled_manager(daemon: &Daemon) {
+    let settled = async {
+        daemon.wait_for_manager().await;
+        while daemon.manager().is_some_and(|manager| manager.is_starting()) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    if timeout(MANAGER_SETTLE_TIMEOUT, settled).await.is_err() {
+        tracing::debug!("a page did not wait for this node's manager");
+    }
+}
+
+/// Serves an endpoint that performs an action. Returns `None` for an unknown path.
+pub async fn handle_action(daemon: &Daemon, path: &str) -> Option<Result<Value, ApiError>> {
+    match path.trim_matches('/') {
+        "net/rekey" => Some(rekey(daemon).await),
+        "alert/test" => Some(test_alert(daemon).await.map(|test| json!(test))),
+        path if path.starts_with("ui/link/") => Some(ui_link(daemon, path).await.map(|link| json!(link))),
+        "shutdown" => {
+            daemon.common.is_shutting_down.send_replace(true);
+            Some(Ok(json!({})))
+        }
+        _ => None,
+    }
+}
+
+async fn ui(daemon: &Daemon) -> UiStatus {
+    let unknown = |problem| UiStatus {
+        is_served: None,
+        problem: Some(problem),
+    };
+    let Some(manager) = daemon.manager() else {
+        return unknown(NO_MANAGER.to_string());
+    };
+    if let Err(error) = manager.barrier().await {
+        return unknown(chain(&error));
+    }
+    let state = manager.state().borrow().clone();
+    controller::status_json(&state, &daemon.common.ui.borrow())
+}
+
+/// `path` is `ui/link/DURATION/read` or `ui/link/DURATION/change`, with a duration such as `8h`.
+async fn ui_link(daemon: &Daemon, path: &str) -> Result<UiLink, ApiError> {
+    let view = daemon.member_view()?;
+    let manager = view.manager().ok_or_else(|| errors::error(503, NO_MANAGER))?;
+    let mut segments = path.split('/').skip(2);
+    let (time, kind) = (segments.next().unwrap_or_default(), segments.next());
+    let state = manager.state().borrow().clone();
+    let ui_status = daemon.common.ui.borrow().clone();
+    let request = (time, kind == Some("change"));
+    let now = daemon.common.clock.now_s();
+    let name = controller::host_name(&state, now).await;
+    controller::create_link(&state, &ui_status, (&view.address, name.as_deref()), request, now)
+}
+
+/// Rotates the WireGuard keys, and responds with whether this request started a rotation. Fails if the node has no encrypted network.
+async fn rekey(daemon: &Daemon) -> Result<Value, ApiError> {
+    let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
+    if !network.tunnel().borrow().up {
+        return Err(errors::error(503, "this node has no encrypted network"));
+    }
+    let begun = network.rotate_keys().await;
+    let begun = begun.map_err(|error| errors::error(503, chain(&error)))?;
+    Ok(json!({"begun": begun}))
+}
+
+/// Subscribes to the observed flows, until the receiver is dropped.
+pub async fn subscribe_flows(daemon: &Daemon) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
+    let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
+    let flows = network.flows(daemon.common.clock.clone()).await;
+    flows.map_err(|error| errors::error(503, chain(&error)))
+}
+
+fn tunnel(daemon: &Daemon) -> Tunnel {
+    let Some(view) = daemon.view() else {
+        return Tunnel::default();
+    };
+    let network = view.network();
+    let state = network
+        .map(|network| network.tunnel().borrow().clone())
+        .unwrap_or_default();
+    let items = view.desired.borrow().items.clone();
+    let peers = items.peers.values().filter_map(|peer| {
+        let way = state.addresses.get(&peer.index)?.last()?;
+        Some(TunnelPeer {
+            hostname: peer.hostname.clone(),
+            address: peer.underlay.clone(),
+            tunnel: *way,
+        })
+    });
+    let keys = state.keys.iter().map(|key| STANDARD.encode(&key.public_key));
+    Tunnel {
+        up: state.up,
+        error: Some(state.problem.clone()),
+        keys: keys.collect(),
+        peers: peers.collect(),
+    }
+}
+
+/// Adds the health issues of this node's backup and disks. A manager also adds those of the swarm, and returns the swarm's overview.
+async fn add_health_issues(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overview> {
+    found.extend(backup::check().await);
+    let view = daemon.view()?;
+    let name = hostname(&view).unwrap_or_else(|| view.node_id.clone());
+    let disk = disk_is_full(&view.node_id, &name, &disks(&daemon.common.monitoring()).await);
+    found.extend(disk.map(|fault| fault.finding));
+    // The state of a manager that has stopped is out of date.
+    let manager = view
+        .manager()
+        .filter(|manager| manager.halted().borrow().is_none())?;
+    let state = manager.state().borrow().clone();
+    let facts = health::gather_facts(
+        &manager,
+        &state,
+        &mut health::Cache::default(),
+        daemon.common.clock.now_s(),
+    );
+    found.extend(health::to_findings(health::all(&state, &facts), &view.node_id));
+    Some(overview(&state, &facts.reachable_managers))
+}
+
+pub async fn status(daemon: &Daemon) -> Status {
+    wait_for_settled_manager(daemon).await;
+    let mut found = findings::findings(daemon);
+    let engine = match daemon.common.engine.info().await {
+        Ok(info) => {
+            found.extend(engine::check(&info, false));
+            EngineStatus {
+                version: Some(info.description.engine_version),
+                live_restore: Some(info.live_restore),
+                error: None,
+            }
+        }
+        Err(failure) => {
+            // If systemd cannot be queried, report only the Engine's error.
+            let unit_status = unit_status(daemon.common.engine.socket())
+                .await
+                .unwrap_or_default();
+            found.push(engine::unresponsive(&chain(&failure), &unit_status));
+            EngineStatus {
+                error: Some(chain(&failure)),
+                ..EngineStatus::default()
+            }
+        }
+    };
+    let overview = add_health_issues(daemon, &mut found).await;
+    let found = report::sort_and_filter(found, &[]);
+    let state = daemon.state.borrow().clone();
+    let swarm = match state {
+        State::Starting => SwarmStatus::Starting,
+        State::Inactive => SwarmStatus::Inactive,
+        State::Locked(node_id) => SwarmStatus::Locked { node_id },
+        State::Pending(error) | State::Leaving(error) => SwarmStatus::Pending { error },
+        State::Broken(error, _) => SwarmStatus::Broken { error },
+        State::Member(view) => SwarmStatus::Active(Box::new(member_status(&view))),
+    };
+    Status {
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        health: health(&found).to_string(),
+        findings: found,
+        overview,
+        engine,
+        swarm,
+        damaged_files: findings::damaged_files(&daemon.common),
+        kept_stores: in_place(|| list_retained(&daemon.common.state_dir)),
+    }
+}
+
+fn hostname(view: &View) -> Option<String> {
+    let desired = view.desired.borrow();
+    Some(desired.items.peers.get(&view.node_id)?.hostname.clone())
+}
+
+fn member_status(view: &View) -> MemberStatus {
+    let desired = view.desired.borrow().clone();
+    let link = view.session_status.borrow().clone();
+    let network = view.network();
+    let manager = view.manager();
+    let leader = manager.as_ref().and_then(|m| m.leader().borrow().clone());
+    let duty = view.role_status.borrow().clone();
+    let halted = manager.as_ref().and_then(|m| m.halted().borrow().clone());
+    let network_problems = network.as_ref().map(|n| n.problems().borrow().clone());
+    let mut problems: Vec<String> = network_problems
+        .into_iter()
+        .flatten()
+        .map(|problem| problem.text)
+        .collect();
+    // The clock has a row of its own.
+    let findings = warnings::findings(view)
+        .into_iter()
+        .filter(|finding| finding.id != "clock");
+    problems.extend(findings.map(|finding| finding.to_line()));
+    let peers = desired.items.peers.values().map(|peer| PeerSummary {
+        id: peer.node_id.clone(),
+        hostname: peer.hostname.clone(),
+        address: peer.underlay.clone(),
+        index: peer.index,
+        ready: peer.ready,
+    });
+    let is_manager = manager.is_some() || duty.is_starting;
+    let swarm = desired.items.swarm.as_ref();
+    MemberStatus {
+        role: if is_manager { "manager" } else { "worker" }.to_string(),
+        role_error: duty.error,
+        storage_error: view.problem(Component::Storage).unwrap_or_default(),
+        node_id: view.node_id.clone(),
+        hostname: hostname(view),
+        cluster_id: view.cluster_id.clone(),
+        address: view.address.clone(),
+        manager_error: halted,
+        manager_notice: manager.as_ref().and_then(|m| m.notice()),
+        level: swarm.map(|swarm| swarm.level),
+        clock: swarm.and_then(|swarm| clock_skew::format_skew(swarm.clock_ahead_s)),
+        leader: leader.as_ref().map(|leader| leader.address.clone()),
+        leader_name: leader
+            .and_then(|leader| Some(desired.items.peers.get(&leader.node_id)?.hostname.clone())),
+        session: SessionStatus {
+            manager: link.manager,
+            error: link.last_error,
+        },
+        managers: managers(view).into_iter().map(|(_, address)| address).collect(),
+        assignments: AssignmentStatus {
+            index: desired.index,
+            complete: desired.complete,
+            items: desired.items.len(),
+        },
+        network: NetworkStatus {
+            applied: network.as_ref().map(|n| *n.applied().borrow()),
+            error: view.problem(Component::NetworkStart).unwrap_or_default(),
+            problems,
+        },
+        nodes: peers.collect(),
+        tasks: tasks(view),
+    }
+}
+
+fn tasks(view: &View) -> Vec<TaskSummary> {
+    let desired = view.desired.borrow().clone();
+    let statuses = view.statuses.borrow().clone();
+    let name = |state: i32| {
+        TaskState::try_from(state)
+            .map(|s| format!("{s:?}").to_lowercase())
+            .unwrap_or_default()
+    };
+    let row = |task: &skep_model::TaskAssignment| {
+        let reported = statuses.get(&task.id);
+        let state = reported.map_or(0, |s| s.state).max(task.observed_state);
+        TaskSummary {
+            id: task.id.clone(),
+            name: format!("{}.{}", task.service.name, task.slot_or_node_id(&view.node_id)),
+            desired: name(task.desired_state),
+            state: name(state),
+            error: reported.map(|s| s.err.clone()).unwrap_or_default(),
+        }
+    };
+    desired.items.tasks.values().map(row).collect()
+}
+
+pub fn ingress(daemon: &Daemon) -> IngressStatus {
+    let Some(view) = daemon.view() else {
+        return IngressStatus::default();
+    };
+    let items = view.desired.borrow().items.clone();
+    let network = view.network();
+    let (local_ingress, held) = network
+        .map(|network| {
+            (
+                network.local_ingress(),
+                network.floating_ip_owners().borrow().clone(),
+            )
+        })
+        .unwrap_or_default();
+    IngressStatus {
+        addresses: status_rows(&items, &local_ingress.placements, &held),
+    }
+}
+
+async fn alerts(daemon: &Daemon) -> Fallible<alerts::core::status::AlertStatus> {
+    let Some(manager) = daemon.manager() else {
+        return Fallible::error(NO_MANAGER);
+    };
+    match alerts::list(&manager, daemon.common.clock.now_s()).await {
+        Ok(shown) => Fallible::Ok(shown),
+        Err(error) => Fallible::error(chain(&error)),
+    }
+}
+
+async fn test_alert(daemon: &Daemon) -> Result<AlertTest, ApiError> {
+    let view = daemon.view();
+    let manager = view.as_ref().and_then(|view| Some((view, view.manager()?)));
+    let (view, manager) = manager.ok_or_else(|| errors::error(503, NO_MANAGER))?;
+    alerts::send_test(&manager, &view.node_id).await
+}
+
+fn gateway_certificates(daemon: &Daemon) -> Fallible<certificates::CertificateList> {
+    let Some(manager) = daemon.manager() else {
+        return Fallible::error(NO_MANAGER);
+    };
+    let state = manager.state().borrow().clone();
+    Fallible::Ok(certificates(&state, daemon.common.clock.now_s()))
+}
+
+fn gateway_stats(daemon: &Daemon) -> Fallible<Vec<stats::Row>> {
+    match (daemon.network(), monotonic()) {
+        (Some(network), Ok(now)) => Fallible::Ok(network.gateway_counters().borrow().rows(now)),
+        (None, _) => Fallible::error(NOT_UP),
+        (_, Err(error)) => Fallible::error(format!("cannot read the clock: {error}")),
+    }
+}
+
+async fn drops(daemon: &Daemon) -> Drops {
+    let failed = |error| Drops {
+        drops: Vec::new(),
+        error: Some(error),
+    };
+    let Some(network) = daemon.network() else {
+        return failed(NOT_UP.to_string());
+    };
+    let row = |(reason, packets): (DropReason, u64)| DropCount {
+        reason: format!("{reason:?}"),
+        packets,
+        meaning: reason.text().to_string(),
+    };
+    match network.drops().await {
+        Ok(drops) => Drops {
+            drops: drops.into_iter().map(row).collect(),
+            error: None,
+        },
+        Err(failure) => failed(chain(&failure)),
+    }
+}
+
+async fn flows(daemon: &Daemon) -> FlowTables {
+    let failed = |error| FlowTables {
+        tables: Vec::new(),
+        error: Some(error),
+    };
+    let Some(network) = daemon.network() else {
+        return failed(NOT_UP.to_string());
+    };
+    let row = |name: &str, table: TableUsage| FlowTable {
+        table: name.to_string(),
+        used: table.used,
+        limit: table.limit,
+        bytes: table.bytes,
+    };
+    match network.flow_usage().await {
+        Ok(usage) => FlowTables {
+            tables: vec![
+                row("established", usage.established),
+                row("half-open", usage.half_open),
+            ],
+            error: None,
+        },
+        Err(failure) => failed(chain(&failure)),
+    }
+}

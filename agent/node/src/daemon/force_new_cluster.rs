@@ -1,0 +1,103 @@
+//! `docker swarm init --force-new-cluster`: lets a manager continue alone after it lost the other managers. Refuses if the swarm still
+//! works. `agent/host/src/core/own_addresses.rs` chooses the node's addresses, and `control/manager/src/run/force_new_cluster.rs` changes the stored swarm.
+
+use skep_api::{ApiError, InitRequest};
+use skep_common::blocking::in_place;
+use skep_host::core::own_addresses::OwnAddresses;
+use skep_host::error_format::chain;
+use skep_manager::{UnlockKey, state_dir};
+use skep_model::restore::AddressOptions;
+use skep_orchestrator::authorization;
+
+use super::errors::{error, not_in_a_swarm};
+use super::reconnect::update_cached_address;
+use super::{Daemon, MemberGuard, restart};
+use crate::member::StartParams;
+use crate::state::View;
+
+impl Daemon {
+    /// Containers and forwarding keep running meanwhile. On error, the stored membership is resumed.
+    pub(super) async fn force_new_cluster(
+        &self,
+        request: InitRequest,
+        mut slot: MemberGuard,
+    ) -> Result<String, ApiError> {
+        if let Some(member) = slot.as_ref()
+            && let Some(address) = find_manager_with_leader(member.view()).await
+        {
+            return Err(error(
+                409,
+                format!(
+                    "the swarm works: the manager at {address} has a leader. `--force-new-cluster` is for a swarm that lost most of its \
+                     managers. To take this one out, run `docker swarm leave --force`. To go on with the data of this one, have the others \
+                     leave first"
+                ),
+            ));
+        }
+        let member = slot.as_ref().ok_or_else(not_in_a_swarm)?;
+        let lock = restart::unlock_key_of(member)?;
+        let options = AddressOptions {
+            listen: request.listen_addr,
+            advertise: request.advertise_addr,
+            data_path: request.data_path_addr,
+        };
+        let (_, own) = self.own_addresses(member.view(), lock.as_ref(), &options, None)?;
+        let member = slot.take().ok_or_else(not_in_a_swarm)?;
+        self.suspend(member).await;
+        match self.restart_as_sole_manager(own, lock.clone()).await {
+            Ok(start) => {
+                let node_id = start.identity.node_id.clone();
+                self.start_member_and_wait(start, slot).await;
+                Ok(node_id)
+            }
+            Err(failure) => {
+                restart::resume_membership(self, lock, &mut slot).await;
+                Err(failure)
+            }
+        }
+    }
+
+    async fn restart_as_sole_manager(
+        &self,
+        own: OwnAddresses,
+        lock: Option<UnlockKey>,
+    ) -> Result<StartParams, ApiError> {
+        self.store_nat(&own)?;
+        let state_dir = &self.common.state_dir;
+        let failed = |failure: skep_manager::RunError| error(500, chain(&failure));
+        let after = in_place(|| state_dir::restore_retained(state_dir)).map_err(failed)?;
+        let stored = in_place(|| state_dir::load(state_dir, lock.as_ref())).map_err(failed)?;
+        let (_, identity) = stored.ok_or_else(not_in_a_swarm)?;
+        let (listen, advertise) = (Some(own.listen), Some(own.advertise.to_string()));
+        let desired = update_cached_address(state_dir, &identity.node_id, own.data_path)?;
+        let running = skep_manager::force_new_cluster(
+            state_dir,
+            &identity,
+            lock.clone(),
+            listen,
+            advertise,
+            after,
+            self.common.newest_level,
+        )
+        .await
+        .map_err(failed)?;
+        let stored = in_place(|| state_dir::load(state_dir, lock.as_ref())).map_err(failed)?;
+        let (facts, identity) = stored.ok_or_else(not_in_a_swarm)?;
+        let roster = authorization::roster(&running.manager.state().borrow());
+        let mut start = restart::start_params(facts, identity, Some(running), lock, desired);
+        // The cached assignments may come from a swarm that continued without this manager. The node would then distrust its own manager.
+        start.managers.roster = roster;
+        // If the assignment cache was lost, it does not have the address.
+        start.data_path_address = own.data_path.to_string();
+        Ok(start)
+    }
+}
+
+/// The address of another manager whose swarm works, as far as this node can tell.
+async fn find_manager_with_leader(view: &View) -> Option<String> {
+    match view.manager() {
+        Some(manager) => manager.find_led_peer().await,
+        // This worker was a manager before the swarm continued without it.
+        None => view.session_status.borrow().manager.clone(),
+    }
+}

@@ -1,0 +1,103 @@
+//! Records which network interfaces have this node's addresses. When an interface's address changes, stores the new address. `address_change.rs` watches for such a change, and `core/nic.rs` chooses the new address.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use skep_common::blocking::in_place;
+use skep_host::core::nat::Nat;
+use skep_host::error_format::chain;
+use skep_manager::{MemberInfo, state_dir};
+use skep_model::desired::DesiredState;
+use skep_network::core::links::Snapshot;
+
+use crate::core::nic::{AddressChange, detect_change, update_nics};
+use crate::io::assignment_cache::AssignmentCache;
+use crate::io::interface_record::InterfaceFile;
+use crate::io::nat;
+use crate::state::Common;
+
+/// Updates the stored addresses to those that the node has now. An address without a known successor is left unchanged.
+pub async fn update_addresses(common: &Common, facts: &mut MemberInfo, desired: &mut DesiredState) {
+    let snapshot = match common.driver.links().snapshot().await {
+        Ok(snapshot) => snapshot,
+        Err(error) => return tracing::warn!(error = %chain(&error), "look for this node's address"),
+    };
+    let interfaces = InterfaceFile::new(&common.state_dir).load();
+    let next = |address: IpAddr| match detect_change(address, &interfaces, &snapshot) {
+        AddressChange::Replaced(next) => Some(next),
+        AddressChange::Unchanged(_) | AddressChange::Gone => None,
+    };
+    let mut errors = Vec::new();
+    let data_path: Option<IpAddr> = desired
+        .underlay_of(&desired.node_id)
+        .and_then(|text| text.parse().ok());
+    if let Some(address) = data_path.and_then(next) {
+        desired.set_own_address(address.to_string());
+        let stored = AssignmentCache::new(&common.state_dir).store(desired);
+        errors.extend(stored.err().map(|error| chain(&error)));
+    }
+    let advertised: Option<SocketAddr> = facts.advertise.parse().ok();
+    if let Some(before) = advertised
+        && let Some(address) = next(before.ip())
+    {
+        tracing::info!(before = %before.ip(), %address, "this node has another address");
+        if facts.listen.ip() == before.ip() {
+            facts.listen.set_ip(address);
+        }
+        facts.advertise = SocketAddr::new(address, before.port()).to_string();
+        let stored = in_place(|| state_dir::store_member_info(&common.state_dir, facts));
+        errors.extend(stored.err().map(|error| chain(&error)));
+    }
+    let mut nat = nat::load(&common.state_dir);
+    if let Some(nat) = &mut nat
+        && let Some(address) = next(nat.local)
+    {
+        if facts.listen.ip() == nat.local {
+            facts.listen.set_ip(address);
+            let stored = in_place(|| state_dir::store_member_info(&common.state_dir, facts));
+            errors.extend(stored.err().map(|error| chain(&error)));
+        }
+        nat.local = address;
+        let stored = in_place(|| nat::store(&common.state_dir, Some(*nat)));
+        errors.extend(stored.err().map(|error| chain(&error)));
+    }
+    for error in errors {
+        // The next start finds the address again.
+        tracing::warn!(error, "keep the new address");
+    }
+    // Record the interfaces now, because the address may change again before the watcher has seen it.
+    let advertised = facts
+        .advertise
+        .parse()
+        .map(|now: SocketAddr| now.ip().to_string());
+    let data_path = desired.underlay_of(&desired.node_id).unwrap_or_default();
+    let own = addresses(&advertised.unwrap_or_default(), data_path, nat);
+    record_interfaces(common, &own, &BTreeSet::new(), &snapshot);
+}
+
+/// The addresses by which others reach this node.
+pub fn addresses(address: &str, data_path: &str, nat: Option<Nat>) -> BTreeSet<IpAddr> {
+    let texts = [address, data_path].into_iter();
+    texts
+        .filter_map(|text| text.parse().ok())
+        .chain(nat.map(|nat| nat.local))
+        .collect()
+}
+
+/// Records which interfaces have this node's addresses. Returns `true` if an address was replaced by another.
+pub fn record_interfaces(
+    common: &Common,
+    own: &BTreeSet<IpAddr>,
+    settled: &BTreeSet<IpAddr>,
+    snapshot: &Snapshot,
+) -> bool {
+    let file = InterfaceFile::new(&common.state_dir);
+    let known = file.load();
+    let (interfaces, has_moved) = update_nics(own, settled, &known, snapshot);
+    if interfaces != known
+        && let Err(error) = file.store(&interfaces)
+    {
+        tracing::warn!(error = %chain(&error), "remember which network card has this node's address");
+    }
+    has_moved
+}

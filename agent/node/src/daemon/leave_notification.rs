@@ -1,0 +1,148 @@
+//! Notifies the managers that this node is leaving. Sets how long a worker or a manager waits for a response, and tells the user what to run if the managers could not be reached. The other steps of `docker swarm leave` are in `leave.rs`.
+//!
+//! A manager that leaves without telling the others still counts in the quorum. A leaving manager therefore keeps running Raft until a
+//! leader has removed it.
+
+use std::time::Duration;
+
+use skep_host::error_format::chain;
+use skep_manager::ClientError;
+use skep_model::Code;
+use tokio::time::{Instant, sleep};
+
+use crate::state::View;
+
+/// Timeout for the notification if the quorum does not depend on it.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a manager waits for the next leader and for the Raft membership change.
+const MANAGER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between progress reports, and between retries after a refusal.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// `progress` gets a sentence for users while a manager waits.
+///
+/// # Errors
+/// The other managers still count this manager. The text says what to run there.
+pub(super) async fn notify_managers(view: &View, progress: impl Fn(String)) -> Result<(), String> {
+    let leave = |timeout| view.client.leave_within(timeout);
+    if is_one_of_several_managers(view) {
+        let result = retry_leave(leave, progress).await;
+        return result.map_err(|failure| recovery_hint(&view.node_id, &failure));
+    }
+    // A sole manager has nobody to notify, and a stopped manager would not respond to its own request.
+    let manager = view.manager();
+    if manager.is_none_or(|manager| manager.leader().borrow().is_some())
+        && let Err(failure) = leave(NOTIFY_TIMEOUT).await
+    {
+        tracing::warn!(error = %chain(&failure), "tell the managers");
+    }
+    Ok(())
+}
+
+fn is_one_of_several_managers(view: &View) -> bool {
+    if let Some(manager) = view.manager() {
+        return manager.has_peers();
+    }
+    // No manager runs here: it fails to start, or the node was just promoted.
+    let assigned_raft_id = view
+        .desired
+        .borrow()
+        .items
+        .swarm
+        .as_ref()
+        .map(|swarm| swarm.raft_id);
+    let is_manager =
+        view.role_status.borrow().is_starting || assigned_raft_id.is_some_and(|raft_id| raft_id != 0);
+    is_manager && view.managers.borrow().addresses.len() > 1
+}
+
+/// Retries until a leader has removed this manager. Also retries after a refusal, because a manager that the quorum needs may be restarting.
+async fn retry_leave<F>(leave: impl Fn(Duration) -> F, progress: impl Fn(String)) -> Result<(), ClientError>
+where
+    F: Future<Output = Result<(), ClientError>>,
+{
+    let end = Instant::now() + MANAGER_REMOVAL_TIMEOUT;
+    let left = || end.saturating_duration_since(Instant::now());
+    let attempts = async {
+        loop {
+            match leave(left()).await {
+                // This node is a copy of another node's disk. The managers must keep the original.
+                Err(ClientError::Refused(refused)) if refused.code == Code::AlreadyExists as i32 => {
+                    return Ok(());
+                }
+                Err(failure) if left() > 2 * RETRY_INTERVAL => {
+                    tracing::info!(error = %chain(&failure), "cannot leave yet")
+                }
+                result => return result,
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    };
+    let mut attempts = std::pin::pin!(attempts);
+    loop {
+        tokio::select! {
+            result = &mut attempts => return result,
+            () = sleep(RETRY_INTERVAL) => progress(format!(
+                "this node is leaving its swarm, and waits up to {} s more for a leader to take it out of the managers",
+                left().as_secs()
+            )),
+        }
+    }
+}
+
+fn recovery_hint(node_id: &str, failure: &ClientError) -> String {
+    format!(
+        "this node has left its swarm, but the other managers still count it ({}). If they have a leader, run \
+         `docker node demote {node_id}` and then `docker node rm --force {node_id}` on one of them. If they have none, and no \
+         missing manager will return, run `docker swarm init --force-new-cluster` on one of them",
+        chain(failure)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use skep_model::Rejection;
+
+    use super::*;
+
+    fn refusal(code: Code) -> ClientError {
+        ClientError::Refused(Rejection {
+            code: code as i32,
+            message: "refused".to_string(),
+        })
+    }
+
+    /// Returns the result, the number of requests, and the progress reports. The leader rejects the first `refusals` requests.
+    async fn leave(code: Code, refusals: usize) -> (Result<(), ClientError>, usize, Vec<String>) {
+        let (asked, said) = (Cell::new(0), RefCell::new(Vec::new()));
+        let leave = |_| {
+            let is_refused = asked.replace(asked.get() + 1) < refusals;
+            std::future::ready(if is_refused { Err(refusal(code)) } else { Ok(()) })
+        };
+        let response = retry_leave(leave, |text| said.borrow_mut().push(text)).await;
+        (response, asked.get(), said.take())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_manager_asks_until_it_is_out_and_says_that_it_waits() {
+        let (answer, asked, said) = leave(Code::FailedPrecondition, 10).await;
+        assert!(answer.is_ok() && asked == 11);
+        assert!(said[0].contains("waits up to 29 s more"), "{said:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_manager_gives_up_in_the_end_and_says_what_to_run() {
+        let (answer, asked, _) = leave(Code::FailedPrecondition, 100).await;
+        assert!(asked <= 30);
+        let text = recovery_hint("n1", &answer.unwrap_err());
+        assert!(text.contains("(refused)") && text.contains("`docker node demote n1`"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_copied_disk_leaves_at_once_and_gives_no_advice_against_the_original() {
+        let (answer, asked, said) = leave(Code::AlreadyExists, 100).await;
+        assert!(answer.is_ok() && asked == 1 && said.is_empty());
+    }
+}

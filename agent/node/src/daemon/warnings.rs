@@ -1,0 +1,75 @@
+//! Collects this node's problems for `docker info` and `skep status`, such as faults between nodes, a wrong clock or a subnet that is
+//! used twice. `agent/network/src/connectivity.rs` runs the checks that find these problems.
+
+use std::collections::BTreeSet;
+
+use skep_model::Assignments;
+use skep_model::api::finding::Finding;
+use skep_network::core::connectivity::messages::FaultFormatter;
+use skep_orchestrator::clock_skew;
+use skep_orchestrator::network::encryption;
+
+use crate::core::local_networks::overlaps;
+use crate::state::View;
+
+pub fn findings(view: &View) -> Vec<Finding> {
+    let network = view.network();
+    let report = network
+        .map(|network| network.connectivity().borrow().clone())
+        .unwrap_or_default();
+    let items = view.desired.borrow().items.clone();
+    let mut findings = report.findings.clone();
+    if let Some(swarm) = &items.swarm {
+        let own = swarm.self_index;
+        let self_reporting = self_reporting_nodes(view);
+        let is_self_reported = |node: Option<u32>| node.is_some_and(|node| self_reporting.contains(&node));
+        let outward = report
+            .outbound
+            .iter()
+            .filter(|fault| !is_self_reported(fault.receiver(own)));
+        findings.extend(FaultFormatter { items: &items, own }.findings(&outward.cloned().collect()));
+        if view.has_data_plane && has_unencrypted_network(view, &items) {
+            findings.extend(FaultFormatter { items: &items, own }.unencrypted_warning());
+        }
+    }
+    findings.extend(overlaps(&items, &view.condition.borrow().local_networks));
+    let clock = items
+        .swarm
+        .as_ref()
+        .and_then(|swarm| clock_skew::format_skew(swarm.clock_ahead_s));
+    findings.extend(clock.and_then(|text| {
+        let (text, remedy) = text.split_once(": ")?;
+        Some(Finding::error(
+            "clock",
+            format!("the clock of this host is {text}"),
+            format!("{remedy}, for example: timedatectl set-ntp true"),
+        ))
+    }));
+    findings
+}
+
+/// A manager checks all overlay networks. A worker knows only the routing mesh and the networks of its containers.
+fn has_unencrypted_network(view: &View, items: &Assignments) -> bool {
+    if let Some(manager) = view.manager() {
+        let state = manager.state().borrow().clone();
+        let mut networks = state.networks.values();
+        return networks
+            .any(|network| !network.spec.is_node_local() && !encryption::is_encrypted(&state, network));
+    }
+    let swarm = items.swarm.as_ref();
+    swarm.is_some_and(|swarm| !swarm.ingress_network_id.is_empty() && !swarm.mesh_encrypted)
+        || items
+            .networks
+            .values()
+            .any(|network| !network.is_node_local() && !network.encrypted)
+}
+
+/// Indexes of the nodes that report their own problems to the managers. Empty on a worker, which does not see those reports.
+fn self_reporting_nodes(view: &View) -> BTreeSet<u32> {
+    let Some(manager) = view.manager() else {
+        return BTreeSet::new();
+    };
+    let state = manager.state().borrow().clone();
+    let speaking = state.nodes.values().filter(|node| !node.message.is_empty());
+    speaking.map(|node| node.index).collect()
+}

@@ -1,0 +1,53 @@
+//! The file `cards.json`, which records the network interfaces that had this node's addresses. An address may change while the node is off, and `core/nic.rs` then needs this record to choose a replacement.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use skep_common::checksummed_file::{self, Content};
+
+use crate::core::nic::NicsByAddress;
+
+pub struct InterfaceFile(PathBuf);
+
+impl InterfaceFile {
+    pub fn new(state_dir: &Path) -> InterfaceFile {
+        InterfaceFile(state_dir.join("cards.json"))
+    }
+
+    /// Returns an empty record if the file cannot be read. An address change is then only followed once the address has been recorded again.
+    pub fn load(&self) -> NicsByAddress {
+        match checksummed_file::read(&self.0) {
+            Content::Intact(bytes) => serde_json::from_slice(&bytes).unwrap_or_default(),
+            Content::Missing | Content::Damaged(_) => NicsByAddress::new(),
+        }
+    }
+
+    /// # Errors
+    /// The old file stays.
+    pub fn store(&self, interfaces: &NicsByAddress) -> io::Result<()> {
+        checksummed_file::write(&self.0, &serde_json::to_vec(interfaces)?, true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::nic::Nic;
+
+    #[test]
+    fn it_comes_back_or_is_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = InterfaceFile::new(dir.path());
+        assert_eq!(file.load(), NicsByAddress::new());
+        let card = Nic {
+            name: "eth0".to_string(),
+            mac: vec![2, 0, 0, 0, 0, 1],
+            beside: vec!["2001:db8::1".parse().unwrap()],
+        };
+        let cards = NicsByAddress::from([("192.0.2.1".parse().unwrap(), card)]);
+        file.store(&cards).unwrap();
+        assert_eq!(file.load(), cards);
+        std::fs::write(dir.path().join("cards.json"), "{}").unwrap();
+        assert_eq!(file.load(), NicsByAddress::new());
+    }
+}

@@ -1,0 +1,68 @@
+//! Reports when a standalone container on an overlay network stops or starts again, so that other nodes resolve its names only while
+//! it runs.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skep_host::error_format::chain;
+use skep_model::{AttachmentAssignment, UpdateAttachment, v4};
+use skep_network::Driver;
+use skep_network::core::records::ConnectedEndpoint;
+use tokio::time::sleep;
+
+use crate::state::View;
+
+/// A report is repeated at this interval until the node's assignments reflect it.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+pub async fn run(driver: Driver, view: View) {
+    if view.wait_for(&view.network, Option::is_some).await.is_none() {
+        return;
+    }
+    let mut desired = view.desired.subscribe();
+    let mut locals = driver.connected_endpoints();
+    // A new container does not count as stopped before its first start. That saves two Raft entries for each `docker run`.
+    let mut started: BTreeSet<String> = desired.borrow().items.attachments.keys().cloned().collect();
+    loop {
+        let items = desired.borrow_and_update().items.clone();
+        let connected = locals.borrow_and_update().clone();
+        started.retain(|id| items.attachments.contains_key(id));
+        let mut has_reported = false;
+        for attachment in items.attachments.values() {
+            let is_running = connected.values().any(|local| belongs_to(local, attachment));
+            if is_running {
+                started.insert(attachment.id.clone());
+            }
+            let is_on_overlay = !attachment.network.addresses.is_empty();
+            let stopped = is_on_overlay && !is_running && started.contains(&attachment.id);
+            if stopped != attachment.stopped {
+                report(&view, attachment, stopped).await;
+                has_reported = true;
+            }
+        }
+        tokio::select! {
+            Ok(()) = desired.changed() => {}
+            Ok(()) = locals.changed() => {}
+            () = sleep(RETRY_INTERVAL), if has_reported => {}
+            else => return,
+        }
+    }
+}
+
+fn belongs_to(local: &ConnectedEndpoint, attachment: &AttachmentAssignment) -> bool {
+    let network = &attachment.network;
+    local.network_id == network.network_id && Some(local.address) == v4(&network.addresses)
+}
+
+async fn report(view: &View, attachment: &AttachmentAssignment, stopped: bool) {
+    let request = UpdateAttachment {
+        id: attachment.id.clone(),
+        node_id: view.node_id.clone(),
+        stopped: Some(stopped),
+        ..UpdateAttachment::default()
+    };
+    // Errors are normal here: `docker rm` removes the attachment at the same time.
+    if let Err(error) = view.client.update_attachment(request).await {
+        tracing::debug!(error = %chain(&error), attachment = attachment.id, stopped, "report a container's state");
+    }
+}

@@ -1,0 +1,120 @@
+//! While no manager answers this node, the node looks for managers at new addresses. This file decides where the node looks, and how
+//! often.
+//!
+//! A manager that has moved, or was restored on a new host, sends its probes from the new address. The manager's host name may also
+//! resolve to that address. The node accepts only a manager with a certificate of this swarm.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use skep_host::core::address::DEFAULT_PORT;
+use skep_host::error_format::chain;
+use skep_manager::{PingError, ping_manager};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::state::View;
+
+const PROBE_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// Longer than a normal leader change, so that one causes no DNS queries.
+const DNS_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs for ever.
+pub async fn run(view: View) {
+    let by_probes = async {
+        loop {
+            wait_until_disconnected(&view, PROBE_SEARCH_INTERVAL).await;
+            share_known_addresses(&view);
+            try_hosts(&view, probe_sources(&view)).await;
+        }
+    };
+    let by_names = async {
+        loop {
+            wait_until_disconnected(&view, DNS_SEARCH_INTERVAL).await;
+            try_hosts(&view, resolve(manager_names(&view)).await).await;
+        }
+    };
+    tokio::join!(by_probes, by_names);
+}
+
+/// Returns once the node has had no session both before and after a delay.
+async fn wait_until_disconnected(view: &View, delay: Duration) {
+    let mut link = view.session_status.subscribe();
+    loop {
+        // The view keeps the channel open.
+        drop(link.wait_for(|link| link.manager.is_none()).await);
+        sleep(delay).await;
+        if link.borrow().manager.is_none() {
+            return;
+        }
+    }
+}
+
+/// Passes the session's manager addresses to this node's manager. They include earlier addresses, to which another manager may have returned.
+fn share_known_addresses(view: &View) {
+    let Some(manager) = view.manager() else { return };
+    for address in &view.managers.borrow().addresses {
+        manager.add_peer_hint(address);
+    }
+}
+
+/// Source addresses of probes that differ from their senders' known addresses.
+fn probe_sources(view: &View) -> Vec<IpAddr> {
+    let network = view.network();
+    network
+        .map(|network| network.unexpected_sources())
+        .unwrap_or_default()
+}
+
+fn manager_names(view: &View) -> Vec<String> {
+    let items = view.desired.borrow().items.clone();
+    let managers = items.swarm.iter().flat_map(|swarm| &swarm.manager_ids);
+    let others = managers.filter(|manager| manager.node_id != view.node_id);
+    let names = others.filter_map(|manager| Some(items.peers.get(&manager.node_id)?.hostname.clone()));
+    names.filter(|name| !name.is_empty()).collect()
+}
+
+/// Uses a dedicated thread. The agent's shutdown would wait for a blocking task, and a DNS lookup may hang for long.
+async fn resolve(names: Vec<String>) -> Vec<IpAddr> {
+    let (sender, resolved) = oneshot::channel::<Vec<IpAddr>>();
+    let look_up = move || {
+        // Most hosts have no name in DNS.
+        let found = names.iter().flat_map(|name| (name.as_str(), 0).to_socket_addrs());
+        drop(sender.send(found.flatten().map(|address| address.ip()).collect()));
+    };
+    if let Err(error) = std::thread::Builder::new().spawn(look_up) {
+        tracing::warn!(error = %chain(&error), "look up the names of the managers");
+    }
+    resolved.await.unwrap_or_default()
+}
+
+/// Tries the default port, and the ports that the managers had.
+async fn try_hosts(view: &View, hosts: Vec<IpAddr>) {
+    let known = view.managers.borrow().addresses.clone();
+    let known: BTreeSet<SocketAddr> = known.iter().filter_map(|text| text.parse().ok()).collect();
+    let ports: BTreeSet<u16> = known.iter().map(SocketAddr::port).chain([DEFAULT_PORT]).collect();
+    let mut candidates = BTreeSet::new();
+    for host in hosts.into_iter().filter(|host| !host.is_loopback()) {
+        candidates.extend(ports.iter().map(|port| SocketAddr::new(host, *port)));
+    }
+    let mut tries = Vec::new();
+    for candidate in candidates.difference(&known) {
+        tries.push(try_address(view, candidate.to_string()));
+    }
+    join_all(tries).await;
+}
+
+async fn try_address(view: &View, address: String) {
+    match ping_manager(&view.credentials, &address).await {
+        // The session shows a refusal in `skep status`.
+        Ok(()) | Err(PingError::Refused { .. }) => {
+            tracing::info!(address, "found a manager at a new address");
+            view.add_manager(&address);
+        }
+        Err(error @ PingError::Unreachable { .. }) => {
+            tracing::debug!(error = %chain(&error), "look for the managers")
+        }
+    }
+}

@@ -1,0 +1,693 @@
+//! Carries out one step of a task: pull the image, create, start, wait for an open port, drain, stop or remove. Decides which errors
+//! reject the task ("No such image") and which are retried. Also decides when to pull an image again, and sets the default
+//! `--stop-grace-period`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skep_common::blocking::{blocking, in_place};
+use skep_docker::core::autostart::NOT_UP;
+use skep_docker::core::secret_files::{self, SecretFileError};
+use skep_docker::engine::create::{self, NodeContext, create_params, template_values};
+use skep_docker::engine::pulls::Pulls;
+use skep_docker::engine::{Engine, EngineError, builtin_images, image};
+use skep_docker::gateway_files::GatewayFiles;
+use skep_docker::task_files::{FileMount, TaskFiles};
+use skep_host::error_format::chain;
+use skep_model::desired::DesiredState;
+use skep_model::{NetworkAttachment, Protocol, TaskAssignment, TaskState, predefined_name};
+use skep_network::Network;
+use skep_network::io::nft;
+use skep_orchestrator::docker_socket::Sockets;
+use skep_orchestrator::network::ports::is_dynamic;
+use skep_orchestrator::template::spec::expand_spec;
+use skep_volume::identity::prepare::{Preparer, blocking_restore};
+use tokio::sync::Mutex;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::call_limiter::CallLimiter;
+use super::etc_files::{self, HostsError};
+use crate::core::condition::Component;
+use crate::core::plan::{Action, LISTEN_DEADLINE_MS, Millis};
+use crate::io::{dynamic_ports, sockets};
+use crate::state::View;
+
+/// Swarm's default of `--stop-grace-period`.
+const DEFAULT_STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// How long a container waits for the data plane to catch up. Then it starts anyway, and the tables follow later.
+const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Docker's error for an IP address that another container on the node has (moby daemon/libnetwork/ipamapi). The managers reuse a task's address as soon as the task has ended, while the Engine may still be tearing down its network. (The error for a port in use is lower case: `address already in use`.)
+pub(super) const ADDRESS_IN_USE: &str = "Address already in use";
+
+/// How often a container's sockets are polled.
+const LISTEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(40);
+
+/// The result of an action.
+#[derive(Debug)]
+pub enum Outcome {
+    /// The action is done or no longer needed. The container with this id or name must be inspected.
+    Inspect(String),
+    /// The task has ended with this status.
+    Ended {
+        state: TaskState,
+        message: &'static str,
+        err: String,
+    },
+    /// The task is listening, or the wait for that is over.
+    Listening,
+    /// The task has no connections left, or its drain time is over.
+    Drained,
+    /// The gateway's container is on these networks.
+    Connected(BTreeSet<String>),
+    /// The Engine or the network did not respond. The action is retried after a backoff.
+    Retry { reason: String },
+}
+
+pub struct Worker {
+    pub engine: Engine,
+    pub files: TaskFiles,
+    pub sockets: Sockets,
+    pub view: View,
+    pub limiter: CallLimiter,
+    pub pulls: Pulls,
+    pub volumes: Preparer,
+    /// Whether the Engine may have images of `skep test` or of the gateway.
+    pub may_have_own_images: Mutex<bool>,
+    pub gateway: GatewayFiles,
+    /// The create and start calls in flight. A node that leaves its swarm waits for them, so that its cleanup misses no container.
+    pub calls: TaskTracker,
+}
+
+impl Worker {
+    pub async fn perform(&self, action: Action, desired: &DesiredState) -> Outcome {
+        match action {
+            Action::Report { task_id, .. } => Outcome::Inspect(task_id),
+            Action::Create { task_id } => self.create(&task_id, desired).await,
+            Action::Start {
+                task_id,
+                container_id,
+            } => self.start(&task_id, container_id).await,
+            Action::Connect {
+                task_id,
+                container_id,
+            } => self.connect(&task_id, &container_id, desired).await,
+            Action::AwaitListening { task_id, pid } => self.await_listening(&task_id, pid).await,
+            Action::Drain {
+                task_id,
+                pid,
+                remaining: left,
+            } => self.drain(&task_id, pid, left).await,
+            Action::Stop {
+                task_id,
+                container_id,
+            } => self.stop(&task_id, container_id, desired).await,
+            Action::Remove { container_id, .. } => self.remove(container_id).await,
+        }
+    }
+
+    async fn create(&self, task_id: &str, desired: &DesiredState) -> Outcome {
+        let Some(mut task) = desired.task(task_id).cloned() else {
+            return Outcome::Retry {
+                reason: "the task is gone".into(),
+            };
+        };
+        if let Err(error) = create::check(&task, &self.base_context(desired)) {
+            return rejected(error.to_string());
+        }
+        if let Err(outcome) = self.fetch_image(&task).await {
+            return outcome;
+        }
+        // Docker copies the image's files into an empty volume when it creates the container.
+        if let Err(outcome) = self.prepare_volumes(task_id).await {
+            return outcome;
+        }
+        // The permit is taken after the pull, so that a slow registry does not delay tasks whose image is present.
+        let _permit = self.limiter.acquire_for_create().await;
+        let _call = match self.track_call() {
+            Ok(call) => call,
+            Err(outcome) => return outcome,
+        };
+        let mut context = match self.context(&task, desired).await {
+            Ok(context) => context,
+            Err(outcome) => return outcome,
+        };
+        match self.write_secrets_and_configs(&task, desired, &context).await {
+            Ok(files) => context.files = files,
+            Err(outcome) => return outcome,
+        }
+        let chosen = match dynamic_ports::allocate(&mut task.ports) {
+            Ok(chosen) => chosen.map(|ports| (create::label::DYNAMIC_PORTS.to_string(), ports)),
+            Err(error) => return rejected(format!("choose a free host port: {error}")),
+        };
+        let mut creation = match create_params(&task, &context) {
+            Ok(creation) => creation,
+            Err(error) => return rejected(error.to_string()),
+        };
+        creation.body.labels.get_or_insert_default().extend(chosen);
+        if builtin_images::is_builtin(&task.spec.container.image)
+            && let Err(error) = builtin_images::add_mounts(&mut creation, &self.gateway)
+        {
+            return rejected(format!("find the program of this agent: {error}"));
+        }
+        let mounts = &task.spec.container.mounts;
+        if let Err(error) = self.engine.mark_data_elsewhere(mounts, &mut creation).await {
+            return engine_error_outcome(error, rejected);
+        }
+        match self.engine.create(creation).await {
+            Ok(id) => Outcome::Inspect(id),
+            Err(error) if error.status() == Some(409) => {
+                self.handle_name_conflict(&task, desired, error).await
+            }
+            Err(error) => engine_error_outcome(error, rejected),
+        }
+    }
+
+    /// Makes sure that the task's volumes have the data that the managers expect.
+    async fn prepare_volumes(&self, task_id: &str) -> Result<(), Outcome> {
+        let desired = self.view.desired.borrow().clone();
+        let Some(task) = desired
+            .task(task_id)
+            .filter(|task| !task.spec.container.mounts.is_empty())
+        else {
+            return Ok(());
+        };
+        let (context, name) = (self.base_context(&desired), task.name(&desired.node_id));
+        let spec = expand_spec(&task.spec.container, &template_values(task, &context, &name));
+        let mounts = spec.map_err(|error| rejected(error.to_string()))?.mounts;
+        tokio::select! {
+            biased;
+            prepared = self.volumes.prepare(&desired.items, task_id, &mounts) => {
+                prepared.map_err(|reason| Outcome::Retry { reason })
+            }
+            () = self.wait_until_cancelled(task_id) => Err(Outcome::Inspect(name)),
+        }
+    }
+
+    /// Returns a token to hold while the Engine creates or starts a container. Fails once the shutdown has begun.
+    fn track_call(&self) -> Result<TaskTrackerToken, Outcome> {
+        let call = self.calls.token();
+        if self.view.shutdown.is_cancelled() {
+            let reason = "the agent stops, or its node leaves the swarm".into();
+            return Err(Outcome::Retry { reason });
+        }
+        Ok(call)
+    }
+
+    /// Pulls the task's image. A failed pull is an error only if the image is missing. The pull is cancelled if the task is no longer desired.
+    async fn fetch_image(&self, task: &TaskAssignment) -> Result<(), Outcome> {
+        let spec = &task.spec.container;
+        let present = self
+            .engine
+            .has_image(&spec.image)
+            .await
+            .map_err(|e| engine_error_outcome(e, rejected))?;
+        if present && image::is_pinned(&spec.image) {
+            return Ok(());
+        }
+        if builtin_images::is_builtin(&spec.image) {
+            return self.make_own_image(&spec.image).await;
+        }
+        let auth = spec.registry_auth.as_deref();
+        let pulled = tokio::select! {
+            pulled = self.pulls.pull(&self.engine, &spec.image, auth, present) => pulled,
+            () = self.wait_until_cancelled(&task.id) => return Err(Outcome::Inspect(task.name(&self.node_id()))),
+        };
+        let reason = match pulled.as_ref().map_err(AsRef::as_ref) {
+            Err(EngineError::Refused { message, .. }) if !present => message.clone(),
+            Err(EngineError::Timeout { seconds, .. }) if !present => {
+                format!("the pull made no progress for {seconds} s")
+            }
+            _ => return Ok(()),
+        };
+        let name = image::with_tag(&spec.image);
+        Err(rejected(format!("No such image: {name} ({reason})")))
+    }
+
+    fn node_id(&self) -> String {
+        self.view.desired.borrow().node_id.clone()
+    }
+
+    /// Waits until the task should stop or is gone.
+    async fn wait_until_cancelled(&self, task_id: &str) {
+        let leaving = |task: Option<&TaskAssignment>| task.is_none_or(|t| t.should_stop());
+        let mut desired = self.view.desired.subscribe();
+        if desired.wait_for(|d| leaving(d.task(task_id))).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Handles a name conflict. A container from an earlier, interrupted create of this task is adopted.
+    async fn handle_name_conflict(
+        &self,
+        task: &TaskAssignment,
+        desired: &DesiredState,
+        error: EngineError,
+    ) -> Outcome {
+        match self.engine.container(&task.name(&desired.node_id)).await {
+            Ok(Some(container)) if container.task_id == task.id => Outcome::Inspect(container.id),
+            Ok(_) => rejected(error.to_string()),
+            Err(second) => Outcome::Retry {
+                reason: chain(&second),
+            },
+        }
+    }
+
+    /// The node's settings that apply to every task.
+    fn base_context(&self, desired: &DesiredState) -> NodeContext {
+        let description = self.view.description.borrow().clone().unwrap_or_default();
+        let platform = description.platform.unwrap_or_default();
+        NodeContext {
+            node_id: desired.node_id.clone(),
+            os: platform.os,
+            architecture: platform.architecture,
+            api_minor: self.engine.api_minor(),
+            sockets: self.sockets.clone(),
+            ..NodeContext::default()
+        }
+    }
+
+    async fn context(&self, task: &TaskAssignment, desired: &DesiredState) -> Result<NodeContext, Outcome> {
+        let mut context = self.base_context(desired);
+        if task.networks.is_empty() || !self.view.has_data_plane {
+            // The task uses the Engine's default bridge, as in Swarm.
+            return Ok(context);
+        }
+        if let Some(text) = network_conflict(task, desired) {
+            return Err(rejected(text));
+        }
+        let own = task.networks.iter().map(|n| predefined_name(&n.network_id));
+        if let Some(own) = own.collect::<Option<Vec<_>>>() {
+            context.networks = own.into_iter().map(|name| (name.to_string(), None)).collect();
+            return Ok(context);
+        }
+        let Some(network) = self.view.network() else {
+            return Err(self.network_unavailable());
+        };
+        tokio::select! {
+            () = wait_for_data_plane(&network, desired.index) => {}
+            () = self.view.shutdown.cancelled() => {}
+        }
+        for attachment in &task.networks {
+            if let Some(name) = predefined_name(&attachment.network_id) {
+                context.networks.push((name.to_string(), None));
+                continue;
+            }
+            let engine_id = self.ensure_local_network(&network, attachment, desired).await?;
+            context.networks.push((engine_id, Some(attachment.clone())));
+        }
+        if task.networks.iter().all(|network| network.addresses.is_empty()) {
+            // The node's DNS is reachable only through overlays.
+            return Ok(context);
+        }
+        let dir = self.files.directory(&task.id);
+        let files = in_place(|| etc_files::create(&dir, task, &desired.items, self.engine.remap()));
+        context.etc_files = files.map_err(|error| rejected(chain(&error)))?;
+        Ok(context)
+    }
+
+    /// Returns the Engine's id of one of the task's networks, and creates the local network if needed.
+    async fn ensure_local_network(
+        &self,
+        network: &Network,
+        attachment: &NetworkAttachment,
+        desired: &DesiredState,
+    ) -> Result<String, Outcome> {
+        let Some(item) = desired.items.networks.get(&attachment.network_id) else {
+            return Err(rejected(format!("network {} not found", attachment.network_id)));
+        };
+        match network.ensure_local_network(item).await {
+            Ok(id) => Ok(id),
+            Err(error) if error.is_transient() => Err(Outcome::Retry {
+                reason: chain(&error),
+            }),
+            Err(error) => Err(self.local_network_failed(chain(&error)).await),
+        }
+    }
+
+    /// The task waits while the node's network is starting. If the start has failed, the task is rejected so that it can run on another node.
+    fn network_unavailable(&self) -> Outcome {
+        match self.view.problem(Component::NetworkStart) {
+            None => Outcome::Retry {
+                reason: format!("{NOT_UP} yet"),
+            },
+            Some(error) => rejected(format!("{NOT_UP}: {error}")),
+        }
+    }
+
+    /// Writes the task's secrets and configs where the container can read them.
+    async fn write_secrets_and_configs(
+        &self,
+        task: &TaskAssignment,
+        desired: &DesiredState,
+        context: &NodeContext,
+    ) -> Result<Vec<FileMount>, Outcome> {
+        let name = task.name(&context.node_id);
+        let written = match secret_files::files(task, desired, &template_values(task, context, &name)) {
+            Ok(written) => written,
+            Err(SecretFileError::Missing { .. }) if !desired.complete => {
+                return Err(Outcome::Retry {
+                    reason: "only managers know the task's secrets and configs, and none is heard yet".into(),
+                });
+            }
+            Err(error) => return Err(rejected(error.to_string())),
+        };
+        let (files, task_id, remap) = (self.files.clone(), task.id.clone(), self.engine.remap());
+        let placed = blocking(move || files.write(&task_id, &written, remap)).await;
+        placed.map_err(|error| rejected(chain(&error)))
+    }
+
+    /// Handles a failure to create a local network. Retries if the Engine is down, and otherwise rejects the task.
+    async fn local_network_failed(&self, text: String) -> Outcome {
+        match self.engine.negotiate().await {
+            Ok(()) => rejected(text),
+            Err(error) => retry(&error),
+        }
+    }
+
+    async fn start(&self, task_id: &str, container_id: String) -> Outcome {
+        if tokio::time::timeout(DATA_PLANE_TIMEOUT, self.await_allow_list(task_id))
+            .await
+            .is_err()
+        {
+            let reason = "the allow list of the task's host ports is not in force yet".into();
+            return Outcome::Retry { reason };
+        }
+        // A new volume exists only from this point on, and an old one may have changed since the container was created.
+        if let Err(outcome) = self.prepare_volumes(task_id).await {
+            return outcome;
+        }
+        let permit = self.limiter.acquire_for_start().await;
+        let swap = blocking_restore(&self.view.desired.borrow().items, task_id);
+        if let Some(reason) = swap {
+            return Outcome::Retry { reason };
+        }
+        let call = match self.track_call() {
+            Ok(call) => call,
+            Err(outcome) => return outcome,
+        };
+        if let Err(outcome) = self.finish_etc_files(task_id, &container_id).await {
+            return outcome;
+        }
+        let started = self.engine.start(&container_id).await;
+        drop((permit, call));
+        match started {
+            Ok(()) => {
+                self.disable_conntrack(task_id, &container_id).await;
+                Outcome::Inspect(container_id)
+            }
+            // The Engine also responds with 404 if one of the container's networks is gone.
+            Err(error) if error.status() == Some(404) && self.is_gone(&container_id).await => {
+                Outcome::Inspect(container_id)
+            }
+            Err(EngineError::Refused { message, .. }) if message.ends_with(ADDRESS_IN_USE) => {
+                Outcome::Retry { reason: message }
+            }
+            Err(error) => engine_error_outcome(error, |text| Outcome::Ended {
+                state: TaskState::Failed,
+                message: "starting",
+                err: format!("starting container failed: {text}"),
+            }),
+        }
+    }
+
+    /// Waits until the data plane enforces the task's allow list. The data plane learns the numbers of dynamic ports from the managers.
+    async fn await_allow_list(&self, task_id: &str) {
+        let has_list = self
+            .view
+            .desired
+            .borrow()
+            .task(task_id)
+            .is_some_and(|task| !task.allowed.is_empty());
+        if !has_list {
+            return;
+        }
+        let has_numbers = |task: &TaskAssignment| !task.ports.iter().any(is_dynamic);
+        let known = self.view.wait_for(&self.view.desired, |desired| {
+            desired.task(task_id).is_none_or(has_numbers)
+        });
+        if let (Some(desired), Some(network)) = (known.await, self.view.network()) {
+            self.view
+                .shutdown
+                .run_until_cancelled(network.applied().wait_for(|&at| at >= desired.index))
+                .await;
+        }
+    }
+
+    async fn finish_etc_files(&self, task_id: &str, container_id: &str) -> Result<(), Outcome> {
+        let desired = self.view.desired.borrow().clone();
+        let Some(task) = desired.task(task_id).filter(|_| self.view.has_data_plane) else {
+            return Ok(());
+        };
+        let dir = self.files.directory(task_id);
+        if let Some(network) = self.view.network() {
+            etc_files::use_loopback_when_ready(&network, &dir, task);
+        }
+        let filled = etc_files::fill_hosts(&self.engine, &dir, task, &desired.items, container_id).await;
+        filled.map_err(|error| match error {
+            HostsError::Engine(error) if error.status() == Some(404) => {
+                Outcome::Inspect(container_id.to_string())
+            }
+            HostsError::Engine(error) => retry(&error),
+            error => rejected(chain(&error)),
+        })
+    }
+
+    async fn is_gone(&self, container_id: &str) -> bool {
+        matches!(self.engine.container(container_id).await, Ok(None))
+    }
+
+    /// Connects the gateway's container to its task's current networks. A failure on one network does not affect the others.
+    async fn connect(&self, task_id: &str, container_id: &str, desired: &DesiredState) -> Outcome {
+        let (Some(task), Some(network)) = (desired.task(task_id), self.view.network()) else {
+            return Outcome::Inspect(container_id.to_string());
+        };
+        wait_for_data_plane(&network, desired.index).await;
+        let (mut networks, mut failed) = (Vec::new(), Vec::new());
+        for attachment in &task.networks {
+            match self.ensure_local_network(&network, attachment, desired).await {
+                Ok(id) => networks.push((id, attachment)),
+                Err(Outcome::Retry { reason } | Outcome::Ended { err: reason, .. }) => failed.push(reason),
+                Err(other) => return other,
+            }
+        }
+        match self.engine.connect(container_id, &networks).await {
+            Ok(()) if failed.is_empty() => Outcome::Connected(task.network_ids()),
+            Ok(()) => Outcome::Retry {
+                reason: failed.join("; "),
+            },
+            Err(error) if error.status() == Some(404) => Outcome::Inspect(container_id.to_string()),
+            Err(error) => retry(&error),
+        }
+    }
+
+    /// Disables connection tracking in the task's container. If that fails, the task is only slower.
+    async fn disable_conntrack(&self, task_id: &str, container_id: &str) {
+        if !self
+            .view
+            .desired
+            .borrow()
+            .task(task_id)
+            .is_some_and(can_skip_conntrack)
+        {
+            return;
+        }
+        let failed = match self.engine.sandbox(container_id).await {
+            Ok(Some(sandbox)) => nft::disable_conntrack(&sandbox)
+                .await
+                .err()
+                .map(|error| chain(&error)),
+            // The container has already exited.
+            Ok(None) => None,
+            Err(error) => Some(chain(&error)),
+        };
+        if let Some(error) = failed {
+            tracing::info!(task = %task_id, error, "its connections are tracked");
+        }
+    }
+
+    async fn await_listening(&self, task_id: &str, pid: i64) -> Outcome {
+        let task = self.view.desired.borrow().task(task_id).cloned();
+        let published = task.iter().flat_map(|t| &t.ports);
+        let ports: Vec<u16> = published
+            .filter(|p| p.protocol() == Protocol::Tcp)
+            .filter_map(|p| u16::try_from(p.target_port).ok())
+            .collect();
+        let shared = task.as_ref().is_some_and(uses_host_network);
+        let listens = async {
+            if shared {
+                return std::future::pending().await;
+            }
+            let mut tick = tokio::time::interval(LISTEN_POLL_INTERVAL);
+            loop {
+                tick.tick().await;
+                // If the process is gone, there is nothing to wait for.
+                let Ok(sockets) = sockets::of_process(pid).await else {
+                    return;
+                };
+                let all = ports.iter().all(|p| sockets.listening.contains(p));
+                if all && !sockets.listening.is_empty() {
+                    return;
+                }
+            }
+        };
+        let deadline = Duration::from_millis(LISTEN_DEADLINE_MS);
+        tokio::select! {
+            () = listens => {}
+            () = tokio::time::sleep(deadline) => tracing::info!(task = %task_id, "does not listen yet"),
+            () = self.wait_until_cancelled(task_id) => {}
+        }
+        Outcome::Listening
+    }
+
+    /// Waits until the task has no connections, for at most `left`. The container's own sockets show every connection, whether it came through a published port, a VIP or the task's own address. The flow tables do not, because only the client's node knows a VIP's flow. The first check is delayed by one interval, for connections that were in flight when the last node removed the task from its tables.
+    async fn drain(&self, task_id: &str, pid: i64, left: Millis) -> Outcome {
+        let is_dropped = || {
+            let desired = self.view.desired.borrow();
+            let task = desired.task(task_id);
+            task.is_none_or(|t| t.drain == 0 || uses_host_network(t))
+        };
+        let drained = async {
+            loop {
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+                match sockets::of_process(pid).await {
+                    Ok(sockets) if sockets.open_connections > 0 && !is_dropped() => {}
+                    // If the process is gone, there is nothing to wait for.
+                    Ok(_) | Err(_) => return,
+                }
+            }
+        };
+        if tokio::time::timeout(Duration::from_millis(left), drained)
+            .await
+            .is_err()
+        {
+            tracing::info!(task = %task_id, "stops with connections left");
+        }
+        Outcome::Drained
+    }
+
+    async fn stop(&self, task_id: &str, container_id: String, desired: &DesiredState) -> Outcome {
+        let grace = desired
+            .task(task_id)
+            .and_then(|t| t.spec.container.stop_grace_period);
+        let grace = grace
+            .and_then(|n| u64::try_from(n).ok())
+            .map_or(DEFAULT_STOP_GRACE_PERIOD, Duration::from_nanos);
+        match self.engine.stop(&container_id, grace).await {
+            Ok(()) => Outcome::Inspect(container_id),
+            Err(error) => Outcome::Retry {
+                reason: chain(&error),
+            },
+        }
+    }
+
+    /// Builds a built-in image if it is missing. Builds are serialized, because a second build would untag the first image, which would then never be removed.
+    async fn make_own_image(&self, name: &str) -> Result<(), Outcome> {
+        let mut may_exist = self.may_have_own_images.lock().await;
+        *may_exist = true;
+        let exists = self.engine.has_image(name).await;
+        match exists.map_err(|e| engine_error_outcome(e, rejected))? {
+            true => Ok(()),
+            false => self
+                .engine
+                .create_builtin_image(name)
+                .await
+                .map_err(|e| engine_error_outcome(e, rejected)),
+        }
+    }
+
+    /// Removes the built-in images once their last container is gone.
+    async fn remove_own_images(&self) {
+        let mut may_exist = self.may_have_own_images.lock().await;
+        if !*may_exist {
+            return;
+        }
+        let desired = self.view.desired.borrow().clone();
+        let is_needed = |name: &str| {
+            let mut tasks = desired.items.tasks.values();
+            tasks.any(|task| task.spec.container.image == name && !task.should_stop())
+        };
+        match self.engine.remove_builtin_images(is_needed).await {
+            Ok(are_gone) => *may_exist = !are_gone,
+            Err(error) => {
+                tracing::warn!(error = %chain(&error), "remove the images of skep test and the gateway")
+            }
+        }
+    }
+
+    async fn remove(&self, container_id: String) -> Outcome {
+        match self.engine.remove(&container_id).await {
+            Ok(()) => {
+                self.remove_own_images().await;
+                Outcome::Inspect(container_id)
+            }
+            Err(error) => Outcome::Retry {
+                reason: chain(&error),
+            },
+        }
+    }
+}
+
+/// Returns the reason if the task's networks cannot be combined in one container.
+fn network_conflict(task: &TaskAssignment, desired: &DesiredState) -> Option<String> {
+    if uses_host_network(task) && task.networks.len() > 1 {
+        return Some(String::from(
+            "a container on network host can have no other network: publish its ports with mode=host",
+        ));
+    }
+    let is_ingress = |n: &NetworkAttachment| {
+        desired
+            .items
+            .networks
+            .get(&n.network_id)
+            .is_some_and(|n| n.ingress)
+    };
+    // The container's replies would leave through the other network's gateway.
+    (task.has_node_local_network() && task.networks.iter().any(is_ingress)).then(|| {
+        String::from(
+            "a container on a network of the node's own cannot be reached through the routing mesh: publish its ports with mode=host",
+        )
+    })
+}
+
+/// Whether the task is on the host network, where open sockets say nothing about the task.
+fn uses_host_network(task: &TaskAssignment) -> bool {
+    let mut networks = task.networks.iter();
+    networks.any(|n| predefined_name(&n.network_id) == Some("host"))
+}
+
+/// Whether the container can do without connection tracking: it is only on overlays, and is not allowed to have its own firewall.
+fn can_skip_conntrack(task: &TaskAssignment) -> bool {
+    !task.networks.is_empty() && !task.has_node_local_network() && !task.has_net_admin()
+}
+
+fn rejected(err: String) -> Outcome {
+    Outcome::Ended {
+        state: TaskState::Rejected,
+        message: "preparing",
+        err,
+    }
+}
+
+fn retry(error: &EngineError) -> Outcome {
+    Outcome::Retry { reason: chain(error) }
+}
+
+/// Ends the task if the Engine refused the request. Other errors are retried.
+fn engine_error_outcome(error: EngineError, end: impl Fn(String) -> Outcome) -> Outcome {
+    match error {
+        EngineError::Refused { message, .. } => end(message),
+        error => retry(&error),
+    }
+}
+
+/// Waits until the driver and the tables know the task.
+async fn wait_for_data_plane(network: &Network, index: u64) {
+    let mut applied = network.applied();
+    let caught_up = applied.wait_for(|&at| at >= index);
+    if tokio::time::timeout(DATA_PLANE_TIMEOUT, caught_up).await.is_err() {
+        tracing::warn!(index, "the data plane has not followed yet");
+    }
+}

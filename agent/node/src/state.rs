@@ -1,0 +1,295 @@
+//! The state that the parts of the agent share. [`Common`] always exists. [`View`] holds the channels that are used while the node is
+//! in a swarm. This file starts no tasks.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use skep_api::InboundTunnel;
+use skep_dashboard::controller;
+use skep_docker::engine::Engine;
+use skep_docker::gateway_files::GatewayFiles;
+use skep_docker::task_files::TaskFiles;
+use skep_ebpf_loader::Hook;
+use skep_host::core::nat::Nat;
+use skep_host::docker_socket;
+use skep_host::setting::Setting;
+use skep_manager::{Clock, Credentials, Identity, Manager, NodeClient, TunnelRequest};
+use skep_model::desired::{DesiredState, Statuses};
+use skep_model::{Managers, NodeDescription};
+use skep_monitoring::{DataRoot, HostContext};
+use skep_network::{Driver, Network, NetworkCleanup};
+use skep_orchestrator::docker_socket::Sockets;
+use tokio::sync::{broadcast, mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::core::condition::{Component, Condition};
+
+/// The agent's state that exists whether or not the node is in a swarm.
+#[derive(Clone, Debug)]
+pub struct Common {
+    pub state_dir: PathBuf,
+    pub files: TaskFiles,
+    pub pin_dir: PathBuf,
+    /// How eBPF programs are attached to interfaces.
+    pub hook: Hook,
+    /// The host's memory, in bytes.
+    pub memory: u64,
+    /// Skep's API socket.
+    pub socket: PathBuf,
+    pub engine: Engine,
+    pub data_root: DataRoot,
+    /// Reverse tunnel connections from managers to this node's API.
+    pub reverse_tunnels: mpsc::Sender<InboundTunnel>,
+    /// The files that the gateway's container mounts.
+    pub gateway: GatewayFiles,
+    pub driver: Driver,
+    /// False only in the simulation, whose hosts have no kernel of their own. Their containers get no networks.
+    pub has_data_plane: bool,
+    /// The program that moves ingress addresses through a cloud provider's API.
+    pub ingress_hook: Option<PathBuf>,
+    /// The newest feature level that this agent supports.
+    pub newest_level: u32,
+    /// Set when the host is shutting down. See `shutdown.rs`.
+    pub is_shutting_down: watch::Sender<bool>,
+    /// The settings that the agent was started with.
+    pub settings: Arc<[Setting]>,
+    pub clock: Clock,
+    /// Whether this node serves the live page.
+    pub ui: watch::Sender<controller::DashboardStatus>,
+}
+
+impl Common {
+    /// The directory that holds the network namespace of encrypted networks, and the sockets of their devices.
+    pub(crate) fn run_dir(&self) -> PathBuf {
+        self.socket.parent().map(PathBuf::from).unwrap_or_default()
+    }
+
+    pub fn monitoring(&self) -> HostContext {
+        HostContext {
+            state_dir: self.state_dir.clone(),
+            engine: self.engine.clone(),
+            data_root: self.data_root.clone(),
+            clock: self.clock.clone(),
+        }
+    }
+
+    /// The sockets that a container gets when it mounts Docker's socket.
+    pub fn sockets(&self) -> Sockets {
+        docker_socket::for_containers(&self.socket, self.engine.socket())
+    }
+
+    /// The resources that a stopped network may have left behind.
+    pub fn leftover(&self) -> NetworkCleanup {
+        NetworkCleanup {
+            driver: self.driver.clone(),
+            engine: self.engine.clone(),
+            state_dir: self.state_dir.clone(),
+            run_dir: self.run_dir(),
+            pin_dir: self.pin_dir.clone(),
+        }
+    }
+}
+
+/// The channels of one membership. Each task of the membership has a clone. Any task may read a channel; the comments name the
+/// tasks that write.
+///
+/// A channel stays open while a clone exists. Outside of the membership's tasks, wait with [`View::until`].
+#[derive(Clone)]
+pub struct View {
+    pub node_id: String,
+    pub cluster_id: String,
+    /// Routable address of this node, without port.
+    pub address: String,
+    /// Empty means the same as `address`.
+    pub data_path_address: String,
+    /// `host:port` of this node's manager, if it has or gets one.
+    pub advertise: String,
+    /// Set if the data path address is behind one-to-one NAT.
+    pub nat: Option<Nat>,
+    /// See [`Common::has_data_plane`].
+    pub has_data_plane: bool,
+    pub credentials: Credentials,
+    pub client: Arc<NodeClient>,
+    /// The node's certificate. Written by `member/role.rs`.
+    pub identity: watch::Sender<Identity>,
+    /// The node's own manager, while it has one. Written by `member/role.rs`.
+    pub manager: watch::Sender<Option<Arc<Manager>>>,
+    /// Written by `member/role.rs`.
+    pub role_status: watch::Sender<RoleStatus>,
+    /// The managers' addresses. Written by the session, and by [`View::add_manager`].
+    pub managers: watch::Sender<Managers>,
+    /// The node's assignments. Written by the session.
+    pub desired: watch::Sender<DesiredState>,
+    /// Written by the session.
+    pub session_status: watch::Sender<SessionStatus>,
+    /// Written by the reconciler.
+    pub statuses: watch::Sender<Statuses>,
+    /// The Docker Engine's description of this node. The reconciler writes it whenever it finds the Engine, and
+    /// `member/description.rs` writes it too.
+    pub description: watch::Sender<Option<NodeDescription>>,
+    /// The running network. Written once, by `member/network.rs`.
+    pub network: watch::Sender<Option<Arc<Network>>>,
+    /// Raft index of the assignments that the network has applied, or 0 if none yet. Written by `member/network.rs`.
+    pub applied: watch::Sender<u64>,
+    /// The node's facts and problems. Every task writes its own, with [`View::note`].
+    pub condition: watch::Sender<Condition>,
+    /// Requests to open a reverse tunnel to a manager, which relays a volume move or replication. Written by the session. If the queue is full, the oldest request is dropped, and the source connects again.
+    pub relays: broadcast::Sender<TunnelRequest>,
+    /// Cancelled when the membership ends.
+    pub shutdown: CancellationToken,
+    /// Counts writes to the state directory. A node that leaves waits for them before it empties the directory.
+    pub writes: TaskTracker,
+}
+
+impl View {
+    /// Records that the node is behind NAT. The addresses must be set already.
+    pub fn set_nat(&mut self, nat: Nat) {
+        self.nat = Some(nat);
+        self.credentials.own_manager = nat
+            .local_manager(&self.advertise)
+            .map(|local| (self.advertise.clone(), local.to_string()));
+        self.client = Arc::new(NodeClient::new(self.credentials.clone()));
+        self.update_condition(|condition| condition.local_address = nat.local.to_string());
+    }
+
+    /// Creates a view with empty channels and no addresses.
+    pub fn new(identity: Identity, managers: Managers, clock: Clock) -> View {
+        let (node_id, cluster_id) = (identity.node_id.clone(), identity.cluster_id.clone());
+        let (identity, managers) = (watch::Sender::new(identity), watch::Sender::new(managers));
+        let credentials = Credentials {
+            identity: identity.subscribe(),
+            own_manager: None,
+            managers: managers.subscribe(),
+            clock,
+        };
+        View {
+            desired: watch::Sender::new(DesiredState {
+                node_id: node_id.clone(),
+                ..DesiredState::default()
+            }),
+            node_id,
+            cluster_id,
+            address: String::new(),
+            data_path_address: String::new(),
+            advertise: String::new(),
+            nat: None,
+            has_data_plane: true,
+            client: Arc::new(NodeClient::new(credentials.clone())),
+            credentials,
+            identity,
+            manager: watch::Sender::default(),
+            role_status: watch::Sender::default(),
+            managers,
+            session_status: watch::Sender::default(),
+            statuses: watch::Sender::default(),
+            description: watch::Sender::default(),
+            network: watch::Sender::default(),
+            applied: watch::Sender::default(),
+            condition: watch::Sender::default(),
+            relays: broadcast::Sender::new(16),
+            shutdown: CancellationToken::new(),
+            writes: TaskTracker::new(),
+        }
+    }
+
+    pub fn monitoring(&self) -> skep_monitoring::NodeContext {
+        skep_monitoring::NodeContext {
+            node_id: self.node_id.clone(),
+            address: self.address.clone(),
+            data_path_address: self.data_path_address.clone(),
+            identity: self.identity.subscribe(),
+            manager: self.manager.subscribe(),
+            desired: self.desired.subscribe(),
+            statuses: self.statuses.subscribe(),
+            network: self.network.subscribe(),
+        }
+    }
+
+    /// The manager of this node, while it is one.
+    pub fn manager(&self) -> Option<Arc<Manager>> {
+        self.manager.borrow().clone()
+    }
+
+    /// The network of this node, once it is up.
+    pub fn network(&self) -> Option<Arc<Network>> {
+        self.network.borrow().clone()
+    }
+
+    /// Waits until the value of `channel` satisfies `predicate`. `None`: the membership has ended.
+    pub async fn wait_for<T: Clone>(
+        &self,
+        channel: &watch::Sender<T>,
+        predicate: impl FnMut(&T) -> bool,
+    ) -> Option<T> {
+        let mut channel = channel.subscribe();
+        let wanted = async { channel.wait_for(predicate).await.ok().map(|value| value.clone()) };
+        self.shutdown.run_until_cancelled(wanted).await.flatten()
+    }
+
+    /// Updates the node's condition, and returns whether it changed. The session reports it to the managers.
+    pub fn update_condition(&self, change: impl FnOnce(&mut Condition)) -> bool {
+        self.condition.send_if_modified(|condition| {
+            let before = condition.clone();
+            change(condition);
+            *condition != before
+        })
+    }
+
+    /// Sets a component's problem, or clears it with `None`. Returns whether that changed anything.
+    pub fn set_problem(&self, component: Component, text: Option<String>) -> bool {
+        self.update_condition(|condition| condition.set_problems(component, text))
+    }
+
+    pub fn problem(&self, component: Component) -> Option<String> {
+        self.condition.borrow().problem(component).cloned()
+    }
+
+    /// Gives the session and this node's manager one more `host:port` to try. It stays until the managers send their own list.
+    pub fn add_manager(&self, address: &str) {
+        if let Some(manager) = self.manager() {
+            manager.add_peer_hint(address);
+        }
+        self.managers.send_if_modified(|managers| {
+            let is_new = !managers.addresses.iter().any(|known| known == address);
+            if is_new {
+                managers.addresses.push(address.to_string());
+            }
+            is_new
+        });
+    }
+}
+
+/// The node's progress towards the role that the swarm has assigned to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RoleStatus {
+    /// The node was a manager when its agent stopped, and that manager has not restarted yet.
+    pub is_starting: bool,
+    /// The last error, or empty.
+    pub error: String,
+}
+
+/// The state of the session with a manager, for `skep status`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SessionStatus {
+    /// `host:port` of the manager the session is with.
+    pub manager: Option<String>,
+    pub last_error: String,
+}
+
+#[cfg(test)]
+impl View {
+    /// The channels of the worker `n1`, which has no certificate and knows no manager.
+    pub fn for_tests() -> View {
+        let identity = Identity {
+            node_id: "n1".to_string(),
+            cluster_id: "c1".to_string(),
+            role: skep_model::Role::Worker,
+            raft_id: 0,
+            cert_pem: String::new(),
+            key_pem: String::new(),
+            root_pem: String::new(),
+        };
+        View::new(identity, Managers::default(), Clock::default())
+    }
+}

@@ -1,0 +1,169 @@
+//! Handles a state directory that is full, read-only or unresponsive. The node keeps working, gets no new tasks, and shows
+//! `storage error` in `skep status`. Sets the timeout for a slow disk. `agent/host/src/core/disk_space.rs` decides when a disk counts as full.
+//!
+//! The assignments are written to disk whenever they change. If the write fails, the node still follows its managers, because the
+//! containers that run now matter more than the node's state after its next restart.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use skep_host::error_format::chain;
+use skep_host::io::system;
+use skep_model::desired::DesiredState;
+use tokio::task::JoinHandle;
+
+use crate::core::condition::Component;
+use crate::io::assignment_cache::AssignmentCache;
+use crate::state::View;
+
+/// The timeout for a write. A busy disk may take this long.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for a write that has already timed out once.
+const STALLED_WRITE_TIMEOUT: Duration = Duration::from_millis(100);
+
+pub struct Storage {
+    state_dir: PathBuf,
+    /// The newest assignments that are not on disk yet.
+    unwritten: Option<DesiredState>,
+    /// The write in flight. There is at most one, even if the disk hangs.
+    job: Option<JoinHandle<WriteOutcome>>,
+    is_stalled: bool,
+    view: View,
+}
+
+struct WriteOutcome {
+    unwritten: Option<DesiredState>,
+    problem: Option<String>,
+}
+
+impl Storage {
+    pub fn new(state_dir: &Path, view: View) -> Storage {
+        Storage {
+            state_dir: state_dir.to_path_buf(),
+            unwritten: None,
+            job: None,
+            is_stalled: false,
+            view,
+        }
+    }
+
+    /// Call this before acting on the assignments, so that a crash loses nothing that could have been written.
+    pub async fn store(&mut self, desired: &DesiredState) {
+        self.unwritten = Some(desired.clone());
+        self.check().await;
+    }
+
+    /// Retries a failed write, and checks the free disk space. Call this periodically.
+    pub async fn check(&mut self) {
+        loop {
+            let job = self.job.get_or_insert_with(|| {
+                let (state_dir, desired) = (self.state_dir.clone(), self.unwritten.take());
+                let was_low = self.view.problem(Component::Storage).is_some();
+                self.view
+                    .writes
+                    .spawn_blocking(move || write(&state_dir, desired, was_low))
+            });
+            let limit = if self.is_stalled {
+                STALLED_WRITE_TIMEOUT
+            } else {
+                WRITE_TIMEOUT
+            };
+            let Ok(done) = tokio::time::timeout(limit, job).await else {
+                self.is_stalled = true;
+                self.report_problem(Some(format!("{} does not answer", describe_dir(&self.state_dir))));
+                return;
+            };
+            (self.job, self.is_stalled) = (None, false);
+            let done = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+            let is_stuck = done.unwritten.is_some();
+            self.unwritten = self.unwritten.take().or(done.unwritten);
+            self.report_problem(done.problem);
+            if is_stuck || self.unwritten.is_none() {
+                return;
+            }
+        }
+    }
+
+    fn report_problem(&self, problem: Option<String>) {
+        if self.view.set_problem(Component::Storage, problem.clone()) {
+            match problem {
+                Some(problem) => tracing::error!(%problem, "this node cannot write its state"),
+                None => tracing::info!("this node can write its state again"),
+            }
+        }
+    }
+}
+
+fn describe_dir(state_dir: &Path) -> String {
+    format!("the state directory {}", state_dir.display())
+}
+
+/// Writes the assignments and checks the disk space. Blocks. If the disk is full, that is reported instead of the failed write.
+fn write(state_dir: &Path, desired: Option<DesiredState>, was_low: bool) -> WriteOutcome {
+    let cache = AssignmentCache::new(state_dir);
+    let failed = desired.as_ref().and_then(|desired| cache.store(desired).err());
+    let shortage = match system::disk_space(state_dir) {
+        Ok(space) => space
+            .shortage(was_low)
+            .map(|shortage| format!("{} {shortage}", describe_dir(state_dir))),
+        Err(error) => Some(format!("{} cannot be used: {error}", describe_dir(state_dir))),
+    };
+    WriteOutcome {
+        unwritten: desired.filter(|_| failed.is_some()),
+        problem: shortage.or(failed.map(|error| chain(&error))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn set(index: u64) -> DesiredState {
+        DesiredState {
+            node_id: "n1".to_string(),
+            index,
+            ..DesiredState::default()
+        }
+    }
+
+    #[skep_sim_kernel::test]
+    async fn what_could_not_be_written_is_written_when_the_disk_is_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let state_dir = dir.path().join("skep");
+        let view = View::for_tests();
+        let problem = || view.problem(Component::Storage);
+        let mut storage = Storage::new(&state_dir, view.clone());
+        storage.store(&set(1)).await;
+        assert!(problem().unwrap().contains("cannot be used"), "{:?}", problem());
+        storage.store(&set(2)).await;
+        storage.check().await;
+        assert!(problem().is_some());
+        std::fs::create_dir(&state_dir).unwrap();
+        storage.check().await;
+        assert_eq!(problem(), None);
+        assert_eq!(AssignmentCache::new(&state_dir).load("n1").index, 2);
+    }
+
+    #[test]
+    fn a_write_that_outlives_its_session_can_be_waited_for() {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().max_blocking_threads(1).build().unwrap();
+        runtime.block_on(async {
+            // The only blocking thread represents a slow disk.
+            let (free, slow) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || slow.recv());
+            let (dir, view) = (tempfile::tempdir().unwrap(), View::for_tests());
+            let writes = view.writes.clone();
+            let mut storage = Storage::new(dir.path(), view);
+            assert!(storage.store(&set(1)).now_or_never().is_none());
+            drop(storage);
+            writes.close();
+            assert!(writes.wait().now_or_never().is_none());
+            drop(free);
+            writes.wait().await;
+            assert_eq!(AssignmentCache::new(dir.path()).load("n1").index, 1);
+        });
+    }
+}

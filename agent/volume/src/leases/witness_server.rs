@@ -1,0 +1,233 @@
+//! Runs the witness in the agent: responds to renewals over UDP, stores votes, and reports them. The node listens only while it is a witness. Cached assignments count too, so leases are still renewed while no manager is reachable.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use skep_common::blocking::blocking;
+use skep_host::core::address::wildcard;
+use skep_host::error_format::chain;
+use skep_model::desired::DesiredState;
+use skep_model::{Assignments, LeaseAssignment, ReportLease};
+use tokio::net::UdpSocket;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::config::{Epochs, read, write};
+use super::core::message::{MAX_PACKET_BYTES, Message, PORT};
+use super::core::witness::Witness;
+use crate::context::NodeContext;
+use crate::error::VolumeError;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The file with the votes.
+pub struct VoteFile(PathBuf);
+
+impl VoteFile {
+    pub fn new(state_dir: &Path) -> VoteFile {
+        VoteFile(state_dir.join("leases-voted.json"))
+    }
+}
+
+fn witnessed(items: &Assignments) -> impl Iterator<Item = &LeaseAssignment> {
+    items.leases.values().filter(|item| item.is_witness())
+}
+
+pub async fn run(context: &NodeContext, votes: VoteFile) {
+    let mut desired = context.desired.clone();
+    while desired
+        .wait_for(|now| witnessed(&now.items).next().is_some())
+        .await
+        .is_ok()
+    {
+        let served = tokio::select! {
+            served = serve(context, &votes) => served,
+            () = async { drop(desired.wait_for(|now| witnessed(&now.items).next().is_none()).await) } => Ok(()),
+        };
+        if let Err(error) = served {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "cannot be a witness for the leases of volumes"
+            );
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Loads the stored votes first, because a witness must not respond without them.
+async fn serve(context: &NodeContext, votes: &VoteFile) -> anyhow::Result<()> {
+    let path = votes.0.clone();
+    let stored: Epochs = blocking(move || read(&path)).await?;
+    let (socket, start) = (bind(context.address.parse()?).await?, Instant::now());
+    let witness = Mutex::new(Witness::new(context.node_id.clone(), stored.clone()));
+    let store = |epochs: Epochs| {
+        let path = votes.0.clone();
+        context
+            .writes
+            .track_future(blocking(move || Ok(write(&path, &epochs)?)))
+    };
+    let report = |report| send_report(context, report);
+    tokio::select! {
+        failed = serve_requests(context, &socket, &witness, start) => Ok(failed?),
+        () = vote(context.desired.clone(), stored, &witness, start, store, report) => Ok(()),
+    }
+}
+
+/// Binds the node's address. Behind NAT no interface has that address, so it binds the wildcard address instead.
+async fn bind(own: IpAddr) -> io::Result<UdpSocket> {
+    let any = wildcard(own);
+    match UdpSocket::bind((own, PORT)).await {
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => UdpSocket::bind((any, PORT)).await,
+        other => other,
+    }
+}
+
+async fn serve_requests(
+    context: &NodeContext,
+    socket: &UdpSocket,
+    witness: &Mutex<Witness>,
+    start: Instant,
+) -> io::Result<()> {
+    let mut packet = [0; MAX_PACKET_BYTES];
+    loop {
+        let (length, sender) = socket.recv_from(&mut packet).await?;
+        let items = context.desired.borrow().items.clone();
+        let key_of = |message: &Message| {
+            Some(
+                items
+                    .leases
+                    .get(&message.lease_id)
+                    .filter(|item| item.is_witness())?
+                    .terms
+                    .key
+                    .clone(),
+            )
+        };
+        let response = Message::open(&packet[..length], key_of)
+            .and_then(|request| witness.lock().handle_request(request, start.elapsed()));
+        if let Some(sealed) = response.and_then(|response| Some(response.seal(&key_of(&response)?)))
+            && let Err(error) = socket.send_to(&sealed, sender).await
+        {
+            tracing::debug!(error = %chain(&error), "cannot answer a renewal of a lease");
+        }
+    }
+}
+
+/// Reports a vote only after it is stored. Otherwise the witness could grant the lease again after a restart.
+async fn vote<S, R>(
+    desired: watch::Receiver<DesiredState>,
+    mut stored: Epochs,
+    witness: &Mutex<Witness>,
+    start: Instant,
+    store: impl Fn(Epochs) -> S,
+    send: impl Fn(ReportLease) -> R,
+) where
+    S: Future<Output = Result<(), VolumeError>>,
+    R: Future<Output = Result<(), VolumeError>>,
+{
+    loop {
+        let now = desired.borrow().clone();
+        let cast = {
+            let mut witness = witness.lock();
+            if now.complete {
+                witness.retain(|id| now.items.leases.contains_key(id));
+            }
+            witnessed(&now.items).for_each(|item| witness.vote_if_due(item, start.elapsed()));
+            witness.votes.clone()
+        };
+        if cast != stored {
+            match store(cast.clone()).await {
+                Ok(()) => stored = cast,
+                Err(error) => {
+                    tracing::warn!(
+                        error = error.text,
+                        "cannot store a vote, so no copy takes over by itself"
+                    )
+                }
+            }
+        }
+        let is_new = |item: &&LeaseAssignment| {
+            !item.is_reported && !item.is_lost && stored.get(&item.terms.id) == Some(&item.terms.epoch)
+        };
+        for item in witnessed(&now.items).filter(is_new) {
+            let (id, epoch) = (item.terms.id.clone(), item.terms.epoch);
+            tracing::info!(id, volumes = ?item.terms.volumes, "voting that the lease of a silent node has run out");
+            let silence = witness
+                .lock()
+                .time_since_grant(&id, start.elapsed())
+                .as_nanos()
+                .try_into()
+                .unwrap_or(0);
+            let report = ReportLease {
+                id,
+                epoch,
+                node_id: now.node_id.clone(),
+                silence,
+                is_expiring: false,
+            };
+            if let Err(error) = send(report).await {
+                tracing::debug!(error = error.text, "cannot report a vote");
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub async fn send_report(context: &NodeContext, report: ReportLease) -> Result<(), VolumeError> {
+    let result = context.client.report_lease(report).await;
+    result.map_err(|error| VolumeError::transient(chain(&error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use skep_model::SECOND;
+
+    use super::*;
+    use crate::timeline::{Timeline, assign};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_vote_is_reported_after_it_is_stored_and_until_the_managers_have_it() {
+        let log = Timeline::new();
+        let desired = watch::Sender::default();
+        let mut lease = LeaseAssignment {
+            is_vote_wanted: true,
+            ..LeaseAssignment::default()
+        };
+        lease.terms.after = 20 * SECOND;
+        assign(&desired, |items| items.put(lease));
+        let store = |_| {
+            log.record("store");
+            ready(log.fail_during(0..21))
+        };
+        let send = |_| {
+            log.record("report");
+            let confirm = |items: &mut Assignments| {
+                items
+                    .leases
+                    .values_mut()
+                    .for_each(|lease| lease.is_reported = true)
+            };
+            ready(log.fail_during(0..22).map(|()| assign(&desired, confirm)))
+        };
+        let witness = Mutex::new(Witness::new("witness".into(), Epochs::new()));
+        let subject = vote(
+            desired.subscribe(),
+            Epochs::new(),
+            &witness,
+            Instant::now(),
+            store,
+            send,
+        );
+        let events = log.run(subject, log.at(60)).await;
+        assert_eq!(
+            events,
+            "20 store, 20 store, 21 store, 21 report, 21 report, 22 report"
+        );
+    }
+}

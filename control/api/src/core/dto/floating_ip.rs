@@ -1,0 +1,41 @@
+//! Builds the response for `skep ingress address ls`.
+
+use skep_model::api::ingress::AddressInfo;
+use skep_model::{IngressAddress, Service};
+use skep_orchestrator::floating_ip::ServiceIndex;
+use skep_orchestrator::state::{ClusterState, node_name};
+
+use super::format_time;
+
+/// All addresses, in order of creation.
+pub fn addresses(state: &ClusterState) -> Vec<AddressInfo> {
+    let behind = ServiceIndex::new(state);
+    let mut records: Vec<&IngressAddress> = state.ingress_addresses.values().map(|a| &**a).collect();
+    records.sort_by_key(|a| a.index);
+    let names = |indexes: &[u32]| indexes.iter().map(|i| node_name_by_index(state, *i)).collect();
+    let service = |service: &&Service| service.spec.name.clone();
+    let to_dto = |a: &IngressAddress| AddressInfo {
+        id: a.id.clone(),
+        address: a.spec.address.clone(),
+        interface: a.spec.interface.clone(),
+        constraints: a.spec.constraints.clone(),
+        index: a.index,
+        epoch: a.epoch,
+        owners: names(&a.owners),
+        observers: names(&a.observers),
+        moved_to: if a.moved_to == 0 {
+            String::new()
+        } else {
+            node_name_by_index(state, a.moved_to)
+        },
+        services: behind.dedicated_services(a).iter().map(service).collect(),
+        created_at: format_time(a.meta.created_at),
+        updated_at: format_time(a.meta.updated_at),
+    };
+    records.into_iter().map(to_dto).collect()
+}
+
+fn node_name_by_index(state: &ClusterState, index: u32) -> String {
+    let node = state.nodes.values().find(|n| n.index == index);
+    node.map_or_else(|| format!("#{index}"), |n| node_name(n).to_string())
+}

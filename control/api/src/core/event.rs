@@ -1,0 +1,296 @@
+//! Turns changes of services, nodes, networks, secrets and configs into entries for `docker events`. The entries have attributes such
+//! as `replicas.old` and `state.new`. The attribute names come from moby (daemon/cluster, daemon/events.go). Also matches events
+//! against filters. `events.rs` serves the stream.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use skep_model::{Network, Node, Payload, PayloadKind, Service, ServiceMode, StringEnum, Timestamp};
+use skep_orchestrator::state::{ClusterState, Records};
+
+use super::filter::Filters;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    pub kind: &'static str,
+    pub action: &'static str,
+    pub id: String,
+    pub attributes: BTreeMap<String, String>,
+    pub at: Timestamp,
+}
+
+impl Event {
+    /// As in Docker, containers and volumes belong to one node.
+    fn scope(&self) -> &'static str {
+        match self.kind {
+            "container" | "volume" => "local",
+            _ => "swarm",
+        }
+    }
+
+    pub fn to_json(&self) -> Value {
+        json!({
+            "Type": self.kind,
+            "Action": self.action,
+            "Actor": {"ID": self.id, "Attributes": self.attributes},
+            "scope": self.scope(),
+            "time": self.at / 1_000_000_000,
+            "timeNano": self.at,
+        })
+    }
+
+    /// Applies `filters` as moby daemon/events/filter.go does: names and ids of every kind match by prefix.
+    pub fn matches(&self, filters: &Filters) -> bool {
+        let name = self.attributes.get("name").map_or("", String::as_str);
+        let named = [
+            "container",
+            "plugin",
+            "volume",
+            "network",
+            "service",
+            "node",
+            "secret",
+            "config",
+        ];
+        filters.matches_exact("scope", self.scope())
+            && filters.matches_exact("type", self.kind)
+            && filters.matches_exact("event", self.action)
+            && !filters.has("daemon")
+            && !filters.has("image")
+            && filters.matches_labels("label", &self.attributes)
+            && named
+                .iter()
+                .all(|key| filters.matches_prefix(key, &self.id) || filters.matches_prefix(key, name))
+    }
+}
+
+/// Returns the events for the transition from `old` to `new`. Removals get the timestamp `now`; other events get their record's.
+pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Event> {
+    let mut events = diff("network", &old.networks, &new.networks, now, &network);
+    events.extend(diff("node", &old.nodes, &new.nodes, now, &node));
+    events.extend(diff("service", &old.services, &new.services, now, &service));
+    for kind in [PayloadKind::Secret, PayloadKind::Config] {
+        let (old, new) = (old.payloads(kind), new.payloads(kind));
+        events.extend(diff(kind.as_str(), old, new, now, &payload));
+    }
+    events
+}
+
+/// Returns an event's timestamp and attributes, given the previous and the current record. `None` if the change needs no event.
+type Describe<T> = dyn Fn(Option<&T>, &T) -> Option<(Timestamp, BTreeMap<String, String>)>;
+
+fn diff<T: PartialEq>(
+    kind: &'static str,
+    old: &Records<T>,
+    new: &Records<T>,
+    now: Timestamp,
+    describe: &Describe<T>,
+) -> Vec<Event> {
+    let mut events = Vec::new();
+    let mut push = |action, id: &str, description: Option<(Timestamp, BTreeMap<String, String>)>| {
+        events.extend(description.map(|(at, attributes)| Event {
+            kind,
+            action,
+            id: id.to_string(),
+            attributes,
+            at,
+        }));
+    };
+    let mut changes: Vec<_> = old.changes_to(new).collect();
+    // Removals come first, because a new object may have the name of a removed one.
+    changes.sort_by_key(|(_, _, record)| record.is_some());
+    for (id, before, record) in changes {
+        match (before, record) {
+            (Some(gone), None) => push(
+                "remove",
+                id,
+                describe(None, gone).map(|(_, attributes)| (now, attributes)),
+            ),
+            (None, Some(record)) => push("create", id, describe(None, record)),
+            (Some(before), Some(record)) if before != record => {
+                push("update", id, describe(Some(before), record))
+            }
+            _ => {}
+        }
+    }
+    events
+}
+
+fn network(old: Option<&Network>, network: &Network) -> Option<(Timestamp, BTreeMap<String, String>)> {
+    let name = ("name".to_string(), network.spec.name.clone());
+    old.is_none()
+        .then(|| (network.meta.created_at, BTreeMap::from([name])))
+}
+
+fn payload(_: Option<&Payload>, payload: &Payload) -> Option<(Timestamp, BTreeMap<String, String>)> {
+    let name = ("name".to_string(), payload.spec.name.clone());
+    Some((payload.meta.updated_at, BTreeMap::from([name])))
+}
+
+fn insert_change(attributes: &mut BTreeMap<String, String>, key: &str, old: &str, new: &str) {
+    if old == new {
+        return;
+    }
+    if !old.is_empty() {
+        attributes.insert(format!("{key}.old"), old.to_string());
+    }
+    if !new.is_empty() {
+        attributes.insert(format!("{key}.new"), new.to_string());
+    }
+}
+
+fn node(old: Option<&Node>, node: &Node) -> Option<(Timestamp, BTreeMap<String, String>)> {
+    let name = node.description.as_ref().map_or("", |d| d.hostname.as_str());
+    let mut attributes = BTreeMap::from([("name".to_string(), name.to_string())]);
+    if let Some(old) = old {
+        insert_change(
+            &mut attributes,
+            "availability",
+            old.spec.availability().as_str(),
+            node.spec.availability().as_str(),
+        );
+        insert_change(
+            &mut attributes,
+            "role",
+            old.spec.role().as_str(),
+            node.spec.role().as_str(),
+        );
+        insert_change(
+            &mut attributes,
+            "state",
+            old.state().as_str(),
+            node.state().as_str(),
+        );
+    }
+    Some((node.meta.updated_at, attributes))
+}
+
+fn service(old: Option<&Service>, service: &Service) -> Option<(Timestamp, BTreeMap<String, String>)> {
+    let mut attributes = BTreeMap::from([("name".to_string(), service.spec.name.clone())]);
+    if let Some(old) = old {
+        insert_change(&mut attributes, "replicas", &replicas(old), &replicas(service));
+        insert_change(
+            &mut attributes,
+            "image",
+            &old.spec.task.container.image,
+            &service.spec.task.container.image,
+        );
+        insert_change(
+            &mut attributes,
+            "updatestate",
+            update_state(old),
+            update_state(service),
+        );
+        insert_change(&mut attributes, "run", last_run(old), last_run(service));
+    }
+    Some((service.meta.updated_at, attributes))
+}
+
+/// The state of a scheduled service's latest run.
+fn last_run(service: &Service) -> &str {
+    let last = service.cron.as_ref().and_then(|cron| cron.runs.last());
+    last.map_or("", |run| run.state().as_str())
+}
+
+fn replicas(service: &Service) -> String {
+    match &service.spec.mode {
+        Some(ServiceMode::Replicated(mode)) => mode.replicas.unwrap_or(1).to_string(),
+        _ => String::new(),
+    }
+}
+
+fn update_state(service: &Service) -> &str {
+    service
+        .update_status
+        .as_ref()
+        .map_or("", |status| status.state.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_model::{ReplicatedMode, UpdateStatus};
+
+    use super::*;
+
+    fn web(replicas: u64, update: Option<&str>) -> Arc<Service> {
+        let mut service = Service {
+            id: "s1".to_string(),
+            ..Service::default()
+        };
+        service.spec.name = "web".to_string();
+        service.spec.mode = Some(ServiceMode::Replicated(ReplicatedMode {
+            replicas: Some(replicas),
+        }));
+        service.update_status = update.map(|state| UpdateStatus {
+            state: state.to_string(),
+            ..UpdateStatus::default()
+        });
+        Arc::new(service)
+    }
+
+    fn state(service: Option<Arc<Service>>) -> ClusterState {
+        let services = service.into_iter().map(|service| (service.id.clone(), service));
+        ClusterState {
+            services: services.collect(),
+            ..ClusterState::default()
+        }
+    }
+
+    #[test]
+    fn a_service_lives() {
+        let told = |old: &ClusterState, new: &ClusterState| {
+            changes(old, new, 9)
+                .into_iter()
+                .map(|event| format!("{} {} {:?}", event.kind, event.action, event.attributes))
+                .collect::<Vec<_>>()
+        };
+        let (none, one, two) = (
+            state(None),
+            state(Some(web(1, None))),
+            state(Some(web(2, Some("updating")))),
+        );
+        assert_eq!(told(&none, &one), [r#"service create {"name": "web"}"#]);
+        assert_eq!(
+            told(&one, &two),
+            [
+                r#"service update {"name": "web", "replicas.new": "2", "replicas.old": "1", "updatestate.new": "updating"}"#
+            ]
+        );
+        assert_eq!(told(&two, &none), [r#"service remove {"name": "web"}"#]);
+        assert!(told(&two, &two).is_empty());
+    }
+
+    #[test]
+    fn filters_choose() {
+        let event = &changes(&state(None), &state(Some(web(1, None))), 1)[0];
+        let passes = |text| event.matches(&Filters::parse_any(text).unwrap());
+        assert!(passes(""));
+        assert!(passes(
+            r#"{"type":["service"],"scope":["swarm"],"service":["web"]}"#
+        ));
+        assert!(!passes(r#"{"scope":["local"]}"#));
+        assert!(!passes(r#"{"event":["start"]}"#));
+        assert!(!passes(r#"{"container":["x"]}"#));
+    }
+
+    #[test]
+    fn accesses_to_containers_are_not_in_the_swarm_s_scope() {
+        let filters = Filters::parse_any(r#"{"scope":{"swarm":true}}"#).unwrap();
+        let passes = |kind| {
+            let event = Event {
+                kind,
+                action: "access",
+                id: "x".to_string(),
+                attributes: BTreeMap::new(),
+                at: 0,
+            };
+            event.matches(&filters)
+        };
+        assert_eq!(
+            ["service", "container", "volume"].map(passes),
+            [true, false, false]
+        );
+    }
+}

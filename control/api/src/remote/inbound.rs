@@ -1,0 +1,86 @@
+//! Checks the requests that a manager sends to this node. If the connection was opened for a container, the manager may ask only about
+//! that container and its execs. On any other connection, the manager may ask only about the node itself. Each request also appears in
+//! this node's `docker events`.
+
+use hyper::StatusCode;
+use skep_manager::{ByteStream, TunnelRequest};
+
+use crate::Api;
+use crate::core::container::TASK_LABEL;
+use crate::core::query::encode;
+use crate::core::remote_access::{Access, is_allowed, is_node_request};
+use crate::daemon::ApiError;
+use crate::events::now;
+use crate::response::api_error;
+
+/// A reverse tunnel through which a manager sends requests to this node.
+pub struct InboundTunnel {
+    pub stream: ByteStream,
+    pub request: TunnelRequest,
+}
+
+/// Rejects requests outside the scope for which the manager opened the connection.
+pub async fn check(
+    api: &Api,
+    order: &TunnelRequest,
+    method: &str,
+    segments: &[&str],
+) -> Result<(), ApiError> {
+    match segments {
+        path if order.container_id.is_empty() => match is_node_request(method, path) {
+            true => Ok(()),
+            false => Err(forbidden()),
+        },
+        ["containers", id, action @ ..] if *id == order.container_id && is_allowed(method, action) => {
+            authorize_task(api, order, action).await
+        }
+        ["skep", "forward", id] if *id == order.container_id => {
+            authorize_task(api, order, &["forward"]).await
+        }
+        ["exec", id, _] => {
+            let (status, command) = api.engine.get(&format!("/exec/{}/json", encode(id))).await?;
+            if status == StatusCode::OK && command["ContainerID"] != order.container_id.as_str() {
+                return Err(forbidden());
+            }
+            Ok(())
+        }
+        _ => Err(forbidden()),
+    }
+}
+
+async fn authorize_task(api: &Api, tunnel: &TunnelRequest, action: &[&str]) -> Result<(), ApiError> {
+    let (status, container) = api.engine.inspect_container(&tunnel.container_id).await?;
+    // The Engine itself reports a missing container.
+    if status == StatusCode::OK && !container["Config"]["Labels"][TASK_LABEL].is_string() {
+        return Err(forbidden());
+    }
+    if *action != ["resize"] {
+        let name = container["Name"].as_str().unwrap_or("").trim_start_matches('/');
+        publish_access_event(api, tunnel, name, action);
+    }
+    Ok(())
+}
+
+fn forbidden() -> ApiError {
+    api_error(StatusCode::FORBIDDEN, "this connection is for something else")
+}
+
+fn publish_access_event(api: &Api, tunnel: &TunnelRequest, name: &str, action: &[&str]) {
+    let items = api.daemon.assignments();
+    let from = items.peers.get(&tunnel.manager_id);
+    let node = items
+        .swarm
+        .as_ref()
+        .and_then(|swarm| items.peers.get(&swarm.self_node_id));
+    let access = Access {
+        container_id: tunnel.container_id.clone(),
+        name: name.to_string(),
+        node: node.map_or_else(String::new, |node| node.hostname.clone()),
+        from: from.map_or_else(|| tunnel.manager_id.clone(), |peer| peer.hostname.clone()),
+        uid: tunnel.uid,
+        request: action.join("/"),
+        // The Engine's own event has the command.
+        command: String::new(),
+    };
+    api.events.publish(access.event(now()));
+}

@@ -1,0 +1,135 @@
+//! Handles `docker secret` and `docker config`: `create`, `ls`, `inspect`, `rm` and label updates. `control/orchestrator/src/secret_config.rs` limits
+//! names and sizes, and `control/orchestrator/src/apply/secret_config.rs` returns the error "in use by".
+
+use hyper::StatusCode;
+use hyper::body::Incoming;
+use serde_json::json;
+use skep_model::id::object_id;
+use skep_model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload, UpdatePayload};
+use skep_orchestrator::labels::Scope;
+
+use crate::core::dto::secret_config::{PayloadDto, payload_dto};
+use crate::core::query::Query;
+use crate::core::version::ApiVersion;
+use crate::core::{find, unsupported};
+use crate::proxy::ApiRequest;
+use crate::response::{
+    ApiResult, api_error, bad_request, decode, empty, filters, json as json_answer, look_up, not_implemented,
+    ok, parse_value, read_bytes, read_json, require_manager,
+};
+use crate::{Api, labels};
+
+/// First version with templates.
+const TEMPLATING_SINCE: ApiVersion = ApiVersion::v1(37);
+
+/// `rest` is the path after `/secrets` or `/configs`.
+pub async fn handle(
+    api: &Api,
+    kind: PayloadKind,
+    method: &str,
+    rest: &[&str],
+    call: ApiRequest,
+    query: &Query,
+) -> ApiResult {
+    match (method, rest) {
+        ("GET", []) => list(api, kind, query),
+        ("POST", ["create"]) => create(api, kind, call.version, call.request.into_body()).await,
+        ("GET", [id]) => inspect(api, kind, id).await,
+        ("POST", [id, "update"]) => update(api, kind, id, call.request.into_body(), query).await,
+        ("DELETE", [id]) => remove(api, kind, id).await,
+        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+    }
+}
+
+/// An object is listed if any id or name filter matches (swarmkit manager/controlapi/secret.go `ListSecrets`).
+fn list(api: &Api, kind: PayloadKind, query: &Query) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
+    let known: &[&str] = match kind {
+        PayloadKind::Secret => &["id", "name", "names", "label"],
+        PayloadKind::Config => &["id", "name", "label"],
+    };
+    let filters = filters(query, known)?;
+    let has_prefix =
+        |key: &str, actual: &str| filters.get(key).iter().any(|wanted| actual.starts_with(wanted));
+    let is_unfiltered = ["id", "name", "names"]
+        .iter()
+        .all(|key| filters.get(key).is_empty());
+    let state = manager.state().borrow().clone();
+    let chosen = state.payloads(kind).values().filter(|payload| {
+        let name = &payload.spec.name;
+        let is_match = is_unfiltered
+            || has_prefix("id", &payload.id)
+            || has_prefix("name", name)
+            || filters.get("names").contains(name);
+        is_match && filters.matches_labels("label", &payload.spec.labels)
+    });
+    let dtos: Vec<PayloadDto> = chosen.map(|payload| payload_dto(kind, payload)).collect();
+    ok(&dtos)
+}
+
+async fn inspect(api: &Api, kind: PayloadKind, reference: &str) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
+    let (_, payload) = look_up(&manager, |state| find::payload(state, kind, reference)).await?;
+    ok(&payload_dto(kind, &payload))
+}
+
+fn scope(kind: PayloadKind) -> Scope {
+    match kind {
+        PayloadKind::Secret => Scope::Secret,
+        PayloadKind::Config => Scope::Config,
+    }
+}
+
+async fn create(api: &Api, kind: PayloadKind, version: Option<ApiVersion>, mut body: Incoming) -> ApiResult {
+    let value = parse_value(&read_bytes(&mut body).await?)?;
+    let has_driver = unsupported::has_secret_driver(&value);
+    let spec: PayloadSpec = decode(value)?;
+    if let Some(version) = version.filter(|version| spec.templating.is_some() && *version < TEMPLATING_SINCE)
+    {
+        let kind = kind.as_str();
+        return Err(bad_request(format!(
+            "{kind} templating is not supported on the specified API version: {version}"
+        )));
+    }
+    let manager = require_manager(api.daemon.membership())?;
+    if has_driver && kind == PayloadKind::Secret {
+        return Err(not_implemented("a secret driver"));
+    }
+    labels::check(api, scope(kind), &spec.labels, None)?;
+    let id = object_id(rand::random());
+    let change = CreatePayload {
+        kind: kind.into(),
+        id: id.clone(),
+        spec,
+    };
+    manager.propose(Change::CreatePayload(change)).await?;
+    json_answer(StatusCode::CREATED, &json!({"ID": id}))
+}
+
+async fn update(api: &Api, kind: PayloadKind, reference: &str, body: Incoming, query: &Query) -> ApiResult {
+    let spec: PayloadSpec = read_json(body).await?;
+    let version = query.get("version").parse();
+    let version = version.map_err(|_| bad_request(format!("invalid {} version", kind.as_str())))?;
+    let manager = require_manager(api.daemon.membership())?;
+    let (_, payload) = look_up(&manager, |state| find::payload(state, kind, reference)).await?;
+    labels::check(api, scope(kind), &spec.labels, Some(&payload.spec.labels))?;
+    let change = UpdatePayload {
+        kind: kind.into(),
+        id: payload.id.clone(),
+        version,
+        spec,
+    };
+    manager.propose(Change::UpdatePayload(change)).await?;
+    empty(StatusCode::OK)
+}
+
+async fn remove(api: &Api, kind: PayloadKind, reference: &str) -> ApiResult {
+    let manager = require_manager(api.daemon.membership())?;
+    let (_, payload) = look_up(&manager, |state| find::payload(state, kind, reference)).await?;
+    let change = RemovePayload {
+        kind: kind.into(),
+        id: payload.id.clone(),
+    };
+    manager.propose(Change::RemovePayload(change)).await?;
+    empty(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,107 @@
+//! Tests which requests a node accepts from a manager that accesses one of its containers.
+
+use hyper::Request;
+use serde_json::{Value, json};
+use skep_common::http::send_request;
+use skep_manager::TunnelRequest;
+
+use super::{TestServer, manager};
+use crate::InboundTunnel;
+use crate::io::engine::read;
+use crate::response::empty_body;
+
+/// Opens the connection for container `one`, whatever the path says.
+async fn remote_request(server: &TestServer, method: &str, path: &str) -> (u16, Value) {
+    remote_request_for(server, "one", method, path).await
+}
+
+async fn remote_request_for(served: &TestServer, container: &str, method: &str, path: &str) -> (u16, Value) {
+    let (near, far) = tokio::io::duplex(1 << 10);
+    let order = TunnelRequest {
+        container_id: container.to_string(),
+        manager_id: "another".to_string(),
+        uid: Some(1000),
+        ..TunnelRequest::default()
+    };
+    let line = Box::new(far);
+    assert!(
+        served
+            .visits
+            .send(InboundTunnel {
+                stream: line,
+                request: order
+            })
+            .await
+            .is_ok()
+    );
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header("Host", "docker");
+    let response = send_request(near, request.body(empty_body()).unwrap())
+        .await
+        .unwrap();
+    let status = response.status().as_u16();
+    let bytes = read(response.into_body(), path).await.unwrap();
+    (status, serde_json::from_slice(&bytes).unwrap_or_default())
+}
+
+#[tokio::test]
+async fn a_connection_is_for_one_task() {
+    let served = manager().await;
+    let task = json!({"Name": "/web.1.x", "Config": {"Labels": {"com.docker.swarm.task.id": "x"}}});
+    served.engine.respond_with("GET /containers/one/json", 200, task);
+    served
+        .engine
+        .respond_with("GET /containers/one/top", 200, json!({"Processes": []}));
+    for (id, container) in [("mine", "one"), ("other", "two")] {
+        let command = json!({"ContainerID": container});
+        served
+            .engine
+            .respond_with(&format!("GET /exec/{id}/json"), 200, command);
+    }
+    for (method, path, status) in [
+        ("GET", "/v1.41/containers/one/top", 200),
+        ("GET", "/exec/mine/json", 200),
+        ("GET", "/exec/other/json", 403),
+        ("GET", "/containers/two/json", 403),
+        ("DELETE", "/containers/one", 403),
+        ("POST", "/containers/one/rename", 403),
+        ("GET", "/containers/json", 403),
+        ("GET", "/services", 403),
+        ("POST", "/swarm/leave", 403),
+    ] {
+        let (got, answer) = remote_request(&served, method, path).await;
+        assert_eq!(got, status, "{method} {path}: {answer}");
+    }
+}
+
+#[tokio::test]
+async fn containers_of_users_are_out_of_reach() {
+    let server = manager().await;
+    let plain = json!({"Name": "/one", "Config": {"Labels": {}}});
+    server.engine.respond_with("GET /containers/one/json", 200, plain);
+    let (status, answer) = remote_request(&server, "GET", "/containers/one/json").await;
+    assert_eq!(status, 403, "{answer}");
+}
+
+#[tokio::test]
+async fn a_node_speaks_of_itself_and_of_nothing_else() {
+    let server = manager().await;
+    server
+        .engine
+        .respond_with("GET /volumes", 200, json!({"Volumes": []}));
+    for (container, path, status) in [
+        // The daemon stub has no such endpoints.
+        ("", "/skep/measure", 404),
+        ("", "/skep/status", 403),
+        ("", "/volumes", 200),
+        ("one", "/volumes", 403),
+        ("", "/containers/one/json", 403),
+        ("", "/containers//json", 403),
+        ("one", "/skep/measure", 403),
+    ] {
+        let (got, answer) = remote_request_for(&server, container, "GET", path).await;
+        assert_eq!(got, status, "{container:?} {path}: {answer}");
+    }
+}

@@ -1,0 +1,260 @@
+//! Serves `/skep/volumes` for `skep volume ls`, `inspect` and `rm`. Asks the Docker Engine of each node, with a timeout.
+//! `docker volume` covers only one node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use hyper::{Method, StatusCode};
+use serde_json::{Value, json};
+use skep_model::api::volumes::{InventoryResponse, VolumeList, VolumeRemoved};
+use skep_model::inventory::{ALL_VOLUMES, Inventory};
+use skep_model::{Change, ForgetVolume, Node, NodeState};
+use skep_orchestrator::state::{ClusterState, node_name};
+use skep_orchestrator::volume::moves::VolumeUsers;
+use skep_orchestrator::volume::replication::failover;
+use tokio::time::timeout;
+
+use crate::core::query::{Query, encode, encode_name};
+use crate::core::{find, volumes};
+use crate::daemon::{ApiError, Membership};
+use crate::events::now;
+use crate::io::engine::read_from_node;
+use crate::response::{ApiResult, api_error, bad_request, ok, require_manager};
+use crate::{Api, remote};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const MAX_CONCURRENT_REQUESTS: usize = 64;
+
+/// `uid` is the requesting user's, if known.
+pub async fn handle(api: &Api, method: &Method, rest: &[&str], query: &Query, uid: Option<u32>) -> ApiResult {
+    let (_, state) = api.fresh_state().await?;
+    let client = NodeClient { api, state: &state };
+    match (method.as_str(), rest) {
+        ("GET", []) => client.list().await,
+        ("GET", [name]) => client.inspect(name).await,
+        ("DELETE", [name]) => client.remove(name, query, uid).await,
+        _ => Err(api_error(StatusCode::NOT_FOUND, "page not found")),
+    }
+}
+
+pub(super) struct NodeClient<'a> {
+    pub api: &'a Api,
+    pub state: &'a Arc<ClusterState>,
+}
+
+impl<'a> NodeClient<'a> {
+    async fn list(&self) -> ApiResult {
+        let (responses, unreachable) = self.get_from_all("/volumes").await;
+        let measured = responses.iter().map(|(node, response)| async move {
+            let users = VolumeUsers::on_node(self.state, &node.id);
+            // If the node cannot measure its volumes, they are listed without sizes.
+            let inventory = self.full_inventory(node, &users).await.ok();
+            volumes::rows(self.state, node, &users, response, inventory.as_ref())
+        });
+        let measured: Vec<_> = measured.collect();
+        let rows = stream::iter(measured)
+            .buffered(MAX_CONCURRENT_REQUESTS)
+            .concat()
+            .await;
+        ok(&VolumeList {
+            volumes: rows,
+            silent: unreachable,
+        })
+    }
+
+    /// Fetches the node's inventory of all its Docker volumes, and of the labelled directories that its tasks use.
+    pub async fn full_inventory(&self, node: &Node, users: &VolumeUsers<'_>) -> Result<Inventory, ApiError> {
+        let mut names = vec![ALL_VOLUMES.to_string()];
+        names.extend(users.dirs().into_iter().map(str::to_string));
+        self.inventory(node, &names).await
+    }
+
+    /// Fetches the node's inventory of these volumes.
+    pub async fn inventory(&self, node: &Node, names: &[String]) -> Result<Inventory, ApiError> {
+        let (name, names) = (node_name(node), names.join(","));
+        if node.state() == NodeState::Down {
+            let text = format!(
+                "{name} is down: {}",
+                failover::recovery_advice(self.state, &node.id)
+            );
+            return Err(api_error(StatusCode::CONFLICT, text));
+        }
+        let response = match self.api.manager_id() == node.id {
+            true => self.api.daemon.inventory(&names).await,
+            false => {
+                let (_, body) = self
+                    .request(node, Method::GET, &format!("/skep/inventory/{}", encode(&names)))
+                    .await?;
+                serde_json::from_slice(&body).ok()
+            }
+        };
+        let reason = match response {
+            Some(InventoryResponse::Inventory(inventory)) => return Ok(inventory),
+            Some(InventoryResponse::Error(reason)) => reason,
+            None => "its response cannot be read".to_string(),
+        };
+        Err(api_error(
+            StatusCode::BAD_GATEWAY,
+            format!("node {name}: {reason}"),
+        ))
+    }
+
+    /// Returns Docker's description of the volume from each node that has it.
+    async fn inspect(&self, name: &str) -> ApiResult {
+        let found = self.locations(name).await?;
+        let volumes = found.into_iter().map(|(node, mut volume)| {
+            volume["Node"] = json!(node_name(node));
+            volume
+        });
+        ok(&volumes.collect::<Vec<_>>())
+    }
+
+    /// Removes the volume from the node in the query's `node`, or from the only node that has it.
+    async fn remove(&self, name: &str, query: &Query, uid: Option<u32>) -> ApiResult {
+        let records = || skep_orchestrator::volume_data::local::named(self.state, name);
+        let kept = failover::retained_data(self.state)
+            .find(|(kept, _)| *kept == name)
+            .map(|(_, volume_move)| &volume_move.from);
+        let mut hosts: Vec<&str> = records().map(|record| record.hostname.as_str()).collect();
+        hosts.extend(kept.map(|node_id| self.state.name_of_node(node_id)));
+        if query.flag("forget") && !hosts.is_empty() {
+            self.forget(name, "").await?;
+            return ok(&VolumeRemoved {
+                node: hosts.join(", "),
+            });
+        }
+        if query.flag("forget") {
+            return Err(api_error(
+                StatusCode::NOT_FOUND,
+                format!("the swarm has no record of where {name} is"),
+            ));
+        }
+        let node = match query.get("node") {
+            "" => match self.locations(name).await?.as_slice() {
+                [(node, _)] => *node,
+                several => {
+                    let names = several.iter().map(|(node, _)| node_name(node));
+                    let names = names.collect::<Vec<_>>().join(", ");
+                    let text = format!(
+                        "{name} is on several nodes, each with data of its own: choose one of {names} with --node"
+                    );
+                    return Err(api_error(StatusCode::CONFLICT, text));
+                }
+            },
+            reference => find::node(self.state, reference)?,
+        };
+        let mut moves = self.state.volume_moves.values();
+        if moves.any(|volume_move| {
+            volume_move.involves(&node.id) && volume_move.volumes.iter().any(|volume| volume == name)
+        }) {
+            let text = format!("{name} is being moved: see 'skep volume moves'");
+            return Err(api_error(StatusCode::CONFLICT, text));
+        }
+        let (status, body) = self.request(node, Method::DELETE, &volume_path(name)?).await?;
+        if status.is_success() {
+            self.api
+                .events
+                .publish(volumes::removal_event(node, name, uid, now()));
+            if kept == Some(&node.id) || records().any(|record| record.node_id == node.id) {
+                self.forget(name, &node.id).await?;
+            }
+            return ok(&VolumeRemoved {
+                node: node_name(node).to_string(),
+            });
+        }
+        let response: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let reason = response["message"]
+            .as_str()
+            .unwrap_or("Docker refused it")
+            .to_string();
+        Err(api_error(status, format!("node {}: {reason}", node_name(node))))
+    }
+
+    /// Removes the volume's record on this node, or on all nodes if `node_id` is empty.
+    async fn forget(&self, name: &str, node_id: &str) -> Result<(), ApiError> {
+        let change = Change::ForgetVolume(ForgetVolume {
+            volume: name.to_string(),
+            node_id: node_id.to_string(),
+        });
+        require_manager(self.api.daemon.membership())?
+            .propose(change)
+            .await?;
+        Ok(())
+    }
+
+    /// The nodes that have a volume of this name.
+    pub async fn locations(&self, name: &str) -> Result<Vec<(&'a Node, Value)>, ApiError> {
+        let (responses, unreachable) = self.get_from_all(&volume_path(name)?).await;
+        if responses.is_empty() {
+            let mut text = format!("no node has a volume {name}");
+            if !unreachable.is_empty() {
+                text += &format!("; no answer from {}", unreachable.join(", "));
+            }
+            return Err(api_error(StatusCode::NOT_FOUND, text));
+        }
+        Ok(responses)
+    }
+
+    /// Sends a GET request to every node's Engine. Returns the responses, without 404s, and the names of the nodes that did not respond.
+    async fn get_from_all(&self, path: &str) -> (Vec<(&'a Node, Value)>, Vec<String>) {
+        let nodes = self.state.nodes.values().map(|node| &**node);
+        let members = nodes.filter(|node| !node.has_left);
+        let requests = members.map(|node| async move {
+            let response = match node.state() {
+                NodeState::Ready => self.request(node, Method::GET, path).await.ok(),
+                _ => None,
+            };
+            (node, response)
+        });
+        let requests: Vec<_> = requests.collect();
+        let mut responses: Vec<_> = stream::iter(requests)
+            .buffer_unordered(MAX_CONCURRENT_REQUESTS)
+            .collect()
+            .await;
+        responses.sort_by_key(|(node, _)| node_name(node));
+        let (mut found, mut unreachable) = (Vec::new(), Vec::new());
+        for (node, response) in responses {
+            match response {
+                Some((StatusCode::OK, body)) => {
+                    found.push((node, serde_json::from_slice(&body).unwrap_or_default()));
+                }
+                Some((StatusCode::NOT_FOUND, _)) => {}
+                _ => unreachable.push(node_name(node).to_string()),
+            }
+        }
+        (found, unreachable)
+    }
+
+    /// Sends a request to a node's Engine.
+    async fn request(
+        &self,
+        node: &Node,
+        method: Method,
+        path: &str,
+    ) -> Result<(StatusCode, Bytes), ApiError> {
+        if let Membership::Manager(member, _) = self.api.daemon.membership()
+            && member.node_id == node.id
+        {
+            return Ok(self.api.engine.request(method, path, None).await?);
+        }
+        let exchange = async {
+            let mut connection =
+                remote::connect(require_manager(self.api.daemon.membership())?.as_ref(), &node.id).await?;
+            let response = remote::send_node_request(&mut connection, &node.id, method, path).await?;
+            let status = response.status();
+            Ok((status, read_from_node(response.into_body(), path).await?))
+        };
+        let response = timeout(REQUEST_TIMEOUT, exchange).await;
+        response.unwrap_or_else(|_| {
+            let text = format!("node {} did not answer", node_name(node));
+            Err(api_error(StatusCode::GATEWAY_TIMEOUT, text))
+        })
+    }
+}
+
+fn volume_path(name: &str) -> Result<String, ApiError> {
+    let name = encode_name(name).ok_or_else(|| bad_request(format!("{name} is no name of a volume")))?;
+    Ok(format!("/volumes/{name}"))
+}

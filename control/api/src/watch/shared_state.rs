@@ -1,0 +1,42 @@
+//! Holds the newest snapshot of the swarm, which all clients of the dashboard share, and the channel of the task that publishes it.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::core::dashboard::Snapshot;
+use crate::core::latest::Latest;
+use crate::core::load::Load;
+use crate::core::objects::Objects;
+
+/// The data sent to readers. All of them share each part.
+#[derive(Clone, Default)]
+pub(super) struct DashboardState {
+    /// `None` until the first snapshot is built.
+    pub(super) snapshot: Option<Latest<Snapshot>>,
+    pub(super) load: Latest<Load>,
+    pub(super) traffic: Latest<Objects>,
+}
+
+pub(super) type Sender = Arc<watch::Sender<DashboardState>>;
+
+/// The publisher task's channel, while that task runs.
+#[derive(Default)]
+pub struct Watch(Mutex<Option<Sender>>);
+
+impl Watch {
+    pub(super) fn slot(&self) -> parking_lot::MutexGuard<'_, Option<Sender>> {
+        self.0.lock()
+    }
+
+    /// If the last reader has gone, clears the slot so that no new reader can subscribe, and returns true.
+    pub(super) fn close_if_unused(&self, own: &Sender) -> bool {
+        let mut slot = self.slot();
+        let is_unused = own.receiver_count() == 0;
+        if is_unused {
+            slot.take_if(|sender| Arc::ptr_eq(sender, own));
+        }
+        is_unused
+    }
+}

@@ -1,0 +1,92 @@
+//! Checks whether a join token is valid now, and whether it is for a worker or a manager. Handles both permanent tokens and tokens
+//! with an expiry or a use limit. `token.rs` defines the format.
+
+use ring::digest::{SHA256, digest};
+use skep_model::*;
+use skep_orchestrator::awaited_nodes;
+use skep_orchestrator::state::ClusterState;
+
+use super::token;
+
+/// What a valid token grants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TokenGrant {
+    pub role: Role,
+    /// The id of a limited token. Empty for a permanent one.
+    pub join_token: String,
+}
+
+/// The digest that the state stores in place of a limited token.
+pub fn token_digest(text: &str) -> Vec<u8> {
+    digest(&SHA256, text.as_bytes()).as_ref().to_vec()
+}
+
+/// Validates the presented token. Returns `None` if it is not a valid token of this swarm.
+pub fn validate_token(cluster: &Cluster, presented: &str, now: Timestamp) -> Option<TokenGrant> {
+    let manager = token::constant_time_eq(presented, &cluster.manager_token);
+    let worker = token::constant_time_eq(presented, &cluster.worker_token);
+    let permanent = |role| TokenGrant {
+        role,
+        join_token: String::new(),
+    };
+    if manager || worker {
+        return Some(permanent(if manager { Role::Manager } else { Role::Worker }));
+    }
+    let digest = token_digest(presented);
+    let mut tokens = cluster.join_tokens.iter();
+    let token = tokens.find(|token| token.digest == digest && token.is_valid(now))?;
+    Some(TokenGrant {
+        role: token.role(),
+        join_token: token.id.clone(),
+    })
+}
+
+/// The id and role of the awaited node whose token was presented; `None` for every other text.
+pub fn awaited_node(state: &ClusterState, presented: &str) -> Option<(String, Role)> {
+    let manager_token = &state.cluster.as_ref()?.manager_token;
+    state.nodes.values().find_map(|node| {
+        let role = awaited_nodes::claimable_role(node)?;
+        let is_match =
+            token::constant_time_eq(presented, &awaited_nodes::join_token(manager_token, &node.id));
+        is_match.then(|| (node.id.clone(), role))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_lets_in_whom_it_was_made_for_until_its_end() {
+        let text = |number| token::generate("root", [number; 16]);
+        let ending = |number: u8, role: Role, expires_at, uses_left| JoinToken {
+            id: format!("t{number}"),
+            role: role as i32,
+            digest: token_digest(&text(number)),
+            created_at: 0,
+            expires_at,
+            uses_left,
+        };
+        let cluster = Cluster {
+            worker_token: text(1),
+            manager_token: text(2),
+            join_tokens: vec![
+                ending(3, Role::Worker, 100, None),
+                ending(4, Role::Manager, 0, Some(1)),
+                ending(5, Role::Worker, 0, Some(0)),
+            ],
+            ..Default::default()
+        };
+        let found = |number, now| {
+            let found = validate_token(&cluster, &text(number), now);
+            found.map(|invitation| (invitation.role, invitation.join_token))
+        };
+        assert_eq!(found(1, 0), Some((Role::Worker, String::new())));
+        assert_eq!(found(2, 0), Some((Role::Manager, String::new())));
+        assert_eq!(found(3, 99), Some((Role::Worker, "t3".to_string())));
+        assert_eq!(found(3, 100), None);
+        assert_eq!(found(4, i64::MAX), Some((Role::Manager, "t4".to_string())));
+        assert_eq!(found(5, 0), None);
+        assert_eq!(found(6, 0), None);
+    }
+}

@@ -1,0 +1,44 @@
+//! Records which nodes have a wrong clock, so that `docker node inspect` and the node itself can show a warning.
+//! `control/orchestrator/src/clock_skew.rs` sets how far a clock may be off.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_common::chain;
+use skep_model::*;
+use skep_orchestrator::clock_skew::{skew, skew_update};
+
+use super::dispatcher::Dispatcher;
+use super::log::Log;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Runs while this manager leads.
+pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let clocks = dispatcher.clock_offsets();
+        let mut all: Vec<Nanos> = clocks.values().copied().collect();
+        all.sort_unstable();
+        let state = log.state().borrow().clone();
+        for (node_id, own) in &clocks {
+            let Some(node) = state.nodes.get(node_id) else {
+                continue;
+            };
+            let Some(skew_s) = skew_update(node.clock_ahead_s, skew(&all, *own) / 1_000_000_000) else {
+                continue;
+            };
+            if skew_s != 0 {
+                tracing::warn!(node_id, ahead_s = skew_s, "a node's clock is wrong");
+            }
+            let report = ReportNode {
+                id: node_id.clone(),
+                clock_ahead_s: Some(skew_s),
+                ..Default::default()
+            };
+            if let Err(error) = log.propose(Change::ReportNode(report)).await {
+                tracing::warn!(node_id, error = %chain(&error), "cannot record that a node's clock is wrong");
+            }
+        }
+    }
+}

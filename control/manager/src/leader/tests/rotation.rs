@@ -1,0 +1,111 @@
+//! Tests the loops that finish a rotation of the probe key or the root certificate, or raise the swarm's feature level.
+
+use skep_orchestrator::root_ca;
+
+use super::*;
+use crate::leader::{probe_key, root_rotation, upgrade};
+
+fn with_an_exposed_key(node_ids: &[&str]) -> Leader {
+    let leader = Leader::with_nodes(node_ids);
+    leader.dispatch();
+    tokio::spawn(probe_key::rotate(leader.log.clone(), leader.dispatcher.clone()));
+    leader.log.edit_cluster(|cluster| {
+        cluster.probe_key = vec![1; 32];
+        cluster.is_probe_key_exposed = true;
+    });
+    leader
+}
+
+fn has_old_key(leader: &Leader) -> bool {
+    leader.log.cluster().probe_key == [1; 32]
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_step_to_a_new_probe_key_waits_for_the_nodes() {
+    let leader = with_an_exposed_key(&["a"]);
+    let mut a = leader.open("a");
+    advance_seconds(120).await;
+    assert!(has_old_key(&leader));
+    a.acknowledge().await;
+    advance_seconds(5).await;
+    assert!(!has_old_key(&leader) && leader.log.cluster().probe_key_rotation.is_some());
+    a.acknowledge().await;
+    advance_seconds(5).await;
+    assert!(leader.log.cluster().probe_key_rotation.is_none());
+    assert_eq!(leader.log.proposals(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_a_session_holds_up_the_probe_key_until_it_is_down() {
+    let leader = with_an_exposed_key(&["a"]);
+    advance_seconds(10).await;
+    assert!(has_old_key(&leader));
+    leader
+        .log
+        .edit_node("a", |node| node.state = NodeState::Down as i32);
+    advance_seconds(1).await;
+    assert!(!has_old_key(&leader));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_step_to_a_new_probe_key_is_repeated() {
+    let leader = with_an_exposed_key(&[]);
+    leader.log.fail(2);
+    advance_seconds(5).await;
+    assert!(!has_old_key(&leader));
+}
+
+const NEW_ROOT: &str = "new root";
+
+fn rotating() -> Arc<Script> {
+    let log = Leader::with_nodes(&["a", "b"]).log;
+    tokio::spawn(root_rotation::finish(log.clone()));
+    let rotation = RootRotation {
+        ca_cert: NEW_ROOT.to_string(),
+        ..Default::default()
+    };
+    log.edit_cluster(|cluster| cluster.root_rotation = Some(rotation));
+    renew(&log, "a");
+    log
+}
+
+fn renew(log: &Script, node_id: &str) {
+    log.edit_node(node_id, |node| node.issuer_digest = root_ca::digest(NEW_ROOT));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_root_waits_for_the_last_node_even_if_that_node_is_down() {
+    let log = rotating();
+    log.edit_node("b", |node| node.state = NodeState::Down as i32);
+    advance_seconds(60).await;
+    assert_eq!(log.proposals(), 0);
+    renew(&log, "b");
+    settle().await;
+    let cluster = log.cluster();
+    assert_eq!(cluster.root_ca_cert, NEW_ROOT);
+    assert_ne!(cluster.worker_token, cluster.manager_token);
+    assert_eq!(log.proposals(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_rotation_is_proposed_again_though_nothing_changes() {
+    let log = rotating();
+    log.fail(2);
+    renew(&log, "b");
+    advance_seconds(10).await;
+    assert_eq!(log.cluster().root_ca_cert, NEW_ROOT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_level_rises_after_a_week_even_if_the_first_proposal_fails() {
+    let log = Leader::with_nodes(&["a"]).log;
+    log.edit_cluster(|cluster| {
+        (cluster.level, cluster.next_level_since) = (feature_level::LATEST - 1, EPOCH)
+    });
+    tokio::spawn(upgrade::finish(log.clone()));
+    log.fail(1);
+    advance_seconds(7 * 24 * 3600 - 60).await;
+    assert_eq!(log.proposals(), 0);
+    advance_seconds(3600).await;
+    assert_eq!((log.cluster().level, log.proposals()), (feature_level::LATEST, 2));
+}

@@ -1,0 +1,220 @@
+//! Checks a leader's requests before openraft gets them, because a manager's disk may have been rolled back. If this manager has
+//! applied entries that the leader lacks, this manager stops: "This manager has entries ..., which the other managers do not have".
+//!
+//! openraft assumes that a member's log matches the leader's log up to the member's commit index. It also assumes that a member keeps
+//! every entry that it has confirmed. A disk rollback breaks both assumptions, and the two logs could then differ unnoticed.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use openraft::error::{Fatal, RaftError};
+use openraft::raft::VoteRequest;
+use openraft::{CommittedLeaderId, EntryPayload};
+use prost::Message;
+use skep_model::Command;
+use skep_orchestrator::describe_change::summarize;
+use tonic::Status;
+
+use super::batch::unpack;
+use super::group::Group;
+use super::lineage::Lineage;
+use super::record::BodyLineage;
+use super::types::*;
+use crate::rpc::wire::AppendRequest;
+
+/// The max number of lost changes that the message lists. The rest are only counted.
+const MAX_LISTED_CHANGES: usize = 10;
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// No member has this Raft id, so a vote for it elects nobody.
+const NOBODY: u64 = 0;
+
+/// How to handle an append that is not rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    Pass,
+    /// The previous entry differs here, so the leader must back up.
+    Conflict,
+}
+
+/// Compares a request with the entries applied here. The error is the index of the first conflicting entry.
+fn check_against_lineage(lineage: &Lineage, request: &AppendRequest) -> Result<Admission, u64> {
+    if request.prev.is_some_and(|prev| lineage.contradicts(prev.into())) {
+        return Ok(Admission::Conflict);
+    }
+    let mut ids = request.entries.iter().map(|entry| LogId::from(entry.log_id));
+    match ids.find(|id| lineage.contradicts(*id)) {
+        Some(id) => Err(id.index),
+        None => Ok(Admission::Pass),
+    }
+}
+
+/// The max number of terms that the first campaign after a start skips.
+const MAX_TERM_SKIP: u64 = 1 << 16;
+
+pub fn stopped_status(error: impl std::error::Error) -> Status {
+    Status::unavailable(format!("the Raft core does not run: {error}"))
+}
+
+/// Must be called before openraft gets an append. An error is the response to the leader.
+pub async fn admit_append(group: &Group, request: &AppendRequest) -> Result<Admission, Status> {
+    let vote = Vote::from(request.vote.unwrap_or_default());
+    let confirmed = request.confirmed.map(LogId::from);
+    if confirmed > group.history().last() && !is_outdated(group, vote).await? {
+        recover_from_rollback(group, confirmed, vote).await?;
+    }
+    wait_for_applied(group, vote).await?;
+    let lineage = group.history().lineage.borrow().clone();
+    match check_against_lineage(&lineage, request) {
+        Ok(Admission::Pass) => Ok(Admission::Pass),
+        _ if is_outdated(group, vote).await? => Ok(Admission::Pass),
+        Ok(admission) => Ok(admission),
+        Err(index) => Err(halt_on_divergence(group, index).await),
+    }
+}
+
+/// Must be called before openraft gets a snapshot. Fails if the snapshot lacks an entry that was applied here. The error is the response to the leader.
+pub async fn admit_snapshot(
+    group: &Group,
+    vote: Vote,
+    last: Option<LogId>,
+    body: &[u8],
+) -> Result<(), Status> {
+    wait_for_applied(group, vote).await?;
+    let body = BodyLineage::decode(body)
+        .map_err(|error| Status::invalid_argument(format!("the snapshot does not decode: {error}")))?;
+    let theirs = Lineage::new(body.firsts.into_iter().map(LogId::from).collect(), last);
+    let own = group.history().lineage.borrow().clone();
+    match own.first_difference(&theirs) {
+        Some(index) if !is_outdated(group, vote).await? => Err(halt_on_divergence(group, index).await),
+        _ => Ok(()),
+    }
+}
+
+/// Whether this member follows or has voted for a later leader. openraft then rejects the request.
+async fn is_outdated(group: &Group, vote: Vote) -> Result<bool, Status> {
+    let own = group.raft().with_raft_state(|state| *state.vote_ref());
+    Ok(own.await.map_err(stopped_status)? > vote)
+}
+
+/// On a leader's first request, waits until all earlier commits are applied. Only then does the lineage cover everything that openraft assumes to match.
+async fn wait_for_applied(group: &Group, vote: Vote) -> Result<(), Status> {
+    if group.history().is_leader_checked(vote) || is_outdated(group, vote).await? {
+        return Ok(());
+    }
+    let committed = group.raft().with_raft_state(|state| state.committed);
+    let committed = committed.await.map_err(stopped_status)?;
+    let mut lineage = group.history().lineage.clone();
+    let applied = lineage.wait_for(|lineage| lineage.last() >= committed);
+    drop(applied.await.map_err(stopped_status)?);
+    group.history().mark_leader_checked(vote);
+    Ok(())
+}
+
+/// Halts this member because the leader's entries differ from those applied here. Applied entries are never dropped, and the message lists them.
+async fn halt_on_divergence(group: &Group, index: u64) -> Status {
+    let last = group.history().lineage.borrow().last();
+    let last = last.map_or(index, |last| last.index).max(index);
+    let lost = describe_changes(group, index..=last).await;
+    group.halt(format!(
+        "This manager has entries {index} to {last} of the swarm's log ({lost}), which the other managers do not have: the disk \
+         of one of them was set back while this one was away. To give these changes up, demote this node and promote it \
+         again. To go on from them instead, have the other managers leave, run `docker swarm init --force-new-cluster` here, \
+         and join them again."
+    )).await;
+    Status::failed_precondition("this manager has entries that the leader does not have: it takes no part")
+}
+
+async fn describe_changes(group: &Group, range: RangeInclusive<u64>) -> String {
+    let log = group.history().log.clone();
+    let entries = tokio::task::spawn_blocking(move || log.entries(range)).await;
+    let entries = match entries {
+        Ok(Ok(entries)) => entries,
+        Ok(Err(error)) => return format!("which cannot be read: {error}"),
+        Err(error) => return format!("which cannot be read: {error}"),
+    };
+    let commands: Vec<Command> = entries
+        .iter()
+        .filter_map(|entry| match &entry.payload {
+            EntryPayload::Normal(proposal) => unpack(proposal).ok(),
+            _ => None,
+        })
+        .flatten()
+        .collect();
+    summarize(commands.iter(), MAX_LISTED_CHANGES)
+}
+
+/// Handles the leader's proof that this member has lost entries. openraft assumes that members never lose entries, so this forces a new term.
+async fn recover_from_rollback(group: &Group, confirmed: Option<LogId>, leader: Vote) -> Result<(), Status> {
+    if let Some(confirmed) = confirmed {
+        group.history().record_rollback(confirmed);
+    }
+    let term = leader.leader_id.term + 1;
+    advance_term(group, term).await.map_err(stopped_status)
+}
+
+/// From now on, follows only leaders of `term` or later. What this member confirmed to earlier leaders then no longer counts, because the next leader probes its log again.
+async fn advance_term(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
+    let vote = Vote::new(term, NOBODY);
+    // A log id newer than any real one, so that this member grants its own request.
+    let last = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
+    loop {
+        let reply = group.raft().vote(VoteRequest::new(vote, Some(last))).await;
+        let reply = match reply {
+            Ok(reply) => reply,
+            Err(RaftError::Fatal(fatal)) => return Err(fatal),
+            Err(RaftError::APIError(never)) => match never {},
+        };
+        if reply.vote.leader_id >= vote.leader_id {
+            return Ok(());
+        }
+        // openraft rejects votes while its lease for the last leader lasts.
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Skips a random number of terms before this member's first campaign. After a disk rollback, it may already have led in the next terms, and would write different entries under the same ids.
+pub(super) async fn skip_terms(group: &Group) -> Result<(), Fatal<u64>> {
+    let term = group.raft().metrics().borrow().current_term;
+    advance_term(group, term + rand::random_range(1..MAX_TERM_SKIP)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::record::{EntryRecord, LogIdRecord};
+
+    fn request(prev: Option<(u64, u64)>, terms: &[(u64, u64)]) -> AppendRequest {
+        let id = |(term, index): (u64, u64)| LogIdRecord {
+            term,
+            leader: 1,
+            index,
+        };
+        AppendRequest {
+            prev: prev.map(id),
+            entries: terms
+                .iter()
+                .map(|at| EntryRecord {
+                    log_id: id(*at),
+                    payload: None,
+                })
+                .collect(),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn what_contradicts_applied_entries_never_reaches_openraft() {
+        let id = |term, index| LogId::new(CommittedLeaderId::new(term, 1), index);
+        let mut lineage = Lineage::default();
+        (0..5).for_each(|index| lineage.push(id(1, index)));
+        let look = |request| check_against_lineage(&lineage, &request);
+        assert_eq!(look(request(None, &[])), Ok(Admission::Pass));
+        assert_eq!(
+            look(request(Some((1, 2)), &[(1, 3), (1, 4), (2, 5)])),
+            Ok(Admission::Pass)
+        );
+        assert_eq!(look(request(Some((2, 4)), &[(2, 5)])), Ok(Admission::Conflict));
+        assert_eq!(look(request(Some((1, 2)), &[(1, 3), (2, 4), (2, 5)])), Err(4));
+        assert_eq!(look(request(Some((1, 9)), &[(1, 10)])), Ok(Admission::Pass));
+    }
+}

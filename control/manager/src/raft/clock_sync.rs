@@ -1,0 +1,34 @@
+//! Regularly asks the other managers for their time, with a timeout. `clock.rs` and `control/orchestrator/src/clock_skew.rs` decide which time to
+//! use. Managers follow the majority, so one wrong clock cannot expire certificates or delay tasks, even if it is the leader's clock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use skep_model::Timestamp;
+
+use super::group::Group;
+
+const SYNC_INTERVAL: Duration = Duration::from_secs(10);
+/// Delay between attempts while no other manager responds.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Keeps [`Group::clock`] in sync with the other managers. Never returns.
+pub async fn run_clock_sync(group: Arc<Group>) {
+    loop {
+        let membership = group.membership();
+        let (own, others): (Vec<_>, Vec<_>) = membership.nodes().partition(|(id, _)| **id == group.raft_id());
+        // A manager that is about to join knows no members, and does not count as alone.
+        let is_alone = others.is_empty() && !own.is_empty();
+        let query = |member| group.peers().health(member, None, RESPONSE_TIMEOUT);
+        let replies = join_all(others.iter().map(|(_, member)| query(member))).await;
+        let clocks: Vec<Timestamp> = replies.iter().flatten().map(|reply| reply.now).collect();
+        if clocks.is_empty() && !is_alone {
+            tokio::time::sleep(RETRY_DELAY).await;
+            continue;
+        }
+        group.clock().update(clocks);
+        tokio::time::sleep(SYNC_INTERVAL).await;
+    }
+}

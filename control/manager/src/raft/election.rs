@@ -1,0 +1,280 @@
+//! Runs elections. Decides when a manager without a leader campaigns, which of two candidates goes first, and how long a loser waits. `timing.rs` sets the range of timeouts, and `handlers.rs` handles vote requests.
+//!
+//! openraft 0.9 has no pre-vote, so its own elections are disabled. A member that has lost contact with the leader first polls the others. It becomes a candidate only if a quorum has lost contact too, and if its own log is recent enough to win. A member that was partitioned therefore does not depose the leader when it returns (Ongaro's thesis, 9.6).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use skep_common::chain;
+use tokio::time::Instant;
+
+use super::admission::skip_terms;
+use super::group::Group;
+use super::heartbeat_rounds::is_quorum;
+use super::timing::{LEASE, MAX_ELECTION_TIMEOUT, MIN_ELECTION_TIMEOUT};
+use super::types::*;
+use crate::rpc::channel::call_with_timeout;
+use crate::rpc::wire::{Candidate, PreVoteRequest};
+
+/// A reachable member responds within milliseconds. An unreachable one must not delay the election.
+const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(500);
+const TICK_INTERVAL: Duration = Duration::from_millis(50);
+/// The max delay before a rejected pre-vote is retried.
+const MAX_PRE_VOTE_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The max number of times that the election timeout doubles.
+const MAX_DOUBLINGS: u32 = 3;
+
+/// One member's response to a pre-vote.
+pub struct PreVoteResult {
+    pub raft_id: u64,
+    pub has_leader: bool,
+    pub last_log_id: Option<LogId>,
+}
+
+/// Whether a majority of every voter set (two during a membership change) has no leader, and no log newer than this member's. `own` counts toward that majority.
+pub fn may_campaign(
+    own: u64,
+    own_last: Option<LogId>,
+    voters: &[BTreeSet<u64>],
+    results: &[PreVoteResult],
+) -> bool {
+    let willing: BTreeSet<u64> = results
+        .iter()
+        .filter(|result| !result.has_leader && result.last_log_id <= own_last)
+        .map(|result| result.raft_id)
+        .chain([own])
+        .collect();
+    is_quorum(voters, &willing)
+}
+
+/// Decides when this member campaigns next.
+struct ElectionTimer {
+    /// The timeout runs from this time, or from the last leader contact if that is later.
+    start: Instant,
+    timeout: Duration,
+    /// The number of failed elections since the last leader contact.
+    lost: u32,
+    /// The earliest time for the next pre-vote.
+    retry_at: Instant,
+}
+
+impl ElectionTimer {
+    fn new() -> ElectionTimer {
+        ElectionTimer {
+            start: Instant::now(),
+            timeout: random_timeout(0),
+            lost: 0,
+            retry_at: Instant::now(),
+        }
+    }
+
+    fn reset(&mut self) {
+        (self.start, self.lost) = (Instant::now(), 0);
+    }
+
+    fn is_due(&self, last_contact: Option<Instant>) -> bool {
+        let since = last_contact.map_or(self.start, |last_contact| last_contact.max(self.start));
+        since.elapsed() >= self.timeout && Instant::now() >= self.retry_at
+    }
+
+    fn record_campaign(&mut self) {
+        self.lost += 1;
+        self.start = Instant::now();
+        self.timeout = random_timeout(self.lost);
+    }
+
+    /// Schedules a quick retry of the pre-vote, because each member's lease expires at a different time.
+    fn record_rejection(&mut self) {
+        self.retry_at = Instant::now() + rand::random_range(TICK_INTERVAL..MAX_PRE_VOTE_RETRY_DELAY);
+    }
+}
+
+/// The timeout grows after each failed election. If members are slow to vote, another election would only invalidate the votes in flight.
+fn random_timeout(lost: u32) -> Duration {
+    rand::random_range(MIN_ELECTION_TIMEOUT..MAX_ELECTION_TIMEOUT) * (1 << lost.min(MAX_DOUBLINGS))
+}
+
+/// Runs until the Raft core stops.
+pub async fn run_elections(group: Arc<Group>) {
+    let mut timer = ElectionTimer::new();
+    let mut has_campaigned = false;
+    loop {
+        tokio::time::sleep(TICK_INTERVAL).await;
+        let metrics = group.raft().metrics().borrow().clone();
+        if metrics.running_state.is_err() {
+            return;
+        }
+        let membership = metrics.membership_config.membership().clone();
+        let voters = membership.get_joint_config();
+        let votes = voters.iter().any(|set| set.contains(&group.raft_id()));
+        if group.is_leader() || !votes {
+            timer.reset();
+            continue;
+        }
+        if !group.history().may_lead(group.last_log_id()) {
+            // Other members have entries that this one lacks, or have not been queried yet.
+            timer.start = Instant::now();
+            continue;
+        }
+        if group.lease().has_contact_within(LEASE) {
+            timer.lost = 0;
+        }
+        let alone = voters.iter().all(|set| set.len() == 1);
+        let at_once = alone && timer.lost == 0;
+        if !at_once && !timer.is_due(group.lease().timer()) {
+            continue;
+        }
+        if metrics.state.is_leader() && !alone {
+            // This leader has lost its quorum. openraft keeps retrying by itself, and there is nobody else to ask.
+            timer.reset();
+            continue;
+        }
+        if !alone && !pre_vote(&group, &membership).await {
+            timer.record_rejection();
+            continue;
+        }
+        if !at_once && !timer.is_due(group.lease().timer()) {
+            // Another member sent a pre-vote in the meantime, and goes first.
+            continue;
+        }
+        tracing::info!(
+            raft_id = group.raft_id(),
+            lost = timer.lost,
+            "standing for election"
+        );
+        if let Err(error) = campaign(&group, &mut has_campaigned).await {
+            tracing::warn!(error = %chain(&error), "the Raft core does not run");
+            return;
+        }
+        timer.record_campaign();
+    }
+}
+
+/// Returns when this member has voted for itself.
+async fn campaign(group: &Group, has_campaigned: &mut bool) -> Result<(), openraft::error::Fatal<u64>> {
+    if !group.lease().try_begin_campaign(LEASE) {
+        return Ok(());
+    }
+    if !std::mem::replace(has_campaigned, true) {
+        skip_terms(group).await?;
+    }
+    let raft = group.raft();
+    raft.trigger().elect().await?;
+    let term = raft
+        .with_raft_state(|state| state.vote_ref().leader_id().term)
+        .await?;
+    group.lease().set_campaign_term(term);
+    Ok(())
+}
+
+async fn pre_vote(group: &Group, membership: &Membership) -> bool {
+    group.lease().set_pre_voting(true);
+    let is_granted = collect_pre_votes(group, membership).await;
+    group.lease().set_pre_voting(false);
+    is_granted
+}
+
+async fn collect_pre_votes(group: &Group, membership: &Membership) -> bool {
+    let own_last = group.last_log_id();
+    let voters = membership.get_joint_config();
+    let others: BTreeSet<u64> = voters
+        .iter()
+        .flatten()
+        .copied()
+        .filter(|id| *id != group.raft_id())
+        .collect();
+    let requests = others.into_iter().filter_map(|id| {
+        membership
+            .get_node(&id)
+            .map(|member| request_pre_vote(group, id, member, own_last))
+    });
+    let mut requests: FuturesUnordered<_> = requests.collect();
+    let mut results = Vec::new();
+    // Stop at a quorum, because a dead leader never responds.
+    while !may_campaign(group.raft_id(), own_last, voters, &results) {
+        match requests.next().await {
+            Some(result) => results.extend(result),
+            None => return false,
+        }
+    }
+    // The leader may have made contact while the responses were in flight.
+    !group.has_leader_contact()
+}
+
+async fn request_pre_vote(
+    group: &Group,
+    raft_id: u64,
+    member: &Member,
+    own_last: Option<LogId>,
+) -> Option<PreVoteResult> {
+    let mut client = group.peers().heartbeat(member).ok()?;
+    let request = PreVoteRequest {
+        candidate: Some(Candidate {
+            last_log_id: own_last.map(Into::into),
+        }),
+    };
+    let reply = call_with_timeout(PRE_VOTE_TIMEOUT, request, |request| client.pre_vote(request));
+    let reply = reply.await.ok()?;
+    Some(PreVoteResult {
+        raft_id,
+        has_leader: reply.has_leader,
+        last_log_id: reply.last_log_id.map(Into::into),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::CommittedLeaderId;
+
+    use super::*;
+
+    fn log_id(term: u64, index: u64) -> Option<LogId> {
+        Some(LogId::new(CommittedLeaderId::new(term, 1), index))
+    }
+
+    fn response(raft_id: u64, has_leader: bool, last_log_id: Option<LogId>) -> PreVoteResult {
+        PreVoteResult {
+            raft_id,
+            has_leader,
+            last_log_id,
+        }
+    }
+
+    #[test]
+    fn standing_needs_a_majority_that_hears_no_leader_and_is_not_ahead() {
+        let voters = [BTreeSet::from([1, 2, 3])];
+        let stand = |answers: &[PreVoteResult]| may_campaign(1, log_id(2, 10), &voters, answers);
+        assert!(!stand(&[]));
+        assert!(stand(&[response(2, false, log_id(2, 10))]));
+        assert!(!stand(&[
+            response(2, true, log_id(2, 10)),
+            response(3, true, log_id(2, 10))
+        ]));
+        assert!(!stand(&[response(2, false, log_id(2, 11))]));
+        assert!(!stand(&[response(2, false, log_id(3, 1))]));
+        assert!(stand(&[
+            response(2, true, log_id(2, 9)),
+            response(3, false, log_id(2, 9))
+        ]));
+        assert!(!stand(&[response(9, false, None)]));
+    }
+
+    #[test]
+    fn timeouts_grow_with_elections_that_made_no_leader() {
+        for lost in 0..10 {
+            let growth = 1 << lost.min(MAX_DOUBLINGS);
+            let range = MIN_ELECTION_TIMEOUT * growth..MAX_ELECTION_TIMEOUT * growth;
+            assert!(range.contains(&random_timeout(lost)), "{lost}");
+        }
+    }
+
+    #[test]
+    fn both_sets_of_a_joint_membership_count() {
+        let voters = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4, 5])];
+        let none = |id| response(id, false, None);
+        assert!(!may_campaign(1, log_id(1, 1), &voters, &[none(2)]));
+        assert!(may_campaign(1, log_id(1, 1), &voters, &[none(2), none(5)]));
+    }
+}

@@ -1,0 +1,335 @@
+//! Remembers the newest log entry that is known to be committed (`reached.json`). This manager votes only for a candidate that has
+//! this entry. Contains the notice "the disk of this manager was set back".
+//!
+//! After a backup is restored or a virtual machine is rolled back, a manager may lack entries that it had acknowledged. Its vote could then elect a leader that never had those entries. So each manager learns this commit high-water mark from a file outside its store, from the other managers and from the nodes (`rollback_detection.rs`).
+
+use std::path::{Path, PathBuf};
+
+use openraft::CommittedLeaderId;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use skep_common::{chain, disk};
+use tokio::sync::watch;
+
+use super::types::{LogId, Vote};
+use crate::ca::identity::{IdentityError, write_private};
+
+/// Name of the file in the node's state directory. The file reveals a restored store. If the entire disk was restored, only other managers and nodes can reveal that.
+pub const FILE: &str = "reached.json";
+
+/// The newest log position that is known to be committed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CommitPoint {
+    entry: Option<LogId>,
+    /// The highest index reported by nodes. Nodes know only an entry's index, not its term.
+    index: u64,
+}
+
+impl CommitPoint {
+    pub fn observe(&mut self, entry: Option<LogId>) {
+        self.entry = self.entry.max(entry);
+    }
+
+    pub fn observe_index(&mut self, index: u64) {
+        self.index = self.index.max(index);
+    }
+
+    /// Whether a log that ends at `last` contains everything that is known to be committed.
+    pub fn is_covered_by(&self, last: Option<LogId>) -> bool {
+        last >= self.entry && last.map_or(0, |last| last.index) >= self.index
+    }
+
+    pub fn entry(&self) -> Option<LogId> {
+        self.entry
+    }
+
+    /// Returns the highest index that is known to be committed.
+    pub fn index(&self) -> u64 {
+        self.entry.map_or(0, |entry| entry.index).max(self.index)
+    }
+}
+
+/// The file's content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct MarkRecord {
+    raft_id: u64,
+    /// `term`, `leader` (a Raft id) and `index` identify the newest entry that is known to be committed.
+    term: u64,
+    leader: u64,
+    index: u64,
+    /// Index of the newest committed entry that this manager stored itself. It may have learned of later entries from others.
+    own_index: u64,
+    /// `vote_term` and `vote_leader` (a Raft id) are this manager's latest vote.
+    vote_term: u64,
+    vote_leader: u64,
+}
+
+/// A detected rollback: this manager's store lacks entries that it had acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rollback {
+    /// Index of the last entry that the manager had acknowledged.
+    pub acked_index: u64,
+    /// Index of the last entry in the manager's store.
+    pub stored_index: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum HighWaterMarkError {
+    #[error("encode the commit high-water mark")]
+    Encode(#[source] serde_json::Error),
+    #[error("write the commit high-water mark")]
+    Write(#[source] IdentityError),
+}
+
+impl Rollback {
+    /// Returns the notice for users. `last` is the current end of the log.
+    pub fn message(&self, last: Option<LogId>) -> String {
+        let (had, has) = (self.acked_index, self.stored_index);
+        let begin = format!(
+            "the disk of this manager was set back: its data ended with entry {has} of the swarm's log, and it had confirmed entry {had}"
+        );
+        if last.is_some_and(|last| last.index >= had) {
+            format!("{begin}. It has copied the rest from the other managers")
+        } else {
+            format!("{begin}. It votes only for managers that have the rest, and copies it from them")
+        }
+    }
+}
+
+pub struct HighWaterMark {
+    path: PathBuf,
+    raft_id: u64,
+    committed: Mutex<CommitPoint>,
+    written: Mutex<Option<MarkRecord>>,
+    /// Whether the other managers have been queried since startup. Until then, this manager grants no votes.
+    peers_queried: watch::Sender<bool>,
+    rollback: watch::Sender<Option<Rollback>>,
+}
+
+impl HighWaterMark {
+    /// Reads the file next to the store in `directory`. A damaged file is treated as missing, since the other managers are queried too. `discard` drops the mark and so gives up any lost entries (`--force-new-cluster`). Blocking.
+    pub fn open(directory: &Path, raft_id: u64, discard: bool) -> HighWaterMark {
+        let path = file_path(directory);
+        let written = match disk::read(&path) {
+            Ok(_) if discard => None,
+            Ok(bytes) => parse(&path, &bytes).filter(|reached| reached.raft_id == raft_id),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+            Err(error) => {
+                tracing::warn!(
+                    path = %path.display(), error = %chain(&error),
+                    "cannot read the commit high-water mark"
+                );
+                None
+            }
+        };
+        let mut known = CommitPoint::default();
+        // A manager without entries writes zeros. They must not look like an entry that the manager has lost.
+        known.observe(
+            written
+                .map(|reached| log_id(&reached))
+                .filter(|id| *id != LogId::default()),
+        );
+        HighWaterMark {
+            path,
+            raft_id,
+            committed: Mutex::new(known),
+            written: Mutex::new(written),
+            peers_queried: watch::Sender::new(false),
+            rollback: watch::Sender::new(None),
+        }
+    }
+
+    /// Returns this manager's latest vote, as recorded in the file.
+    pub fn vote(&self) -> Option<Vote> {
+        self.written
+            .lock()
+            .map(|reached| Vote::new(reached.vote_term, reached.vote_leader))
+    }
+
+    /// Returns the newest committed entry if the file shows that this manager once had entries beyond `last`. A manager that merely lags behind has lost nothing.
+    pub fn lost_entry(&self, last: Option<LogId>) -> Option<LogId> {
+        let reached = (*self.written.lock())?;
+        let had_more = reached.own_index > last.map_or(0, |last| last.index);
+        self.committed()
+            .entry
+            .filter(|known| had_more && Some(*known) > last)
+    }
+
+    pub fn committed(&self) -> CommitPoint {
+        *self.committed.lock()
+    }
+
+    /// Records that `entry` is known to be committed.
+    pub fn observe(&self, entry: Option<LogId>) {
+        self.committed.lock().observe(entry);
+    }
+
+    /// Records that a node has seen the state at `index`.
+    pub fn observe_index(&self, index: u64) {
+        self.committed.lock().observe_index(index);
+    }
+
+    /// Whether a candidate whose log ends at `last` may become leader, as far as this manager knows.
+    pub fn may_lead(&self, last: Option<LogId>) -> bool {
+        *self.peers_queried.borrow() && self.committed().is_covered_by(last)
+    }
+
+    pub fn peers_queried(&self) -> bool {
+        *self.peers_queried.borrow()
+    }
+
+    pub fn set_peers_queried(&self) {
+        self.peers_queried.send_replace(true);
+    }
+
+    pub fn rollback(&self) -> watch::Receiver<Option<Rollback>> {
+        self.rollback.subscribe()
+    }
+
+    /// Records that this manager had acknowledged an entry beyond the current end of its log. Returns true if no rollback was recorded before.
+    pub fn record_rollback(&self, had: LogId, has: Option<LogId>) -> bool {
+        self.observe(Some(had));
+        let setback = Rollback {
+            acked_index: had.index,
+            stored_index: has.map_or(0, |last| last.index),
+        };
+        self.rollback.send_if_modified(|noted| {
+            let is_new = noted.is_none();
+            noted.get_or_insert(setback);
+            is_new
+        })
+    }
+
+    /// Persists the high-water mark and `vote`. `entry` is the newest committed entry that this manager has on disk. Blocking.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written. The old file is then kept.
+    pub fn store(&self, entry: Option<LogId>, vote: &Vote) -> Result<(), HighWaterMarkError> {
+        self.observe(entry);
+        let known = self.committed().entry.unwrap_or_default();
+        let mut written = self.written.lock();
+        let own_before = written.map_or(0, |reached| reached.own_index);
+        let reached = MarkRecord {
+            raft_id: self.raft_id,
+            term: known.leader_id.term,
+            leader: known.leader_id.node_id,
+            index: known.index,
+            own_index: own_before.max(entry.map_or(0, |entry| entry.index)),
+            vote_term: vote.leader_id.term,
+            vote_leader: vote.leader_id.node_id,
+        };
+        if *written == Some(reached) {
+            return Ok(());
+        }
+        let bytes = serde_json::to_vec(&reached).map_err(HighWaterMarkError::Encode)?;
+        write_private(&self.path, &bytes).map_err(HighWaterMarkError::Write)?;
+        *written = Some(reached);
+        Ok(())
+    }
+}
+
+fn log_id(reached: &MarkRecord) -> LogId {
+    LogId::new(
+        CommittedLeaderId::new(reached.term, reached.leader),
+        reached.index,
+    )
+}
+
+fn parse(path: &Path, bytes: &[u8]) -> Option<MarkRecord> {
+    match serde_json::from_slice(bytes) {
+        Ok(reached) => Some(reached),
+        Err(error) => {
+            tracing::warn!(
+                path = %path.display(), error = %chain(&error),
+                "the file with the commit high-water mark is damaged"
+            );
+            None
+        }
+    }
+}
+
+/// Returns the path of the file for the store in `directory`.
+pub fn file_path(directory: &Path) -> PathBuf {
+    directory.with_file_name(FILE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(term: u64, index: u64) -> Option<LogId> {
+        Some(LogId::new(CommittedLeaderId::new(term, 1), index))
+    }
+
+    #[test]
+    fn only_who_has_all_that_is_known_to_be_committed_may_lead() {
+        let mut known = CommitPoint::default();
+        assert!(known.is_covered_by(None));
+        known.observe(id(2, 90));
+        known.observe(id(1, 95));
+        assert!(known.is_covered_by(id(2, 90)) && known.is_covered_by(id(3, 91)));
+        assert!(!known.is_covered_by(id(2, 89)) && !known.is_covered_by(None));
+        known.observe_index(92);
+        assert!(!known.is_covered_by(id(3, 91)) && known.is_covered_by(id(3, 92)));
+        assert_eq!(known.index(), 92);
+    }
+
+    #[test]
+    fn the_file_outlives_the_store_and_belongs_to_one_raft_id() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = directory.path().join("raft");
+        let past = HighWaterMark::open(&store, 2, false);
+        assert_eq!((past.vote(), past.committed()), (None, CommitPoint::default()));
+        past.store(id(3, 7), &Vote::new(4, 1)).unwrap();
+        let again = HighWaterMark::open(&store, 2, false);
+        assert_eq!(again.vote(), Some(Vote::new(4, 1)));
+        assert!(again.committed().is_covered_by(id(3, 7)) && !again.committed().is_covered_by(id(3, 6)));
+        assert_eq!(
+            HighWaterMark::open(&store, 3, false).committed(),
+            CommitPoint::default()
+        );
+        std::fs::write(file_path(&store), b"{").unwrap();
+        assert_eq!(
+            HighWaterMark::open(&store, 2, false).committed(),
+            CommitPoint::default()
+        );
+    }
+
+    #[test]
+    fn a_manager_that_has_only_heard_of_entries_has_not_lost_them() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = directory.path().join("raft");
+        let past = HighWaterMark::open(&store, 2, false);
+        past.observe(id(3, 52));
+        past.store(id(3, 49), &Vote::new(3, 1)).unwrap();
+        let again = HighWaterMark::open(&store, 2, false);
+        assert!(!again.committed().is_covered_by(id(3, 49)));
+        assert_eq!(again.lost_entry(id(3, 49)), None);
+        assert_eq!(again.lost_entry(id(3, 48)), id(3, 52));
+    }
+
+    #[test]
+    fn nobody_is_voted_for_before_the_others_were_asked() {
+        let directory = tempfile::tempdir().unwrap();
+        let past = HighWaterMark::open(&directory.path().join("raft"), 2, false);
+        assert!(!past.may_lead(id(9, 9)));
+        past.set_peers_queried();
+        assert!(past.may_lead(id(9, 9)));
+        assert!(past.record_rollback(id(9, 12).unwrap(), id(9, 9)));
+        assert!(
+            !past.record_rollback(id(9, 10).unwrap(), id(9, 9)),
+            "it was noted"
+        );
+        assert!(!past.may_lead(id(9, 11)) && past.may_lead(id(9, 12)));
+        let noted = past.rollback().borrow().unwrap();
+        assert_eq!(
+            noted,
+            Rollback {
+                acked_index: 12,
+                stored_index: 9
+            }
+        );
+        assert!(noted.message(id(9, 11)).contains("It votes only for"));
+        assert!(noted.message(id(9, 12)).contains("It has copied the rest"));
+    }
+}

@@ -1,0 +1,217 @@
+//! Records when this manager last heard from a leader, and which votes it promised to candidates. This record determines when the manager may vote or campaign. `election.rs` runs the elections.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::types::*;
+
+/// This member's contact with leaders, and its promises to candidates. One lock covers both, because an acknowledged leader relies on this member not voting for anybody else during the lease.
+#[derive(Default)]
+pub struct LeaderLease {
+    state: Mutex<LeaseState>,
+}
+
+#[derive(Default)]
+struct LeaseState {
+    /// The term and time of the last leader contact.
+    leader: Option<(u64, Instant)>,
+    /// The term of a leader whose last heartbeat said that it has no quorum.
+    lacks_quorum: Option<u64>,
+    /// When this member started again. The member may have promised a leader its lease just before.
+    restarted: Option<Instant>,
+    /// When the election timer was last reset.
+    timer: Option<Instant>,
+    /// The latest term in which this member voted or campaigned. Leaders of earlier terms are rejected.
+    min_term: u64,
+    /// This member is campaigning, and does not know the term yet.
+    is_campaigning: bool,
+    /// This member is running a pre-vote.
+    is_pre_voting: bool,
+    /// This member has deferred to another candidate since the last leader contact.
+    has_deferred: bool,
+}
+
+impl LeaderLease {
+    /// For a member that starts with `vote` on its disk. The promises of its last run still bind the member.
+    pub fn new(vote: Option<Vote>) -> LeaderLease {
+        let state = LeaseState {
+            restarted: vote.map(|_| Instant::now()),
+            min_term: vote.map_or(0, |vote| vote.leader_id.term),
+            ..LeaseState::default()
+        };
+        LeaderLease {
+            state: Mutex::new(state),
+        }
+    }
+
+    /// Records whether the leader of `term` reports a quorum. A leader without a quorum does not count as the swarm's leader.
+    pub fn record_quorum(&self, term: u64, lacks_quorum: bool) {
+        self.state.lock().lacks_quorum = lacks_quorum.then_some(term);
+    }
+
+    /// Whether this member has not voted or campaigned in any term after `term`.
+    pub fn accepts_term(&self, term: u64) -> bool {
+        self.state.lock().accepts_term(term)
+    }
+
+    /// Whether this member may currently owe a leader the promise not to vote for anybody else.
+    pub fn is_bound(&self, lease: Duration) -> bool {
+        self.state.lock().is_bound(lease)
+    }
+
+    /// Records contact with the leader of `term`. Returns false if this member no longer accepts that term.
+    pub fn record_contact(&self, term: u64) -> bool {
+        let mut state = self.state.lock();
+        if !state.accepts_term(term) {
+            return false;
+        }
+        let now = Instant::now();
+        state.leader = Some((term, now));
+        state.timer = Some(now);
+        state.has_deferred = false;
+        true
+    }
+
+    /// Must be called before this member votes in `term`. Returns false if it is still bound by a leader's lease.
+    pub fn try_release(&self, term: u64, lease: Duration) -> bool {
+        let mut state = self.state.lock();
+        if state.is_bound(lease) {
+            return false;
+        }
+        state.min_term = state.min_term.max(term);
+        true
+    }
+
+    /// Must be called before this member campaigns. If it returns true, [`Self::set_campaign_term`] must follow.
+    pub fn try_begin_campaign(&self, lease: Duration) -> bool {
+        let mut state = self.state.lock();
+        if state.has_contact_within(lease) {
+            return false;
+        }
+        state.is_campaigning = true;
+        true
+    }
+
+    pub fn set_campaign_term(&self, term: u64) {
+        let mut state = self.state.lock();
+        state.is_campaigning = false;
+        state.min_term = state.min_term.max(term);
+    }
+
+    /// Handles another member's pre-vote. Simultaneous candidates split the vote, so this member lets the other go first. If both are in a pre-vote, the longer log goes first, then the greater Raft id. Defers only once until the next leader contact, so that a member that cannot win does not block the others.
+    pub fn defer_to_candidate(&self, other: (Option<LogId>, u64), own: (Option<LogId>, u64)) {
+        let mut state = self.state.lock();
+        let goes_first = if state.is_pre_voting {
+            other > own
+        } else {
+            other.0 >= own.0
+        };
+        if goes_first && !state.has_deferred {
+            state.has_deferred = true;
+            state.timer = Some(Instant::now());
+        }
+    }
+
+    pub(super) fn set_pre_voting(&self, asks: bool) {
+        self.state.lock().is_pre_voting = asks;
+    }
+
+    /// Resets the election timer after a vote, to give the candidate time to win.
+    pub fn record_vote(&self) {
+        self.state.lock().timer = Some(Instant::now());
+    }
+
+    /// Whether there was leader contact within `period`.
+    pub fn has_contact_within(&self, period: Duration) -> bool {
+        self.state.lock().has_contact_within(period)
+    }
+
+    /// The last leader's term, if it made contact within `period` and has a quorum.
+    pub fn leader_within(&self, period: Duration) -> Option<u64> {
+        let state = self.state.lock();
+        let (term, _) = state.leader.filter(|_| state.has_contact_within(period))?;
+        (state.lacks_quorum != Some(term)).then_some(term)
+    }
+
+    pub(super) fn timer(&self) -> Option<Instant> {
+        self.state.lock().timer
+    }
+}
+
+impl LeaseState {
+    fn accepts_term(&self, term: u64) -> bool {
+        !self.is_campaigning && term >= self.min_term
+    }
+
+    fn is_bound(&self, lease: Duration) -> bool {
+        self.has_contact_within(lease) || self.restarted.is_some_and(|at| at.elapsed() < lease)
+    }
+
+    fn has_contact_within(&self, period: Duration) -> bool {
+        self.leader.is_some_and(|(_, at)| at.elapsed() < period)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::CommittedLeaderId;
+
+    use super::*;
+    use crate::raft::timing::LEASE;
+
+    fn log_id(term: u64, index: u64) -> Option<LogId> {
+        Some(LogId::new(CommittedLeaderId::new(term, 1), index))
+    }
+
+    #[test]
+    fn a_leader_that_was_given_up_is_heard_no_more() {
+        let (hearing, lease) = (LeaderLease::default(), Duration::from_secs(3600));
+        assert!(hearing.record_contact(2));
+        assert!(!hearing.try_release(3, lease) && !hearing.try_begin_campaign(lease));
+        assert!(hearing.record_contact(2), "the refusal changed nothing");
+        assert!(hearing.try_release(3, Duration::ZERO), "it hands over");
+        assert!(!hearing.record_contact(2) && hearing.record_contact(3));
+        assert!(hearing.try_begin_campaign(Duration::ZERO));
+        assert!(!hearing.record_contact(9), "its own term is not known yet");
+        hearing.set_campaign_term(5);
+        assert!(!hearing.record_contact(4) && hearing.record_contact(5));
+        assert_eq!(hearing.leader_within(lease), Some(5));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn promises_outlast_a_restart() {
+        let lease = LEASE;
+        let hearing = LeaderLease::new(Some(Vote::new(5, 2)));
+        assert!(!hearing.record_contact(4), "the member has voted in term 5");
+        assert!(!hearing.try_release(6, lease), "a leader may rely on the lease");
+        tokio::time::advance(lease).await;
+        assert!(hearing.try_release(6, lease));
+        assert!(LeaderLease::new(None).try_release(1, lease));
+    }
+
+    #[test]
+    fn of_two_that_want_to_stand_one_waits() {
+        let waits = |asks: bool, other: (Option<LogId>, u64), own: (Option<LogId>, u64)| {
+            let hearing = LeaderLease::default();
+            hearing.set_pre_voting(asks);
+            hearing.defer_to_candidate(other, own);
+            hearing.timer().is_some()
+        };
+        let log = log_id(2, 10);
+        assert!(waits(false, (log, 1), (log, 2)) && waits(false, (log, 2), (log, 1)));
+        assert!(!waits(true, (log, 1), (log, 2)) && waits(true, (log, 2), (log, 1)));
+        assert!(!waits(false, (log_id(2, 9), 3), (log, 2)), "it cannot win");
+    }
+
+    #[test]
+    fn one_that_cannot_win_keeps_nobody_from_standing() {
+        let hearing = LeaderLease::default();
+        hearing.defer_to_candidate((None, 1), (None, 2));
+        let first = hearing.timer();
+        assert!(first.is_some());
+        hearing.defer_to_candidate((None, 1), (None, 2));
+        assert_eq!(hearing.timer(), first);
+    }
+}

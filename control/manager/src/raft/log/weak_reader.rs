@@ -1,0 +1,61 @@
+//! Reads the Raft log while the manager runs, for checks that openraft does not make (`raft/admission.rs`, `raft/rollback_detection.rs`). This reader
+//! does not keep the store open, so that a stopped manager can start again.
+
+use std::ops::Bound;
+use std::sync::{Arc, Weak};
+
+use super::LogError;
+use super::disk::Shared;
+use crate::raft::types::*;
+
+/// Returns no data once the store is closed.
+#[derive(Clone)]
+pub struct WeakLogReader(Weak<Shared>);
+
+impl WeakLogReader {
+    pub(super) fn new(shared: &Arc<Shared>) -> WeakLogReader {
+        WeakLogReader(Arc::downgrade(shared))
+    }
+
+    /// For tests: adds `delay` to every later write.
+    #[cfg(test)]
+    pub fn slow_down(&self, delay: std::time::Duration) {
+        self.0.upgrade().expect("the store is open").delay.set(delay);
+    }
+
+    /// The last entry that was appended.
+    pub fn tip(&self) -> Option<LogId> {
+        *self.0.upgrade()?.tip.lock()
+    }
+
+    /// Whether all entries up to `index` are on disk. True for a closed store, which has flushed everything.
+    pub fn is_on_disk(&self, index: u64) -> bool {
+        self.0.upgrade().is_none_or(|shared| {
+            let pending = shared.pending.read();
+            pending.keys().next().is_none_or(|first| *first > index)
+        })
+    }
+
+    /// The bytes of the entries from `index` on.
+    pub fn bytes_from(&self, index: u64) -> u64 {
+        self.0
+            .upgrade()
+            .map_or(0, |shared| shared.sizes.lock().bytes_from(index))
+    }
+
+    /// The last entry to purge so that the entries up to `end` take at most `limit` bytes. `None` if they already fit.
+    pub fn excess(&self, end: u64, limit: u64) -> Option<u64> {
+        self.0.upgrade()?.sizes.lock().excess(end, limit)
+    }
+
+    /// The entries of a range that still exist. Blocking.
+    pub fn entries(&self, range: std::ops::RangeInclusive<u64>) -> Result<Vec<LogEntry>, LogError> {
+        match self.0.upgrade() {
+            Some(shared) => shared.read_stored(
+                (Bound::Included(*range.start()), Bound::Included(*range.end())),
+                u64::MAX,
+            ),
+            None => Ok(Vec::new()),
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Numbers this manager's commands, so that a command is not applied twice if it is resent after a lost response. `control/orchestrator/src/response_cache.rs` keeps the responses for such retries.
+
+use std::collections::BTreeSet;
+
+use parking_lot::Mutex;
+use skep_model::RequestId;
+
+pub struct RequestIds {
+    /// A random id, chosen anew at every start because the numbering restarts.
+    proposer: u64,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    last: u64,
+    /// The numbers of the commands whose callers still wait for a result.
+    waiting: BTreeSet<u64>,
+}
+
+/// A command that awaits its response. Once this is dropped, the state machine may forget the response.
+pub struct PendingRequest<'a> {
+    ids: &'a RequestIds,
+    pub ticket: RequestId,
+}
+
+impl Default for RequestIds {
+    fn default() -> RequestIds {
+        RequestIds {
+            proposer: rand::random(),
+            state: Mutex::default(),
+        }
+    }
+}
+
+impl RequestIds {
+    pub fn allocate(&self) -> PendingRequest<'_> {
+        let mut state = self.state.lock();
+        state.last += 1;
+        let number = state.last;
+        state.waiting.insert(number);
+        let ticket = RequestId {
+            proposer: self.proposer,
+            number,
+            first_pending: state.waiting.first().copied().unwrap_or(number),
+        };
+        PendingRequest { ids: self, ticket }
+    }
+}
+
+impl Drop for PendingRequest<'_> {
+    fn drop(&mut self) {
+        self.ids.state.lock().waiting.remove(&self.ticket.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ticket_names_the_oldest_that_somebody_waits_for() {
+        let tickets = RequestIds::default();
+        let (first, second) = (tickets.allocate(), tickets.allocate());
+        assert_eq!((first.ticket.number, first.ticket.first_pending), (1, 1));
+        assert_eq!((second.ticket.number, second.ticket.first_pending), (2, 1));
+        drop(second);
+        assert_eq!(tickets.allocate().ticket.first_pending, 1);
+        drop(first);
+        let last = tickets.allocate().ticket;
+        assert_eq!((last.number, last.first_pending), (4, 4));
+    }
+}

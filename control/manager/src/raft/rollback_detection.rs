@@ -1,0 +1,159 @@
+//! Checks after a start whether this manager's disk was rolled back. The evidence comes from the other managers and from nodes.
+//! Decides how long the manager waits for answers before it votes, and when it stops with "its disk was set back". Also records the
+//! newest committed entry for the next start.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use skep_common::chain;
+use skep_model::CommitProof;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::audit::{hash_states, report_hashes};
+use super::group::Group;
+use super::propose::Proposer;
+use super::types::*;
+use crate::ca::commit_proof;
+
+/// How long an unresponsive member is queried before this manager votes without its response. Nodes look for a manager at least every two seconds, and report the latest index they have seen.
+const PEER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How often the newest committed entry is persisted.
+const PERSIST_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs the tasks that prevent this member from continuing with a rolled-back log. Never returns.
+pub async fn run_rollback_detection(group: Arc<Group>) {
+    tokio::join!(
+        query_peers(group.clone()),
+        persist_periodically(group.clone()),
+        hash_states(group.clone()),
+        report_hashes(group),
+    );
+}
+
+/// Asks every other voter what is committed. This member grants no votes until that is done.
+async fn query_peers(group: Arc<Group>) {
+    if group.history().last().is_none() {
+        // A new member has no entries that it could have lost.
+        group.history().high_water_mark.set_peers_queried();
+        return;
+    }
+    let Some(membership) = group.known_membership().await else {
+        return;
+    };
+    let end = Instant::now() + PEER_WAIT_TIMEOUT;
+    let own = group.raft_id();
+    let mut silent: BTreeMap<u64, Member> = membership
+        .voter_ids()
+        .filter(|id| *id != own)
+        .filter_map(|id| Some((id, membership.get_node(&id)?.clone())))
+        .collect();
+    while !silent.is_empty() && Instant::now() < end {
+        let queries = silent.iter().map(|(id, member)| query_peer(&group, *id, member));
+        for id in join_all(queries).await.into_iter().flatten() {
+            silent.remove(&id);
+        }
+        if !silent.is_empty() {
+            sleep(RETRY_DELAY).await;
+        }
+    }
+    group.history().high_water_mark.set_peers_queried();
+    halt_if_entries_lost(&group, &membership).await;
+}
+
+/// Asks a member for its newest committed entry. Returns the member's Raft id if it responded.
+async fn query_peer(group: &Group, raft_id: u64, member: &Member) -> Option<u64> {
+    let reply = group.peers().query_status(member, QUERY_TIMEOUT).await?;
+    group
+        .history()
+        .high_water_mark
+        .observe(reply.committed.map(Into::into));
+    Some(raft_id)
+}
+
+/// Returns the address of another reachable member that is, or follows, a leader with a quorum. Also works after this manager has stopped.
+pub async fn find_peer_with_leader(group: &Group) -> Option<String> {
+    let membership = group.membership();
+    let others = membership.voter_ids().filter(|id| *id != group.raft_id());
+    let members: Vec<Member> = others
+        .filter_map(|id| membership.get_node(&id).cloned())
+        .collect();
+    let queries = members.iter().map(async |member| {
+        let reply = group.peers().query_status(member, QUERY_TIMEOUT).await?;
+        (reply.has_leader && !reply.leader_lacks_quorum).then(|| member.address.clone())
+    });
+    join_all(queries).await.into_iter().flatten().next()
+}
+
+/// Periodically persists this member's commit high-water mark.
+async fn persist_periodically(group: Arc<Group>) {
+    loop {
+        sleep(PERSIST_INTERVAL).await;
+        persist_high_water_mark(&group).await;
+    }
+}
+
+/// Halts a sole manager that has lost committed entries, because no other manager can supply them.
+async fn halt_if_entries_lost(group: &Group, membership: &Membership) {
+    let (known, last) = (
+        group.history().high_water_mark.committed(),
+        group.history().last(),
+    );
+    let is_alone = membership.voter_ids().eq([group.raft_id()]);
+    if is_alone && last.is_some() && !known.is_covered_by(last) {
+        group.halt(format!(
+            "The data of this manager ends with entry {} of the swarm's log, but it had been at entry {}: its disk was set back. \
+             No other manager has the rest. To go on without it, run `docker swarm init --force-new-cluster` here.",
+            last.map_or(0, |last| last.index),
+            known.index(),
+        )).await;
+    }
+}
+
+/// Persists this member's commit high-water mark. Its last applied entry counts only if that entry is on disk.
+pub async fn persist_high_water_mark(group: &Arc<Group>) {
+    let group = group.clone();
+    let vote = group.raft().metrics().borrow().vote;
+    let store = move || {
+        let history = group.history();
+        let applied = history.lineage.borrow().last();
+        let safe = applied.filter(|applied| history.log.is_on_disk(applied.index));
+        history.high_water_mark.store(safe, &vote)
+    };
+    match tokio::task::spawn_blocking(store).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => {
+            tracing::warn!(error = %chain(&error), "cannot persist the commit high-water mark");
+        }
+        Err(error) => tracing::error!(error = %chain(&error), "cannot persist the commit high-water mark"),
+    }
+}
+
+/// Handles a node's report of the latest log index that it has seen. A leader that is behind this index halts, so that nothing is built on its outdated state.
+pub async fn check_node_index(proposer: &Proposer, node_id: &str, seen: &CommitProof) {
+    let group = proposer.group();
+    let state = group.state().borrow().clone();
+    let is_proof = state
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| commit_proof::is_valid(&cluster.commit_proof_key, seen));
+    if !is_proof {
+        return;
+    }
+    group.history().high_water_mark.observe_index(seen.index);
+    // Confirm leadership with a quorum first. A deposed leader also lags behind the nodes, but it will soon learn of the new leader.
+    if seen.index > state.index
+        && let Ok(Ok(Some(index))) = timeout(QUERY_TIMEOUT, proposer.read_index_local()).await
+        && index < seen.index
+    {
+        group.halt(format!(
+            "Node {node_id} has worked by entry {} of the swarm's log, but the managers in reach have no more than {index}: the disk of \
+             one of them was set back. If a manager that is away has the rest, have the others leave, run \
+             `docker swarm init --force-new-cluster` there, and join them again. To go on without it, run it here.",
+            seen.index,
+        )).await;
+    }
+}

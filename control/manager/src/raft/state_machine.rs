@@ -1,0 +1,428 @@
+//! Applies committed commands to the swarm's state, and reads and writes the snapshot file. Stops the manager if the swarm needs a
+//! newer version of Skep ("install a newer version on this node"). `snapshots.rs` decides when to take a snapshot.
+//!
+//! The state is in memory and is published after every batch of entries. The snapshot is one encrypted file, replaced atomically.
+
+use std::io::Cursor;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use openraft::storage::RaftStateMachine;
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
+use parking_lot::Mutex;
+use prost::Message;
+use skep_common::{FileContext, FileError, disk, if_found};
+use skep_model::{Command, Timestamp};
+use skep_orchestrator::snapshot::{SnapshotError, decode, encode};
+use skep_orchestrator::state::ClusterState;
+use tokio::sync::watch;
+
+use super::batch::unpack;
+use super::halt::{Halt, write_error_reason};
+use super::lineage::Lineage;
+use super::record::*;
+use super::seal::{SealError, Sealer};
+use super::types::*;
+use crate::ca::identity::{IdentityError, write_private};
+
+const SNAPSHOT: &str = "snapshot";
+
+#[derive(Debug, thiserror::Error)]
+pub enum MachineError {
+    #[error(transparent)]
+    Read(#[from] FileError),
+    #[error("write the snapshot")]
+    Write(#[source] IdentityError),
+    #[error(transparent)]
+    Seal(#[from] SealError),
+    #[error("the snapshot does not decode")]
+    Record(#[source] prost::DecodeError),
+    #[error(transparent)]
+    State(#[from] SnapshotError),
+    #[error("the command at index {index} does not decode")]
+    Command { index: u64, source: prost::DecodeError },
+    #[error(
+        "the command at index {index} is of a later version of Skep: install a newer version on this node"
+    )]
+    Unknown { index: u64 },
+    #[error(
+        "the swarm is at feature level {level}, and this version of Skep supports level {newest} at most: install a newer version on this node"
+    )]
+    Level { level: u32, newest: u32 },
+    #[error("the task that reads or writes the snapshot failed")]
+    Task(#[source] tokio::task::JoinError),
+}
+
+/// The snapshot's location and encryption.
+#[derive(Clone)]
+struct SnapshotFile {
+    path: PathBuf,
+    sealer: Arc<Sealer>,
+    /// Stops the manager when the file cannot be written, or nothing can be applied any more.
+    halt: Halt,
+    /// The size of the file; 0 while there is none.
+    bytes: Arc<AtomicU64>,
+    /// The last entry of the snapshot that is on the disk.
+    end: watch::Sender<Option<LogId>>,
+    /// Held while the file is written: openraft may install a snapshot from the leader while it builds another one.
+    writing: Arc<Mutex<()>>,
+}
+
+/// openraft's state machine.
+pub struct StateMachine {
+    state: Arc<ClusterState>,
+    applied: Lineage,
+    membership: StoredMembership,
+    published: watch::Sender<Arc<ClusterState>>,
+    lineage: watch::Sender<Lineage>,
+    /// States that are to be hashed. `time` is the timestamp of the last command.
+    due: watch::Sender<Arc<ClusterState>>,
+    time: Timestamp,
+    file: SnapshotFile,
+    /// The newest feature level that this manager supports.
+    newest_level: u32,
+}
+
+impl StateMachine {
+    /// Starts from the snapshot, if there is one. Fails if this manager does not support the swarm's feature level. Blocking.
+    pub fn open(
+        path: &Path,
+        sealer: Arc<Sealer>,
+        newest_level: u32,
+        halt: Halt,
+    ) -> Result<StateMachine, MachineError> {
+        let file = SnapshotFile {
+            path: path.to_path_buf(),
+            sealer,
+            halt,
+            bytes: Arc::default(),
+            end: watch::Sender::new(None),
+            writing: Arc::default(),
+        };
+        let mut machine = StateMachine {
+            state: Arc::new(ClusterState::default()),
+            applied: Lineage::default(),
+            membership: StoredMembership::default(),
+            published: watch::channel(Arc::new(ClusterState::default())).0,
+            lineage: watch::Sender::new(Lineage::default()),
+            due: watch::Sender::new(Arc::new(ClusterState::default())),
+            time: 0,
+            file,
+            newest_level,
+        };
+        if let Some(record) = machine.file.load()? {
+            let (state, applied) = decode_snapshot(&record)?;
+            machine.file.end.send_replace(applied.last());
+            machine.restore(state, applied, &record.meta.into());
+            machine.check_level(&machine.state)?;
+        }
+        Ok(machine)
+    }
+
+    /// Rejects a state of a later feature level, which this version would misinterpret.
+    fn check_level(&self, state: &ClusterState) -> Result<(), MachineError> {
+        match state.level() {
+            level if level > self.newest_level => Err(MachineError::Level {
+                level,
+                newest: self.newest_level,
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Halts the manager because nothing more can be applied. The Raft core stops with this error.
+    fn halt(&self, error: &MachineError) {
+        self.file.halt.permanently(error.to_string());
+    }
+
+    /// The applied state and its changes.
+    pub fn subscribe(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.published.subscribe()
+    }
+
+    /// Which leader wrote each applied entry. Updated before the state is published.
+    pub fn lineage(&self) -> watch::Receiver<Lineage> {
+        self.lineage.subscribe()
+    }
+
+    /// States that are to be hashed.
+    pub fn due(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.due.subscribe()
+    }
+
+    /// A live counter of the snapshot's size in bytes.
+    pub fn snapshot_bytes(&self) -> Arc<AtomicU64> {
+        self.file.bytes.clone()
+    }
+
+    /// The last entry of the snapshot that is on the disk. The channel closes when no snapshot can be stored any more.
+    pub fn snapshot_end(&self) -> watch::Receiver<Option<LogId>> {
+        self.file.end.subscribe()
+    }
+
+    fn publish(&self) {
+        self.lineage.send_replace(self.applied.clone());
+        self.published.send_replace(self.state.clone());
+    }
+
+    fn restore(&mut self, state: ClusterState, applied: Lineage, meta: &SnapshotMeta) {
+        self.state = Arc::new(state);
+        self.applied = applied;
+        self.membership = meta.last_membership.clone();
+        self.publish();
+    }
+
+    fn apply_one(&mut self, entry: LogEntry) -> Result<ApplyResponse, MachineError> {
+        let index = entry.log_id.index;
+        self.applied.push(entry.log_id);
+        let state = Arc::make_mut(&mut self.state);
+        match entry.payload {
+            EntryPayload::Blank => {
+                state.index = index;
+                Ok(ApplyResponse::default())
+            }
+            EntryPayload::Membership(membership) => {
+                state.index = index;
+                self.membership = StoredMembership::new(Some(entry.log_id), membership);
+                Ok(ApplyResponse::default())
+            }
+            EntryPayload::Normal(proposal) => {
+                let commands = unpack(&proposal).map_err(|source| MachineError::Command { index, source })?;
+                self.apply_commands(index, &commands)
+            }
+        }
+    }
+
+    fn apply_commands(&mut self, index: u64, commands: &[Command]) -> Result<ApplyResponse, MachineError> {
+        let (mut results, mut is_hashed) = (Vec::new(), false);
+        for command in commands {
+            if command.change.is_none() {
+                return Err(MachineError::Unknown { index });
+            }
+            results.push(
+                Arc::make_mut(&mut self.state)
+                    .apply(index, command)
+                    .encode_to_vec(),
+            );
+            self.check_level(&self.state)?;
+            is_hashed |= is_hash_due(std::mem::replace(&mut self.time, command.now), command.now);
+        }
+        // Managers compare their hashes by index, so every manager must hash the state after the whole entry.
+        if is_hashed {
+            self.due.send_replace(self.state.clone());
+        }
+        Ok(ApplyResponse(results))
+    }
+}
+
+/// Decodes a snapshot's state and lineage.
+fn decode_snapshot(record: &SnapshotRecord) -> Result<(ClusterState, Lineage), MachineError> {
+    let body = BodyRecord::decode(record.body.as_slice()).map_err(MachineError::Record)?;
+    let firsts = body.firsts.into_iter().map(LogId::from).collect();
+    let last = record.meta.last_log_id.map(LogId::from);
+    Ok((decode(&body.state)?, Lineage::new(firsts, last)))
+}
+
+impl SnapshotFile {
+    fn load(&self) -> Result<Option<SnapshotRecord>, MachineError> {
+        let Some(bytes) = if_found(disk::read(&self.path)).on_file("read the snapshot", &self.path)? else {
+            return Ok(None);
+        };
+        self.bytes.store(bytes.len() as u64, Ordering::Relaxed);
+        let (_, plain) = self.sealer.unseal(SNAPSHOT, 0, &bytes)?;
+        SnapshotRecord::decode(plain.as_slice())
+            .map(Some)
+            .map_err(MachineError::Record)
+    }
+
+    /// Durable when this returns; a crash before leaves the old snapshot. Keeps a newer snapshot, because the log may no longer have the
+    /// entries between the two.
+    fn store(&self, record: &SnapshotRecord) -> Result<(), MachineError> {
+        let _writing = self.writing.lock();
+        let end = record.meta.last_log_id.map(LogId::from);
+        let is_outdated = end < *self.end.borrow();
+        if is_outdated {
+            return Ok(());
+        }
+        let term = record.meta.last_log_id.map_or(0, |id| id.term);
+        let sealed = self.sealer.seal(SNAPSHOT, 0, term, &record.encode_to_vec())?;
+        let written = write_private(&self.path, &sealed);
+        if let Err(IdentityError::Write { source, .. }) = &written {
+            self.halt.temporarily(write_error_reason(source));
+        }
+        written.map_err(MachineError::Write)?;
+        self.bytes.store(sealed.len() as u64, Ordering::Relaxed);
+        self.end.send_replace(end);
+        Ok(())
+    }
+}
+
+/// Runs work whose cost grows with the state on a blocking thread.
+async fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, MachineError> + Send + 'static,
+) -> Result<T, MachineError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(MachineError::Task)?
+}
+
+fn read_error(error: MachineError) -> StorageError {
+    StorageIoError::read_state_machine(&error).into()
+}
+
+fn write_error(error: MachineError) -> StorageError {
+    StorageIoError::write_snapshot(None, &error).into()
+}
+
+fn to_snapshot(record: SnapshotRecord) -> Snapshot<TypeConfig> {
+    Snapshot {
+        meta: record.meta.into(),
+        snapshot: Box::new(Cursor::new(record.body)),
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotBuilder = StateSnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+        Ok((self.applied.last(), self.membership.clone()))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ApplyResponse>, StorageError>
+    where
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let mut results = Vec::new();
+        for entry in entries {
+            let log_id = entry.log_id;
+            let result = self.apply_one(entry).map_err(|error| {
+                self.halt(&error);
+                StorageIoError::apply(log_id, &error)
+            })?;
+            results.push(result);
+        }
+        self.publish();
+        Ok(results)
+    }
+
+    async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {
+        StateSnapshotBuilder {
+            state: self.state.clone(),
+            applied: self.applied.clone(),
+            membership: self.membership.clone(),
+            file: self.file.clone(),
+        }
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
+        Ok(Box::new(Cursor::new(Vec::new())))
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: Box<Cursor<Vec<u8>>>,
+    ) -> Result<(), StorageError> {
+        let record = SnapshotRecord {
+            meta: meta.into(),
+            body: snapshot.into_inner(),
+        };
+        let decoded = in_background(move || Ok((decode_snapshot(&record)?, record))).await;
+        let ((state, applied), record) = decoded.map_err(read_error)?;
+        if let Err(error) = self.check_level(&state) {
+            self.halt(&error);
+            return Err(write_error(error));
+        }
+        let file = self.file.clone();
+        in_background(move || file.store(&record))
+            .await
+            .map_err(write_error)?;
+        self.restore(state, applied, meta);
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
+        let file = self.file.clone();
+        let record = in_background(move || file.load()).await;
+        Ok(record.map_err(read_error)?.map(to_snapshot))
+    }
+}
+
+/// Builds a snapshot of the state at one index while later entries are applied.
+pub struct StateSnapshotBuilder {
+    state: Arc<ClusterState>,
+    applied: Lineage,
+    membership: StoredMembership,
+    file: SnapshotFile,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
+        let last_log_id = self.applied.last();
+        let at = last_log_id.map_or_else(
+            || "0-0".to_string(),
+            |id| format!("{}-{}", id.leader_id.term, id.index),
+        );
+        let meta = SnapshotMeta {
+            last_log_id,
+            last_membership: self.membership.clone(),
+            snapshot_id: format!("{at}-{:08x}", rand::random::<u32>()),
+        };
+        let firsts = self.applied.firsts().iter().copied().map(Into::into).collect();
+        let (state, file) = (self.state.clone(), self.file.clone());
+        let stored = in_background(move || {
+            let state = encode(&state);
+            let record = SnapshotRecord {
+                meta: (&meta).into(),
+                body: BodyRecord { state, firsts }.encode_to_vec(),
+            };
+            file.store(&record).map(|()| record)
+        });
+        stored.await.map(to_snapshot).map_err(write_error)
+    }
+}
+
+/// The interval between state hashes, in nanoseconds of command time, so that all members hash at the same entries.
+const HASH_INTERVAL: Timestamp = 60_000_000_000;
+
+/// Whether a hash is due at a command with timestamp `now`. `last` is the previous command's.
+fn is_hash_due(last: Timestamp, now: Timestamp) -> bool {
+    last / HASH_INTERVAL != now / HASH_INTERVAL
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::CommittedLeaderId;
+    use skep_model::{Change, CreateNetwork, RequestId};
+    use skep_orchestrator::feature_level::LATEST;
+
+    use super::*;
+    use crate::raft::batch::pack;
+
+    #[tokio::test]
+    async fn an_entry_is_hashed_as_a_whole_and_a_repeated_command_keeps_its_first_answer() {
+        let directory = tempfile::tempdir().unwrap();
+        let sealer = Sealer::open(&directory.path().join("key"), "swarm", "node", None).unwrap();
+        let path = directory.path().join("snapshot");
+        let mut machine = StateMachine::open(&path, Arc::new(sealer), LATEST, Halt::default()).unwrap();
+        let command = |number| Command {
+            now: HASH_INTERVAL,
+            change: Some(Change::CreateNetwork(CreateNetwork::default())),
+            request_id: Some(RequestId {
+                proposer: 1,
+                number,
+                first_pending: 1,
+            }),
+        };
+        let entry = |index, numbers: [u64; 2]| LogEntry {
+            log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
+            payload: EntryPayload::Normal(pack(numbers.map(|number| command(number).encode_to_vec()).into())),
+        };
+        let first = machine.apply([entry(1, [1, 2])]).await.unwrap().remove(0);
+        assert_eq!(*machine.due().borrow(), machine.state);
+        let second = machine.apply([entry(2, [3, 2])]).await.unwrap().remove(0);
+        assert_eq!(second.0[1], first.0[1]);
+        assert_ne!(second.0[0], first.0[1]);
+    }
+}

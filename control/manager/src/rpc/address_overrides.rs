@@ -1,0 +1,109 @@
+//! Keeps the new addresses of managers that have moved, until the Raft membership has them. Connections to those managers go to the
+//! new addresses. `raft/peer_discovery.rs` finds these addresses.
+//!
+//! These addresses are not stored. Every connection checks the other manager's certificate, so a wrong address does no harm.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use parking_lot::Mutex;
+
+/// Max number of hints. The oldest hint is dropped first.
+const MAX_HINTS: usize = 16;
+
+/// Overrides for the addresses of managers that have moved. All addresses are `host:port`.
+#[derive(Default)]
+pub struct AddressOverrides {
+    own: String,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// For each node id, the address in the membership and the current address.
+    moved: BTreeMap<String, (String, String)>,
+    /// Candidate addresses at which a manager may be reachable.
+    hints: VecDeque<String>,
+}
+
+impl AddressOverrides {
+    /// `own` is the address of this manager.
+    pub fn new(own: &str) -> AddressOverrides {
+        AddressOverrides {
+            own: own.to_string(),
+            inner: Mutex::default(),
+        }
+    }
+
+    pub fn own(&self) -> &str {
+        &self.own
+    }
+
+    /// Returns the address to dial for a node that is listed at `address`.
+    pub fn resolve(&self, node_id: &str, address: &str) -> String {
+        match self.inner.lock().moved.get(node_id) {
+            Some((listed, now)) if listed == address => now.clone(),
+            _ => address.to_string(),
+        }
+    }
+
+    /// Records that a manager which the membership lists at `listed` has reported the address `now`.
+    pub fn record(&self, node_id: &str, listed: &str, now: &str) {
+        let mut inner = self.inner.lock();
+        if listed == now {
+            inner.moved.remove(node_id);
+            return;
+        }
+        let new = (listed.to_string(), now.to_string());
+        if inner.moved.insert(node_id.to_string(), new.clone()) != Some(new) {
+            tracing::info!(node_id, listed, now, "a manager is at another address");
+        }
+    }
+
+    /// Forgets the managers for which `is_listed(node id, old address)` is no longer true.
+    pub fn retain(&self, is_listed: impl Fn(&str, &str) -> bool) {
+        let mut inner = self.inner.lock();
+        inner
+            .moved
+            .retain(|node_id, (listed, _)| is_listed(node_id, listed));
+    }
+
+    /// The new addresses of all managers that have moved.
+    pub fn addresses(&self) -> Vec<String> {
+        self.inner
+            .lock()
+            .moved
+            .values()
+            .map(|(_, now)| now.clone())
+            .collect()
+    }
+
+    pub fn add_hint(&self, address: &str) {
+        let hints = &mut self.inner.lock().hints;
+        hints.retain(|known| known != address);
+        hints.push_front(address.to_string());
+        hints.truncate(MAX_HINTS);
+    }
+
+    pub fn hints(&self) -> Vec<String> {
+        self.inner.lock().hints.iter().cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_counts_only_until_the_manager_is_back_or_listed_elsewhere() {
+        let moves = AddressOverrides::default();
+        moves.record("n1", "a:1", "b:1");
+        assert_eq!(moves.resolve("n1", "a:1"), "b:1");
+        assert_eq!(moves.resolve("n1", "c:1"), "c:1");
+        assert_eq!(moves.resolve("n2", "a:1"), "a:1");
+        moves.record("n1", "a:1", "a:1");
+        assert_eq!(moves.resolve("n1", "a:1"), "a:1");
+        moves.record("n1", "a:1", "b:1");
+        moves.retain(|_, listed| listed != "a:1");
+        assert_eq!(moves.resolve("n1", "a:1"), "a:1");
+    }
+}

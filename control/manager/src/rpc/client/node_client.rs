@@ -1,0 +1,372 @@
+//! A node's calls to the managers outside its session, for example to renew its certificate, leave the swarm, or become a manager.
+//! Other calls get an address for a standalone container, send a log, or open a connection to a container. Sets the timeouts, and
+//! returns the error "no manager answered".
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::seq::SliceRandom;
+use skep_model::*;
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status, Streaming};
+
+use crate::ca::Identity;
+use crate::ca::authority::{AuthorityError, generate_csr};
+use crate::rpc::byte_stream::{ByteStream, CHUNK_QUEUE_SIZE, Side, join_streams};
+use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Trust, describe_status, request_with_timeout};
+use crate::rpc::wire::ca_client::CaClient;
+use crate::rpc::wire::control_client::ControlClient;
+use crate::rpc::wire::logs_client::LogsClient;
+use crate::rpc::wire::membership_client::MembershipClient;
+use crate::rpc::wire::reverse_tunnel_client::ReverseTunnelClient;
+use crate::rpc::wire::{
+    JoinRequest, LogChunk, LogRequest, MembershipResponse, RenewRequest, TunnelChunk, TunnelRequest,
+};
+
+/// Same as the time that a manager waits for a new leader.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout of one join request of a new manager. It covers finding the leader and waiting for its response.
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(40);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+const NO_MANAGER: &str = "no manager is known";
+/// Max number of log and tunnel connections that are being opened at once. A manager aborts handshakes from an address that has too many (`rpc/core/unauthenticated.rs`).
+const MAX_CONCURRENT_DIALS: usize = 16;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    #[error("no manager answered: {last}")]
+    Unreachable { last: String },
+    /// The leader's state machine refused the request.
+    #[error("{}", .0.message)]
+    Refused(Rejection),
+    #[error(transparent)]
+    Authority(#[from] AuthorityError),
+    #[error("the manager's answer is not a certificate of this node")]
+    Certificate,
+}
+
+/// Calls whichever manager responds. A call fails if none responds in time, or if the leader refuses the request.
+pub struct NodeClient {
+    credentials: Credentials,
+    dialer: Dialer,
+    dial_permits: Semaphore,
+}
+
+impl NodeClient {
+    pub fn new(credentials: Credentials) -> NodeClient {
+        NodeClient {
+            dialer: Dialer::new(Trust::Member(credentials.clone()), Arc::default()),
+            credentials,
+            dial_permits: Semaphore::new(MAX_CONCURRENT_DIALS),
+        }
+    }
+
+    /// Calls the managers in random order until one handles the request. Skips a manager that is not the leader (`None`), is unreachable, or does not know this node yet. Any other failure ends the search, because the call may have taken effect.
+    async fn call<Q: Clone, T, F>(
+        &self,
+        deadline: Duration,
+        request: Q,
+        call: impl Fn(Channel, Request<Q>) -> F,
+    ) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<Option<T>, Status>>,
+    {
+        let end = Instant::now() + deadline;
+        let mut last = NO_MANAGER.to_string();
+        loop {
+            let mut managers = self.credentials.managers.borrow().addresses.clone();
+            managers.shuffle(&mut rand::rng());
+            for address in managers {
+                let left = end.saturating_duration_since(Instant::now());
+                if left.is_zero() {
+                    return Err(ClientError::Unreachable { last });
+                }
+                let channel = match self.dialer.channel(&address, ANY_MANAGER) {
+                    Ok(channel) => channel,
+                    Err(error) => {
+                        last = error.to_string();
+                        continue;
+                    }
+                };
+                match tokio::time::timeout(left, call(channel, request_with_timeout(request.clone(), left)))
+                    .await
+                {
+                    Ok(Ok(Some(response))) => return Ok(response),
+                    Ok(Ok(None)) => last = format!("{address} does not lead"),
+                    Ok(Err(status))
+                        if matches!(status.code(), Code::Unavailable | Code::PermissionDenied) =>
+                    {
+                        last = format!("{address}: {}", describe_status(&status));
+                    }
+                    Ok(Err(status)) if Instant::now() < end => {
+                        last = format!("{address}: {}", describe_status(&status));
+                        return Err(ClientError::Unreachable { last });
+                    }
+                    _ if last == NO_MANAGER => last = format!("{address} did not answer in time"),
+                    // The deadline cut this attempt short, so keep the previous error, which is more informative.
+                    _ => last = format!("{last}; then {address} did not answer in time"),
+                }
+            }
+            if Instant::now() + RETRY_DELAY >= end {
+                return Err(ClientError::Unreachable { last });
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Reserves an address for a standalone container. The manager takes `node_id` from the certificate.
+    pub async fn create_attachment(&self, request: CreateAttachment) -> Result<Applied, ClientError> {
+        let applied = self.call(CALL_TIMEOUT, request, |channel, request| async {
+            let reply = ControlClient::new(channel).create_attachment(request).await?;
+            Ok(reply.into_inner().applied)
+        });
+        applied_result(applied.await?)
+    }
+
+    /// Reports the status of an address reservation, or releases it.
+    pub async fn update_attachment(&self, request: UpdateAttachment) -> Result<Applied, ClientError> {
+        let applied = self.call(CALL_TIMEOUT, request, |channel, request| async {
+            let reply = ControlClient::new(channel).update_attachment(request).await?;
+            Ok(reply.into_inner().applied)
+        });
+        applied_result(applied.await?)
+    }
+
+    /// Reports this node's progress in a volume move. The manager takes `node_id` from the certificate. Safe to retry.
+    pub async fn report_move(&self, report: ReportMove) -> Result<(), ClientError> {
+        let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
+            let reply = ControlClient::new(channel).report_move(request).await?;
+            Ok(reply.into_inner().applied)
+        });
+        applied_result(applied.await?).map(|_| ())
+    }
+
+    /// Reports on a volume job, such as a backup or a restore. The manager takes `node_id` from the certificate. Safe to retry.
+    pub async fn report_volume_job(&self, report: ReportVolumeJob) -> Result<(), ClientError> {
+        let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
+            let reply = ControlClient::new(channel).report_volume_job(request).await?;
+            Ok(reply.into_inner().applied)
+        });
+        applied_result(applied.await?).map(|_| ())
+    }
+
+    /// Reports this node's volumes. The manager takes `node_id` from the certificate. Safe to retry.
+    pub async fn report_volumes(&self, report: ReportVolumes) -> Result<(), ClientError> {
+        let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
+            let reply = ControlClient::new(channel).report_volumes(request).await?;
+            Ok(reply.into_inner().applied)
+        });
+        applied_result(applied.await?).map(|_| ())
+    }
+
+    /// Reports this node's status in a volume replication. The manager takes `node_id` from the certificate. Safe to retry.
+    pub async fn report_replication(&self, report: ReportReplication) -> Result<(), ClientError> {
+        let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
+            let reply = ControlClient::new(channel).report_replication(request).await?;
+            Ok(reply.into_inner().applied)
+        });
+        applied_result(applied.await?).map(|_| ())
+    }
+
+    /// Reports this node's status in a lease. The manager takes `node_id` from the certificate. Safe to retry.
+    pub async fn report_lease(&self, report: ReportLease) -> Result<(), ClientError> {
+        let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
+            let reply = ControlClient::new(channel).report_lease(request).await?;
+            Ok(reply.into_inner().applied)
+        });
+        applied_result(applied.await?).map(|_| ())
+    }
+
+    /// Requests a new certificate for this node, authorized by the old one. The old certificate stays valid until the new one is used for the next renewal. The caller should test the new certificate with [`Self::verify_identity`], then store and publish it.
+    pub async fn renew(&self) -> Result<Identity, ClientError> {
+        let (key_pem, csr_pem) = generate_csr()?;
+        let request = RenewRequest { csr_pem };
+        let reply = self.call(CALL_TIMEOUT, request, |channel, request| async {
+            Ok(Some(CaClient::new(channel).renew(request).await?.into_inner()))
+        });
+        let reply = reply.await?;
+        let identity =
+            Identity::from_pem(reply.cert_pem, key_pem, reply.root_pem).ok_or(ClientError::Certificate)?;
+        if identity.node_id != self.credentials.identity.borrow().node_id {
+            return Err(ClientError::Certificate);
+        }
+        Ok(identity)
+    }
+
+    /// Checks that a manager accepts a certificate that is not in use yet.
+    pub async fn verify_identity(&self, identity: &Identity) -> Result<(), ClientError> {
+        let credentials = Credentials {
+            identity: watch::Sender::new(identity.clone()).subscribe(),
+            own_manager: None,
+            ..self.credentials.clone()
+        };
+        let proving = NodeClient::new(credentials);
+        let proven = proving.call(CALL_TIMEOUT, (), |channel, request| async {
+            Ok(Some(CaClient::new(channel).verify(request).await?))
+        });
+        proven.await.map(|_| ())
+    }
+
+    /// Streams a log to the manager that requested it, until the log ends or the manager closes the stream. A slow reader causes backpressure on the sender.
+    pub async fn publish_log(
+        &self,
+        request: &LogRequest,
+        chunks: mpsc::Receiver<LogChunk>,
+    ) -> Result<(), ClientError> {
+        let unreachable = |last: String| ClientError::Unreachable { last };
+        let mut client = LogsClient::new(self.manager_channel(&request.address, &request.manager_id)?);
+        let publishing = self.with_dial_permit(client.publish(ReceiverStream::new(chunks)));
+        let mut response = tokio::time::timeout(CALL_TIMEOUT, publishing)
+            .await
+            .map_err(|_| unreachable(format!("{} did not answer in time", request.address)))?
+            .map_err(|status| unreachable(format!("{}: {}", request.address, status.message())))?
+            .into_inner();
+        // The manager sends no messages. It closes its stream when it needs no more data.
+        while response
+            .message()
+            .await
+            .map_err(|status| unreachable(format!("{}: {}", request.address, status.message())))?
+            .is_some()
+        {}
+        Ok(())
+    }
+
+    /// Opens the reverse tunnel that a manager requested.
+    pub async fn open_tunnel(&self, request: &TunnelRequest) -> Result<ByteStream, ClientError> {
+        let mut client =
+            ReverseTunnelClient::new(self.manager_channel(&request.address, &request.manager_id)?);
+        let open = |chunks: ReceiverStream<TunnelChunk>| async move { client.open(chunks).await };
+        self.open_stream(&request.address, &request.id, open).await
+    }
+
+    /// Opens a connection through a manager to the target node of a move, whose IP address is `target`. If the target is a manager, it is tried first, so that the data does not pass through a third node.
+    pub async fn open_relay(&self, move_id: &str, target: &str) -> Result<ByteStream, ClientError> {
+        let mut managers = self.credentials.managers.borrow().addresses.clone();
+        managers.shuffle(&mut rand::rng());
+        managers.sort_by_key(|address| {
+            !address
+                .parse::<SocketAddr>()
+                .is_ok_and(|at| at.ip().to_string() == target)
+        });
+        let mut opened = Err(ClientError::Unreachable {
+            last: "no manager is known".to_string(),
+        });
+        for address in managers {
+            let mut client = ReverseTunnelClient::new(self.manager_channel(&address, ANY_MANAGER)?);
+            let relay = |chunks: ReceiverStream<TunnelChunk>| async move { client.relay(chunks).await };
+            opened = self.open_stream(&address, move_id, relay).await;
+            if opened.is_ok() {
+                break;
+            }
+        }
+        opened
+    }
+
+    /// Starts a streaming call to the manager at `address`, and wraps it as a byte stream. `id` is sent in the first chunk.
+    async fn open_stream<F>(
+        &self,
+        address: &str,
+        id: &str,
+        call: impl FnOnce(ReceiverStream<TunnelChunk>) -> F,
+    ) -> Result<ByteStream, ClientError>
+    where
+        F: Future<Output = Result<tonic::Response<Streaming<TunnelChunk>>, Status>>,
+    {
+        let first = TunnelChunk {
+            id: id.to_string(),
+            ..TunnelChunk::default()
+        };
+        let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_SIZE);
+        let failed = |reason: String| ClientError::Unreachable {
+            last: format!("{address}: {reason}"),
+        };
+        sender
+            .try_send(first)
+            .map_err(|error| failed(error.to_string()))?;
+        let opening = self.with_dial_permit(call(ReceiverStream::new(chunks)));
+        let responses = tokio::time::timeout(CALL_TIMEOUT, opening)
+            .await
+            .map_err(|_| failed("no answer in time".to_string()))?
+            .map_err(|status| failed(describe_status(&status)))?;
+        Ok(join_streams(Side::Client, responses.into_inner(), sender))
+    }
+
+    /// Opens a connection once fewer than [`MAX_CONCURRENT_DIALS`] others are being opened.
+    async fn with_dial_permit<T>(&self, open: impl Future<Output = T>) -> T {
+        let _permit = self.dial_permits.acquire().await;
+        open.await
+    }
+
+    /// Returns a dedicated channel to one manager.
+    fn manager_channel(&self, address: &str, manager_id: &str) -> Result<Channel, ClientError> {
+        let channel = self.dialer.channel(address, manager_id);
+        channel.map_err(|error| ClientError::Unreachable {
+            last: error.to_string(),
+        })
+    }
+
+    /// Tells the managers that this node is leaving. The node is marked as down, and a manager is removed from Raft. Fails if the others would lose their quorum, or if this node runs on a clone of another node's disk (`AlreadyExists`).
+    pub async fn leave(&self) -> Result<(), ClientError> {
+        self.leave_within(CALL_TIMEOUT).await
+    }
+
+    /// Like [`Self::leave`], with a custom timeout for finding a leader.
+    pub async fn leave_within(&self, timeout: Duration) -> Result<(), ClientError> {
+        let reply = self.call(timeout, (), |channel, request| async {
+            leader_response(MembershipClient::new(channel).leave(request).await)
+        });
+        membership_result(reply.await?)
+    }
+
+    /// Asks to become a voter, and repeats the request while the leader reports that this manager is catching up. The leader limits that time. `promoted_at` is this manager's address if it was promoted from a worker, and empty otherwise.
+    pub(crate) async fn join(&self, promoted_at: &str) -> Result<(), ClientError> {
+        loop {
+            let manager_address = promoted_at.to_string();
+            let request = JoinRequest { manager_address };
+            let reply = self.call(MEMBERSHIP_TIMEOUT, request, |channel, request| async {
+                leader_response(MembershipClient::new(channel).join(request).await)
+            });
+            let reply = reply.await?;
+            if reply.done {
+                return membership_result(reply);
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Returns the leader's response to a join or leave, or `None` if a non-leader responded. Both requests are safe to retry, so a failed call is treated as one that never arrived.
+fn leader_response(
+    response: Result<tonic::Response<MembershipResponse>, Status>,
+) -> Result<Option<MembershipResponse>, Status> {
+    match response.map(tonic::Response::into_inner) {
+        Ok(reply) => Ok((reply.done || reply.is_catching_up).then_some(reply)),
+        Err(status) if status.code() == Code::AlreadyExists => Ok(Some(MembershipResponse {
+            done: true,
+            refused: Some(Rejection {
+                code: skep_model::Code::AlreadyExists as i32,
+                message: status.message().to_string(),
+            }),
+            is_catching_up: false,
+        })),
+        Err(status) => Err(Status::unavailable(describe_status(&status))),
+    }
+}
+
+fn membership_result(reply: MembershipResponse) -> Result<(), ClientError> {
+    match reply.refused {
+        Some(refused) => Err(ClientError::Refused(refused)),
+        None => Ok(()),
+    }
+}
+
+fn applied_result(applied: Applied) -> Result<Applied, ClientError> {
+    match applied.rejection {
+        Some(refused) => Err(ClientError::Refused(refused)),
+        None => Ok(applied),
+    }
+}

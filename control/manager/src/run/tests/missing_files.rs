@@ -1,0 +1,127 @@
+//! Tests nodes that have lost some of their stored files, or that crashed while their membership was changing.
+
+use super::disk_rollback::{Stopped, copy_all};
+use super::*;
+use crate::run::integrity::{begin, unfinished_step};
+use crate::run::step::Step;
+
+fn refusal(directory: &std::path::Path) -> String {
+    load(directory, None).err().unwrap().to_string()
+}
+
+#[skep_sim_kernel::test]
+async fn whatever_is_missing_is_named_and_nothing_is_removed() {
+    let node = first_manager().await;
+    node.write("app").await.unwrap();
+    let stopped = node.halt().await;
+    let (directory, listen) = (stopped.directory.path(), stopped.listen);
+    for missing in ["node.json", "node.crt", "root.crt"] {
+        let aside = tempfile::tempdir().unwrap();
+        let (there, kept) = (directory.join(missing), aside.path().join(missing));
+        std::fs::rename(&there, &kept).unwrap();
+        let text = refusal(directory);
+        assert!(text.contains(&format!("{missing} is missing")), "{text}");
+        // A new swarm would destroy the old one.
+        let made = init(directory, listen, "127.0.0.1:1", init_again()).await;
+        assert!(
+            matches!(made, Err(RunError::Missing { .. } | RunError::AlreadyMember)),
+            "{missing}"
+        );
+        assert!(directory.join("raft/raft.redb").exists());
+        std::fs::rename(&kept, &there).unwrap();
+    }
+    for missing in ["raft.redb", "raft.key"] {
+        let copy = stopped.copy();
+        std::fs::remove_file(copy.path().join("raft").join(missing)).unwrap();
+        let (facts, identity) = load(copy.path(), None).unwrap().unwrap();
+        let started = start(facts.manager_config(copy.path(), identity, None)).await;
+        let text = started.err().unwrap().to_string();
+        assert!(text.contains(missing) && text.contains("missing"), "{text}");
+    }
+    for damaged in ["raft.redb", "raft.key"] {
+        let copy = stopped.copy();
+        let path = copy.path().join("raft").join(damaged);
+        let whole = std::fs::read(&path).unwrap();
+        for bytes in [&whole[..whole.len() / 2], &[&[!whole[0]], &whole[1..]].concat()] {
+            std::fs::write(&path, bytes).unwrap();
+            // The node itself keeps running, and its manager reports the problem.
+            let (facts, identity) = load(copy.path(), None).unwrap().unwrap();
+            let started = start(facts.manager_config(copy.path(), identity, None)).await;
+            let text = started.err().unwrap().to_string();
+            assert!(
+                text.contains("is damaged") && text.contains("demote this node"),
+                "{damaged}: {text}"
+            );
+        }
+    }
+    let node = stopped.start().await;
+    node.running.manager.barrier().await.unwrap();
+    assert!(node.has("app"));
+    stop_all([node]).await;
+}
+
+#[skep_sim_kernel::test]
+async fn a_snapshot_that_the_log_needs_is_missed() {
+    let node = first_manager().await;
+    node.write_many("n", 20).await;
+    let raft = node.running.group().core().clone();
+    raft.trigger().snapshot().await.unwrap();
+    until("the snapshot is built", || {
+        raft.metrics().borrow().snapshot.is_some()
+    })
+    .await;
+    let upto = raft.metrics().borrow().snapshot.unwrap().index;
+    raft.trigger().purge_log(upto).await.unwrap();
+    until("the log is purged", || raft.metrics().borrow().purged.is_some()).await;
+    drop(raft);
+    let stopped = node.halt().await;
+    std::fs::remove_file(stopped.directory.path().join("raft/raft.snapshot")).unwrap();
+    let (facts, identity) = load(stopped.directory.path(), None).unwrap().unwrap();
+    let started = start(facts.manager_config(stopped.directory.path(), identity, None)).await;
+    let text = started.err().unwrap().to_string();
+    assert!(text.contains("raft.snapshot is missing"), "{text}");
+}
+
+#[skep_sim_kernel::test]
+async fn an_init_that_was_cut_short_can_be_repeated_and_a_leave_comes_first() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    begin(path, Step::Init).unwrap();
+    std::fs::create_dir(path.join("raft")).unwrap();
+    std::fs::write(path.join("raft/raft.redb"), b"half").unwrap();
+    assert!(refusal(path).contains("`docker swarm init` of this node was cut short"));
+    let listen = free_address();
+    let (running, _) = init(path, listen, &listen.to_string(), init_again())
+        .await
+        .unwrap();
+    running.stop().await;
+    assert!(load(path, None).unwrap().is_some());
+    begin(path, Step::Leave).unwrap();
+    assert!(refusal(path).contains("`docker swarm leave` of this node was cut short"));
+    std::fs::remove_file(path.join("node.json")).unwrap();
+    let made = init(path, listen, &listen.to_string(), init_again()).await;
+    assert!(matches!(made, Err(RunError::Unfinished { step: Step::Leave })));
+}
+
+#[skep_sim_kernel::test]
+async fn a_manager_that_crashed_while_it_joined_goes_on_with_it() {
+    let one = first_manager().await;
+    let two = one.join_manager().await;
+    // The disk as it was before the others counted on this node.
+    let (directory, listen) = (tempfile::tempdir().unwrap(), two.listen);
+    copy_all(two.directory.path(), directory.path());
+    std::fs::remove_dir_all(directory.path().join("raft")).unwrap();
+    begin(directory.path(), Step::Join).unwrap();
+    two.running.stop().await;
+    let two = Stopped { directory, listen }.start().await;
+    join_raft(&two.running, vec![one.listen.to_string()].into())
+        .await
+        .unwrap();
+    one.write("after").await.unwrap();
+    until("it takes part", || two.has("after")).await;
+    let two = two.halt().await.start().await;
+    assert_eq!(unfinished_step(two.directory.path()).unwrap(), None);
+    one.write("later").await.unwrap();
+    until("it takes part again", || two.has("later")).await;
+    stop_all([one, two]).await;
+}

@@ -1,0 +1,107 @@
+//! Asks a node to open a connection for a request about one of its containers, such as a remote `docker exec`. The message to the node
+//! goes through the leader. This file then accepts the node's connection. `rpc/pending_streams.rs` sets the timeout, and `control/api/src/remote.rs` handles
+//! the API request.
+//!
+//! Also relays the data of a volume move or replication if the source cannot reach the target (`rpc/peer_tls.rs` encrypts that data).
+
+use std::pin::Pin;
+
+use skep_common::chain;
+use tokio::io::copy_bidirectional_with_sizes;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::authorization::caller;
+use super::{ServerState, first_message};
+use crate::rpc::byte_stream::{CHUNK_QUEUE_SIZE, Side, join_streams};
+use crate::rpc::wire::reverse_tunnel_server::ReverseTunnel;
+use crate::rpc::wire::*;
+
+/// Size of the relay's buffer in each direction, in bytes.
+const RELAY_BUFFER_SIZE: usize = 64 << 10;
+
+#[tonic::async_trait]
+impl ReverseTunnel for ServerState {
+    async fn forward(
+        &self,
+        request: Request<ForwardTunnelRequest>,
+    ) -> Result<Response<ForwardResponse>, Status> {
+        let ForwardTunnelRequest { node_id, request } = request.into_inner();
+        let order = request.unwrap_or_default();
+        let ordered = self
+            .lead
+            .dispatcher
+            .forward_request(&node_id, ManagerMessage::Tunnel(order));
+        Ok(Response::new(ordered.await))
+    }
+
+    type OpenStream = Pin<Box<dyn Stream<Item = Result<TunnelChunk, Status>> + Send>>;
+
+    async fn open(
+        &self,
+        request: Request<Streaming<TunnelChunk>>,
+    ) -> Result<Response<Self::OpenStream>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let mut chunks = request.into_inner();
+        let first = first_message(&mut chunks, "a connection begins with its order").await?;
+        let not_found = || Status::not_found("nobody waits for this connection");
+        let waiting = self
+            .node_requests
+            .tunnels
+            .take(&first.id, &node_id)
+            .ok_or_else(not_found)?;
+        let (sender, responses) = mpsc::channel(CHUNK_QUEUE_SIZE);
+        waiting
+            .send(join_streams(Side::Server, chunks, sender))
+            .map_err(|_| not_found())?;
+        Ok(Response::new(Box::pin(ReceiverStream::new(responses).map(Ok))))
+    }
+
+    type RelayStream = Self::OpenStream;
+
+    async fn relay(
+        &self,
+        request: Request<Streaming<TunnelChunk>>,
+    ) -> Result<Response<Self::RelayStream>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let mut chunks = request.into_inner();
+        let move_id = first_message(&mut chunks, "a relay begins with its move")
+            .await?
+            .id;
+        let state = self.group.state().borrow().clone();
+        let volume_move = state
+            .volume_moves
+            .get(&move_id)
+            .filter(|volume_move| volume_move.phase().is_in_progress());
+        let replication = state
+            .volume_replications
+            .get(&move_id)
+            .map(|replication| (&replication.from, &replication.to));
+        let ends = volume_move
+            .map(|volume_move| (&volume_move.from, &volume_move.to))
+            .or(replication)
+            .filter(|(from, _)| **from == node_id);
+        let (_, to) =
+            ends.ok_or_else(|| Status::not_found("this node is not the source of such a move or copy"))?;
+        let order = TunnelRequest {
+            move_id,
+            ..TunnelRequest::default()
+        };
+        let target = self.node_requests.open(to, order).await;
+        let target = target.map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut target = target.ok_or_else(|| Status::unavailable("the target does not answer"))?;
+        let (sender, responses) = mpsc::channel(CHUNK_QUEUE_SIZE);
+        let mut source = join_streams(Side::Server, chunks, sender);
+        tokio::spawn(async move {
+            if let Err(error) =
+                copy_bidirectional_with_sizes(&mut source, &mut target, RELAY_BUFFER_SIZE, RELAY_BUFFER_SIZE)
+                    .await
+            {
+                tracing::debug!(error = %chain(&error), "a relayed connection of a move broke");
+            }
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(responses).map(Ok))))
+    }
+}

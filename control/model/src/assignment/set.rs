@@ -1,0 +1,298 @@
+//! The set of assignments that managers send to a node. Add new kinds of assignments here. The node stores the set on disk in the same form. This file also computes the difference between two sets. The individual assignments are defined in `assignment.rs`.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut};
+use prost::encoding::{self, DecodeContext, WireType};
+use prost::{DecodeError, Enumeration, Message};
+
+use super::encoded::{EncodedAssignment, EncodedChanges};
+use super::{
+    AttachmentAssignment, CertificateAssignment, ChallengeAssignment, EndedTaskAssignment,
+    EndpointAssignment, ExposedServiceAssignment, GatewayAssignment, IngressAddressAssignment,
+    NetworkAssignment, PeerAssignment, PublishedServiceAssignment, ServiceAssignment, ServiceDnsAssignment,
+    SwarmAssignment, TaskAssignment, ZoneAssignment,
+};
+use crate::secret_config::{PayloadAssignment, payload_key};
+use crate::volume_backup::{RepositoryAssignment, VolumeJobAssignment};
+use crate::volume_move::MoveAssignment;
+use crate::volume_record::{VolumeAssignment, VolumeScanAssignment};
+use crate::volume_replication::{LeaseAssignment, ReplicationAssignment};
+
+/// One message of the assignment stream. If the node's set is not at index `applies_to`, the node starts a new stream.
+#[derive(Clone, PartialEq, Message)]
+pub struct AssignmentsMessage {
+    #[prost(enumeration = "AssignmentsKind", tag = "1")]
+    pub kind: i32,
+    /// Raft index of the set that the changes apply to; 0 for COMPLETE.
+    #[prost(uint64, tag = "2")]
+    pub applies_to: u64,
+    /// Raft index of the resulting set.
+    #[prost(uint64, tag = "3")]
+    pub results_in: u64,
+    #[prost(message, required, tag = "4")]
+    pub changes: AssignmentChanges,
+    /// A digest of the peers in the resulting set. The node sends its last digest back when it opens a session.
+    #[prost(bytes, tag = "5")]
+    pub peers_digest: Vec<u8>,
+    /// Whether the changes of this COMPLETE message apply to [`Assignments::kept_peers`] instead of an empty set. The leader sets this if it recognized the node's digest.
+    #[prost(bool, tag = "6")]
+    pub keeps_peers: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum AssignmentsKind {
+    Complete = 0,
+    Incremental = 1,
+}
+
+/// An assignment of any kind.
+pub trait Assignment {
+    fn insert_into(self, items: &mut Assignments);
+}
+
+/// Defines [`Assignments`] from a list of kinds. Each line gives the field's name, the assignment type, the protobuf tag, and the key of an assignment.
+macro_rules! items {
+    ($($(#[$doc:meta])* $kind:ident: $item:ty = $tag:tt, |$one:ident| $key:expr;)+) => {
+        /// Everything that the managers send to a node: its tasks and attachments, the secrets and configs that its tasks use, the networks that it hosts, and the data that every node needs.
+        #[derive(Clone, PartialEq, Message)]
+        pub struct Assignments {
+            /// The swarm-wide settings. Absent until the node has received its first set.
+            #[prost(message, optional, tag = "1")]
+            pub swarm: Option<SwarmAssignment>,
+            $(
+                $(#[$doc])*
+                #[prost(btree_map = "string, message", tag = $tag)]
+                pub $kind: BTreeMap<String, $item>,
+            )+
+        }
+
+        $(
+            impl Assignment for $item {
+                fn insert_into(self, items: &mut Assignments) {
+                    let $one = &self;
+                    items.$kind.insert($key, self);
+                }
+            }
+        )+
+
+        impl Assignments {
+            pub fn len(&self) -> usize {
+                usize::from(self.swarm.is_some()) $(+ self.$kind.len())+
+            }
+
+            pub fn is_empty(&self) -> bool {
+                self.len() == 0
+            }
+
+            /// The changes that turn this set into `new`.
+            pub fn changes_to(&self, new: &Assignments) -> AssignmentChanges {
+                AssignmentChanges {
+                    put: Assignments {
+                        swarm: new.swarm.clone().filter(|_| new.swarm != self.swarm),
+                        $($kind: filter_entries(&new.$kind, |key, item| self.$kind.get(key) != Some(item)),)+
+                    },
+                    removed: Assignments {
+                        swarm: self.swarm.clone().filter(|_| new.swarm.is_none()).map(|_| SwarmAssignment::default()),
+                        $($kind: filter_entries(&self.$kind, |key, _| !new.$kind.contains_key(key))
+                            .into_keys()
+                            .map(|key| (key, <$item>::default()))
+                            .collect(),)+
+                    },
+                    encoded: EncodedChanges::default(),
+                }
+            }
+
+            /// Applies changes that were decoded, or made by [`Assignments::changes_to`].
+            pub fn apply(&mut self, changes: &AssignmentChanges) {
+                let AssignmentChanges { put, removed, encoded } = changes;
+                assert_eq!(*encoded, EncodedChanges::default(), "only a sender has encoded items");
+                self.swarm = self.swarm.take().filter(|_| removed.swarm.is_none());
+                $(for key in removed.$kind.keys() {
+                    self.$kind.remove(key);
+                })+
+                self.extend([put.clone()]);
+            }
+        }
+
+        impl Extend<Assignments> for Assignments {
+            /// If two assignments have the same key, the last one wins.
+            fn extend<T: IntoIterator<Item = Assignments>>(&mut self, others: T) {
+                for other in others {
+                    self.swarm = other.swarm.or(self.swarm.take());
+                    $(self.$kind.extend(other.$kind);)+
+                }
+            }
+        }
+    };
+}
+
+items! {
+    /// All nodes, this one included.
+    peers: PeerAssignment = "2", |peer| peer.node_id.clone();
+    /// All services with ports published through the mesh.
+    published: PublishedServiceAssignment = "3", |service| service.service_id.clone();
+    ingress_addresses: IngressAddressAssignment = "4", |address| address.id.clone();
+    /// Networks that this node hosts.
+    networks: NetworkAssignment = "5", |network| network.network_id.clone();
+    /// Services on a network that this node hosts.
+    services: ServiceAssignment = "6", |service| format!("{}/{}", service.network_id, service.service_id);
+    /// Tasks and attachments of all nodes on a network that this node hosts.
+    endpoints: EndpointAssignment = "7", |endpoint| format!("{}/{}", endpoint.network_id, endpoint.id);
+    /// This node's tasks that have not ended.
+    tasks: TaskAssignment = "8", |task| task.id.clone();
+    /// This node's tasks that have ended and are still in the swarm's history.
+    ended: EndedTaskAssignment = "9", |task| task.task_id.clone();
+    /// This node's attachments.
+    attachments: AttachmentAssignment = "10", |attachment| attachment.id.clone();
+    /// Secrets and configs that this node's tasks use.
+    payloads: PayloadAssignment = "11", |payload| payload_key(payload.kind(), &payload.id);
+    /// The swarm's gateway. Only nodes that run a gateway task get this field, `exposed`, `certificates` and `challenges`.
+    gateways: GatewayAssignment = "12", |gateway| gateway.service_id.clone();
+    /// Services with labels that the gateway reads.
+    exposed: ExposedServiceAssignment = "13", |service| service.service_id.clone();
+    certificates: CertificateAssignment = "14", |certificate| certificate.id.clone();
+    challenges: ChallengeAssignment = "15", |challenge| challenge.id.clone();
+    /// DNS zones for clients outside of the swarm.
+    zones: ZoneAssignment = "16", |zone| zone.name.clone();
+    /// Services that have names in the DNS zones. Empty while there is no zone.
+    named: ServiceDnsAssignment = "17", |service| service.service_id.clone();
+    /// Moves of volumes from or to this node.
+    moves: MoveAssignment = "30", |of| of.id.clone();
+    /// The backups, restores and other volume jobs that this node should run now.
+    volume_jobs: VolumeJobAssignment = "31", |item| item.job.id.clone();
+    /// The backup repository (at most one). A node gets it only while it has `volume_jobs` or a volume to restore, and never stores it.
+    repositories: RepositoryAssignment = "33", |repository| repository.location.clone();
+    /// The volume replications in which this node is the source or the standby.
+    replications: ReplicationAssignment = "34", |replication| replication.id.clone();
+    /// The leases that this node holds or witnesses.
+    leases: LeaseAssignment = "35", |lease| lease.terms.id.clone();
+    /// The volumes on this node, by name.
+    volumes: VolumeAssignment = "36", |volume| volume.expected.name.clone();
+    /// The pending request for a volume scan (at most one).
+    volume_scans: VolumeScanAssignment = "37", |scan| scan.index.to_string();
+}
+
+/// The changes that turn one set into another.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct AssignmentChanges {
+    /// The new and changed assignments (protobuf tag 1).
+    pub put: Assignments,
+    /// The removed assignments (protobuf tag 2). Only the keys matter, and the values are empty.
+    pub removed: Assignments,
+    /// Additional pre-encoded entries for both sets. Only the sender uses this field. The receiver decodes them into `put` and `removed`.
+    pub encoded: EncodedChanges,
+}
+
+impl AssignmentChanges {
+    pub fn is_empty(&self) -> bool {
+        self.fields()
+            .iter()
+            .all(|(_, items, more)| items.is_none() && more.is_empty())
+    }
+
+    /// Returns the tag, the set and the pre-encoded bytes of both fields. An empty set is returned as `None`, because encoding a set makes prost build a default value of every kind.
+    fn fields(&self) -> [(u32, Option<&Assignments>, &[u8]); 2] {
+        [
+            (1, &self.put, &self.encoded.put),
+            (2, &self.removed, &self.encoded.removed),
+        ]
+        .map(|(tag, items, more)| (tag, (!items.is_empty()).then_some(items), &more[..]))
+    }
+}
+
+impl Message for AssignmentChanges {
+    fn encode_raw(&self, buf: &mut impl BufMut) {
+        for (tag, items, more) in self.fields() {
+            encoding::encode_key(tag, WireType::LengthDelimited, buf);
+            encoding::encode_varint(
+                (items.map_or(0, Assignments::encoded_len) + more.len()) as u64,
+                buf,
+            );
+            if let Some(items) = items {
+                items.encode_raw(buf);
+            }
+            buf.put_slice(more);
+        }
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        wire_type: WireType,
+        buf: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        match tag {
+            1 => encoding::message::merge(wire_type, &mut self.put, buf, context),
+            2 => encoding::message::merge(wire_type, &mut self.removed, buf, context),
+            _ => encoding::skip_field(wire_type, tag, buf, context),
+        }
+    }
+
+    fn encoded_len(&self) -> usize {
+        let lengths = self.fields().map(|(tag, items, more)| {
+            let len = items.map_or(0, Assignments::encoded_len) + more.len();
+            encoding::key_len(tag) + encoding::encoded_len_varint(len as u64) + len
+        });
+        lengths.iter().sum()
+    }
+
+    fn clear(&mut self) {
+        *self = AssignmentChanges::default();
+    }
+}
+
+impl EncodedAssignment {
+    /// Encodes an assignment. Must not be used for [`SwarmAssignment`], which is not stored in a map.
+    pub fn new(item: impl Assignment) -> EncodedAssignment {
+        EncodedAssignment(Assignments::single(item).encode_to_vec().into())
+    }
+}
+
+impl Assignment for SwarmAssignment {
+    fn insert_into(self, items: &mut Assignments) {
+        items.swarm = Some(self);
+    }
+}
+
+impl Assignments {
+    /// Creates a set with a single assignment.
+    pub fn single(item: impl Assignment) -> Assignments {
+        let mut items = Assignments::default();
+        items.put(item);
+        items
+    }
+
+    /// Returns a set with only the peers, without their WireGuard keys.
+    pub fn kept_peers(&self) -> Assignments {
+        let mut peers = self.peers.clone();
+        peers.values_mut().for_each(|peer| peer.tunnel_keys.clear());
+        Assignments {
+            peers,
+            ..Assignments::default()
+        }
+    }
+
+    /// Inserts an assignment, replacing any with the same key.
+    pub fn put(&mut self, item: impl Assignment) {
+        item.insert_into(self);
+    }
+}
+
+impl FromIterator<Assignments> for Assignments {
+    fn from_iter<T: IntoIterator<Item = Assignments>>(parts: T) -> Assignments {
+        let mut items = Assignments::default();
+        items.extend(parts);
+        items
+    }
+}
+
+fn filter_entries<T: Clone>(
+    items: &BTreeMap<String, T>,
+    predicate: impl Fn(&String, &T) -> bool,
+) -> BTreeMap<String, T> {
+    let chosen = items.iter().filter(|(key, item)| predicate(key, item));
+    chosen.map(|(key, item)| (key.clone(), item.clone())).collect()
+}

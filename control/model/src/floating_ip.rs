@@ -1,0 +1,90 @@
+//! The stored settings of an ingress address. They include the interface, the constraints, and the nodes that may hold the address or
+//! grant its lease. `control/orchestrator/src/plan/floating_ip.rs` chooses these nodes.
+//!
+//! A floating IP outlives the node that holds it. The active node is not stored: the nodes agree on it among themselves.
+
+use prost::Message;
+
+use crate::object::Meta;
+
+/// The user's settings for a floating IP.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct IngressAddressSpec {
+    /// The address in CIDR notation, such as `192.168.50.100/24`.
+    #[prost(string, tag = "1")]
+    pub address: String,
+    /// The interface that carries the address on every owner. If empty, each owner chooses an interface.
+    #[prost(string, tag = "2")]
+    pub interface: String,
+    /// The placement constraints that every owner must meet.
+    #[prost(string, repeated, tag = "3")]
+    pub constraints: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct IngressAddress {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(message, required, tag = "2")]
+    pub meta: Meta,
+    #[prost(message, required, tag = "3")]
+    pub spec: IngressAddressSpec,
+    /// The number that identifies the address in probes. Numbers are never reused.
+    #[prost(uint32, tag = "4")]
+    pub index: u32,
+    /// A counter that starts at 0, and is incremented whenever the owners or observers change.
+    #[prost(uint64, tag = "5")]
+    pub epoch: u64,
+    /// The indexes of the nodes that may hold the address, in order of preference.
+    #[prost(uint32, repeated, tag = "6")]
+    pub owners: Vec<u32>,
+    /// The indexes of the nodes that grant the lease by majority, in ascending order.
+    #[prost(uint32, repeated, tag = "7")]
+    pub observers: Vec<u32>,
+    /// The index of the node that a user moved the address to. The planner does not rebalance such an address. Reset to 0 when that node is no longer the first owner.
+    #[prost(uint32, tag = "8")]
+    pub moved_to: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct CreateIngressAddress {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(message, required, tag = "2")]
+    pub spec: IngressAddressSpec,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RemoveIngressAddress {
+    #[prost(string, tag = "1")]
+    pub id: String,
+}
+
+/// The rankings that the leader has planned. A ranking whose precondition no longer holds is skipped, and the next round plans again.
+#[derive(Clone, PartialEq, Message)]
+pub struct RankIngressAddresses {
+    #[prost(message, repeated, tag = "1")]
+    pub ranks: Vec<IngressRank>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct IngressRank {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// The address's epoch when the ranking was planned.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(uint32, repeated, tag = "3")]
+    pub owners: Vec<u32>,
+    #[prost(uint32, repeated, tag = "4")]
+    pub observers: Vec<u32>,
+}
+
+/// Makes a node the preferred owner of a floating IP.
+#[derive(Clone, PartialEq, Message)]
+pub struct MoveIngressAddress {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub node_id: String,
+}

@@ -1,0 +1,191 @@
+//! Adds, removes and moves ingress addresses, and limits their number. A new address must not belong to a node or to a network's
+//! subnet. An address cannot be removed while a service uses it. This module also refuses invalid values of `skep.ingress.allow`,
+//! and refuses `skep.ingress.mode=dsr` if the network drops DSR packets.
+//!
+//! The planner ranks the nodes for each address. A ranking is dropped if the address has changed since the plan was made.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use skep_model::*;
+
+use super::context::{ApplyContext, ApplyResult};
+use crate::errors::{duplicate, failed_precondition, invalid, not_found};
+use crate::floating_ip::{self, ADDRESS_LABEL, MODE_LABEL, ServiceIndex, address_of, mode_of};
+use crate::ipam;
+use crate::network::allow_list;
+use crate::state::{ClusterState, node_name};
+
+/// The limit exists because every node keeps a table of all ingress addresses, and must renew a lease for each address it holds.
+const MAX_ADDRESSES: usize = 256;
+
+/// Adds an ingress address. No node may hold the address until the leader's next plan ranks the nodes.
+pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateIngressAddress) -> ApplyResult {
+    let address = validate_address(state, &c.spec)?;
+    if c.id.is_empty() || state.ingress_addresses.contains_key(&c.id) {
+        return Err(duplicate("ingress address", &c.id));
+    }
+    if state.ingress_addresses.len() >= MAX_ADDRESSES {
+        return Err(failed_precondition(format!(
+            "the swarm has {MAX_ADDRESSES} ingress addresses, which is the limit"
+        )));
+    }
+    state.last_ingress_index += 1;
+    let record = IngressAddress {
+        id: c.id.clone(),
+        meta: at.new_meta(),
+        spec: IngressAddressSpec {
+            address: address.to_string(),
+            ..c.spec.clone()
+        },
+        index: state.last_ingress_index,
+        ..Default::default()
+    };
+    state.ingress_addresses.insert(c.id.clone(), Arc::new(record));
+    Ok(Applied {
+        address: Some(address.into()),
+        ..Default::default()
+    })
+}
+
+fn validate_address(state: &ClusterState, spec: &IngressAddressSpec) -> Result<IpNet, Rejection> {
+    let text = &spec.address;
+    let net: IpNet = text
+        .parse()
+        .map_err(|_| invalid(format!("invalid ingress address '{text}'")))?;
+    let address = net.addr();
+    if state.ingress_address(address).is_some() {
+        return Err(duplicate("ingress address", &address.to_string()));
+    }
+    if let Some(node) = state.nodes.values().find(|n| has_address(n, address)) {
+        let name = node_name(node);
+        return Err(invalid(format!("{address} is the address of node {name}")));
+    }
+    if let Some((subnet, name)) = ipam::subnets(state)
+        .into_iter()
+        .find(|(s, _)| s.contains(&address))
+    {
+        return Err(invalid(format!(
+            "{address} lies in {subnet}, a subnet of network {name}: clients could not reach it"
+        )));
+    }
+    Ok(net)
+}
+
+fn has_address(node: &Node, address: IpAddr) -> bool {
+    let node_addresses = [&node.address, &node.data_path_address];
+    node_addresses.iter().any(|text| text.parse() == Ok(address))
+}
+
+pub fn remove(state: &mut ClusterState, c: &RemoveIngressAddress) -> ApplyResult {
+    let address = find(state, &c.id)?;
+    let behind = ServiceIndex::new(state);
+    let users: Vec<&str> = behind
+        .dedicated_services(&address)
+        .iter()
+        .map(|s| s.spec.name.as_str())
+        .collect();
+    if !users.is_empty() {
+        let kind = if users.len() == 1 { "service" } else { "services" };
+        return Err(failed_precondition(format!(
+            "ingress address {} is in use by {kind} {} (label {ADDRESS_LABEL})",
+            floating_ip::format_ip(&address),
+            users.join(", ")
+        )));
+    }
+    state.ingress_addresses.remove(&c.id);
+    Ok(Applied::default())
+}
+
+fn find(state: &ClusterState, id: &str) -> Result<Arc<IngressAddress>, Rejection> {
+    let found = state.ingress_addresses.get(id).cloned();
+    found.ok_or_else(|| not_found("ingress address", id))
+}
+
+pub fn rank(state: &mut ClusterState, at: ApplyContext, c: &RankIngressAddresses) -> ApplyResult {
+    for rank in &c.ranks {
+        let Some(record) = state.ingress_addresses.get_mut(&rank.id) else {
+            continue;
+        };
+        let same = record.owners == rank.owners && record.observers == rank.observers;
+        if record.epoch != rank.epoch || same {
+            continue;
+        }
+        let record = Arc::make_mut(record);
+        if rank.owners.first() != Some(&record.moved_to) {
+            record.moved_to = 0;
+        }
+        record.owners.clone_from(&rank.owners);
+        record.observers.clone_from(&rank.observers);
+        record.epoch += 1;
+        at.touch(&mut record.meta);
+    }
+    Ok(Applied::default())
+}
+
+pub fn move_to(state: &mut ClusterState, at: ApplyContext, c: &MoveIngressAddress) -> ApplyResult {
+    let record = find(state, &c.id)?;
+    let node = state
+        .nodes
+        .get(&c.node_id)
+        .ok_or_else(|| not_found("node", &c.node_id))?;
+    if let Some(reason) = floating_ip::refusal_reason(state, &record, node) {
+        return Err(failed_precondition(format!(
+            "ingress address {} cannot move to node {}: {reason}",
+            floating_ip::format_ip(&record),
+            node_name(node)
+        )));
+    }
+    let first = node.index;
+    let mut record = IngressAddress::clone(&record);
+    record.moved_to = first;
+    if record.owners.first() != Some(&first) {
+        record.owners.retain(|owner| *owner != first);
+        record.owners.insert(0, first);
+        record.owners.truncate(floating_ip::MAX_OWNERS);
+        record.epoch += 1;
+    }
+    at.touch(&mut record.meta);
+    state.ingress_addresses.insert(c.id.clone(), Arc::new(record));
+    Ok(Applied::default())
+}
+
+/// Refuses ingress labels that the swarm cannot honour. Settings that the previous spec (`old`) already had are accepted.
+pub fn check_labels(
+    state: &ClusterState,
+    spec: &ServiceSpec,
+    old: Option<&ServiceSpec>,
+) -> Result<(), Rejection> {
+    allow_list::check_service(state, spec)?;
+    let requested = address_of(spec).unwrap_or(None);
+    if let Some(address) = requested
+        && state.ingress_address(address).is_none()
+    {
+        return Err(invalid(format!(
+            "ingress address {address} (label {ADDRESS_LABEL}) is not known: add it with 'skep ingress address add {address}/PREFIX'"
+        )));
+    }
+    crate::network::routed_sources::check_service(state, spec, old)?;
+    let was_dsr = old.is_some_and(|old| mode_of(old) == Ok(IngressMode::Dsr));
+    if mode_of(spec) == Ok(IngressMode::Dsr) && !was_dsr {
+        check_dsr(state)?;
+    }
+    Ok(())
+}
+
+fn check_dsr(state: &ClusterState) -> Result<(), Rejection> {
+    let ready = state.ready_nodes();
+    let described = ready.filter_map(|n| Some((n, n.description.as_ref()?)));
+    let Some((node, description)) = described.into_iter().find(|(_, d)| d.dsr() == Dsr::Dropped) else {
+        return Ok(());
+    };
+    let detail = match description.dsr_text.as_str() {
+        "" => String::new(),
+        text => format!(": {text}"),
+    };
+    Err(failed_precondition(format!(
+        "{MODE_LABEL}=dsr does not work in this swarm: the network drops packets with another node's source address (seen by node {}{detail}); use mesh",
+        node_name(node)
+    )))
+}

@@ -1,0 +1,50 @@
+//! Lists the DNS names of one task: its container's name, short id and host name. `agent/network/src/core/dns_records.rs` adds the service's names.
+
+use skep_model::Task;
+
+use crate::gateway::is_gateway_task;
+use crate::state::{ClusterState, task_name};
+use crate::template::{TemplateValues, expand};
+
+/// The max length of a DNS name (RFC 1035, section 2.3.4).
+const MAX_NAME_LEN: usize = 253;
+
+/// Returns the task's DNS names. Reverse lookups return the first name.
+pub fn task_dns_names(state: &ClusterState, task: &Task) -> Vec<String> {
+    let container = task.status.container.as_ref();
+    let short_id = container.and_then(|container| container.container_id.get(..12));
+    let mut names = vec![task_name(task)];
+    names.extend(short_id.map(str::to_string));
+    names.extend(hostname(state, task));
+    // The gateway has no VIP on the networks that it joins for routes, so its tasks share the service's name.
+    names.extend(is_gateway_task(task).then(|| task.service.name.clone()));
+    names
+}
+
+/// The task's `hostname:`, expanded with the same values as on its node. If the template fails, the node rejects the task and says why.
+fn hostname(state: &ClusterState, task: &Task) -> Option<String> {
+    let template = &task.spec.container.hostname;
+    if template.is_empty() {
+        return None;
+    }
+    let description = state.nodes.get(&task.node_id)?.description.as_ref()?;
+    let platform = description.platform.clone().unwrap_or_default();
+    let name = task_name(task);
+    let values = TemplateValues {
+        service_id: &task.service_id,
+        service_name: &task.service.name,
+        service_labels: Some(&task.service.labels),
+        node_id: &task.node_id,
+        node_hostname: &description.hostname,
+        node_os: &platform.os,
+        node_architecture: &platform.architecture,
+        task_id: &task.id,
+        task_name: &name,
+        task_slot: match task.slot {
+            0 => task.node_id.clone(),
+            slot => slot.to_string(),
+        },
+    };
+    let hostname = expand(template, &values, None).ok()?;
+    (hostname.len() <= MAX_NAME_LEN).then_some(hostname)
+}

@@ -1,0 +1,223 @@
+//! Decides which nodes may hold an ingress address, and explains why a node may not ("its availability is drain"). Reads the labels
+//! `skep.ingress.mode` and `skep.ingress.address`. The nodes in an address's failover order are its *owners*. This file limits their
+//! number, and `plan/floating_ip.rs` ranks them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use skep_model::*;
+
+use crate::constraint;
+use crate::state::*;
+
+/// A service label that selects how packets to published ports travel: `mesh` (the default), `dsr` or `local_services`.
+pub const MODE_LABEL: &str = "skep.ingress.mode";
+/// This service label restricts the service's published ports to one ingress address. Without the label, the ports answer on every
+/// node's own addresses and on every ingress address that appears in no service's label.
+pub const ADDRESS_LABEL: &str = "skep.ingress.address";
+
+/// The maximum number of failover nodes (owners) per address. More would not help failover, and each owner gets every lease request.
+pub const MAX_OWNERS: usize = 8;
+
+/// Parses the service's mode label. If the label is invalid, the error is the label's value.
+pub fn mode_of(spec: &ServiceSpec) -> Result<IngressMode, &str> {
+    match spec.labels.get(MODE_LABEL) {
+        Some(value) => IngressMode::parse(value).ok_or(value),
+        None => Ok(IngressMode::Mesh),
+    }
+}
+
+/// Parses the service's address label and drops the prefix length. If the label is invalid, the error is the label's value.
+pub fn address_of(spec: &ServiceSpec) -> Result<Option<IpAddr>, &str> {
+    let Some(text) = spec.labels.get(ADDRESS_LABEL) else {
+        return Ok(None);
+    };
+    parse_ip(text).map(Some).ok_or(text)
+}
+
+/// Formats the ingress address without its prefix length.
+pub fn format_ip(address: &IngressAddress) -> String {
+    parse_ip(&address.spec.address).map_or_else(|| address.spec.address.clone(), |a| a.to_string())
+}
+
+/// Returns the ingress address in the service's label, or `None` for the shared addresses. Ports conflict only on the same address.
+pub fn scope_of(service: &Service) -> Option<IpAddr> {
+    address_of(&service.spec).unwrap_or(None)
+}
+
+impl ClusterState {
+    pub fn ingress_address(&self, address: IpAddr) -> Option<&std::sync::Arc<IngressAddress>> {
+        self.ingress_addresses
+            .values()
+            .find(|a| parse_ip(&a.spec.address) == Some(address))
+    }
+}
+
+fn is_local(service: &Service) -> bool {
+    uses_ingress(&service.ports) && mode_of(&service.spec) == Ok(IngressMode::Local)
+}
+
+/// An index of the services that answer on each ingress address.
+pub struct ServiceIndex<'a> {
+    by_address: BTreeMap<IpAddr, Vec<&'a Service>>,
+    /// Services that publish ports through the mesh and name no ingress address.
+    shared: Vec<&'a Service>,
+    /// Maps the id of each service in mode `local_services` to the nodes where a task of that service accepts new connections.
+    nodes: BTreeMap<&'a str, BTreeSet<&'a str>>,
+}
+
+impl<'a> ServiceIndex<'a> {
+    pub fn new(state: &'a ClusterState) -> ServiceIndex<'a> {
+        let mut index = ServiceIndex {
+            by_address: BTreeMap::new(),
+            shared: Vec::new(),
+            nodes: BTreeMap::new(),
+        };
+        for service in state.services.values().map(|s| &**s) {
+            match scope_of(service) {
+                Some(address) => index.by_address.entry(address).or_default().push(service),
+                None if uses_ingress(&service.ports) => index.shared.push(service),
+                None => {}
+            }
+            if is_local(service) {
+                let nodes = serving(state, &service.id).map(|task| task.node_id.as_str());
+                index.nodes.insert(&service.id, nodes.collect());
+            }
+        }
+        index
+    }
+
+    /// The services that have this ingress address in their label. If there are any, no other service answers on the address.
+    pub fn dedicated_services(&self, address: &IngressAddress) -> &[&'a Service] {
+        let services = parse_ip(&address.spec.address).and_then(|a| self.by_address.get(&a));
+        services.map_or(&[], Vec::as_slice)
+    }
+
+    fn is_dedicated(&self, address: &IngressAddress) -> bool {
+        !self.dedicated_services(address).is_empty()
+    }
+
+    fn services_on(&self, address: &IngressAddress) -> &[&'a Service] {
+        match self.dedicated_services(address) {
+            [] => &self.shared,
+            named => named,
+        }
+    }
+
+    /// The services that answer on this address in mode `local_services`. In that mode, the node that receives a connection must also serve it.
+    fn local_services(&self, address: &IngressAddress) -> impl Iterator<Item = &'a Service> {
+        let services = self.services_on(address).iter().copied();
+        services.filter(|s| is_local(s))
+    }
+
+    /// Whether moving the address to another node breaks connections. This is the case if a service uses the address in mode `local_services`.
+    pub fn move_breaks_connections(&self, address: &IngressAddress) -> bool {
+        self.local_services(address).next().is_some()
+    }
+
+    fn runs(&self, node: &Node, service: &Service) -> bool {
+        let nodes = self.nodes.get(service.id.as_str());
+        nodes.is_some_and(|nodes| nodes.contains(node.id.as_str()))
+    }
+
+    /// Whether only services in mode `local_services` answer on the address.
+    fn is_local_only(&self, address: &IngressAddress) -> bool {
+        let answering = self
+            .dedicated_services(address)
+            .iter()
+            .filter(|s| uses_ingress(&s.ports));
+        self.is_dedicated(address) && answering.count() == self.local_services(address).count()
+    }
+}
+
+/// The nodes that may hold an address.
+pub struct Candidates<'a> {
+    /// The nodes that may be the first choice for holding the address.
+    pub preferred: Vec<&'a Node>,
+    /// The nodes that may appear anywhere in the address's failover order. Includes the preferred nodes.
+    pub all: Vec<&'a Node>,
+}
+
+/// Finds the nodes that may hold the address. They must be ready and active, and must meet the address's constraints. Some services
+/// may use the address in mode `local_services`. The nodes that run the highest number of these services are the first choice. If all of the
+/// address's services are in mode `local_services`, only first-choice nodes are candidates. If no node runs any of the `local_services` services, all
+/// nodes rank equally.
+///
+/// If the managers cannot reach any suitable node, the address's current owners remain candidates, because they may still be working.
+pub fn candidates<'a>(
+    state: &'a ClusterState,
+    index: &ServiceIndex,
+    address: &IngressAddress,
+) -> Candidates<'a> {
+    let is_owner = |n: &&Node| address.owners.contains(&n.index);
+    let nodes = || state.nodes.values().map(|n| &**n);
+    let mut all: Vec<&Node> = nodes()
+        .filter(|n| ineligible_reason(address, n).is_none())
+        .collect();
+    if all.is_empty() {
+        let is_allowed = |n: &&Node| exclusion_reason(address, n).is_none();
+        all = nodes().filter(is_owner).filter(is_allowed).collect();
+    }
+    let runs_of = |n: &Node| index.local_services(address).filter(|s| index.runs(n, s)).count();
+    let max_services = all.iter().map(|n| runs_of(n)).max().unwrap_or(0);
+    let first: Vec<&Node> = all
+        .iter()
+        .copied()
+        .filter(|n| runs_of(n) == max_services)
+        .collect();
+    if max_services > 0 && index.is_local_only(address) {
+        all.clone_from(&first);
+    }
+    Candidates {
+        preferred: first,
+        all,
+    }
+}
+
+/// Explains why the node may not be the first choice for holding the address. Returns `None` if the node is eligible.
+pub fn refusal_reason(state: &ClusterState, address: &IngressAddress, node: &Node) -> Option<String> {
+    let index = ServiceIndex::new(state);
+    let unfit = ineligible_reason(address, node);
+    if unfit.is_some() {
+        return unfit;
+    }
+    let first = candidates(state, &index, address).preferred;
+    if first.iter().any(|n| n.id == node.id) {
+        return None;
+    }
+    let missing: Vec<&str> = index
+        .local_services(address)
+        .filter(|s| !index.runs(node, s))
+        .map(|s| s.spec.name.as_str())
+        .collect();
+    let services = missing.join(", ");
+    Some(format!(
+        "it runs no task of a service that is published there in mode local ({services})"
+    ))
+}
+
+fn ineligible_reason(address: &IngressAddress, node: &Node) -> Option<String> {
+    if node.state() != NodeState::Ready {
+        let state = match node.state() {
+            NodeState::Down => "down",
+            NodeState::Disconnected => "disconnected",
+            NodeState::Unknown | NodeState::Ready => "unknown",
+        };
+        return Some(format!("it is not ready (its state is {state})"));
+    }
+    exclusion_reason(address, node)
+}
+
+/// Explains why the node is ruled out by its availability or by the address's constraints. Does not check whether the node is ready.
+fn exclusion_reason(address: &IngressAddress, node: &Node) -> Option<String> {
+    match node.spec.availability() {
+        Availability::Active => {}
+        Availability::Pause => return Some("its availability is pause".to_string()),
+        Availability::Drain => return Some("its availability is drain".to_string()),
+    }
+    let unmet = address.spec.constraints.iter().find(|text| {
+        let constraint = constraint::parse(text);
+        !constraint.is_ok_and(|c| constraint::all_met(&[c], node))
+    });
+    unmet.map(|text| format!("it does not meet the address's constraint {text}"))
+}

@@ -1,0 +1,165 @@
+//! Tracks which generic resources, such as GPUs (`--generic-resource`), are still free on each node. Chooses the resources for a task.
+//! `control/model/src/spec/resource.rs` defines their JSON form.
+//!
+//! In Swarm: swarmkit api/genericresource.
+
+use std::collections::BTreeMap;
+
+use skep_model::*;
+
+/// The unused resources of one node, by kind.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ResourcePool(BTreeMap<String, Available>);
+
+#[derive(Clone, Debug, PartialEq)]
+enum Available {
+    Amount(i64),
+    /// The names are in the order in which the Engine lists them.
+    Names(Vec<String>),
+}
+
+impl ResourcePool {
+    /// Creates a pool in which all of the node's resources are free.
+    pub fn new(resources: &[GenericResource]) -> ResourcePool {
+        let mut pool = BTreeMap::new();
+        for resource in resources {
+            let kind = resource.kind.clone();
+            match &resource.name {
+                None => {
+                    pool.insert(kind, Available::Amount(resource.amount));
+                }
+                Some(name) => match pool.entry(kind).or_insert_with(|| Available::Names(Vec::new())) {
+                    Available::Names(names) => names.push(name.clone()),
+                    Available::Amount(_) => {}
+                },
+            }
+        }
+        ResourcePool(pool)
+    }
+
+    /// Whether the free resources cover a task's requests. Each request is either for an amount of one kind, or for a named resource.
+    pub fn has_enough(&self, requests: &[GenericResource]) -> bool {
+        requests
+            .iter()
+            .all(|wanted| match (self.0.get(&wanted.kind), &wanted.name) {
+                (Some(Available::Amount(left)), None) => wanted.amount <= *left,
+                (Some(Available::Names(names)), Some(name)) => names.contains(name),
+                (Some(Available::Names(names)), None) => {
+                    let named = requests
+                        .iter()
+                        .filter(|a| a.kind == wanted.kind && a.name.is_some());
+                    usize::try_from(wanted.amount).is_ok_and(|n| n + named.count() <= names.len())
+                }
+                (Some(Available::Amount(_)), Some(_)) | (None, _) => false,
+            })
+    }
+
+    /// Whether the specific resources that were assigned to a task are all still free.
+    pub fn has(&self, assigned: &[GenericResource]) -> bool {
+        assigned
+            .iter()
+            .all(|resource| match (self.0.get(&resource.kind), &resource.name) {
+                (Some(Available::Amount(left)), None) => resource.amount <= *left,
+                (Some(Available::Names(names)), Some(name)) => names.contains(name),
+                _ => false,
+            })
+    }
+
+    /// Chooses a task's resources. A request for a name gets the resource with that name. A request for an amount gets that amount. If
+    /// the node lists this kind by name, the request gets that many named resources instead.
+    pub fn choose(&self, requests: &[GenericResource]) -> Vec<GenericResource> {
+        let mut assigned: Vec<GenericResource> =
+            requests.iter().filter(|a| a.name.is_some()).cloned().collect();
+        let named = assigned.clone();
+        for wanted in requests.iter().filter(|a| a.name.is_none()) {
+            let kind = &wanted.kind;
+            match self.0.get(kind) {
+                Some(Available::Amount(_)) if wanted.amount != 0 => assigned.push(wanted.clone()),
+                Some(Available::Names(names)) => {
+                    let count = usize::try_from(wanted.amount).unwrap_or(0);
+                    let is_left = |name: &&String| {
+                        let mut named = named.iter().filter(|n| n.kind == *kind);
+                        !named.any(|n| n.name.as_ref() == Some(*name))
+                    };
+                    let left = names.iter().filter(is_left);
+                    assigned.extend(left.take(count).map(|name| GenericResource {
+                        kind: kind.clone(),
+                        name: Some(name.clone()),
+                        amount: 0,
+                    }));
+                }
+                Some(Available::Amount(_)) | None => {}
+            }
+        }
+        assigned
+    }
+
+    /// Subtracts a task's resources. Skips a resource if the node has lost it. Also skips it if the node now lists that kind by name
+    /// instead of by amount, or the other way round.
+    pub fn take(&mut self, assigned: &[GenericResource]) {
+        for resource in assigned {
+            match (self.0.get_mut(&resource.kind), &resource.name) {
+                (Some(Available::Amount(left)), None) => *left = left.saturating_sub(resource.amount),
+                (Some(Available::Names(names)), Some(name)) => names.retain(|n| n != name),
+                _ => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn amount(kind: &str, amount: i64) -> GenericResource {
+        GenericResource {
+            kind: kind.into(),
+            name: None,
+            amount,
+        }
+    }
+
+    fn named(kind: &str, name: &str) -> GenericResource {
+        GenericResource {
+            kind: kind.into(),
+            name: Some(name.into()),
+            amount: 0,
+        }
+    }
+
+    #[test]
+    fn amounts_and_names_are_given_and_taken() {
+        let mut stock = ResourcePool::new(&[amount("SSD", 3), named("GPU", "a"), named("GPU", "b")]);
+        let asked = [amount("SSD", 2), amount("GPU", 1)];
+        assert!(stock.has_enough(&asked));
+        let given = stock.choose(&asked);
+        assert_eq!(given, [amount("SSD", 2), named("GPU", "a")]);
+        assert!(stock.has(&given));
+        stock.take(&given);
+        assert!(!stock.has(&given));
+        assert!(!stock.has_enough(&[amount("SSD", 2)]));
+        assert!(!stock.has_enough(&[amount("GPU", 2)]));
+        assert_eq!(stock.choose(&[amount("GPU", 1)]), [named("GPU", "b")]);
+        assert!(!stock.has_enough(&[amount("FPGA", 1)]));
+    }
+
+    #[test]
+    fn a_task_may_ask_for_one_by_its_name() {
+        let stock = ResourcePool::new(&[amount("SSD", 3), named("GPU", "a"), named("GPU", "b")]);
+        assert!(stock.has_enough(&[named("GPU", "b")]));
+        assert!(!stock.has_enough(&[named("GPU", "c")]));
+        assert!(!stock.has_enough(&[named("SSD", "3")]));
+        let asked = [amount("GPU", 1), named("GPU", "a")];
+        assert!(stock.has_enough(&asked));
+        assert_eq!(stock.choose(&asked), [named("GPU", "a"), named("GPU", "b")]);
+        assert!(!stock.has_enough(&[amount("GPU", 2), named("GPU", "a")]));
+    }
+
+    #[test]
+    fn a_resource_that_changed_its_form_is_no_longer_had() {
+        let mut stock = ResourcePool::new(&[amount("GPU", 4)]);
+        assert!(!stock.has(&[named("GPU", "a")]));
+        stock.take(&[named("GPU", "a")]);
+        assert!(stock.has(&[amount("GPU", 4)]));
+    }
+}

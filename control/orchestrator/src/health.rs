@@ -1,0 +1,439 @@
+//! Detects health issues in the swarm. Each rule has a condition, a message and a remedy. `skep status`, `skep doctor`, `skep explain`, alerts, the dashboard and the metrics all use these rules, so they always agree.
+//!
+//! To add a rule, write a function in this file (for volumes: in a submodule), list it in `RULES`, and explain its name in `docs/troubleshooting.md`.
+
+mod replication;
+mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::api::finding::Finding;
+use skep_model::{DiskUsageStats, Node, NodeState, Run, RunState, SECOND, TaskState, VolumeRecord};
+
+use crate::cron::{settings, swarm_labels};
+use crate::duration::format_age;
+use crate::overview::{ServiceTasks, managers, members, quorum, services};
+use crate::state::{ClusterState, is_wanted, node_name};
+use crate::volume::backups::policy::{ConsistencyGroup, Policy};
+use crate::volume::backups::schedule;
+use crate::volume::replication::failover::recovery_advice;
+use crate::volume_data::local::record;
+use crate::{feature_level, labels};
+
+const RULES: &[Rule] = &[
+    Rule::Service(lacks_tasks),
+    Rule::Service(update_failed),
+    Rule::Service(run_failed),
+    Rule::Many(|state, _| labels_have_no_effect(state)),
+    Rule::Routes(routes_are_broken),
+    Rule::Node(|node, _| node_is_down(node)),
+    Rule::Node(node_reports_problem),
+    Rule::Node(|node, facts| disk_is_full(&node.id, node_name(node), facts.disks.get(&node.id)?)),
+    Rule::Certificate(certificate_expires),
+    Rule::Volumes(backup_is_missing),
+    Rule::Many(volumes::find),
+    Rule::Many(replication::find),
+    Rule::Swarm(|state, _| password_is_unconfirmed(state)),
+    Rule::Swarm(|state, _| prune_failed(state)),
+    Rule::Swarm(managers_are_unreachable),
+    Rule::Swarm(level_rises),
+];
+
+/// A rule. The variant says which kind of object the rule checks.
+enum Rule {
+    Service(fn(&ClusterState, &ServiceTasks) -> Option<HealthIssue>),
+    Node(fn(&Node, &Observations) -> Option<HealthIssue>),
+    Certificate(fn(&str, &Certificate, &Observations) -> Option<HealthIssue>),
+    Routes(fn(&str, &[String]) -> Option<HealthIssue>),
+    Volumes(fn(&ClusterState, &Node, &ConsistencyGroup, &Observations) -> Option<HealthIssue>),
+    /// Takes the current time in nanoseconds, and returns findings with the objects that they concern.
+    Many(fn(&ClusterState, i64) -> Vec<(String, Finding)>),
+    Swarm(fn(&ClusterState, &Observations) -> Option<HealthIssue>),
+}
+
+/// A disk counts as nearly full when its free space is below both `size / DISK_PART` and [`DISK_MIN_FREE_BYTES`].
+pub const DISK_FREE_DIVISOR: u64 = 10;
+pub const DISK_MIN_FREE_BYTES: u64 = 5 << 30;
+/// A certificate is reported when less than `1 / CERTIFICATE_PART` of its lifetime remains. Renewal starts when a third remains.
+pub const CERT_LIFETIME_DIVISOR: i64 = 6;
+/// A certificate is never reported while it is valid for more than this many seconds.
+pub const CERT_WARN_SECS: i64 = 14 * DAY;
+/// Users get a warning this many seconds before the feature level rises automatically.
+const LEVEL_NOTICE_SECS: i64 = 2 * DAY;
+const DAY: i64 = 24 * 3600;
+
+/// The input that the rules need in addition to the swarm's state.
+#[derive(Clone, Debug, Default)]
+pub struct Observations {
+    /// The current time in Unix seconds.
+    pub now: i64,
+    /// The Raft ids of the managers that respond.
+    pub reachable_managers: BTreeSet<u64>,
+    /// The disks of each node, keyed by node id. Nodes that were not measured are absent.
+    pub disks: BTreeMap<String, Disks>,
+    /// The certificates that the gateway uses, keyed by the names that they cover.
+    pub certificates: BTreeMap<String, Certificate>,
+    /// The errors in the gateway's routes, keyed by the name of their service.
+    pub route_errors: BTreeMap<String, Vec<String>>,
+}
+
+/// A node's disks, each keyed by the path of a directory on that disk.
+pub type Disks = BTreeMap<String, DiskUsageStats>;
+
+/// A certificate of the gateway. Times are Unix seconds.
+#[derive(Clone, Debug, Default)]
+pub struct Certificate {
+    /// The name under which the certificate is stored.
+    pub name: String,
+    pub not_before: i64,
+    pub not_after: i64,
+    /// True if Skep orders the next certificate itself. False if the user must provide the next certificate.
+    pub is_auto_renewed: bool,
+    /// The error from ordering the replacement certificate.
+    pub order_error: Option<String>,
+}
+
+/// A finding about one object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HealthIssue {
+    pub finding: Finding,
+    /// The name of a service or certificate, or the id of a node. This value and the finding's id together identify the issue.
+    pub object: String,
+    /// A number that changes whenever the swarm makes progress in fixing the issue.
+    pub progress: u64,
+    /// A minor issue is shown but triggers no alert.
+    pub is_minor: bool,
+}
+
+impl HealthIssue {
+    pub fn new(object: &str, finding: Finding) -> HealthIssue {
+        HealthIssue {
+            finding,
+            object: object.to_string(),
+            progress: 0,
+            is_minor: false,
+        }
+    }
+
+    pub fn matches(&self, id: &str, object: &str) -> bool {
+        self.finding.id == id && self.object == object
+    }
+}
+
+pub fn find(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
+    let (services, mut found) = (services(state), Vec::new());
+    for rule in RULES {
+        match rule {
+            Rule::Service(rule) => found.extend(services.iter().filter_map(|one| rule(state, one))),
+            Rule::Node(rule) => found.extend(members(state).filter_map(|node| rule(node, facts))),
+            Rule::Certificate(rule) => {
+                let certificates = facts.certificates.iter();
+                found.extend(certificates.filter_map(|(names, one)| rule(names, one, facts)));
+            }
+            Rule::Routes(rule) => {
+                let services = facts.route_errors.iter();
+                found.extend(services.filter_map(|(name, errors)| rule(name, errors)));
+            }
+            Rule::Volumes(rule) => {
+                for node in members(state).filter(|_| state.backup_repository.is_some()) {
+                    let groups = Policy::for_node(state, &node.id).groups;
+                    found.extend(groups.iter().filter_map(|group| rule(state, node, group, facts)));
+                }
+            }
+            Rule::Many(rule) => {
+                let findings = rule(state, facts.now.saturating_mul(SECOND)).into_iter();
+                found.extend(findings.map(|(object, finding)| HealthIssue::new(&object, finding)));
+            }
+            Rule::Swarm(rule) => found.extend(rule(state, facts)),
+        }
+    }
+    found
+}
+
+/// Applies all service rules to one service.
+pub fn find_for_service(state: &ClusterState, counted: &ServiceTasks) -> Vec<HealthIssue> {
+    let found = RULES.iter().filter_map(|rule| match rule {
+        Rule::Service(rule) => rule(state, counted),
+        _ => None,
+    });
+    found.collect()
+}
+
+fn lacks_tasks(state: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue> {
+    let (running, wanted) = (counted.status.running_tasks, counted.expected_tasks());
+    if running >= wanted || !counted.is_long_running() {
+        return None;
+    }
+    let (name, reason) = (&counted.service.spec.name, last_task_error(counted));
+    let cause = reason.unwrap_or("still starting");
+    let (cause, remedy) = match down_data_node(state, counted) {
+        Some(node) => (
+            format!("{cause}. Its data is on {}, which is down", node_name(node)),
+            recovery_advice(state, &node.id),
+        ),
+        None => (cause.to_string(), format!("docker service ps --no-trunc {name}")),
+    };
+    let text = format!("service {name} runs {running} of {wanted} tasks: {cause}");
+    let finding = match running {
+        0 if reason.is_some() => Finding::error("service", text, remedy),
+        _ => Finding::warning("service", text, remedy),
+    };
+    Some(HealthIssue {
+        progress: counted.replaced().map_or(0, |count| 1 + count),
+        ..HealthIssue::new(name, finding)
+    })
+}
+
+/// The node that has the data of a waiting task, if that node is down.
+fn down_data_node<'a>(state: &'a ClusterState, counted: &ServiceTasks) -> Option<&'a Node> {
+    let waiting = counted
+        .tasks
+        .iter()
+        .filter(|task| is_wanted(task) && task.node_id.is_empty());
+    let mut nodes = waiting.filter_map(|task| state.nodes.get(&task.volume_node));
+    let is_taken_over = |node: &Node| {
+        state
+            .volume_moves
+            .values()
+            .any(|volume_move| volume_move.from == node.id && !volume_move.phase().is_decided())
+    };
+    nodes
+        .find(|node| is_down(node) && node.imported_role.is_none() && !is_taken_over(node))
+        .map(|node| &**node)
+}
+
+fn update_failed(_: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue> {
+    let service = counted.service;
+    let (name, status) = (&service.spec.name, service.update_status.as_ref()?);
+    // Only an automatic rollback drops the previous spec. A manual rollback is not an issue, because the user requested it.
+    let is_automatic = service.previous_spec.is_none();
+    let (what, message) = match status.state.as_str() {
+        _ if !counted.is_long_running() => return None,
+        "paused" => ("is paused", status.message.as_str()),
+        "rollback_paused" => ("failed, and the rollback is paused", status.message.as_str()),
+        "rollback_started" | "rollback_completed" if is_automatic => ("failed and was rolled back", ""),
+        _ => return None,
+    };
+    let text = match last_task_error(counted).unwrap_or(message) {
+        "" => format!("the update of service {name} {what}"),
+        reason => format!("the update of service {name} {what}: {reason}"),
+    };
+    let mut remedy = format!("docker service ps --no-trunc {name}; then update it again");
+    if status.state == "paused" {
+        remedy.push_str(&format!(", or docker service rollback {name}"));
+    }
+    Some(HealthIssue::new(name, Finding::warning("update", text, remedy)))
+}
+
+/// The error of the service's newest failed task.
+fn last_task_error<'a>(counted: &ServiceTasks<'a>) -> Option<&'a str> {
+    let tasks = counted.tasks.iter().copied();
+    let failed =
+        tasks.filter(|task| !task.status.err.is_empty() && task.status.state() != TaskState::Running);
+    // Prefer the error of a task that is still wanted, because that error is the most relevant.
+    let newest = failed.max_by_key(|task| (is_wanted(task), task.status.timestamp));
+    newest.map(|task| task.status.err.as_str())
+}
+
+/// Reports a service whose schedule is invalid, or whose last run failed or was missed.
+fn run_failed(state: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue> {
+    let (spec, cron) = (&counted.service.spec, counted.service.cron.as_ref()?);
+    // Find the latest run that has a result. Running and skipped runs have no result.
+    let has_result = |run: &&Run| ![RunState::Running, RunState::Skipped].contains(&run.state());
+    let (name, last) = (&spec.name, cron.runs.iter().rfind(has_result));
+    let text = match (settings(&swarm_labels(state), &spec.labels), last) {
+        (Err(error), _) => format!("service {name} never runs: {error}"),
+        (_, Some(run)) if run.state() == RunState::Failed => {
+            format!("the last run of service {name} failed: {}", run.message)
+        }
+        (_, Some(run)) if run.state() == RunState::Missed => {
+            format!("service {name} missed its last run: no manager led the swarm in time")
+        }
+        _ => return None,
+    };
+    let remedy = format!("skep cron history {name}");
+    Some(HealthIssue::new(name, Finding::warning("cron", text, remedy)))
+}
+
+fn labels_have_no_effect(state: &ClusterState) -> Vec<(String, Finding)> {
+    let findings = labels::stored_warnings(state)
+        .into_iter()
+        .map(|(object, warning)| {
+            let finding =
+                Finding::warning("label", format!("{object}: {warning}"), "fix or remove the label");
+            (object, finding)
+        });
+    findings.collect()
+}
+
+fn routes_are_broken(service: &str, errors: &[String]) -> Option<HealthIssue> {
+    let text = format!("service {service}: {}", errors.first()?);
+    Some(HealthIssue::new(
+        service,
+        Finding::warning("gateway-route", text, "skep gateway ls"),
+    ))
+}
+
+fn is_down(node: &Node) -> bool {
+    [NodeState::Down, NodeState::Disconnected].contains(&node.state())
+}
+
+fn node_is_down(node: &Node) -> Option<HealthIssue> {
+    let name = node_name(node);
+    let (text, remedy) = match node.imported_role {
+        Some(_) => (
+            format!("node {name} has not come over from Docker Swarm yet"),
+            "skep migrate status".to_string(),
+        ),
+        None => (
+            format!("node {name} is down"),
+            format!("start it again, or remove it: docker node rm {name}"),
+        ),
+    };
+    is_down(node).then(|| HealthIssue::new(&node.id, Finding::warning("node-down", text, remedy)))
+}
+
+/// Reports a problem that the node itself has found.
+fn node_reports_problem(node: &Node, _: &Observations) -> Option<HealthIssue> {
+    let name = node_name(node);
+    let text = format!("node {name} says: {}", node.message);
+    let finding = Finding::warning("node", text, format!("run skep doctor on {name}"));
+    (!node.message.is_empty() && !is_down(node)).then(|| HealthIssue::new(&node.id, finding))
+}
+
+/// Reports the fullest disk of a node if that disk is nearly full. This rule needs no swarm state, so workers apply it too.
+pub fn disk_is_full(node_id: &str, name: &str, disks: &Disks) -> Option<HealthIssue> {
+    let is_full =
+        |disk: &DiskUsageStats| disk.available < DISK_MIN_FREE_BYTES.min(disk.size / DISK_FREE_DIVISOR);
+    let full = disks.iter().filter(|(_, disk)| is_full(disk));
+    let (dir, disk) = full.min_by_key(|(_, disk)| disk.available)?;
+    let [left, size] = [disk.available, disk.size].map(|bytes| bytes as f64 / f64::from(1 << 30));
+    let text = format!("the disk of {dir} on node {name} is nearly full: {left:.1} of {size:.0} GB are left");
+    let remedy = format!("docker system prune on {name}, or a larger disk");
+    Some(HealthIssue::new(
+        node_id,
+        Finding::warning("disk-full", text, remedy),
+    ))
+}
+
+fn certificate_expires(names: &str, certificate: &Certificate, facts: &Observations) -> Option<HealthIssue> {
+    let (title, left) = (&certificate.name, certificate.not_after - facts.now);
+    if left >= CERT_WARN_SECS.min((certificate.not_after - certificate.not_before) / CERT_LIFETIME_DIVISOR) {
+        return None;
+    }
+    let mut text = match left {
+        ..=0 => format!("the certificate for {names} has expired"),
+        1..DAY => format!("the certificate for {names} expires in {} h", left / 3600),
+        _ => format!("the certificate for {names} expires in {} days", left / DAY),
+    };
+    if let Some(error) = &certificate.order_error {
+        text.push_str(&format!(", and ordering a new one fails: {error}"));
+    }
+    let remedy = match certificate.is_auto_renewed {
+        true => "skep gateway certificate ls".to_string(),
+        false => format!("skep gateway certificate set {title} --cert FILE --key FILE"),
+    };
+    let finding = match left {
+        ..=0 => Finding::error("gateway-certificate", text, remedy),
+        _ => Finding::warning("gateway-certificate", text, remedy),
+    };
+    Some(HealthIssue::new(title, finding))
+}
+
+/// Reports volumes whose last backup failed, or whose next backup is long overdue.
+fn backup_is_missing(
+    state: &ClusterState,
+    node: &Node,
+    group: &ConsistencyGroup,
+    facts: &Observations,
+) -> Option<HealthIssue> {
+    let (first, name) = (group.volumes.first()?, node_name(node));
+    let volumes = Vec::from_iter(group.volumes.iter().cloned()).join(", ");
+    let records: Vec<_> = group
+        .volumes
+        .iter()
+        .map(|volume| record(state, &node.id, volume))
+        .collect();
+    let is_late = schedule::due_at(state, &node.id, group)
+        .is_some_and(|at| (at + schedule::GRACE_PERIOD) / SECOND < facts.now);
+    let what = match records
+        .iter()
+        .flatten()
+        .find(|record| !record.backup_error.is_empty())
+    {
+        Some(record) => format!(
+            "the last backup of {volumes} on {name} failed: {}",
+            record.backup_error
+        ),
+        None if is_late => format!("the backup of {volumes} on {name} is late"),
+        None => return None,
+    };
+    let text = match records
+        .iter()
+        .map(|record| record.map_or(0, VolumeRecord::last_backup_at))
+        .min()?
+    {
+        0 => format!("{what}. There is no backup yet"),
+        at => format!(
+            "{what}. The newest backup is {} old",
+            format_age(facts.now - at / SECOND)
+        ),
+    };
+    let remedy = format!(
+        "fix the cause (skep volume repository changes the place or the key); then skep volume backup {first} --node {name}"
+    );
+    Some(HealthIssue::new(
+        &format!("{name}/{first}"),
+        Finding::warning("volume-backup", text, remedy),
+    ))
+}
+
+fn password_is_unconfirmed(state: &ClusterState) -> Option<HealthIssue> {
+    let text = "nobody has confirmed that the password of the backups is kept outside of the swarm. Without it, the backups are lost with the swarm";
+    let remedy = "skep volume password; if you no longer have it: skep volume password --new";
+    let is_open = !state.backup_repository.as_ref()?.unconfirmed_password.is_empty();
+    is_open.then(|| HealthIssue::new("swarm", Finding::warning("volume-password", text, remedy)))
+}
+
+fn prune_failed(state: &ClusterState) -> Option<HealthIssue> {
+    let error = &state.backup_repository.as_ref()?.prune_error;
+    let text = format!("old backups of volumes could not be removed: {error}");
+    (!error.is_empty()).then(|| {
+        HealthIssue::new(
+            "swarm",
+            Finding::warning("volume-prune", text, "skep volume prune"),
+        )
+    })
+}
+
+/// Reports unreachable managers. The issue is minor if the swarm could lose one more manager and keep its quorum.
+fn managers_are_unreachable(state: &ClusterState, facts: &Observations) -> Option<HealthIssue> {
+    let (count, needed) = quorum(state, &facts.reachable_managers);
+    let unreachable = managers(state).filter(|node| !facts.reachable_managers.contains(&node.raft_id));
+    let names = unreachable.map(node_name).collect::<Vec<_>>().join(", ");
+    let (good, all) = (count.good, count.all);
+    let text = format!("{good} of {all} managers answer, and changes need {needed}. Silent: {names}");
+    let remedy = "start them again, or make others managers: docker node promote";
+    (good < all).then(|| HealthIssue {
+        is_minor: good > needed,
+        ..HealthIssue::new("", Finding::warning("managers", text, remedy))
+    })
+}
+
+/// Warns that the feature level will soon rise automatically. After that, no node can go back to the previous version.
+fn level_rises(state: &ClusterState, facts: &Observations) -> Option<HealthIssue> {
+    let left = feature_level::auto_raise_at(state)? / 1_000_000_000 - facts.now;
+    let (from, to, hours) = (
+        state.level(),
+        feature_level::common_level(state),
+        left.max(0) / 3600,
+    );
+    let text = format!(
+        "the swarm's feature level rises from {from} to {to} by itself in {hours} h, and no node can go back to the previous version of Skep after that"
+    );
+    let remedy = "skep upgrade finish; or install the previous version on one node to wait longer";
+    (left <= LEVEL_NOTICE_SECS).then(|| HealthIssue::new("swarm", Finding::warning("level", text, remedy)))
+}
+
+#[cfg(test)]
+mod tests;

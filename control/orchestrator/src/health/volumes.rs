@@ -1,0 +1,69 @@
+//! Health rules for volume data: tasks wait for an operator's choice, or a backup was restored automatically.
+
+use std::collections::BTreeMap;
+
+use skep_model::api::finding::Finding;
+use skep_model::*;
+
+use crate::duration::format_age;
+use crate::state::{By, ClusterState};
+use crate::volume_data::records::decision::Reason;
+use crate::volume_data::records::group::VolumeGroup;
+use crate::volume_data::records::{candidates, lookup, placement};
+
+/// An automatic restore is reported for this long, unless an operator confirms it.
+const RESTORE_NOTICE_PERIOD: Nanos = 7 * 24 * 3600 * SECOND;
+
+/// Returns the findings, each with the object that it concerns. `now` is in nanoseconds.
+pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
+    let pending = state
+        .tasks
+        .marked(By::Waiting)
+        .map(|task| VolumeGroup::for_task(state, task));
+    let doubtful = state.volumes.values().filter(|record| {
+        lookup::newer_replica(record).is_some()
+            || record.state().is_unavailable() && lookup::live_tasks(state, record).next().is_some()
+    });
+    let mut found = BTreeMap::new();
+    for group in pending.chain(doubtful.map(|record| VolumeGroup::for_volume(state, record))) {
+        if let Some((record, reason)) = placement::failed_precondition(&group) {
+            found.insert(object_name(record), blocked_finding(&group, record, reason, now));
+        }
+    }
+    let restores = state
+        .volumes
+        .values()
+        .filter_map(|record| Some((object_name(record), restored_finding(state, record, now)?)));
+    found.into_iter().chain(restores).collect()
+}
+
+fn object_name(record: &VolumeRecord) -> String {
+    format!("{}/{}", record.hostname, record.name)
+}
+
+fn blocked_finding(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: Timestamp) -> Finding {
+    let text = candidates::problem(group.state, record, reason);
+    Finding::error(
+        "volume-data",
+        text,
+        candidates::remedy(group, record, reason, Some(now)),
+    )
+}
+
+fn restored_finding(state: &ClusterState, record: &VolumeRecord, now: Timestamp) -> Option<Finding> {
+    let is_recent = record.is_established && now - record.since < RESTORE_NOTICE_PERIOD;
+    let backup = record.restored.as_ref().filter(|_| is_recent)?;
+    let text = format!(
+        "volume {} was restored on {} from backup {}, which was {} old. Later writes are lost",
+        record.name,
+        record.hostname,
+        backup.short_id(),
+        format_age((record.since - backup.at) / SECOND)
+    );
+    let remedy = format!(
+        "check the data, then confirm it: skep volume choose {} node:{}",
+        candidates::reference(state, record),
+        candidates::node_reference(state, &record.node_id)
+    );
+    Some(Finding::warning("volume-restored", text, remedy))
+}

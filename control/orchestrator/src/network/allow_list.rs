@@ -1,0 +1,229 @@
+//! Decides who may connect to published ports from outside, based on each service's label `skep.ingress.allow`. `skep ingress allow`
+//! puts the same label on the swarm, where it sets the default. This module refuses a list if it is too long or has an invalid
+//! network. The data plane enforces the lists in `ebpf/programs/src/bin/datapath/allowed.rs`.
+
+use ipnet::IpNet;
+use skep_model::*;
+
+use crate::errors::{failed_precondition, invalid, refuse};
+use crate::labels;
+use crate::state::{ClusterState, uses_ingress};
+
+/// This label can be set on a service or on the swarm.
+pub const LABEL: &str = "skep.ingress.allow";
+/// A service with this label keeps its [`LABEL`] when a deployment omits it. `skep migrate` sets both labels.
+pub const KEEP_LABEL: &str = "skep.ingress.allow.keep";
+/// The value of [`LABEL`] that lets everybody connect.
+pub const ALL: &str = "all";
+/// The maximum number of networks in all labels together. The data plane has room for twice as many.
+const MAX_NETWORKS: usize = 65_536;
+/// The limit on this product: (networks in the default list) × (services that use the list). The product matters because nodes get one
+/// copy of the list per service. At this limit, the message to a node is 20 MB. The maximum message size is 64 MB.
+const MAX_DEFAULT_ENTRIES: usize = 1_000_000;
+
+/// Parses the networks in a label. An empty list means that everybody may connect. The error names the invalid network.
+pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
+    if text.trim() == ALL {
+        return Ok(Vec::new());
+    }
+    labels::parse_networks(text)
+}
+
+/// Copies the allow list from a service's `old` labels to the `new` labels of an update, if [`KEEP_LABEL`] is set. An update that sets either label explicitly is left unchanged.
+pub fn carry_over(old: &Labels, new: &mut Labels) {
+    let keys = [LABEL, KEEP_LABEL];
+    let should_keep = labels::flag(old, KEEP_LABEL) == Some(true) && old.contains_key(LABEL);
+    if should_keep && !keys.iter().any(|key| new.contains_key(*key)) {
+        let kept = old.iter().filter(|(key, _)| keys.contains(&key.as_str()));
+        new.extend(kept.map(|(key, value)| (key.clone(), value.clone())));
+    }
+}
+
+pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
+    let networks = check(state, &spec.labels, Some(&spec.name))?;
+    let existing = state.service_named(&spec.name);
+    if uses_default(spec) && !existing.is_some_and(|existing| uses_default(&existing.spec)) {
+        check_defaults(state, default_networks(state).len(), 1)?;
+    }
+    let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    match ports.find(|port| port.protocol() == Protocol::Sctp) {
+        Some(port) if !networks.is_empty() => Err(refuse(
+            Code::Unimplemented,
+            format!(
+                "label {LABEL} has no effect on port {}/sctp: only TCP and UDP ports can be limited",
+                port.target_port
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+pub fn check_swarm(state: &ClusterState, spec: &ClusterSpec) -> Result<(), Rejection> {
+    let networks = check(state, &spec.labels, None)?.len();
+    if networks > default_networks(state).len() {
+        check_defaults(state, networks, 0)?;
+    }
+    Ok(())
+}
+
+fn uses_default(spec: &ServiceSpec) -> bool {
+    let publishes = spec.endpoint.as_ref().is_some_and(|e| uses_ingress(&e.ports));
+    publishes && !spec.labels.contains_key(LABEL)
+}
+
+/// Checks that the default list fits into a node's message. `networks` is the list's length. `added` is the number of new services.
+fn check_defaults(state: &ClusterState, networks: usize, added: usize) -> Result<(), Rejection> {
+    if networks == 0 {
+        return Ok(());
+    }
+    let services = added + state.services.values().filter(|s| uses_default(&s.spec)).count();
+    if networks * services <= MAX_DEFAULT_ENTRIES {
+        return Ok(());
+    }
+    let max_networks = MAX_DEFAULT_ENTRIES / services;
+    Err(failed_precondition(format!(
+        "the default of 'skep ingress allow' would have {networks} networks for {services} services, the limit is {max_networks} networks: name fewer, or give services the label {LABEL}"
+    )))
+}
+
+/// Checks the allow label and returns its networks. `service` is the name of the labelled service, or `None` for the swarm's label.
+fn check(state: &ClusterState, labels: &Labels, service: Option<&str>) -> Result<Vec<IpNet>, Rejection> {
+    let Some(text) = labels.get(LABEL) else {
+        return Ok(Vec::new());
+    };
+    let networks =
+        parse(text).map_err(|reason| invalid(format!("invalid label {LABEL}={text}: {reason}")))?;
+    if networks.is_empty() {
+        return Ok(networks);
+    }
+    let others = state.services.values().map(|service| &service.spec);
+    let others = others.filter(|spec| Some(spec.name.as_str()) != service);
+    let others = others.filter_map(|spec| parse_label(&spec.labels)?.ok());
+    let default_count = service.map_or(0, |_| default_networks(state).len());
+    let count = networks.len() + default_count + others.map(|networks| networks.len()).sum::<usize>();
+    if count > MAX_NETWORKS {
+        return Err(failed_precondition(format!(
+            "the labels {LABEL} of the swarm would name {count} networks, the limit is {MAX_NETWORKS}"
+        )));
+    }
+    Ok(networks)
+}
+
+/// Parses the value of [`LABEL`]. Returns `None` if the label is absent.
+fn parse_label(labels: &Labels) -> Option<Result<Vec<IpNet>, String>> {
+    labels.get(LABEL).map(|text| parse(text))
+}
+
+/// The client networks that may connect to a service that has no allow label. An empty list means that everybody may connect.
+pub fn default_networks(state: &ClusterState) -> Vec<IpNet> {
+    let cluster = state.cluster.as_ref();
+    let limit = cluster.and_then(|cluster| parse_label(&cluster.spec.labels));
+    limit.and_then(Result::ok).unwrap_or_default()
+}
+
+/// A service whose own allow label overrides the swarm's default.
+pub struct ServiceAllowList<'a> {
+    pub service: &'a str,
+    /// An empty list means that everybody may connect.
+    pub networks: Vec<IpNet>,
+}
+
+/// Lists all services that have their own allow label, sorted by name.
+pub fn service_overrides(state: &ClusterState) -> Vec<ServiceAllowList<'_>> {
+    let services = state.services.values().filter_map(|service| {
+        Some(ServiceAllowList {
+            service: &service.spec.name,
+            // `apply` stores no invalid label.
+            networks: parse_label(&service.spec.labels)?.ok()?,
+        })
+    });
+    let mut services: Vec<ServiceAllowList> = services.collect();
+    services.sort_by_key(|own| own.service);
+    services
+}
+
+/// Looks up who may connect to each service. Caches the swarm's default list, so that the list is parsed only once.
+pub struct AllowLists {
+    default: Vec<Address>,
+}
+
+impl AllowLists {
+    pub fn from_state(state: &ClusterState) -> Self {
+        Self {
+            default: addresses(default_networks(state)),
+        }
+    }
+
+    /// The client networks that may connect to a service with these labels. An empty list means that everybody may connect.
+    pub fn for_labels(&self, labels: &Labels) -> Vec<Address> {
+        match parse_label(labels) {
+            Some(Ok(networks)) => addresses(networks),
+            _ => self.default.clone(),
+        }
+    }
+}
+
+fn addresses(networks: Vec<IpNet>) -> Vec<Address> {
+    networks.into_iter().map(Address::from).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn texts(text: &str) -> Vec<String> {
+        let networks = parse(text).unwrap();
+        networks.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn lists_are_read() {
+        assert_eq!(
+            texts("10.0.0.0/8, 192.168.1.7,fd00::/8,10.0.0.0/8"),
+            ["10.0.0.0/8", "192.168.1.7/32", "fd00::/8"]
+        );
+        assert_eq!(texts("0.0.0.0/0,::1"), ["0.0.0.0/0", "::1/128"]);
+        assert!(texts("all").is_empty());
+    }
+
+    #[test]
+    fn a_kept_list_outlives_only_updates_that_do_not_know_it() {
+        let labels = |pairs: &[(&str, &str)]| -> Labels {
+            pairs
+                .iter()
+                .map(|(key, value)| (key.to_string(), value.to_string()))
+                .collect()
+        };
+        let after = |old: &Labels, mut new: Labels| {
+            carry_over(old, &mut new);
+            new
+        };
+        let kept = labels(&[(LABEL, "all"), (KEEP_LABEL, "true")]);
+        assert_eq!(after(&kept, Labels::new()), kept);
+        assert!(after(&labels(&[(LABEL, "all")]), Labels::new()).is_empty());
+        for knowing in [labels(&[(LABEL, "10.0.0.0/8")]), labels(&[(KEEP_LABEL, "true")])] {
+            assert_eq!(after(&kept, knowing.clone()), knowing);
+        }
+    }
+
+    #[test]
+    fn errors_name_the_value() {
+        for (text, words) in [
+            ("", "'' is no network"),
+            ("10.0.0.0/8,", "'' is no network"),
+            ("10.0.0.0/8,lan", "'lan' is no network"),
+            ("10.0.0.0/33", "'10.0.0.0/33' is no network"),
+            ("all,10.0.0.0/8", "'all' is no network"),
+            ("10.1.2.3/8", "write 10.0.0.0/8 or 10.1.2.3"),
+            ("::ffff:10.0.0.1", "write it as IPv4"),
+        ] {
+            let error = parse(text).unwrap_err();
+            assert!(error.contains(words), "{text}: {error}");
+        }
+        let many: Vec<String> = (0..=1024)
+            .map(|n| format!("10.0.{}.{}", n >> 8, n & 255))
+            .collect();
+        assert!(parse(&many.join(",")).unwrap_err().contains("the limit is 1024"));
+        assert!(parse(&many[1..].join(",")).is_ok());
+    }
+}

@@ -1,0 +1,175 @@
+//! Decides which pairs of nodes test their connectivity, which nodes count as cut off, and whether new tasks avoid those nodes. The
+//! warnings for `docker node inspect` and `docker info` are also here. `agent/network/src/connectivity.rs` runs the tests.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_model::Task;
+
+use crate::state::ClusterState;
+
+/// Each node tests this many nodes before it and this many after it, in the order of node indexes. It also tests all managers.
+const NEIGHBOURS_PER_SIDE: usize = 10;
+
+pub const CUT_OFF_WARNING: &str =
+    "overlay networks do not work between it and most other nodes: it gets no new tasks that need one";
+pub const SPLIT_WARNING: &str = "overlay networks do not work between most nodes, so new tasks are placed as if they did (docker node inspect says why)";
+
+/// Returns the nodes that node `own` tests. A worker tests its neighbours and all managers. A manager tests all nodes. If A tests B,
+/// then B also tests A.
+pub fn test_peers(own: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> BTreeSet<u32> {
+    let mut partners: BTreeSet<u32> = if managers.contains(&own) {
+        nodes.clone()
+    } else {
+        let after = nodes
+            .range(own..)
+            .filter(|node| **node != own)
+            .chain(nodes.range(..own));
+        let before = nodes
+            .range(..own)
+            .rev()
+            .chain(nodes.range(own..).rev().filter(|node| **node != own));
+        let near = after
+            .take(NEIGHBOURS_PER_SIDE)
+            .chain(before.take(NEIGHBOURS_PER_SIDE));
+        near.chain(managers.intersection(nodes)).copied().collect()
+    };
+    partners.remove(&own);
+    partners
+}
+
+/// Returns the nodes directly before and after `own` in index order, wrapping around at the ends. Both are among its [`test_peers`].
+pub fn neighbours(own: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
+    let after = nodes.range(own + 1..).next().or(nodes.first());
+    let before = nodes.range(..own).next_back().or(nodes.last());
+    let near = after.into_iter().chain(before).copied();
+    near.filter(|node| *node != own).collect()
+}
+
+/// Returns each ready node whose `is_cut_off` flag must change, with the new value. `reports` has one entry for each reporting node, by id. The entry lists the indexes of the unreachable nodes. A node's flag changes only after test results are known for at least half of its [`test_peers`].
+pub fn cut_off_changes(
+    state: &ClusterState,
+    reports: &BTreeMap<String, BTreeSet<u32>>,
+) -> Vec<(String, bool)> {
+    // Return early in the usual case, in which nothing is broken. This keeps the check cheap in a large swarm.
+    if reports.values().all(BTreeSet::is_empty) && !state.nodes.values().any(|node| node.is_isolated) {
+        return Vec::new();
+    }
+
+    let nodes: BTreeSet<u32> = state.ready_nodes().map(|node| node.index).collect();
+    let managers: BTreeSet<u32> = state
+        .ready_nodes()
+        .filter(|node| node.raft_id != 0)
+        .map(|node| node.index)
+        .collect();
+    let reports: BTreeMap<u32, &BTreeSet<u32>> = state
+        .ready_nodes()
+        .filter_map(|node| Some((node.index, reports.get(&node.id)?)))
+        .collect();
+    let changes = state.ready_nodes().filter_map(|node| {
+        let is_cut_off = is_cut_off(node.index, &test_peers(node.index, &nodes, &managers), &reports)?;
+        (is_cut_off != node.is_isolated).then(|| (node.id.clone(), is_cut_off))
+    });
+    changes.collect()
+}
+
+/// Whether the network fails between the node and most of the nodes that it tests. Returns `None` if too few results are known.
+fn is_cut_off(node: u32, partners: &BTreeSet<u32>, reports: &BTreeMap<u32, &BTreeSet<u32>>) -> Option<bool> {
+    let reports_unreachable = |one: u32, other: u32| reports.get(&one).map(|cut| cut.contains(&other));
+    let (mut known, mut broken) = (0, 0);
+    for &partner in partners {
+        let both = [
+            reports_unreachable(node, partner),
+            reports_unreachable(partner, node),
+        ];
+        known += usize::from(both.iter().any(Option::is_some));
+        broken += usize::from(both.contains(&Some(true)));
+    }
+    (2 * known >= partners.len()).then_some(2 * broken > partners.len())
+}
+
+/// Whether most nodes seem to be cut off. The scheduler then ignores `is_cut_off`, because no single node is at fault and tasks must
+/// run somewhere.
+pub fn is_split(state: &ClusterState) -> bool {
+    let cut_off = state.ready_nodes().filter(|node| node.is_isolated).count();
+    cut_off > 0 && 2 * cut_off > state.ready_nodes().count()
+}
+
+/// Whether the task uses an overlay network. The ingress network for published ports counts as an overlay network.
+pub fn uses_overlay(state: &ClusterState, task: &Task) -> bool {
+    task.networks
+        .iter()
+        .any(|network| !state.is_node_local(&network.network_id))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn set(nodes: &[u32]) -> BTreeSet<u32> {
+        nodes.iter().copied().collect()
+    }
+
+    #[test]
+    fn a_large_swarm_tests_no_more_than_a_small_one() {
+        let nodes: BTreeSet<u32> = (1..=1000).collect();
+        let managers = set(&[1, 2, 3]);
+        assert_eq!(test_peers(500, &nodes, &managers).len(), 23);
+        assert_eq!(test_peers(1000, &nodes, &managers).len(), 20);
+        assert_eq!(test_peers(2, &nodes, &managers).len(), 999);
+        assert_eq!(test_peers(2, &set(&[1, 2, 3]), &set(&[1])), set(&[1, 3]));
+        assert_eq!(test_peers(7, &set(&[7]), &set(&[])), set(&[]));
+    }
+
+    #[test]
+    fn every_node_has_a_neighbour_on_each_side() {
+        let nodes = set(&[2, 5, 9, 12]);
+        assert_eq!(neighbours(5, &nodes), set(&[2, 9]));
+        assert_eq!(neighbours(12, &nodes), set(&[9, 2]));
+        assert_eq!(neighbours(2, &set(&[2, 5])), set(&[5]));
+        assert_eq!(neighbours(2, &set(&[2])), set(&[]));
+    }
+
+    proptest! {
+        #[test]
+        fn partners_are_partners_of_each_other(nodes in prop::collection::btree_set(1u32..200, 1..60), managers in prop::collection::btree_set(1u32..200, 0..5)) {
+            for &one in &nodes {
+                let partners_of_one = test_peers(one, &nodes, &managers);
+                for other in &partners_of_one {
+                    prop_assert!(one != *other && test_peers(*other, &nodes, &managers).contains(&one), "{one} {other}");
+                }
+                for near in neighbours(one, &nodes) {
+                    prop_assert!(partners_of_one.contains(&near) && neighbours(near, &nodes).contains(&one), "{one} {near}");
+                }
+            }
+        }
+    }
+
+    fn judged(count: u32, told: &[(u32, &[u32])]) -> Vec<Option<bool>> {
+        let nodes: BTreeSet<u32> = (1..=count).collect();
+        let sets: Vec<(u32, BTreeSet<u32>)> = told.iter().map(|(node, cut)| (*node, set(cut))).collect();
+        let told = sets.iter().map(|(node, cut)| (*node, cut)).collect();
+        let of = |node| is_cut_off(node, &test_peers(node, &nodes, &set(&[1])), &told);
+        nodes.iter().map(|node| of(*node)).collect()
+    }
+
+    #[test]
+    fn one_that_most_do_not_reach_is_cut_off_and_the_others_are_not() {
+        let (yes, no) = (Some(true), Some(false));
+        assert_eq!(judged(3, &[(1, &[]), (2, &[]), (3, &[])]), [no, no, no]);
+        // It does not matter whether the node itself or the others report the fault.
+        assert_eq!(judged(3, &[(1, &[]), (2, &[]), (3, &[1, 2])]), [no, no, yes]);
+        assert_eq!(judged(3, &[(1, &[3]), (2, &[3]), (3, &[])]), [no, no, yes]);
+        // A single broken link does not mark either of its nodes as cut off.
+        assert_eq!(judged(3, &[(1, &[2]), (2, &[1]), (3, &[])]), [no, no, no]);
+        assert_eq!(
+            judged(5, &[(1, &[4, 5]), (2, &[4, 5]), (3, &[4, 5]), (4, &[]), (5, &[])]),
+            [no, no, no, yes, yes]
+        );
+        // With two nodes, nobody can tell which one is at fault.
+        assert_eq!(judged(2, &[(1, &[2]), (2, &[1])]), [yes, yes]);
+        // A new leader has reports from too few nodes to decide.
+        assert_eq!(judged(4, &[(2, &[])]), [None, no, None, None]);
+    }
+}

@@ -1,0 +1,104 @@
+//! Reads the label `skep.network.sources`: the networks that a container routes for without masquerading, such as the clients of a VPN.
+//! The data plane applies it in `ebpf/programs/src/bin/datapath/routed.rs`.
+
+use std::net::Ipv4Addr;
+
+use ipnet::{IpNet, Ipv4Net};
+use skep_model::*;
+
+use crate::errors::invalid;
+use crate::labels::parse_networks;
+use crate::state::{ClusterState, node_name};
+
+/// A label of a service or of a plain container.
+pub const LABEL: &str = "skep.network.sources";
+/// The data plane has room for this many networks per endpoint.
+pub const MAX_NETWORKS: usize = 16;
+/// "This network", loopback, link-local (with the resolver), and multicast and above (RFC 6890).
+const RESERVED_RANGES: [Ipv4Net; 4] = [
+    Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 8),
+    Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8),
+    Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 0, 0), 16),
+    Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 3),
+];
+
+pub fn overlaps(one: IpNet, other: IpNet) -> bool {
+    one.contains(&other) || other.contains(&one)
+}
+
+fn parse(text: &str) -> Result<Vec<Address>, String> {
+    let networks = parse_networks(text)?;
+    if !(1..=MAX_NETWORKS).contains(&networks.len()) {
+        return Err(format!("expected 1 to {MAX_NETWORKS} networks"));
+    }
+    for network in &networks {
+        if network.addr().is_ipv6() {
+            return Err(format!("{network} is not an IPv4 network"));
+        }
+        if let Some(reserved) = RESERVED_RANGES
+            .into_iter()
+            .find(|reserved| overlaps(*network, (*reserved).into()))
+        {
+            return Err(format!("{network} overlaps the reserved range {reserved}"));
+        }
+    }
+    Ok(networks.into_iter().map(Address::from).collect())
+}
+
+/// The networks that a task routes for. A missing or invalid label allows none.
+pub fn task_sources(state: &ClusterState, task: &Task) -> Vec<Address> {
+    let service = state.services.get(&task.service_id);
+    let labels = service.map_or(&task.service.labels, |service| &service.spec.labels);
+    labels
+        .get(LABEL)
+        .and_then(|text| parse(text).ok())
+        .unwrap_or_default()
+}
+
+/// Parses the label's value, if there is one.
+///
+/// # Errors
+/// The value is invalid, or would let a container impersonate a node or another container.
+pub fn check(state: &ClusterState, text: Option<&String>) -> Result<Vec<Address>, Rejection> {
+    let Some(text) = text else { return Ok(Vec::new()) };
+    let refuse = |reason: String| invalid(format!("label {LABEL}: {reason}"));
+    let sources = parse(text).map_err(refuse)?;
+    for source in sources.iter().map(|source| source.net()) {
+        if let Some(owner) = owner(state, source) {
+            return Err(refuse(format!("{source} overlaps {owner}")));
+        }
+    }
+    Ok(sources)
+}
+
+/// Checks a service's label. An unchanged label is accepted, so that a network that was created later does not block updates. Nodes report such an overlap.
+pub fn check_service(
+    state: &ClusterState,
+    spec: &ServiceSpec,
+    old: Option<&ServiceSpec>,
+) -> Result<(), Rejection> {
+    let previous = old.and_then(|old| old.labels.get(LABEL));
+    check(
+        state,
+        spec.labels.get(LABEL).filter(|text| Some(*text) != previous),
+    )
+    .map(drop)
+}
+
+/// Names a network or node of the swarm that has an address in `source`.
+fn owner(state: &ClusterState, source: IpNet) -> Option<String> {
+    let is_inside = |ipam: &IpamConfig| ipam.subnet.parse().is_ok_and(|subnet| overlaps(source, subnet));
+    if let Some(network) = state
+        .networks
+        .values()
+        .find(|network| network.ipam.iter().any(is_inside))
+    {
+        return Some(format!("a subnet of network {}", network.spec.name));
+    }
+    let contains = |address: &str| parse_ip(address).is_some_and(|address| source.contains(&address));
+    let node = state
+        .nodes
+        .values()
+        .find(|node| contains(&node.address) || contains(&node.data_path_address))?;
+    Some(format!("the address of node {}", node_name(node)))
+}

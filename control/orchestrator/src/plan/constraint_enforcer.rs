@@ -1,0 +1,114 @@
+//! Rejects a running task when its node no longer meets the task's constraints. Also rejects a task if its node no longer has the
+//! reserved CPUs, memory or generic resources. `scheduler/` chooses the nodes for new tasks.
+//!
+//! In Swarm: swarmkit manager/orchestrator/constraintenforcer.
+
+use std::collections::BTreeMap;
+
+use skep_model::*;
+
+use super::round::{Round, Services};
+use crate::constraint::{self, Constraint};
+use crate::generic_resources::ResourcePool;
+use crate::scheduler::node_info::reserved;
+use crate::state::*;
+use crate::volume_data::local;
+
+/// The resources that an active node has left. The reservations of its tasks are subtracted in order, oldest task first.
+struct FreeResources {
+    /// The free CPU (in nanoseconds per second) and free memory (in bytes). `None` until the node's Engine has reported its capacity.
+    capacity: Option<(i64, i64)>,
+    generic: ResourcePool,
+}
+
+/// Evicts tasks that no longer fit their node. Checks only active nodes: drained nodes lose their tasks anyway, and paused nodes keep their tasks. Checks resources only if `check_resources` is set, because a node can become overbooked only when the node itself changes.
+pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, check_resources: bool) {
+    let mut left: BTreeMap<&str, FreeResources> = BTreeMap::new();
+    let mut parsed: BTreeMap<(&str, u64), Option<Vec<Constraint>>> = BTreeMap::new();
+    for task in oldest_first(round, services) {
+        let is_active = |node: &&Node| node.spec.availability() == Availability::Active;
+        let Some(node) = round.node(task).filter(is_active) else {
+            continue;
+        };
+        let (spec, version) = effective_spec(round.state, task);
+        let constraints = parsed
+            .entry((&task.service_id, version))
+            .or_insert_with(|| constraint::parse_all(constraints_of(spec)));
+        let met = constraints.as_ref().is_none_or(|all| {
+            constraint::all_met(all, node)
+                || task.volume_node == node.id && local::is_unpinned(round.state, task, all, node)
+        });
+        let mut fits = || {
+            let left = left.entry(&node.id).or_insert_with(|| FreeResources::new(node));
+            left.take(task)
+        };
+        if !met || check_resources && !fits() {
+            round.touched.insert(&task.id);
+            round.add_step(TaskAction::Evict(task.id.clone()));
+        }
+    }
+}
+
+/// Returns the spec to check the task against. This is normally the service's current spec, which can change without a new task. A
+/// task that still waits for an update is checked against its own spec, because the update replaces tasks at its own pace.
+fn effective_spec<'a>(state: &'a ClusterState, task: &'a Task) -> (&'a TaskSpec, u64) {
+    let settled = |service: &Service| {
+        let update = service.update_status.as_ref().map_or("", |s| s.state.as_str());
+        task.spec_version == service.spec_version || matches!(update, "completed" | "rollback_completed")
+    };
+    match state.services.get(&task.service_id).filter(|s| settled(s)) {
+        Some(service) => (&service.spec.task, service.spec_version),
+        None => (&task.spec, task.spec_version),
+    }
+}
+
+fn constraints_of(spec: &TaskSpec) -> &[String] {
+    spec.placement.as_ref().map_or(&[], |p| &p.constraints)
+}
+
+/// Lists the wanted, assigned and unfinished tasks that have a reservation or a constraint. The oldest task comes first.
+fn oldest_first<'a>(round: &Round<'a, '_>, services: &Services<'a>) -> Vec<&'a Task> {
+    let needs_check = |task: &&Task| {
+        is_wanted(task)
+            && task.status.state >= TaskState::Assigned as i32
+            && !has_ended(task)
+            && !is_evicted(task)
+            && !round.touched.contains(task.id.as_str())
+            && (reserved(&task.spec) != (0, 0)
+                || !task.generic.is_empty()
+                || !constraints_of(&task.spec).is_empty()
+                || !constraints_of(effective_spec(round.state, task).0).is_empty())
+    };
+    let tasks = services.slots().flat_map(|(_, slot)| slot).copied();
+    let mut tasks: Vec<&Task> = tasks.filter(needs_check).collect();
+    tasks.sort_by_key(|t| (t.meta.created_at, &t.id));
+    tasks
+}
+
+impl FreeResources {
+    fn new(node: &Node) -> FreeResources {
+        let description = node.description.as_ref();
+        let capacity = description.map(|d| (d.nano_cpus, d.memory));
+        FreeResources {
+            capacity: capacity.filter(|c| *c != (0, 0)),
+            generic: ResourcePool::new(description.map_or(&[], |d| &d.generic)),
+        }
+    }
+
+    /// Subtracts the task's reservations. Returns false if the node does not have enough left.
+    fn take(&mut self, task: &Task) -> bool {
+        let Some((nano_cpus, memory)) = self.capacity else {
+            return true;
+        };
+        let (reserved_cpus, reserved_memory) = reserved(&task.spec);
+        if reserved_cpus > nano_cpus.max(0)
+            || reserved_memory > memory.max(0)
+            || !self.generic.has(&task.generic)
+        {
+            return false;
+        }
+        self.capacity = Some((nano_cpus - reserved_cpus, memory - reserved_memory));
+        self.generic.take(&task.generic);
+        true
+    }
+}

@@ -1,0 +1,202 @@
+//! Decides in which order nodes take over an ingress address, and spreads the addresses evenly over the nodes. The nodes in this order
+//! are the address's owners. Also chooses the observers, the nodes that grant the lease. `control/orchestrator/src/floating_ip.rs` decides who is eligible.
+//!
+//! The planner moves as few addresses as possible. The first owner stays as long as it is eligible. The other owners keep their order,
+//! because the address may already have failed over in that order. For balance, an address moves only to a node that has at least two
+//! fewer addresses. A node that comes back is added at the end of the order.
+
+use std::collections::BTreeMap;
+
+use skep_model::*;
+
+use crate::floating_ip::{Candidates, MAX_OWNERS, ServiceIndex, candidates};
+use crate::state::ClusterState;
+
+/// The maximum number of observers per address. Observers are the nodes that grant the lease on an address.
+const MAX_OBSERVERS: usize = 7;
+
+/// An ingress address whose failover order is being computed.
+struct Ranking<'a> {
+    address: &'a IngressAddress,
+    candidates: Candidates<'a>,
+    /// If set, the address is not moved for balance. Either a user chose the address's node, or a move would break connections.
+    is_sticky: bool,
+    owners: Vec<u32>,
+}
+
+/// Computes the failover order and the observers of every ingress address. Returns only the results that differ from the state.
+pub fn rank(state: &ClusterState) -> Vec<IngressRank> {
+    if state.ingress_addresses.is_empty() {
+        return Vec::new();
+    }
+    let index = ServiceIndex::new(state);
+    let mut ranked: Vec<Ranking> = state
+        .ingress_addresses
+        .values()
+        .map(|address| Ranking {
+            address,
+            candidates: candidates(state, &index, address),
+            is_sticky: address.moved_to != 0 || index.move_breaks_connections(address),
+            owners: Vec::new(),
+        })
+        .collect();
+    ranked.sort_by_key(|r| r.address.index);
+    let firsts = spread(&ranked);
+    let mut seconds: BTreeMap<(u32, u32), usize> = BTreeMap::new();
+    for (ranked, first) in ranked.iter_mut().zip(&firsts) {
+        ranked.keep_owners(*first);
+        if let [first, second, ..] = ranked.owners.as_slice() {
+            *seconds.entry((*first, *second)).or_default() += 1;
+        }
+    }
+    for ranked in &mut ranked {
+        ranked.append_candidates(&mut seconds);
+    }
+    let ranks = ranked.into_iter().map(|r| IngressRank {
+        id: r.address.id.clone(),
+        epoch: r.address.epoch,
+        observers: select_observers(state, &r.address.observers),
+        owners: r.owners,
+    });
+    ranks.filter(|r| differs(state, r)).collect()
+}
+
+fn differs(state: &ClusterState, rank: &IngressRank) -> bool {
+    let stored = state.ingress_addresses.get(&rank.id);
+    stored.is_some_and(|a| a.owners != rank.owners || a.observers != rank.observers)
+}
+
+/// Chooses the first-ranked node for each address, so that the addresses are spread evenly.
+fn spread(ranked: &[Ranking]) -> Vec<Option<u32>> {
+    let mut load: BTreeMap<u32, usize> = BTreeMap::new();
+    for node in ranked.iter().flat_map(|r| &r.candidates.all) {
+        load.insert(node.index, 0);
+    }
+    let mut firsts: Vec<Option<u32>> = ranked.iter().map(|r| r.current_primary()).collect();
+    for first in firsts.iter().flatten() {
+        *load.entry(*first).or_default() += 1;
+    }
+    for (ranked, first) in ranked.iter().zip(&mut firsts) {
+        if first.is_none() {
+            let chosen = ranked.least_loaded(&load);
+            *first = chosen;
+            if let Some(chosen) = chosen {
+                *load.entry(chosen).or_default() += 1;
+            }
+        }
+    }
+    even_out(ranked, &mut firsts, &mut load);
+    firsts
+}
+
+/// Balances the addresses. An address moves if an eligible node has at least two fewer addresses than the current node. Prefers an
+/// address that moves anyway, then the newest address. Each move narrows the gap between two nodes, so the loop ends.
+fn even_out(ranked: &[Ranking], firsts: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
+    loop {
+        let load_of = |node: u32| load.get(&node).copied().unwrap_or(0);
+        let moves = ranked.iter().zip(firsts.iter()).enumerate();
+        let moves =
+            moves.filter(|(_, (r, first))| !(r.is_sticky && r.address.owners.first() == first.as_ref()));
+        let moves = moves.filter_map(|(nth, (r, first))| {
+            let (from, to) = ((*first)?, r.least_loaded(load)?);
+            (load_of(from) >= load_of(to) + 2).then_some((nth, from, to))
+        });
+        let moves_anyway = |nth: usize| ranked[nth].address.owners.first() != firsts[nth].as_ref();
+        let best =
+            moves.max_by_key(|(nth, from, to)| (load_of(*from) - load_of(*to), moves_anyway(*nth), *nth));
+        let Some((nth, from, to)) = best else {
+            return;
+        };
+        firsts[nth] = Some(to);
+        *load.entry(from).or_default() -= 1;
+        *load.entry(to).or_default() += 1;
+    }
+}
+
+impl Ranking<'_> {
+    fn may_be_first(&self, node: u32) -> bool {
+        self.candidates.preferred.iter().any(|n| n.index == node)
+    }
+
+    fn may_own(&self, node: u32) -> bool {
+        self.candidates.all.iter().any(|n| n.index == node)
+    }
+
+    /// Returns the highest-ranked node that is still eligible to be first. Under the current ranking, that node holds the address.
+    fn current_primary(&self) -> Option<u32> {
+        let mut owners = self.address.owners.iter().copied();
+        owners.find(|owner| self.may_be_first(*owner))
+    }
+
+    fn least_loaded(&self, load: &BTreeMap<u32, usize>) -> Option<u32> {
+        let nodes = self.candidates.preferred.iter().map(|n| n.index);
+        nodes.min_by_key(|node| (load.get(node).copied().unwrap_or(0), *node))
+    }
+
+    /// Starts the new ranking with `first`, and appends the old owners in order. Owners that may be first come before the others.
+    fn keep_owners(&mut self, first: Option<u32>) {
+        let previous = self.address.owners.iter().copied();
+        let (may, others): (Vec<u32>, Vec<u32>) = previous
+            .filter(|owner| Some(*owner) != first && self.may_own(*owner))
+            .partition(|owner| self.may_be_first(*owner));
+        self.owners = first.into_iter().chain(may).chain(others).collect();
+    }
+
+    /// Appends the remaining candidates to the ranking. Nodes eligible for first place precede the others. The second node takes over
+    /// when the first node dies. So addresses with the same first node get different second nodes, if possible.
+    fn append_candidates(&mut self, seconds: &mut BTreeMap<(u32, u32), usize>) {
+        let Some(first) = self.owners.first().copied() else {
+            return;
+        };
+        let mut new: Vec<u32> = self.candidates.all.iter().map(|n| n.index).collect();
+        new.retain(|node| !self.owners.contains(node));
+        // Sort by node index, starting after the first owner and wrapping around.
+        new.sort_by_key(|node| (*node < first, *node));
+        if self.owners.len() == 1 {
+            let taken = |node: &u32| seconds.get(&(first, *node)).copied().unwrap_or(0);
+            new.sort_by_key(|node| (!self.may_be_first(*node), taken(node)));
+            if let Some(second) = new.first() {
+                *seconds.entry((first, *second)).or_default() += 1;
+            }
+        }
+        self.owners.extend(new);
+        let (may, others): (Vec<u32>, Vec<u32>) =
+            self.owners.iter().partition(|owner| self.may_be_first(**owner));
+        self.owners = may.into_iter().chain(others).take(MAX_OWNERS).collect();
+    }
+}
+
+/// Chooses the observers, the nodes that grant the lease on an address. Their number is odd, so a network partition cannot leave two
+/// equal halves. A swarm of two nodes is the exception: both nodes are observers, and the lease follows a special rule.
+///
+/// Ready observers stay. Unreachable observers are removed only if a majority of the current observers is ready. Without that
+/// majority, this manager may itself be cut off, and the unreachable observers may have granted the lease to another node.
+fn select_observers(state: &ClusterState, current: &[u32]) -> Vec<u32> {
+    let mut nodes: Vec<(u32, bool)> = state
+        .nodes
+        .values()
+        .map(|n| (n.index, n.state() == NodeState::Ready))
+        .collect();
+    nodes.sort_unstable();
+    let is_known = |(node, _): &(u32, bool)| current.contains(node);
+    let (present, others): (Vec<_>, Vec<_>) = nodes.into_iter().partition(is_known);
+    let (alive, unreachable): (Vec<_>, Vec<_>) = present.into_iter().partition(|(_, ready)| *ready);
+    let kept = if alive.len() > unreachable.len() {
+        Vec::new()
+    } else {
+        unreachable
+    };
+    let new = others.into_iter().filter(|(_, ready)| *ready);
+    let mut observers: Vec<u32> = alive
+        .into_iter()
+        .chain(kept)
+        .chain(new)
+        .map(|(node, _)| node)
+        .collect();
+    observers.truncate(match observers.len() {
+        few @ 0..=2 => few,
+        many => (many - 1 + many % 2).min(MAX_OBSERVERS),
+    });
+    observers.sort_unstable();
+    observers
+}

@@ -1,0 +1,125 @@
+//! Deletes old tasks, so that `docker service ps` shows only a limited history for each slot (`--task-history-limit`). Also marks
+//! tasks as orphaned if their node has been down for longer than `LOST_QUARANTINE_PERIOD` (`quarantine.rs`).
+//!
+//! In Swarm: swarmkit manager/orchestrator/taskreaper/task_reaper.go.
+
+use skep_model::*;
+
+use super::restart;
+use super::round::{Round, Services};
+use crate::state::*;
+
+const DEFAULT_HISTORY: i64 = 5;
+
+pub fn reap<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
+    let limit = round
+        .state
+        .cluster
+        .as_ref()
+        .and_then(|c| c.spec.orchestration.task_history_limit);
+    for (service_id, slot) in services.slots() {
+        delete_removed(round, slot);
+        let service = round.state.services.get(service_id);
+        prune_history(
+            round,
+            slot,
+            history_limit(limit.unwrap_or(DEFAULT_HISTORY), service.map(|s| &**s)),
+            service.map(|s| &**s),
+        );
+    }
+    orphan_lost_tasks(round, services);
+}
+
+/// The number of tasks that a slot keeps, including the live task. `None` means no limit. If restart attempts are limited, the slot
+/// keeps one old task for each allowed attempt, because attempts are counted from the history.
+fn history_limit(limit: i64, service: Option<&Service>) -> Option<usize> {
+    match service.map_or(0, max_attempts) {
+        0 => usize::try_from(limit).ok(),
+        attempts => usize::try_from(attempts.saturating_add(1)).ok(),
+    }
+}
+
+fn max_attempts(service: &Service) -> u64 {
+    let policy = service.spec.task.restart.as_ref();
+    policy.map_or(0, |p| p.max_attempts)
+}
+
+/// Deletes tasks that are marked for removal. A task is deleted only if it has ended, was never assigned, or is on a node that is
+/// down. If that node comes back, the node's first assignments tell it to stop the container.
+fn delete_removed(round: &mut Round, slot: &[&Task]) {
+    for task in slot
+        .iter()
+        .filter(|t| t.desired_state >= TaskState::Remove as i32)
+    {
+        let nobody_runs_it = !is_assigned(task) || has_ended(task) || !round.state.may_run(&task.node_id);
+        if nobody_runs_it {
+            round.add_step(TaskAction::Delete(task.id.clone()));
+        }
+    }
+}
+
+/// The number that identifies the service's running update or rollback, or 0 if neither is running.
+fn active_update(service: &Service) -> u64 {
+    let status = service.update_status.as_ref().map(|s| s.state.as_str());
+    match (status, service.update_progress) {
+        (Some("updating" | "rollback_started"), Some(progress)) => progress.number,
+        _ => 0,
+    }
+}
+
+/// Deletes the oldest tasks of a slot until `retain` tasks are left. The newest task always stays. Tasks of the running update stay too, because they record the update's result. If N restart attempts are allowed, the last N failed attempts also stay.
+fn prune_history<'a>(
+    round: &mut Round<'a, '_>,
+    slot: &[&'a Task],
+    retain: Option<usize>,
+    service: Option<&Service>,
+) {
+    let (Some(retain), Some(service)) = (retain, service) else {
+        return;
+    };
+    let Some((newest, older)) = slot.split_last() else {
+        return;
+    };
+    let update = active_update(service);
+    let mut surplus = slot.len().saturating_sub(retain);
+    let limit = max_attempts(service);
+    let counts = |task: &&Task| limit != 0 && restart::is_attempt(task, newest);
+    let (attempts, others): (Vec<&Task>, Vec<&Task>) = older.iter().partition(|t| counts(t));
+    let old_attempts = attempts
+        .len()
+        .saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
+    for task in attempts.into_iter().take(old_attempts).chain(others) {
+        if surplus == 0 {
+            return;
+        }
+        let is_new = update != 0 && update == task.update;
+        // A completed job task normally still counts as wanted. It may be removed if it belongs to an earlier run of the job.
+        let is_done = is_completed(task) && task.job_iteration != service.job.map(|job| job.iteration);
+        let past = is_done || !is_wanted(task) && (has_ended(task) || !is_assigned(task));
+        if is_new || !past || task.desired_state >= TaskState::Remove as i32 {
+            continue;
+        }
+        surplus -= 1;
+        if is_done {
+            round.set_desired_state(task, TaskState::Remove);
+        } else {
+            round.add_step(TaskAction::Delete(task.id.clone()));
+        }
+    }
+}
+
+fn orphan_lost_tasks<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
+    let tasks = services.slots().flat_map(|(_, slot)| slot);
+    for task in tasks.filter(|t| !has_ended(t) && !is_wanted(t)) {
+        let Some(node) = round.node(task).filter(|n| n.state() == NodeState::Down) else {
+            continue;
+        };
+        round.service_id = &task.service_id;
+        let until = node.down_since + LOST_QUARANTINE_PERIOD;
+        if until <= round.now {
+            round.add_step(TaskAction::Orphan(task.id.clone()));
+        } else {
+            round.wake_at(until);
+        }
+    }
+}

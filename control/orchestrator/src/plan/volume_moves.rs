@@ -1,0 +1,178 @@
+//! Drives each volume move through its phases, and decides when a move fails. `apply/volume_moves.rs` stores the steps, and `agent/volume/src/moves/` does the work on the nodes.
+//!
+//! | phase | what happens | ends when |
+//! |---|---|---|
+//! | waiting | nothing | the source has no earlier move under way |
+//! | copying | the source copies while the tasks run | the source has caught up, and no job uses the volumes |
+//! | stopping | the tasks are replaced; the new tasks get no node (`bars` in `volume_data/local.rs`) | no task is live on the source |
+//! | sending | the source sends the rest | the target has it all on disk and in place |
+//! | moved | the new tasks go to the target; the source retains its data | |
+//! | failed | the new tasks go to the source; the target removes its copy | |
+//!
+//! A failover begins in the phase `sending`, in which the target unpacks its standby data.
+//!
+//! The planner is stateless, so a new leader continues from the stored phase. This module also stops the tasks for a restore, replaces tasks whose data has left their node, and starts the recovery of volumes that have disappeared.
+
+use skep_model::*;
+
+use super::round::Round;
+use super::slot;
+use crate::state::*;
+use crate::volume::moves::VolumeUsers;
+use crate::volume::replication::failover::has_source;
+use crate::volume_data::local;
+use crate::volume_data::records::decision::{Decision, decide};
+use crate::volume_data::records::group::VolumeGroup;
+use crate::volume_data::records::lookup;
+
+pub fn advance(round: &mut Round) {
+    let state = round.state;
+    for volume_move in state
+        .volume_moves
+        .values()
+        .filter(|volume_move| !volume_move.phase().is_decided())
+    {
+        let (phase, error) = match failure_reason(state, volume_move) {
+            Some(error) => (Some(MovePhase::Failed), error),
+            None => (next_phase(state, volume_move), String::new()),
+        };
+        match phase {
+            Some(phase) => round.add_step(TaskAction::Move(AdvanceMove {
+                id: volume_move.id.clone(),
+                phase: phase as i32,
+                error,
+            })),
+            None if volume_move.phase() == MovePhase::Stopping => {
+                stop_tasks(round, &volume_move.from, &volume_move.volumes)
+            }
+            None => {}
+        }
+    }
+    for job in local::swaps(state) {
+        stop_tasks(round, &job.node_id, &job.volumes);
+    }
+    for record in state.volumes.marked(By::Moved) {
+        for node_id in record
+            .previous_nodes
+            .iter()
+            .filter(|id| lookup::has_stray_task(state, record, id))
+        {
+            stop_tasks(round, node_id, std::slice::from_ref(&record.name));
+        }
+    }
+    // Recover a volume only if a task needs it: somebody may have pruned it to free disk space.
+    let is_waiting = |task: &Task| is_wanted(task) && task.status.state() < TaskState::Running;
+    for record in state.volumes.marked(By::Unavailable) {
+        if lookup::live_tasks(state, record).any(is_waiting)
+            && matches!(
+                decide(&VolumeGroup::for_volume(state, record)),
+                Decision::Recover(_)
+            )
+        {
+            round.add_step(TaskAction::RecoverVolume(record.id.clone()));
+        }
+    }
+}
+
+fn next_phase(state: &ClusterState, volume_move: &VolumeMove) -> Option<MovePhase> {
+    let mut writers = local::writers(state, volume_move);
+    let (is_over, next) = match volume_move.phase() {
+        MovePhase::Waiting => (is_first_in_queue(state, volume_move), MovePhase::Copying),
+        MovePhase::Copying => {
+            let has_caught_up =
+                volume_move.source.is_ready && volume_move.target.is_ready && state.is_ready(&volume_move.to);
+            // A job would lose its work if it were stopped.
+            let is_over = has_caught_up && writers.all(|task| task.job_iteration.is_none());
+            (is_over, MovePhase::Stopping)
+        }
+        MovePhase::Stopping => (writers.next().is_none(), MovePhase::Sending),
+        MovePhase::Sending => (
+            volume_move.target.is_complete && state.is_ready(&volume_move.to),
+            MovePhase::Moved,
+        ),
+        MovePhase::Moved | MovePhase::Failed => return None,
+    };
+    is_over.then_some(next)
+}
+
+/// Whether this move is first in its source's queue. A source sends one move at a time, so that each final pass has the disk and the network to itself.
+fn is_first_in_queue(state: &ClusterState, volume_move: &VolumeMove) -> bool {
+    let all = state.volume_moves.values();
+    let open = all.filter(|other| other.from == volume_move.from && !other.phase().is_decided());
+    let first = open.min_by_key(|other| {
+        (
+            other.phase() == MovePhase::Waiting,
+            other.meta.created_at,
+            &other.volumes,
+        )
+    });
+    first.is_some_and(|first| first.id == volume_move.id)
+}
+
+/// Why the move cannot succeed any more.
+fn failure_reason(state: &ClusterState, volume_move: &VolumeMove) -> Option<String> {
+    for (id, status) in [
+        (&volume_move.to, &volume_move.target),
+        (&volume_move.from, &volume_move.source),
+    ] {
+        let name = state.name_of_node(id);
+        if !status.error.is_empty() {
+            return Some(format!("{name}: {}", status.error));
+        }
+        // Once the target has everything, the move no longer needs the source.
+        let is_needed =
+            *id == volume_move.to || !volume_move.target.is_complete && volume_move.recovery_point.is_none();
+        if is_needed && !state.may_run(id) {
+            return Some(format!("{name} is down"));
+        }
+    }
+    if volume_move.recovery_point.is_some()
+        && state.is_ready(&volume_move.from)
+        && has_source(state, &volume_move.from, &volume_move.volumes)
+    {
+        return Some(format!(
+            "{} is back, and has newer data than the copy",
+            state.name_of_node(&volume_move.from)
+        ));
+    }
+    if volume_move.phase() == MovePhase::Waiting && !is_first_in_queue(state, volume_move) {
+        return None;
+    }
+    let group = VolumeUsers::on_node(state, &volume_move.from).group(&volume_move.volumes);
+    if let Some(added) = group
+        .volumes
+        .iter()
+        .find(|volume| !volume_move.volumes.contains(volume))
+    {
+        return Some(format!("a service has changed, and now also needs {added}"));
+    }
+    let to = state.nodes.get(&volume_move.to)?;
+    group
+        .failed_precondition()
+        .or_else(|| group.unschedulable_reason(to, &[]))
+}
+
+/// Replaces each task that uses the volumes, whatever its restart policy says. A job that started just before the phase may finish.
+fn stop_tasks<'a>(round: &mut Round<'a, '_>, node_id: &'a str, names: &'a [String]) {
+    let state = round.state;
+    for task in local::live_users(state, node_id, names)
+        .filter(|task| is_wanted(task) && task.job_iteration.is_none())
+    {
+        let service = state.services.get(&task.service_id);
+        let Some(service) = service.filter(|_| !round.touched.contains(task.id.as_str())) else {
+            continue;
+        };
+        let tasks = state.tasks.values().map(|other| &**other);
+        let slot: Vec<&Task> = tasks
+            .filter(|other| other.service_id == task.service_id && slot_key_of(other) == slot_key_of(task))
+            .collect();
+        round.set_desired_state(task, TaskState::Shutdown);
+        // A slot has two wanted tasks during an update with `start-first`. The slot needs only one new task.
+        let has_successor = |other: &&Task| {
+            is_wanted(other) && other.id != task.id && !round.touched.contains(other.id.as_str())
+        };
+        if !slot.iter().any(has_successor) {
+            round.create(slot::new_task(service, slot_key_of(task), true));
+        }
+    }
+}

@@ -1,0 +1,313 @@
+//! Decides whether a node can take a task. The filters check connectivity, resources, plugins, platform, host ports, constraints,
+//! `--replicas-max-per-node` and local volumes. If no node passes, this file builds the error "no suitable node" with short reasons
+//! such as "insufficient resources". `explain.rs` gives longer explanations for each node.
+//!
+//! In Swarm: swarmkit manager/scheduler/filter.go, pipeline.go.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
+use skep_model::*;
+
+use super::node_info::{NodeInfo, host_ports, reserved, reserved_generic};
+use crate::constraint::{self, Constraint};
+use crate::failures::FailureCounts;
+use crate::network::connectivity;
+use crate::state::*;
+use crate::volume_data::local;
+use crate::volume_data::records::placement::DataPlacement;
+use crate::{imported_services, placement};
+
+/// Why a node cannot take a task. The filters are checked in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Filter {
+    Ready,
+    /// The task uses an overlay network, but most other nodes cannot reach this node.
+    Connectivity,
+    Resources,
+    Plugin,
+    Constraint,
+    Platform,
+    HostPort,
+    MaxReplicas,
+    /// A volume of the task is moving from or to the node, or cannot be placed on it.
+    Move,
+    /// Another node has the data of the task's local volumes.
+    Volume,
+}
+
+/// The filters that are checked for each node. Only `Volume` is left out.
+const NODE_FILTERS: [Filter; 9] = [
+    Filter::Ready,
+    Filter::Connectivity,
+    Filter::Resources,
+    Filter::Plugin,
+    Filter::Constraint,
+    Filter::Platform,
+    Filter::HostPort,
+    Filter::MaxReplicas,
+    Filter::Move,
+];
+
+impl Filter {
+    /// Describes the failed filter with the same text as Swarm.
+    fn explain(self, nodes: usize) -> String {
+        let on = |text: &str| match nodes {
+            1 => format!("{text} on 1 node"),
+            n => format!("{text} on {n} nodes"),
+        };
+        match self {
+            Filter::Ready if nodes == 1 => "1 node not available for new tasks".to_string(),
+            Filter::Ready => format!("{nodes} nodes not available for new tasks"),
+            Filter::Connectivity => on("no network to most other nodes"),
+            Filter::Resources => on("insufficient resources"),
+            Filter::Plugin => on("missing plugin"),
+            Filter::Constraint => on("scheduling constraints not satisfied"),
+            Filter::Platform => on("unsupported platform"),
+            Filter::HostPort => on("host-mode port already in use"),
+            Filter::MaxReplicas => "max replicas per node limit exceed".to_string(),
+            Filter::Move => on("a local volume is moving or cannot be placed"),
+            Filter::Volume => on("no data of the task's local volumes"),
+        }
+    }
+}
+
+/// Builds the error for a task that fits on no node. The most common reason comes first, as in Swarm. If a node reports that it cannot
+/// work, the error includes the node's message, so that the user need not look it up.
+pub fn explain<'a>(failed: &BTreeMap<Filter, usize>, nodes: impl IntoIterator<Item = &'a Node>) -> String {
+    let text = reasons(failed);
+    if !failed.contains_key(&Filter::Ready) {
+        return text;
+    }
+    let is_unable = |node: &&Node| node.state() == NodeState::Unknown && !node.message.is_empty();
+    match nodes.into_iter().find(is_unable) {
+        Some(node) => format!("{text}; {}: {}", node_name(node), node.message),
+        None => text,
+    }
+}
+
+fn reasons(failed: &BTreeMap<Filter, usize>) -> String {
+    let mut reasons: Vec<(Filter, usize)> = failed.iter().map(|(f, n)| (*f, *n)).collect();
+    reasons.sort_by_key(|(_, nodes)| std::cmp::Reverse(*nodes));
+    if reasons.is_empty() {
+        return "no suitable node".to_string();
+    }
+    let texts: Vec<String> = reasons.into_iter().map(|(f, n)| f.explain(n)).collect();
+    format!("no suitable node ({})", texts.join("; "))
+}
+
+pub struct TaskFilters<'a> {
+    pub service_id: &'a str,
+    pub generic: &'a [GenericResource],
+    /// Whether tasks are packed onto few nodes instead of being spread.
+    pub packed: bool,
+    /// A representative of all tasks that are scheduled together. The filters give the same result for each of them.
+    task: &'a Task,
+    /// The task's parsed constraints. If parsing failed, this is `None` and no node passes the filter.
+    constraints: Option<Vec<Constraint>>,
+    stays_with_data: bool,
+    /// The node with the task's data, if it is exempt from constraints that pin the task to another node.
+    unpinned_on: Option<&'a str>,
+    data: DataPlacement<'a>,
+    state: &'a ClusterState,
+    /// Computed lazily, at the first node that is cut off, because it depends on all nodes.
+    avoids_cut_off: OnceCell<bool>,
+    penalties: Option<&'a BTreeMap<&'a str, usize>>,
+}
+
+impl<'a> TaskFilters<'a> {
+    pub fn new(state: &'a ClusterState, task: &'a Task, failures: &'a FailureCounts<'a>) -> TaskFilters<'a> {
+        let service = state.services.get(&task.service_id);
+        let texts = task.spec.placement.as_ref().map_or(&[][..], |p| &p.constraints);
+        let constraints = constraint::parse_all(texts);
+        let data = DataPlacement::for_task(state, task);
+        let data_node = state
+            .nodes
+            .get(&task.volume_node)
+            .or_else(|| state.nodes.get(data.node_id?));
+        let with_data = constraints.as_ref().zip(data_node);
+        let unpinned = with_data.filter(|(all, node)| local::is_unpinned(state, task, all, node));
+        TaskFilters {
+            unpinned_on: unpinned.map(|(_, node)| node.id.as_str()),
+            data,
+            service_id: &task.service_id,
+            generic: reserved_generic(&task.spec),
+            packed: service.is_some_and(|s| placement::is_packed(&s.spec)),
+            task,
+            constraints,
+            stays_with_data: service.is_some_and(|s| local::is_tied(state, s, task)),
+            state,
+            avoids_cut_off: OnceCell::new(),
+            penalties: failures.get(&(task.service_id.as_str(), task.spec_version)),
+        }
+    }
+
+    /// Returns the only node on which the task may run, or `None` if the task is not pinned. A task of a global service is pinned to
+    /// its node. A task with local data is pinned to the node with that data, while that node is in the swarm. An imported task may
+    /// be pinned to its old node.
+    pub fn pinned_node(&self, task: &'a Task) -> Option<&'a str> {
+        if task.preassigned {
+            return Some(&task.node_id);
+        }
+        let stays = self.stays_with_data && self.state.nodes.contains_key(&task.volume_node);
+        let with_data = match self.data.is_recorded {
+            true => self.data.node_id,
+            false => stays.then_some(task.volume_node.as_str()),
+        };
+        with_data.or_else(|| imported_services::pinned_node(self.state, task))
+    }
+
+    /// Why the task's volumes rule out all nodes.
+    pub fn blocked_reason(&self) -> Option<&str> {
+        self.data.blocked.as_deref()
+    }
+
+    /// Why the task's volumes rule out this node.
+    pub fn exclusion_reason(&self, node_id: &str) -> Option<&str> {
+        let bar = self.data.exclusions.iter().find(|bar| bar.node_id == node_id);
+        self.blocked_reason().or(bar.map(|bar| bar.reason.as_str()))
+    }
+
+    pub fn penalty(&self, node: &Node) -> usize {
+        let penalty = self.penalties.and_then(|p| p.get(node.id.as_str()));
+        penalty.copied().unwrap_or(0)
+    }
+
+    pub fn has_preferences(&self) -> bool {
+        self.task
+            .spec
+            .placement
+            .as_ref()
+            .is_some_and(|p| !p.preferences.is_empty())
+    }
+
+    /// Returns the node's value for each placement preference, in order. Skips preferences whose key is not a node property.
+    pub fn branches<'n>(&self, node: &'n Node) -> Vec<&'n str> {
+        let placement = self.task.spec.placement.as_ref();
+        let preferences = placement.map_or(&[][..], |p| &p.preferences).iter();
+        preferences
+            .filter_map(|preference| constraint::node_value(&preference.spread.descriptor, node))
+            .collect()
+    }
+
+    /// The filters that the node fails, in the order of [`Filter`].
+    pub fn failed_filters(&self, info: &NodeInfo) -> impl Iterator<Item = Filter> {
+        NODE_FILTERS
+            .into_iter()
+            .filter(|filter| !self.passes(*filter, info))
+    }
+
+    pub fn fits(&self, info: &NodeInfo) -> Result<(), Filter> {
+        self.failed_filters(info).next().map_or(Ok(()), Err)
+    }
+
+    /// Checks only the filters whose result can change when the node gets another task.
+    pub fn check_capacity(&self, info: &NodeInfo) -> Result<(), Filter> {
+        let filters = [Filter::Resources, Filter::HostPort, Filter::MaxReplicas];
+        let lacks = filters.into_iter().find(|filter| !self.passes(*filter, info));
+        lacks.map_or(Ok(()), Err)
+    }
+
+    fn passes(&self, filter: Filter, info: &NodeInfo) -> bool {
+        let node = info.node;
+        let placement = self.task.spec.placement.as_ref();
+        match filter {
+            Filter::Ready => {
+                node.state() == NodeState::Ready
+                    && imported_services::is_available(self.state, node, self.task)
+            }
+            Filter::Connectivity => {
+                let avoids = || {
+                    connectivity::uses_overlay(self.state, self.task) && !connectivity::is_split(self.state)
+                };
+                !node.is_isolated || !self.avoids_cut_off.get_or_init(avoids)
+            }
+            Filter::Resources => self.has_resources(info),
+            Filter::Plugin => has_plugins(node, self.task),
+            Filter::Constraint => {
+                let constraints = self.constraints.as_ref();
+                constraints.is_some_and(|all| constraint::all_met(all, node))
+                    || self.unpinned_on == Some(&node.id)
+            }
+            Filter::Platform => fits_platform(node, placement.map_or(&[], |p| &p.platforms)),
+            Filter::HostPort => !host_ports(self.task).any(|port| info.host_ports.contains(&port)),
+            Filter::MaxReplicas => {
+                let max_replicas = placement.map_or(0, |p| p.max_replicas);
+                max_replicas == 0 || (info.service_tasks(self.service_id) as u64) < max_replicas
+            }
+            Filter::Move => self.exclusion_reason(&node.id).is_none(),
+            // This filter depends on the task, not on the node: see [`TaskFilters::pin`].
+            Filter::Volume => true,
+        }
+    }
+
+    /// Whether the node has the resources that the task reserves. A task that reserves nothing fits even on an overbooked node.
+    fn has_resources(&self, info: &NodeInfo) -> bool {
+        let (nano_cpus, memory) = reserved(&self.task.spec);
+        (nano_cpus == 0 || nano_cpus <= info.nano_cpus)
+            && (memory == 0 || memory <= info.memory)
+            && info.generic.has_enough(self.generic)
+    }
+}
+
+/// Whether the node has the task's volume drivers and log driver. Built-in drivers always pass. If the node reports no volume plugins
+/// at all, every volume driver passes. If it reports no log plugins, every log driver passes.
+fn has_plugins(node: &Node, task: &Task) -> bool {
+    let plugins = node.description.as_ref().map_or(&[][..], |d| &d.plugins);
+    let has = |kind: &str, name: &str| {
+        let mut of_kind = plugins.iter().filter_map(|p| p.strip_prefix(kind)).peekable();
+        of_kind.peek().is_none() || of_kind.any(|p| p == name || p.strip_suffix(":latest") == Some(name))
+    };
+    let mut volumes = task.spec.container.mounts.iter().map(|m| &m.volume.driver.name);
+    let log = task.spec.log_driver.as_ref().or(task.default_log_driver.as_ref());
+    let log = log.map_or("", |d| &d.name);
+    volumes.all(|driver| driver.is_empty() || driver == "local" || has("Volume/", driver))
+        && (log.is_empty() || log == "none" || has("Log/", log))
+}
+
+/// Whether the node matches any of the platforms. An empty field or an empty list matches everything.
+fn fits_platform(node: &Node, platforms: &[Platform]) -> bool {
+    let own = node.description.as_ref().and_then(|d| d.platform.as_ref());
+    platforms.is_empty()
+        || own.is_some_and(|own| {
+            platforms.iter().any(|p| {
+                let arch = constraint::normalize_arch(&p.architecture);
+                (arch.is_empty() || arch == constraint::normalize_arch(&own.architecture))
+                    && (p.os.is_empty() || p.os == own.os)
+            })
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Docker names a node's architecture as the kernel does. The `docker` CLI takes the platforms from the image's manifest.
+    #[test]
+    fn a_mixed_swarm_places_tasks_by_the_platforms_of_the_image() {
+        let linux = |architecture: &&str| Platform {
+            architecture: architecture.to_string(),
+            os: "linux".into(),
+        };
+        let fitting = |image: &[&str]| -> Vec<&str> {
+            let platforms: Vec<Platform> = image.iter().map(linux).collect();
+            let fits = |architecture: &&str| {
+                let description = NodeDescription {
+                    platform: Some(linux(architecture)),
+                    ..Default::default()
+                };
+                let node = Node {
+                    description: Some(description),
+                    ..Default::default()
+                };
+                fits_platform(&node, &platforms)
+            };
+            ["x86_64", "aarch64"].into_iter().filter(fits).collect()
+        };
+        assert_eq!(fitting(&["amd64"]), ["x86_64"]);
+        assert_eq!(fitting(&["arm64", "unknown"]), ["aarch64"]);
+        assert_eq!(fitting(&["s390x", "arm64", "amd64"]), ["x86_64", "aarch64"]);
+        assert_eq!(fitting(&[]), ["x86_64", "aarch64"]);
+        assert!(fitting(&["riscv64"]).is_empty());
+    }
+}

@@ -1,0 +1,139 @@
+//! Counts the CPUs, memory, generic resources and host ports that a node has left. Also counts the node's tasks, so that new tasks can
+//! be spread evenly. A task that is about to stop still keeps its reservations.
+//!
+//! In Swarm: swarmkit manager/scheduler/nodeinfo.go.
+
+use std::collections::BTreeSet;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use skep_model::*;
+
+use crate::generic_resources::ResourcePool;
+use crate::shared_map::SharedMap;
+use crate::state::*;
+
+/// A node with its [`Load`].
+pub struct NodeInfo<'a> {
+    pub node: &'a Node,
+    pub(super) load: Arc<Load>,
+}
+
+/// The free resources and the tasks of a node.
+#[derive(Clone, Debug)]
+pub struct Load {
+    pub nano_cpus: i64,
+    pub memory: i64,
+    pub generic: ResourcePool,
+    pub host_ports: BTreeSet<(i32, u32)>,
+    /// The number of tasks on the node, without those that were told to stop.
+    pub tasks: usize,
+    by_service: SharedMap<String, usize>,
+}
+
+/// Every node with its load, ordered by node id. Reads all live tasks.
+pub fn node_infos(state: &ClusterState) -> Vec<NodeInfo<'_>> {
+    state
+        .nodes
+        .keys()
+        .filter_map(|id| NodeInfo::new(state, id))
+        .collect()
+}
+
+impl Deref for NodeInfo<'_> {
+    type Target = Load;
+
+    fn deref(&self) -> &Load {
+        &self.load
+    }
+}
+
+impl<'a> NodeInfo<'a> {
+    /// Returns `None` if the state has no such node.
+    pub fn new(state: &'a ClusterState, node_id: &str) -> Option<NodeInfo<'a>> {
+        let node = state.nodes.get(node_id)?;
+        let description = node.description.as_ref();
+        let load = Arc::new(Load {
+            nano_cpus: description.map_or(0, |d| d.nano_cpus),
+            memory: description.map_or(0, |d| d.memory),
+            generic: ResourcePool::new(description.map_or(&[], |d| &d.generic)),
+            host_ports: BTreeSet::new(),
+            tasks: 0,
+            by_service: SharedMap::default(),
+        });
+        let mut info = NodeInfo { node, load };
+        for task in state.tasks.by(By::LiveOn, node_id) {
+            info.add(task, &task.generic);
+        }
+        Some(info)
+    }
+
+    /// Adds a task to the node's totals. A stopping task still holds its reservations and ports, but is not counted for spreading.
+    pub fn add(&mut self, task: &Task, generic: &[GenericResource]) {
+        let load = Arc::make_mut(&mut self.load);
+        let (nano_cpus, memory) = reserved(&task.spec);
+        // Saturate, because a node may report any capacity.
+        load.nano_cpus = load.nano_cpus.saturating_sub(nano_cpus);
+        load.memory = load.memory.saturating_sub(memory);
+        load.generic.take(generic);
+        load.host_ports.extend(host_ports(task));
+        if is_wanted(task) {
+            load.tasks += 1;
+            *load.by_service.get_or_default(&task.service_id) += 1;
+        }
+    }
+
+    /// Undoes [`NodeInfo::add`]. Returns false if the result cannot be derived from the totals, for example because another task may have the same port. The node's load must then be recomputed.
+    pub(super) fn subtract(&mut self, task: &Task) -> bool {
+        let is_saturated = [self.nano_cpus, self.memory].contains(&i64::MIN);
+        if is_saturated || !task.generic.is_empty() || host_ports(task).next().is_some() {
+            return false;
+        }
+        let others = self.service_tasks(&task.service_id).saturating_sub(1);
+        let load = Arc::make_mut(&mut self.load);
+        let (nano_cpus, memory) = reserved(&task.spec);
+        load.nano_cpus = load.nano_cpus.saturating_add(nano_cpus);
+        load.memory = load.memory.saturating_add(memory);
+        if is_wanted(task) {
+            load.tasks -= 1;
+            match others {
+                0 => load.by_service.remove(&task.service_id),
+                _ => load.by_service.insert(task.service_id.clone(), others),
+            };
+        }
+        true
+    }
+
+    pub fn service_tasks(&self, service_id: &str) -> usize {
+        self.by_service.get(service_id).copied().unwrap_or(0)
+    }
+
+    /// Measures how empty the node is: the sum of its unreserved share of CPUs and its unreserved share of memory, in millionths.
+    pub fn free_share(&self) -> u64 {
+        let description = self.node.description.as_ref();
+        let share = |left: i64, all: i64| {
+            let share = i128::from(left.max(0)) * 1_000_000 / i128::from(all.max(1));
+            u64::try_from(share).unwrap_or(0)
+        };
+        let cpus = share(self.nano_cpus, description.map_or(0, |d| d.nano_cpus));
+        cpus + share(self.memory, description.map_or(0, |d| d.memory))
+    }
+}
+
+/// Returns the task's reservations: CPU in billionths of a core, and memory in bytes.
+pub fn reserved(spec: &TaskSpec) -> (i64, i64) {
+    let reservations = spec.resources.as_ref().and_then(|r| r.reservations.as_ref());
+    reservations.map_or((0, 0), |r| (r.nano_cpus, r.memory))
+}
+
+pub fn reserved_generic(spec: &TaskSpec) -> &[GenericResource] {
+    let reservations = spec.resources.as_ref().and_then(|r| r.reservations.as_ref());
+    reservations.map_or(&[], |r| &r.generic)
+}
+
+pub fn host_ports(task: &Task) -> impl Iterator<Item = (i32, u32)> {
+    task.ports
+        .iter()
+        .filter(|p| p.publish_mode() == PublishMode::Host && p.published_port != 0)
+        .map(|p| (p.protocol, p.published_port))
+}

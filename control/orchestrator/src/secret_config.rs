@@ -1,0 +1,110 @@
+//! Limits the names and sizes of secrets and configs. Checks that a service refers only to existing secrets and configs, and that each
+//! has its own target file. Selects the secrets and configs that a node needs. `control/model/src/secret_config.rs` defines their records.
+
+use std::collections::BTreeMap;
+
+use skep_model::*;
+
+use crate::errors::invalid;
+use crate::state::ClusterState;
+
+const MAX_NAME_LEN: usize = 64;
+
+/// A secret or config must be smaller than this many bytes (swarmkit api/validation/secrets.go, manager/controlapi/config.go).
+fn size_limit(kind: PayloadKind) -> usize {
+    match kind {
+        PayloadKind::Secret => 500 * 1024,
+        PayloadKind::Config => 1000 * 1024,
+    }
+}
+
+/// Checks the name and size of a secret or config. Does not check templates: a task reports template errors when it uses the data.
+pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Rejection> {
+    let name = spec.name.as_bytes();
+    let (Some(first), Some(last)) = (name.first(), name.last()) else {
+        return Err(invalid("name must be provided"));
+    };
+    let inner = |b: &u8| b.is_ascii_alphanumeric() || b"-_.".contains(b);
+    let is_name = first.is_ascii_alphanumeric() && last.is_ascii_alphanumeric() && name.iter().all(inner);
+    if name.len() > MAX_NAME_LEN || !is_name {
+        return Err(invalid(
+            "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]",
+        ));
+    }
+    let limit = size_limit(kind);
+    if spec.data.is_empty() || spec.data.len() >= limit {
+        let kind = kind.as_str();
+        return Err(invalid(format!(
+            "{kind} data must be larger than 0 and less than {limit} bytes"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that each reference to a secret or config is complete and has its own target file (swarmkit manager/controlapi/service.go
+/// `validateSecretRefsSpec`).
+pub fn check_targets(spec: &ContainerSpec) -> Result<(), Rejection> {
+    let mut targets: BTreeMap<(PayloadKind, &str), &str> = BTreeMap::new();
+    for (kind, reference) in references(spec) {
+        let kind_name = kind.as_str();
+        if reference.id.is_empty() || reference.name.is_empty() {
+            return Err(invalid(format!("malformed {kind_name} reference")));
+        }
+        let Some(file) = &reference.file else {
+            let text = format!("malformed {kind_name} reference, no target provided");
+            return Err(invalid(text));
+        };
+        if file.name.is_empty() {
+            return Err(invalid(format!(
+                "malformed file {kind_name} reference, invalid target file name provided"
+            )));
+        }
+        if let Some(other) = targets.insert((kind, &file.name), &reference.name) {
+            return Err(invalid(format!(
+                "{kind_name} references '{other}' and '{}' have a conflicting target: '{}'",
+                reference.name, file.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+pub fn references(spec: &ContainerSpec) -> impl Iterator<Item = (PayloadKind, &PayloadReference)> {
+    let secrets = spec.secrets.iter().map(|r| (PayloadKind::Secret, r));
+    secrets.chain(spec.configs.iter().map(|r| (PayloadKind::Config, r)))
+}
+
+/// Checks that each referenced secret and config exists and has the expected name (swarmkit manager/controlapi/service.go
+/// `checkSecretExistence`).
+pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<(), Rejection> {
+    for kind in [PayloadKind::Secret, PayloadKind::Config] {
+        let is_there = |r: &PayloadReference| {
+            let found = state.payloads(kind).get(&r.id);
+            found.is_some_and(|p| p.spec.name == r.name)
+        };
+        let missing: Vec<&str> = references(spec)
+            .filter(|(k, r)| *k == kind && !is_there(r))
+            .map(|(_, r)| r.name.as_str())
+            .collect();
+        if !missing.is_empty() {
+            let many = if missing.len() == 1 { "" } else { "s" };
+            let text = format!("{}{many} not found: {}", kind.as_str(), missing.join(", "));
+            return Err(invalid(text));
+        }
+    }
+    Ok(())
+}
+
+/// The secrets and configs that a node needs for a task. Leaves out any that were removed after the task was created.
+pub fn assignments(state: &ClusterState, task: &Task) -> impl Iterator<Item = PayloadAssignment> {
+    references(&task.spec.container).filter_map(|(kind, reference)| {
+        let payload = state.payloads(kind).get(&reference.id)?;
+        let templating = payload.spec.templating.as_ref();
+        Some(PayloadAssignment {
+            kind: kind as i32,
+            id: payload.id.clone(),
+            data: payload.spec.data.clone(),
+            templating: templating.map(|t| t.name.clone()).unwrap_or_default(),
+        })
+    })
+}

@@ -1,0 +1,92 @@
+//! Limits how much one change may put into the Raft log and into the managers' memory. A worker must not be able to stop the managers
+//! with a huge report, and a typing mistake in `--replicas` must not use up their memory.
+//!
+//! These limits are checked before a change is written to the log, never in `apply`. So they can change without a new feature level.
+
+use prost::Message;
+use skep_model::*;
+
+use crate::cron;
+use crate::errors::invalid;
+
+/// The max number of tasks that one service may want at a time.
+pub const MAX_TASKS: u64 = 100_000;
+/// The max total size of one service's tasks, in bytes. In a snapshot, each task has a copy of the spec.
+const MAX_TASKS_BYTES: u64 = 256 << 20;
+/// The max size of any change, in bytes. An entry that does not fit into a message could never reach the other managers, and would block all later entries. The other half of the message is for the entries that are sent with it.
+const MAX_CHANGE_BYTES: usize = MAX_MESSAGE_SIZE / 2;
+/// The max size of a node's report about itself or about one task, in bytes. Legitimate reports have a few KiB.
+const MAX_REPORT_BYTES: usize = 256 << 10;
+/// The max size of a plain container's names on a network, in bytes. Every node on that network receives the names.
+const MAX_ATTACHMENT_BYTES: usize = 16 << 10;
+/// The max length of a text in a report, in bytes. [`truncate_text`] truncates longer texts.
+const MAX_TEXT_BYTES: usize = 16 << 10;
+/// Nodes report at most 200 networks. The search for a free subnet takes quadratic time in their number.
+const MAX_LOCAL_NETWORKS: usize = 1000;
+
+/// # Errors
+/// The change is too large for its kind.
+pub fn check(change: &Change) -> Result<(), Rejection> {
+    let (what, limit, description) = match change {
+        Change::CreateNode(c) => (
+            "node's description",
+            MAX_REPORT_BYTES,
+            c.node.description.as_ref(),
+        ),
+        Change::ReportNode(c) => ("node's description", MAX_REPORT_BYTES, c.description.as_ref()),
+        Change::CreateAttachment(_) | Change::UpdateAttachment(_) => {
+            ("attachment to the network", MAX_ATTACHMENT_BYTES, None)
+        }
+        _ => ("change", MAX_CHANGE_BYTES, None),
+    };
+    let bytes = change.encoded_len();
+    if bytes > limit {
+        return Err(invalid(format!(
+            "the {what} is too large: it has {bytes} bytes, and the limit is {limit}"
+        )));
+    }
+    match description.map_or(0, |description| description.local_networks.len()) {
+        0..=MAX_LOCAL_NETWORKS => Ok(()),
+        count => Err(invalid(format!(
+            "the node reports {count} local networks, and the limit is {MAX_LOCAL_NETWORKS}"
+        ))),
+    }
+}
+
+/// Refuses a service that wants more tasks than the managers can hold. The number of nodes is not known here, so a global service
+/// counts as one task.
+pub fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
+    let run = cron::job(spec).map_or(1, |job| job.max_concurrent.min(job.total_completions));
+    let tasks = run.max(crate::state::replicas_of(spec));
+    if tasks > MAX_TASKS {
+        return Err(invalid(format!(
+            "the service asks for {tasks} tasks at a time, and the limit is {MAX_TASKS}"
+        )));
+    }
+    let each = spec.encoded_len() as u64;
+    if tasks * each > MAX_TASKS_BYTES {
+        let max_tasks = MAX_TASKS_BYTES / each;
+        return Err(invalid(format!(
+            "the service asks for {tasks} tasks at a time, and a spec of {each} bytes allows {max_tasks}"
+        )));
+    }
+    Ok(())
+}
+
+/// Truncates a text from a node. A long error is legitimate, so it must not cause the whole report to be refused.
+pub fn truncate_text(text: &mut String) {
+    const ELLIPSIS: &str = " [...]";
+    if text.len() > MAX_TEXT_BYTES {
+        text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES - ELLIPSIS.len()));
+        text.push_str(ELLIPSIS);
+    }
+}
+
+/// Shortens a node's report about a task. The task's state is always kept, so that the swarm can act on it.
+pub fn truncate_status(status: &mut TaskStatus) {
+    truncate_text(&mut status.message);
+    truncate_text(&mut status.err);
+    if status.encoded_len() > MAX_REPORT_BYTES {
+        (status.container, status.ports) = (None, Vec::new());
+    }
+}

@@ -1,0 +1,91 @@
+//! Decides which changes to a service require new tasks. For example, a new replica count or new service labels replace no task.
+//! `plan/update.rs` replaces the tasks.
+//!
+//! In Swarm: swarmkit manager/orchestrator/task.go `IsTaskDirty`.
+
+use skep_model::*;
+
+use crate::gateway::is_gateway;
+use crate::state::{is_vip_mode, networks_of, uses_ingress};
+use crate::{constraint, defaults};
+
+/// Whether the task's template and endpoint match the service's spec. If not, the task must be replaced. These changes are ignored:
+/// - a new placement, if the task's node meets the new constraints,
+/// - new registry credentials, once the image has been pulled,
+/// - default values that are now explicit, because a client read the spec with defaults and sent it back.
+///
+/// Replicas, service labels and similar settings are not compared.
+pub fn is_up_to_date(service: &Service, task: &Task, node: Option<&Node>) -> bool {
+    if task.spec_version == service.spec_version {
+        return true;
+    }
+    endpoint_of(task.endpoint.as_ref()) == endpoint_of(service.spec.endpoint.as_ref())
+        && same_networks(service, task)
+        && same_template(&service.spec.task, task, node)
+}
+
+/// Returns the comparable parts of an endpoint spec. An absent spec gives the same result as an empty spec.
+fn endpoint_of(endpoint: Option<&EndpointSpec>) -> (bool, &[PortConfig]) {
+    let ports = endpoint.map_or(&[][..], |e| &e.ports);
+    (is_vip_mode(endpoint), ports)
+}
+
+/// A service's spec can list networks outside of the task template. Returns whether the task is on those networks. Skips the ingress
+/// network, which comes first in a task with published ports. Gateway tasks always match, because they join networks while they run.
+fn same_networks(service: &Service, task: &Task) -> bool {
+    if !service.spec.task.networks.is_empty() || is_gateway(&service.spec) {
+        return true;
+    }
+    let first = usize::from(uses_ingress(&task.ports));
+    let task_networks = task.networks.iter().skip(first);
+    let requested = networks_of(&service.spec).iter();
+    task_networks
+        .map(|n| (&n.network_id, &n.aliases))
+        .eq(requested.map(|n| (&n.target, &n.aliases)))
+}
+
+fn same_template(desired: &TaskSpec, task: &Task, node: Option<&Node>) -> bool {
+    if *desired == *task.spec {
+        return true;
+    }
+    let (mut desired, mut actual) = (desired.clone(), TaskSpec::clone(&task.spec));
+    defaults::insert_into_task(&mut desired);
+    defaults::insert_into_task(&mut actual);
+    let state = task.status.state;
+    if (TaskState::Ready as i32..=TaskState::Running as i32).contains(&state) {
+        desired
+            .container
+            .registry_auth
+            .clone_from(&actual.container.registry_auth);
+    }
+    if desired.placement != actual.placement {
+        let met = node.is_some_and(|node| meets_constraints(desired.placement.as_ref(), node));
+        if met {
+            desired.placement.clone_from(&actual.placement);
+        }
+    }
+    desired == actual
+}
+
+fn meets_constraints(placement: Option<&Placement>, node: &Node) -> bool {
+    let texts = placement.map_or(&[][..], |p| &p.constraints);
+    constraint::parse_all(texts).is_some_and(|all| constraint::all_met(&all, node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn defaults_that_are_written_out_replace_nothing() {
+        let mut asked = TaskSpec::default();
+        let task = Task {
+            spec: asked.clone().into(),
+            ..Task::default()
+        };
+        defaults::insert_into_task(&mut asked);
+        assert!(same_template(&asked, &task, None));
+        asked.container.stop_grace_period = Some(1);
+        assert!(!same_template(&asked, &task, None));
+    }
+}

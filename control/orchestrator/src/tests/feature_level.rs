@@ -1,0 +1,46 @@
+//! Tests when the swarm's feature level rises, and which nodes keep it from rising.
+
+use skep_model::*;
+
+use super::world::*;
+use crate::feature_level::{AUTO_RAISE_DELAY, auto_raise_at, common_level};
+
+fn report(world: &mut World, id: &str, newest: u32) {
+    let applied = world.apply(Change::ReportNode(ReportNode {
+        id: id.to_string(),
+        max_level: Some(newest),
+        ..Default::default()
+    }));
+    assert_eq!(applied.rejection, None);
+}
+
+#[test]
+fn a_level_that_all_nodes_know_is_due_after_a_week() {
+    let mut world = World::new();
+    world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
+    report(&mut world, "m1", 1);
+    assert_eq!(
+        (common_level(&world.state), auto_raise_at(&world.state)),
+        (0, None)
+    );
+    let refused = world.apply(Change::RaiseLevel(RaiseLevel { level: 1 })).rejection;
+    assert!(refused.unwrap().message.ends_with("on: n1"));
+    world.now += SECOND;
+    report(&mut world, "n1", 1);
+    let since = world.now;
+    world.now += SECOND;
+    report(&mut world, "m1", 2);
+    assert_eq!(auto_raise_at(&world.state), Some(since + AUTO_RAISE_DELAY));
+    // Downgrading a node restarts the one-week wait before the level rises.
+    report(&mut world, "n1", 0);
+    assert_eq!(auto_raise_at(&world.state), None);
+    report(&mut world, "n1", 1);
+    assert_eq!(auto_raise_at(&world.state), Some(world.now + AUTO_RAISE_DELAY));
+    assert_eq!(
+        world.apply(Change::RaiseLevel(RaiseLevel { level: 1 })).rejection,
+        None
+    );
+    assert_eq!((world.state.level(), auto_raise_at(&world.state)), (1, None));
+    let old = world.apply(Change::CreateNode(CreateNode { node: node("n2") }));
+    assert!(old.rejection.unwrap().message.contains("install a newer version"));
+}

@@ -1,0 +1,80 @@
+//! Builds a node's backup assignments: its jobs, and the repository's secrets while it needs them.
+
+use skep_model::*;
+
+use crate::state::*;
+use crate::volume_data::records::lookup;
+use crate::volume_data::{backup_labels, local};
+
+pub fn assignments(state: &ClusterState, node_id: &str) -> Assignments {
+    let mut items = Assignments::default();
+    let own = state.volume_jobs.values().filter(|job| job.node_id == node_id);
+    for job in own.filter(|job| job.is_active() && may_start(state, job)) {
+        items.put(job_assignment(state, job));
+    }
+    let Some(repository) = &state.backup_repository else {
+        return items;
+    };
+    let needs_restore = |record: &VolumeRecord| {
+        record.node_id == node_id
+            && !record.is_established
+            && record.source() == VolumeSource::Backup
+            && lookup::live_tasks(state, record).next().is_some()
+    };
+    if !items.is_empty()
+        || state
+            .volumes
+            .by(By::Node, node_id)
+            .any(|record| needs_restore(record))
+    {
+        items.put(repository.config.clone());
+    }
+    items
+}
+
+/// Whether the job may start now. A node runs one backup at a time. No backup runs during a prune, because it could refer to data that is about to be deleted.
+pub fn may_start(state: &ClusterState, job: &VolumeJob) -> bool {
+    let mut earlier = state
+        .volume_jobs
+        .values()
+        .filter(|other| other.is_active() && other.number < job.number);
+    match job.kind() {
+        VolumeJobKind::Backup => !earlier.any(|other| match other.kind() {
+            VolumeJobKind::Backup => other.node_id == job.node_id,
+            kind => kind == VolumeJobKind::Prune,
+        }),
+        VolumeJobKind::Prune => earlier.next().is_none(),
+        VolumeJobKind::Restore | VolumeJobKind::Test => true,
+    }
+}
+
+fn job_assignment(state: &ClusterState, job: &VolumeJob) -> VolumeJobAssignment {
+    let mut item = VolumeJobAssignment {
+        job: VolumeJob {
+            status: VolumeJobStatus::default(),
+            ..job.clone()
+        },
+        node_name: state.name_of_node(&job.node_id).to_string(),
+        may_swap: job.phase() == VolumeJobPhase::Swapping
+            && local::live_users(state, &job.node_id, &job.volumes)
+                .next()
+                .is_none(),
+        ..VolumeJobAssignment::default()
+    };
+    if job.kind() == VolumeJobKind::Prune {
+        let backups = state.volumes.values().filter_map(|record| record.backup.as_ref());
+        item.recorded = backups.map(|backup| backup.id.clone()).collect();
+    }
+    if job.kind() != VolumeJobKind::Backup {
+        return item;
+    }
+    let users = local::live_users(state, &job.node_id, &job.volumes);
+    for service in users.filter_map(|task| state.services.get(&task.service_id)) {
+        item.max_pause = item.max_pause.max(backup_labels::max_pause(&service.spec));
+        match backup_labels::get(&service.spec, backup_labels::BEFORE) {
+            "" => {}
+            command => drop(item.before.insert(service.id.clone(), command.to_string())),
+        }
+    }
+    item
+}

@@ -1,0 +1,177 @@
+//! Decides when a backup is due or late, when old backups are pruned, and which jobs must be cancelled because they cannot finish.
+
+use skep_model::*;
+
+use super::policy::{ConsistencyGroup, Policy};
+use crate::cron::TIMEZONE_LABEL;
+use crate::cron_schedule::Schedule;
+use crate::state::ClusterState;
+use crate::volume_data::records::assignments::blocked_reason;
+use crate::volume_data::{backup_labels, local};
+
+/// The delay before a failed backup is retried.
+pub const RETRY_DELAY: Nanos = 15 * 60 * SECOND;
+/// A backup counts as late this long after it was due.
+pub const GRACE_PERIOD: Nanos = 6 * 3600 * SECOND;
+const PRUNE_INTERVAL: Nanos = 24 * 3600 * SECOND;
+/// How long a backup may wait for a prune job before that job is cancelled. No backup runs during a prune.
+pub const MAX_WAIT_FOR_PRUNE: Nanos = 3600 * SECOND;
+
+/// Returns the changes that the leader should propose now. `new_id` generates object ids.
+pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() -> String) -> Vec<Change> {
+    let mut changes: Vec<Change> = state
+        .volume_jobs
+        .values()
+        .filter_map(|job| cancel_if_node_lost(state, job).or_else(|| cancel_if_overdue(state, job, now)))
+        .collect();
+    let Some(repository) = &state.backup_repository else {
+        return changes;
+    };
+    let mut start = |kind: VolumeJobKind, node_id: &str, volumes: Vec<String>| {
+        Change::StartVolumeJob(VolumeJob {
+            id: new_id(),
+            kind: kind as i32,
+            node_id: node_id.to_string(),
+            volumes,
+            ..VolumeJob::default()
+        })
+    };
+    for node in state.ready_nodes() {
+        for group in Policy::for_node(state, &node.id).groups {
+            let volumes = Vec::from_iter(group.volumes.iter().cloned());
+            let mut records = volumes
+                .iter()
+                .filter_map(|name| local::record(state, &node.id, name));
+            let is_backing_off = records
+                .any(|record| record.backup_failed_at != 0 && now < record.backup_failed_at + RETRY_DELAY);
+            let is_due = due_at(state, &node.id, &group).is_some_and(|due| due <= now);
+            let failed_precondition = || {
+                busy_reason(state, &node.id, &volumes)
+                    .or_else(|| invalid_data_reason(state, &node.id, &volumes))
+            };
+            if is_due && !is_backing_off && failed_precondition().is_none() {
+                changes.push(start(VolumeJobKind::Backup, &node.id, volumes));
+            }
+        }
+    }
+    let is_idle = changes.is_empty() && !state.volume_jobs.values().any(|job| job.is_active());
+    if is_idle && now >= repository.pruned_at.max(repository.since) + PRUNE_INTERVAL {
+        // Prune on the node with the newest backup, because it is known to reach the repository.
+        let is_ready = |id: &str| state.ready_nodes().any(|node| node.id == id);
+        let records = state.volumes.values();
+        let usable = records.filter(|record| record.backup.is_some() && is_ready(&record.node_id));
+        let newest = usable.max_by_key(|record| record.last_backup_at());
+        changes.extend(newest.map(|record| start(VolumeJobKind::Prune, &record.node_id, Vec::new())));
+    }
+    changes
+}
+
+/// Cancels a job whose node is down. A job in the swap phase waits for its node to return instead, because some of the volumes may already be swapped.
+fn cancel_if_node_lost(state: &ClusterState, job: &VolumeJob) -> Option<Change> {
+    let is_lost = match job.phase() {
+        VolumeJobPhase::Working => !state.may_run(&job.node_id),
+        VolumeJobPhase::Swapping => !state.nodes.contains_key(&job.node_id),
+        VolumeJobPhase::Done | VolumeJobPhase::Failed => false,
+    };
+    is_lost.then(|| {
+        Change::CancelVolumeJob(CancelVolumeJob {
+            id: job.id.clone(),
+            reason: format!("{} is down", state.name_of_node(&job.node_id)),
+        })
+    })
+}
+
+/// Cancels a prune job that has blocked a backup for too long. The repository stays valid no matter where a prune stops.
+fn cancel_if_overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> Option<Change> {
+    let has_waited = |other: &VolumeJob| {
+        other.kind() == VolumeJobKind::Backup
+            && other.is_active()
+            && other.number > job.number
+            && now >= other.created_at + MAX_WAIT_FOR_PRUNE
+    };
+    let is_overdue = job.kind() == VolumeJobKind::Prune
+        && job.is_active()
+        && state.volume_jobs.values().any(|other| has_waited(other));
+    is_overdue.then(|| {
+        Change::CancelVolumeJob(CancelVolumeJob {
+            id: job.id.clone(),
+            reason: "the removal was ended, because a backup had waited for an hour".to_string(),
+        })
+    })
+}
+
+/// Returns the reason if the node's data must not become the newest backup of these volumes.
+pub fn invalid_data_reason(state: &ClusterState, node_id: &str, names: &[String]) -> Option<String> {
+    let mut records = names
+        .iter()
+        .filter_map(|name| local::record(state, node_id, name));
+    records.find_map(|record| {
+        let is_pending = !record.has_data() && record.source() != VolumeSource::Adopt;
+        let is_missing = record.state().is_unavailable() && record.backup.is_some();
+        let text = || {
+            format!(
+                "{} does not have the valid data of {}",
+                record.hostname, record.name
+            )
+        };
+        blocked_reason(state, record).or_else(|| (is_pending || is_missing).then(text))
+    })
+}
+
+/// Returns the reason if no job may start on these volumes now.
+pub fn busy_reason(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
+    let moves = state
+        .volume_moves
+        .values()
+        .filter(|volume_move| volume_move.involves(node_id));
+    let moving = moves
+        .flat_map(|volume_move| &volume_move.volumes)
+        .find(|volume| volumes.contains(volume));
+    let moving = moving.map(|volume| format!("{volume} is being moved: see 'skep volume moves'"));
+    moving.or_else(|| local::open_job(state, node_id, volumes))
+}
+
+/// Returns the schedules of the group's services. Empty if backups are only made manually.
+pub fn schedules(state: &ClusterState, group: &ConsistencyGroup) -> Vec<Schedule> {
+    let (Some(repository), Some(cluster)) = (&state.backup_repository, &state.cluster) else {
+        return Vec::new();
+    };
+    let zone = cluster.spec.labels.get(TIMEZONE_LABEL).map_or("", String::as_str);
+    let texts = group
+        .writers
+        .iter()
+        .map(|(service, _)| backup_labels::schedule(&service.spec).unwrap_or(&repository.schedule));
+    // Only `off` fails to parse here. All other values were validated before they were stored.
+    texts
+        .filter_map(|text| Schedule::parse(text, zone).ok())
+        .collect()
+}
+
+/// Returns when the group's next backup is due. The first backup of a generation is due as soon as a task has run on the data.
+pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> Option<Timestamp> {
+    let (repository, schedules) = (state.backup_repository.as_ref()?, schedules(state, group));
+    let records = group
+        .volumes
+        .iter()
+        .map(|name| local::record(state, node_id, name));
+    let local = records.filter(|record| record.is_none_or(|record| record.state() != VolumeState::External));
+    let is_current = |record: &&VolumeRecord| {
+        let backup = record.backup.as_ref();
+        !record.has_unrecorded_backups && backup.is_some_and(|backup| backup.generation == record.generation)
+    };
+    let saved = local.map(|record| record.filter(is_current).map_or(0, VolumeRecord::last_backup_at));
+    match saved.min()? {
+        0 => {
+            let with_data = group
+                .writers
+                .iter()
+                .filter(|(_, task)| local::node_with_data(task) == node_id);
+            let first = with_data.map(|(_, task)| task.meta.created_at).min()?;
+            (!schedules.is_empty()).then(|| first.max(repository.since))
+        }
+        saved => schedules
+            .iter()
+            .filter_map(|schedule| schedule.next(saved, saved))
+            .min(),
+    }
+}

@@ -1,0 +1,124 @@
+//! Converts a candidate of `skep volume choose` into the change that applies it.
+
+use skep_model::*;
+
+use crate::state::{ClusterState, node_name};
+use crate::volume::replication::failover;
+use crate::volume_data::local;
+use crate::volume_data::records::group::VolumeGroup;
+use crate::volume_data::records::lookup;
+
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Choice {
+    /// The data on the node with this id or host name.
+    Node(String),
+    Copy,
+    /// A backup, and the names of its volumes.
+    Backup(BackupRef, Vec<String>),
+    Empty,
+}
+
+/// Finds a volume by its id, or by its name if that is unique.
+///
+/// # Errors
+/// No volume matches, or the name is ambiguous. The message is user-facing.
+pub fn find<'a>(state: &'a ClusterState, reference: &str) -> Result<&'a VolumeRecord, String> {
+    if let Some(record) = state.volumes.get(reference) {
+        return Ok(record);
+    }
+    match Vec::from_iter(local::named(state, reference)).as_slice() {
+        [record] => Ok(record),
+        [] => Err(format!("the swarm has no record of a volume {reference}")),
+        several => {
+            let ids: Vec<String> = several
+                .iter()
+                .map(|one| format!("{} (on {})", one.id, one.hostname))
+                .collect();
+            Err(format!(
+                "several volumes are named {reference}: give one of the ids {}",
+                ids.join(", ")
+            ))
+        }
+    }
+}
+
+/// Builds the change that applies `choice`. `new_id` is used if the change starts a job or a move.
+///
+/// # Errors
+/// The candidate does not exist, or cannot be used now. The message is user-facing.
+pub fn change(
+    state: &ClusterState,
+    record: &VolumeRecord,
+    choice: Choice,
+    new_id: String,
+) -> Result<Change, String> {
+    let mut choose = ChooseVolume {
+        id: record.id.clone(),
+        generation: record.generation,
+        ..ChooseVolume::default()
+    };
+    match choice {
+        Choice::Copy => return use_standby(state, record, new_id),
+        Choice::Empty => choose.set_source(VolumeSource::Empty),
+        Choice::Node(reference) => {
+            choose.set_source(VolumeSource::Existing);
+            choose.node_id = node_id(state, &reference)?;
+            // The node must be up, because this choice discards the standby copy, which may be the only reachable data.
+            if !state.may_run(&choose.node_id) {
+                return Err(format!(
+                    "node {reference} is down: start it first, or choose other data"
+                ));
+            }
+        }
+        Choice::Backup(_, volumes) if !volumes.contains(&record.name) => {
+            return Err(format!("that backup does not have a volume {}", record.name));
+        }
+        Choice::Backup(backup, volumes) => {
+            choose.set_source(VolumeSource::Backup);
+            choose.backup = backup;
+            choose.volumes = volumes;
+        }
+    }
+    Ok(Change::ChooseVolume(choose))
+}
+
+fn node_id(state: &ClusterState, reference: &str) -> Result<String, String> {
+    let nodes = state.nodes.values().filter(|node| !node.has_left);
+    let found = nodes.filter(|node| node.id == reference || node_name(node) == reference);
+    match Vec::from_iter(found).as_slice() {
+        [node] => Ok(node.id.clone()),
+        [] => Err(format!("node {reference} not found")),
+        _ => Err(format!(
+            "several nodes have the name {reference}: give the node's id"
+        )),
+    }
+}
+
+/// Restores the standby copy to the volume's node if that node is healthy. Otherwise fails over to the standby node.
+fn use_standby(state: &ClusterState, record: &VolumeRecord, id: String) -> Result<Change, String> {
+    let replication =
+        lookup::newest_standby(state, record).ok_or_else(|| format!("{} has no copy", record.name))?;
+    let mut together = VolumeGroup::for_volume(state, record).volumes.into_iter();
+    if !state.is_ready(&record.node_id) || together.any(|one| one.state() == VolumeState::Unreadable) {
+        let volume_move = failover::propose(state, &record.node_id, std::slice::from_ref(&record.name))?;
+        let moves = vec![VolumeMove { id, ..volume_move }];
+        return Ok(Change::StartMoves(StartMoves { moves }));
+    }
+    if !state.may_run(&replication.to) {
+        return Err(format!(
+            "{} has the copy, and is down",
+            state.name_of_node(&replication.to)
+        ));
+    }
+    Ok(Change::StartVolumeJob(VolumeJob {
+        id,
+        kind: VolumeJobKind::Restore as i32,
+        node_id: record.node_id.clone(),
+        volumes: replication.volumes.clone(),
+        recovery_point: Some(RecoveryPoint {
+            replication_id: replication.id.clone(),
+            at: replication.standby.at,
+        }),
+        ..VolumeJob::default()
+    }))
+}

@@ -1,0 +1,196 @@
+//! Explains to users why the tasks of a volume are waiting, and lists the data that `skep volume choose` offers.
+
+use skep_model::*;
+
+use super::decision::Reason;
+use super::group::VolumeGroup;
+use super::lookup;
+use crate::duration::format_age;
+use crate::state::ClusterState;
+use crate::volume_data::local;
+
+/// A version of the volume's data that a user can choose.
+pub struct Candidate {
+    /// The argument of `skep volume choose`.
+    pub name: String,
+    pub description: String,
+    /// The timestamp of the data, if it is known.
+    pub at: Option<Timestamp>,
+}
+
+impl Candidate {
+    /// Formats the candidate, with the data's age if `now` is set. Pass `None` for text that is stored: it then shows a timestamp, which does not go stale.
+    pub fn describe(&self, now: Option<Timestamp>) -> String {
+        let when = match (self.at, now) {
+            (Some(at), Some(now)) => format!(", {} old", format_age(now.saturating_sub(at) / SECOND)),
+            (Some(at), None) => {
+                let time = jiff::Timestamp::from_nanosecond(at.into()).unwrap_or_default();
+                format!(", from {}", time.strftime("%Y-%m-%d %H:%M UTC"))
+            }
+            (None, _) => String::new(),
+        };
+        format!("{} ({}{when})", self.name, self.description)
+    }
+}
+
+/// Lists the candidates for the volume: first the data on nodes, then the standby copy, the backup, and `empty`.
+pub fn list(state: &ClusterState, record: &VolumeRecord) -> Vec<Candidate> {
+    let mut all = Vec::new();
+    let mut add = |name: String, description: &str, at| {
+        let description = description.to_string();
+        all.push(Candidate {
+            name,
+            description,
+            at,
+        });
+    };
+    let on_node = |node_id: &str| format!("node:{}", node_reference(state, node_id));
+    let own = match record.state() {
+        _ if !state.may_run(&record.node_id) => None,
+        VolumeState::Missing | VolumeState::Unreadable => None,
+        VolumeState::Unmarked => Some("data of unknown origin"),
+        VolumeState::Mismatch => Some("older data"),
+        VolumeState::Unknown | VolumeState::InPlace | VolumeState::External => Some("the recorded data"),
+    };
+    if let Some(description) = own {
+        add(on_node(&record.node_id), description, None);
+    }
+    for replica in record
+        .replicas
+        .iter()
+        .filter(|replica| replica.node_id != record.node_id)
+    {
+        let description = match lookup::rejoined_replica(state, record) {
+            Some(rejoined) if rejoined == replica => "the data of the old node",
+            _ if lookup::is_newer(record, replica) => "newer data",
+            _ => "older data",
+        };
+        add(on_node(&replica.node_id), description, None);
+    }
+    if let Some(replication) = lookup::newest_standby(state, record) {
+        let description = format!("on {}", state.name_of_node(&replication.to));
+        add("copy".to_string(), &description, Some(replication.standby.at));
+    }
+    match &record.backup {
+        _ if record.has_unrecorded_backups => add("backup".to_string(), "the newest in the repository", None),
+        Some(backup) => add("backup".to_string(), backup.short_id(), Some(backup.at)),
+        None => {}
+    }
+    add("empty".to_string(), "no data", None);
+    all
+}
+
+/// Returns how commands refer to the volume: by its name if that is unique, and otherwise by its id.
+pub fn reference<'a>(state: &ClusterState, record: &'a VolumeRecord) -> &'a str {
+    match local::named(state, &record.name).nth(1) {
+        Some(_) => &record.id,
+        None => &record.name,
+    }
+}
+
+/// The node's host name if that is unique, else its id.
+pub fn node_reference<'a>(state: &'a ClusterState, node_id: &'a str) -> &'a str {
+    let name = state.name_of_node(node_id);
+    let mut others = state.nodes.keys().filter(|id| *id != node_id);
+    if others.any(|id| state.name_of_node(id) == name) {
+        node_id
+    } else {
+        name
+    }
+}
+
+/// Describes what keeps the tasks from starting.
+pub fn problem(state: &ClusterState, record: &VolumeRecord, reason: Reason) -> String {
+    let (name, host) = (&record.name, &record.hostname);
+    let unavailable = || match record.state() {
+        _ if lookup::is_lost(state, record) => {
+            format!("volume {name} was on {host}, which is not in the swarm")
+        }
+        VolumeState::Unmarked => format!("volume {name} on {host} has data of unknown origin"),
+        VolumeState::Mismatch => format!("volume {name} on {host} has older data"),
+        VolumeState::Unreadable => format!("volume {name} on {host} cannot be read"),
+        _ => format!("volume {name} is missing on {host}"),
+    };
+    match reason {
+        Reason::Unscanned(node_id) => format!(
+            "{} may have newer data of volume {name}, and has not reported since the swarm's state was restored",
+            state.name_of_node(node_id)
+        ),
+        Reason::NewerOn(node_id) => format!(
+            "{} has newer data of volume {name} than the restored swarm knows",
+            state.name_of_node(node_id)
+        ),
+        Reason::Split(other) => {
+            format!(
+                "volume {name} is on {host}, but {} is on {}",
+                other.name, other.hostname
+            )
+        }
+        Reason::Unavailable => unavailable(),
+        Reason::NoFreeNode => {
+            format!("volume {name} cannot be restored, because each node has another volume of that name")
+        }
+        Reason::Inconsistent(other) => {
+            format!(
+                "{}, and its backup is from another time than {}",
+                unavailable(),
+                other.name
+            )
+        }
+    }
+}
+
+/// Returns the command that the user can run to unblock the tasks.
+pub fn remedy(group: &VolumeGroup, record: &VolumeRecord, reason: Reason, now: Option<Timestamp>) -> String {
+    let state = group.state;
+    match reason {
+        Reason::Split(other) if !state.may_run(&other.node_id) => choose_command(group, other, now),
+        Reason::Split(other) if state.may_run(&record.node_id) && !record.state().is_unavailable() => {
+            let [from, to] = [record, other].map(|record| node_reference(state, &record.node_id));
+            format!("skep volume move {} --from {from} --to {to}", record.name)
+        }
+        Reason::NoFreeNode => format!(
+            "docker swarm join on another host; or, to share the other volume: skep volume choose {} empty",
+            reference(state, record)
+        ),
+        _ => choose_command(group, record, now),
+    }
+}
+
+/// Returns the `skep volume choose` command for the volume, with all candidates.
+pub fn choose_command(group: &VolumeGroup, record: &VolumeRecord, now: Option<Timestamp>) -> String {
+    let state = group.state;
+    let mut candidates = list(state, record);
+    let is_intact = |other: &&&VolumeRecord| {
+        other.id != record.id
+            && other.has_data()
+            && state.may_run(&other.node_id)
+            && !other.state().is_unavailable()
+    };
+    if let Some(other) = group.volumes.iter().find(is_intact) {
+        let name = format!("node:{}", node_reference(state, &other.node_id));
+        if candidates.iter().all(|candidate| candidate.name != name) {
+            let description = format!("keeps {}, and starts without {}", other.name, record.name);
+            candidates.push(Candidate {
+                name,
+                description,
+                at: None,
+            });
+        }
+    }
+    let candidates: Vec<String> = candidates
+        .iter()
+        .map(|candidate| candidate.describe(now))
+        .collect();
+    format!(
+        "skep volume choose {} CANDIDATE, with one of: {}",
+        reference(state, record),
+        candidates.join("; ")
+    )
+}
+
+/// Returns the error message of a waiting task.
+pub fn error(group: &VolumeGroup, record: &VolumeRecord, reason: Reason) -> String {
+    let problem = problem(group.state, record, reason);
+    format!("{problem}. Run {}", remedy(group, record, reason, None))
+}

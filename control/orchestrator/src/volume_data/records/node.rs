@@ -1,0 +1,81 @@
+//! The node's part of the decision: compares the state on disk with a [`VolumeAssignment`]. `agent/volume/src/identity/` reads the disk, and executes the steps.
+
+use skep_model::*;
+
+/// What a node finds on disk under a volume's name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DiskState {
+    /// Whether the data is stored outside this node, or the name refers to a file.
+    pub is_external: bool,
+    /// Whether the volume's directory exists.
+    pub exists: bool,
+    /// Whether that directory has any content.
+    pub has_data: bool,
+    pub marker: Option<VolumeMarker>,
+}
+
+/// What the node must do before a task may use the volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    Use,
+    /// Write the expected marker beside the data.
+    Mark,
+    /// Do nothing yet, because Docker creates the volume together with the container.
+    Create,
+    /// Retain the data under another name, and write the marker for an empty directory.
+    Reset,
+    /// Retain the data under another name, restore [`VolumeAssignment::backup`], and write the marker.
+    Restore,
+    /// The task must wait. The string is the user-facing reason.
+    Wait(String),
+}
+
+pub fn step(item: &VolumeAssignment, disk: &DiskState) -> Step {
+    let state = state(item, disk);
+    let name = &item.expected.name;
+    let is_newer =
+        matching_marker(item, disk).is_some_and(|marker| marker.generation > item.expected.generation);
+    match item.source() {
+        _ if state == VolumeState::External => Step::Use,
+        _ if !item.blocked_reason.is_empty() => Step::Wait(item.blocked_reason.clone()),
+        _ if state == VolumeState::InPlace => Step::Use,
+        _ if is_resumed(item, disk) => Step::Mark,
+        _ if is_newer => Step::Wait(format!("volume {name} is newer than the managers' record of it")),
+        VolumeSource::Adopt if !disk.exists => Step::Create,
+        VolumeSource::Adopt if state != VolumeState::Mismatch => Step::Mark,
+        VolumeSource::Existing if disk.exists => Step::Mark,
+        VolumeSource::Empty => Step::Reset,
+        VolumeSource::Backup => Step::Restore,
+        VolumeSource::Adopt | VolumeSource::Existing | VolumeSource::Wait => Step::Wait(format!(
+            "volume {name} does not have the expected data on this node"
+        )),
+    }
+}
+
+/// The state that the node reports.
+pub fn state(item: &VolumeAssignment, disk: &DiskState) -> VolumeState {
+    match matching_marker(item, disk) {
+        _ if disk.is_external => VolumeState::External,
+        Some(marker) if marker.satisfies(&item.expected) => VolumeState::InPlace,
+        _ if is_resumed(item, disk) => VolumeState::Unknown,
+        _ if item.source() == VolumeSource::Existing && disk.exists => VolumeState::Unknown,
+        _ if !disk.has_data => VolumeState::Missing,
+        Some(_) => VolumeState::Mismatch,
+        None => VolumeState::Unmarked,
+    }
+}
+
+/// Returns the marker on disk, if it belongs to this volume and the directory exists.
+fn matching_marker<'a>(item: &VolumeAssignment, disk: &'a DiskState) -> Option<&'a VolumeMarker> {
+    let marker = disk.marker.as_ref();
+    marker.filter(|marker| disk.exists && marker.id == item.expected.id)
+}
+
+/// Whether the node still has the data that the managers considered lost.
+fn is_resumed(item: &VolumeAssignment, disk: &DiskState) -> bool {
+    let lost = VolumeMarker {
+        generation: item.resumes,
+        ..item.expected.clone()
+    };
+    item.resumes != 0 && matching_marker(item, disk).is_some_and(|marker| marker.satisfies(&lost))
+}

@@ -1,0 +1,157 @@
+//! Looks up a name for a container, and decides the order of the addresses and their TTL. Also decides which names are forwarded to
+//! other servers. `agent/network/src/core/dns_records.rs` decides which names exist and which containers may ask other servers.
+//!
+//! The look-up follows moby's resolver (daemon/libnetwork: `Sandbox.ResolveName`). It first tries the whole name in each of the
+//! client's networks, in order. It then splits the name into `name.network` at each dot, starting from the right. The aliases of
+//! `--link` come before other names.
+
+use std::net::IpAddr;
+
+use crate::table::{Client, Table, Zone};
+
+/// The TTL of answers from the table, in seconds. It is short, because a client that caches longer keeps calling a task that has stopped.
+pub const TTL_S: u32 = 2;
+
+/// The queried record type, reduced to the cases that the table distinguishes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueryKind {
+    A,
+    Aaaa,
+    /// Every address, of either family.
+    Any,
+    /// As in Swarm, a known name has no MX record. Mail for that name then goes to the container.
+    Mx,
+    /// A type that the table never holds, such as TXT or SOA. It is forwarded even for a known name, which may also be a public one.
+    Other,
+}
+
+/// A query, in the form that the table needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TableQuery {
+    /// A lookup by name. The name may be in any case, and has no trailing dot.
+    Name { name: String, kind: QueryKind },
+    /// A reverse lookup (PTR).
+    Reverse(IpAddr),
+}
+
+/// The result of a lookup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LookupResult {
+    /// The name's addresses. The list is never empty.
+    Addresses(Vec<IpAddr>),
+    /// The result of a reverse lookup, as `name.network`.
+    Name(String),
+    /// The name exists, but has no record of the queried type.
+    NoData,
+    NxDomain,
+    /// The client is not in the table.
+    Refused,
+    /// The query must be forwarded to an upstream server.
+    Forward,
+}
+
+/// Resolves a query of the client at `client`. `seed` determines the order if there are several addresses.
+pub fn lookup(table: &Table, client: IpAddr, query: &TableQuery, seed: u64) -> LookupResult {
+    let Some(client) = table.clients.get(&client.to_canonical()) else {
+        return LookupResult::Refused;
+    };
+    // A container's own DNS server is queried from inside the container, so this reaches nothing that the container cannot reach.
+    let may_forward = !client.internal_only || client.resolver.is_some();
+    let found = match query {
+        TableQuery::Name {
+            kind: QueryKind::Other,
+            ..
+        } if may_forward => None,
+        TableQuery::Name { name, kind } => find_name(table, client, name, *kind, seed),
+        TableQuery::Reverse(address) => find_address(table, client, *address),
+    };
+    match found {
+        Some(answer) => answer,
+        None if may_forward => LookupResult::Forward,
+        None => LookupResult::NxDomain,
+    }
+}
+
+fn zones<'a>(table: &'a Table, client: &'a Client) -> impl Iterator<Item = &'a Zone> {
+    client.networks.iter().filter_map(|id| table.networks.get(id))
+}
+
+fn find_name(table: &Table, client: &Client, name: &str, kind: QueryKind, seed: u64) -> Option<LookupResult> {
+    let name = name.to_ascii_lowercase();
+    let unsplit = std::iter::once((name.as_str(), None));
+    let split = name
+        .rmatch_indices('.')
+        .map(|(at, _)| (&name[..at], Some(&name[at + 1..])));
+    let mut known = false;
+    for (name, network) in unsplit.chain(split) {
+        let linked = client.networks.iter().filter_map(|id| {
+            let target = client.links.get(id)?.get(name)?;
+            Some((table.networks.get(id)?, target.as_str()))
+        });
+        for (zone, name) in linked.chain(zones(table, client).map(|zone| (zone, name))) {
+            if network.is_some_and(|network| !zone.name.eq_ignore_ascii_case(network)) {
+                continue;
+            }
+            let Some(mut addresses) = addresses_of(zone, client, name) else {
+                continue;
+            };
+            known = true;
+            addresses.retain(|address| matches_kind(kind, address));
+            if !addresses.is_empty() {
+                shuffle(&mut addresses, seed);
+                return Some(LookupResult::Addresses(addresses));
+            }
+        }
+        if known {
+            return Some(LookupResult::NoData);
+        }
+    }
+    None
+}
+
+/// Returns `None` if the zone does not have the name.
+fn addresses_of(zone: &Zone, client: &Client, name: &str) -> Option<Vec<IpAddr>> {
+    let running = zone.names.get(name)?;
+    let starting = zone
+        .starting
+        .get(name)
+        .into_iter()
+        .flatten()
+        .filter(|task| running.is_empty() || task.service_id == client.service_id)
+        .map(|task| task.address);
+    Some(running.iter().copied().chain(starting).collect())
+}
+
+fn matches_kind(kind: QueryKind, address: &IpAddr) -> bool {
+    match kind {
+        QueryKind::A => address.is_ipv4(),
+        QueryKind::Aaaa => address.is_ipv6(),
+        QueryKind::Any => true,
+        QueryKind::Mx | QueryKind::Other => false,
+    }
+}
+
+fn find_address(table: &Table, client: &Client, address: IpAddr) -> Option<LookupResult> {
+    zones(table, client).find_map(|zone| {
+        let name = zone.reverse.get(&address)?;
+        Some(LookupResult::Name(format!("{name}.{}", zone.name)))
+    })
+}
+
+/// Fisher-Yates shuffle. A rotation would not be enough: the successor of a dead address would get all of its clients.
+pub fn shuffle(addresses: &mut [IpAddr], seed: u64) {
+    let mut state = seed;
+    for last in (1..addresses.len()).rev() {
+        // splitmix64, which maps consecutive seeds to unrelated numbers.
+        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = state;
+        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^= mixed >> 31;
+        let other = (mixed % (last as u64 + 1)) as usize;
+        addresses.swap(last, other);
+    }
+}
+
+#[cfg(test)]
+mod tests;

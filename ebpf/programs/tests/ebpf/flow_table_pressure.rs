@@ -1,0 +1,387 @@
+//! Tests full or flooded flow tables. Only the greediest client may lose open connections. New connections must get in, possibly with
+//! their second SYN. Also tests idle timeouts and the memory per flow. `syn_flood.rs` tests a flood over the wire.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use aya::maps::{HashMap, Map, MapData};
+use nix::sys::socket::Backlog;
+use skep_ebpf_common::{Address, FIN, FLOW_MESH, FlowKey, FlowValue, LAYOUT, SEEN};
+use skep_ebpf_loader::*;
+
+use crate::lab::{CLIENT, Lab, node_address, uplink_mac};
+use crate::netns::NetNs;
+use crate::packets::{Frame, SYN, TCP};
+use crate::workloads::*;
+
+pub const PORT: u16 = 8080;
+
+/// One node with a task behind a published port.
+fn lab(max_flows: u32) -> Lab {
+    let mut lab = Lab::with_flows(max_flows);
+    lab.network(INGRESS, "10.255.0.0/24", true);
+    lab.container(0, &[(INGRESS, ingress(10))]);
+    lab.tables.published.push(published(PORT, [(ingress(10), 1)]));
+    lab.sync();
+    lab
+}
+
+/// A client's end and the task's end of a connection.
+pub type Pair = (TcpStream, TcpStream);
+
+pub fn open(lab: &Lab, listener: &TcpListener) -> std::io::Result<Pair> {
+    let mut stream = lab
+        .client
+        .run(|| TcpStream::connect_timeout(&(node_address(1), PORT).into(), IO_TIMEOUT))?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+    stream.write_all(b"hello")?;
+    let (mut served, _) = listener.accept()?;
+    served.set_read_timeout(Some(IO_TIMEOUT))?;
+    served.read_exact(&mut [0; 5])?;
+    Ok((stream, served))
+}
+
+/// [`lab`] with connections that must outlive a flood, and the task's listener.
+pub fn lab_in_use() -> (Lab, TcpListener, Vec<Pair>) {
+    let lab = lab(8192);
+    let listener = lab.containers[0]
+        .space
+        .run(|| TcpListener::bind("0.0.0.0:80"))
+        .expect("listen");
+    // Nobody accepts while the flood lasts.
+    let backlog = Backlog::new(4096).expect("a number");
+    nix::sys::socket::listen(&listener, backlog).expect("listen with a longer queue");
+    let pairs = (0..32).map(|_| open(&lab, &listener).expect("open")).collect();
+    (lab, listener, pairs)
+}
+
+pub fn assert_all_alive(pairs: &mut [Pair]) {
+    for (stream, served) in pairs {
+        stream.write_all(b"ping").expect("send");
+        let mut said = [0; 4];
+        served.read_exact(&mut said).expect("the task hears");
+        served.write_all(b"pong").expect("answer");
+        stream.read_exact(&mut said).expect("the client hears");
+    }
+}
+
+/// Runs parallel clients that each open one connection after the other for `LENGTH`. The node does not know their address yet, so a flood delays each of them by one second. Returns the number of attempts, and the opened connections.
+pub fn connect_in_parallel(client: &NetNs) -> (usize, Vec<TcpStream>) {
+    // All connections stay open, and a process may have 1024 files.
+    const CLIENTS: usize = 10;
+    const LENGTH: Duration = Duration::from_secs(3);
+    /// The SYN is retransmitted after one second and after three seconds.
+    const TWO_MORE_SYNS: Duration = Duration::from_secs(5);
+    let node = node_address(1);
+    client.ip("address add 192.0.2.101/24 dev eth0");
+    client.ip(&format!("route replace {node}/32 dev eth0 src 192.0.2.101"));
+    let connect = || {
+        let (mut tried, mut opened) = (0, Vec::new());
+        let begin = Datapath::now().expect("a clock");
+        while Datapath::now().expect("a clock") - begin < LENGTH {
+            tried += 1;
+            opened.extend(TcpStream::connect_timeout(&(node, PORT).into(), TWO_MORE_SYNS));
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        (tried, opened)
+    };
+    std::thread::scope(|scope| {
+        let clients: Vec<_> = (0..CLIENTS)
+            .map(|_| scope.spawn(|| client.run(connect)))
+            .collect();
+        let done = clients.into_iter().map(|client| client.join().expect("a client"));
+        done.fold((0, Vec::new()), |(tried, mut opened), (more, theirs)| {
+            opened.extend(theirs);
+            (tried + more, opened)
+        })
+    })
+}
+
+#[test]
+fn a_client_that_fills_the_table_loses_its_own_flows_and_nobody_is_refused() {
+    const LIMIT: usize = 128;
+    const MORE: usize = 16;
+    let mut lab = lab(LIMIT as u32);
+    let listener = lab.containers[0]
+        .space
+        .run(|| TcpListener::bind("0.0.0.0:80"))
+        .expect("listen");
+    let tables = lab.nodes[0].with(|d| d.flow_tables()).expect("tables");
+    let now = || Datapath::now().expect("a clock");
+    let many = |count: usize, source: &str| -> Vec<Pair> {
+        let node = node_address(1);
+        lab.client.ip(&format!("address replace {source}/24 dev eth0"));
+        lab.client
+            .ip(&format!("route replace {node}/32 dev eth0 src {source}"));
+        (0..count)
+            .map(|at| open(&lab, &listener).unwrap_or_else(|error| panic!("{at}: {error}")))
+            .collect()
+    };
+    let mut modest = many(8, "192.0.2.101");
+    let mut greedy = many(LIMIT - 16, "192.0.2.102");
+    assert_eq!(tables.collect(now()).expect("collect").evicted, 0, "not full yet");
+    greedy.extend(many(8, "192.0.2.102"));
+    assert!(!tables.is_under_pressure(now()).expect("pressure"));
+
+    let mut late = many(MORE, "192.0.2.103");
+    let asked = now();
+    assert_all_alive(&mut late);
+    assert!(tables.is_under_pressure(asked).expect("pressure"));
+    let report = tables.collect(now()).expect("collect");
+    let evicted = MORE + LIMIT / 16;
+    assert_eq!(
+        (report.evicted, report.established, report.half_open),
+        (evicted as u64, (LIMIT - LIMIT / 16) as u64, 0)
+    );
+    assert_all_alive(&mut modest);
+    assert_all_alive(&mut late);
+    let resets = greedy.iter().filter(|pair| is_reset(pair));
+    assert_eq!(resets.count(), evicted);
+}
+
+/// Sends on a connection. Either the task receives the data, or the node responds with a reset.
+fn is_reset(pair: &Pair) -> bool {
+    let (mut stream, served) = (&pair.0, &pair.1);
+    stream.write_all(b"ping").expect("send");
+    served.set_nonblocking(true).expect("no waiting");
+    for _ in 0..IO_TIMEOUT.as_millis() {
+        if served.peek(&mut [0; 1]).is_ok() {
+            return false;
+        }
+        if stream.take_error().expect("a socket").is_some() {
+            return true;
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    panic!("neither heard nor reset");
+}
+
+/// Sends the first packet of the client with this number.
+fn flood(datapath: &mut Datapath, uplink: u32, number: u32) {
+    let client = [198, 18, (number >> 16) as u8, (number >> 8) as u8];
+    first_packet(datapath, uplink, client.into(), 1024 + (number & 0xff) as u16);
+}
+
+/// Returns the verdict for the first packet of a connection.
+fn first_packet(datapath: &mut Datapath, uplink: u32, client: Ipv4Addr, port: u16) -> Verdict {
+    let frame = Frame {
+        source_mac: [2, 0xbb, 0, 0, 0, 1],
+        destination_mac: uplink_mac(1),
+        protocol: TCP,
+        source: client,
+        destination: node_address(1),
+        source_port: port,
+        destination_port: PORT,
+        flags: SYN,
+        dont_fragment: true,
+        payload: Vec::new(),
+    };
+    let bytes = frame.bytes();
+    let packet = TestPacket {
+        bytes: &bytes,
+        ifindex: uplink,
+        segment_size: 0,
+        repeat: 1,
+    };
+    datapath.test_run(Program::Uplink, &packet).expect("run").verdict
+}
+
+#[test]
+fn in_a_flood_only_strangers_have_to_send_their_first_packet_twice() {
+    const UNKNOWN_CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 7);
+    let (mut lab, _listener, _pairs) = lab_in_use();
+    let task = lab.containers[0].endpoints[0].local.expect("local").ifindex;
+    let limit = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
+    let limit = limit.half_open.limit;
+    let uplink = lab.nodes[0].uplink;
+    let [before, flooded, again, known] = lab.nodes[0].with(|datapath| {
+        let mut send = |client, port| first_packet(datapath, uplink, client, port);
+        let before = send(UNKNOWN_CLIENT, 1001);
+        // If a new second begins during these packets, one of the two seconds still exceeds the limit.
+        for number in 0..4 * limit {
+            send([198, 18, (number >> 8) as u8, number as u8].into(), 2000);
+        }
+        let [flooded, again] = [(); 2].map(|()| send(UNKNOWN_CLIENT, 1002));
+        [before, flooded, again, send(CLIENT, 1003)]
+    });
+    let let_in = |verdict| matches!(verdict, Verdict::Redirect { ifindex, .. } if ifindex == task);
+    assert!(let_in(before), "{before:?}");
+    assert_eq!(flooded, Verdict::Drop(DropReason::SynFlood));
+    assert!(let_in(again), "{again:?}");
+    assert!(let_in(known), "{known:?}");
+}
+
+#[test]
+fn a_flood_of_first_packets_costs_no_established_flow_and_few_new_ones() {
+    let (mut lab, _listener, mut pairs) = lab_in_use();
+    let over = AtomicBool::new(false);
+    let Lab { nodes, client, .. } = &mut lab;
+    let (node, client) = (&mut nodes[0], &*client);
+    let (sent, (tried, opened)) = std::thread::scope(|scope| {
+        let flooding = scope.spawn(|| {
+            let uplink = node.uplink;
+            node.with(|datapath| {
+                let mut sent = 0;
+                while !over.load(Ordering::Relaxed) {
+                    flood(datapath, uplink, sent);
+                    sent += 1;
+                }
+                sent
+            })
+        });
+        let (tried, opened) = connect_in_parallel(client);
+        over.store(true, Ordering::Relaxed);
+        (flooding.join().expect("flood"), (tried, opened.len()))
+    });
+    println!("{sent} first packets, {opened} of {tried} connections opened beside them");
+    let usage = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
+    println!("{usage:?}");
+    assert!(
+        sent > 4 * u64::from(usage.half_open.limit) as u32,
+        "no flood: {sent}"
+    );
+    assert!(usage.half_open.used <= u64::from(usage.half_open.limit));
+    assert!(opened * 10 >= tried * 9, "{opened} of {tried}");
+    assert!(lab.nodes[0].drops(DropReason::SynFlood) > u64::from(sent) / 2);
+    assert_all_alive(&mut pairs);
+}
+
+fn flow(number: u32, forward: u8, reverse: u8, last_seen_s: u32) -> (FlowKey, FlowValue) {
+    let client = u32::from_ne_bytes(CLIENT.octets());
+    let key = FlowKey {
+        network: INGRESS,
+        protocol: 6,
+        kind: FLOW_MESH,
+        client: Address::v4(client.wrapping_add((number >> 12).to_be())),
+        client_port_be: ((number & 0xfff) as u16 + 1024).to_be(),
+        server_port_be: 80_u16.to_be(),
+        ..FlowKey::default()
+    };
+    let value = FlowValue {
+        forward,
+        reverse,
+        last_seen_s,
+        ..FlowValue::default()
+    };
+    (key, value)
+}
+
+fn write(lab: &Lab, map: &str, flows: impl IntoIterator<Item = (FlowKey, FlowValue)>) {
+    let path = lab.nodes[0].config.pin_dir.join(format!("v{LAYOUT}")).join(map);
+    let data = MapData::from_pin(path).expect("pinned");
+    let mut map: HashMap<MapData, FlowKey, FlowValue> = Map::HashMap(data).try_into().expect("typed");
+    for (key, value) in flows {
+        map.insert(key, value, 0).expect("insert");
+    }
+}
+
+#[test]
+fn idle_flows_live_as_long_as_their_state_says() {
+    const HOUR: u64 = 3600;
+    let mut lab = lab(8192);
+    let now_s = Datapath::now().expect("a clock").as_secs();
+    let stamp = now_s as u32;
+    let half_closed = flow(6, SEEN, SEEN | FIN, stamp);
+    write(&lab, "FLOWS", [flow(1, SEEN, SEEN, stamp), half_closed]);
+    let udp = |number, reverse| {
+        let (key, value) = flow(number, SEEN, reverse, stamp);
+        (FlowKey { protocol: 17, ..key }, value)
+    };
+    write(
+        &lab,
+        "HALF_OPEN",
+        [flow(2, 0, SEEN, stamp), flow(3, SEEN | FIN, SEEN | FIN, stamp)],
+    );
+    write(&lab, "HALF_OPEN_UDP", [udp(4, 0), udp(5, SEEN)]);
+    let tables = lab.nodes[0].with(|d| d.flow_tables()).expect("tables");
+    // Each case has a time, and the numbers of established and half-open flows that remain then.
+    for (later_s, established, half_open) in [
+        (0, 2, 4),
+        (31, 2, 2),
+        (61, 2, 1),
+        (121, 2, 0),
+        (301, 1, 0),
+        (24 * HOUR - 1, 1, 0),
+        (24 * HOUR + 1, 0, 0),
+    ] {
+        let report = tables
+            .collect(Duration::from_secs(now_s + later_s))
+            .expect("collect");
+        assert_eq!(
+            (report.established, report.half_open),
+            (established, half_open),
+            "after {later_s} s"
+        );
+    }
+}
+
+/// Measures what [`BYTES_PER_FLOW`] says, and what reading a full table costs.
+#[test]
+fn a_flow_costs_as_many_bytes_as_the_sizes_say() {
+    let mut lab = lab(max_flows(0));
+    let tables = lab.nodes[0].with(|d| d.flow_tables()).expect("tables");
+    let empty = tables.usage().expect("usage");
+    let count = empty.established.limit;
+    let now = Datapath::now().expect("a clock");
+    let stamp = now.as_secs() as u32;
+    write(
+        &lab,
+        "FLOWS",
+        (0..count).map(|number| flow(number, SEEN, SEEN, stamp)),
+    );
+    let full = tables.usage().expect("usage");
+    let bytes = full.established.bytes + full.half_open.bytes;
+    let each = bytes as f64 / f64::from(count);
+    println!(
+        "{count} flows and {} half-open ones have {bytes} bytes: {each:.0} each; without a flow {}",
+        full.half_open.limit,
+        empty.established.bytes + empty.half_open.bytes
+    );
+    let said = BYTES_PER_FLOW as f64;
+    assert!(
+        (each - said).abs() < said * 0.15,
+        "{each:.0} bytes, not {said:.0}"
+    );
+    assert!(empty.established.bytes * 4 < full.established.bytes);
+
+    let begin = Datapath::now().expect("a clock");
+    assert_eq!(tables.usage().expect("usage").established.used, u64::from(count));
+    let counted = Datapath::now().expect("a clock");
+    let report = tables.collect(now).expect("collect");
+    let kept = Datapath::now().expect("a clock");
+    let left = u64::from(count - count / 16);
+    assert_eq!((report.established, report.expired), (left, 0));
+    let report = tables
+        .collect(now + Duration::from_secs(25 * 3600))
+        .expect("collect");
+    let emptied = Datapath::now().expect("a clock");
+    assert_eq!((report.established, report.expired), (0, left));
+    println!(
+        "{count} flows: counted in {:.0?}, room made in {:.0?}, all removed in {:.0?}",
+        counted - begin,
+        kept - counted,
+        emptied - kept
+    );
+}
+
+#[test]
+fn a_closed_flow_whose_tuple_comes_again_opens_anew() {
+    let mut lab = lab(8192);
+    serve(&lab.containers[0].space, 80, "task");
+    for time in 0..6 {
+        let output = fetch_from(&lab.client, 40_000, node_address(1), PORT);
+        assert_eq!(
+            output.expect("published"),
+            format!("task {CLIENT}"),
+            "time {time}"
+        );
+    }
+    let usage = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
+    assert_eq!(
+        (usage.established.used, usage.half_open.used),
+        (0, 1),
+        "{usage:?}"
+    );
+}

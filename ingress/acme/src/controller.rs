@@ -1,0 +1,447 @@
+//! Carries out the steps from `core/plan.rs`: stores and removes secrets and configs, and calls the ACME server. Sets how often an
+//! order is polled, and how long to wait before retrying an unreachable server.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use skep_gateway::core::table::Table;
+use skep_host::error_format::chain;
+use skep_manager::{Clock, ControlError, Manager};
+use skep_model::PayloadKind;
+use skep_orchestrator::gateway::gateway;
+use skep_orchestrator::state::ClusterState;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::core::certificate::{CertificateError, bundle};
+use crate::core::desired::{desired_certificates, routing_table};
+use crate::core::inventory::{Inventory, Order, ParseCache, read_inventory};
+use crate::core::names::{Names, title};
+use crate::core::order_status::{
+    ORDER_TIMEOUT, OrderAction, OrderFailure, gateway_applied_index, next_action,
+};
+use crate::core::plan::{PlanInput, Step, plan};
+use crate::core::progress::Progress;
+use crate::core::rate_limit::{self, Attempt};
+use crate::core::renewal::{Renewal, Renewals};
+use crate::core::settings::{Policy, Server, policy};
+use crate::io::acme::{Acme, AcmeError};
+use store::CertificateStore;
+
+mod store;
+
+/// The time between two passes while no order is in flight. A state change starts a pass immediately.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+/// The time between two passes while an order is in flight.
+const BUSY_INTERVAL: Duration = Duration::from_millis(200);
+/// How often an order is polled while it waits for the server or a gateway.
+const ORDER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait after all nodes have a challenge response, because their gateways receive it slightly later.
+const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
+/// How long a server is not contacted after it has failed.
+const SERVER_BACKOFF: Duration = Duration::from_secs(60);
+/// How long an order is skipped after an error. Longer than [`SERVER_BACKOFF`], so that other orders go first afterwards.
+const ORDER_BACKOFF: Duration = Duration::from_secs(70);
+/// The time between two batches of renewal info queries. A new leader must query every certificate.
+const RENEWAL_QUERY_INTERVAL: Duration = Duration::from_secs(5);
+/// Seconds until renewal info is requested again, if the server provided none.
+const RENEWAL_INFO_RETRY_DELAY: i64 = 6 * 3600;
+
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error(transparent)]
+    Acme(#[from] AcmeError),
+    /// The next pass plans again.
+    #[error(transparent)]
+    Control(#[from] ControlError),
+    #[error("make a key, or a request with it")]
+    Key(#[from] rcgen::Error),
+    #[error("the ACME server gave a certificate that cannot be used: {0}")]
+    InvalidCertificate(#[from] CertificateError),
+    #[error(
+        "the ACME server gave a certificate that is for other names, or not valid now: is the clock of the managers right?"
+    )]
+    WrongCertificate,
+    #[error("the order did not end within {} minutes", ORDER_TIMEOUT / 60)]
+    TimedOut,
+    #[error("{}", .0.text)]
+    OrderFailed(OrderFailure),
+}
+
+/// The certificate controller. It lives for one term as leader.
+pub struct Controller {
+    manager: Arc<Manager>,
+    clock: Clock,
+    store: CertificateStore,
+    acme: Option<Acme>,
+    table: Option<Table>,
+    parse_cache: ParseCache,
+    renewals: Renewals,
+    /// The orders that were recently sent to the server. `None` before the first pass.
+    attempts: Option<Vec<Attempt>>,
+    /// When each order is polled next, by order id.
+    next_poll: BTreeMap<String, Instant>,
+    /// Ids of the orders whose challenge responses all nodes had at the last poll.
+    propagated: BTreeSet<String>,
+    backoff_until: Instant,
+}
+
+/// The inputs of one pass.
+struct PassContext {
+    state: Arc<ClusterState>,
+    inventory: Inventory,
+    server: Option<Server>,
+    applied_index: Option<u64>,
+    /// Unix seconds.
+    now: i64,
+}
+
+impl Controller {
+    pub fn new(manager: Arc<Manager>, clock: Clock) -> Controller {
+        Controller {
+            store: CertificateStore::new(manager.clone()),
+            manager,
+            clock,
+            acme: None,
+            table: None,
+            parse_cache: ParseCache::new(),
+            renewals: Renewals::new(),
+            attempts: None,
+            next_poll: BTreeMap::new(),
+            propagated: BTreeSet::new(),
+            backoff_until: Instant::now(),
+        }
+    }
+
+    pub fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.manager.state()
+    }
+
+    /// Takes each step that is possible now. Returns how long to wait for the next pass.
+    pub async fn reconcile(&mut self) -> Duration {
+        let state = self.manager.state().borrow().clone();
+        let Some(gateway) = gateway(&state) else {
+            return IDLE_INTERVAL;
+        };
+        let server = match policy(&state, gateway) {
+            Policy::Order(server) => Some(server),
+            Policy::Off => None,
+            Policy::Blocked(_) => return IDLE_INTERVAL,
+        };
+        self.table = routing_table(&state, self.table.as_ref());
+        let wanted = self.table.as_ref().map(desired_certificates).unwrap_or_default();
+        let view = PassContext {
+            inventory: read_inventory(&state, &mut self.parse_cache),
+            applied_index: gateway_applied_index(&state, &self.manager.applied_indexes()),
+            server,
+            now: self.clock.now_s(),
+            state,
+        };
+        let renewals = self.renewals.clone();
+        let attempts = self
+            .attempts
+            .get_or_insert_with(|| rate_limit::recover_attempts(&view.inventory, &wanted));
+        attempts.retain(|attempt| attempt.is_in_window(view.now));
+        let attempts = attempts.clone();
+        let steps = plan(&PlanInput {
+            now: view.now,
+            server: view.server.as_ref().map(|server| server.url.as_str()),
+            desired: &wanted,
+            attempts: &attempts,
+            inventory: &view.inventory,
+            renewals: &renewals,
+            applied_index: view.applied_index,
+        });
+        let is_busy = steps
+            .iter()
+            .any(|step| !matches!(step, Step::QueryRenewal { .. }));
+        let max_delay = if steps.is_empty() {
+            IDLE_INTERVAL
+        } else {
+            RENEWAL_QUERY_INTERVAL
+        };
+        for step in steps {
+            if let Err(error) = self.execute(&view, step).await {
+                tracing::warn!(error = %chain(&error), "a step towards a certificate");
+            }
+        }
+        self.next_delay(&view, is_busy, max_delay)
+    }
+
+    fn next_delay(&self, view: &PassContext, is_busy: bool, max_delay: Duration) -> Duration {
+        let backoff = self.backoff_until.saturating_duration_since(Instant::now());
+        if is_busy {
+            return backoff.max(BUSY_INTERVAL);
+        }
+        let next = view
+            .inventory
+            .orders
+            .iter()
+            .map(|order| order.progress.next_at - view.now);
+        let next = next.filter_map(|seconds| u64::try_from(seconds).ok()).min();
+        next.map_or(IDLE_INTERVAL, Duration::from_secs)
+            .clamp(BUSY_INTERVAL, max_delay)
+    }
+
+    async fn execute(&mut self, view: &PassContext, step: Step<'_>) -> Result<(), StepError> {
+        if let Step::Remove { kind, id, reason } = step {
+            self.next_poll.remove(id);
+            self.propagated.remove(id);
+            return Ok(self.store.remove(&view.state, kind, id, reason).await?);
+        }
+        let Some(server) = view
+            .server
+            .as_ref()
+            .filter(|_| Instant::now() >= self.backoff_until)
+        else {
+            return Ok(());
+        };
+        match step {
+            Step::Remove { .. } => Ok(()),
+            Step::Begin { names } => self.begin(&names, &Progress::new(&server.url)).await,
+            Step::Split { order, parts } => {
+                for (names, progress) in &parts {
+                    self.begin(names, progress).await?;
+                }
+                let reason = "its names are ordered apart";
+                Ok(self
+                    .store
+                    .remove(&view.state, PayloadKind::Secret, &order.id, reason)
+                    .await?)
+            }
+            Step::Place {
+                order,
+                owner,
+                replaces,
+            } => {
+                self.attempts.get_or_insert_default().push(Attempt {
+                    at: self.clock.now_s(),
+                    owner: owner.to_string(),
+                    names: order.names.clone(),
+                });
+                self.next_poll.remove(&order.id);
+                let placed = self.place(view, server, &order.names, replaces).await;
+                match placed {
+                    Ok(url) => Ok(self
+                        .save_progress(order, &order.progress.placed(&url, view.now))
+                        .await?),
+                    Err(error) => self.record_failure(view, order, error).await,
+                }
+            }
+            Step::Advance { order } => {
+                if self
+                    .next_poll
+                    .get(&order.id)
+                    .is_some_and(|due| Instant::now() < *due)
+                {
+                    return Ok(());
+                }
+                let advanced = self.advance(view, server, order).await;
+                let delay = match &advanced {
+                    Ok(delay) => *delay,
+                    Err(StepError::Control(_)) => ORDER_POLL_INTERVAL,
+                    Err(_) => ORDER_BACKOFF,
+                };
+                self.next_poll.insert(order.id.clone(), Instant::now() + delay);
+                match advanced {
+                    Ok(_) => Ok(()),
+                    Err(error) => self.record_failure(view, order, error).await,
+                }
+            }
+            Step::QueryRenewal { secret, certificate } => {
+                self.query_renewal(view, server, secret, certificate).await
+            }
+        }
+    }
+
+    async fn begin(&self, names: &Names, progress: &Progress) -> Result<(), StepError> {
+        let key = KeyPair::generate()?.serialize_pem();
+        Ok(self.store.create_order(names, key, progress).await?)
+    }
+
+    async fn place(
+        &mut self,
+        view: &PassContext,
+        server: &Server,
+        names: &Names,
+        replaces: Option<&str>,
+    ) -> Result<String, StepError> {
+        let acme = self.acme(view, server).await?;
+        Ok(acme.place_order(names, replaces).await?)
+    }
+
+    /// Takes one step of a placed order. Returns how long to wait for the next step.
+    async fn advance(
+        &mut self,
+        view: &PassContext,
+        server: &Server,
+        order: &Order,
+    ) -> Result<Duration, StepError> {
+        let is_late = view.now - order.progress.tried_at > ORDER_TIMEOUT;
+        let url = &order.progress.url;
+        // Attempts alternate between ports 80 and 443, because a firewall may block either.
+        let by_tls = order.progress.failures % 2 == 1;
+        let state = self.acme(view, server).await?.poll_order(url, by_tls).await;
+        let state = match state {
+            Err(_) if is_late => return Err(StepError::TimedOut),
+            state => state?,
+        };
+        match next_action(&state, &view.inventory.challenge_responses, view.applied_index) {
+            // A certificate that was issued while no manager ran is still fetched.
+            OrderAction::Wait | OrderAction::Publish(_) | OrderAction::Validate | OrderAction::Finalize
+                if is_late =>
+            {
+                return Err(StepError::TimedOut);
+            }
+            OrderAction::Wait => return Ok(ORDER_POLL_INTERVAL),
+            OrderAction::Publish(challenges) => {
+                for challenge in challenges {
+                    self.store.publish_challenge(&server.url, challenge).await?;
+                }
+            }
+            OrderAction::Validate if self.propagated.insert(order.id.clone()) => {
+                return Ok(PROPAGATION_DELAY);
+            }
+            OrderAction::Validate => {
+                self.acme(view, server)
+                    .await?
+                    .request_validation(url, by_tls)
+                    .await?;
+                return Ok(ORDER_POLL_INTERVAL);
+            }
+            OrderAction::Finalize => {
+                let mut request = CertificateParams::new(order.names.iter().cloned().collect::<Vec<_>>())?;
+                request.distinguished_name = DistinguishedName::new();
+                let request = request.serialize_request(&KeyPair::from_pem(&private_key(order))?)?;
+                self.acme(view, server)
+                    .await?
+                    .finalize(url, request.der())
+                    .await?;
+            }
+            OrderAction::Fetch => self.fetch(view, server, order).await?,
+            OrderAction::Fail(error) => return Err(StepError::OrderFailed(error.clone())),
+        }
+        Ok(Duration::ZERO)
+    }
+
+    /// Downloads and stores the certificate. The next plan then removes the order.
+    async fn fetch(&mut self, view: &PassContext, server: &Server, order: &Order) -> Result<(), StepError> {
+        let chain = self.acme(view, server).await?.fetch(&order.progress.url).await?;
+        let (pem, certificate) = bundle(&chain, &private_key(order))?;
+        if !order.names.is_subset(&certificate.names) || self.clock.now_s() >= certificate.not_after {
+            return Err(StepError::WrongCertificate);
+        }
+        self.store
+            .save_certificate(&order.names, pem, &server.url)
+            .await?;
+        if let Some(acme) = &mut self.acme {
+            acme.forget(&order.progress.url);
+        }
+        tracing::info!(
+            names = title(&order.names),
+            server = server.url,
+            "there is a new certificate"
+        );
+        Ok(())
+    }
+
+    async fn query_renewal(
+        &mut self,
+        view: &PassContext,
+        server: &Server,
+        secret: &str,
+        certificate: &str,
+    ) -> Result<(), StepError> {
+        let result = self.acme(view, server).await?.renewal_info(certificate).await;
+        let (window, delay) = match &result {
+            Ok(Some((window, delay))) => (Some(*window), *delay),
+            Ok(None) | Err(_) => (None, RENEWAL_INFO_RETRY_DELAY),
+        };
+        // Without a new window, the previous window still counts.
+        let window = window.or_else(|| self.renewals.get(secret)?.window);
+        let refresh_at = view.now.saturating_add(delay);
+        self.renewals
+            .insert(secret.to_string(), Renewal { window, refresh_at });
+        Ok(result.map(drop)?)
+    }
+
+    /// Returns the account with this server, and creates it if there is none.
+    async fn acme(&mut self, view: &PassContext, server: &Server) -> Result<&mut Acme, StepError> {
+        let acme = match self.acme.take().filter(|acme| acme.server() == server) {
+            Some(acme) => acme,
+            None => match self.store.account(&view.state, server) {
+                Some(account) => Acme::open(server, &account, self.clock.clone()).await?,
+                None => {
+                    let (acme, account) = Acme::register(server, self.clock.clone()).await?;
+                    self.store.save_account(server, account).await?;
+                    acme
+                }
+            },
+        };
+        Ok(self.acme.insert(acme))
+    }
+
+    /// Records why an order is stuck. If the server refused the order, it has failed. Otherwise it continues later.
+    async fn record_failure(
+        &mut self,
+        view: &PassContext,
+        order: &Order,
+        error: StepError,
+    ) -> Result<(), StepError> {
+        let error = match error {
+            StepError::Control(error) => return Err(error.into()),
+            error => error,
+        };
+        let (text, now) = (chain(&error), self.clock.now_s());
+        tracing::warn!(names = title(&order.names), error = text, "order a certificate");
+        let (mut is_final, mut retry_at) = (true, None);
+        if let StepError::Acme(error) = &error {
+            retry_at = error.retry_at();
+            is_final = error.is_refusal() || !order.progress.is_in_flight();
+            if error.affects_all_orders() {
+                self.backoff_until = Instant::now() + SERVER_BACKOFF;
+                self.acme = None;
+            }
+            if error.is_unknown_account() {
+                self.store
+                    .remove_account(&view.state, &order.progress.server)
+                    .await?;
+            }
+        }
+        let progress = if is_final {
+            self.propagated.remove(&order.id);
+            if let Some(acme) = &mut self.acme {
+                acme.forget(&order.progress.url);
+            }
+            let refused = match &error {
+                StepError::OrderFailed(refusal) => Some(refusal.names.clone()),
+                StepError::Acme(error) if error.is_about_names() => Some(Names::new()),
+                _ => None,
+            };
+            Progress {
+                refused,
+                ..order.progress.failed(&text, now, retry_at)
+            }
+        } else {
+            Progress {
+                error: text,
+                ..order.progress.clone()
+            }
+        };
+        self.save_progress(order, &progress).await
+    }
+
+    async fn save_progress(&self, order: &Order, progress: &Progress) -> Result<(), StepError> {
+        if *progress != order.progress {
+            self.store.save_progress(order, progress).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The key of the order's certificate, in PEM.
+fn private_key(order: &Order) -> String {
+    String::from_utf8_lossy(&order.spec.data).into_owned()
+}

@@ -1,0 +1,174 @@
+//! Stores certificates, orders and related data as secrets and configs of the swarm, with the labels of `core/inventory.rs`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde_json::json;
+use skep_manager::{ControlError, Manager};
+use skep_model::id::object_id;
+use skep_model::*;
+use skep_orchestrator::gateway::{ACCOUNT_LABEL, CERTIFICATE_LABEL, CHALLENGE_LABEL, ORDER_LABEL};
+use skep_orchestrator::state::ClusterState;
+
+use crate::core::inventory::{ACME_LABEL, Order, PROGRESS_LABEL};
+use crate::core::names::{Names, object_name, title};
+use crate::core::order_status::PendingChallenge;
+use crate::core::progress::Progress;
+use crate::core::settings::Server;
+
+pub struct CertificateStore {
+    manager: Arc<Manager>,
+}
+
+type StoreResult = Result<(), ControlError>;
+
+impl CertificateStore {
+    pub fn new(manager: Arc<Manager>) -> CertificateStore {
+        CertificateStore { manager }
+    }
+
+    async fn create<const N: usize>(
+        &self,
+        kind: PayloadKind,
+        name: String,
+        data: impl Into<Bytes>,
+        labels: [(&str, &str); N],
+    ) -> StoreResult {
+        let labels = labels.map(|(name, value)| (name.to_string(), value.to_string()));
+        let change = CreatePayload {
+            kind: kind.into(),
+            id: object_id(rand::random()),
+            spec: PayloadSpec {
+                name,
+                labels: labels.into(),
+                data: data.into(),
+                templating: None,
+            },
+        };
+        match self
+            .manager
+            .propose_as_leader(Change::CreatePayload(change))
+            .await
+        {
+            // The name is derived from the content, so the same object is already stored: by another leader, or by an attempt whose response was lost.
+            Err(ControlError::Refused(refused)) if refused.code() == Code::AlreadyExists => Ok(()),
+            done => done.map(drop),
+        }
+    }
+
+    pub async fn remove(
+        &self,
+        state: &ClusterState,
+        kind: PayloadKind,
+        id: &str,
+        reason: &str,
+    ) -> StoreResult {
+        let name = state
+            .payloads(kind)
+            .get(id)
+            .map(|payload| payload.spec.name.as_str());
+        tracing::info!(name, reason, "remove a {}", kind.as_str());
+        let change = RemovePayload {
+            kind: kind.into(),
+            id: id.to_string(),
+        };
+        self.manager
+            .propose_as_leader(Change::RemovePayload(change))
+            .await
+            .map(drop)
+    }
+
+    /// Stores an order that is to be placed. The same names never have two orders.
+    pub async fn create_order(&self, names: &Names, key: String, progress: &Progress) -> StoreResult {
+        let title = title(names);
+        let name = object_name("gateway-order", &title, title.as_bytes());
+        let labels = [
+            (ORDER_LABEL, title.as_str()),
+            (ACME_LABEL, &progress.server),
+            (PROGRESS_LABEL, &progress_json(progress)),
+        ];
+        self.create(PayloadKind::Secret, name, key, labels).await
+    }
+
+    /// Stores an order's progress. Refused if another leader has changed the order meanwhile.
+    pub async fn save_progress(&self, order: &Order, progress: &Progress) -> StoreResult {
+        let mut spec = order.spec.clone();
+        // The data cannot change, and need not be written to the log again.
+        spec.data = Bytes::new();
+        spec.labels
+            .insert(PROGRESS_LABEL.to_string(), progress_json(progress));
+        let change = UpdatePayload {
+            kind: PayloadKind::Secret.into(),
+            id: order.id.clone(),
+            version: order.version,
+            spec,
+        };
+        self.manager
+            .propose_as_leader(Change::UpdatePayload(change))
+            .await
+            .map(drop)
+    }
+
+    pub async fn publish_challenge(&self, server: &str, challenge: &PendingChallenge) -> StoreResult {
+        let name = object_name(
+            "gateway-answer",
+            &challenge.domain,
+            challenge.authorization.as_bytes(),
+        );
+        let labels = [(CHALLENGE_LABEL, challenge.domain.as_str()), (ACME_LABEL, server)];
+        self.create(PayloadKind::Config, name, challenge.authorization.clone(), labels)
+            .await
+    }
+
+    pub async fn save_certificate(&self, names: &Names, pem: String, server: &str) -> StoreResult {
+        let title = title(names);
+        let name = object_name("gateway", &title, pem.as_bytes());
+        let labels = [(CERTIFICATE_LABEL, title.as_str()), (ACME_LABEL, server)];
+        self.create(PayloadKind::Secret, name, pem, labels).await
+    }
+
+    pub fn account(&self, state: &ClusterState, server: &Server) -> Option<Bytes> {
+        account(state, &server.url).map(|secret| secret.spec.data.clone())
+    }
+
+    pub async fn save_account(&self, server: &Server, account: String) -> StoreResult {
+        let host = server.url.split('/').nth(2).unwrap_or_default();
+        let name = object_name("gateway-account", host, account.as_bytes());
+        let labels = [(ACCOUNT_LABEL, server.url.as_str()), (ACME_LABEL, &server.url)];
+        self.create(PayloadKind::Secret, name, account, labels).await
+    }
+
+    pub async fn remove_account(&self, state: &ClusterState, server: &str) -> StoreResult {
+        match account(state, server) {
+            Some(secret) => {
+                self.remove(
+                    state,
+                    PayloadKind::Secret,
+                    &secret.id,
+                    "the server does not know this account",
+                )
+                .await
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+fn account<'a>(state: &'a ClusterState, server: &str) -> Option<&'a Payload> {
+    let matches_server = |secret: &&Arc<Payload>| {
+        secret
+            .spec
+            .labels
+            .get(ACCOUNT_LABEL)
+            .is_some_and(|url| url == server)
+    };
+    state
+        .secrets
+        .values()
+        .find(matches_server)
+        .map(|secret| &**secret)
+}
+
+fn progress_json(progress: &Progress) -> String {
+    json!(progress).to_string()
+}

@@ -1,0 +1,159 @@
+//! Chooses the next request to the ACME server for one order. The choice depends only on the order's state at the server and on
+//! whether all gateways have the challenge responses, so a new leader makes the same choice.
+
+use std::collections::BTreeMap;
+
+use skep_orchestrator::gateway::gateway;
+use skep_orchestrator::state::{ClusterState, is_wanted, serves};
+
+use super::inventory::ChallengeResponse;
+use super::names::Names;
+
+/// Seconds after which an unfinished order is abandoned.
+pub const ORDER_TIMEOUT: i64 = 3600;
+
+/// An order's status at the server (RFC 8555, 7.1.6).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OrderState {
+    /// The server will validate these challenges, or is validating them.
+    Pending(Vec<PendingChallenge>),
+    /// All names are validated, and the server waits for the public key.
+    Ready,
+    Processing,
+    /// The certificate can be fetched.
+    Issued,
+    Failed(OrderFailure),
+}
+
+/// Why an order failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OrderFailure {
+    /// The server's error message.
+    pub text: String,
+    /// The names that failed validation. Empty if the server does not say.
+    pub names: Names,
+}
+
+/// A domain, and the challenge response that proves the swarm's control of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingChallenge {
+    pub domain: String,
+    /// The key authorization (RFC 8555, 8.1).
+    pub authorization: String,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum OrderAction<'a> {
+    /// Store these challenge responses, so that the gateways receive them.
+    Publish(Vec<&'a PendingChallenge>),
+    /// All gateways have the responses, so ask the server to validate them.
+    Validate,
+    Finalize,
+    Fetch,
+    Wait,
+    Fail(&'a OrderFailure),
+}
+
+/// `applied_index` is the Raft index that all reachable gateways have applied, or `None` if there is no gateway.
+pub fn next_action<'a>(
+    state: &'a OrderState,
+    responses: &[ChallengeResponse],
+    applied_index: Option<u64>,
+) -> OrderAction<'a> {
+    let challenges = match state {
+        OrderState::Pending(challenges) => challenges,
+        OrderState::Ready => return OrderAction::Finalize,
+        OrderState::Processing => return OrderAction::Wait,
+        OrderState::Issued => return OrderAction::Fetch,
+        OrderState::Failed(error) => return OrderAction::Fail(error),
+    };
+    let published = |challenge: &&PendingChallenge| {
+        responses
+            .iter()
+            .find(|response| response.authorization == challenge.authorization)
+    };
+    let missing: Vec<&PendingChallenge> = challenges
+        .iter()
+        .filter(|challenge| published(challenge).is_none())
+        .collect();
+    if !missing.is_empty() {
+        return OrderAction::Publish(missing);
+    }
+    let newest = challenges
+        .iter()
+        .filter_map(|challenge| published(&challenge))
+        .map(|response| response.version)
+        .max();
+    match newest {
+        Some(newest) if applied_index.is_some_and(|applied_index| applied_index >= newest) => {
+            OrderAction::Validate
+        }
+        _ => OrderAction::Wait,
+    }
+}
+
+/// The lowest Raft index that the nodes with a gateway have applied, ignoring nodes that are down. `None` if no gateway runs, so that validation would fail. `tables` comes from [`skep_control::ManagerApi::applied_indexes`].
+pub fn gateway_applied_index(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
+    let gateway = gateway(state)?;
+    let tasks = state
+        .tasks
+        .values()
+        .filter(|task| task.service_id == gateway.id && is_wanted(task));
+    tasks.clone().find(|task| serves(state, task))?;
+    let nodes = tasks.filter(|task| state.may_run(&task.node_id));
+    nodes
+        .map(|task| tables.get(&task.node_id).copied().unwrap_or(0))
+        .min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_server_looks_when_all_gateways_have_the_answers() {
+        let proof = |domain: &str| PendingChallenge {
+            domain: domain.to_string(),
+            authorization: format!("{domain}.key"),
+        };
+        let answer = |domain: &str, version| ChallengeResponse {
+            id: String::new(),
+            version,
+            domain: domain.to_string(),
+            authorization: format!("{domain}.key"),
+        };
+        let (a, b) = (proof("a"), proof("b"));
+        let open = OrderState::Pending(vec![a.clone(), b.clone()]);
+        assert_eq!(
+            next_action(&open, &[], Some(9)),
+            OrderAction::Publish(vec![&a, &b])
+        );
+        assert_eq!(
+            next_action(&open, &[answer("a", 5)], Some(9)),
+            OrderAction::Publish(vec![&b])
+        );
+        let both = [answer("a", 5), answer("b", 7)];
+        assert_eq!(next_action(&open, &both, Some(6)), OrderAction::Wait);
+        assert_eq!(
+            next_action(&open, &both, None),
+            OrderAction::Wait,
+            "no gateway runs"
+        );
+        assert_eq!(next_action(&open, &both, Some(7)), OrderAction::Validate);
+        assert_eq!(
+            next_action(&OrderState::Pending(vec![]), &[], Some(9)),
+            OrderAction::Wait,
+            "it has seen all and not said so yet"
+        );
+        assert_eq!(next_action(&OrderState::Ready, &[], None), OrderAction::Finalize);
+        assert_eq!(next_action(&OrderState::Issued, &[], None), OrderAction::Fetch);
+        let refusal = OrderFailure {
+            text: "no".into(),
+            names: Names::new(),
+        };
+        assert_eq!(
+            next_action(&OrderState::Failed(refusal.clone()), &[], None),
+            OrderAction::Fail(&refusal)
+        );
+    }
+}

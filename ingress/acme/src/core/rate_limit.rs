@@ -1,0 +1,126 @@
+//! Limits how many orders may be sent to the ACME server now, and chooses which orders go first. The swarm has only one ACME account,
+//! so each stack gets a share of the account's limits. A stack gets a smaller share if its orders fail.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::desired::DesiredCertificate;
+use super::inventory::{IMPORTED, Inventory};
+use super::names::Names;
+
+/// The short-term limit: a number of orders, and the seconds within which they may be sent.
+const BURST_LIMIT: (usize, i64) = (20, 60);
+/// The long-term limit: a number of orders, and the seconds within which they may be sent. Let's Encrypt allows 300 in three hours.
+const SUSTAINED_LIMIT: (usize, i64) = (250, 3 * 3600);
+/// For every this many orders that a stack sends, it must leave one order of [`SUSTAINED_LIMIT`] to other stacks. A single stack can thus send 200.
+const ORDERS_PER_RESERVE: usize = 4;
+/// For each order that yields no certificate, a stack must leave this many orders to other stacks. A single stack can thus fail 84 times.
+const RESERVE_PER_FAILURE: usize = 2;
+
+/// An order that was sent to the server, whether it was accepted or not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attempt {
+    /// Unix seconds.
+    pub at: i64,
+    /// The stack whose quota the order counts against.
+    pub owner: String,
+    pub names: Names,
+}
+
+/// An order that could be sent now.
+#[derive(Debug)]
+pub struct Candidate<'a, T> {
+    /// See [`DesiredCertificate::owners`].
+    pub owners: &'a BTreeSet<String>,
+    pub failures: u32,
+    /// The order's names already had a certificate.
+    pub is_renewal: bool,
+    /// The order was chosen earlier, and already has its key.
+    pub is_stored: bool,
+    pub value: T,
+}
+
+/// The part of [`SUSTAINED_LIMIT`] that one stack has used.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Usage {
+    /// Orders that have not yielded a certificate so far.
+    failed: usize,
+    sent: usize,
+}
+
+impl Attempt {
+    pub fn is_in_window(&self, now: i64) -> bool {
+        self.at > now - SUSTAINED_LIMIT.1
+    }
+}
+
+/// Reconstructs the attempts that a new leader can still see: the last one of each order, and one for each certificate.
+pub fn recover_attempts(inventory: &Inventory, desired: &[DesiredCertificate]) -> Vec<Attempt> {
+    let owners = desired.iter().flat_map(|certificate| {
+        certificate
+            .names
+            .iter()
+            .map(|name| (name, certificate.owners.first()))
+    });
+    let owners: BTreeMap<&String, Option<&String>> = owners.collect();
+    let orders = inventory
+        .orders
+        .iter()
+        .map(|order| (order.progress.tried_at, &order.names));
+    let certificates = inventory.certificates.iter().filter_map(|stored| {
+        stored.acme.as_deref().filter(|acme| *acme != IMPORTED)?;
+        Some((stored.created_at, &stored.parsed.as_deref().ok()?.names))
+    });
+    let attempts = orders.chain(certificates).map(|(at, names)| Attempt {
+        at,
+        owner: names
+            .iter()
+            .find_map(|name| *owners.get(name)?)
+            .cloned()
+            .unwrap_or_default(),
+        names: names.clone(),
+    });
+    attempts.collect()
+}
+
+/// Selects the orders that may be sent now, each with the stack that it counts against. The stack with the lowest usage goes first.
+pub fn admit<'a, T>(
+    mut waiting: Vec<Candidate<'a, T>>,
+    attempts: &[Attempt],
+    has_failed: impl Fn(&Attempt) -> bool,
+    now: i64,
+) -> Vec<(&'a str, T)> {
+    let mut used: BTreeMap<&str, Usage> = BTreeMap::new();
+    let (mut left, mut burst) = (SUSTAINED_LIMIT.0, BURST_LIMIT.0);
+    for attempt in attempts.iter().filter(|attempt| attempt.is_in_window(now)) {
+        let own = used.entry(&attempt.owner).or_default();
+        own.sent += 1;
+        own.failed += usize::from(has_failed(attempt));
+        left = left.saturating_sub(1);
+        burst = burst.saturating_sub(usize::from(attempt.at > now - BURST_LIMIT.1));
+    }
+    let mut chosen = Vec::new();
+    while chosen.len() < burst {
+        let has_quota =
+            |own: &Usage| own.sent < left * ORDERS_PER_RESERVE && own.failed * RESERVE_PER_FAILURE < left;
+        let ranked = waiting.iter().enumerate().filter_map(|(position, order)| {
+            let owners: &'a BTreeSet<String> = order.owners;
+            let owners = owners
+                .iter()
+                .map(|owner| (used.get(owner.as_str()).copied().unwrap_or_default(), owner));
+            let (own, owner) = owners.filter(|(own, _)| has_quota(own)).min()?;
+            Some((
+                (own, order.failures, !order.is_renewal, !order.is_stored),
+                position,
+                owner,
+            ))
+        });
+        let Some((_, position, owner)) = ranked.min() else {
+            break;
+        };
+        let own = used.entry(owner).or_default();
+        (own.sent, own.failed) = (own.sent + 1, own.failed + 1);
+        left -= 1;
+        chosen.push((owner.as_str(), waiting.remove(position).value));
+    }
+    chosen
+}

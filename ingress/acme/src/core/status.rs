@@ -1,0 +1,288 @@
+//! Builds the rows of `skep gateway certificate ls`. There is a row for each certificate, each order, and each host name that has
+//! neither. Rows also show problems. The column names are in `agent/cli/src/commands/gateway/certificate.rs`.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use skep_host::time::format_time;
+use skep_orchestrator::gateway::gateway;
+use skep_orchestrator::state::ClusterState;
+
+use super::desired::{DesiredCertificate, desired_certificates, routing_table};
+use super::inventory::{
+    IMPORTED, Inventory, NameIndex, Order, ParseCache, StoredCertificate, read_inventory,
+};
+use super::names::title;
+use super::settings::{Policy, is_staging, policy};
+
+/// Explains why a name has no order although ordering is enabled.
+const QUEUED_MESSAGE: &str = "it waits for its turn: orders are limited, and need a running gateway";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CertificateList {
+    /// Directory of the ACME server, if certificates are ordered.
+    pub server: Option<String>,
+    /// Why no certificates are ordered.
+    pub obstacle: Option<String>,
+    pub certificates: Vec<CertificateRow>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CertificateRow {
+    pub names: Vec<String>,
+    /// The title by which `skep gateway certificate rm` finds the certificate.
+    pub title: String,
+    /// `own`, `imported`, or the ACME server; empty: there is no certificate yet.
+    pub from: String,
+    /// RFC 3339.
+    pub expires: Option<String>,
+    /// `valid`, `expired`, `unreadable`, `ordered` (an order is in flight), `failed` or `missing`.
+    pub state: String,
+    /// What is wrong, for users.
+    pub error: String,
+    /// When a failed order is retried, in RFC 3339.
+    pub next: Option<String>,
+}
+
+/// `now`: Unix seconds.
+pub fn certificates(state: &ClusterState, now: i64) -> CertificateList {
+    let stock = read_inventory(state, &mut ParseCache::new());
+    match gateway(state) {
+        Some(gateway) => {
+            let wanted = routing_table(state, None)
+                .as_ref()
+                .map(desired_certificates)
+                .unwrap_or_default();
+            build_list(&stock, &wanted, &policy(state, gateway), now)
+        }
+        None => build_list(&stock, &[], &Policy::Blocked("the gateway is off".into()), now),
+    }
+}
+
+/// `wanted`: as in [`super::plan::PlanInput`].
+fn build_list(
+    inventory: &Inventory,
+    wanted: &[DesiredCertificate],
+    policy: &Policy,
+    now: i64,
+) -> CertificateList {
+    let mut list = CertificateList::default();
+    match policy {
+        Policy::Order(server) => list.server = Some(server.url.clone()),
+        Policy::Off => {
+            list.obstacle =
+                Some("no certificate is ordered: switch it on with 'skep gateway on --acme on'".into())
+        }
+        Policy::Blocked(reason) => list.obstacle = Some(format!("no certificate is ordered: {reason}")),
+    }
+    list.certificates.extend(
+        inventory
+            .certificates
+            .iter()
+            .map(|stored| certificate_row(stored, now)),
+    );
+    let by_name = inventory.by_name();
+    let open = inventory.orders.iter().filter(|order| !is_done(&by_name, order));
+    list.certificates.extend(open.map(order_row));
+    let ordered: BTreeSet<&String> = inventory.orders.iter().flat_map(|order| &order.names).collect();
+    let has = |name: &String| {
+        ordered.contains(name)
+            || by_name
+                .covering(name)
+                .any(|(_, certificate)| now < certificate.not_after)
+    };
+    let sets = wanted.iter().map(|desired| &desired.names);
+    for names in sets.filter(|names| !names.iter().all(has)) {
+        list.certificates.push(CertificateRow {
+            names: names.iter().cloned().collect(),
+            state: "missing".into(),
+            error: list.server.as_ref().map_or("", |_| QUEUED_MESSAGE).into(),
+            ..CertificateRow::default()
+        });
+    }
+    list.certificates
+        .sort_by(|one, other| (&one.names, &one.state).cmp(&(&other.names, &other.state)));
+    list
+}
+
+/// Whether the order's certificate has arrived. The order's secret is removed only a moment later.
+fn is_done(by_name: &NameIndex<'_>, order: &Order) -> bool {
+    let first = order.names.first().map_or("", String::as_str);
+    by_name.covering(first).any(|(stored, certificate)| {
+        let is_its_own =
+            stored.acme.as_ref() == Some(&order.progress.server) && stored.version > order.version;
+        is_its_own && order.names.is_subset(&certificate.names)
+    })
+}
+
+fn certificate_row(stored: &StoredCertificate, now: i64) -> CertificateRow {
+    let from = match stored.acme.as_deref() {
+        None => "own",
+        Some(IMPORTED) => IMPORTED,
+        Some(server) => server,
+    };
+    let row = CertificateRow {
+        title: stored.title.clone(),
+        from: from.to_string(),
+        ..CertificateRow::default()
+    };
+    match &stored.parsed {
+        Ok(certificate) => {
+            let is_valid = now < certificate.not_after;
+            CertificateRow {
+                names: certificate.names.iter().cloned().collect(),
+                expires: Some(format_time(certificate.not_after)),
+                state: if is_valid { "valid" } else { "expired" }.into(),
+                error: if is_staging(from) {
+                    "browsers do not trust it: it is for tests"
+                } else {
+                    ""
+                }
+                .into(),
+                ..row
+            }
+        }
+        Err(error) => CertificateRow {
+            state: "unreadable".into(),
+            error: error.to_string(),
+            ..row
+        },
+    }
+}
+
+fn order_row(order: &Order) -> CertificateRow {
+    let progress = &order.progress;
+    let has_failed = !progress.error.is_empty() && !progress.is_in_flight();
+    CertificateRow {
+        names: order.names.iter().cloned().collect(),
+        title: title(&order.names),
+        state: if has_failed { "failed" } else { "ordered" }.into(),
+        error: progress.error.clone(),
+        next: has_failed.then(|| format_time(progress.next_at)),
+        ..CertificateRow::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_model::PayloadSpec;
+
+    use super::*;
+    use crate::core::certificate::{Certificate, CertificateError};
+    use crate::core::names::from_title;
+    use crate::core::progress::Progress;
+
+    fn wish(names: &str) -> DesiredCertificate {
+        DesiredCertificate {
+            names: from_title(names),
+            owners: BTreeSet::new(),
+        }
+    }
+
+    #[test]
+    fn users_see_what_is_there_and_what_is_wrong() {
+        let stored = |title: &str, read| StoredCertificate {
+            id: title.into(),
+            name: title.into(),
+            title: title.into(),
+            version: 1,
+            created_at: 0,
+            acme: None,
+            parsed: read,
+        };
+        let certificate = Certificate {
+            names: from_title("shop.example.com"),
+            not_before: 0,
+            not_after: 1000,
+            id: String::new(),
+        };
+        let progress = Progress::new("https://ca").failed("DNS problem: NXDOMAIN", 0, None);
+        let stock = Inventory {
+            certificates: vec![
+                stored("shop", Ok(Arc::new(certificate))),
+                stored("odd", Err(CertificateError::NoCertificate)),
+            ],
+            orders: vec![Order {
+                id: "o".into(),
+                version: 1,
+                spec: PayloadSpec::default(),
+                names: from_title("blog.example.com"),
+                progress,
+            }],
+            challenge_responses: Vec::new(),
+        };
+        let wanted = ["blog.example.com", "new.example.com", "shop.example.com"].map(wish);
+        let rows = |now| {
+            let rows = build_list(&stock, &wanted, &Policy::Off, now)
+                .certificates
+                .into_iter();
+            rows.map(|row| {
+                format!(
+                    "{} {} {} {:?}",
+                    row.names.join(","),
+                    row.state,
+                    row.error,
+                    row.next
+                )
+            })
+            .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            rows(999),
+            [
+                " unreadable there is no certificate in PEM None",
+                "blog.example.com failed DNS problem: NXDOMAIN Some(\"1970-01-01T00:01:00Z\")",
+                "new.example.com missing  None",
+                "shop.example.com valid  None",
+            ]
+        );
+        assert_eq!(
+            rows(1000)[3..],
+            ["shop.example.com expired  None", "shop.example.com missing  None"]
+        );
+    }
+
+    /// An order still exists for a moment after its certificate is stored. A renewal order is newer than the certificate.
+    #[test]
+    fn an_order_is_shown_until_its_certificate_is_there() {
+        let names = from_title("shop.example.com");
+        let progress = Progress::new("https://ca").placed("https://ca/order/1", 0);
+        let shown_with = |version| {
+            let certificate = Certificate {
+                names: names.clone(),
+                not_before: 0,
+                not_after: 1000,
+                id: String::new(),
+            };
+            let stored = StoredCertificate {
+                id: "c".into(),
+                name: "c".into(),
+                title: "shop.example.com".into(),
+                version,
+                created_at: 0,
+                acme: Some("https://ca".into()),
+                parsed: Ok(Arc::new(certificate)),
+            };
+            let order = Order {
+                id: "o".into(),
+                version: 5,
+                spec: PayloadSpec::default(),
+                names: names.clone(),
+                progress: progress.clone(),
+            };
+            let stock = Inventory {
+                certificates: vec![stored],
+                orders: vec![order],
+                challenge_responses: Vec::new(),
+            };
+            let rows = build_list(&stock, &[wish("shop.example.com")], &Policy::Off, 0).certificates;
+            rows.into_iter().map(|row| row.state).collect::<Vec<_>>()
+        };
+        assert_eq!(shown_with(6), ["valid"]);
+        assert_eq!(shown_with(4), ["ordered", "valid"]);
+    }
+}

@@ -1,0 +1,141 @@
+//! Groups labels by subject, using the list of known labels ([`supported`]). Reports unknown, unsupported and duplicate labels.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::options::Fields;
+use crate::core::known_labels::{self, Section, Support};
+use crate::core::problem::{Problem, Severity};
+use crate::feed::Labels;
+
+#[derive(Debug, Default)]
+pub struct GroupedLabels {
+    /// Labels that belong to no router, service or middleware, by key without `traefik.`.
+    pub general: Fields,
+    pub routers: Vec<LabelGroup>,
+    pub services: Vec<LabelGroup>,
+    pub middlewares: Vec<Arc<MiddlewareSpec>>,
+    /// Whether there is a `skep.http.*` label other than those of middlewares.
+    pub has_skep_labels: bool,
+    pub problems: Vec<Problem>,
+}
+
+/// The labels of one router, service or middleware.
+#[derive(Clone, Debug, Default)]
+pub struct LabelGroup {
+    /// The name as the first label spells it.
+    pub name: String,
+    /// The common prefix of the labels, such as `traefik.http.routers.web`.
+    pub label: String,
+    pub fields: Fields,
+    /// The error if one of the labels is unknown or not supported.
+    pub refused: Option<String>,
+}
+
+/// A middleware as its labels define it. Two middlewares with equal names and fields are the same.
+pub type MiddlewareSpec = LabelGroup;
+
+pub fn group_labels(labels: &Labels) -> GroupedLabels {
+    let mut sorted = GroupedLabels::default();
+    let mut groups: [BTreeMap<String, LabelGroup>; 3] = Default::default();
+    // `skep.` sorts before `traefik.`, so a `skep.` label is read first and wins.
+    for (label, value) in labels {
+        let key = label.to_lowercase();
+        if !key.starts_with("traefik.") && !key.starts_with("skep.http.") {
+            continue;
+        }
+        let Some(found) = known_labels::find(&key) else {
+            sorted.problems.push(unknown(label, &key));
+            refuse(&mut groups, &key);
+            continue;
+        };
+        let is_skep_label = key.starts_with("skep.");
+        let group = match found.section {
+            Section::Routers => 0,
+            Section::Services => 1,
+            Section::Middlewares => 2,
+            Section::Other => {
+                sorted.has_skep_labels |= is_skep_label;
+                sorted.problems.extend(remark(label, found.label));
+                sorted
+                    .general
+                    .insert(found.field.to_string(), value.trim().to_string());
+                continue;
+            }
+        };
+        sorted.has_skep_labels |= is_skep_label && group != 2;
+        let named = groups[group].entry(found.name.to_string()).or_default();
+        if named.name.is_empty() {
+            let end = key.len() - found.field.len() - 1;
+            // The prefix has the same length in `label`, unless lower case changed the length.
+            named.label = label.get(..end).unwrap_or(&key[..end]).to_string();
+            named.name = named.label.rsplit('.').next().unwrap_or_default().to_string();
+        }
+        if named.fields.contains_key(found.field) {
+            let text = "is written twice; the value of `skep.` counts";
+            sorted.problems.push(Problem::new(Severity::Warning, label, text));
+            continue;
+        }
+        sorted.problems.extend(remark(label, found.label));
+        if found.label.support == Support::No {
+            named
+                .refused
+                .get_or_insert_with(|| format!("`{}` is not supported", found.field));
+        }
+        named
+            .fields
+            .insert(found.field.to_string(), value.trim().to_string());
+    }
+    let [routers, services, middlewares] = groups.map(BTreeMap::into_values);
+    GroupedLabels {
+        routers: routers.collect(),
+        services: services.collect(),
+        middlewares: middlewares.map(Arc::new).collect(),
+        ..sorted
+    }
+}
+
+/// Disables a router, service or middleware that has an unknown label. The label could be a misspelt `middlewares`, and the route would then be served without its password check.
+fn refuse(groups: &mut [BTreeMap<String, LabelGroup>; 3], key: &str) {
+    let (section, name, field) = known_labels::parts(key);
+    let group = match section {
+        Section::Routers => 0,
+        Section::Services => 1,
+        Section::Middlewares => 2,
+        Section::Other => return,
+    };
+    let named = groups[group].entry(name.to_string()).or_default();
+    if named.name.is_empty() {
+        named.name = name.to_string();
+        named.label = key
+            .strip_suffix(field)
+            .unwrap_or(key)
+            .trim_end_matches('.')
+            .to_string();
+    }
+    named
+        .refused
+        .get_or_insert_with(|| format!("there is no label `{field}`"));
+}
+
+fn unknown(label: &str, key: &str) -> Problem {
+    match known_labels::nearest(key) {
+        Some(near) => Problem::new(
+            Severity::Error,
+            label,
+            format!("there is no such label; is it `{near}`?"),
+        ),
+        None => Problem::new(Severity::Error, label, "there is no such label"),
+    }
+}
+
+fn remark(label: &str, known: &known_labels::Label) -> Option<Problem> {
+    let (grade, text) = match known.support {
+        Support::Partly => (Severity::Note, known.remark.to_string()),
+        Support::No if known.remark.is_empty() => (Severity::Error, "is not supported".to_string()),
+        Support::No => (Severity::Error, format!("is not supported. {}", known.remark)),
+        // `traefik_v1.rs` reports the labels of Traefik v1.
+        Support::Yes | Support::V1 => return None,
+    };
+    Some(Problem::new(grade, label, text))
+}

@@ -1,0 +1,155 @@
+//! Stores all middlewares that labels define. Middlewares from the gateway's settings (`Feed::settings`) correspond to Traefik's
+//! `@file`. The others come from the labels of services. `resolve.rs` looks middlewares up by name.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::context::{Middleware, Scope};
+use crate::core::labels::{MiddlewareSpec, Options, lookup_key};
+use crate::core::problem::{Problem, Severity};
+use crate::core::settings::Settings;
+use crate::feed::Hosts;
+
+#[derive(Debug, Default)]
+pub struct Registry {
+    pub items: Vec<Entry>,
+    /// Positions in `items`, by service and by name in lower case.
+    positions: HashMap<(String, String), usize>,
+}
+
+/// The service on which a label is set.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Owner<'a> {
+    /// The service's name. Empty for the gateway.
+    pub service: &'a str,
+    /// The service's stack. Empty if it is in none.
+    pub stack: &'a str,
+    /// See [`crate::feed::ExposedService::bound_middlewares`].
+    pub bound_middlewares: &'a [String],
+    pub bound_load_balancers: &'a [String],
+}
+
+/// A middleware in the labels of one service.
+#[derive(Clone, Copy, Debug)]
+pub struct Definition<'a> {
+    pub owner: Owner<'a>,
+    pub hosts: &'a Hosts,
+    pub spec: &'a Arc<MiddlewareSpec>,
+}
+
+#[derive(Debug)]
+pub struct Entry {
+    service: String,
+    stack: String,
+    bound_middlewares: Vec<String>,
+    pub spec: Arc<MiddlewareSpec>,
+    /// The middleware as built from its labels alone. The next registry reuses this value.
+    built: Result<Kind, String>,
+    /// The middleware with the names in its labels resolved, or the reason why no router can use it.
+    pub kind: Result<Kind, String>,
+    /// See [`super::context::BoundMiddleware::resolved_to`].
+    pub resolved_to: String,
+}
+
+#[derive(Clone, Debug)]
+pub enum Kind {
+    Single(Arc<dyn Middleware>),
+    /// A chain: the names in `chain.middlewares`.
+    Chain(Vec<String>),
+}
+
+impl Registry {
+    /// Builds the registry. Unchanged middlewares are reused from `former`, with their counters and caches. `target` resolves a target's name, as used by a given service, to its key.
+    pub fn new(
+        definitions: &[Definition<'_>],
+        settings: &Settings,
+        target: &dyn Fn(&str, Owner<'_>) -> Result<String, String>,
+        former: Option<&Registry>,
+    ) -> (Registry, Vec<Problem>) {
+        let mut registry = Registry::default();
+        let mut problems = Vec::new();
+        for Definition { owner, hosts, spec } in definitions.iter().copied() {
+            let name = lookup_key(&spec.name);
+            let before = former.and_then(|former| former.items.get(former.position(owner.service, &name)?));
+            let same =
+                before.filter(|item| item.spec.fields == spec.fields && item.spec.refused == spec.refused);
+            let built = same.map_or_else(|| build(spec, settings), |item| item.built.clone());
+            let mut item = Entry {
+                service: owner.service.to_string(),
+                stack: owner.stack.to_string(),
+                bound_middlewares: owner.bound_middlewares.to_vec(),
+                spec: Arc::clone(spec),
+                kind: built.clone(),
+                built,
+                resolved_to: String::new(),
+            };
+            let warning = item.bind(&Scope {
+                hosts,
+                target: &|name| target(name, owner),
+            });
+            let error = item
+                .built
+                .as_ref()
+                .err()
+                .map(|text| (Severity::Error, text.clone()));
+            let found = error.or(warning.map(|text| (Severity::Warning, text)));
+            problems.extend(found.map(|(grade, text)| Problem {
+                service: item.service.clone(),
+                ..Problem::new(grade, &spec.label, text)
+            }));
+            registry
+                .positions
+                .insert((item.service.clone(), name), registry.items.len());
+            registry.items.push(item);
+        }
+        (registry, problems)
+    }
+
+    /// Returns the position in `items` of a middleware that `service` defines. `name` must be in lower case.
+    pub fn position(&self, service: &str, name: &str) -> Option<usize> {
+        self.positions
+            .get(&(service.to_string(), name.to_string()))
+            .copied()
+    }
+}
+
+impl Entry {
+    pub fn owner(&self) -> Owner<'_> {
+        Owner {
+            service: &self.service,
+            stack: &self.stack,
+            bound_middlewares: &self.bound_middlewares,
+            // An entry has already resolved its load balancer.
+            bound_load_balancers: &[],
+        }
+    }
+
+    /// Looks up the names in the middleware's labels. Returns a warning for users, if there is one.
+    fn bind(&mut self, scope: &Scope<'_>) -> Option<String> {
+        let Ok(Kind::Single(middleware)) = &self.built else {
+            return None;
+        };
+        match middleware.bind(scope)? {
+            Ok(bound) => {
+                self.kind = Ok(Kind::Single(bound.middleware));
+                self.resolved_to = bound.resolved_to;
+                bound.warning
+            }
+            Err(error) => {
+                self.kind = Err(error);
+                None
+            }
+        }
+    }
+}
+
+fn build(spec: &MiddlewareSpec, settings: &Settings) -> Result<Kind, String> {
+    if let Some(reason) = &spec.refused {
+        return Err(reason.clone());
+    }
+    if super::kind(&spec.fields)? == "chain" {
+        let names = Options::new(&spec.fields, "chain.").strings("middlewares");
+        return Ok(Kind::Chain(names));
+    }
+    super::build(&spec.fields, settings).map(Kind::Single)
+}

@@ -1,0 +1,209 @@
+//! The gateway's state for one request.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::StatusCode;
+use http::header::{HOST, USER_AGENT};
+use jiff::Timestamp;
+use pingora_core::{Error, ErrorSource, ErrorType, Result};
+use pingora_proxy::Session;
+use tokio::time::Instant;
+
+use crate::core::chain::ChainRun;
+use crate::core::request::{Reply, RequestChanges};
+use crate::core::table::{Router, Table, Target};
+use crate::io::access_log::Entry;
+use crate::io::body_tracker::BodyTracker;
+use crate::io::connection::{ConnectionState, Phase};
+use crate::io::dial::SentRequest;
+use crate::io::limits::RequestPermit;
+use crate::io::upload::Upload;
+use crate::io::upstream::{ActiveRequest, Task};
+
+pub struct ProxyContext {
+    pub start: Instant,
+    pub connection: Option<Arc<ConnectionState>>,
+    pub tracker: Option<Arc<BodyTracker>>,
+    /// Counts an HTTP/2 request against its client's limit.
+    pub permit: Option<RequestPermit>,
+    /// The client's address, according to trusted proxies if there are any.
+    pub client: Option<IpAddr>,
+    /// Whether the client used TLS, either to the gateway or to a trusted proxy.
+    pub is_tls: bool,
+    pub router: Option<Arc<Router>>,
+    pub run: Option<ChainRun>,
+    pub changes: RequestChanges,
+    /// The response to send if the gateway responds itself instead of a task.
+    pub reply: Option<Reply>,
+    /// The task that is currently handling the request, and its address.
+    pub upstream: Option<(ActiveRequest, SocketAddr)>,
+    /// Tracks the delivery of a non-idempotent request on a reused connection. `None` for other requests.
+    pub sent: Option<SentRequest>,
+    /// The tasks that did not accept the request.
+    pub tried: Vec<Arc<Task>>,
+    /// The number of request body bytes received so far.
+    pub received: u64,
+    /// The number of response body bytes so far, which is checked against the size limit.
+    pub response_bytes: u64,
+    /// Watches the body of an HTTP/2 request.
+    pub upload: Option<Upload>,
+    is_counted: bool,
+}
+
+impl Default for ProxyContext {
+    fn default() -> ProxyContext {
+        ProxyContext {
+            start: Instant::now(),
+            connection: None,
+            tracker: None,
+            permit: None,
+            client: None,
+            is_tls: false,
+            router: None,
+            run: None,
+            changes: RequestChanges::default(),
+            reply: None,
+            upstream: None,
+            sent: None,
+            tried: Vec::new(),
+            received: 0,
+            response_bytes: 0,
+            upload: None,
+            is_counted: false,
+        }
+    }
+}
+
+impl ProxyContext {
+    /// The request's target. After a task has failed, the target is looked up again, because that task may have been replaced.
+    pub fn target<'a>(&'a self, table: &'a Table) -> Option<&'a Arc<Target>> {
+        let router = self.router.as_ref()?;
+        match self.tried.is_empty() {
+            true => Some(&router.target),
+            false => table.current_target(router).or(Some(&router.target)),
+        }
+    }
+
+    /// # Errors
+    ///
+    /// A body of this size exceeds the router's limit for responses.
+    pub fn check_response_size(&self, size: u64) -> Result<()> {
+        match self.changes.max_response_body {
+            Some(max) if size > max => Err(Error::new(ErrorType::HTTPStatus(500))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Tracks a body chunk until it has been sent.
+    pub fn track(&self, body: &mut Option<Bytes>) {
+        if let Some(transit) = &self.tracker {
+            *body = body.take().map(|part| transit.track(part));
+        }
+    }
+
+    /// Tells the connection what the client should send next.
+    pub fn expect(&self, phase: Phase) {
+        if let Some(upload) = &self.upload {
+            upload.end();
+        }
+        if let Some(link) = self.connection.as_ref().filter(|_| self.permit.is_none()) {
+            link.set_phase(phase);
+        }
+    }
+
+    /// Returns the `Set-Cookie` value that pins the client to its task, if the client needs a new sticky cookie.
+    pub fn new_cookie(&self) -> Option<String> {
+        let (active, _) = self.upstream.as_ref().filter(|(active, _)| active.needs_cookie)?;
+        let sticky = self.router.as_ref()?.target.sticky.as_ref()?;
+        Some(format!(
+            "{}={}{}",
+            sticky.name,
+            active.cookie(),
+            sticky.attributes
+        ))
+    }
+
+    /// Adds the request to its router's counters.
+    pub fn count(&mut self, session: &Session, error: Option<&Error>, table: &Table) {
+        self.is_counted = true;
+        let router = self.router.as_ref();
+        let meter = router.map_or(&table.meters.unmatched, |router| &router.meter);
+        let client = session.as_downstream();
+        let (received, sent) = (client.body_bytes_read(), client.body_bytes_sent());
+        meter.add(
+            status(session, error),
+            self.start.elapsed(),
+            received as u64,
+            sent as u64,
+        );
+    }
+
+    /// Builds the request's access log entry.
+    pub fn log_entry<'a>(&'a self, session: &'a Session, error: Option<&Error>) -> Entry<'a> {
+        let request = session.req_header();
+        let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
+        let (now, duration) = (Timestamp::now(), self.start.elapsed());
+        Entry {
+            time: now.checked_sub(duration).unwrap_or(now).to_string(),
+            client: self.client,
+            method: request.method.as_str(),
+            host: text(HOST).unwrap_or_default(),
+            path: request.uri.path_and_query().map_or("", |path| path.as_str()),
+            status: status(session, error),
+            bytes: session.as_downstream().body_bytes_sent(),
+            duration: duration.as_secs_f64() * 1000.0,
+            router: self.router.as_ref().map(|router| router.name.as_str()),
+            service: self.router.as_ref().map(|router| router.target.service.as_str()),
+            task: self.upstream.as_ref().map(|(visit, _)| visit.task.id.as_str()),
+            tls: self.connection.as_ref().and_then(|link| link.tls),
+            user_agent: text(USER_AGENT),
+            dropped: 0,
+        }
+    }
+}
+
+/// Counts a request that the gateway aborted, because memory ran out or its upload stalled.
+impl Drop for ProxyContext {
+    fn drop(&mut self) {
+        if let Some(router) = self.router.as_ref().filter(|_| !self.is_counted) {
+            let is_evicted = self
+                .tracker
+                .as_ref()
+                .is_some_and(|transit| transit.account.is_evicted());
+            let status = if is_evicted { 503 } else { 408 };
+            router
+                .meter
+                .add(status, self.start.elapsed(), self.received, self.response_bytes);
+        }
+    }
+}
+
+/// Returns the status that the client got or would have got, or 499 if the client disconnected before the response.
+fn status(session: &Session, error: Option<&Error>) -> u16 {
+    let written = session.response_written().map(|response| response.status);
+    let written =
+        written.filter(|status| !status.is_informational() || *status == StatusCode::SWITCHING_PROTOCOLS);
+    let status = written.or_else(|| error.and_then(error_status));
+    status.map_or(499, |status| status.as_u16())
+}
+
+/// Maps an error to a response status, as in Traefik's `pkg/proxy/httputil/proxy.go`. Returns `None` if the client has disconnected.
+pub fn error_status(error: &Error) -> Option<StatusCode> {
+    use ErrorType::*;
+    let is_timeout = matches!(
+        error.etype(),
+        ConnectTimedout | TLSHandshakeTimedout | ReadTimedout | WriteTimedout
+    );
+    let status = match (error.etype(), error.esource()) {
+        (HTTPStatus(status), _) => StatusCode::from_u16(*status).ok()?,
+        (InvalidHTTPHeader, ErrorSource::Downstream) => StatusCode::BAD_REQUEST,
+        (ReadTimedout, ErrorSource::Downstream) => StatusCode::REQUEST_TIMEOUT,
+        (_, ErrorSource::Downstream) => return None,
+        (_, ErrorSource::Upstream) if is_timeout => StatusCode::GATEWAY_TIMEOUT,
+        (_, ErrorSource::Upstream) => StatusCode::BAD_GATEWAY,
+        (_, ErrorSource::Internal | ErrorSource::Unset) => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    Some(status)
+}

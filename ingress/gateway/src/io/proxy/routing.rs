@@ -1,0 +1,229 @@
+//! Checks the head of a request, finds its router, and runs the router's middlewares.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use http::header::{HeaderValue, LOCATION, RETRY_AFTER};
+use http::uri::PathAndQuery;
+use http::{Method, StatusCode};
+use pingora_http::RequestHeader;
+use pingora_proxy::Session;
+
+use super::context::ProxyContext;
+use super::response::plain;
+use crate::core::chain::{ChainRun, Step};
+use crate::core::request::{Reply, Request};
+use crate::core::table::{RouteDecision, Router};
+use crate::core::{forwarding, framing};
+use crate::io::body_tracker::BodyTracker;
+use crate::io::connection::{ConnectionState, Phase};
+use crate::io::limits::MAX_HEADERS;
+use crate::io::state::Gateway;
+
+const ACME_CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
+
+impl Gateway {
+    /// Determines the request's router, and the changes to apply to the request.
+    ///
+    /// # Errors
+    ///
+    /// The request must not be forwarded. The error is the response for the client.
+    pub(super) async fn route_request(
+        &self,
+        session: &mut Session,
+        call: &mut ProxyContext,
+    ) -> Result<(), Reply> {
+        self.normalize_request(session, call)?;
+        let router = self.find_router(session.req_header(), call)?;
+        self.run_middlewares(session.req_header(), call, router).await
+    }
+
+    /// Validates the request head, and normalizes it for middlewares and tasks.
+    fn normalize_request(&self, session: &mut Session, call: &mut ProxyContext) -> Result<(), Reply> {
+        let downstream = session.as_downstream_mut();
+        let link = ConnectionState::from_digest(downstream.digest()).cloned();
+        let link = link.ok_or_else(|| plain(StatusCode::INTERNAL_SERVER_ERROR))?;
+        call.connection = Some(link.clone());
+        let size = if downstream.is_body_done() {
+            Some(0)
+        } else {
+            framing::content_length(&downstream.req_header().headers)
+        };
+        // Take the extensions out, because pingora would clone them with the head.
+        let mut extensions = std::mem::take(downstream.req_header_mut().extensions_mut());
+        let transit = extensions.remove::<Arc<BodyTracker>>();
+        call.tracker
+            .insert(transit.unwrap_or_else(|| link.tracker.clone()))
+            .begin_request(size);
+        if downstream.is_http2() {
+            let permit = link.permit.admit_request();
+            call.permit = Some(permit.ok_or_else(|| plain(StatusCode::TOO_MANY_REQUESTS))?);
+            downstream.set_write_timeout(Some(link.permit.timeouts().stall));
+            call.upload = extensions.remove();
+        } else {
+            downstream.set_read_timeout(Some(link.permit.timeouts().stall));
+            link.set_phase(if downstream.is_body_done() {
+                Phase::Response
+            } else {
+                Phase::Body
+            });
+        }
+        let framing_error = framing::rejection_reason(downstream.req_header(), || downstream.to_h1_raw());
+        let framing_error =
+            framing_error.map_or_else(|| framing::normalize(downstream.req_header_mut()), Err);
+        if framing_error.is_err() {
+            // Close the connection, because it is unclear where the next request begins.
+            downstream.set_keepalive(None);
+            return Err(plain(StatusCode::BAD_REQUEST));
+        }
+        let trusted = &self.state.load().trusted;
+        let is_trusted = trusted.contains(link.peer);
+        let head = downstream.req_header_mut();
+        forwarding::edit_headers(head, |headers| {
+            forwarding::remove_hop_by_hop(headers);
+            forwarding::join_cookies(headers);
+            forwarding::remove_untrusted_headers(headers, is_trusted);
+        });
+        if head.headers.len() > MAX_HEADERS {
+            return Err(plain(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
+        }
+        let client = forwarding::client_address(&head.headers, link.peer, |hop| trusted.contains(hop));
+        call.client = Some(client);
+        call.is_tls = link.tls.is_some() || is_trusted && forwarding::claims_https(&head.headers);
+        Ok(())
+    }
+
+    fn find_router(&self, head: &RequestHeader, call: &mut ProxyContext) -> Result<Arc<Router>, Reply> {
+        let state = self.state.load();
+        let host = framing::host(&head.headers);
+        let request = request(head, &host, call);
+        if !request.is_tls
+            && let Some(token) = request.path_and_query.path().strip_prefix(ACME_CHALLENGE_PREFIX)
+            && let Some(authorization) = state.challenges.get(token)
+        {
+            return Err(Reply {
+                status: StatusCode::OK,
+                headers: Vec::new(),
+                body: authorization.clone().into(),
+            });
+        }
+        match state.table.find(&request) {
+            RouteDecision::Router(router) => {
+                // The access log names the router even if it is closed.
+                call.router = Some(router.clone());
+                match router.closed {
+                    Some(_) => Err(plain(StatusCode::SERVICE_UNAVAILABLE)),
+                    None => Ok(router.clone()),
+                }
+            }
+            RouteDecision::RedirectToHttps(uri) => {
+                let is_plain = matches!(*request.method, Method::GET | Method::HEAD);
+                let mut reply = plain(match is_plain {
+                    // A port other than 443 is only used for testing, so browsers must not cache the redirect.
+                    _ if uri.port().is_some() => StatusCode::TEMPORARY_REDIRECT,
+                    true => StatusCode::MOVED_PERMANENTLY,
+                    // After 308, a client repeats the method and the body.
+                    false => StatusCode::PERMANENT_REDIRECT,
+                });
+                let location = HeaderValue::from_str(&uri.to_string());
+                reply
+                    .headers
+                    .extend(location.map(|location| (LOCATION, location)));
+                Err(reply)
+            }
+            RouteDecision::NotFound => Err(plain(StatusCode::NOT_FOUND)),
+        }
+    }
+
+    /// Runs the middlewares of a router.
+    async fn run_middlewares(
+        &self,
+        head: &RequestHeader,
+        call: &mut ProxyContext,
+        router: Arc<Router>,
+    ) -> Result<(), Reply> {
+        let host = framing::host(&head.headers);
+        let mut run = router.chain.start();
+        call.changes = loop {
+            let request = request(head, &host, call);
+            let step = match router.chain.is_slow(&request) {
+                true => Box::pin(self.check_password(&router, &mut run, head, call)).await,
+                false => run.next(&request, self.started_at.elapsed()),
+            };
+            match step {
+                Step::Forward(changes) => break changes,
+                Step::Reply(reply) => return Err(reply),
+                Step::Subrequest(subrequest) => run.set_subresponse(self.subrequests.send(subrequest).await),
+            }
+        };
+        let size = framing::content_length(&head.headers);
+        let is_large = call
+            .changes
+            .max_body
+            .zip(size)
+            .is_some_and(|(max, size)| size > max);
+        let has_task = !router.target.backends.is_empty();
+        call.run = Some(run);
+        match (has_task, is_large) {
+            (false, _) => Err(plain(StatusCode::SERVICE_UNAVAILABLE)),
+            (true, true) => Err(plain(StatusCode::PAYLOAD_TOO_LARGE)),
+            (true, false) => Ok(()),
+        }
+    }
+
+    /// Runs [`ChainRun::next`] on a blocking thread. Checking a password takes many milliseconds, and this thread serves other clients too.
+    async fn check_password(
+        &self,
+        router: &Router,
+        run: &mut ChainRun,
+        head: &RequestHeader,
+        call: &ProxyContext,
+    ) -> Step {
+        let passwords = &self.passwords;
+        let host = framing::host(&head.headers);
+        let incoming = request(head, &host, call);
+        let Some(first) = passwords
+            .acquire_client_permit(call.client.unwrap_or(incoming.client))
+            .await
+        else {
+            let reply = plain(StatusCode::TOO_MANY_REQUESTS);
+            return Step::Reply(reply.with_header(RETRY_AFTER, HeaderValue::from_static("10")));
+        };
+        // Check again after the wait. A browser sends many requests with the same password, and an earlier one may have verified it by now.
+        if !router.chain.is_slow(&incoming) {
+            return run.next(&incoming, self.started_at.elapsed());
+        }
+        let check = passwords.acquire_core(first).await;
+        let (head, mut moved, now) = (head.clone(), std::mem::take(run), self.started_at.elapsed());
+        let mut copy = ProxyContext::default();
+        (copy.connection, copy.is_tls) = (call.connection.clone(), call.is_tls);
+        // The thread owns `check`, because it keeps running even if the request is dropped.
+        let done = tokio::task::spawn_blocking(move || {
+            let host = framing::host(&head.headers);
+            let step = moved.next(&request(&head, &host, &copy), now);
+            (moved, step, check)
+        });
+        // A panic in a middleware must not let the request pass.
+        let Ok((moved, step, check)) = done.await else {
+            return Step::Reply(plain(StatusCode::INTERNAL_SERVER_ERROR));
+        };
+        *run = moved;
+        if matches!(&step, Step::Reply(reply) if reply.status == StatusCode::UNAUTHORIZED) {
+            passwords.record_failure(check);
+        }
+        step
+    }
+}
+
+fn request<'a>(head: &'a RequestHeader, host: &'a str, call: &ProxyContext) -> Request<'a> {
+    static ROOT: PathAndQuery = PathAndQuery::from_static("/");
+    let peer = call.connection.as_ref().map(|link| link.peer);
+    Request {
+        method: &head.method,
+        host,
+        path_and_query: head.uri.path_and_query().unwrap_or(&ROOT),
+        headers: &head.headers,
+        client: peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
+        is_tls: call.is_tls,
+    }
+}

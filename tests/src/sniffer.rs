@@ -1,0 +1,43 @@
+//! Checks whether a network is encrypted. Captures on the test cluster's switch, and counts the packets in which the test server's response is readable. The capturing program is in `tests/testbox/src/sniffer.rs`.
+
+use anyhow::{Context, Result, ensure};
+use serde::Deserialize;
+
+use crate::client::Background;
+use crate::cluster::Cluster;
+
+/// Text that appears in every response of the test server, and nowhere else.
+const MARKER: &str = "\"client_port\"";
+
+/// The counts of a capture.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub struct CaptureStats {
+    /// Frames of any kind.
+    pub frames: u64,
+    /// Frames in which a response of the test server is readable, with any encapsulation.
+    pub readable: u64,
+}
+
+/// Captures until it is stopped or dropped.
+pub struct Sniffer(Background);
+
+impl Sniffer {
+    pub fn start(cluster: &Cluster) -> Result<Self> {
+        let mut command = cluster.switch.command(&cluster.settings.testbox);
+        command.args(["overhear", "--text", MARKER]);
+        let mut load = Background::spawn(command)?;
+        let line = load.line()?;
+        ensure!(line.trim() == "ready", "the listener said {line:?}");
+        Ok(Self(load))
+    }
+
+    /// Returns the counts. Fails if no frame was captured, because that would prove nothing.
+    pub fn stop(self) -> Result<CaptureStats> {
+        self.0.terminate()?;
+        let text = self.0.output()?;
+        let heard: CaptureStats =
+            serde_json::from_str(text.trim()).with_context(|| format!("listener: {text:?}"))?;
+        ensure!(heard.frames > 0, "nothing passed the switch");
+        Ok(heard)
+    }
+}

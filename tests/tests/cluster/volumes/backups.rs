@@ -1,0 +1,287 @@
+//! Saves and restores the volumes of PostgreSQL (under pgbench), SQLite, Redis and a counting writer. After each restore, every
+//! database passes its own check and has each commit that it confirmed before the backup began.
+//!
+//! CI uses a folder as the repository. If `SKEP_WEED` names the program `weed` of SeaweedFS, a second test uses its S3 server, kills
+//! processes in the middle of a freeze and of a restore, and loses a node. That test leaves the cluster with two nodes.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use skep_tests::{Node, command, swarm, wait};
+
+use super::fixture::{DATABASES, Fixture};
+
+/// A backup takes a few seconds of processor time, but minutes on a machine with a high load.
+pub const BACKUP_TIMEOUT: Duration = Duration::from_secs(400);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const S3_SECRET: &str = "secret-of-the-s3-key";
+
+pub fn skep(node: &Node, words: &str) -> Result<String> {
+    command::run(
+        &mut node.skep_command(&words.split(' ').collect::<Vec<_>>())?,
+        BACKUP_TIMEOUT,
+    )?
+    .ok()
+}
+
+pub fn refusal(node: &Node, words: &str, expected: &str) -> Result<()> {
+    let output = node
+        .skep_output(&words.split(' ').collect::<Vec<_>>())?
+        .refused()?;
+    ensure!(output.contains(expected), "{output}");
+    Ok(())
+}
+
+pub fn wait_for_text(words: &str, ask: impl Fn() -> Result<String>) -> Result<()> {
+    let found = wait::every(POLL_INTERVAL, words, BACKUP_TIMEOUT, || {
+        let output = ask()?;
+        ensure!(output.contains(words), "{output}");
+        Ok(Some(()))
+    });
+    found.map(drop)
+}
+
+pub fn status(node: &Node) -> Result<String> {
+    Ok(node.skep_output(&["status"])?.stdout)
+}
+
+/// Writes the password that `skep volume repository` has shown into a file that all nodes can read, and returns its path.
+fn save_password(fixture: &Fixture, output: &str) -> Result<String> {
+    let password = output
+        .lines()
+        .find_map(|line| line.strip_prefix("    "))
+        .context("no password")?;
+    let file = fixture.shared("password");
+    fs::write(&file, password)?;
+    Ok(file)
+}
+
+pub fn in_a_folder(site: &Fixture) -> Result<()> {
+    let (home, other) = site.source_and_target()?;
+    let (repository, away) = (site.shared("repository"), site.shared("away"));
+    let before = site.confirmed()?;
+    let password = save_password(site, &skep(other, &format!("volume repository {repository}"))?)?;
+    let result = (|| {
+        wait_for_text("skep volume password", || status(home))?;
+        skep(home, &format!("volume password --password-file {password}"))?;
+        wait_for_text("frozen for", || skep(other, "volume jobs"))?;
+        let listed = skep(other, "volume ls")?;
+        ensure!(listed.matches(" ago").count() == DATABASES.len(), "{listed}");
+        ensure!(!status(home)?.contains("backup"), "{}", status(home)?);
+
+        let restic = format!(
+            "restic --no-cache --repo {repository} --password-file {password} dump latest /volumes/counter/dump"
+        );
+        let dump = other.exec(&["sh", "-c", &restic])?.ok()?;
+        ensure!(dump.lines().count() as u64 >= before[3], "{dump}");
+
+        refusal(other, "volume restore postgres", "nothing was changed")?;
+        let restored = skep(other, "volume restore postgres --yes")?;
+        ensure!(
+            restored.matches(".replaced-").count() == DATABASES.len(),
+            "{restored}"
+        );
+        site.check_went_back_to(&before, home)?;
+
+        // While the repository is away, the service goes on, but does not start on empty volumes.
+        fs::rename(&repository, &away)?;
+        refusal(other, "volume backup postgres", "finds no repository")?;
+        wait_for_text("the last backup of counter, postgres, redis, sqlite", || {
+            status(other)
+        })?;
+        other.docker_ok(&["service", "scale", "--detach", "db=0"])?;
+        wait::every(
+            POLL_INTERVAL,
+            "the removal of the volumes",
+            BACKUP_TIMEOUT,
+            || {
+                home.engine(&[&["volume", "rm", "--force"], &DATABASES[..]].concat())?
+                    .ok()
+                    .map(Some)
+            },
+        )?;
+        other.docker_ok(&["service", "scale", "--detach", "db=1"])?;
+        wait_for_text("cannot restore volume", || {
+            other.docker_ok(&["service", "ps", "--no-trunc", "db"])
+        })?;
+        fs::rename(&away, &repository)?;
+        site.check_went_back_to(&before, home)?;
+        wait_for_text("volume postgres was restored", || status(other))?;
+        skep(
+            other,
+            &format!("volume choose postgres node:{} --yes", home.name()),
+        )?;
+        site.check_leftovers(home)?;
+        anonymous_volume_is_reported(other)?;
+        replace_lost(site, other, &repository)
+    })();
+    result.and(skep(other, "volume repository --off").map(drop))
+}
+
+/// The image of PostgreSQL 17 has `VOLUME /var/lib/postgresql/data`, and people mount their volume one level above.
+fn anonymous_volume_is_reported(node: &Node) -> Result<()> {
+    let docker = |line: &str| node.docker_ok(&line.split(' ').collect::<Vec<_>>());
+    node.engine(&["create", "--name", "template", "busybox", "true"])?
+        .ok()?;
+    node.engine(&["commit", "--change", "VOLUME /app/data", "template", "nested"])?
+        .ok()?;
+    node.engine(&["rm", "template"])?.ok()?;
+    docker(&format!(
+        "service create --quiet --detach --no-resolve-image --init --name nested --constraint node.hostname=={} \
+        --mount src=app,dst=/app nested sleep 1000",
+        node.name()
+    ))?;
+    wait_for_text("keeps /app/data in an anonymous volume", || status(node))?;
+    docker("service rm nested")?;
+    wait::every(POLL_INTERVAL, "the removal of the volume", BACKUP_TIMEOUT, || {
+        node.engine(&["volume", "rm", "app"])?.ok().map(Some)
+    })?;
+    skep(node, "volume forget app").map(drop)
+}
+
+/// Only `--replace-lost` creates a new repository in place of a lost one.
+fn replace_lost(fixture: &Fixture, node: &Node, repository: &str) -> Result<()> {
+    fs::remove_dir_all(repository)?;
+    let set = format!("volume repository {repository} --schedule off");
+    refusal(node, &set, "add --replace-lost")?;
+    ensure!(
+        !fs::exists(repository)?,
+        "the refused command has written to the repository"
+    );
+    let password = save_password(fixture, &skep(node, &format!("{set} --replace-lost"))?)?;
+    skep(node, &format!("volume password --password-file {password}"))?;
+    // The swarm's key opens the new repository, and the old backups no longer count.
+    let (backups, volumes) = (skep(node, "volume backups")?, skep(node, "volume ls")?);
+    ensure!(backups.contains("no such backup"), "{backups}");
+    ensure!(!volumes.contains(" ago"), "{volumes}");
+    Ok(())
+}
+
+pub fn in_s3(fixture: &Fixture) -> Result<()> {
+    let (home, server) = fixture.source_and_target()?;
+    let (folder, weed) = (fixture.shared("s3"), std::env::var("SKEP_WEED")?);
+    fs::create_dir_all(&folder)?;
+    let keys = json!([{"accessKey": "admin", "secretKey": S3_SECRET}]);
+    let config = json!({"identities": [{"name": "admin", "credentials": keys, "actions": ["Admin"]}]});
+    fs::write(format!("{folder}/s3.json"), config.to_string())?;
+    let start = format!(
+        "cd {folder}; exec {weed} mini -dir=. -ip=127.0.0.1 -s3.config=s3.json -webdav=false -admin.ui=false >log 2>&1"
+    );
+    let _server = server.start_program(&["sh", "-c", &start])?;
+    let endpoint = format!("http://{}:8333", server.address());
+    let put = |query: &str, body: &str| {
+        let (user, url) = (format!("admin:{S3_SECRET}"), format!("{endpoint}/swarm{query}"));
+        let signed = ["curl", "-fsS", "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", &user];
+        let request = [
+            "-H",
+            "x-amz-content-sha256: UNSIGNED-PAYLOAD",
+            "-XPUT",
+            "-d",
+            body,
+            &url,
+        ];
+        server.exec(&[&signed[..], &request].concat())?.ok()
+    };
+    wait::every(POLL_INTERVAL, "the bucket", BACKUP_TIMEOUT, || {
+        put("", "").map(Some)
+    })?;
+    let set_repository = |secret: &str| {
+        let mut set = server.skep_command(&[
+            "volume",
+            "repository",
+            "s3://swarm/a/b",
+            "--endpoint",
+            &endpoint,
+            "--schedule",
+            "off",
+        ])?;
+        command::run(
+            set.env("AWS_ACCESS_KEY_ID", "admin")
+                .env("AWS_SECRET_ACCESS_KEY", secret),
+            BACKUP_TIMEOUT,
+        )
+    };
+    let refused = set_repository("wrong")?.refused()?;
+    ensure!(refused.contains("the secret key is wrong"), "{refused}");
+    save_password(fixture, &set_repository(S3_SECRET)?.ok()?)?;
+    let password = save_password(fixture, &skep(server, "volume password --new")?)?;
+    skep(server, &format!("volume password --password-file {password}"))?;
+    kill_during_freeze(fixture, home, server)?;
+    println!("    {}", skep(server, "volume prune")?);
+
+    let rule = json!({"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::swarm/*"});
+    put(
+        "?policy=",
+        &json!({"Version": "2012-10-17", "Statement": [rule]}).to_string(),
+    )?;
+    let limited = set_repository(S3_SECRET)?.ok()?;
+    ensure!(limited.contains("may not delete"), "{limited}");
+    wait_for_text("may not delete", || skep(server, "volume prune"))?;
+    let before = fixture.confirmed()?;
+    println!("    {}", skep(server, "volume backup postgres")?);
+    let keys = format!("AWS_ACCESS_KEY_ID=admin AWS_SECRET_ACCESS_KEY={S3_SECRET}");
+    let restic = format!(
+        "{keys} restic --no-cache --repo s3:{endpoint}/swarm/a/b --password-file {password} check --read-data"
+    );
+    server.exec(&["sh", "-c", &restic])?.ok()?;
+    wait_for_text("passed", || skep(server, "volume test postgres"))?;
+
+    fs::write(fixture.shared("hold"), "")?;
+    skep(server, "volume restore postgres --yes --detach")?;
+    wait_for_text("swapping", || skep(server, "volume jobs"))?;
+    home.stop_agent(Signal::SIGKILL)?;
+    fs::remove_file(fixture.shared("hold"))?;
+    home.start_agent()?;
+    fixture.check_went_back_to(&before, home)?;
+    fixture.check_leftovers(home)?;
+    let search = format!(
+        "grep -rl {S3_SECRET} /var/lib/skep /run/skep {}",
+        home.log("agent").parent().context("no logs")?.display()
+    );
+    let found = home.exec(&["sh", "-c", &search])?.stdout;
+    ensure!(found.is_empty(), "the secret is in {found}");
+
+    swarm::demote(server, home, BACKUP_TIMEOUT)?;
+    home.kill()?;
+    server.docker_ok(&["node", "rm", "--force", home.name()])?;
+    fixture
+        .check_went_back_to(&before, fixture.task_node()?)
+        .map(drop)
+}
+
+/// Kills the agent, the guard, and then both, while the task is frozen. The task goes on each time.
+fn kill_during_freeze(fixture: &Fixture, home: &Node, other: &Node) -> Result<()> {
+    for (kills_agent, kills_guard) in [(true, false), (false, true), (true, true)] {
+        let agent = if kills_agent {
+            "$(ps -o ppid= -p $guard)"
+        } else {
+            ""
+        };
+        let script = format!(
+            "until [ -s /run/skep/frozen ] && grep -qx 'FROZEN\\|1' $(cat /run/skep/frozen); do sleep 0.005; done
+             guard=$(pgrep -f '^skep volume freeze'); victims=\"{agent} {}\"; kill -9 $victims
+             for pid in $victims; do while [ -e /proc/$pid ]; do sleep 0.05; done; done",
+            if kills_guard { "$guard" } else { "" }
+        );
+        skep(other, "volume backup postgres --detach")?;
+        home.exec(&["sh", "-ec", &script])?.ok()?;
+        if kills_agent {
+            let before = fixture.confirmed()?;
+            wait::every(POLL_INTERVAL, "commits without the agent", BACKUP_TIMEOUT, || {
+                Ok((kills_guard || fixture.confirmed()?[3] > before[3] + 1).then_some(()))
+            })?;
+            home.start_agent()?;
+        }
+        fixture.check_service(home)?;
+        wait::every(POLL_INTERVAL, "the end of the backup", BACKUP_TIMEOUT, || {
+            let jobs: Vec<Value> = serde_json::from_str(&skep(other, "volume jobs -o json")?)?;
+            Ok(jobs.iter().all(|job| job["is_open"] == false).then_some(()))
+        })?;
+        swarm::wait_for_nodes(other, 3, BACKUP_TIMEOUT)?;
+    }
+    println!("{}", skep(other, "volume jobs")?);
+    Ok(())
+}

@@ -1,0 +1,283 @@
+//! Copies the volumes of PostgreSQL (under pgbench), SQLite, Redis and a counting writer to another node, goes back to an earlier recovery point,
+//! and fails over. Afterwards, every database passes its own check and has each commit that it confirmed before the copy's recovery point.
+//!
+//! CI cuts the source off while its agent is down, and the copy takes over by itself. `SKEP_COPY_FAULTS=N` adds a pause of the
+//! whole source, and N rounds in which agents and the standby node are killed during copies and during a fail-over by hand.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use skep_tests::{Node, swarm, wait};
+
+use super::backups::{BACKUP_TIMEOUT, POLL_INTERVAL, refusal, skep, status, wait_for_text};
+use super::fixture::{DATABASES, Fixture};
+
+/// Succeeds if the group of the process PID is frozen, with either version of cgroups.
+const IS_FROZEN: &str = "group() { sed -n \"s/^$1://p\" /proc/PID/cgroup; }; cd /sys/fs/cgroup
+    grep -qsx 'FROZEN\\|frozen 1' freezer$(group '.*:freezer')/freezer.state .$(group 0:)/cgroup.events";
+
+fn now_ns() -> Result<i64> {
+    Ok(SystemTime::now()
+        .duration_since(UNIX_EPOCH)?
+        .as_nanos()
+        .try_into()?)
+}
+
+/// Waits until the copy has all commits that are confirmed now. Returns these commits, the copy's row, and its standby node.
+fn wait_for_standby<'a>(fixture: &'a Fixture, manager: &Node) -> Result<(Vec<u64>, Value, &'a Node)> {
+    let (confirmed, since) = (fixture.confirmed()?, now_ns()?);
+    let (row, _) = wait::every(POLL_INTERVAL, "a new recovery point", BACKUP_TIMEOUT, || {
+        let all: Value = serde_json::from_str(&skep(manager, "volume replication -o json")?)?;
+        let row = &all["copies"][0];
+        ensure!(row["held"]["changed_at"].as_i64() > Some(since), "{all}");
+        Ok(Some(row.clone()))
+    })?;
+    let standby = fixture.nodes().iter().find(|node| row["to"] == node.name());
+    Ok((confirmed, row, standby.context("an unknown standby node")?))
+}
+
+fn label(node: &Node, change: &str) -> Result<()> {
+    node.docker_ok(&["service", "update", "--quiet", "--detach", change, "db"])
+        .map(drop)
+}
+
+pub fn replication(fixture: &Fixture) -> Result<()> {
+    let rounds = std::env::var("SKEP_COPY_FAULTS").map_or(Ok(0), |text| text.parse())?;
+    let any = fixture.task_node()?;
+    refusal(any, "volume failover postgres --yes", "is not down")?;
+    refusal(
+        any,
+        "volume replication --every 3s --nodes node.lables.a==b",
+        "is not known",
+    )?;
+    let output = skep(
+        any,
+        "volume replication --every 3s --nodes node.labels.zone==safe",
+    )?;
+    ensure!(output.contains("No node meets"), "{output}");
+    wait_for_text("allows no other ready node", || super::backups::status(any))?;
+    let output = skep(any, "volume replication --nodes all")?;
+    ensure!(output.contains("may go to node1, node2, node3."), "{output}");
+    let result = (|| {
+        go_back(fixture)?;
+        cut_off(fixture)?;
+        if rounds > 0 {
+            resume_after_failover(fixture).context("a pause of the source")?;
+        }
+        (0..rounds).try_for_each(|round| kills(fixture, round).with_context(|| format!("round {round}")))
+    })();
+    let result = result.with_context(|| format!("{:?}", skep(any, "volume replication")));
+    result.and(skep(any, "volume replication --off --yes").map(drop))?;
+    // A standby node that is killed while its copy is dropped keeps that copy for a day.
+    for node in fixture.nodes().iter().filter(|_| rounds == 0) {
+        let look = "find /var/lib/docker -maxdepth 3 -path '*/skep-copies/*/*'; grep -las 'volume.w[a]tchdog\\|volume.tr[a]nsfer' /proc/[0-9]*/cmdline || true";
+        wait::every(
+            POLL_INTERVAL,
+            "the end of copies and child processes",
+            BACKUP_TIMEOUT,
+            || {
+                let left = node.exec(&["sh", "-c", look])?.ok()?;
+                ensure!(left.is_empty(), "{}: {left}", node.name());
+                Ok(Some(()))
+            },
+        )?;
+    }
+    Ok(())
+}
+
+fn go_back(fixture: &Fixture) -> Result<()> {
+    let home = fixture.task_node()?;
+    label(home, "--label-add=skep.volume.failover=20s")?;
+    let (kept, row, standby) = wait_for_standby(fixture, home)?;
+    crash_worker(standby)?;
+    let listed = skep(standby, "volume ls")?;
+    ensure!(
+        listed.matches(&format!(" ago on {}", standby.name())).count() == DATABASES.len(),
+        "{listed}"
+    );
+    let at = row["held"]["changed_at"].as_i64().context("no recovery point")? / 1_000_000_000;
+    let at = home.exec(&["date", "-u", &format!("-d@{at}"), "+%FT%TZ"])?.ok()?;
+    let (later, row, _) = wait_for_standby(fixture, home)?;
+    println!("    frozen for {} ms", row["held"]["pause_ms"]);
+    let output = skep(
+        standby,
+        &format!("volume restore postgres --yes --at {}", at.trim()),
+    )?;
+    ensure!(
+        output.contains("The copy on") && output.matches(".replaced-").count() == DATABASES.len(),
+        "{output}"
+    );
+    let first = fixture.check_went_back_to(&kept, home)?;
+    ensure!(
+        first[3] <= later[3] + 1,
+        "the restore took a later recovery point: {first:?}, {later:?}"
+    );
+    fixture.check_leftovers(home)
+}
+
+/// Checks the limits of the node's transfer worker, and aborts it as a failed allocation would.
+fn crash_worker(node: &Node) -> Result<()> {
+    // The node has its own PID namespace.
+    let script = "cd $(dirname $(grep -las 'volume.tr[a]nsfer' /proc/[0-9]*/cmdline | tail -n 1))
+        grep 'Max data size *[0-9]' limits
+        grep -x 500 oom_score_adj
+        kill -ABRT ${PWD##*/}";
+    node.exec(&["sh", "-ec", script])?.ok().map(drop)
+}
+
+/// All nodes share the list of confirmed commits, so a second writer would show there.
+fn cut_off(site: &Fixture) -> Result<()> {
+    let home = site.task_node()?;
+    wait_for_text("after 20 s", || skep(home, "volume replication"))?;
+    let (kept, _, standby) = wait_for_standby(site, home)?;
+    home.stop_agent(Signal::SIGKILL)?;
+    home.cut_keeping_carrier()?;
+    let result = site.wait_for_older_data(&kept);
+    home.heal_keeping_carrier()?;
+    home.start_agent()?;
+    result?;
+    came_back(site, home, standby)?;
+    label(standby, "--label-rm=skep.volume.failover")
+}
+
+/// The source is frozen until its standby has taken over, like a paused virtual machine. It resumes without a network, so only its own lease can stop the old task.
+fn resume_after_failover(site: &Fixture) -> Result<()> {
+    let home = site.task_node()?;
+    label(home, "--label-add=skep.volume.failover=20s")?;
+    wait_for_text("after 20 s", || skep(home, "volume replication"))?;
+    let (kept, _, standby) = wait_for_standby(site, home)?;
+    let (task, mut confirmed) = (site.task()?, Vec::new());
+    let pid = home
+        .engine(&["inspect", "--format={{.State.Pid}}", &task.id])?
+        .ok()?;
+    // The last commits must be missing from the copy, or the new task's first commit would not show.
+    home.stop_agent(Signal::SIGKILL)?;
+    let last = site.confirmed()?[3];
+    wait::until("more commits", BACKUP_TIMEOUT, || {
+        Ok((site.confirmed()?[3] > last + 1).then_some(()))
+    })?;
+    home.cut_keeping_carrier()?;
+    let frozen = home
+        .pause_during(|| {
+            confirmed = site.confirmed()?;
+            site.wait_for_older_data(&kept).map(drop)
+        })
+        .and_then(|()| {
+            let (woke, is_frozen) = (Instant::now(), IS_FROZEN.replace("PID", &pid));
+            wait::every(Duration::from_millis(5), "the freeze", BACKUP_TIMEOUT, || {
+                Ok(home.exec(&["sh", "-c", &is_frozen])?.success().then_some(()))
+            })?;
+            println!(
+                "    the old task was frozen {:.0?} after its node woke",
+                woke.elapsed()
+            );
+            Ok(())
+        });
+    // The old task may have confirmed a commit before it was frozen.
+    site.forget_commits()?;
+    home.heal_keeping_carrier()?;
+    home.start_agent()?;
+    frozen?;
+    site.wait_for("the end of the fail-over", |of| of.is_finished)?;
+    let count = home
+        .exec(&[
+            "sh",
+            "-c",
+            "cat /var/lib/docker/volumes/counter.newer-*/_data/lines | wc -l",
+        ])?
+        .ok()?;
+    ensure!(
+        count.parse::<u64>()? >= confirmed[3],
+        "{count} of {confirmed:?} commits were retained"
+    );
+    came_back(site, home, standby)?;
+    label(standby, "--label-rm=skep.volume.failover")
+}
+
+fn came_back(site: &Fixture, old: &Node, new: &Node) -> Result<()> {
+    let done = site.wait_for("the end of the fail-over", |of| of.is_finished)?;
+    ensure!(
+        done.phase == "moved" && done.kept.len() == DATABASES.len(),
+        "{done:?}"
+    );
+    wait_for_text(&format!("{} has kept postgres.newer-", old.name()), || {
+        status(new)
+    })?;
+    site.check_service(new)?;
+    for kept in done.kept {
+        skep(
+            new,
+            &format!("volume rm {}", kept["name"].as_str().context("no name")?),
+        )?;
+    }
+    ensure!(!status(new)?.contains("has kept"), "{}", status(new)?);
+    site.check_leftovers(new)
+}
+
+fn kills(fixture: &Fixture, round: usize) -> Result<()> {
+    let home = fixture.task_node()?;
+    if round == 0 {
+        // Most freezes make one of these checks fail.
+        let checks = [
+            "--health-cmd=true",
+            "--health-interval=100ms",
+            "--health-retries=1",
+        ];
+        home.docker_ok(&[&["service", "update", "--quiet"], &checks[..], &["db"]].concat())?;
+    }
+    let (task, (_, _, standby)) = (fixture.task()?.id, wait_for_standby(fixture, home)?);
+    for _ in 0..3 {
+        wait_for_standby(fixture, home)?;
+    }
+    ensure!(fixture.task()?.id == task, "the copies have ended the task");
+    // The rounds are 3 s apart, so each kill meets another step of a round.
+    let at_random = || {
+        now_ns().map(|now| std::thread::sleep(Duration::from_micros(now.unsigned_abs() / 1000 % 3000 * 1000)))
+    };
+    for victim in [home, standby, fixture.leader()?] {
+        at_random()?;
+        victim.stop_agent(Signal::SIGKILL)?;
+        victim.start_agent()?;
+        wait_for_standby(fixture, home)?;
+    }
+    at_random()?;
+    standby.kill()?;
+    standby.start()?;
+    swarm::wait_for_nodes(home, 3, BACKUP_TIMEOUT)?;
+    let (kept, ..) = wait_for_standby(fixture, home)?;
+    at_random()?;
+    // The last commits must be missing from the copy, or the new task's first commit would not show.
+    home.stop_agent(Signal::SIGKILL)?;
+    let last = fixture.confirmed()?[3];
+    wait::until("more commits", BACKUP_TIMEOUT, || {
+        Ok((fixture.confirmed()?[3] > last + 1).then_some(()))
+    })?;
+    home.kill()?;
+    wait_for_text(&format!("skep volume failover --from {}", home.name()), || {
+        status(standby)
+    })?;
+    if round.is_multiple_of(2) {
+        let unpack = "cd /var/lib/docker; $0 volume unpack skep-copies/*/* rescued; wc -l <rescued/counter/lines; rm -r rescued";
+        let program = skep_tests::cluster::agent_binary()?.display().to_string();
+        let output = standby.exec(&["sh", "-ec", unpack, &program])?.ok()?;
+        ensure!(
+            output.lines().last().and_then(|count| count.parse().ok()) >= Some(kept[3]),
+            "{output}"
+        );
+        println!("{}{}", status(standby)?, skep(standby, "volume replication")?);
+        println!(
+            "{}",
+            skep(standby, &format!("volume failover --from {} --yes", home.name()))?
+        );
+    } else {
+        skep(standby, "volume failover postgres --yes --detach")?;
+        std::thread::sleep(Duration::from_millis(now_ns()?.unsigned_abs() / 1000 % 700));
+        standby.stop_agent(Signal::SIGKILL)?;
+        standby.start_agent()?;
+    }
+    fixture.check_went_back_to(&kept, standby)?;
+    home.start()?;
+    came_back(fixture, home, standby)
+}

@@ -1,0 +1,204 @@
+//! Kills the node that holds an ingress address, and tests that the address answers again. In some cases the leader dies too, or the
+//! service has just been scaled. Only connections to tasks on dead nodes may end.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use skep_tests::SessionKind;
+use skep_tests::arp_watcher::{ArpClaim, longest_overlap_ms};
+use skep_tests::session::AvailabilityProbe;
+use skep_tests::suite::Test;
+
+use super::fixture::{ADDRESS, Fixture, PORT, after, entry};
+use super::sessions::{SessionGroup, check_sessions, hosts_on};
+
+pub const TESTS: &[Test<Fixture>] = &[
+    (
+        "a_holder_that_runs_tasks_is_killed",
+        a_holder_that_runs_tasks_is_killed,
+    ),
+    (
+        "the_leader_and_another_holder_are_killed_at_once",
+        the_leader_and_another_holder_are_killed_at_once,
+    ),
+    (
+        "a_holder_is_killed_just_after_scaling",
+        a_holder_is_killed_just_after_scaling,
+    ),
+];
+
+/// The address of the second active node.
+const SECOND_ADDRESS: &str = "192.168.50.101";
+
+/// The max outage of an address. It is far above the expected time of less than half a second.
+const MAX_OUTAGE_MS: u64 = 5_000;
+
+/// Longer than a take-over and the retransmissions after it.
+const SETTLE_TIME: Duration = Duration::from_secs(4);
+
+/// One lease, plus the time for a response.
+pub const LEASE_MS: u128 = 500;
+
+pub fn start_probe(fixture: &Fixture, address: &str, port: u16) -> Result<AvailabilityProbe> {
+    let (interval, length) = (Duration::from_millis(5), Duration::from_secs(5));
+    fixture
+        .cluster
+        .client
+        .start_availability_probe(address, port, interval, length)
+}
+
+/// Checks that the address responds again, and that the ARP replies come from its new active node.
+fn taken_over(
+    fixture: &Fixture,
+    address: &str,
+    killed: (&[usize], u128),
+    answers: AvailabilityProbe,
+    heard: &[ArpClaim],
+) -> Result<()> {
+    let (dead, killed_ms) = killed;
+    let answers = answers.finish()?;
+    let asked = fixture.other_than(dead)?;
+    let now = entry(asked, address)?;
+    let new = fixture.active_node(asked, address)?.number();
+    ensure!(!dead.contains(&new), "{now:?}");
+    let claims: Vec<&ArpClaim> = heard
+        .iter()
+        .filter(|claim| claim.address.to_string() == address)
+        .collect();
+    let first = claims
+        .iter()
+        .find(|claim| claim.unix_ms > killed_ms && claim.node().ok() == Some(new));
+    let first = first.with_context(|| format!("node{new} was not heard to have {address}: {claims:?}"))?;
+    println!(
+        "    {address}: silent for {} ms from {} after the kill; ARP of node{new} after {}; {}",
+        answers.longest_gap_ms,
+        after(answers.gap_began_unix_ms, killed_ms),
+        after(first.unix_ms, killed_ms),
+        now.reason.unwrap_or_default(),
+    );
+    ensure!(
+        claims
+            .iter()
+            .any(|claim| claim.announcement && claim.node().ok() == Some(new)),
+        "node{new} announced nothing"
+    );
+    ensure!(longest_overlap_ms(heard) < LEASE_MS, "two holders: {claims:?}");
+    ensure!(answers.longest_gap_ms < MAX_OUTAGE_MS, "{answers:?}");
+    Ok(())
+}
+
+fn a_holder_that_runs_tasks_is_killed(stage: &Fixture) -> Result<()> {
+    let tasks = stage.wait_for_tasks("web", 6)?;
+    let leader = stage.leader()?.number();
+    let mut nodes = tasks.iter().map(|task| task.node);
+    let number = nodes
+        .find(|node| *node != leader)
+        .context("all tasks run on the leader")?;
+    let victim = stage.node(number);
+    stage.move_address(ADDRESS, victim)?;
+    let dead = hosts_on(&tasks, &[number]);
+    let crowd = SessionGroup::of_all_kinds(stage, &format!("{ADDRESS}:{PORT}"))?;
+    let watching = stage.watcher.watch(&[ADDRESS], Duration::from_secs(5))?;
+    let answers = start_probe(stage, ADDRESS, PORT)?;
+    std::thread::sleep(Duration::from_secs(1));
+    let killed_ms = victim.kill_now()?;
+    std::thread::sleep(SETTLE_TIME);
+    let heard = watching.finish()?;
+    taken_over(stage, ADDRESS, (&[number], killed_ms), answers, &heard)?;
+    check_sessions(&crowd.stop()?, killed_ms, &dead)?;
+    let new = stage.active_node(stage.other_than(&[number])?, ADDRESS)?;
+    let now = entry(new, ADDRESS)?;
+    // The new active node is its own predecessor if its lease has expired once.
+    ensure!(
+        [Some(victim.name()), Some(new.name())].contains(&now.previous.as_deref()),
+        "{now:?}"
+    );
+    stage.revive()
+}
+
+/// The leader holds one address, a worker the other; neither runs a task.
+fn the_leader_and_another_holder_are_killed_at_once(fixture: &Fixture) -> Result<()> {
+    let leader = fixture.leader()?;
+    leader.skep(&["ingress", "address", "add", &format!("{SECOND_ADDRESS}/24")])?;
+    fixture.move_address(ADDRESS, leader)?;
+    fixture.move_address(SECOND_ADDRESS, fixture.node(4))?;
+    let elsewhere = format!("node.hostname!={}", leader.name());
+    let options = ["--constraint", &elsewhere, "--constraint", "node.hostname!=node4"];
+    fixture.create("away", 6, 8081, &options)?;
+    fixture.wait_for_response(ADDRESS, 8081)?;
+    let crowds = [ADDRESS, SECOND_ADDRESS].map(|address| {
+        let kinds = [
+            (SessionKind::Idle, 100, 0),
+            (SessionKind::Stream, 10, 0),
+            (SessionKind::Udp, 5, 10),
+            (SessionKind::Echo, 50, 0),
+        ];
+        SessionGroup::start(fixture, &format!("{address}:8081"), &kinds)
+    });
+    let watching = fixture
+        .watcher
+        .watch(&[ADDRESS, SECOND_ADDRESS], Duration::from_secs(5))?;
+    let answers = [ADDRESS, SECOND_ADDRESS].map(|address| start_probe(fixture, address, 8081));
+    std::thread::sleep(Duration::from_secs(1));
+    let dead = [leader.number(), 4];
+    let killed_ms = fixture.cluster.kill_now(&dead)?;
+    std::thread::sleep(SETTLE_TIME);
+    let heard = watching.finish()?;
+    for (address, answers) in [ADDRESS, SECOND_ADDRESS].into_iter().zip(answers) {
+        taken_over(fixture, address, (&dead, killed_ms), answers?, &heard)?;
+    }
+    for crowd in crowds {
+        check_sessions(&crowd?.stop()?, killed_ms, &BTreeSet::new())?;
+    }
+    fixture.revive()?;
+    fixture.remove(&["away"])?;
+    fixture
+        .leader()?
+        .skep(&["ingress", "address", "rm", SECOND_ADDRESS])
+        .map(drop)
+}
+
+/// A flow that is older than the table, and whose entry node is new.
+fn a_holder_is_killed_just_after_scaling(fixture: &Fixture) -> Result<()> {
+    let victim = fixture.node(5);
+    let options = ["--constraint", "node.hostname!=node5"];
+    fixture.create("scaled", 6, 8082, &options)?;
+    fixture.move_address(ADDRESS, victim)?;
+    fixture.wait_for_response(ADDRESS, 8082)?;
+    let target = format!("{ADDRESS}:8082");
+    let mut crowds = vec![SessionGroup::start(
+        fixture,
+        &target,
+        &[(SessionKind::Idle, 500, 0)],
+    )?];
+    let manager = fixture.leader()?;
+    manager.docker_ok(&["service", "scale", "scaled=7"])?;
+    let seven = fixture.wait_for_tasks("scaled", 7)?;
+    crowds.push(SessionGroup::start(
+        fixture,
+        &target,
+        &[(SessionKind::Idle, 500, 0), (SessionKind::Echo, 100, 0)],
+    )?);
+    manager.docker_ok(&["service", "scale", "-d", "scaled=6"])?;
+    let six = fixture.wait_for_tasks("scaled", 6)?;
+    let answers = start_probe(fixture, ADDRESS, 8082)?;
+    let watching = fixture.watcher.watch(&[ADDRESS], Duration::from_secs(4))?;
+    let killed_ms = victim.kill_now()?;
+    std::thread::sleep(SETTLE_TIME);
+    taken_over(fixture, ADDRESS, (&[5], killed_ms), answers, &watching.finish()?)?;
+    // Sessions of the task that was scaled away ended with it.
+    let gone = seven.iter().filter(|task| !six.contains(task));
+    let gone: BTreeSet<String> = gone.map(|task| task.hostname().to_string()).collect();
+    for crowd in crowds {
+        let (mut sessions, mut ended) = (crowd.stop()?, 0);
+        sessions.retain(|session| {
+            ended += usize::from(gone.contains(&session.task));
+            !gone.contains(&session.task)
+        });
+        println!("    {ended} sessions of the task that was scaled away");
+        check_sessions(&sessions, killed_ms, &BTreeSet::new())?;
+    }
+    fixture.revive()?;
+    fixture.remove(&["scaled"])
+}

@@ -1,0 +1,234 @@
+//! Tests a move of two machines under requests to a port in Docker's routing mesh. The test first measures how many requests a drain of
+//! the worker loses in Docker Swarm alone. The move must not lose more.
+//!
+//! Docker's routing mesh needs IPVS in the kernel. `cargo xtask vm --target machines` runs this test on a kernel that has IPVS.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
+use std::net::Ipv4Addr;
+use std::process::{ExitCode, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use skep_tests::client::{Reply, unix_ms};
+use skep_tests::machines::{Machine, Machines};
+use skep_tests::suite::{self, Test};
+use skep_tests::wait::every;
+
+use crate::migrate_multi_host::{allow_ssh, with_diagnostics};
+use crate::{DEFAULT_TIMEOUT, boot, install};
+
+const TESTS: &[Test<Machines>] = &[("a_move_loses_no_more_than_a_drain_in_dockers_mesh", |machines| {
+    with_diagnostics(machines, || compare(machines))
+})];
+
+const PORT: u16 = 8080;
+/// Runs a command in the machine's cgroup, which has Skep's socket programs. The harness's commands are outside of that cgroup.
+const INSIDE: &str = "systemd-run --quiet --wait --pipe";
+/// The time between two requests to one host.
+const INTERVAL: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// A request that takes this many milliseconds has probably lost its first packet.
+const SLOW_MS: f64 = 1000.0;
+/// Requests go on for this time after each change, so that late effects count.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+/// Two equal drains do not lose the same number of requests, because a request can be under way when its task stops. So the move may
+/// lose one more request for each host. A host that does not answer for one second loses four.
+const LOSS_TOLERANCE: usize = 2;
+
+/// How a request reached its task. The client address that the task saw distinguishes the paths.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum RequestPath {
+    /// The task saw an address of Docker's network `ingress`.
+    DockersMesh,
+    /// The task saw the address of the host that was asked.
+    PassedToSkep,
+    /// The task saw the client.
+    SkepsMesh,
+    Failed,
+}
+
+/// A request, and the number of the machine that was asked.
+struct Request {
+    machine: usize,
+    way: RequestPath,
+    reply: Reply,
+}
+
+/// The kernel must have IPVS loaded.
+pub fn run() -> ExitCode {
+    suite::run(make, TESTS)
+}
+
+/// Makes a Docker swarm of a manager and a worker, with Skep installed.
+fn make() -> Result<Machines> {
+    let machines = boot(&[0; 2])?;
+    println!("two machines in {:.1?}", machines.built_in);
+    allow_ssh(&machines)?;
+    let first = machines.machine(1);
+    let token = first.sh("docker swarm init >/dev/null; docker swarm join-token --quiet worker")?;
+    let join = format!("docker swarm join --token {token} {}", first.address());
+    machines.machine(2).sh(&join)?;
+    first.sh(&format!(
+        r#"echo '{{version: "3.8", services: {{app: {{image: skep-test, ports: ["{PORT}:80"], deploy: {{replicas: 2}}}}}}}}' |
+        docker stack deploy --resolve-image never --compose-file - web"#
+    ))?;
+    // On a host that is in no swarm yet, the package would take Docker's socket.
+    machines.on_all(|machine| install(machine, "/root/skep.deb"))?;
+    Ok(machines)
+}
+
+fn compare(machines: &Machines) -> Result<()> {
+    let first = machines.machine(1);
+    wait_for_tasks(machines, [1, 1])?;
+    let drain = measure(machines, "Docker Swarm drains machine2", || {
+        first.sh("docker node update --availability drain machine2")?;
+        wait_for_tasks(machines, [2, 0])
+    })?;
+    first.sh("docker node update --availability active machine2; docker service scale --detach web_app=1")?;
+    wait_for_tasks(machines, [1, 0])?;
+    first.sh("docker service scale --detach web_app=2")?;
+    wait_for_tasks(machines, [1, 1])?;
+
+    let worker = measure(machines, "machine2 moves", || migrate(first, "machine2"))?;
+    let rest = measure(machines, "the stack and machine1 move", || migrate(first, ""))?;
+
+    let has = |machine, way| rest.iter().any(|one| (one.machine, one.way) == (machine, way));
+    ensure!(
+        has(2, RequestPath::DockersMesh),
+        "the host in Skep passed nothing into Docker's mesh"
+    );
+    ensure!(
+        has(1, RequestPath::PassedToSkep),
+        "the host in Docker Swarm passed nothing to Skep"
+    );
+    for machine in &machines.all {
+        let last = rest.iter().rfind(|one| one.machine == machine.number());
+        let way = last.map(|one| one.way);
+        ensure!(way == Some(RequestPath::SkepsMesh), "{}: {way:?}", machine.name());
+        // Requests from the host itself would follow rules that Docker has left in its chain DOCKER-INGRESS.
+        for address in [Ipv4Addr::LOCALHOST, machine.address()] {
+            machine.sh(&format!(
+                "{INSIDE} curl -fsS --max-time 10 http://{address}:{PORT}/"
+            ))?;
+        }
+    }
+    let (by_drain, by_move) = (lost(&drain), lost(&worker) + lost(&rest));
+    ensure!(
+        by_move <= by_drain + LOSS_TOLERANCE,
+        "the move lost {by_move} requests, and Docker's own drain lost {by_drain}"
+    );
+    Ok(())
+}
+
+fn lost(requests: &[Request]) -> usize {
+    requests
+        .iter()
+        .filter(|one| one.way == RequestPath::Failed)
+        .count()
+}
+
+fn url(machine: &Machine) -> String {
+    format!("http://{}:{PORT}/", machine.address())
+}
+
+/// Waits until the machines have these numbers of tasks, and each machine reaches all tasks.
+fn wait_for_tasks(machines: &Machines, counts: [usize; 2]) -> Result<()> {
+    let total: usize = counts.iter().sum();
+    let probe = || {
+        let running = machines.on_all(|machine| Ok(machine.sh("docker ps --quiet")?.lines().count()))?;
+        ensure!(running == counts, "tasks on each machine: {running:?}");
+        for machine in &machines.all {
+            let replies = machines.client.get(&url(machine), 2 * total)?;
+            let answers = skep_tests::client::count_by_host(&replies)?;
+            ensure!(answers.len() == total, "{} reaches {answers:?}", machine.name());
+        }
+        Ok(Some(()))
+    };
+    every(Duration::from_millis(500), "the tasks", DEFAULT_TIMEOUT, probe).map(drop)
+}
+
+/// Runs `skep migrate run`, and shows what it prints.
+fn migrate(manager: &Machine, host: &str) -> Result<()> {
+    let script = format!("exec timeout 900 skep migrate run --yes {host} 2>&1");
+    let mut command = manager.command(&["sh", "-c", &script])?;
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+    for line in BufReader::new(child.stdout.take().context("no pipe")?).lines() {
+        println!("    {} {}", clock(unix_ms()), line?);
+    }
+    let status = child.wait()?;
+    ensure!(status.success(), "skep migrate run {host}: {status}");
+    Ok(())
+}
+
+/// Minutes, seconds and tenths of a Unix time in milliseconds, for comparison with the machines' journals.
+fn clock(ms: u128) -> String {
+    format!("{:02}:{:02}.{}", ms / 60_000 % 60, ms / 1000 % 60, ms / 100 % 10)
+}
+
+/// Asks every host while `work` runs, and prints what became of the requests.
+fn measure(machines: &Machines, title: &str, work: impl FnOnce() -> Result<()>) -> Result<Vec<Request>> {
+    println!("  {title}");
+    let is_done = AtomicBool::new(false);
+    let (result, requests) = std::thread::scope(|scope| {
+        let clients = scope.spawn(|| machines.on_all(|machine| send_requests(machines, machine, &is_done)));
+        let result = work();
+        std::thread::sleep(SETTLE_TIME);
+        is_done.store(true, Ordering::Relaxed);
+        (result, clients.join())
+    });
+    let requests = requests.ok().context("a client has panicked")??;
+    let requests: Vec<Request> = requests.into_iter().flatten().collect();
+    report(&requests);
+    result.map(|()| requests)
+}
+
+/// Sends requests at a constant rate, even while earlier requests hang. Returns them in the order in which they were sent.
+fn send_requests(machines: &Machines, machine: &Machine, is_done: &AtomicBool) -> Result<Vec<Request>> {
+    let client = &machines.client;
+    let mut load = client.start_get(&url(machine), 1_000_000, INTERVAL, TIMEOUT)?;
+    let mut replies: Vec<Reply> = Vec::new();
+    while !is_done.load(Ordering::Relaxed) {
+        replies.push(serde_json::from_str(&load.line()?)?);
+    }
+    replies.extend(load.stop()?);
+    replies.sort_by_key(|reply| reply.n);
+    let classify = |reply: Reply| {
+        let seen = reply.ok.then(|| reply.server_info()).transpose()?;
+        let way = match seen.map(|seen| seen.client) {
+            None => RequestPath::Failed,
+            Some(seen) if seen == client.address().to_string() => RequestPath::SkepsMesh,
+            Some(seen) if seen == machine.address().to_string() => RequestPath::PassedToSkep,
+            Some(seen) => {
+                ensure!(seen.starts_with("10.0.0."), "a task saw the client {seen}");
+                RequestPath::DockersMesh
+            }
+        };
+        let machine = machine.number();
+        Ok(Request { machine, way, reply })
+    };
+    replies.into_iter().map(classify).collect()
+}
+
+/// Prints one line for each series of requests that took the same way.
+fn report(requests: &[Request]) {
+    println!("    {} of {} requests failed", lost(requests), requests.len());
+    for series in requests.chunk_by(|a, b| (a.machine, a.way) == (b.machine, b.way)) {
+        let replies = || series.iter().map(|one| &one.reply);
+        let mut errors = BTreeMap::new();
+        for reply in replies().filter(|reply| !reply.ok) {
+            *errors.entry(&reply.error).or_insert(0) += 1;
+        }
+        let errors = String::from_iter(errors.iter().map(|(error, count)| format!(", {count} {error}")));
+        println!(
+            "    {} machine{}: {} {:?}, {} slow, at most {:.0} ms{errors}",
+            clock(series[0].reply.unix_ms),
+            series[0].machine,
+            series.len(),
+            series[0].way,
+            replies().filter(|reply| reply.ms >= SLOW_MS).count(),
+            replies().map(|reply| reply.ms).fold(0.0, f64::max),
+        );
+    }
+}

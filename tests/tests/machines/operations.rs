@@ -1,0 +1,261 @@
+//! Tests a swarm of real machines, which is set up with three commands. Tasks and clients must not notice when Docker or Skep
+//! restarts, or when Skep is upgraded or downgraded. Machines must come back after a reboot and after a power cut.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use skep_tests::client::{Background, count_by_host};
+use skep_tests::suite::Test;
+use skep_tests::swarm::{self, Docker};
+use skep_tests::{Machine, until};
+
+use super::firewall::{firewalld_lets_containers_out, the_doctor_opens_the_ports_that_firewalld_closes};
+use super::migrate_by_hand::deploy_database;
+use super::{DEFAULT_TIMEOUT, Fixture, PROVISION, install};
+
+pub const TESTS: &[Test<Fixture>] = &[
+    (
+        "the_doctor_opens_the_ports_that_firewalld_closes",
+        the_doctor_opens_the_ports_that_firewalld_closes,
+    ),
+    ("three_lines_make_a_swarm", three_lines_make_a_swarm),
+    ("firewalld_lets_containers_out", firewalld_lets_containers_out),
+    (
+        "restarts_of_docker_and_skep_stop_nothing",
+        restarts_of_docker_and_skep_stop_nothing,
+    ),
+    ("upgrades_stop_nothing", upgrades_stop_nothing),
+    (
+        "a_finished_upgrade_cannot_be_undone",
+        a_finished_upgrade_cannot_be_undone,
+    ),
+    (
+        "machines_come_back_after_reboot_and_power_cut",
+        machines_come_back_after_reboot_and_power_cut,
+    ),
+    (
+        "skep_is_small_on_a_small_machine",
+        skep_is_small_on_a_small_machine,
+    ),
+];
+
+const INTERVAL: Duration = Duration::from_millis(20);
+const OPERATIONS: &str = include_str!("../../../docs/operations.md");
+/// The max bytes that Skep may use on a machine with 1 GB, including kernel maps.
+const MAX_MEMORY: u64 = 80 << 20;
+
+/// All requests that clients send while `work` is done must be answered, and no task may be replaced.
+pub fn under_load(fixture: &Fixture, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let before = containers(fixture)?;
+    // Through the first machine, to tasks on all of them.
+    let url = format!("http://{}:8080/", fixture.machine(1).address());
+    let load: Background =
+        fixture
+            .machines
+            .client
+            .start_get(&url, 100_000, INTERVAL, Duration::from_secs(10))?;
+    let done = work();
+    let replies = load.stop()?;
+    done?;
+    count_by_host(&replies)?;
+    ensure!(replies.len() > 50, "only {} requests", replies.len());
+    ensure!(containers(fixture)? == before, "a task was replaced");
+    Ok(())
+}
+
+/// Ids of all running containers.
+fn containers(fixture: &Fixture) -> Result<Vec<String>> {
+    let list = |machine: &Machine| machine.docker_ok(&["ps", "--quiet", "--no-trunc"]);
+    fixture.machines.on_all(list)
+}
+
+pub fn answers_everywhere(fixture: &Fixture) -> Result<()> {
+    for machine in &fixture.machines.all {
+        let url = format!("http://{}:8080/", machine.address());
+        until(
+            &format!("answers through {}", machine.name()),
+            DEFAULT_TIMEOUT,
+            || {
+                let hosts = count_by_host(&fixture.machines.client.get(&url, 20)?)?;
+                ensure!(hosts.len() == 3, "only {hosts:?}");
+                Ok(Some(()))
+            },
+        )?;
+    }
+    Ok(())
+}
+
+fn three_lines_make_a_swarm(fixture: &Fixture) -> Result<()> {
+    let begin = Instant::now();
+    let output = fixture.machines.on_all(|machine| match machine.number() {
+        1 => Ok(String::new()),
+        _ => machine
+            .run(&["sh", "-c", PROVISION, "provision.sh", "/root/skep.deb"])?
+            .ok(),
+    })?;
+    let around = "clients that use tcp://127.0.0.1:2375 reach the Docker Engine, not Skep";
+    ensure!(output[2].contains(around), "{}", output[2]);
+    make_swarm(fixture)?;
+    println!(
+        "    from machines with Docker to a service that answers on three of them: {:.0} s",
+        begin.elapsed().as_secs_f64()
+    );
+    the_documented_stack_file_is_taken(fixture.machine(1))?;
+    deploy_database(fixture.machine(1))
+}
+
+/// Makes a swarm of three managers, with the service `web` on port 8080.
+pub fn make_swarm(stage: &Fixture) -> Result<()> {
+    let first = stage.machine(1);
+    first.docker_ok(&["swarm", "init"])?;
+    let said = first.docker_ok(&["swarm", "join-token", "manager"])?;
+    let line = said.lines().find(|line| line.contains("docker swarm join"));
+    let line = line.with_context(|| format!("no line to paste: {said}"))?.trim();
+    for number in 2..=3 {
+        stage.machine(number).sh(line)?;
+    }
+    swarm::wait_for_nodes(first, 3, DEFAULT_TIMEOUT)?;
+    first.docker_ok(&[
+        "service",
+        "create",
+        "--quiet",
+        "--name",
+        "web",
+        "--replicas",
+        "3",
+        "--publish",
+        "8080:80",
+        "skep-test",
+    ])?;
+    answers_everywhere(stage)
+}
+
+/// The machine's CLI is the oldest that is supported.
+fn the_documented_stack_file_is_taken(machine: &Machine) -> Result<()> {
+    let lines = OPERATIONS
+        .lines()
+        .skip_while(|line| !line.starts_with("    version: "));
+    let file: Vec<&str> = lines.map_while(|line| line.strip_prefix("    ")).collect();
+    ensure!(file.len() > 5, "no stack file in the documentation: {file:?}");
+    machine.sh(&format!(
+        "cat >/root/stack.yml <<'END'\n{}\nEND\ndocker stack deploy --resolve-image never --compose-file /root/stack.yml documented",
+        file.join("\n")
+    ))?;
+    let jobs = machine.sh("skep cron ls && docker stack rm documented")?;
+    ensure!(jobs.contains("documented_backup"), "{jobs}");
+    Ok(())
+}
+
+fn restarts_of_docker_and_skep_stop_nothing(stage: &Fixture) -> Result<()> {
+    let machine = stage.machine(2);
+    let container = machine.docker_ok(&[
+        "run",
+        "--detach",
+        "--volume",
+        "/var/run/docker.sock:/var/run/docker.sock",
+        "busybox",
+        "sleep",
+        "100000",
+    ])?;
+    let reaches_skep = || -> Result<()> {
+        let pid = machine.docker_ok(&["inspect", "--format", "{{.State.Pid}}", &container])?;
+        let socket = format!("/proc/{pid}/root/var/run/docker.sock");
+        let nodes = machine.sh(&format!(
+            "curl --silent --fail --unix-socket {socket} http://docker/nodes"
+        ))?;
+        ensure!(nodes.contains("machine3"), "{nodes}");
+        Ok(())
+    };
+    reaches_skep()?;
+    under_load(stage, || {
+        machine.sh("systemctl restart docker")?;
+        stage.machine(3).sh("systemctl restart skep")?;
+        machine.sh("systemctl restart skep && docker node ls")?;
+        Ok(())
+    })?;
+    reaches_skep()?;
+    machine.docker_ok(&["rm", "--force", &container])?;
+    Ok(())
+}
+
+pub fn wait_for_level(machine: &Machine, text: &str) -> Result<()> {
+    until(text, DEFAULT_TIMEOUT, || {
+        let output = machine.sh("skep upgrade status")?;
+        ensure!(output.contains(text), "{output}");
+        Ok(Some(()))
+    })?;
+    Ok(())
+}
+
+fn upgrades_stop_nothing(fixture: &Fixture) -> Result<()> {
+    wait_for_level(fixture.machine(1), "level 1, the newest that its nodes know")?;
+    under_load(fixture, || {
+        install(fixture.machine(3), "/root/skep-next.deb")?;
+        install(fixture.machine(3), "/root/skep.deb")?;
+        swarm::wait_for_nodes(fixture.machine(1), 3, DEFAULT_TIMEOUT)?;
+        // All at the same time, as unattended-upgrades does it.
+        fixture
+            .machines
+            .on_all(|machine| install(machine, "/root/skep-next.deb"))?;
+        swarm::wait_for_nodes(fixture.machine(1), 3, DEFAULT_TIMEOUT)?;
+        Ok(())
+    })?;
+    wait_for_level(fixture.machine(2), "level 1; every node knows level 2")
+}
+
+fn a_finished_upgrade_cannot_be_undone(fixture: &Fixture) -> Result<()> {
+    let machine = fixture.machine(2);
+    machine.sh("skep upgrade finish")?;
+    wait_for_level(machine, "level 2, the newest that its nodes know")?;
+    under_load(fixture, || {
+        let refused = install(machine, "/root/skep.deb");
+        let Err(error) = refused else {
+            bail!("the older version was installed")
+        };
+        ensure!(format!("{error:#}").contains("level 2"), "{error:#}");
+        machine.sh("docker node ls && systemctl is-active skep")?;
+        Ok(())
+    })
+}
+
+fn machines_come_back_after_reboot_and_power_cut(stage: &Fixture) -> Result<()> {
+    stage.machine(2).reboot()?;
+    swarm::wait_for_nodes(stage.machine(2), 3, DEFAULT_TIMEOUT)?;
+    let rows = swarm::nodes(stage.machine(2))?;
+    let leader = rows.iter().position(|[_, _, role]| role == "Leader");
+    let leader = &rows[leader.context("no leader")?][0];
+    let leader = stage.machines.all.iter().find(|machine| machine.name() == leader);
+    let leader = leader.context("the leader is none of the machines")?;
+    leader.cut_power()?;
+    let other = stage
+        .machines
+        .all
+        .iter()
+        .find(|machine| machine.number() != leader.number());
+    let other = other.context("there is another machine")?;
+    swarm::wait_for_nodes(other, 2, DEFAULT_TIMEOUT)?;
+    swarm::wait_for_replicas(other, "web", "3/3", DEFAULT_TIMEOUT)?;
+    leader.start()?;
+    swarm::wait_for_nodes(leader, 3, DEFAULT_TIMEOUT)?;
+    // Its tasks moved to the others, so an update spreads them again.
+    leader.docker_ok(&["service", "update", "--quiet", "--force", "web"])?;
+    answers_everywhere(stage)
+}
+
+/// Private memory of the agent and of the kernel's maps that it holds. A debug build's program is larger, but that is not private.
+fn skep_is_small_on_a_small_machine(fixture: &Fixture) -> Result<()> {
+    let machine = fixture.machine(3);
+    let taken = machine.sh(
+        "for pid in $(pgrep -x skep); do
+           awk '/^RssAnon/ { print $2 * 1024 }' /proc/$pid/status
+           cat /proc/$pid/fdinfo/* 2>/dev/null | awk '/^memlock/ { bytes = $2 } /^map_id/ { if (!seen[$2]++) print bytes }'
+         done",
+    )?;
+    let taken: u64 = taken
+        .lines()
+        .filter_map(|line| line.trim().parse::<u64>().ok())
+        .sum();
+    println!("    Skep takes {} MiB of 1 GiB", taken >> 20);
+    ensure!(taken > 0 && taken < MAX_MEMORY, "Skep takes {} MiB", taken >> 20);
+    Ok(())
+}

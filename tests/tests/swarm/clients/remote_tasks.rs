@@ -1,0 +1,318 @@
+//! Tests `docker exec`, `attach`, `cp`, `logs`, `stop` and similar commands when the task runs on another node. The results must be
+//! the same as on the task's own node. Also tests the events and refusals of these commands, as well as `skep stats` and
+//! `skep volume`.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use skep_tests::suite::Test;
+use skep_tests::swarm::{self, TaskContainer};
+use skep_tests::{Node, until};
+
+use crate::DEFAULT_TIMEOUT;
+use crate::fixture::Fixture;
+
+pub const TESTS: &[Test<Fixture>] = &[
+    ("tasks_are_used_alike_from_every_manager", alike),
+    ("much_passes_into_a_task_elsewhere_and_out", much),
+    ("tasks_elsewhere_are_stopped_but_not_removed", ended),
+    ("plain_containers_are_found_on_their_own_node_only", plain),
+    ("volumes_and_figures_of_all_nodes_are_shown", everywhere),
+];
+
+/// Starts three tasks, one on each node. Also returns a manager that is neither the leader nor the node of `web.1`.
+fn begin(stage: &Fixture) -> Result<(Vec<TaskContainer>, &Node)> {
+    // A test that failed leaves it behind.
+    if stage
+        .docker(&["network", "ls", "--quiet", "--filter", "name=inner"])?
+        .is_empty()
+    {
+        stage.docker(&["network", "create", "--driver", "overlay", "inner"])?;
+    }
+    let options = [
+        "--replicas",
+        "3",
+        "--replicas-max-per-node",
+        "1",
+        "--network",
+        "inner",
+        "--restart-delay=2s",
+    ];
+    let mut tasks = stage.create("web", &options, "3/3 (max 1 per node)")?;
+    tasks.sort_by(|one, other| one.name.cmp(&other.name));
+    let rows = swarm::nodes(stage.node(1))?;
+    let follows = |node: &&Node| {
+        let mut rows = rows.iter();
+        rows.any(|[name, _, role]| name == node.name() && role == "Reachable")
+    };
+    let away = |node: &&Node| node.number() != tasks[0].node;
+    let mut nodes = stage.cluster.nodes.iter().filter(follows).filter(away);
+    let asked = nodes.next().context("no such manager")?;
+    Ok((tasks, asked))
+}
+
+fn end(stage: &Fixture) -> Result<()> {
+    stage.remove(&["web"])?;
+    stage.docker(&["network", "rm", "inner"])?;
+    Ok(())
+}
+
+/// Runs a shell in which `docker` talks to the node, and returns its output. Fails if the script fails.
+fn shell(node: &Node, script: &str) -> Result<String> {
+    let output = Command::new("bash")
+        .args([
+            "-c",
+            &format!(
+                "set -e -o pipefail; docker() {{ command docker --host {} \"$@\"; }}; {script}",
+                node.docker_host()
+            ),
+        ])
+        .env("DOCKER_CLI_HINTS", "false")
+        .stdin(Stdio::null())
+        .output()?;
+    ensure!(output.status.success(), "{}: {script}: {output:?}", node.name());
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_string())
+}
+
+/// A volume and its task on the second node, seen from the first.
+fn everywhere(fixture: &Fixture) -> Result<()> {
+    let (asked, place) = (fixture.node(1), fixture.node(2));
+    let constraint = format!("node.hostname=={}", place.name());
+    let options = [
+        "--constraint",
+        &constraint,
+        "--mount",
+        "type=volume,source=kept,target=/data",
+    ];
+    fixture.create("db", &options, "1/1")?;
+    let volumes = asked.skep(&["volume", "ls"])?;
+    let line = volumes.lines().find(|line| line.contains("kept"));
+    let line = line.with_context(|| format!("the volume is not listed:\n{volumes}"))?;
+    ensure!(line.contains(place.name()) && line.contains(" db "), "{line}");
+    let figures = asked.skep(&["stats", "--no-stream"])?;
+    let line = figures.lines().find(|line| line.contains("db.1"));
+    let line = line.with_context(|| format!("the task is not listed:\n{figures}"))?;
+    ensure!(line.contains(place.name()) && line.contains('%'), "{line}");
+    let used = asked.skep_output(&["volume", "rm", "kept"])?;
+    ensure!(
+        used.code != 0 && used.stderr.contains("volume is in use"),
+        "it was removed below a task: {used:?}"
+    );
+    fixture.remove(&["db"])?;
+    place.docker_ok(&["volume", "inspect", "kept"])?;
+    until("the volume removed", DEFAULT_TIMEOUT, || {
+        // The swarm may not have removed the container yet.
+        let removed = asked.skep_output(&["volume", "rm", "kept"])?;
+        Ok((removed.code == 0).then_some(()))
+    })?;
+    let again = asked.skep_output(&["volume", "rm", "kept"])?;
+    ensure!(again.stderr.contains("no node has a volume kept"), "{again:?}");
+    Ok(())
+}
+
+/// A terminal session in the container: resized, interrupted, ended with an exit code.
+const TERMINAL: &str = r##"
+import fcntl, os, pty, select, struct, sys, termios, time
+child, terminal = pty.fork()
+if child == 0:
+    os.execvp(sys.argv[1], sys.argv[1:])
+seen = b""
+def enter(text):
+    os.write(terminal, text)
+def wait(text, again=b""):
+    global seen
+    end = time.monotonic() + 30
+    while text not in seen:
+        if select.select([terminal], [], [], 2)[0]:
+            seen += os.read(terminal, 4096)
+        elif time.monotonic() > end:
+            sys.exit(f"no {text!r}: {seen!r}")
+        else:
+            enter(again)
+    seen = seen.split(text, 1)[1]
+wait(b"# ")
+fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("HHHH", 33, 101, 0, 0))
+enter(b"until stty size | grep -q '^33 101'; do sleep 0.1; done; echo re''sized\n")
+wait(b"resized")
+enter(b"echo wait''ing; sleep 1000\n")
+wait(b"waiting")
+# The shell ignores it if it has not quite started the command.
+enter(b"\x03")
+wait(b"# ", again=b"\x03")
+enter(b"echo al''ive; exit 7\n")
+wait(b"alive")
+print("resized, interrupted, ended with", os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+"##;
+
+/// What a manager's clients see of a container, by any of its names.
+fn session(node: &Node, name: &str) -> Result<String> {
+    let script = format!(
+        r#"
+docker exec {name} hostname
+docker exec {name} sh -c 'echo out; echo wrong >&2; exit 7' 2> /dev/null || echo "exit $?"
+docker exec {name} sh -c 'echo out; echo wrong >&2' 2>&1 > /dev/null
+echo "half closed" | docker exec -i {name} tr a-z A-Z
+docker exec {name} no-such-program > /dev/null 2>&1 || echo "exit $?"
+docker exec {name} sh -c 'echo kept > /tmp/kept'
+docker cp {name}:/tmp/kept - | tar -xO
+docker inspect --format '{{{{.Id}}}} {{{{.State.Running}}}} {{{{json .NetworkSettings.Networks}}}}' {name}
+docker top {name} -eo pid,args | sed -n 2p
+docker stats --no-stream --format '{{{{.Container}}}}' {name} | wc -l
+docker port {name}
+docker diff {name} | grep /tmp/kept
+docker logs --tail 1 {name} 2>&1 | wc -l
+"#
+    );
+    let shown = shell(node, &script)?;
+    let host = node.docker_host();
+    let terminal = ["docker", "--host", &host, "exec", "-it", name, "sh"];
+    let typed = Command::new("python3")
+        .args(["-c", TERMINAL])
+        .args(terminal)
+        .output()?;
+    ensure!(typed.status.success(), "{}: {typed:?}", node.name());
+    Ok(format!("{shown}\n{}", String::from_utf8_lossy(&typed.stdout)))
+}
+
+fn alike(fixture: &Fixture) -> Result<()> {
+    let (tasks, asked) = begin(fixture)?;
+    let task = &tasks[0];
+    let wanted = session(fixture.node(task.node), &task.id)?;
+    for part in [
+        task.hostname(),
+        "exit 7",
+        "HALF CLOSED",
+        "exit 12",
+        "kept",
+        "ended with 7",
+    ] {
+        ensure!(wanted.contains(part), "no {part}: {wanted}");
+    }
+    for node in &fixture.cluster.nodes {
+        let got = session(node, "web.1")?;
+        ensure!(got == wanted, "{}:\n{got}\ninstead of\n{wanted}", node.name());
+    }
+    for name in [&task.name, &task.id, task.hostname()] {
+        let hostname = asked.docker_ok(&["exec", name, "hostname"])?;
+        ensure!(hostname == task.hostname(), "{name}: {hostname}");
+    }
+    let listed = asked.skep(&["ps"])?;
+    let row = [
+        task.hostname(),
+        "web.1",
+        fixture.node(task.node).name(),
+        "running",
+    ];
+    let mut rows = listed.lines().map(|line| line.split_whitespace().take(4));
+    ensure!(rows.any(|words| words.eq(row)), "{listed}");
+    // A task's id keeps referring to that task.
+    let id = task.name.rsplit('.').next().context("no id")?;
+    let slot = asked.docker_ok(&["inspect", "--format", "{{.Slot}}", id])?;
+    ensure!(slot == "1", "{slot}");
+    events(fixture, asked, task)?;
+    end(fixture)
+}
+
+/// Checks that the events on both nodes name the user, the action and the node.
+fn events(stage: &Fixture, asked: &Node, task: &TaskContainer) -> Result<()> {
+    let there = stage.node(task.node);
+    let since = shell(asked, "date +%s")?;
+    asked.docker_ok(&["exec", "web.1", "echo", "watched"])?;
+    for (node, command) in [(asked, "echo watched"), (there, "")] {
+        let until = shell(node, "date -d '+1 second' +%s")?;
+        let filters = ["--filter", "event=access", "--since", &since, "--until", &until];
+        let shown = node.docker_ok(&[&["events", "--format", "{{json .}}"], &filters[..]].concat())?;
+        let mut events = shown.lines().map(serde_json::from_str::<serde_json::Value>);
+        let told = events.any(|event| {
+            let event = event.unwrap_or_default();
+            let said = &event["Actor"]["Attributes"];
+            event["Actor"]["ID"] == task.id.as_str()
+                && said["name"] == task.name.as_str()
+                && said["request"] == "exec"
+                && said["node"] == there.name()
+                && said["from"] == asked.name()
+                && said["uid"] == "0"
+                && said["command"].as_str().unwrap_or("") == command
+        });
+        ensure!(told, "{}: {shown}", node.name());
+    }
+    Ok(())
+}
+
+fn much(stage: &Fixture) -> Result<()> {
+    let (_, asked) = begin(stage)?;
+    let directory: PathBuf = stage.cluster.logs().join("much");
+    std::fs::create_dir_all(&directory)?;
+    let script = format!(
+        r#"
+cd {}
+head -c 100M /dev/urandom > sent
+docker exec -i web.1 sh -c 'cat > /tmp/much' < sent
+docker exec web.1 cat /tmp/much | cmp - sent
+docker exec web.1 rm /tmp/much
+docker cp sent web.1:/tmp/copied
+docker cp web.1:/tmp/copied back
+cmp sent back
+rm sent back
+"#,
+        directory.display()
+    );
+    let begin = std::time::Instant::now();
+    shell(asked, &script)?;
+    println!("    100 MiB in and out, twice, in {:.1?}", begin.elapsed());
+    end(stage)
+}
+
+fn ended(stage: &Fixture) -> Result<()> {
+    let (tasks, asked) = begin(stage)?;
+    let error = asked.docker(&["rm", "--force", "web.1"])?.refused()?;
+    ensure!(
+        error.contains("the swarm removes its container by itself"),
+        "{error}"
+    );
+    // The task is killed when the attached client has received a line of its output.
+    let script = r#"heard=$(mktemp); docker attach --no-stdin web.1 > $heard &
+        until grep -q attached $heard; do kill -0 $!; docker exec web.1 sh -c 'echo attached > /proc/1/fd/1'; sleep 0.1; done
+        rm $heard; docker kill web.1 > /dev/null; wait $! || echo "ended with $?""#;
+    let said = shell(asked, script)?;
+    ensure!(said == "ended with 137", "{said}");
+    let mut id = tasks[0].id.clone();
+    for command in ["stop", "restart"] {
+        id = successor(asked, &id)?;
+        asked.docker_ok(&[command, "web.1"])?;
+    }
+    successor(asked, &id)?;
+    end(stage)
+}
+
+/// Waits until `web.1` is another container than `id`.
+fn successor(asked: &Node, id: &str) -> Result<String> {
+    let (next, _) = until("the next task", DEFAULT_TIMEOUT, || {
+        let format = "{{.Id}} {{.State.Running}}";
+        let shown = asked.docker_ok(&["inspect", "--type", "container", "--format", format, "web.1"])?;
+        let next = shown.strip_suffix(" true").filter(|next| *next != id);
+        Ok(Some(next.with_context(|| shown.clone())?.to_string()))
+    })?;
+    Ok(next)
+}
+
+fn plain(stage: &Fixture) -> Result<()> {
+    let (node, other) = (stage.node(1), stage.node(2));
+    let id = node.docker_ok(&[
+        "run", "--detach", "--name", "exporter", "busybox", "sleep", "1000",
+    ])?;
+    for name in ["exporter", &id] {
+        let error = other.docker(&["stop", name])?.refused()?;
+        ensure!(error.contains("No such container"), "{error}");
+    }
+    // A standalone container with a task's name takes precedence on its node.
+    stage.create("web", &["--constraint", "node.hostname==node2"], "1/1")?;
+    node.docker_ok(&["rename", "exporter", "web.1"])?;
+    let found = node.docker_ok(&["inspect", "--format", "{{.Id}}", "web.1"])?;
+    ensure!(found == id, "{found}");
+    node.docker_ok(&["rm", "--force", "web.1"])?;
+    let found = node.docker_ok(&["inspect", "--format", "{{.Name}}", "web.1"])?;
+    ensure!(found.starts_with("/web.1."), "{found}");
+    stage.remove(&["web"])
+}

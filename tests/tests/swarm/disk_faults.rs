@@ -1,0 +1,269 @@
+//! Tests a node whose state directory is full, read-only or damaged, or whose Docker Engine is down. The node must report the problem.
+//! New tasks must go to other nodes, and running tasks must continue.
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
+use skep_tests::small_disk::on_a_small_disk;
+use skep_tests::suite::Test;
+use skep_tests::{Node, swarm, until};
+
+use super::DEFAULT_TIMEOUT;
+use super::fixture::Fixture;
+
+pub const TESTS: &[Test<Fixture>] = &[
+    (
+        "a_worker_that_cannot_write_gets_no_tasks_until_it_can",
+        a_worker_that_cannot_write_gets_no_tasks_until_it_can,
+    ),
+    (
+        "a_manager_with_a_full_disk_waits_for_room",
+        a_manager_with_a_full_disk_waits_for_room,
+    ),
+    (
+        "a_manager_with_damaged_ledgers_loses_nothing",
+        a_manager_with_damaged_ledgers_loses_nothing,
+    ),
+    (
+        "a_node_without_docker_gets_no_tasks",
+        a_node_without_docker_gets_no_tasks,
+    ),
+];
+
+const ASSIGNMENT_CACHE: &str = "/var/lib/skep/ledger.pb";
+const DRIVER: &str = "/var/lib/skep/network/driver.json";
+const ON_NODE3: &str = "--constraint=node.hostname==node3";
+
+fn sh(node: &Node, script: &str) -> Result<String> {
+    node.exec(&["sh", "-ec", script])?.ok()
+}
+
+/// Waits until `docker node` shows the state, and a message with `reason` in it.
+fn wait_for_state(fixture: &Fixture, node: &Node, state: &str, reason: &str) -> Result<()> {
+    until(&format!("{state}: {reason}"), DEFAULT_TIMEOUT, || {
+        let rows = swarm::nodes(fixture.node(1))?;
+        let row = rows.iter().find(|[name, ..]| name == node.name());
+        ensure!(row.is_some_and(|[_, shown, _]| shown == state), "{rows:?}");
+        let format = "{{.Status.Message}}";
+        let message = fixture.docker(&["node", "inspect", "--format", format, node.name()])?;
+        ensure!(message.contains(reason), "{message:?}");
+        Ok(Some(()))
+    })?;
+    Ok(())
+}
+
+fn a_worker_that_cannot_write_gets_no_tasks_until_it_can(stage: &Fixture) -> Result<()> {
+    let node = stage.node(3);
+    swarm::demote(stage.node(1), node, DEFAULT_TIMEOUT)?;
+    stage.docker(&["network", "create", "--driver", "overlay", "disks"])?;
+    let before = stage.create("before", &[ON_NODE3, "--network=disks"], "1/1")?;
+    on_a_small_disk(node, 16, || {
+        wait_for_state(stage, node, "Ready", "")?;
+        sh(
+            node,
+            "cat /dev/zero >/var/lib/skep/fill || test -s /var/lib/skep/fill",
+        )?;
+        wait_for_state(
+            stage,
+            node,
+            "Unknown",
+            "the state directory /var/lib/skep is full",
+        )?;
+        let status = node.skep(&["status"])?;
+        ensure!(status.contains("/var/lib/skep is full"), "{status}");
+        let elsewhere = stage.create("elsewhere", &["--replicas=4"], "4/4")?;
+        ensure!(elsewhere.iter().all(|task| task.node != 3), "{elsewhere:?}");
+        ensure!(swarm::containers(&stage.cluster, "before")? == before);
+        let later = [
+            "service",
+            "create",
+            "--quiet",
+            "--detach",
+            "--name=later",
+            ON_NODE3,
+        ];
+        stage.docker(&[&later[..], &["--network=disks", "skep-test"]].concat())?;
+        until("the reason why a task waits", DEFAULT_TIMEOUT, || {
+            let format = "{{.CurrentState}} {{.Error}}";
+            let rows = stage.docker(&["service", "ps", "--no-trunc", "--format", format, "later"])?;
+            ensure!(
+                rows.starts_with("Pending") && rows.contains("1 node not available for new tasks"),
+                "{rows}"
+            );
+            Ok(Some(()))
+        })?;
+        // The node still stops the tasks that it is told to stop.
+        stage.remove(&["before", "elsewhere"])?;
+        sh(node, "rm /var/lib/skep/fill")?;
+        wait_for_state(stage, node, "Ready", "")?;
+        swarm::wait_for_replicas(stage.node(1), "later", "1/1", DEFAULT_TIMEOUT)?;
+        sh(node, "mount -o remount,ro /run/disk")?;
+        wait_for_state(
+            stage,
+            node,
+            "Unknown",
+            "the state directory /var/lib/skep is read-only",
+        )?;
+        sh(node, "mount -o remount,rw /run/disk")?;
+        wait_for_state(stage, node, "Ready", "")
+    })?;
+    stage.docker(&["node", "promote", node.name()])?;
+    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
+    stage.remove(&["later"])?;
+    stage.docker(&["network", "rm", "disks"])?;
+    Ok(())
+}
+
+/// Only its manager stops, and starts again by itself. The node and the swarm work on.
+fn a_manager_with_a_full_disk_waits_for_room(stage: &Fixture) -> Result<()> {
+    let node = stage.node(3);
+    let before = stage.create("before", &[ON_NODE3, "--publish=8126:80"], "1/1")?;
+    let large = stage.cluster.logs().join("large");
+    std::fs::write(&large, [b'x'; 500_000])?;
+    let large = large.display().to_string();
+    let mut names = Vec::new();
+    on_a_small_disk(node, 16, || {
+        // The agent has just started, which must not be reported as a fault of the other nodes.
+        let status = node.skep(&["status"])?;
+        ensure!(status.contains("3 of 3 answer"), "{status}");
+        swarm::wait_for_nodes(node, 3, DEFAULT_TIMEOUT)?;
+        let agent = node.agent()?.pid;
+        sh(
+            node,
+            "cat /dev/zero >/var/lib/skep/fill || test -s /var/lib/skep/fill",
+        )?;
+        // The log takes what fits into the pages that it has.
+        let (error, _) = until("the manager to stop", DEFAULT_TIMEOUT, || {
+            let name = format!("large{}", names.len());
+            stage.docker(&["config", "create", &name, &large])?;
+            names.push(name);
+            let listed = node.docker(&["node", "ls"])?;
+            Ok((!listed.success()).then_some(listed.stderr))
+        })?;
+        ensure!(error.contains("the disk is full"), "{error}");
+        let containers = node.docker_ok(&["ps", "--quiet", "--no-trunc"])?;
+        ensure!(containers.contains(&before[0].id), "{containers}");
+        // The manager may notice the full disk before the agent's regular check does.
+        until("the status to name the full disk", DEFAULT_TIMEOUT, || {
+            let status = node.skep(&["status"])?;
+            ensure!(
+                status.starts_with("failing: the state directory /var/lib/skep is full"),
+                "{status}"
+            );
+            Ok(Some(()))
+        })?;
+        let doctor = node.skep_output(&["doctor"])?.stdout;
+        ensure!(
+            doctor.starts_with("error disk: the disk of /var/lib/skep is full"),
+            "{doctor}"
+        );
+        wait_for_state(stage, node, "Unknown", "the disk is full")?;
+        stage.create("meanwhile", &["--replicas=2"], "2/2")?;
+        sh(node, "rm /var/lib/skep/fill")?;
+        until("the manager to be back", DEFAULT_TIMEOUT, || {
+            let services = node.docker(&["service", "ls", "--format", "{{.Name}}"])?;
+            Ok((services.success() && services.stdout.contains("meanwhile")).then_some(()))
+        })?;
+        swarm::wait_for_nodes(node, 3, DEFAULT_TIMEOUT)?;
+        ensure!(node.agent()?.pid == agent, "the agent was started anew");
+        ensure!(swarm::containers(&stage.cluster, "before")? == before);
+        Ok(())
+    })?;
+    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    stage.docker(&[&["config", "rm"], &names[..]].concat())?;
+    stage.remove(&["before", "meanwhile"])
+}
+
+/// Flips one bit in the middle.
+fn damage(node: &Node, file: &str) -> Result<()> {
+    let script = format!(
+        "at=$(($(stat -c %s {file}) / 2)); byte=$(od -An -tu1 -j$at -N1 {file})
+         printf \"\\\\$(printf %03o $((byte ^ 1)))\" | dd of={file} bs=1 seek=$at conv=notrunc status=none"
+    );
+    sh(node, &script).map(|_| ())
+}
+
+fn a_manager_with_damaged_ledgers_loses_nothing(stage: &Fixture) -> Result<()> {
+    let node = stage.node(3);
+    stage.docker(&["network", "create", "--driver", "overlay", "disks"])?;
+    let before = stage.create("before", &[ON_NODE3, "--network=disks"], "1/1")?;
+    node.stop_agent(Signal::SIGKILL)?;
+    damage(node, ASSIGNMENT_CACHE)?;
+    damage(node, DRIVER)?;
+    node.start_agent()?;
+    // The first request of all waits for the manager.
+    node.docker_ok(&["node", "ls"])?;
+    is_kept_aside(node, ASSIGNMENT_CACHE)?;
+    is_kept_aside(node, DRIVER)?;
+    swarm::wait_for_nodes(stage.node(1), 3, DEFAULT_TIMEOUT)?;
+    ensure!(swarm::containers(&stage.cluster, "before")? == before);
+    reaches_itself(node, &before[0].name)?;
+    // After a boot the containers are gone, and so is what the agent had in memory.
+    let twin = ["network", "inspect", "--format", "{{.ID}}", "disks"];
+    let known = node.engine(&twin)?.ok()?;
+    let process = ["inspect", "--format", "{{.State.Pid}}", &before[0].id];
+    let process = node.engine(&process)?.ok()?;
+    node.stop_agent(Signal::SIGKILL)?;
+    sh(node, &format!("kill -9 {process}"))?;
+    damage(node, DRIVER)?;
+    sh(node, "rm /run/skep/driver.json /var/lib/skep/network/*.damaged")?;
+    node.start_agent()?;
+    is_kept_aside(node, DRIVER)?;
+    let (after, _) = until("another task", DEFAULT_TIMEOUT, || {
+        let now = swarm::containers(&stage.cluster, "before")?;
+        Ok(now.into_iter().find(|task| *task != before[0]))
+    })?;
+    swarm::wait_for_replicas(stage.node(1), "before", "1/1", DEFAULT_TIMEOUT)?;
+    reaches_itself(node, &after.name)?;
+    ensure!(node.engine(&twin)?.ok()? == known, "the network was made anew");
+    sh(node, "rm /var/lib/skep/*.damaged /var/lib/skep/network/*.damaged")?;
+    stage.remove(&["before"])?;
+    stage.docker(&["network", "rm", "disks"])?;
+    Ok(())
+}
+
+/// Names resolve again once the node has reached its managers.
+fn reaches_itself(node: &Node, container: &str) -> Result<()> {
+    until("an answer by the service's name", DEFAULT_TIMEOUT, || {
+        Ok(Some(swarm::responding_hosts(
+            node,
+            container,
+            "http://before/",
+            1,
+        )?))
+    })?;
+    Ok(())
+}
+
+fn is_kept_aside(node: &Node, file: &str) -> Result<()> {
+    let status = node.skep(&["status"])?;
+    ensure!(status.contains(&format!("{file}.damaged")), "{status}");
+    Ok(())
+}
+
+fn a_node_without_docker_gets_no_tasks(stage: &Fixture) -> Result<()> {
+    let node = stage.node(3);
+    node.without_dockerd(|| {
+        wait_for_state(
+            stage,
+            node,
+            "Unknown",
+            "the Docker Engine of this node does not answer",
+        )?;
+        let create = [
+            "service",
+            "create",
+            "--quiet",
+            "--detach",
+            "--name=elsewhere",
+            "--replicas=3",
+        ];
+        stage.docker(&[&create[..], &["skep-test"]].concat())?;
+        swarm::wait_for_replicas(stage.node(1), "elsewhere", "3/3", DEFAULT_TIMEOUT)?;
+        let nodes = stage.docker(&["service", "ps", "--format", "{{.Node}}", "elsewhere"])?;
+        ensure!(!nodes.contains("node3"), "{nodes}");
+        Ok(())
+    })?;
+    wait_for_state(stage, node, "Ready", "")?;
+    stage.remove(&["elsewhere"])
+}

@@ -1,0 +1,198 @@
+//! Tests that the options of `docker service create` take effect in the container. Covers capabilities, limits, users, mounts, DNS and
+//! log drivers. An option that no node supports must be refused. `placement.rs` tests which node gets a task.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use skep_tests::suite::Test;
+use skep_tests::swarm::{self, TaskContainer};
+use skep_tests::{http, until};
+
+use super::DEFAULT_TIMEOUT;
+use super::fixture::Fixture;
+
+pub const TESTS: &[Test<Fixture>] = &[
+    (
+        "a_container_is_as_its_options_say",
+        a_container_is_as_its_options_say,
+    ),
+    (
+        "what_only_the_api_can_say_is_there_too",
+        what_only_the_api_can_say_is_there_too,
+    ),
+    (
+        "what_no_node_can_do_is_refused_at_once",
+        what_no_node_can_do_is_refused_at_once,
+    ),
+    (
+        "mounts_that_cannot_be_are_the_tasks_to_tell",
+        mounts_that_cannot_be_are_the_tasks_to_tell,
+    ),
+];
+
+fn inside(fixture: &Fixture, task: &TaskContainer, script: &str) -> Result<String> {
+    fixture
+        .node(task.node)
+        .docker_ok(&["exec", &task.id, "sh", "-c", script])
+}
+
+fn a_container_is_as_its_options_say(fixture: &Fixture) -> Result<()> {
+    let options = "--cap-drop ALL --cap-add CAP_NET_RAW --ulimit nofile=100:200 --sysctl net.ipv4.ip_unprivileged_port_start=7 \
+        --init --read-only --user 5:6 --group 7 --workdir /etc --tty --stop-signal SIGKILL --stop-grace-period 3s \
+        --dns 9.9.9.9 --dns-option timeout:3 --dns-search example.org --host db:10.9.8.7 \
+        --limit-memory 64m --limit-cpu 0.5 --limit-pids 50 --log-driver json-file --log-opt max-size=1m \
+        --container-label tier=test --hostname own --env A=b --no-healthcheck \
+        --mount type=tmpfs,target=/scratch,tmpfs-size=1048576,tmpfs-mode=1770 \
+        --mount type=bind,source=/etc,target=/host,readonly,bind-propagation=rprivate \
+        --mount type=volume,source=kept,target=/data,volume-label=l=m,volume-driver=local";
+    let mut arguments = vec!["service", "create", "--quiet", "--detach", "--name", "options"];
+    arguments.extend(options.split_whitespace());
+    arguments.extend(["busybox", "sleep", "1000"]);
+    fixture.docker(&arguments)?;
+    swarm::wait_for_replicas(fixture.node(1), "options", "1/1", DEFAULT_TIMEOUT)?;
+    let tasks = swarm::containers(&fixture.cluster, "options")?;
+    let task = tasks.first().context("no task")?;
+    let facts = [
+        ("grep CapBnd /proc/self/status", "CapBnd:\t0000000000002000"),
+        ("awk '/open files/ {print $4, $5}' /proc/1/limits", "100 200"),
+        ("cat /proc/sys/net/ipv4/ip_unprivileged_port_start", "7"),
+        ("id -u; id -g; pwd; hostname; echo $A", "5\n6\n/etc\nown\nb"),
+        ("id -G | tr ' ' '\\n' | grep 7", "7"),
+        ("awk '$2 == \"/\" {print substr($4, 1, 2)}' /proc/mounts", "ro"),
+        ("grep -o '10.9.8.7.*' /etc/hosts", "10.9.8.7\tdb"),
+        (
+            "grep -o 'example.org\\|timeout:3' /etc/resolv.conf | sort",
+            "example.org\ntimeout:3",
+        ),
+        (
+            "df -k /scratch | awk 'END {print $1, $2}'; stat -c %a /scratch",
+            "tmpfs 1024\n1770",
+        ),
+        (
+            "awk '$2 == \"/host\" {print substr($4, 1, 2)}' /proc/mounts; test -e /host/hostname && echo there",
+            "ro\nthere",
+        ),
+    ];
+    for (script, wanted) in facts {
+        let seen = inside(fixture, task, script)?.replace('\r', "");
+        ensure!(seen == wanted, "{script}: {seen:?}");
+    }
+    let node = fixture.node(task.node);
+    let format = "{{.HostConfig.Memory}} {{.HostConfig.NanoCpus}} {{.HostConfig.PidsLimit}} {{.HostConfig.Init}} {{.HostConfig.LogConfig.Type}} {{.HostConfig.LogConfig.Config}} {{.HostConfig.Dns}} {{.Config.Tty}} {{.Config.StopSignal}} {{index .Config.Labels \"tier\"}}";
+    let seen = node.docker_ok(&["inspect", "--format", format, &task.id])?;
+    ensure!(
+        seen == "67108864 500000000 50 true json-file map[max-size:1m] [9.9.9.9] true SIGKILL test",
+        "{seen}"
+    );
+    let label = node.docker_ok(&["volume", "inspect", "--format", "{{.Labels.l}}", "kept"])?;
+    ensure!(label == "m", "{label}");
+    fixture.remove(&["options"])?;
+    node.docker_ok(&["volume", "rm", "kept"])?;
+    Ok(())
+}
+
+/// The swarm's own log driver for services that name none.
+fn set_log_driver(fixture: &Fixture, driver: Value) -> Result<()> {
+    let swarm = http::get(fixture.node(1), "/swarm")?;
+    let mut spec = swarm["Spec"].clone();
+    spec["TaskDefaults"] = driver;
+    let path = format!("/swarm/update?version={}", swarm["Version"]["Index"]);
+    let response = http::request(fixture.node(1), "POST", &path, Some(&spec))?;
+    ensure!(response.status == 200, "{response:?}");
+    Ok(())
+}
+
+fn what_only_the_api_can_say_is_there_too(stage: &Fixture) -> Result<()> {
+    let driver = json!({"LogDriver": {"Name": "json-file", "Options": {"max-file": "2", "max-size": "9k"}}});
+    set_log_driver(stage, driver)?;
+    let spec = json!({
+        "Name": "strict",
+        "TaskTemplate": {
+            "ContainerSpec": {
+                "Image": "busybox", "Args": ["sleep", "1000"], "OomScoreAdj": 321, "StopSignal": "SIGKILL",
+                "Privileges": {
+                    "NoNewPrivileges": true, "Seccomp": {"Mode": "unconfined"}, "AppArmor": {"Mode": "disabled"},
+                },
+            },
+            "Resources": {"Limits": {"MemoryBytes": 33_554_432}, "SwapBytes": 1_048_576},
+        },
+    });
+    let answer = http::request(stage.node(1), "POST", "/services/create", Some(&spec))?;
+    ensure!(answer.status == 201, "{answer:?}");
+    swarm::wait_for_replicas(stage.node(1), "strict", "1/1", DEFAULT_TIMEOUT)?;
+    let tasks = swarm::containers(&stage.cluster, "strict")?;
+    let task = tasks.first().context("no task")?;
+    let seen = inside(
+        stage,
+        task,
+        "cat /proc/1/oom_score_adj; grep 'NoNewPrivs\\|Seccomp:' /proc/1/status",
+    )?;
+    ensure!(seen == "321\nNoNewPrivs:\t1\nSeccomp:\t0", "{seen:?}");
+    let format = "{{.HostConfig.MemorySwap}} {{.HostConfig.LogConfig}} {{.HostConfig.SecurityOpt}}";
+    let seen = stage
+        .node(task.node)
+        .docker_ok(&["inspect", "--format", format, &task.id])?;
+    println!("{seen}");
+    ensure!(seen.contains("{json-file map[max-file:2 max-size:9k]}"), "{seen}");
+    ensure!(seen.contains("apparmor=unconfined"), "{seen}");
+    set_log_driver(stage, json!({}))?;
+    stage.remove(&["strict"])
+}
+
+fn what_no_node_can_do_is_refused_at_once(stage: &Fixture) -> Result<()> {
+    let create = |container: Value| {
+        let spec = json!({"Name": "bad", "TaskTemplate": {"ContainerSpec": container}});
+        let answer = http::request(stage.node(2), "POST", "/services/create", Some(&spec))?;
+        Ok::<_, anyhow::Error>((answer.status, answer.message()?))
+    };
+    let (status, text) =
+        create(json!({"Image": "busybox", "Mounts": [{"Type": "cluster", "Target": "/a"}]}))?;
+    ensure!(status == 501 && text.contains("CSI"), "{text}");
+    let (status, text) = create(json!({"Image": "busybox", "Isolation": "hyperv"}))?;
+    ensure!(status == 501 && text.contains("Windows"), "{text}");
+    let error = stage.refused(&[
+        "service",
+        "create",
+        "--name",
+        "bad",
+        "--hostname",
+        "{{.Nothing}}",
+        "busybox",
+    ])?;
+    ensure!(error.contains("can't evaluate field Nothing"), "{error}");
+    ensure!(stage.docker(&["service", "ls", "--quiet"])?.is_empty());
+    Ok(())
+}
+
+/// A stack is deployed service by service, so a rejection would block the remaining services.
+fn mounts_that_cannot_be_are_the_tasks_to_tell(fixture: &Fixture) -> Result<()> {
+    let mounts = [
+        (
+            "missing",
+            "type=bind,source=/nowhere,target=/a",
+            "bind source path does not exist: /nowhere",
+        ),
+        (
+            "relative",
+            "type=volume,source=data,target=a",
+            "invalid mount target, must be an absolute path: a",
+        ),
+    ];
+    for (name, mount, _) in mounts {
+        let create = ["service", "create", "--detach", "--restart-condition", "none"];
+        // The second service also lacks its image. The mount error is reported before the image is pulled.
+        let image = if name == "missing" {
+            "busybox"
+        } else {
+            "no-such-image"
+        };
+        fixture.docker(&[&create[..], &["--name", name, "--mount", mount, image]].concat())?;
+    }
+    for (name, _, wanted) in mounts {
+        until("a rejected task", DEFAULT_TIMEOUT, || {
+            let error = fixture.docker(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", name])?;
+            ensure!(error.contains(wanted), "{error}");
+            Ok(Some(()))
+        })?;
+    }
+    fixture.remove(&["missing", "relative"])
+}

@@ -1,0 +1,185 @@
+//! Tests that a mistake in a label, a removed service or a restart of the gateway never opens what was protected.
+
+use anyhow::{Result, ensure};
+use skep_tests::suite::Test;
+use skep_tests::{swarm, until};
+
+use super::DEFAULT_TIMEOUT;
+use super::fixture::Fixture;
+
+pub const TESTS: &[Test<Fixture>] = &[
+    ("a_wrong_label_fails_closed", a_wrong_label_fails_closed),
+    ("an_invalid_rule_fails_closed", an_invalid_rule_fails_closed),
+    (
+        "a_removed_auth_service_fails_closed",
+        a_removed_auth_service_fails_closed,
+    ),
+    (
+        "a_hostname_counts_only_in_its_stack",
+        a_hostname_counts_only_in_its_stack,
+    ),
+    ("off_and_on_keeps_routes_closed", off_and_on_keeps_routes_closed),
+];
+
+const CREATE: &str = "service create --detach --no-resolve-image";
+
+fn words(line: &str) -> Vec<&str> {
+    line.split_whitespace().collect()
+}
+
+fn wait_for_finding(fixture: &Fixture, text: &str) -> Result<()> {
+    let found = until(text, DEFAULT_TIMEOUT, || {
+        // The command fails while the swarm has any error, but it still lists all findings.
+        let status = fixture
+            .node(1)
+            .skep(&["status", "-o", "json"])
+            .unwrap_or_else(|error| format!("{error:#}"));
+        ensure!(status.contains(text), "{status}");
+        Ok(Some(()))
+    });
+    found.map(drop)
+}
+
+fn a_wrong_label_fails_closed(stage: &Fixture) -> Result<()> {
+    let create = |options: &str| format!("{CREATE} --replicas 0 {options} skep-test");
+    for (command, expected) in [
+        (
+            create("--label skep.ingres.allow=10.0.0.0/8"),
+            "did you mean skep.ingress.allow?",
+        ),
+        (
+            create("--container-label skep.ingress.allow=10.0.0.0/8"),
+            "deploy.labels",
+        ),
+        (
+            create("--label skep.http.routers.a.middleware=auth"),
+            "skep.http.routers.a.middlewares?",
+        ),
+        (
+            create("--mount src=a,dst=/a,volume-label=skep.volume.backup=on"),
+            "no effect on a volume",
+        ),
+        (
+            "service update --detach --label-add skep.gateway.strikt=true skep-gateway".into(),
+            "skep.gateway.strict?",
+        ),
+        (
+            "create --label skep.ingress.allow=10.0.0.0/8 skep-test".into(),
+            "no effect on a plain container",
+        ),
+        (
+            "network create -d overlay --label skep.network.encrypt=always safe".into(),
+            "belongs on the swarm",
+        ),
+        (
+            "volume create --label skep.volume.backup=on".into(),
+            "belongs on a service",
+        ),
+        (
+            "node update --label-add skep.dns.adress=192.0.2.1 node2".into(),
+            "skep.dns.address?",
+        ),
+    ] {
+        let error = stage.node(1).docker(&words(&command))?.refused()?;
+        ensure!(error.contains(expected), "{command}: {error}");
+    }
+    stage.docker(&words(&create(
+        "--name outside --container-label traefik.enable=false --label skep.volume.pause=1min",
+    )))?;
+    wait_for_finding(stage, "ignores the container label traefik.enable")?;
+    stage.remove(&["outside"])
+}
+
+fn an_invalid_rule_fails_closed(stage: &Fixture) -> Result<()> {
+    let labels = [
+        "skep.http.port=80",
+        "skep.http.network=public",
+        "skep.http.routers.site.rule=Host(`g`)",
+        r"skep.http.routers.admin.rule=Host(`g`) && PathRegexp(`^/admin/[\w-.]*`)",
+        "skep.http.routers.admin.middlewares=lan",
+        "skep.http.middlewares.lan.ipallowlist.sourcerange=203.0.113.0/24",
+    ];
+    stage.create("site", 1, &labels, &[])?;
+    stage.wait_for("http://g/", 200)?;
+    stage.wait_for("http://g/admin/x", 403)?;
+    let invalid = "skep.http.routers.admin.rule=Host(`g`) && PathRegexp(`^/admin/(`)";
+    stage.docker(&["service", "update", "--detach", "--label-add", invalid, "site"])?;
+    stage.wait_for("http://g/admin/x", 503)?;
+    wait_for_finding(stage, "service site: router admin is closed")?;
+    stage.remove(&["site"])
+}
+
+fn a_removed_auth_service_fails_closed(fixture: &Fixture) -> Result<()> {
+    let create = |stack: &str, name: &str, options: &str| {
+        fixture.docker(&words(&format!(
+            "{CREATE} --name {stack}_{name} --label com.docker.stack.namespace={stack} --network name=public,alias={name} {options} skep-test"
+        )))
+    };
+    for stack in ["own", "guest"] {
+        let labels = format!(
+            "--label skep.http.port=80 --label skep.http.routers.{stack}.middlewares=auth \
+             --label skep.http.middlewares.auth.forwardauth.address=http://auth/"
+        );
+        create(stack, "web", &labels)?;
+    }
+    // Without a task, `own_auth` admits nobody. `shared_auth` admits everybody.
+    create("own", "auth", "--replicas 0")?;
+    create("shared", "auth", "")?;
+    swarm::wait_for_replicas(fixture.node(1), "own_web", "1/1", DEFAULT_TIMEOUT)?;
+    fixture.wait_for("http://own-web/", 500)?;
+    fixture.remove(&["own_auth"])?;
+    fixture.wait_for("http://guest-web/", 200)?;
+    fixture.wait_for("http://own-web/", 503)?;
+    wait_for_finding(fixture, "service own_web: router own is closed")?;
+    fixture.remove(&["own_web", "guest_web", "shared_auth"])
+}
+
+fn a_hostname_counts_only_in_its_stack(stage: &Fixture) -> Result<()> {
+    let create = |stack: &str, name: &str, options: &str| {
+        let service = format!("{stack}_{name}");
+        stage.docker(&words(&format!(
+            "{CREATE} --name {service} --label com.docker.stack.namespace={stack} --network public {options} skep-test"
+        )))?;
+        swarm::wait_for_replicas(stage.node(1), &service, "1/1", DEFAULT_TIMEOUT)
+    };
+    create("home", "auth", "--hostname sso.home.test")?;
+    // A template hides the name from the managers' lookup.
+    create("rogue", "auth", "--hostname sso{{.Task.Slot}}.external.test")?;
+    for (name, host) in [("inner", "sso.home.test"), ("outer", "sso1.external.test")] {
+        let labels = format!(
+            "--label skep.http.port=80 --label skep.http.routers.{name}.middlewares={name} \
+             --label skep.http.middlewares.{name}.forwardauth.address=http://{host}/"
+        );
+        create("home", name, &labels)?;
+    }
+    stage.wait_for("http://home-inner/", 200)?;
+    stage.wait_for("http://home-outer/", 500)?;
+    stage.remove(&["home_auth"])?;
+    stage.wait_for("http://home-inner/", 503)?;
+    stage.remove(&["home_inner", "home_outer", "rogue_auth"])
+}
+
+fn off_and_on_keeps_routes_closed(fixture: &Fixture) -> Result<()> {
+    let gateway = |node: usize, line: &str| fixture.node(node).skep(&words(&format!("gateway {line}")));
+    let spec = || fixture.docker(&["service", "inspect", "--format", "{{json .Spec}}", "skep-gateway"]);
+    let labels = [
+        "traefik.http.routers.hidden.rule=Host(`hidden`)",
+        "traefik.http.services.hidden.loadbalancer.server.port=80",
+    ];
+    fixture.create("hidden", 1, &labels, &[])?;
+    gateway(1, "on --strict")?;
+    gateway(1, "middleware set office ipallowlist.sourcerange=203.0.113.0/24")?;
+    let before = spec()?;
+    gateway(1, "off")?;
+    swarm::wait_for_removal(&fixture.cluster, "skep-gateway", DEFAULT_TIMEOUT)?;
+    ensure!(gateway(2, "on --dry-run")?.contains("the gateway is strict"));
+    ensure!(!gateway(2, "on --dry-run --reset")?.contains("the gateway is strict"));
+    ensure!(gateway(2, "middleware ls")?.contains("office"));
+    gateway(2, "on")?;
+    fixture.wait_for("http://hidden/", 404)?;
+    let after = spec()?;
+    ensure!(before == after, "{before}\n{after}");
+    gateway(1, "on --strict=false")?;
+    fixture.wait_for("http://hidden/", 200)?;
+    fixture.remove(&["hidden"])
+}
