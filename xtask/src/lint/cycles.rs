@@ -1,4 +1,4 @@
-//! Checks that there are no import cycles among the files of a crate, so that each crate can be read from the bottom up.
+//! Checks that a crate has no import cycles between files or between folders, so that it can be read from the bottom up.
 //!
 //! File A imports file B if A names something that B defines. `mod child;`, re-exports and tests do not count.
 
@@ -16,22 +16,58 @@ pub fn run(folder: &Path, files: &[String]) -> Result<()> {
         |file: &&String| file.contains("src/") && (file.ends_with("/lib.rs") || file.ends_with("/main.rs"));
     let mut found = Vec::new();
     for root in files.iter().filter(is_root) {
-        found.extend(circles(&modules::imports(root, &read)?));
+        let imports = modules::imports(root, &read)?;
+        found.extend(cycles(&imports));
+        found.extend(cycles(&between_folders(&imports)));
     }
     if !found.is_empty() {
         bail!(
-            "files import each other. Move what both need into a file that imports neither:\n{}",
+            "files or folders import each other. Move what both need into a module that imports neither:\n{}",
             found.join("\n")
         );
     }
     Ok(())
 }
 
+/// Turns the imports between files into imports between sibling folders. The file `foo.rs` belongs to the folder `foo/`.
+fn between_folders(imports: &Imports) -> Imports {
+    let files: BTreeSet<&String> = imports
+        .keys()
+        .chain(imports.values().flat_map(BTreeMap::keys))
+        .collect();
+    let is_folder = |dir: &String| files.iter().any(|file| file.starts_with(dir));
+    let mut folders = Imports::new();
+    for (from, targets) in imports {
+        for to in targets.keys() {
+            let siblings = ancestors(from).zip(ancestors(to)).find(|(a, b)| a != b);
+            if let Some((a, b)) = siblings.filter(|(a, b)| is_folder(a) && is_folder(b)) {
+                let import = format!(
+                    "{} uses {}",
+                    from.trim_start_matches(&a),
+                    to.trim_start_matches(&b)
+                );
+                folders.entry(a).or_default().entry(b).or_default().insert(import);
+            }
+        }
+    }
+    folders
+}
+
+/// Returns `a/`, `a/b/` and `a/b/c/` for `a/b/c.rs`.
+fn ancestors(file: &str) -> impl Iterator<Item = String> {
+    file.trim_end_matches(".rs")
+        .split('/')
+        .scan(String::new(), |path, name| {
+            *path += &format!("{name}/");
+            Some(path.clone())
+        })
+}
+
 /// Describes each group of files that all reach each other, with the imports inside the group.
-fn circles(imports: &Imports) -> Vec<String> {
+fn cycles(imports: &Imports) -> Vec<String> {
     let reach: BTreeMap<_, _> = imports
         .keys()
-        .map(|file| (file, reached(imports, file)))
+        .map(|file| (file, reachable(imports, file)))
         .collect();
     let reaches = |from: &String, to: &String| reach.get(from).is_some_and(|files| files.contains(to));
     let group_of = |file| {
@@ -43,7 +79,7 @@ fn circles(imports: &Imports) -> Vec<String> {
     };
     let groups: BTreeSet<BTreeSet<&String>> = imports.keys().map(group_of).collect();
     let describe = |group: &BTreeSet<&String>| {
-        let mut text = format!("a circle of {} files", group.len());
+        let mut text = format!("a cycle of {}", group.len());
         for from in group {
             for (to, names) in imports[*from].iter().filter(|(to, _)| group.contains(to)) {
                 let names = Vec::from_iter(names.iter().map(String::as_str)).join(", ");
@@ -60,7 +96,7 @@ fn circles(imports: &Imports) -> Vec<String> {
 }
 
 /// The files that `start` imports, directly or through others.
-fn reached<'a>(imports: &'a Imports, start: &'a String) -> BTreeSet<&'a String> {
+fn reachable<'a>(imports: &'a Imports, start: &'a String) -> BTreeSet<&'a String> {
     let (mut seen, mut open) = (BTreeSet::new(), vec![start]);
     while let Some(file) = open.pop() {
         let next = imports.get(file).into_iter().flat_map(BTreeMap::keys);
@@ -81,13 +117,32 @@ mod tests {
             "src/b.rs" => Ok(b.to_string()),
             other => bail!("no file {other}"),
         };
-        circles(&modules::imports("src/lib.rs", &read).unwrap())
+        cycles(&modules::imports("src/lib.rs", &read).unwrap())
     }
 
     const A_NEEDS_B: &str = "use crate::b::B; pub struct A(B); pub fn make() {}";
 
     #[test]
-    fn a_circle_is_found_however_the_name_is_reached() {
+    fn folders_may_not_import_each_other_even_through_different_files() {
+        let cycles_of = |edges: &[(&str, &str)]| {
+            let import = |(from, to): &(&str, &str)| {
+                (
+                    from.to_string(),
+                    BTreeMap::from([(to.to_string(), BTreeSet::new())]),
+                )
+            };
+            let imports: Imports = edges.iter().map(import).collect();
+            assert_eq!(cycles(&imports), [""; 0]);
+            cycles(&between_folders(&imports))
+        };
+        let a_to_b = ("src/a/x.rs", "src/b/x.rs");
+        assert_eq!(cycles_of(&[a_to_b, ("src/b/y.rs", "src/a/y.rs")]).len(), 1);
+        assert_eq!(cycles_of(&[a_to_b, ("src/b.rs", "src/a.rs")]).len(), 1);
+        assert_eq!(cycles_of(&[a_to_b, ("src/b/y.rs", "src/b/x.rs")]), [""; 0]);
+    }
+
+    #[test]
+    fn a_cycle_is_found_however_the_name_is_reachable() {
         for b in [
             "use super::a::A; pub struct B(A);",
             "use crate::{a::{A as Other}}; pub struct B(Other);",
@@ -97,8 +152,8 @@ mod tests {
             "pub struct B; fn f() { use crate::a::A; }",
             "pub struct B; fn f() { println!(\"{}\", crate::a::A::new()); }",
         ] {
-            let circle = "a circle of 2 files\n  src/a.rs -> src/b.rs: B\n  src/b.rs -> src/a.rs: A";
-            assert_eq!(cycles_in("pub use a::*;", A_NEEDS_B, b), [circle], "{b}");
+            let cycle = "a cycle of 2\n  src/a.rs -> src/b.rs: B\n  src/b.rs -> src/a.rs: A";
+            assert_eq!(cycles_in("pub use a::*;", A_NEEDS_B, b), [cycle], "{b}");
         }
     }
 

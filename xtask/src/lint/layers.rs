@@ -46,7 +46,7 @@ const DEVELOPMENT: &[&str] = &[
 pub fn run() -> Result<()> {
     let mut command = step::cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"]);
     let text = command::run(&mut command, Duration::from_secs(60))?.ok()?;
-    let wrong = wrong_arrows(&serde_json::from_str(&text)?)?;
+    let wrong = violations(&serde_json::from_str(&text)?)?;
     if !wrong.is_empty() {
         bail!(
             "a crate may depend only on crates of lower layers (see LAYERS in {}):\n  {}",
@@ -61,7 +61,7 @@ fn layer(name: &str) -> Option<usize> {
     LAYERS.iter().position(|layer| layer.contains(&name))
 }
 
-fn wrong_arrows(metadata: &Value) -> Result<Vec<String>> {
+fn violations(metadata: &Value) -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     for package in metadata["packages"]
         .as_array()
@@ -77,7 +77,7 @@ fn wrong_arrows(metadata: &Value) -> Result<Vec<String>> {
         };
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
             let to = dependency["name"].as_str().unwrap_or_default();
-            // Tests may look across.
+            // Dev-dependencies may cross layers.
             let ours = to.starts_with("skep") && dependency["kind"] != "dev";
             if ours && layer(to).is_none_or(|other| other >= own) {
                 wrong.push(format!("{name} -> {to}"));
@@ -93,14 +93,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_an_arrow_of_the_table_passes() {
+    fn only_a_dependency_on_a_lower_layer_passes() {
         let metadata = json!({"packages": [
             {"name": "skep-node", "dependencies": [{"name": "skep-dns", "kind": null}, {"name": "tokio", "kind": null}]},
             {"name": "skep-dns", "dependencies": [
                 {"name": "skep-manager", "kind": null}, {"name": "skep-tests", "kind": "dev"}]},
             {"name": "skep-new", "dependencies": []},
         ]});
-        let wrong = wrong_arrows(&metadata).unwrap();
+        let wrong = violations(&metadata).unwrap();
         assert_eq!(
             wrong,
             ["skep-dns -> skep-manager", "skep-new is not in the table"]
