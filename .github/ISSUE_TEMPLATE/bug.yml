@@ -1,5 +1,5 @@
 name: Bug report
-description: Skep does something wrong, or differs from Docker Swarm where docs/differences.md does not say so.
+description: Skep does something wrong, or differs from Docker Swarm where docs/reference/differences-from-swarm.md does not say so.
 labels: [bug]
 body:
   - type: markdown

@@ -1,4 +1,4 @@
-# Tests a tag that `cargo xtask release` has set, makes its files again, and attaches them to a draft release. See docs/release.md.
+# Tests a tag that `cargo xtask release` has set, makes its files again, and attaches them to a draft release. See docs/contributing/release.md.
 name: Release
 
 on:

@@ -18,7 +18,7 @@ groups:
           summary: The swarm takes no changes and replaces no tasks, because it has no leader
           description: >-
             Containers go on. Start the managers that are down: more than half of all managers must answer. 'skep status' on a manager names those
-            that do not. If they will not return, see docs/recovery.md.
+            that do not. If they will not return, see docs/guides/disaster-recovery.md.
       - alert: SkepManagersAtTheLimit
         expr: >-
           max(skep_managers_spare) == 0 and max(skep_managers_answering) < max(skep_managers) and max(skep_raft_has_leader) == 1

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Adds coverage counters to the crates that are fuzzed. Cargo calls this in place of rustc for the crates of this workspace
-# (RUSTC_WORKSPACE_WRAPPER), so all other crates are shared with the ordinary build. See docs/testing.md.
+# (RUSTC_WORKSPACE_WRAPPER), so all other crates are shared with the ordinary build. See docs/contributing/testing.md.
 set -eu
 
 case " $* " in

@@ -150,7 +150,7 @@ pub fn wait_for_nodes(node: &impl Docker, count: usize, deadline: Duration) -> R
     Ok(took)
 }
 
-/// Waits until `skep status` on the node names a fault, by its name in docs/troubleshooting.md.
+/// Waits until `skep status` on the node names a fault, by its name in docs/reference/troubleshooting.md.
 pub fn wait_for_finding(node: &Node, name: &str, deadline: Duration) -> Result<Duration> {
     let ((), took) = wait::until(&format!("the finding {name}"), deadline, || {
         let response: Value = serde_json::from_str(&node.skep(&["status", "--output", "json"])?)?;

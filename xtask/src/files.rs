@@ -59,6 +59,20 @@ pub fn tracked() -> Result<Vec<String>> {
     Ok(files)
 }
 
+/// Resolves a relative link in the file `from` to a path from the root of the repository.
+pub fn resolve(from: &str, link: &str) -> String {
+    let mut path: Vec<&str> = from.split('/').collect();
+    path.pop();
+    for name in link.split('/') {
+        match name {
+            ".." => drop(path.pop()),
+            "." | "" => {}
+            _ => path.push(name),
+        }
+    }
+    path.join("/")
+}
+
 /// The text of a Rust file's `//!` lines; empty if it has none.
 fn header(text: &str) -> String {
     let lines = text.lines().map_while(|line| line.strip_prefix("//!"));

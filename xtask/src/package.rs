@@ -13,6 +13,7 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::{command, target_dir, workspace};
 
 use crate::architecture::{Architecture, Program};
+use crate::files::resolve;
 use crate::setup::{self, Purpose};
 use crate::{build_agent, build_ebpf, step};
 
@@ -199,11 +200,16 @@ fn doc_pages(root: &Path) -> Result<Vec<String>> {
     let mut pages = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "SECURITY.md"]
         .map(String::from)
         .to_vec();
-    for entry in fs::read_dir(root.join("docs")).context("read docs")? {
-        let name = entry.context("read docs")?.file_name();
-        let name = name.to_string_lossy();
-        if name.ends_with(".md") {
-            pages.push(format!("docs/{name}"));
+    let mut dirs = vec!["docs".to_string()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(root.join(&dir)).with_context(|| format!("read {dir}"))? {
+            let name = entry.with_context(|| format!("read {dir}"))?.file_name();
+            let path = format!("{dir}/{}", name.to_string_lossy());
+            if root.join(&path).is_dir() {
+                dirs.push(path);
+            } else if path.ends_with(".md") {
+                pages.push(path);
+            }
         }
     }
     pages.sort();
@@ -218,11 +224,7 @@ fn strip_dead_links(text: &str, page: &str, pages: &[String]) -> String {
         output.push_str(before);
         let (target, tail) = after.split_once(')').unwrap_or((after, ""));
         let path = target.split('#').next().unwrap_or_default();
-        let path = match (page.starts_with("docs/"), path.strip_prefix("../")) {
-            (true, Some(above)) => above.to_string(),
-            (true, None) => format!("docs/{path}"),
-            (false, _) => path.to_string(),
-        };
+        let path = resolve(page, path);
         let is_live = target.contains("://") || target.starts_with('#') || pages.contains(&path);
         match output.rfind('[') {
             Some(begin) if !is_live => {

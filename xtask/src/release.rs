@@ -1,5 +1,5 @@
 //! `cargo xtask release VERSION`: checks that a release may be made, commits the version, makes all files, and sets the tag.
-//! If the tag exists already, the command makes only the files again. `docs/release.md` is the manual.
+//! If the tag exists already, the command makes only the files again. `docs/contributing/release.md` is the manual.
 //!
 //! All work happens in a temporary checkout (`release/git.rs`). The branch, the tag and `target/dist/VERSION` change only after the
 //! last file is made. A failed run leaves the checkout, so that the next run need not compile everything again.

@@ -47,7 +47,7 @@ const TARGET_NAMES: [&str; TARGETS.len() + 2] = [
     MACHINES,
 ];
 const TEST_MEMORY: &str = "6G";
-/// The smallest host that `docs/install.md` allows.
+/// The smallest host that `docs/guides/install.md` allows.
 const SWARM_MEMORY: &str = "512M";
 
 /// What to run.

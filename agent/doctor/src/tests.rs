@@ -1,4 +1,4 @@
-//! Tests that `docs/troubleshooting.md` explains exactly the findings that the agent, `skep doctor` and the fault rules can report.
+//! Tests that `docs/reference/troubleshooting.md` explains exactly the findings that the agent, `skep doctor` and the fault rules can report.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -63,6 +63,6 @@ fn the_page_explains_every_finding() {
         found.extend(names(&std::fs::read_to_string(root.join(rules)).unwrap()));
     }
     assert!(found.contains("bpffs") && found.contains("network"), "{found:?}");
-    let page = std::fs::read_to_string(root.join("docs/troubleshooting.md")).unwrap();
+    let page = std::fs::read_to_string(root.join("docs/reference/troubleshooting.md")).unwrap();
     assert_eq!(explained(&page), found);
 }

@@ -49,7 +49,7 @@ pub fn swarm_mode_message(socket: &Path) -> String {
     format!(
         "the Docker Engine at {} is in Swarm mode, which Skep replaces. `skep migrate plan` shows how to move it. Do not \
          leave that swarm before: on the last manager, this deletes all services, secrets and configs. More: \
-         /usr/share/doc/skep/docs/move.md",
+         /usr/share/doc/skep/docs/guides/migrate-from-swarm.md",
         socket.display()
     )
 }

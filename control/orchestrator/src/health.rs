@@ -1,6 +1,6 @@
 //! Detects health issues in the swarm. Each rule has a condition, a message and a remedy. `skep status`, `skep doctor`, `skep explain`, alerts, the dashboard and the metrics all use these rules, so they always agree.
 //!
-//! To add a rule, write a function in this file (for volumes: in a submodule), list it in `RULES`, and explain its name in `docs/troubleshooting.md`.
+//! To add a rule, write a function in this file (for volumes: in a submodule), list it in `RULES`, and explain its name in `docs/reference/troubleshooting.md`.
 
 mod replication;
 mod volumes;

@@ -86,7 +86,7 @@ impl Entry<'_> {
         let Some(label) = find(key) else {
             return Err(match suggestion(key) {
                 Some(known) => format!("unknown label {key} (did you mean {known}?)"),
-                None => format!("unknown label {key} (docs/labels.md lists all labels)"),
+                None => format!("unknown label {key} (docs/reference/labels.md lists all labels)"),
             });
         };
         if self.scope.is_among(label.scopes) {

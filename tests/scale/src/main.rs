@@ -1,5 +1,5 @@
 //! The program behind `cargo xtask bench scale`. It runs three real managers and thousands of light nodes on the loopback interface,
-//! puts load on them through the Docker API, and prints its figures as JSON. `docs/scale.md` explains the figures.
+//! puts load on them through the Docker API, and prints its figures as JSON. `docs/contributing/scale.md` explains the figures.
 //!
 //! The only argument is a [`measure::Load`] as JSON. The program starts copies of itself for the managers and the nodes.
 //!

@@ -170,7 +170,7 @@ fn readdress(world: &mut World) -> Result<()> {
     if is_off { node.start_agent() } else { Ok(()) }
 }
 
-/// All managers go, and a backup comes back on some host, by the steps of docs/recovery.md.
+/// All managers go, and a backup comes back on some host, by the steps of docs/guides/swarm-backup.md.
 fn restore(world: &mut World, managers: &[usize], workers: &[usize]) -> Result<()> {
     let host = world.with(&[Manager, Outside])[0];
     let (saver, node) = (world.node(managers[0]), world.node(host));

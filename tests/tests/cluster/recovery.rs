@@ -1,4 +1,4 @@
-//! Tests the procedures in docs/recovery.md for changed addresses and lost hosts. Covers `skep swarm reconnect`, `skep backup` and
+//! Tests the procedures in docs/guides/disaster-recovery.md for changed addresses and lost hosts. Covers `skep swarm reconnect`, `skep backup` and
 //! `restore`, and copying the state directory to another host. These tests reuse the cluster of `autolock_quorum.rs`.
 
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! Searches for faults on real clusters: `cargo xtask test faults [--seed N] [--minutes M]`. `docs/testing.md` says what is checked.
+//! Searches for faults on real clusters: `cargo xtask test faults [--seed N] [--minutes M]`. `docs/contributing/testing.md` says what is checked.
 //!
 //! `schedule.rs` turns a seed into waves of faults, and `run.rs` plays them with `inject.rs`. Meanwhile, `registers.rs`, `services.rs` and `traffic.rs` are the clients. `linearizability.rs` and `health_checks.rs` check the result, and `planted.rs` tests these checks.
 

@@ -9,7 +9,7 @@ use crate::run::Run;
 use crate::schedule::{Fault, Kind};
 
 #[test]
-#[ignore = "takes a minute; see docs/testing.md"]
+#[ignore = "takes a minute; see docs/contributing/testing.md"]
 fn planted_faults_are_reported() -> Result<()> {
     let mut run = Run::start(3, 0, 0)?;
 

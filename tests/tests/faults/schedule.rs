@@ -144,7 +144,7 @@ impl Fault {
             .any(|part| other.kind.needs().contains(part));
         meet && kinds.iter().all(|kind| kind.drops_packets())
             || self.place == other.place && need_the_same
-            // Most clocks must be right, see docs/decisions.md.
+            // Most clocks must be right, see docs/contributing/decisions.md.
             || kinds.iter().all(|kind| matches!(kind, Kind::Clock(_)))
     }
 }

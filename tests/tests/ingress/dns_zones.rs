@@ -290,9 +290,9 @@ fn names_follow_services_and_nodes(stage: &Fixture) -> Result<()> {
     Ok(())
 }
 
-/// With the lines of docs/dns.md.
+/// With the lines of docs/guides/dns.md.
 fn a_name_server_in_front_forwards_the_zone(fixture: &Fixture) -> Result<()> {
-    let docs = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/dns.md"))?;
+    let docs = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/dns.md"))?;
     let lines = docs.lines().map(str::trim);
     let lines = lines.filter(|line| line.starts_with("server=/") || line.starts_with("rebind-domain-ok="));
     let lines: Vec<&str> = lines.collect();

@@ -1,4 +1,4 @@
-//! Installs Skep from a signed apt repository, with the commands in docs/install.md. apt must refuse a changed package.
+//! Installs Skep from a signed apt repository, with the commands in docs/guides/install.md. apt must refuse a changed package.
 //!
 //! `SKEP_REPOSITORY` names the folder. `cargo xtask test machines` makes one, and the folder `repository/` of a release works, too.
 
@@ -10,7 +10,7 @@ use skep_tests::{Machine, command, until};
 use super::DEFAULT_TIMEOUT;
 
 /// The page that users follow.
-const PAGE: &str = include_str!("../../../docs/install.md");
+const PAGE: &str = include_str!("../../../docs/guides/install.md");
 const URL: &str = "http://127.0.0.1:8099";
 
 /// The machine cannot reach Debian's mirror, and nobody answers apt's questions. Python comes with firewalld.
@@ -65,11 +65,11 @@ fn commands() -> Result<String> {
     let block: Vec<&str> = lines.skip_while(Option::is_none).map_while(|line| line).collect();
     ensure!(
         block.last() == Some(&"apt install skep"),
-        "docs/install.md begins with other commands: {block:?}"
+        "docs/guides/install.md begins with other commands: {block:?}"
     );
     let key = block[0]
         .split(' ')
         .find_map(|word| word.strip_suffix("/skep.asc"));
-    let published = key.context("the first command in docs/install.md downloads no key")?;
+    let published = key.context("the first command in docs/guides/install.md downloads no key")?;
     Ok(block.join("\n").replace(published, URL))
 }

@@ -1,4 +1,4 @@
-//! Tests moving from Docker Swarm to Skep and back, with the commands in docs/move-by-hand.md. Nothing may change before the user asks
+//! Tests moving from Docker Swarm to Skep and back, with the commands in docs/guides/migrate-manually.md. Nothing may change before the user asks
 //! for it. Secrets, configs and volume data must survive. Purging the package must leave nothing behind.
 
 use anyhow::{Context, Result, ensure};
@@ -20,13 +20,13 @@ pub const BACK: &[Test<Fixture>] = &[
 ];
 
 /// The page that users follow.
-const PAGE: &str = include_str!("../../../docs/move-by-hand.md");
+const PAGE: &str = include_str!("../../../docs/guides/migrate-manually.md");
 
 /// The commands of one step of the page, as a script.
 fn step(heading: &str) -> Result<String> {
     let begin = PAGE
         .find(heading)
-        .with_context(|| format!("docs/move-by-hand.md has no {heading:?}"))?;
+        .with_context(|| format!("docs/guides/migrate-manually.md has no {heading:?}"))?;
     let section = PAGE[begin + heading.len()..]
         .split("\n## ")
         .next()
@@ -92,7 +92,7 @@ fn installation_leaves_dockers_own_swarm_alone(fixture: &Fixture) -> Result<()> 
     ensure!(
         output.contains("is in Swarm mode")
             && output.contains("deletes all services")
-            && output.contains("move.md"),
+            && output.contains("migrate-from-swarm.md"),
         "{output}"
     );
     ensure!(task(machine)? == before, "the installation replaced a task");

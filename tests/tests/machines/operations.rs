@@ -40,7 +40,7 @@ pub const TESTS: &[Test<Fixture>] = &[
 ];
 
 const INTERVAL: Duration = Duration::from_millis(20);
-const OPERATIONS: &str = include_str!("../../../docs/operations.md");
+const OPERATIONS: &str = include_str!("../../../docs/guides/cron-jobs.md");
 /// The max bytes that Skep may use on a machine with 1 GB, including kernel maps.
 const MAX_MEMORY: u64 = 80 << 20;
 

@@ -1,7 +1,7 @@
 //! Tests the live page in a headless Chromium, with fixed data (`swarm.mjs`) instead of a swarm. The test cases are in `cases.mjs`.
 //!
 //! The test saves a screenshot of every page in `target/pages/`. When the page's look changes, copy `readme.png` from there to
-//! `docs/images/live-page.png`. To view the pages in a browser, run `node tests/tests/pages/server.mjs`.
+//! `docs/images/dashboard.png`. To view the pages in a browser, run `node tests/tests/pages/server.mjs`.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Simulates whole swarms with faults, each from one seed. The agents are the real ones, without their data plane. `docs/testing.md`
+//! Simulates whole swarms with faults, each from one seed. The agents are the real ones, without their data plane. `docs/contributing/testing.md`
 //! says what is checked, and how to repeat a seed.
 //!
 //! In reading order: `scenario.rs` (the course of a seed), `world`, `faults`, the clients (`counter`, `services`, `operator`), `checks` and `health`. Below them are the simulated parts: `host`, `engine`, `network` and `kernel`. `runner` gives each seed its own process.

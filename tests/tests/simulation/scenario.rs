@@ -188,7 +188,7 @@ impl Scenario {
         assert!(is_healthy, "the swarm does not recover: {obstacle}");
     }
 
-    /// The other managers are up meanwhile. Otherwise, Skep promises only that no write is lost silently (`docs/recovery.md`).
+    /// The other managers are up meanwhile. Otherwise, Skep promises only that no write is lost silently (`docs/guides/disaster-recovery.md`).
     async fn roll_back(&self, host: HostId) {
         tracing::info!(host, "FAULT a disk goes back to yesterday");
         let raft_id = checks::raft_status(host).expect("the manager runs").raft_id;

@@ -164,7 +164,7 @@ fn its_own_update_fails_no_request(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-/// Moves the ports from another service to the gateway and back, with the commands in `docs/gateway.md`. A change of ports replaces a service's tasks, so nothing responds until the first new task runs.
+/// Moves the ports from another service to the gateway and back, with the commands in `docs/guides/migrate-from-traefik.md`. A change of ports replaces a service's tasks, so nothing responds until the first new task runs.
 fn the_ports_change_hands(stage: &Fixture) -> Result<()> {
     let skep = |arguments: &[&str]| stage.node(1).skep(&[&["gateway"], arguments].concat());
     let update = |change: &str, port: &str| {

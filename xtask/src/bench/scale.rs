@@ -1,4 +1,4 @@
-//! `cargo xtask bench scale`: measures three managers with hundreds or thousands of lightweight nodes. The program in `tests/scale` takes the measurements. This file runs that program once for each size, and prints the results beside their goals. See `docs/scale.md`.
+//! `cargo xtask bench scale`: measures three managers with hundreds or thousands of lightweight nodes. The program in `tests/scale` takes the measurements. This file runs that program once for each size, and prints the results beside their goals. See `docs/contributing/scale.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

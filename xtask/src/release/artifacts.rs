@@ -1,4 +1,4 @@
-//! Builds all files of a release from a checkout of the release commit. `docs/release.md` lists the files.
+//! Builds all files of a release from a checkout of the release commit. `docs/contributing/release.md` lists the files.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 //! Checks that a search finds known bugs. Each bug is a patch in `tests/bugs/<topic>/`, which is applied to a
-//! temporary copy of the tree. `docs/testing.md` describes the format.
+//! temporary copy of the tree. `docs/contributing/testing.md` describes the format.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -78,7 +78,7 @@ async fn add(name: String) -> anyhow::Result<()> {
             format_zones(&last)
         ),
     }
-    say!("every node answers for {zone}. Next, have your name server forward it: see docs/dns.md");
+    say!("every node answers for {zone}. Next, have your name server forward it: see docs/guides/dns.md");
     Ok(())
 }
 

@@ -105,7 +105,7 @@ pub struct OnOptions {
     /// Change nothing, and show what would be served
     #[arg(long)]
     dry_run: bool,
-    /// Another setting, e.g. access-log=json; may be repeated. docs/gateway.md lists them
+    /// Another setting, e.g. access-log=json; may be repeated. docs/reference/gateway-labels.md lists them
     #[arg(long = "set", value_name = "NAME=VALUE")]
     settings: Vec<String>,
 }

@@ -16,7 +16,7 @@ use super::translate::Translation;
 const GENERAL_DIFFERENCES: [&str; 3] = [
     "every task starts in a new container, and tasks and services get new addresses in the same subnets",
     "certificates and join tokens are new",
-    "all other differences: /usr/share/doc/skep/docs/differences.md",
+    "all other differences: /usr/share/doc/skep/docs/reference/differences-from-swarm.md",
 ];
 
 pub fn render(old: &OldSwarm, translated: &Translation) -> String {

@@ -14,7 +14,7 @@ use crate::core::links::{Link, NAME_PREFIX, Snapshot};
 
 /// Index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
-/// With this many observers or fewer, no majority survives a failure: see `docs/ingress.md`.
+/// With this many observers or fewer, no majority survives a failure: see `docs/concepts/failover.md`.
 const MAX_OBSERVERS_WITHOUT_MAJORITY: usize = 2;
 
 /// Where and how this node would hold one floating IP.

@@ -24,10 +24,10 @@ use crate::core::condition::Component;
 use crate::io::nat;
 use crate::state::{Common, View};
 
-const RECOVERY_REMEDY: &str = "docs/recovery.md says what to do";
+const RECOVERY_REMEDY: &str = "docs/guides/disaster-recovery.md says what to do";
 /// Warns against `--force-new-cluster`: if the other managers still work, it creates a second swarm.
-const ISOLATED_REMEDY: &str = "fix the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see docs/recovery.md";
-const NO_QUORUM_REMEDY: &str = "start the managers that are down. Only if more than half of them are lost for good, see docs/recovery.md";
+const ISOLATED_REMEDY: &str = "fix the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see docs/guides/disaster-recovery.md";
+const NO_QUORUM_REMEDY: &str = "start the managers that are down. Only if more than half of them are lost for good, see docs/guides/disaster-recovery.md";
 const RECONNECT_REMEDY: &str =
     "If the managers have new addresses, run `skep swarm reconnect ADDRESS` with the address of one manager";
 const ADDRESS_LOST_REMEDY: &str = "give this host the address again. If the address has changed for good, run `skep swarm reconnect ADDRESS` with the \
@@ -72,7 +72,7 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
                     "the swarm went on without what this manager had stored, which is kept in {path}"
                 );
                 let remedy = format!(
-                    "rm -r {path}, if you do not need it; docs/recovery.md says how to go back to it"
+                    "rm -r {path}, if you do not need it; docs/guides/disaster-recovery.md says how to go back to it"
                 );
                 Finding::warning("kept-data", text, remedy)
             }),

@@ -5,7 +5,7 @@
 //! | `head` | the number N of the newest state. Replacing this file atomically commits a new state |
 //! | `index-N` | the names and attributes of state N (`core/index.rs`) |
 //! | `files/ID` | the contents of a file, also of a removed file that an earlier state has |
-//! | `redo-N` | the writes that lead to state N, until they are in `tests/tests/oracle/files/` |
+//! | `redo-N` | the writes that lead to state N, until they are in `files/` |
 //! | `past-K`, `undo-K` | the names and the writes that lead from state K + 1 back to state K |
 
 use std::io;
@@ -76,7 +76,7 @@ pub struct HistoryEntry {
     /// The files that the undo journal changes.
     #[prost(uint64, repeated, tag = "4")]
     pub overwritten: Vec<Id>,
-    /// The files in `tests/tests/oracle/files/` that the next state no longer has.
+    /// The files in `files/` that the next state no longer has.
     #[prost(uint64, repeated, tag = "5")]
     pub removed: Vec<Id>,
     /// The disk space that only this state needs.
@@ -130,7 +130,7 @@ impl Layout {
     }
 }
 
-/// The path of a file's contents inside `tests/tests/oracle/files/`.
+/// The path of a file's contents inside `files/`.
 pub fn content_path(id: Id) -> Vec<u8> {
     id.to_string().into_bytes()
 }

@@ -54,7 +54,7 @@ pub struct Store<'a> {
 }
 
 impl<'a> Store<'a> {
-    /// Opens the store. `files` is the `tests/tests/oracle/files/` directory of a copy that `repair::prepare_for_writing` has prepared.
+    /// Opens the store. `files` is the `files/` directory of a copy that `repair::prepare_for_writing` has prepared.
     pub fn open(
         layout: &'a Layout,
         files: &'a RootDir,

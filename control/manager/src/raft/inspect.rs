@@ -1,4 +1,4 @@
-//! Lets the simulation inspect each manager in its process, from the moment the manager starts (`docs/testing.md`).
+//! Lets the simulation inspect each manager in its process, from the moment the manager starts (`docs/contributing/testing.md`).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};

@@ -46,7 +46,7 @@ pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinE
         // The server speaks gRPC, but lacks Skep's CA service.
         Err(status) if status.code() == Code::Unimplemented => {
             return Err(JoinError::Refused(format!(
-                "{address} is a manager of Docker's own Swarm mode, not of Skep: docs/move.md says how to move a swarm"
+                "{address} is a manager of Docker's own Swarm mode, not of Skep: docs/guides/migrate-from-swarm.md says how to move a swarm"
             )));
         }
         Err(status) => return Err(unreachable(address, &describe_status(&status))),

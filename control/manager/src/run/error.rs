@@ -26,7 +26,7 @@ pub enum RunError {
     },
     #[error(
         "{path} was written by an incompatible build of Skep. Nothing was changed. To keep this node in its swarm, install that build \
-         again. docs/upgrade.md says how to move to this build"
+         again. docs/guides/upgrade.md says how to move to this build"
     )]
     Incompatible { path: PathBuf },
     #[error(

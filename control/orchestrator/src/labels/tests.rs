@@ -1,4 +1,4 @@
-//! Tests the table of labels, and that `docs/labels.md` agrees with it.
+//! Tests the table of labels, and that `docs/reference/labels.md` agrees with it.
 
 use super::value::Type;
 use super::*;
@@ -28,7 +28,7 @@ fn a_mistake_gets_a_suggestion() {
             "skep.http.router.a.rule=x",
             "mean skep.http.routers.a.rule?",
         ),
-        (Scope::Service, "skep.something=x", "docs/labels.md"),
+        (Scope::Service, "skep.something=x", "docs/reference/labels.md"),
         (Scope::Service, "skep.docker-socket=engine", "--container-label"),
         (
             Scope::Service,
@@ -101,9 +101,9 @@ fn the_reference_is_up_to_date() {
         )
     };
     let rows = LABELS.iter().map(row).collect::<Vec<_>>().concat();
-    let reference = include_str!("../../../../docs/labels.md");
+    let reference = include_str!("../../../../docs/reference/labels.md");
     assert!(
         reference.ends_with(&format!("---|\n{rows}")),
-        "the table in docs/labels.md must have these rows:\n{rows}"
+        "the table in docs/reference/labels.md must have these rows:\n{rows}"
     );
 }

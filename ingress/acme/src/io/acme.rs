@@ -95,7 +95,7 @@ impl Acme {
         let contact = [contact.as_str()];
         let account = NewAccount {
             contact: if server.email.is_empty() { &[] } else { &contact },
-            // Setting skep.gateway.acme means agreeing to the server's terms, as docs/gateway.md says.
+            // Setting skep.gateway.acme means agreeing to the server's terms, as docs/guides/https.md says.
             terms_of_service_agreed: true,
             only_return_existing: false,
         };

@@ -1,4 +1,4 @@
-//! Describes the known labels and whether the gateway supports them. Both the label parser and the table in `docs/gateway.md` use the
+//! Describes the known labels and whether the gateway supports them. Both the label parser and the table in `docs/reference/gateway-labels.md` use the
 //! list in `known_labels/list.rs`, so they always agree.
 
 mod list;
@@ -32,7 +32,7 @@ pub enum Section {
 static BY_KEY: LazyLock<HashMap<&str, &Label>> =
     LazyLock::new(|| LABELS.iter().map(|label| (label.key, label)).collect());
 
-/// Returns all known labels, in the order of `docs/gateway.md`.
+/// Returns all known labels, in the order of `docs/reference/gateway-labels.md`.
 pub fn all() -> &'static [Label] {
     LABELS
 }
@@ -70,7 +70,7 @@ pub fn check_skep_label(key: &str) -> Result<(), String> {
     }
     Err(match nearest(&lower) {
         Some(known) => format!("unknown label {key} (did you mean {known}?)"),
-        None => format!("unknown label {key} (docs/gateway.md lists all options)"),
+        None => format!("unknown label {key} (docs/reference/gateway-labels.md lists all options)"),
     })
 }
 
@@ -98,7 +98,7 @@ pub fn nearest(key: &str) -> Option<String> {
         .then(|| format!("{}{known}", &key[..key.len() - body.len()]))
 }
 
-/// Renders the Markdown table of all labels for `docs/gateway.md`.
+/// Renders the Markdown table of all labels for `docs/reference/gateway-labels.md`.
 pub fn markdown() -> String {
     let mut table = String::from("| label | example | supported | remark |\n|---|---|---|---|\n");
     for label in LABELS.iter().filter(|label| label.support != Support::V1) {

@@ -1,4 +1,4 @@
-//! Tests that the table of labels in `docs/gateway.md` matches the program's list. `INSTA_UPDATE=always` rewrites the table.
+//! Tests that the table of labels in `docs/reference/gateway-labels.md` matches the program's list. `INSTA_UPDATE=always` rewrites the table.
 
 use std::fs;
 
@@ -9,7 +9,10 @@ const END: &str = "<!-- end of labels -->";
 
 #[test]
 fn the_documentation_has_all_labels() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/gateway.md");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/gateway-labels.md"
+    );
     let text = fs::read_to_string(path).unwrap();
     let (before, rest) = text.split_once(BEGIN).unwrap();
     let (table, after) = rest.split_once(END).unwrap();

@@ -1,5 +1,5 @@
 //! Tests metrics (`skep metrics on`) with a real Prometheus. Prometheus runs in a container on an overlay network, like a service. The
-//! nodes' firewalls allow only the swarm's ports, as described in docs/operations.md.
+//! nodes' firewalls allow only the swarm's ports, as described in docs/guides/monitoring.md.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::Background;
@@ -25,7 +25,7 @@ const EMPTY: [&str; 7] = [
     "Last updates",
 ];
 
-/// As `ufw` with the commands of docs/network.md and docs/operations.md.
+/// As `ufw` with the commands of docs/reference/ports.md and docs/guides/monitoring.md.
 const CLOSE_FIREWALL: &str = "iptables -N shut && iptables -A shut -i lo -j RETURN \
     && iptables -A shut -m conntrack --ctstate RELATED,ESTABLISHED -j RETURN \
     && iptables -A shut -s 192.168.50.0/24 -p tcp -m multiport --dports 2377,7946 -j RETURN \

@@ -102,7 +102,7 @@ pub async fn list(output: &Output) -> anyhow::Result<()> {
 
 pub fn format_routes(report: &Report) -> String {
     if report.routers.is_empty() && report.problems.is_empty() {
-        return "no service has a route: see docs/gateway.md".to_string();
+        return "no service has a route: see docs/guides/https.md".to_string();
     }
     let mut rows = table(&["SERVICE", "ROUTER", "RULE", "PORTS", "MIDDLEWARES", "STATE"]);
     for router in &report.routers {

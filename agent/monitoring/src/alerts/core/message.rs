@@ -23,7 +23,7 @@ pub struct Alert {
     /// The firing and the resolved alert share this id. If the issue recurs, it gets a new one.
     pub id: String,
     pub state: State,
-    /// Kind of issue, as in docs/troubleshooting.md.
+    /// Kind of issue, as in docs/reference/troubleshooting.md.
     pub check: String,
     pub severity: Severity,
     pub text: String,

@@ -1,5 +1,5 @@
 //! The messages and remedies for network faults between nodes. `docker node inspect`, `docker info` and `skep status` show them, and
-//! `docs/network.md` explains them.
+//! `docs/reference/networking.md` explains them.
 //!
 //! All faults of one kind share one message, however many nodes they concern. Both ends of a path detect a fault. Only the receiving
 //! end reports it to the managers, because the fault can be fixed on that node.

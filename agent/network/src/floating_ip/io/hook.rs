@@ -1,4 +1,4 @@
-//! Runs the `--ingress-hook`, which talks to the API of a cloud provider. `provider.rs` decides when. `docs/clouds.md` describes the
+//! Runs the `--ingress-hook`, which talks to the API of a cloud provider. `provider.rs` decides when. `docs/reference/floating-ip-hooks.md` describes the
 //! protocol.
 
 use std::net::IpAddr;

@@ -17,7 +17,7 @@ use crate::receiver::apply::Target;
 use crate::replication::journal::replay;
 use crate::replication::layout::{Head, Layout, file_error, remove};
 
-/// Replays the redo journal of the head's state, if that has not been done yet. `target` is the `tests/tests/oracle/files/` directory.
+/// Replays the redo journal of the head's state, if that has not been done yet. `target` is the `files/` directory.
 pub fn redo(layout: &Layout, head: &Head, index: &Index, target: &mut Target) -> Result<(), Error> {
     let path = layout.numbered("redo", head.number);
     if if_found(fs::metadata(&path))
@@ -32,7 +32,7 @@ pub fn redo(layout: &Layout, head: &Head, index: &Index, target: &mut Target) ->
     Ok(())
 }
 
-/// Returns the newest state, and ensures that `tests/tests/oracle/files/` has its contents. The caller must have locked the copy.
+/// Returns the newest state, and ensures that `files/` has its contents. The caller must have locked the copy.
 pub fn prepare_for_reading(layout: &Layout, check_cancelled: CancelCheck) -> Result<(Head, Index), Error> {
     let head = layout.head()?;
     let (index, files) = (layout.index(&head)?, RootDir::open(&layout.files(), "target")?);

@@ -1,5 +1,5 @@
 //! Crashes a manager's store at every write, and lets every write fail, on a simulated disk. The store must recover, and must keep
-//! everything that it has acknowledged. Seed 0 runs a script, and the other seeds run random operations. See `docs/testing.md`.
+//! everything that it has acknowledged. Seed 0 runs a script, and the other seeds run random operations. See `docs/contributing/testing.md`.
 
 mod driver;
 mod oracle;

@@ -34,7 +34,7 @@ const fn label(key: &'static str, support: Support, example: &'static str, remar
     }
 }
 
-/// All known labels, in the order of `docs/gateway.md`.
+/// All known labels, in the order of `docs/reference/gateway-labels.md`.
 #[rustfmt::skip]
 pub const LABELS: &[Label] = &[
     label("enable", Yes, "true", "`false` closes the service, unless it has labels `skep.http...`. `true` is needed if no label names a router, or if the gateway is strict"),

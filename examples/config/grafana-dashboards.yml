@@ -1,0 +1,5 @@
+apiVersion: 1
+providers:
+  - name: Skep
+    options:
+      path: /etc/grafana/skep
