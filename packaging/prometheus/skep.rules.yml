@@ -140,9 +140,9 @@ groups:
           summary: "{{ $labels.instance }} drops {{ $value | humanize }} packets a second ({{ $labels.reason }})"
           description: "'skep net drops' on that node says what it means, 'skep flows --verdict dropped' whose packets they are."
       # Two nodes held it within five minutes.
-      - alert: SkepIngressAddressMoved
-        expr: count by (address) (last_over_time(skep_ingress_address_held_since_timestamp_seconds[5m])) > 1
+      - alert: SkepFloatingIpMoved
+        expr: count by (address) (last_over_time(skep_floating_ip_held_since_timestamp_seconds[5m])) > 1
         labels: {severity: info}
         annotations:
-          summary: "Another node holds the ingress address {{ $labels.address }} now"
+          summary: "Another node holds the floating IP {{ $labels.address }} now"
           description: "'skep ingress ls' says which, and why."

@@ -137,7 +137,7 @@ fn leave_running(cluster: Cluster) -> Result<()> {
         );
     }
     let link = dashboard_proxy::open(cluster.node(1), description.nodes[0].pid)?;
-    println!("\nThe live page, in a browser on this machine (it asks about the certificate):\n\n    {link}");
+    println!("\nThe dashboard, in a browser on this machine (it asks about the certificate):\n\n    {link}");
     println!("\nFrom the outside client, a port that a service publishes on every node:\n");
     println!(
         "    nsenter --net={} busybox wget -qO- http://{}:8080/",

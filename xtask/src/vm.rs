@@ -29,7 +29,7 @@ const TARGETS: [(&str, &str); 4] = [
         "--skip with_tcx --skip a_flow_costs --skip syn_flood --skip loses_no_packet",
     ),
     ("wireguard", ""),
-    ("network", "--skip an_ingress_address"),
+    ("network", "--skip a_floating_ip"),
     ("folders", ""),
 ];
 /// The tests of `folders` that depend on the kernel: on its tracer, its reflinks and its time stamps.

@@ -174,7 +174,7 @@ pub enum Command {
         #[command(subcommand)]
         command: alert::AlertCommand,
     },
-    /// Print a link to the live page, which shows the swarm in a browser
+    /// Print a link to the dashboard, which shows the swarm in a browser
     Ui(dashboard::Options),
     /// Manage floating IPs, which fail over to another node when their node dies
     Ingress {

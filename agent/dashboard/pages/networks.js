@@ -1,4 +1,4 @@
-//! Two pages: the networks with the services on them; and how clients reach the swarm: ingress addresses, published ports, HTTP routes.
+//! Two pages: the networks with the services on them; and how clients reach the swarm: floating IPs, published ports, HTTP routes.
 
 import { html } from "./vendor/preact-htm.js";
 import { live } from "./stream.js";

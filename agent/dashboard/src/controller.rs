@@ -134,9 +134,9 @@ pub fn finding(status: &DashboardStatus) -> Option<Finding> {
     let DashboardStatus::Failed(reason) = status else {
         return None;
     };
-    let text = format!("this node does not serve the live page: {reason}");
+    let text = format!("this node does not serve the dashboard: {reason}");
     let remedy = "free the port, or choose another: skep ui on --listen ADDRESS:PORT";
-    Some(Finding::warning("live-page", text, remedy))
+    Some(Finding::warning("dashboard", text, remedy))
 }
 
 /// Returns a host name that resolves to the dashboard, and for which the gateway has a certificate. `now` is in Unix seconds.
@@ -164,14 +164,14 @@ pub fn create_link(
     let settings = settings.ok_or_else(|| {
         refused(
             409,
-            "the live page is off: 'skep ui on' switches it on".to_string(),
+            "the dashboard is off: 'skep ui on' switches it on".to_string(),
         )
     })?;
     if let Some(finding) = finding(dashboard) {
         return Err(refused(503, finding.to_line()));
     }
     if can_change && !settings.allows_changes {
-        let text = "the live page is for reading only: 'skep ui on --allow-changes' changes that";
+        let text = "the dashboard is for reading only: 'skep ui on --allow-changes' changes that";
         return Err(refused(409, text.to_string()));
     }
     let seconds = duration::parse(time).map(|nanos| nanos / 1_000_000_000);

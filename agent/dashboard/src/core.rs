@@ -1,4 +1,4 @@
-//! Pure functions of the live page.
+//! Pure functions of the dashboard.
 
 pub mod allowlist;
 pub mod assets;

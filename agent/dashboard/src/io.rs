@@ -1,4 +1,4 @@
-//! The live page's access to TLS certificates and to the node's API.
+//! The dashboard's access to TLS certificates and to the node's API.
 
 pub mod api;
 pub mod tls;

@@ -1,4 +1,4 @@
-//! Serves the live page: TLS, HTTP, and their limits. `serve/limits.rs` limits the number and lifetime of connections, and
+//! Serves the dashboard: TLS, HTTP, and their limits. `serve/limits.rs` limits the number and lifetime of connections, and
 //! `core/allowlist.rs` decides which API requests are allowed.
 
 use std::convert::Infallible;
@@ -129,7 +129,7 @@ async fn serve_connection(
         run(connection, &permit, http1::Connection::graceful_shutdown).await
     };
     if let Err(error) = ended {
-        tracing::debug!(error = %chain(&error), "a connection to the live page ended");
+        tracing::debug!(error = %chain(&error), "a connection to the dashboard ended");
     }
 }
 

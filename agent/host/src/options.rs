@@ -34,7 +34,7 @@ pub struct Options {
     /// How eBPF programs are attached to interfaces
     #[arg(long, env = "SKEP_ATTACH", value_enum, default_value_t = Attach::Auto)]
     pub attach: Attach,
-    /// Program that moves ingress addresses through a cloud provider's API, e.g. /usr/share/skep/hooks/hetzner
+    /// Program that moves floating IPs through a cloud provider's API, e.g. /usr/share/skep/hooks/hetzner
     #[arg(long, value_name = "COMMAND", env = "SKEP_INGRESS_HOOK")]
     pub ingress_hook: Option<PathBuf>,
     /// The newest feature level that this agent claims to support. Only for tests: a later release defines the next level differently

@@ -34,7 +34,7 @@ pub struct NetworkConfig {
     pub hook: Hook,
     /// This node's memory in bytes. It sets the size of the flow tables.
     pub memory: u64,
-    /// The program that moves ingress addresses through a cloud provider's API.
+    /// The program that moves floating IPs through a cloud provider's API.
     pub ingress_hook: Option<PathBuf>,
     /// The node's identity. The DNS server may present the node's certificate to outside clients that use DNS over TLS.
     pub identity: watch::Receiver<Identity>,

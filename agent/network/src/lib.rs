@@ -167,7 +167,7 @@ impl Network {
         faults.values().filter_map(|trouble| trouble.source).collect()
     }
 
-    /// The node that currently holds each ingress address, by the address's index.
+    /// The node that currently holds each floating IP, by the address's index.
     pub fn floating_ip_owners(&self) -> watch::Receiver<Arc<BTreeMap<u32, Held>>> {
         self.probe.held.clone()
     }
@@ -213,12 +213,12 @@ impl Network {
         response.await.map_err(|_| NetworkError::Stopped)
     }
 
-    /// The interfaces to which this node adds ingress addresses when it takes them over.
+    /// The interfaces to which this node adds floating IPs when it takes them over.
     pub fn local_ingress(&self) -> Arc<LocalIngress> {
         self.reports.local_ingress.borrow().clone()
     }
 
-    /// Hands this node's ingress addresses to other nodes before a planned stop. Waits until `deadline` at most.
+    /// Hands this node's floating IPs to other nodes before a planned stop. Waits until `deadline` at most.
     pub async fn hand_over_all(&self, deadline: Duration) {
         self.probe.hand_over_all(deadline).await;
     }

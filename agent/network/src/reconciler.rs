@@ -78,7 +78,7 @@ pub struct Sources {
     pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
     /// Hashes of the tasks that each node reports as ended, by node index.
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
-    /// The problems reported by the task that manages ingress addresses.
+    /// The problems reported by the task that manages floating IPs.
     pub ingress_problems: watch::Receiver<Vec<String>>,
     pub tunnel: watch::Receiver<State>,
     pub locals: watch::Receiver<Arc<BTreeMap<String, ConnectedEndpoint>>>,
@@ -453,7 +453,7 @@ impl NetworkReconciler {
         withdrawn
     }
 
-    /// Finds the interface for each ingress address. This must happen before the probes are given the addresses' leases.
+    /// Finds the interface for each floating IP. This must happen before the probes are given the addresses' leases.
     fn sync_floating_ip_interfaces(
         &mut self,
         items: &Assignments,
@@ -473,7 +473,7 @@ impl NetworkReconciler {
                         devices,
                     }));
                 }
-                Err(error) => problems.push(format!("ingress addresses: {error}")),
+                Err(error) => problems.push(format!("floating IPs: {error}")),
             }
         }
         homes
@@ -673,7 +673,7 @@ fn namespaces(locals: &BTreeMap<String, ConnectedEndpoint>) -> BTreeMap<IpAddr, 
     all.collect()
 }
 
-/// Collects the input of the liveness probes: signing keys, peers, ingress address leases and ended tasks.
+/// Collects the input of the liveness probes: signing keys, peers, floating IP leases and ended tasks.
 fn probe_input(desired: &DesiredNetworkState) -> Arc<Watched> {
     let peers = desired.items.peers.values().filter_map(|peer| {
         Some(Peer {
@@ -681,7 +681,7 @@ fn probe_input(desired: &DesiredNetworkState) -> Arc<Watched> {
             address: (peer_addresses::peer_address(&desired.items, peer)?, DEFAULT_PORT).into(),
         })
     });
-    let leases = desired.items.ingress_addresses.values().map(|item| Lease {
+    let leases = desired.items.floating_ips.values().map(|item| Lease {
         index: item.index,
         epoch: item.epoch,
         owners: item.owners.clone(),

@@ -1,5 +1,5 @@
 //! Removes Skep's network when a node leaves its swarm, even if the network never came up. That covers the firewall, interfaces,
-//! ingress addresses, WireGuard keys and Docker's local networks. `agent/node/src/daemon/leave.rs` removes containers and stored files.
+//! floating IPs, WireGuard keys and Docker's local networks. `agent/node/src/daemon/leave.rs` removes containers and stored files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -92,7 +92,7 @@ pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
     errors
 }
 
-/// Removes the ingress addresses from the interfaces, together with the routes to their subnets.
+/// Removes the floating IPs from the interfaces, together with the routes to their subnets.
 async fn remove_floating_ips() -> Result<(), LinkError> {
     let interfaces = Interfaces::open()?;
     let current = interfaces.installed().await?;

@@ -46,7 +46,7 @@ pub struct Common {
     pub driver: Driver,
     /// False only in the simulation, whose hosts have no kernel of their own. Their containers get no networks.
     pub has_data_plane: bool,
-    /// The program that moves ingress addresses through a cloud provider's API.
+    /// The program that moves floating IPs through a cloud provider's API.
     pub ingress_hook: Option<PathBuf>,
     /// The newest feature level that this agent supports.
     pub newest_level: u32,
@@ -55,7 +55,7 @@ pub struct Common {
     /// The settings that the agent was started with.
     pub settings: Arc<[Setting]>,
     pub clock: Clock,
-    /// Whether this node serves the live page.
+    /// Whether this node serves the dashboard.
     pub ui: watch::Sender<controller::DashboardStatus>,
 }
 

@@ -43,7 +43,7 @@ async fn create_certificate(manager: &Manager, state: &ClusterState) -> Result<(
     let names = managers.flat_map(|node| [node_name(node).to_string(), node.address.clone()]);
     let own = ["localhost", "127.0.0.1", "::1"].map(String::from);
     let pem = dashboard_cert::certificate(own.into_iter().chain(names)).map_err(|error| {
-        let text = format!("make the certificate of the live page: {error}");
+        let text = format!("make the certificate of the dashboard: {error}");
         api_error(StatusCode::INTERNAL_SERVER_ERROR, text)
     })?;
     let change = CreatePayload {

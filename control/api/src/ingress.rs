@@ -1,4 +1,4 @@
-//! Serves `/skep/ingress/addresses`, which lists, adds, removes and moves ingress addresses. Also serves `/skep/ingress/allow` and
+//! Serves `/skep/ingress/addresses`, which lists, adds, removes and moves floating IPs. Also serves `/skep/ingress/allow` and
 //! `/skep/ingress/ipv6`, which control who may connect to published ports. `control/orchestrator/src/apply/floating_ip.rs` and
 //! `control/orchestrator/src/check/floating_ip.rs` check the changes. The agent's endpoint `/skep/ingress` shows which node holds each address.
 
@@ -10,9 +10,7 @@ use skep_model::api::ingress::{
     ServiceIpv6, SetAllowList, SetIpv6,
 };
 use skep_model::id::object_id;
-use skep_model::{
-    Change, CreateIngressAddress, IngressAddressSpec, MoveIngressAddress, RemoveIngressAddress,
-};
+use skep_model::{Change, CreateFloatingIp, FloatingIpSpec, MoveFloatingIp, RemoveFloatingIp};
 use skep_orchestrator::floating_ip::format_ip;
 use skep_orchestrator::network::{allow_list, ingress_ipv6};
 use skep_orchestrator::state::{node_name, uses_ingress};
@@ -39,24 +37,24 @@ pub async fn create(api: &Api, body: Incoming) -> ApiResult {
     } = read_skep_json(body).await?;
     let manager = require_manager(api.daemon.membership())?;
     let id = object_id(rand::random());
-    let create = CreateIngressAddress {
+    let create = CreateFloatingIp {
         id: id.clone(),
-        spec: IngressAddressSpec {
+        spec: FloatingIpSpec {
             address,
             interface,
             constraints,
         },
     };
-    let applied = manager.propose(Change::CreateIngressAddress(create)).await?;
+    let applied = manager.propose(Change::CreateFloatingIp(create)).await?;
     let address = applied.address.map(|address| address.to_string());
     json_answer(StatusCode::CREATED, &AddressAdded { id, address })
 }
 
 pub async fn remove(api: &Api, reference: &str) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (_, address) = look_up(&manager, |state| find::ingress_address(state, reference)).await?;
+    let (_, address) = look_up(&manager, |state| find::floating_ip(state, reference)).await?;
     let id = address.id.clone();
-    let remove = Change::RemoveIngressAddress(RemoveIngressAddress { id });
+    let remove = Change::RemoveFloatingIp(RemoveFloatingIp { id });
     manager.propose(remove).await?;
     empty(StatusCode::OK)
 }
@@ -64,13 +62,13 @@ pub async fn remove(api: &Api, reference: &str) -> ApiResult {
 pub async fn move_to(api: &Api, reference: &str, body: Incoming) -> ApiResult {
     let target: MoveAddress = read_skep_json(body).await?;
     let manager = require_manager(api.daemon.membership())?;
-    let (_, address) = look_up(&manager, |state| find::ingress_address(state, reference)).await?;
+    let (_, address) = look_up(&manager, |state| find::floating_ip(state, reference)).await?;
     let (_, node) = look_up(&manager, |state| find::node(state, &target.node)).await?;
-    let change = MoveIngressAddress {
+    let change = MoveFloatingIp {
         id: address.id.clone(),
         node_id: node.id.clone(),
     };
-    manager.propose(Change::MoveIngressAddress(change)).await?;
+    manager.propose(Change::MoveFloatingIp(change)).await?;
     ok(&AddressMoved {
         address: format_ip(&address),
         node: node_name(&node).to_string(),

@@ -198,7 +198,7 @@ async fn publish_load(api: &Api, updates: &Sender) {
                 before = Some(measured);
             }
             // The manager is stopping, which `publish_snapshots` notices.
-            Err(error) => tracing::debug!(error = %chain(&error), "no load for the live page"),
+            Err(error) => tracing::debug!(error = %chain(&error), "no load for the dashboard"),
         }
         sleep(POLL_INTERVAL).await;
     }

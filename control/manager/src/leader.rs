@@ -6,7 +6,7 @@
 //!
 //! | loop | reads | writes |
 //! |---|---|---|
-//! | [`planner`] | state | `PlanTasks`, `RankIngressAddresses` |
+//! | [`planner`] | state | `PlanTasks`, `RankFloatingIps` |
 //! | [`dispatcher`] | state, sessions | assignments to nodes |
 //! | [`reports`] | what nodes report | `ReportTasks`, `ReportNode` |
 //! | [`liveness`] | when nodes were last heard | `ReportNode` |

@@ -149,7 +149,7 @@ pub struct PublishedServiceAssignment {
     pub mode: i32,
     /// The floating IP on which the ports are published. If absent, they are published on the nodes' own addresses, and on all floating IPs that no service requests explicitly.
     #[prost(message, optional, tag = "8")]
-    pub ingress_address: Option<Address>,
+    pub floating_ip: Option<Address>,
     /// The ports accept IPv6 clients (`skep.ingress.ipv6`).
     #[prost(bool, tag = "9")]
     pub has_ipv6: bool,
@@ -183,7 +183,7 @@ impl StringEnum for IngressMode {
 
 /// A floating IP, with the nodes that may hold it and the nodes that grant its lease. The managers do not know which node is active, because the nodes agree on that among themselves.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct IngressAddressAssignment {
+pub struct FloatingIpAssignment {
     #[prost(string, tag = "1")]
     pub id: String,
     /// The number that identifies the address in probes. Numbers are never reused.

@@ -86,13 +86,13 @@ pub enum Change {
     #[prost(message, tag = "16")]
     UpdateAttachment(UpdateAttachment),
     #[prost(message, tag = "17")]
-    CreateIngressAddress(CreateIngressAddress),
+    CreateFloatingIp(CreateFloatingIp),
     #[prost(message, tag = "18")]
-    RemoveIngressAddress(RemoveIngressAddress),
+    RemoveFloatingIp(RemoveFloatingIp),
     #[prost(message, tag = "19")]
-    RankIngressAddresses(RankIngressAddresses),
+    RankFloatingIps(RankFloatingIps),
     #[prost(message, tag = "20")]
-    MoveIngressAddress(MoveIngressAddress),
+    MoveFloatingIp(MoveFloatingIp),
     #[prost(message, tag = "21")]
     RaiseLevel(RaiseLevel),
     #[prost(message, tag = "22")]

@@ -1,4 +1,4 @@
-//! The stored settings of an ingress address. They include the interface, the constraints, and the nodes that may hold the address or
+//! The stored settings of a floating IP. They include the interface, the constraints, and the nodes that may hold the address or
 //! grant its lease. `control/orchestrator/src/plan/floating_ip.rs` chooses these nodes.
 //!
 //! A floating IP outlives the node that holds it. The active node is not stored: the nodes agree on it among themselves.
@@ -9,7 +9,7 @@ use crate::object::Meta;
 
 /// The user's settings for a floating IP.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct IngressAddressSpec {
+pub struct FloatingIpSpec {
     /// The address in CIDR notation, such as `192.168.50.100/24`.
     #[prost(string, tag = "1")]
     pub address: String,
@@ -22,13 +22,13 @@ pub struct IngressAddressSpec {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct IngressAddress {
+pub struct FloatingIp {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(message, required, tag = "2")]
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
-    pub spec: IngressAddressSpec,
+    pub spec: FloatingIpSpec,
     /// The number that identifies the address in probes. Numbers are never reused.
     #[prost(uint32, tag = "4")]
     pub index: u32,
@@ -47,22 +47,22 @@ pub struct IngressAddress {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct CreateIngressAddress {
+pub struct CreateFloatingIp {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(message, required, tag = "2")]
-    pub spec: IngressAddressSpec,
+    pub spec: FloatingIpSpec,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct RemoveIngressAddress {
+pub struct RemoveFloatingIp {
     #[prost(string, tag = "1")]
     pub id: String,
 }
 
 /// The rankings that the leader has planned. A ranking whose precondition no longer holds is skipped, and the next round plans again.
 #[derive(Clone, PartialEq, Message)]
-pub struct RankIngressAddresses {
+pub struct RankFloatingIps {
     #[prost(message, repeated, tag = "1")]
     pub ranks: Vec<IngressRank>,
 }
@@ -82,7 +82,7 @@ pub struct IngressRank {
 
 /// Makes a node the preferred owner of a floating IP.
 #[derive(Clone, PartialEq, Message)]
-pub struct MoveIngressAddress {
+pub struct MoveFloatingIp {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(string, tag = "2")]

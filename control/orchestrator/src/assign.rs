@@ -95,9 +95,7 @@ pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) 
 /// Assignments that are the same for all nodes. The leader builds them once for each state.
 fn common_assignments(state: &ClusterState) -> Assignments {
     let mut items = dns_zones::assignments(state);
-    ingress_addresses(state)
-        .into_iter()
-        .for_each(|item| items.put(item));
+    floating_ips(state).into_iter().for_each(|item| items.put(item));
     items
 }
 
@@ -266,15 +264,15 @@ fn published_assignment(state: &ClusterState, service: &Service) -> Option<Publi
         service_name: service.spec.name.clone(),
         ingress_vni: ingress.vni,
         mode: floating_ip::mode_of(&service.spec).unwrap_or(IngressMode::Mesh) as i32,
-        ingress_address: floating_ip::scope_of(service).map(Address::from),
+        floating_ip: floating_ip::scope_of(service).map(Address::from),
         has_ipv6,
         allowed: AllowLists::from_state(state).for_labels(&service.spec.labels),
         client_affinity: affinity::is_by_client(&service.spec),
     })
 }
 
-fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressAssignment> {
-    if state.ingress_addresses.is_empty() {
+fn floating_ips(state: &ClusterState) -> Vec<FloatingIpAssignment> {
+    if state.floating_ips.is_empty() {
         return Vec::new();
     }
     let dedicated_ips: BTreeSet<_> = state
@@ -287,7 +285,7 @@ fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressAssignment> {
         .values()
         .filter_map(|node| Some((node.index, node.description.as_ref()?.provider.as_ref()?)))
         .collect();
-    let item = |address: &IngressAddress| {
+    let item = |address: &FloatingIp| {
         let provider = address.owners.iter().filter_map(|owner| {
             let status = match reports.get(owner)?.addresses.get(&address.index) {
                 // Limit the length of the detail text, because it comes from a node.
@@ -297,7 +295,7 @@ fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressAssignment> {
             Some((*owner, status))
         });
         let own: Address = address.spec.address.parse().ok()?;
-        Some(IngressAddressAssignment {
+        Some(FloatingIpAssignment {
             id: address.id.clone(),
             index: address.index,
             address: own,
@@ -309,7 +307,7 @@ fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressAssignment> {
             provider: provider.collect(),
         })
     };
-    state.ingress_addresses.values().filter_map(|a| item(a)).collect()
+    state.floating_ips.values().filter_map(|a| item(a)).collect()
 }
 
 fn node_index(state: &ClusterState, node_id: &str) -> u32 {

@@ -1,5 +1,5 @@
 //! Refuses invalid requests before they are written to the Raft log. `validate.rs` checks services, `secret_config.rs` checks
-//! secrets and configs, and `check/` checks networks and ingress addresses. `size_limits.rs` refuses what is too large.
+//! secrets and configs, and `check/` checks networks and floating IPs. `size_limits.rs` refuses what is too large.
 //!
 //! These checks need no state. They never run in `apply`, because a later version may have stricter checks. That version must still
 //! compute the same state from an old log as the other managers.
@@ -28,7 +28,7 @@ pub fn validate_change(change: &Change) -> Result<(), Rejection> {
         // A rollback needs no check, because the previous spec was already accepted.
         Change::UpdateService(c) if !c.rollback => validate_service(&c.spec),
         Change::CreateNetwork(c) => network::validate_spec(&c.spec),
-        Change::CreateIngressAddress(c) => floating_ip::validate_spec(&c.spec),
+        Change::CreateFloatingIp(c) => floating_ip::validate_spec(&c.spec),
         Change::CreatePayload(c) => secret_config::check_spec(c.kind(), &c.spec),
         _ => Ok(()),
     }

@@ -21,8 +21,8 @@ pub fn describe(change: &Change) -> Option<String> {
         Change::UpdateNode(c) => format!("update node {}", c.id),
         Change::RemoveNode(c) => format!("remove node {}", c.id),
         Change::UpdateCluster(_) => "update the swarm".to_string(),
-        Change::CreateIngressAddress(c) => format!("create ingress address {}", c.spec.address),
-        Change::RemoveIngressAddress(c) => format!("remove ingress address {}", c.id),
+        Change::CreateFloatingIp(c) => format!("create floating IP {}", c.spec.address),
+        Change::RemoveFloatingIp(c) => format!("remove floating IP {}", c.id),
         Change::SetBackupRepository(_) => "set the backup repository".to_string(),
         _ => return None,
     };

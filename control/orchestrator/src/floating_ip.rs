@@ -1,4 +1,4 @@
-//! Decides which nodes may hold an ingress address, and explains why a node may not ("its availability is drain"). Reads the labels
+//! Decides which nodes may hold a floating IP, and explains why a node may not ("its availability is drain"). Reads the labels
 //! `skep.ingress.mode` and `skep.ingress.address`. The nodes in an address's failover order are its *owners*. This file limits their
 //! number, and `plan/floating_ip.rs` ranks them.
 
@@ -12,8 +12,8 @@ use crate::state::*;
 
 /// A service label that selects how packets to published ports travel: `mesh` (the default), `dsr` or `local_services`.
 pub const MODE_LABEL: &str = "skep.ingress.mode";
-/// This service label restricts the service's published ports to one ingress address. Without the label, the ports answer on every
-/// node's own addresses and on every ingress address that appears in no service's label.
+/// This service label restricts the service's published ports to one floating IP. Without the label, the ports answer on every
+/// node's own addresses and on every floating IP that appears in no service's label.
 pub const ADDRESS_LABEL: &str = "skep.ingress.address";
 
 /// The maximum number of failover nodes (owners) per address. More would not help failover, and each owner gets every lease request.
@@ -35,19 +35,19 @@ pub fn address_of(spec: &ServiceSpec) -> Result<Option<IpAddr>, &str> {
     parse_ip(text).map(Some).ok_or(text)
 }
 
-/// Formats the ingress address without its prefix length.
-pub fn format_ip(address: &IngressAddress) -> String {
+/// Formats the floating IP without its prefix length.
+pub fn format_ip(address: &FloatingIp) -> String {
     parse_ip(&address.spec.address).map_or_else(|| address.spec.address.clone(), |a| a.to_string())
 }
 
-/// Returns the ingress address in the service's label, or `None` for the shared addresses. Ports conflict only on the same address.
+/// Returns the floating IP in the service's label, or `None` for the shared addresses. Ports conflict only on the same address.
 pub fn scope_of(service: &Service) -> Option<IpAddr> {
     address_of(&service.spec).unwrap_or(None)
 }
 
 impl ClusterState {
-    pub fn ingress_address(&self, address: IpAddr) -> Option<&std::sync::Arc<IngressAddress>> {
-        self.ingress_addresses
+    pub fn floating_ip(&self, address: IpAddr) -> Option<&std::sync::Arc<FloatingIp>> {
+        self.floating_ips
             .values()
             .find(|a| parse_ip(&a.spec.address) == Some(address))
     }
@@ -57,10 +57,10 @@ fn is_local(service: &Service) -> bool {
     uses_ingress(&service.ports) && mode_of(&service.spec) == Ok(IngressMode::Local)
 }
 
-/// An index of the services that answer on each ingress address.
+/// An index of the services that answer on each floating IP.
 pub struct ServiceIndex<'a> {
     by_address: BTreeMap<IpAddr, Vec<&'a Service>>,
-    /// Services that publish ports through the mesh and name no ingress address.
+    /// Services that publish ports through the mesh and name no floating IP.
     shared: Vec<&'a Service>,
     /// Maps the id of each service in mode `local_services` to the nodes where a task of that service accepts new connections.
     nodes: BTreeMap<&'a str, BTreeSet<&'a str>>,
@@ -87,17 +87,17 @@ impl<'a> ServiceIndex<'a> {
         index
     }
 
-    /// The services that have this ingress address in their label. If there are any, no other service answers on the address.
-    pub fn dedicated_services(&self, address: &IngressAddress) -> &[&'a Service] {
+    /// The services that have this floating IP in their label. If there are any, no other service answers on the address.
+    pub fn dedicated_services(&self, address: &FloatingIp) -> &[&'a Service] {
         let services = parse_ip(&address.spec.address).and_then(|a| self.by_address.get(&a));
         services.map_or(&[], Vec::as_slice)
     }
 
-    fn is_dedicated(&self, address: &IngressAddress) -> bool {
+    fn is_dedicated(&self, address: &FloatingIp) -> bool {
         !self.dedicated_services(address).is_empty()
     }
 
-    fn services_on(&self, address: &IngressAddress) -> &[&'a Service] {
+    fn services_on(&self, address: &FloatingIp) -> &[&'a Service] {
         match self.dedicated_services(address) {
             [] => &self.shared,
             named => named,
@@ -105,13 +105,13 @@ impl<'a> ServiceIndex<'a> {
     }
 
     /// The services that answer on this address in mode `local_services`. In that mode, the node that receives a connection must also serve it.
-    fn local_services(&self, address: &IngressAddress) -> impl Iterator<Item = &'a Service> {
+    fn local_services(&self, address: &FloatingIp) -> impl Iterator<Item = &'a Service> {
         let services = self.services_on(address).iter().copied();
         services.filter(|s| is_local(s))
     }
 
     /// Whether moving the address to another node breaks connections. This is the case if a service uses the address in mode `local_services`.
-    pub fn move_breaks_connections(&self, address: &IngressAddress) -> bool {
+    pub fn move_breaks_connections(&self, address: &FloatingIp) -> bool {
         self.local_services(address).next().is_some()
     }
 
@@ -121,7 +121,7 @@ impl<'a> ServiceIndex<'a> {
     }
 
     /// Whether only services in mode `local_services` answer on the address.
-    fn is_local_only(&self, address: &IngressAddress) -> bool {
+    fn is_local_only(&self, address: &FloatingIp) -> bool {
         let answering = self
             .dedicated_services(address)
             .iter()
@@ -144,11 +144,7 @@ pub struct Candidates<'a> {
 /// nodes rank equally.
 ///
 /// If the managers cannot reach any suitable node, the address's current owners remain candidates, because they may still be working.
-pub fn candidates<'a>(
-    state: &'a ClusterState,
-    index: &ServiceIndex,
-    address: &IngressAddress,
-) -> Candidates<'a> {
+pub fn candidates<'a>(state: &'a ClusterState, index: &ServiceIndex, address: &FloatingIp) -> Candidates<'a> {
     let is_owner = |n: &&Node| address.owners.contains(&n.index);
     let nodes = || state.nodes.values().map(|n| &**n);
     let mut all: Vec<&Node> = nodes()
@@ -175,7 +171,7 @@ pub fn candidates<'a>(
 }
 
 /// Explains why the node may not be the first choice for holding the address. Returns `None` if the node is eligible.
-pub fn refusal_reason(state: &ClusterState, address: &IngressAddress, node: &Node) -> Option<String> {
+pub fn refusal_reason(state: &ClusterState, address: &FloatingIp, node: &Node) -> Option<String> {
     let index = ServiceIndex::new(state);
     let unfit = ineligible_reason(address, node);
     if unfit.is_some() {
@@ -196,7 +192,7 @@ pub fn refusal_reason(state: &ClusterState, address: &IngressAddress, node: &Nod
     ))
 }
 
-fn ineligible_reason(address: &IngressAddress, node: &Node) -> Option<String> {
+fn ineligible_reason(address: &FloatingIp, node: &Node) -> Option<String> {
     if node.state() != NodeState::Ready {
         let state = match node.state() {
             NodeState::Down => "down",
@@ -209,7 +205,7 @@ fn ineligible_reason(address: &IngressAddress, node: &Node) -> Option<String> {
 }
 
 /// Explains why the node is ruled out by its availability or by the address's constraints. Does not check whether the node is ready.
-fn exclusion_reason(address: &IngressAddress, node: &Node) -> Option<String> {
+fn exclusion_reason(address: &FloatingIp, node: &Node) -> Option<String> {
     match node.spec.availability() {
         Availability::Active => {}
         Availability::Pause => return Some("its availability is pause".to_string()),

@@ -95,7 +95,7 @@ pub fn overlap(a: &IpNet, b: &IpNet) -> bool {
 
 /// The swarm's floating IPs. No subnet may contain one, because it would become unreachable.
 pub fn floating_ips(state: &ClusterState) -> impl Iterator<Item = IpAddr> {
-    let addresses = state.ingress_addresses.values();
+    let addresses = state.floating_ips.values();
     addresses.filter_map(|a| parse_ip(&a.spec.address))
 }
 
@@ -155,7 +155,7 @@ pub fn overlap_warning(own: &IpNet, subnet: &IpNet, name: &str) -> String {
     )
 }
 
-/// Finds the first free subnet in the pools. A free subnet overlaps no network, node address or ingress address. If possible, also
+/// Finds the first free subnet in the pools. A free subnet overlaps no network, node address or floating IP. If possible, also
 /// avoids the hosts' local networks and the subnets of recently removed networks.
 pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Option<IpNet> {
     let (pools, size) = pools(state, family);
@@ -247,7 +247,7 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
 }
 
 /// The `(protocol, port)` pairs that the service `own` cannot publish. A port is taken if another service publishes it in host mode.
-/// It is also taken if another service publishes it on the same ingress addresses as `own`.
+/// It is also taken if another service publishes it on the same floating IPs as `own`.
 pub fn used_ports(state: &ClusterState, own: &Service) -> BTreeSet<(i32, u32)> {
     let scope = scope_of(own);
     let others = state.services.values().filter(|s| s.id != own.id);

@@ -44,7 +44,7 @@ struct Snapshot {
     #[prost(message, repeated, tag = "12")]
     quarantined: Vec<QuarantineRecord>,
     #[prost(message, repeated, tag = "13")]
-    ingress_addresses: Vec<IngressAddress>,
+    floating_ips: Vec<FloatingIp>,
     #[prost(uint32, tag = "14")]
     last_ingress_index: u32,
     #[prost(message, repeated, tag = "15")]
@@ -123,7 +123,7 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         last_raft_id: state.last_raft_id,
         last_vni: state.last_vni,
         quarantined: quarantined.collect(),
-        ingress_addresses: records(&state.ingress_addresses),
+        floating_ips: records(&state.floating_ips),
         last_ingress_index: state.last_ingress_index,
         secrets: records(&state.secrets),
         configs: records(&state.configs),
@@ -174,7 +174,7 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
                 ((r.network_id, r.address.net()), quarantine)
             })
             .collect(),
-        ingress_addresses: by_id(snapshot.ingress_addresses, |a| &a.id),
+        floating_ips: by_id(snapshot.floating_ips, |a| &a.id),
         last_ingress_index: snapshot.last_ingress_index,
         secrets: by_id(snapshot.secrets, |s| &s.id),
         configs: by_id(snapshot.configs, |c| &c.id),

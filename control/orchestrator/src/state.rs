@@ -26,7 +26,7 @@ pub struct ClusterState {
     pub tasks: Table<Task>,
     pub networks: Table<Network>,
     pub attachments: Table<Attachment>,
-    pub ingress_addresses: Records<IngressAddress>,
+    pub floating_ips: Records<FloatingIp>,
     pub secrets: Records<Payload>,
     pub configs: Records<Payload>,
     /// The last node index that was assigned. It never decreases.
@@ -36,7 +36,7 @@ pub struct ClusterState {
     /// The last VNI that was assigned. The VNI of a removed network is not reused until the numbers wrap around, because the network's
     /// tasks may still be stopping.
     pub last_vni: u32,
-    /// The last index that was assigned to an ingress address. It never decreases.
+    /// The last index that was assigned to a floating IP. It never decreases.
     pub last_ingress_index: u32,
     /// Recently freed addresses, by network id. [`Quarantine`] says when each may be reused. Subnets of removed networks are listed here
     /// too, with an empty network id.

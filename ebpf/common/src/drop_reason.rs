@@ -50,8 +50,8 @@ drop_reasons! {
     ReplyFailed = 26, "kernel refused to build an answer";
     Answered = 27, "answered in place";
     MissingConfig = 28, "data plane not configured";
-    IngressArp = 29, "ARP or neighbour solicitation for an ingress address, not this node's to answer";
-    NotHeld = 30, "port of an ingress address that is not published, on a node that does not hold it";
+    IngressArp = 29, "ARP or neighbour solicitation for a floating IP, not this node's to answer";
+    NotHeld = 30, "port of a floating IP that is not published, on a node that does not hold it";
     NoRoute = 31, "no route to the client of a published port";
     Martian = 32, "source or destination that no packet between hosts has";
     Land = 33, "packet from an address to itself";

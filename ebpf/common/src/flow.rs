@@ -56,7 +56,7 @@ pub const ORIGIN_HOST: u8 = 2;
 
 /// `FlowValue::flags`: replies leave from the task's node.
 pub const FLOW_DSR: u8 = 1;
-/// `FlowValue::flags`: the client dialed an ingress address, so replies leave through its holder.
+/// `FlowValue::flags`: the client dialed a floating IP, so replies leave through its holder.
 pub const FLOW_INGRESS: u8 = 2;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -9,7 +9,7 @@ pub const MESH_REPLY: u8 = 2;
 /// node.
 pub const MESH_MISS: u8 = 3;
 
-/// `MeshHeader::flags`: an ingress address was dialed.
+/// `MeshHeader::flags`: a floating IP was dialed.
 pub const MESH_INGRESS: u8 = 1;
 /// `MeshHeader::flags`: the dialed address serves only the ports that are published on it explicitly.
 pub const MESH_DEDICATED: u8 = 2;

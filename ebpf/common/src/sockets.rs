@@ -1,6 +1,6 @@
 //! Types and constants for the sockets of a node's own processes, shared by kernel and user space. They
 //! define a socket's list of dialed addresses, and the mark on the agent's sockets. They also define the
-//! placeholder addresses that represent dedicated ingress addresses. `ebpf/programs/src/sockets.rs` has the
+//! placeholder addresses that represent dedicated floating IPs. `ebpf/programs/src/sockets.rs` has the
 //! rules.
 
 use crate::Address;
@@ -29,7 +29,7 @@ pub struct DialedValue {
     pub next: u32,
 }
 
-/// The range of placeholder addresses. Each represents one dedicated ingress address in the node's own
+/// The range of placeholder addresses. Each represents one dedicated floating IP in the node's own
 /// traffic, and is never routed outside the mesh. The range avoids the upper half of 169.254.0.0/16, which
 /// cloud services use.
 pub const PLACEHOLDERS: [u8; 4] = [169, 254, 2, 0];
@@ -37,7 +37,7 @@ pub const PLACEHOLDERS_PREFIX: u8 = 23;
 /// The number of placeholder addresses.
 pub const PLACEHOLDERS_COUNT: u32 = 1 << (32 - PLACEHOLDERS_PREFIX);
 
-/// Whether the address is the placeholder of an ingress address.
+/// Whether the address is the placeholder of a floating IP.
 #[inline(always)]
 pub const fn is_placeholder(address_be: u32) -> bool {
     let octets = address_be.to_ne_bytes();

@@ -1,4 +1,4 @@
-//! The layout of the eBPF maps that user space writes: networks, endpoints, nodes, ingress addresses,
+//! The layout of the eBPF maps that user space writes: networks, endpoints, nodes, floating IPs,
 //! published ports and allowed clients. Also limits the total number of tasks behind published ports.
 //! `ebpf/programs/src/bin/datapath/maps.rs` declares the maps, and `ebpf/loader/src/core/contents.rs`
 //! computes their contents.
@@ -188,7 +188,7 @@ pub struct NodeValue {
     pub mesh_be: u32,
 }
 
-/// `OwnAddressValue::flags`: the address is an ingress address.
+/// `OwnAddressValue::flags`: the address is a floating IP.
 pub const OWN_INGRESS: u32 = 1;
 /// `OwnAddressValue::flags`: the address serves only the ports that are published on it explicitly.
 pub const OWN_DEDICATED: u32 = 2;
@@ -207,7 +207,7 @@ pub struct OwnAddressValue {
     pub pad: u16,
 }
 
-/// `HOLDERS`: the current holder of each ingress address. The probe thread writes this map.
+/// `HOLDERS`: the current holder of each floating IP. The probe thread writes this map.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct HolderValue {
@@ -223,7 +223,7 @@ pub struct HolderValue {
 /// the agent is down and may have missed a failover, so replies use the flow's entry node instead.
 pub const HOLDER_TTL_S: u32 = 5;
 
-/// The valid lifetime of an ingress address on its interface. The stack may keep the address this long after
+/// The valid lifetime of a floating IP on its interface. The stack may keep the address this long after
 /// the lease ends.
 pub const ADDRESS_LIFETIME_NS: u64 = 10_000_000_000;
 
@@ -241,11 +241,11 @@ pub struct LocalAddressValue {
 /// `PublishedKey::protocol`: marks the port's entry for IPv6 clients, which lists the tasks' IPv6 addresses.
 pub const PUBLISHED_V6: u16 = 1 << 8;
 
-/// `PUBLISHED`: by protocol, port and, optionally, a dedicated ingress address.
+/// `PUBLISHED`: by protocol, port and, optionally, a dedicated floating IP.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(C)]
 pub struct PublishedKey {
-    /// All zeros matches the node's addresses and all ingress addresses that are not dedicated.
+    /// All zeros matches the node's addresses and all floating IPs that are not dedicated.
     pub address: Address,
     pub protocol: u16,
     pub port_be: u16,

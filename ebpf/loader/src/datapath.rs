@@ -1,6 +1,6 @@
 //! The agent's interface to this node's data plane. The agent can open, update and remove the data plane, and
 //! read its counters. `attachments` attaches and upgrades the programs, `publish` writes published ports, and
-//! `flows` counts and expires flows. `liveness` records dead nodes and the holders of ingress addresses.
+//! `flows` counts and expires flows. `liveness` records dead nodes and the holders of floating IPs.
 //! `sockets` serves local processes, and `watch` reports who talks to whom. `routes` announces displaced
 //! flows.
 
@@ -325,7 +325,7 @@ fn need_ipv6(tables: &Tables) -> bool {
         || networks.any(|network| network.subnet.addr().is_ipv6())
 }
 
-/// Reads the MAC addresses of the interfaces of ingress addresses. They are not cached, because those of
+/// Reads the MAC addresses of the interfaces of floating IPs. They are not cached, because those of
 /// bonds and bridges change.
 fn macs(tables: &Tables, report: &mut SyncReport) -> BTreeMap<u32, [u8; 6]> {
     let interfaces: BTreeSet<u32> = tables.ingress.iter().map(|entry| entry.ifindex).collect();

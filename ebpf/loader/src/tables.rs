@@ -94,7 +94,7 @@ pub struct RouterEntry {
     pub networks: Vec<Ipv4Net>,
 }
 
-/// An ingress address. Any node that receives its packets serves the published ports.
+/// A floating IP. Any node that receives its packets serves the published ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IngressEntry {
     pub address: IpAddr,
@@ -210,9 +210,9 @@ pub struct PublishedEntry {
     pub ingress_vni: u32,
     /// Bits of [`crate::published`].
     pub flags: u32,
-    /// The port's dedicated ingress address. `None` means the node's addresses and all ingress addresses that
+    /// The port's dedicated floating IP. `None` means the node's addresses and all floating IPs that
     /// are not dedicated.
-    pub ingress_address: Option<IpAddr>,
+    pub floating_ip: Option<IpAddr>,
     /// Networks of the clients that may connect from outside; empty: everybody may.
     pub allowed: Arc<[IpNet]>,
     /// Empty: clients are refused at once.

@@ -10,7 +10,7 @@ pub const DNS_PORT_BE: u16 = 53_u16.to_be();
 
 /// Lazy look-ups of the node's state.
 pub trait Node {
-    /// Looks up a node address or an ingress address. Loopback addresses have no entry.
+    /// Looks up a node address or a floating IP. Loopback addresses have no entry.
     fn local(&mut self, address: &Address) -> Option<LocalAddressValue>;
     /// The placeholder for loopback addresses.
     fn mesh_address(&mut self) -> u32;

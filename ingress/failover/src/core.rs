@@ -1,5 +1,5 @@
 //! The logic of the probes, as pure functions that take the time as an argument. `core/detector.rs` decides
-//! which nodes are dead. `core/lease.rs` decides which node holds an ingress address. `core/withdrawn.rs`
+//! which nodes are dead. `core/lease.rs` decides which node holds a floating IP. `core/withdrawn.rs`
 //! tracks ended tasks, and `core/message.rs` defines the packets.
 
 pub mod detector;

@@ -1,4 +1,4 @@
-//! Fuzzes the probes. Three nodes share one ingress address, and exchange their packets. An input is the
+//! Fuzzes the probes. Three nodes share one floating IP, and exchange their packets. An input is the
 //! parts of a packet that node 3 sends in addition. The packet is signed, because any node of the swarm has
 //! the key and may be hostile or of another version.
 

@@ -1,5 +1,5 @@
-//! Probes: small UDP packets by which nodes notice that another node is dead, and agree on who holds an
-//! ingress address. `core/detector/timeout.rs` decides how soon a dead node is noticed, and
+//! Probes: small UDP packets by which nodes notice that another node is dead, and agree on who holds a
+//! floating IP. `core/detector/timeout.rs` decides how soon a dead node is noticed, and
 //! `core/lease/owner.rs` decides who gets an address and when.
 //!
 //! The probes notice a dead node quickly, and the managers notice it slowly. The probes never move tasks.

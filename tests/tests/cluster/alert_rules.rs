@@ -110,7 +110,7 @@ fn with_a_leader(cluster: &Cluster, parts: Roles, watch: &AlertCollector) -> Res
                 "SkepMemoryNearlyFull node1",
                 "SkepProcessorsBusy node1",
                 "SkepManagersAtTheLimit",
-                &format!("SkepIngressAddressMoved {ADDRESS}"),
+                &format!("SkepFloatingIpMoved {ADDRESS}"),
                 &format!("SkepNodeDown {cut}"),
                 &format!("SkepNodeCertificateEnds {cut}"),
                 &format!("SkepNodeTroubled {full}"),

@@ -161,7 +161,7 @@ fn all_places_agree(node: &Node, webhook: &Webhook) -> Result<()> {
             ("status", node.skep(&["status", "--all"])?),
             ("doctor", node.skep_output(&["doctor"])?.stdout),
             ("explain", node.skep(&["explain", "stuck"])?),
-            ("the live page", curl(&stream)?),
+            ("the dashboard", curl(&stream)?),
         ] {
             ensure!(
                 shown.contains(text) && shown.contains(remedy),

@@ -338,7 +338,7 @@ impl Fixture {
     fn nothing_is_left(&mut self) -> Result<()> {
         drop(self.agents.pop());
         let three = self.cluster.node(3);
-        until("the small mode", DEFAULT_TIMEOUT, || {
+        until("the migration-only mode", DEFAULT_TIMEOUT, || {
             Ok((!three.docker(&["info"])?.success()).then_some(()))
         })?;
         sh(three, "docker swarm leave")?;

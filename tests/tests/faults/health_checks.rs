@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use skep_tests::{Cluster, Node, client, http, swarm};
 
-use crate::services::{API, INGRESS_ADDRESS, PORT, Services, WEB};
+use crate::services::{API, FLOATING_IP, PORT, Services, WEB};
 
 const LISTS: [&str; 5] = ["/nodes", "/services", "/tasks", "/configs", "/secrets"];
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -246,7 +246,7 @@ fn check_agreement(first: &[Vec<Value>; 5], manager: &Node) -> Result<()> {
 /// The published port answers on all addresses. On each node, a container finds another service by its name, and reaches it.
 fn check_network(cluster: &Cluster, healthy: &Healthy) -> Result<()> {
     let addresses = cluster.nodes.iter().map(|node| node.address().to_string());
-    for address in addresses.chain([INGRESS_ADDRESS.to_string()]) {
+    for address in addresses.chain([FLOATING_IP.to_string()]) {
         let replies = cluster.client.get(&format!("http://{address}:{PORT}/"), 12)?;
         client::count_by_host(&replies).with_context(|| format!("the published port on {address}"))?;
     }

@@ -15,7 +15,7 @@ pub const WEB: &str = "web";
 pub const PORT: u16 = 8080;
 /// The replicated service that gets rolling updates.
 pub const API: &str = "api";
-pub const INGRESS_ADDRESS: &str = "192.168.50.100";
+pub const FLOATING_IP: &str = "192.168.50.100";
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const CHANGE_INTERVAL: Duration = Duration::from_secs(3);
@@ -59,7 +59,7 @@ impl Services {
             "/services/create",
             services.spec(API, json!({"Replicated": {"Replicas": 2}})),
         )?;
-        manager.skep(&["ingress", "address", "add", &format!("{INGRESS_ADDRESS}/24")])?;
+        manager.skep(&["ingress", "address", "add", &format!("{FLOATING_IP}/24")])?;
         Ok(services)
     }
 

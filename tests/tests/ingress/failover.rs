@@ -1,4 +1,4 @@
-//! Kills the node that holds an ingress address, and tests that the address answers again. In some cases the leader dies too, or the
+//! Kills the node that holds a floating IP, and tests that the address answers again. In some cases the leader dies too, or the
 //! service has just been scaled. Only connections to tasks on dead nodes may end.
 
 use std::collections::BTreeSet;

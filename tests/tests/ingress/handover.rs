@@ -1,4 +1,4 @@
-//! Tests that a planned move of an ingress address loses no packet or connection. The tests cause the move by running
+//! Tests that a planned move of a floating IP loses no packet or connection. The tests cause the move by running
 //! `skep ingress move`, stopping the holder's agent, or draining the holder.
 
 use std::time::Duration;

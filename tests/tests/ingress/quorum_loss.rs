@@ -1,5 +1,5 @@
 //! Tests a swarm whose managers have lost their quorum. Services, DNS names and published ports must keep working. A dead container
-//! must stop getting traffic, and an ingress address must still be able to move.
+//! must stop getting traffic, and a floating IP must still be able to move.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -37,7 +37,7 @@ const KINDS: [(SessionKind, usize, u64); 3] = [
 
 /// A swarm whose service has grown under open connections.
 struct Scaled {
-    /// The connections through the ingress address.
+    /// The connections through the floating IP.
     floating: Vec<SessionGroup>,
     tasks: Vec<swarm::TaskContainer>,
     /// The number of the node that holds the address.

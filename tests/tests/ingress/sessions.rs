@@ -1,4 +1,4 @@
-//! Opens many connections through an ingress address, and checks their results. Decides which connections must survive, which must end
+//! Opens many connections through a floating IP, and checks their results. Decides which connections must survive, which must end
 //! with a reset, and how long a connection may pause.
 
 use std::collections::BTreeSet;

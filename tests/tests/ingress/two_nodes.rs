@@ -1,4 +1,4 @@
-//! Tests ingress addresses in a swarm of two nodes, where neither node has a majority alone. Checks which node holds the address when
+//! Tests floating IPs in a swarm of two nodes, where neither node has a majority alone. Checks which node holds the address when
 //! one node dies or loses its default gateway, or when the nodes cannot reach each other.
 
 use std::time::Duration;

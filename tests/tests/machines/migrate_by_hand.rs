@@ -97,14 +97,18 @@ fn installation_leaves_dockers_own_swarm_alone(fixture: &Fixture) -> Result<()> 
     );
     ensure!(task(machine)? == before, "the installation replaced a task");
     expect_unchanged(machine)?;
-    until("the agent waits in its small mode", DEFAULT_TIMEOUT, || {
-        let unit = machine.sh("systemctl show --property=StatusText,NRestarts skep.service")?;
-        ensure!(
-            unit.contains("Docker is in Swarm mode") && unit.contains("NRestarts=0"),
-            "{unit}"
-        );
-        Ok(Some(()))
-    })?;
+    until(
+        "the agent waits in its migration-only mode",
+        DEFAULT_TIMEOUT,
+        || {
+            let unit = machine.sh("systemctl show --property=StatusText,NRestarts skep.service")?;
+            ensure!(
+                unit.contains("Docker is in Swarm mode") && unit.contains("NRestarts=0"),
+                "{unit}"
+            );
+            Ok(Some(()))
+        },
+    )?;
     // Docker's files say it, too.
     machine.sh("systemctl stop docker.socket docker.service && dpkg-reconfigure skep")?;
     expect_unchanged(machine)?;

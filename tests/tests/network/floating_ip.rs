@@ -1,4 +1,4 @@
-//! Tests that only the holder of an ingress address configures it on an interface and answers ARP for it. Also tests that the ingress
+//! Tests that only the holder of a floating IP configures it on an interface and answers ARP for it. Also tests that the ingress
 //! hook is called when the address moves.
 
 use anyhow::{Result, ensure};
@@ -44,7 +44,7 @@ fn hook_log(node: &Node) -> Result<String> {
     Ok(node.exec(&["cat", &format!("{HOOK}.told")])?.stdout)
 }
 
-pub fn an_ingress_address_lives_on_its_holder(fixture: &Fixture) -> Result<()> {
+pub fn a_floating_ip_lives_on_its_holder(fixture: &Fixture) -> Result<()> {
     let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
     for node in [one, two] {
         let install = "rm -f $0.told; echo \"$1\" >$0; chmod +x $0";

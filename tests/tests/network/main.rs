@@ -17,7 +17,7 @@ use skep_tests::{suite, until};
 
 use encrypted::an_encrypted_network_can_be_read_by_nobody;
 use fixture::{Fixture, inside, start};
-use floating_ip::an_ingress_address_lives_on_its_holder;
+use floating_ip::a_floating_ip_lives_on_its_holder;
 use flow_eviction::a_full_flow_table_gets_room_and_is_told;
 use outgoing::a_published_port_takes_no_answers_of_outgoing_connections;
 
@@ -93,8 +93,8 @@ fn main() -> ExitCode {
                 a_published_port_takes_no_answers_of_outgoing_connections,
             ),
             (
-                "an_ingress_address_lives_on_its_holder",
-                an_ingress_address_lives_on_its_holder,
+                "a_floating_ip_lives_on_its_holder",
+                a_floating_ip_lives_on_its_holder,
             ),
             (
                 "docker_run_publishes_on_an_overlay",

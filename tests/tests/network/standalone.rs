@@ -13,7 +13,7 @@ use skep_docker::engine::Engine;
 use skep_docker::gateway_files::GatewayFiles;
 use skep_manager::Identity;
 use skep_model::{
-    Assignments, AttachmentAssignment, EndpointAssignment, IngressAddressAssignment, IpamConfig,
+    Assignments, AttachmentAssignment, EndpointAssignment, FloatingIpAssignment, IpamConfig,
     NetworkAssignment, NetworkAttachment, PeerAssignment, PortConfig, Protocol, PublishedServiceAssignment,
     PublishedTask, Role, RowsSpec, ServiceAssignment, SwarmAssignment, TunnelKey,
 };
@@ -186,7 +186,7 @@ fn remove(key: &str, items: &mut Assignments) -> Option<()> {
     match kind {
         "attachment" => items.attachments.remove(id).map(drop),
         "endpoint" => items.endpoints.remove(id).map(drop),
-        "ingress" => items.ingress_addresses.remove(id).map(drop),
+        "ingress" => items.floating_ips.remove(id).map(drop),
         "network" => items.networks.remove(id).map(drop),
         "published" => items.published.remove(id).map(drop),
         "service" => items.services.remove(id).map(drop),
@@ -283,7 +283,7 @@ fn item(words: &[&str]) -> Result<Assignments> {
             mode: 0,
             ..Default::default()
         }),
-        ["ingress", address, epoch, owners] => Assignments::single(IngressAddressAssignment {
+        ["ingress", address, epoch, owners] => Assignments::single(FloatingIpAssignment {
             id: "a".to_string(),
             index: 1,
             address: address.parse()?,

@@ -1,4 +1,4 @@
-//! What the live page must do. Each case gets a manager with fixed data, whose swarm it may change, and a page.
+//! What the dashboard must do. Each case gets a manager with fixed data, whose swarm it may change, and a page.
 
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";

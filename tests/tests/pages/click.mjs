@@ -1,4 +1,4 @@
-//! Opens the live page of a running swarm by its link, scales a service there, and waits until the page shows that all its tasks run.
+//! Opens the dashboard of a running swarm by its link, scales a service there, and waits until the page shows that all its tasks run.
 //! Arguments: the link, the service, and how many tasks it is to have.
 
 import { createRequire } from "node:module";

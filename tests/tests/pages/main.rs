@@ -1,4 +1,4 @@
-//! Tests the live page in a headless Chromium, with fixed data (`swarm.mjs`) instead of a swarm. The test cases are in `cases.mjs`.
+//! Tests the dashboard in a headless Chromium, with fixed data (`swarm.mjs`) instead of a swarm. The test cases are in `cases.mjs`.
 //!
 //! The test saves a screenshot of every page in `target/pages/`. When the page's look changes, copy `readme.png` from there to
 //! `docs/images/dashboard.png`. To view the pages in a browser, run `node tests/tests/pages/server.mjs`.
@@ -13,7 +13,7 @@ use skep_tests::{command, target_dir, tools, workspace};
 const RUN_TIMEOUT: Duration = Duration::from_secs(1200);
 
 #[test]
-fn the_live_page_in_a_browser() -> Result<()> {
+fn the_dashboard_in_a_browser() -> Result<()> {
     tools::require()?;
     let mut node = Command::new("node");
     node.arg(workspace().join("tests/tests/pages/run.mjs"))

@@ -1,4 +1,4 @@
-//! Serves the live page's files and answers its requests with fixed data, as a manager would: for the tests of the pages, and by hand to
+//! Serves the dashboard's files and answers its requests with fixed data, as a manager would: for the tests of the pages, and by hand to
 //! look at them: `node tests/tests/pages/server.mjs` prints an address.
 
 import { createServer } from "node:http";

@@ -1,4 +1,4 @@
-//! Fixed data for the tests of the live page: swarms in the form that the manager's stream has.
+//! Fixed data for the tests of the dashboard: swarms in the form that the manager's stream has.
 
 export const AT = Date.parse("2026-12-01T12:00:00Z");
 const MINUTE = 60 * 1000;

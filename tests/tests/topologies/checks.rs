@@ -143,7 +143,7 @@ pub fn hairpin(fixture: &Fixture) -> Result<()> {
     Ok(())
 }
 
-pub fn ingress_address(fixture: &Fixture) -> Result<()> {
+pub fn floating_ip(fixture: &Fixture) -> Result<()> {
     const ADDRESS: &str = "192.168.50.100";
     let manager = fixture.cluster.node(1);
     manager.skep(&["ingress", "address", "add", &format!("{ADDRESS}/24")])?;

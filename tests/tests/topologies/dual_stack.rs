@@ -1,4 +1,4 @@
-//! Tests IPv6 clients of a swarm whose nodes talk IPv4 to each other: `skep ingress ipv6`, and IPv6 ingress addresses.
+//! Tests IPv6 clients of a swarm whose nodes talk IPv4 to each other: `skep ingress ipv6`, and IPv6 floating IPs.
 //!
 //! Node 1 is the manager and runs the tasks. Node 3 has its addresses on a bridge. The MTU is 1280, so containers start with less than
 //! IPv6 needs.

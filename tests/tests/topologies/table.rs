@@ -143,7 +143,7 @@ fn restart_vpn(fixture: &Fixture) -> Result<()> {
 pub const BRIDGE: Topology = Topology {
     connect: connect_bridges,
     paths: &[LAN, PRIVATE],
-    extra: |fixture| checks::ingress_address(fixture).and_then(|()| checks::skep_test_network(fixture)),
+    extra: |fixture| checks::floating_ip(fixture).and_then(|()| checks::skep_test_network(fixture)),
     ..BASE
 };
 

@@ -1,4 +1,4 @@
-//! Tests the live page (`skep ui`) by sending the requests that a browser would send. A link from one manager must work on another
+//! Tests the dashboard (`skep ui`) by sending the requests that a browser would send. A link from one manager must work on another
 //! manager. The event stream must show when a service is scaled. No secret may be readable, and `skep ui off` must end all access.
 
 use std::fs::{self, File};
@@ -11,11 +11,11 @@ use skep_tests::{Node, until};
 use super::DEFAULT_TIMEOUT;
 use super::fixture::Fixture;
 
-pub const TESTS: &[Test<Fixture>] = &[("the_live_page_follows_the_swarm", the_live_page_follows_the_swarm)];
+pub const TESTS: &[Test<Fixture>] = &[("the_dashboard_follows_the_swarm", the_dashboard_follows_the_swarm)];
 
 const PAGE: &str = "https://localhost:2378";
 
-fn the_live_page_follows_the_swarm(fixture: &Fixture) -> Result<()> {
+fn the_dashboard_follows_the_swarm(fixture: &Fixture) -> Result<()> {
     let refused = fixture.node(1).skep_output(&["ui"])?.refused()?;
     ensure!(refused.contains("skep ui on"), "{refused}");
     fixture.node(1).skep(&["ui", "on", "--allow-changes"])?;

@@ -1,4 +1,4 @@
-//! Tests the live page on a real swarm. A browser opens a link from `skep ui` and scales a service. `tests/tests/pages/` tests the
+//! Tests the dashboard on a real swarm. A browser opens a link from `skep ui` and scales a service. `tests/tests/pages/` tests the
 //! contents of the pages.
 
 use anyhow::{Result, ensure};

@@ -1,4 +1,4 @@
-//! Gives a browser access to the live page of a demo that was left running. The demo's nodes have their own network namespaces, so a
+//! Gives a browser access to the dashboard of a demo that was left running. The demo's nodes have their own network namespaces, so a
 //! helper process forwards a port of this machine to one node. The helper exits when that node ends.
 
 use std::fs::File;

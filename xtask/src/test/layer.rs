@@ -15,7 +15,7 @@ pub enum Layer {
     Ebpf,
     /// The main paths on three nodes: services, networks, updates, a dead node. A part of `cluster`.
     Basics,
-    /// A browser: the live page with fixed data, and real applications behind the gateway.
+    /// A browser: the dashboard with fixed data, and real applications behind the gateway.
     Pages,
     /// Network namespaces: the agent's netlink, nftables and Docker jobs. Also its orders at an ACME server, and a few simulated swarms.
     Node,
@@ -31,7 +31,7 @@ pub enum Layer {
     Oracle,
     /// Such nodes under overlapping faults, with clients. Runs one short seed. With --seed or --minutes, it is a search.
     Faults,
-    /// Five such nodes and two, with ingress addresses; nodes are killed.
+    /// Five such nodes and two, with floating IPs; nodes are killed.
     Ingress,
     /// Three Debian machines with systemd, on which the package is installed.
     Machines,

@@ -58,7 +58,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         }
         Some(UiCommand::Off) => {
             skep_client::post::<IgnoredAny>("/skep/ui", &SetUi::default()).await?;
-            say!("the live page is off");
+            say!("the dashboard is off");
         }
         Some(UiCommand::On {
             listen,
@@ -70,7 +70,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             };
             skep_client::post::<IgnoredAny>("/skep/ui", &body).await?;
             wait_until_served().await?;
-            say!("every manager serves the live page: 'skep ui' prints a link to it");
+            say!("every manager serves the dashboard: 'skep ui' prints a link to it");
         }
     }
     Ok(())

@@ -1,5 +1,5 @@
 //! Implements `skep ingress` with its subcommands `ls`, `move`, `allow`, `ipv6` and `address`. Sets how long `move` waits for the target node
-//! to take over the ingress address. The table columns are in `tables.rs`.
+//! to take over the floating IP. The table columns are in `tables.rs`.
 
 use std::time::Duration;
 
@@ -127,9 +127,7 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
             } => add(&address, interface, nodes).await,
             AddressCommand::Ls(output) => {
                 let addresses: Vec<AddressInfo> = skep_client::get("/skep/ingress/addresses").await?;
-                output
-                    .output
-                    .print(addresses.as_slice(), tables::ingress_addresses)
+                output.output.print(addresses.as_slice(), tables::floating_ips)
             }
             AddressCommand::Rm { addresses } => remove(&addresses).await,
         },

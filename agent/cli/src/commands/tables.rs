@@ -7,7 +7,7 @@ use skep_model::api::ingress::{AddressInfo, AddressStatus, AllowLists, Ipv6Statu
 use skep_model::api::net::{Drops, Encryption, FlowTables, Tunnel};
 use skep_model::api::tokens::TokenInfo;
 
-const NO_ADDRESS: &str = "no ingress address: add one with 'skep ingress address add ADDRESS/PREFIX'";
+const NO_ADDRESS: &str = "no floating IP: add one with 'skep ingress address add ADDRESS/PREFIX'";
 
 pub fn drops(response: &Drops) -> String {
     if let Some(error) = &response.error {
@@ -111,7 +111,7 @@ pub fn ingress(addresses: &[AddressStatus]) -> String {
     render_table(&header, rows).unwrap_or_else(|| NO_ADDRESS.to_string())
 }
 
-/// The cloud provider's view of an ingress address.
+/// The cloud provider's view of a floating IP.
 pub fn provider(info: Option<&ProviderInfo>) -> String {
     match info {
         None => "-".to_string(),
@@ -121,7 +121,7 @@ pub fn provider(info: Option<&ProviderInfo>) -> String {
 }
 
 /// Formats the configured floating IPs, and the nodes that may hold each.
-pub fn ingress_addresses(addresses: &[AddressInfo]) -> String {
+pub fn floating_ips(addresses: &[AddressInfo]) -> String {
     let rows = addresses.iter().map(|row| {
         [
             row.address.clone(),
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn ingress_addresses_are_told_with_who_holds_them() {
+    fn floating_ips_are_told_with_who_holds_them() {
         let held = json!([
             {"address": "192.0.2.9", "holder": "n2", "since": "2026-11-24T13:20:07Z", "reason": "lease of n1 ended",
              "previous": "n1", "owners": ["n2", "n3"]},
@@ -267,12 +267,12 @@ mod tests {
         assert_eq!(lines[2], "192.0.2.10 nobody - nobody");
         let asked = json!([{"address": "192.0.2.9/24", "interface": "eth1", "constraints": ["node.role==worker"],
             "services": [], "owners": ["n1"]}]);
-        let lines: Vec<String> = ingress_addresses(&from_json::<Vec<_>>(asked))
+        let lines: Vec<String> = floating_ips(&from_json::<Vec<_>>(asked))
             .lines()
             .map(words)
             .collect();
         assert_eq!(lines[1], "192.0.2.9/24 eth1 node.role==worker all n1");
-        assert!(ingress(&[]).starts_with("no ingress address"));
+        assert!(ingress(&[]).starts_with("no floating IP"));
     }
 
     #[test]

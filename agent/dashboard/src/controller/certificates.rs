@@ -12,7 +12,7 @@ use skep_acme::core::inventory::{ParseCache, StoredCertificate, read_inventory};
 use skep_acme::core::names::{Names, covers};
 use skep_acme::core::settings::is_staging;
 use skep_manager::Clock;
-use skep_model::{IngressAddress, Node};
+use skep_model::{FloatingIp, Node};
 use skep_orchestrator::floating_ip::format_ip;
 use skep_orchestrator::state::{ClusterState, node_name};
 use tokio::net::lookup_host;
@@ -104,8 +104,8 @@ fn manager_addresses(state: &ClusterState, listen: IpAddr) -> BTreeSet<IpAddr> {
     let own = managers.clone().map(|node| node.address.clone());
     let indexes: BTreeSet<u32> = managers.map(|node| node.index).collect();
     let is_on_managers =
-        |address: &&Arc<IngressAddress>| address.owners.iter().all(|owner| indexes.contains(owner));
-    let floating = state.ingress_addresses.values().filter(is_on_managers);
+        |address: &&Arc<FloatingIp>| address.owners.iter().all(|owner| indexes.contains(owner));
+    let floating = state.floating_ips.values().filter(is_on_managers);
     let all = own.chain(floating.map(|address| format_ip(address)));
     let all = all.filter_map(|address| address.parse::<IpAddr>().ok());
     all.filter(|address| listen.is_ipv6() || address.is_ipv4())

@@ -1,4 +1,4 @@
-//! The allow list of API requests that the live page may send. The list deliberately excludes join tokens (`/swarm`), unlock keys,
+//! The allow list of API requests that the dashboard may send. The list deliberately excludes join tokens (`/swarm`), unlock keys,
 //! secrets, `exec` and the files of containers.
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -19,7 +19,7 @@ pub enum Action {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
-    #[error("the live page cannot ask for this")]
+    #[error("the dashboard cannot ask for this")]
     Unknown,
     #[error("this link is for reading only: 'skep ui --allow-changes' prints one that allows changes")]
     ReadOnly,

@@ -1,4 +1,4 @@
-//! Access tokens for the live page. `skep ui` prints a link with a token after the `#`, and the browser sends the token with each
+//! Access tokens for the dashboard. `skep ui` prints a link with a token after the `#`, and the browser sends the token with each
 //! request. A token states its expiry time and whether it allows changes. Tokens are signed, and not stored anywhere.
 
 use base64::Engine as _;

@@ -1,4 +1,4 @@
-//! Limits how the live page may change a service. The page may set the number of tasks, set the image's tag or digest, and force an
+//! Limits how the dashboard may change a service. The page may set the number of tasks, set the image's tag or digest, and force an
 //! update. The page sends the whole spec, but the server ignores all other parts of that spec. So a link with write access cannot add
 //! a mount or switch to another image. This matters because either change would expose the hosts or the service's secrets.
 
@@ -45,15 +45,15 @@ pub enum UpdateError {
     #[error("the service was changed meanwhile: look at it again, and repeat your change")]
     Outdated,
     #[error(
-        "the live page changes only the number of tasks and the image: use 'docker service update' for the rest"
+        "the dashboard changes only the number of tasks and the image: use 'docker service update' for the rest"
     )]
     ForbiddenField,
     #[error(
-        "the live page changes only the tag or digest of an image: use 'docker service update --image' for another repository"
+        "the dashboard changes only the tag or digest of an image: use 'docker service update --image' for another repository"
     )]
     Repository,
     #[error(
-        "the live page rolls back only the number of tasks and the image's tag, and the last change was more: use 'docker service rollback'"
+        "the dashboard rolls back only the number of tasks and the image's tag, and the last change was more: use 'docker service rollback'"
     )]
     Rollback,
 }

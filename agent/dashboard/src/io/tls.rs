@@ -1,4 +1,4 @@
-//! The certificates of the live page, and TLS settings.
+//! The certificates of the dashboard, and TLS settings.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ pub type CertificateLookup = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
-    #[error("the certificate of the live page is not PEM")]
+    #[error("the certificate of the dashboard is not PEM")]
     Pem(#[from] rustls::pki_types::pem::Error),
-    #[error("the certificate of the live page cannot be used")]
+    #[error("the certificate of the dashboard cannot be used")]
     Invalid(#[from] rustls::Error),
 }
 
@@ -42,7 +42,7 @@ impl ResolvesServerCert for CertResolver {
         let known = (self.lookup)(name).and_then(|pem| {
             let read = parse_pem(&pem);
             read.inspect_err(
-                |error| tracing::warn!(error = %chain(error), name, "cannot load a certificate for the live page"),
+                |error| tracing::warn!(error = %chain(error), name, "cannot load a certificate for the dashboard"),
             )
             .ok()
         });

@@ -1,4 +1,4 @@
-//! Limits the number and lifetime of connections to the live page. A connection without a valid token is closed after a few seconds.
+//! Limits the number and lifetime of connections to the dashboard. A connection without a valid token is closed after a few seconds.
 //! A connection without a valid token can never evict a connection that has one.
 
 use std::net::IpAddr;

@@ -46,7 +46,7 @@ fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static
         return Err("routes of the gateway may look at the client's address");
     }
     if service.spec.labels.contains_key(ADDRESS_LABEL) {
-        return Err("it answers only on its ingress address");
+        return Err("it answers only on its floating IP");
     }
     match port.protocol() {
         _ if port.published_port == 0 => Err("each task gets another port"),

@@ -79,7 +79,7 @@ pub async fn node(source: &Collector) -> node::Facts {
         let items = context.desired.borrow().items.clone();
         let own = items.swarm.as_ref().map(|swarm| swarm.self_index);
         let held = network.floating_ip_owners().borrow().clone();
-        let addresses = items.ingress_addresses.values().filter_map(|item| {
+        let addresses = items.floating_ips.values().filter_map(|item| {
             let held = held.get(&item.index).filter(|held| held.holder == own)?;
             Some((item.address.ip().to_string(), held.since_unix_ms))
         });

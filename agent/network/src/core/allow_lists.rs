@@ -21,7 +21,7 @@ pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
 }
 
 /// Returns the data plane entries for host-mode ports that have an allow list. Each port gets one entry for the node's own addresses,
-/// and one for each dedicated ingress address. A dedicated address needs its own entries, because the eBPF programs use no other
+/// and one for each dedicated floating IP. A dedicated address needs its own entries, because the eBPF programs use no other
 /// entries for that address.
 pub fn host_entries(items: &Assignments, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
     let mut tasks: BTreeMap<Port, &TaskAssignment> = BTreeMap::new();
@@ -52,7 +52,7 @@ pub fn host_entries(items: &Assignments, ingress: &[IngressEntry]) -> Vec<Publis
             algorithm: rows::ALGORITHM,
             ingress_vni: 0,
             flags: published::HOST,
-            ingress_address: *address,
+            floating_ip: *address,
             allowed: allowed.clone(),
             tasks: no_tasks.clone(),
         }));
@@ -101,7 +101,7 @@ pub fn chain(tables: &Tables) -> String {
         let next = lists.len();
         let list = *lists.entry(&shared[0].1.allowed).or_insert(next);
         for (family, entry) in shared {
-            let scope = entry.ingress_address.map_or(*family, AddressScope::Address);
+            let scope = entry.floating_ip.map_or(*family, AddressScope::Address);
             let numbers = ports.entry((scope, entry.protocol)).or_default();
             numbers.insert(entry.published_port, list);
         }
@@ -243,7 +243,7 @@ mod tests {
         let entries = host_entries(&items, &[dedicated]);
         assert_eq!(entries.len(), 2);
         for (entry, address) in entries.iter().zip([None, Some(dedicated.address)]) {
-            assert_eq!((entry.published_port, entry.ingress_address), (8090, address));
+            assert_eq!((entry.published_port, entry.floating_ip), (8090, address));
             assert_eq!(
                 *entry.allowed,
                 ["10.0.0.0/8", "fd00::/8"].map(|t| t.parse().unwrap())

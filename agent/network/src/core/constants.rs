@@ -14,7 +14,7 @@ pub const MESH_VNI_FORWARDED: u32 = 2;
 pub const NAMESPACE_FILE: &str = "tunnel.net";
 /// The default UDP port of VXLAN. A swarm can be configured with another port.
 pub const VXLAN_PORT: u16 = 4789;
-/// The protocol number that marks Skep's routes (`RTPROT`) and ingress addresses (`IFA_PROTO`). `RTPROT` numbers above 4 are free.
+/// The protocol number that marks Skep's routes (`RTPROT`) and floating IPs (`IFA_PROTO`). `RTPROT` numbers above 4 are free.
 pub const ROUTE_PROTOCOL: u8 = 0x53;
 /// The smallest MTU that IPv6 allows, in bytes (RFC 8200, section 5).
 pub const MIN_MTU_V6: u32 = 1280;

@@ -157,7 +157,7 @@ impl ZoneInputs<'_> {
             // A host-mode port is open only on the nodes that run a task.
             _ if !named.host_ports.is_empty() => on_nodes(),
             None => Vec::new(),
-            Some(published) => match published.ingress_address {
+            Some(published) => match published.floating_ip {
                 Some(address) => vec![address.ip()],
                 None if published.mode() == IngressMode::Local => on_nodes(),
                 None => self.mesh_addresses(has_v6),
@@ -165,8 +165,8 @@ impl ZoneInputs<'_> {
         }
     }
 
-    /// The addresses on which all published ports answer. Ingress addresses outlive nodes, so the nodes' own addresses are used only
-    /// for an address family that has no ingress address.
+    /// The addresses on which all published ports answer. Floating IPs outlive nodes, so the nodes' own addresses are used only
+    /// for an address family that has no floating IP.
     fn mesh_addresses(&self, has_v6: bool) -> Vec<IpAddr> {
         let shared: Vec<IpAddr> = shared_addresses(self.items)
             .filter(|address| has_v6 || address.is_ipv4())
@@ -202,12 +202,9 @@ impl ZoneInputs<'_> {
     }
 }
 
-/// Ingress addresses that are not dedicated to one service.
+/// Floating IPs that are not dedicated to one service.
 pub fn shared_addresses(items: &Assignments) -> impl Iterator<Item = IpAddr> {
-    let shared = items
-        .ingress_addresses
-        .values()
-        .filter(|address| !address.dedicated);
+    let shared = items.floating_ips.values().filter(|address| !address.dedicated);
     shared.map(|address| Address::ip(address.address))
 }
 

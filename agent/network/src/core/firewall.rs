@@ -46,7 +46,7 @@ pub struct FirewallInputs<'a> {
     pub extra_chains: String,
 }
 
-/// A port that is published on only one ingress address. The node's own connections to it are redirected to the address `placeholder`.
+/// A port that is published on only one floating IP. The node's own connections to it are redirected to the address `placeholder`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DedicatedPort {
     pub address: Ipv4Addr,
@@ -54,14 +54,14 @@ pub struct DedicatedPort {
     pub port: Port,
 }
 
-/// Lists the ports that are published on only one ingress address.
+/// Lists the ports that are published on only one floating IP.
 pub fn dedicated_ports(tables: &Tables) -> Vec<DedicatedPort> {
     let placeholders = placeholders(&tables.ingress);
     let ports = tables.published.iter().filter_map(|entry| {
         if entry.flags & published::HOST != 0 {
             return None;
         }
-        let address = entry.ingress_address?;
+        let address = entry.floating_ip?;
         let placeholder = *placeholders.get(&address)?;
         let IpAddr::V4(address) = address else { return None };
         let port = Port {
@@ -229,7 +229,7 @@ fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
     )
 }
 
-/// Returns the rules for ports on dedicated ingress addresses. No other published port answers on these addresses, on any node.
+/// Returns the rules for ports on dedicated floating IPs. No other published port answers on these addresses, on any node.
 fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut numbers: BTreeMap<_, Vec<u16>> = BTreeMap::new();
     for entry in &inputs.dedicated {

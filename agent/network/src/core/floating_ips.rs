@@ -1,4 +1,4 @@
-//! Chooses the interface for an ingress address. The choices are the interface given with `--interface`, an interface in the address's
+//! Chooses the interface for a floating IP. The choices are the interface given with `--interface`, an interface in the address's
 //! subnet, the default route's interface, and the data path's interface. Also decides whether the swarm is too small for a majority.
 //! The nodes of such a swarm must check whether the router answers.
 
@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use skep_ebpf_loader::IngressEntry;
 use skep_failover::Held;
-use skep_model::{Assignments, IngressAddressAssignment, ProviderState};
+use skep_model::{Assignments, FloatingIpAssignment, ProviderState};
 
 use crate::core::links::{Link, NAME_PREFIX, Snapshot};
 
@@ -67,21 +67,21 @@ pub fn placements(
     self_index: u32,
 ) -> (Placements, Vec<String>) {
     let (mut by_index, mut problems) = (Placements::new(), Vec::new());
-    for item in items.ingress_addresses.values() {
+    for item in items.floating_ips.values() {
         let (address, subnet) = (item.address.ip(), item.address.net());
         let mut link = choose_link(item, subnet, snapshot, data_path_address);
         // A running interface with IPv6 has at least a link-local address.
         let lacks_ipv6 = |link: &Link| link.running && !link.addresses.iter().any(IpAddr::is_ipv6);
         if let Some(link) = link.take_if(|link| address.is_ipv6() && lacks_ipv6(link)) {
             let problem = format!(
-                "this node cannot hold ingress address {address}: {} has no IPv6",
+                "this node cannot hold floating IP {address}: {} has no IPv6",
                 link.name
             );
             problems.extend(item.owners.contains(&self_index).then_some(problem));
         } else if link.is_none() && !item.interface.is_empty() && item.owners.contains(&self_index) {
             let name = &item.interface;
             problems.push(format!(
-                "this node cannot hold ingress address {address}: it has no interface {name}"
+                "this node cannot hold floating IP {address}: it has no interface {name}"
             ));
         }
         let interface = link.and_then(|link| interface(link, subnet, snapshot));
@@ -91,7 +91,7 @@ pub fn placements(
         {
             let name = &link.name;
             problems.push(format!(
-                "this node cannot hold ingress address {address}: {name} is not an Ethernet interface"
+                "this node cannot hold floating IP {address}: {name} is not an Ethernet interface"
             ));
         }
         let unconfirmed = item
@@ -126,7 +126,7 @@ pub fn entries(placements: &Placements) -> Vec<IngressEntry> {
 /// Prefers the named interface, then one in the address's subnet. Otherwise the address is routed: a public address arrives on the
 /// interface of the default route, and a private one on that of the data path.
 fn choose_link<'a>(
-    item: &IngressAddressAssignment,
+    item: &FloatingIpAssignment,
     subnet: IpNet,
     snapshot: &'a Snapshot,
     data_path_address: IpAddr,
@@ -225,14 +225,14 @@ mod tests {
     }
 
     fn items(address: &str, interface: &str, observers: &[u32]) -> Assignments {
-        Assignments::single(IngressAddressAssignment {
+        Assignments::single(FloatingIpAssignment {
             id: "a".to_string(),
             index: 9,
             address: address.parse().unwrap(),
             interface: interface.to_string(),
             owners: vec![1],
             observers: observers.to_vec(),
-            ..IngressAddressAssignment::default()
+            ..FloatingIpAssignment::default()
         })
     }
 
@@ -310,7 +310,7 @@ mod tests {
         assert_eq!(missing.interface, None);
         assert_eq!(
             problems,
-            ["this node cannot hold ingress address 192.168.50.100: it has no interface eth7"]
+            ["this node cannot hold floating IP 192.168.50.100: it has no interface eth7"]
         );
     }
 
@@ -320,7 +320,7 @@ mod tests {
         assert_eq!(home.interface, None);
         assert_eq!(
             problems,
-            ["this node cannot hold ingress address 2001:db8::100: eth1 has no IPv6"]
+            ["this node cannot hold floating IP 2001:db8::100: eth1 has no IPv6"]
         );
     }
 

@@ -36,7 +36,7 @@ pub struct Link {
     pub mac: Vec<u8>,
     /// The VXLAN settings; `None` unless this is a VXLAN device.
     pub vxlan: Option<Vxlan>,
-    /// The node's own addresses, without the ingress addresses that the node currently holds.
+    /// The node's own addresses, without the floating IPs that the node currently holds.
     pub addresses: Vec<IpAddr>,
     /// The same addresses as in `addresses`, each with its prefix length.
     pub subnets: Vec<IpNet>,

@@ -39,7 +39,7 @@ pub fn protocol_of(number: i32) -> Option<Protocol> {
 pub fn published_ports(items: &Assignments) -> BTreeSet<Port> {
     let services = items.published.values();
     let ports = services
-        .filter(|service| service.ingress_address.is_none())
+        .filter(|service| service.floating_ip.is_none())
         .flat_map(|service| &service.ports)
         .filter(|port| port.publish_mode == PublishMode::Ingress as i32);
     ports

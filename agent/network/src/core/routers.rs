@@ -40,7 +40,7 @@ pub fn entries(items: &Assignments, problems: &mut Vec<String>) -> Vec<RouterEnt
 fn used_by_swarm(items: &Assignments) -> impl Iterator<Item = IpNet> {
     let subnets = items.networks.values().flat_map(|network| &network.ipam);
     let nodes = items.peers.values().filter_map(|peer| parse_ip(&peer.underlay));
-    let ingress = items.ingress_addresses.values().map(|item| item.address.ip());
+    let ingress = items.floating_ips.values().map(|item| item.address.ip());
     subnets
         .filter_map(|ipam| ipam.subnet.parse().ok())
         .chain(nodes.chain(ingress).map(IpNet::from))

@@ -90,7 +90,7 @@ fn remap_chain(name: &str, first: u16, last: u16) -> String {
 fn intercepted_ports(entries: &[PublishedEntry], protocol: Protocol) -> BTreeSet<u16> {
     let is_taken = |entry: &&PublishedEntry| {
         let keeps_port = entry.flags & published::HOST != 0 && protocol == Protocol::Udp;
-        entry.protocol == protocol && entry.ingress_address.is_none() && !keeps_port
+        entry.protocol == protocol && entry.floating_ip.is_none() && !keeps_port
     };
     let entries = entries.iter().filter(is_taken);
     entries.map(|entry| entry.published_port).collect()

@@ -40,7 +40,7 @@ pub struct Inputs<'a> {
     pub occupied_ports: &'a BTreeSet<Port>,
     /// The hashes of the tasks that each node reports as ended, by node index. `items` may still list these tasks.
     pub withdrawn: &'a BTreeMap<u32, BTreeSet<u64>>,
-    /// For each ingress address, this node's interface for that address.
+    /// For each floating IP, this node's interface for that address.
     pub floating_ip_interfaces: &'a Placements,
     /// Each node's addresses inside the tunnel of encrypted networks, by node index. Packets are sent to the last address.
     pub tunnel_addresses: &'a BTreeMap<u32, Vec<Ipv4Addr>>,
@@ -123,14 +123,14 @@ pub fn build(inputs: &Inputs<'_>) -> BuildOutput {
     for published in inputs.items.published.values() {
         add_published_ports(inputs, published, &mut built);
     }
-    let key = |entry: &PublishedEntry| (entry.protocol, entry.published_port, entry.ingress_address);
+    let key = |entry: &PublishedEntry| (entry.protocol, entry.published_port, entry.floating_ip);
     let in_mesh: BTreeSet<_> = built.tables.published.iter().map(key).collect();
     for entry in allow_lists::host_entries(inputs.items, &built.tables.ingress) {
         // While a port changes between host mode and ingress mode, the ingress entry takes precedence.
         if in_mesh.contains(&key(&entry)) {
             continue;
         }
-        if entry.ingress_address.is_none_or(|address| address.is_ipv6()) {
+        if entry.floating_ip.is_none_or(|address| address.is_ipv6()) {
             built.tables.published_v6.push(entry.clone());
         }
         built.tables.published.push(entry);
@@ -363,7 +363,7 @@ fn add_published_ports(inputs: &Inputs<'_>, published: &PublishedServiceAssignme
                 continue;
             }
         };
-        if published.ingress_address.is_none() && inputs.occupied_ports.contains(&port) {
+        if published.floating_ip.is_none() && inputs.occupied_ports.contains(&port) {
             continue;
         }
         let entry = |tasks: &Arc<[PublishedTask]>| PublishedEntry {
@@ -375,7 +375,7 @@ fn add_published_ports(inputs: &Inputs<'_>, published: &PublishedServiceAssignme
             algorithm: published.rows.algorithm,
             ingress_vni: published.ingress_vni,
             flags: flags(published),
-            ingress_address: published.ingress_address.map(|address| address.ip()),
+            floating_ip: published.floating_ip.map(|address| address.ip()),
             allowed: allowed.clone(),
             tasks: tasks.clone(),
         };

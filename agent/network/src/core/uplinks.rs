@@ -10,11 +10,11 @@ use crate::core::links::{Link, LinkLayer, NAME_PREFIX, Snapshot};
 /// Index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
 
-/// Returns every interface with an address of the node or an ingress address, except Docker's bridges. Uplinks with the data path
+/// Returns every interface with an address of the node or a floating IP, except Docker's bridges. Uplinks with the data path
 /// address or a default route are *primary*, and come first. The first one also gets the addresses on the loopback, which may be
 /// announced to a router.
 ///
-/// `ingress` has the interfaces of ingress addresses. `foreign_bridges` has the bridges that the Engine does not know.
+/// `ingress` has the interfaces of floating IPs. `foreign_bridges` has the bridges that the Engine does not know.
 pub fn uplinks(
     snapshot: &Snapshot,
     data_path_address: IpAddr,

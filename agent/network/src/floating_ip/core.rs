@@ -1,4 +1,4 @@
-//! The rules of ingress addresses, as pure functions without clocks or sockets.
+//! The rules of floating IPs, as pure functions without clocks or sockets.
 //!
 //! - [`home`]: which interface of this node an address belongs on;
 //! - [`announce`]: the packets that announce an address, and when they are sent;

@@ -292,7 +292,7 @@ fn networks(state: &ClusterState) -> impl Iterator<Item = (&str, Value)> {
 
 fn addresses<'a>(state: &'a ClusterState, status: &RuntimeStatus) -> impl Iterator<Item = (&'a str, Value)> {
     let by_index: BTreeMap<u32, &Node> = state.nodes.values().map(|node| (node.index, &**node)).collect();
-    state.ingress_addresses.values().map(move |address| {
+    state.floating_ips.values().map(move |address| {
         let owners = address.owners.iter().filter_map(|owner| by_index.get(owner));
         let active_node = status.active_nodes.get(&format_ip(address));
         let active_node = active_node.and_then(|name| owners.clone().find(|node| node_name(node) == name));

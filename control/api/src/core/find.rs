@@ -1,4 +1,4 @@
-//! Finds the service, task, node, network, secret, config or ingress address that a user named. Tries the full id, then the name, then
+//! Finds the service, task, node, network, secret, config or floating IP that a user named. Tries the full id, then the name, then
 //! an id prefix. Returns the errors "... not found" and "... is ambiguous".
 
 use std::sync::Arc;
@@ -97,13 +97,10 @@ pub fn payload<'a>(
 }
 
 /// Finds a floating IP by address, with or without its prefix length, or by id.
-pub fn ingress_address<'a>(
-    state: &'a ClusterState,
-    reference: &str,
-) -> Result<&'a Arc<IngressAddress>, FindError> {
-    match parse_ip(reference).and_then(|address| state.ingress_address(address)) {
+pub fn floating_ip<'a>(state: &'a ClusterState, reference: &str) -> Result<&'a Arc<FloatingIp>, FindError> {
+    match parse_ip(reference).and_then(|address| state.floating_ip(address)) {
         Some(found) => Ok(found),
-        None => find("ingress address", &state.ingress_addresses, reference, |_| ""),
+        None => find("floating IP", &state.floating_ips, reference, |_| ""),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests the API requests for ingress addresses, and the labels with which a service asks for such an address.
+//! Tests the API requests for floating IPs, and the labels with which a service asks for such an address.
 
 use serde_json::{Value, json};
 use skep_model::{Change, Dsr, NodeDescription, ReportNode};
@@ -72,7 +72,7 @@ async fn an_address_comes_and_goes() {
     let (status, answer) = served.call("DELETE", &path, None).await;
     assert_eq!(
         (status, message(&answer)),
-        (404, "ingress address 192.0.2.100 not found")
+        (404, "floating IP 192.0.2.100 not found")
     );
 }
 
@@ -84,10 +84,10 @@ async fn what_cannot_be_is_refused() {
     let long = json!({"address": "192.0.2.101/24", "interface": "an-interface-with-a-name"});
     let constraint = json!({"address": "192.0.2.101/24", "constraints": ["zone=a"]});
     let cases = [
-        (json!({"address": "192.0.2.100/25"}), 409, "rpc error: code = AlreadyExists desc = ingress address 192.0.2.100 already exists".to_string()),
+        (json!({"address": "192.0.2.100/25"}), 409, "rpc error: code = AlreadyExists desc = floating IP 192.0.2.100 already exists".to_string()),
         (json!({"address": "192.0.2.1/24"}), 400, format!("{invalid}192.0.2.1 is the address of node one")),
-        (json!({"address": "fe80::1/64"}), 400, format!("{invalid}invalid ingress address fe80::1/64: it must be a global (2000::/3) or unique local (fc00::/7) address")),
-        (json!({"address": "x"}), 400, format!("{invalid}invalid ingress address 'x': expected an address with its prefix length, such as 192.168.50.100/24")),
+        (json!({"address": "fe80::1/64"}), 400, format!("{invalid}invalid floating IP fe80::1/64: it must be a global (2000::/3) or unique local (fc00::/7) address")),
+        (json!({"address": "x"}), 400, format!("{invalid}invalid floating IP 'x': expected an address with its prefix length, such as 192.168.50.100/24")),
         (long, 400, format!("{invalid}'an-interface-with-a-name' cannot be the name of an interface")),
         (constraint, 400, format!("{invalid}invalid constraint 'zone=a': constraint expected one operator from ==, !=")),
         (json!({}), 400, "invalid JSON: missing field `address` at line 1 column 2".to_string()),

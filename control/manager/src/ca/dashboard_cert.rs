@@ -17,7 +17,7 @@ pub fn certificate(names: impl IntoIterator<Item = String>) -> Result<String, rc
     params.distinguished_name = DistinguishedName::new();
     params
         .distinguished_name
-        .push(DnType::CommonName, "Skep (live page)");
+        .push(DnType::CommonName, "Skep (dashboard)");
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let certificate = params.self_signed(&key)?;
     Ok(format!("{}{}", certificate.pem(), key.serialize_pem()))

@@ -9,9 +9,9 @@ use prost::{DecodeError, Enumeration, Message};
 use super::encoded::{EncodedAssignment, EncodedChanges};
 use super::{
     AttachmentAssignment, CertificateAssignment, ChallengeAssignment, EndedTaskAssignment,
-    EndpointAssignment, ExposedServiceAssignment, GatewayAssignment, IngressAddressAssignment,
-    NetworkAssignment, PeerAssignment, PublishedServiceAssignment, ServiceAssignment, ServiceDnsAssignment,
-    SwarmAssignment, TaskAssignment, ZoneAssignment,
+    EndpointAssignment, ExposedServiceAssignment, FloatingIpAssignment, GatewayAssignment, NetworkAssignment,
+    PeerAssignment, PublishedServiceAssignment, ServiceAssignment, ServiceDnsAssignment, SwarmAssignment,
+    TaskAssignment, ZoneAssignment,
 };
 use crate::secret_config::{PayloadAssignment, payload_key};
 use crate::volume_backup::{RepositoryAssignment, VolumeJobAssignment};
@@ -133,7 +133,7 @@ items! {
     peers: PeerAssignment = "2", |peer| peer.node_id.clone();
     /// All services with ports published through the mesh.
     published: PublishedServiceAssignment = "3", |service| service.service_id.clone();
-    ingress_addresses: IngressAddressAssignment = "4", |address| address.id.clone();
+    floating_ips: FloatingIpAssignment = "4", |address| address.id.clone();
     /// Networks that this node hosts.
     networks: NetworkAssignment = "5", |network| network.network_id.clone();
     /// Services on a network that this node hosts.

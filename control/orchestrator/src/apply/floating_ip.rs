@@ -1,4 +1,4 @@
-//! Adds, removes and moves ingress addresses, and limits their number. A new address must not belong to a node or to a network's
+//! Adds, removes and moves floating IPs, and limits their number. A new address must not belong to a node or to a network's
 //! subnet. An address cannot be removed while a service uses it. This module also refuses invalid values of `skep.ingress.allow`,
 //! and refuses `skep.ingress.mode=dsr` if the network drops DSR packets.
 //!
@@ -17,46 +17,46 @@ use crate::ipam;
 use crate::network::allow_list;
 use crate::state::{ClusterState, node_name};
 
-/// The limit exists because every node keeps a table of all ingress addresses, and must renew a lease for each address it holds.
+/// The limit exists because every node keeps a table of all floating IPs, and must renew a lease for each address it holds.
 const MAX_ADDRESSES: usize = 256;
 
-/// Adds an ingress address. No node may hold the address until the leader's next plan ranks the nodes.
-pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateIngressAddress) -> ApplyResult {
+/// Adds a floating IP. No node may hold the address until the leader's next plan ranks the nodes.
+pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateFloatingIp) -> ApplyResult {
     let address = validate_address(state, &c.spec)?;
-    if c.id.is_empty() || state.ingress_addresses.contains_key(&c.id) {
-        return Err(duplicate("ingress address", &c.id));
+    if c.id.is_empty() || state.floating_ips.contains_key(&c.id) {
+        return Err(duplicate("floating IP", &c.id));
     }
-    if state.ingress_addresses.len() >= MAX_ADDRESSES {
+    if state.floating_ips.len() >= MAX_ADDRESSES {
         return Err(failed_precondition(format!(
-            "the swarm has {MAX_ADDRESSES} ingress addresses, which is the limit"
+            "the swarm has {MAX_ADDRESSES} floating IPs, which is the limit"
         )));
     }
     state.last_ingress_index += 1;
-    let record = IngressAddress {
+    let record = FloatingIp {
         id: c.id.clone(),
         meta: at.new_meta(),
-        spec: IngressAddressSpec {
+        spec: FloatingIpSpec {
             address: address.to_string(),
             ..c.spec.clone()
         },
         index: state.last_ingress_index,
         ..Default::default()
     };
-    state.ingress_addresses.insert(c.id.clone(), Arc::new(record));
+    state.floating_ips.insert(c.id.clone(), Arc::new(record));
     Ok(Applied {
         address: Some(address.into()),
         ..Default::default()
     })
 }
 
-fn validate_address(state: &ClusterState, spec: &IngressAddressSpec) -> Result<IpNet, Rejection> {
+fn validate_address(state: &ClusterState, spec: &FloatingIpSpec) -> Result<IpNet, Rejection> {
     let text = &spec.address;
     let net: IpNet = text
         .parse()
-        .map_err(|_| invalid(format!("invalid ingress address '{text}'")))?;
+        .map_err(|_| invalid(format!("invalid floating IP '{text}'")))?;
     let address = net.addr();
-    if state.ingress_address(address).is_some() {
-        return Err(duplicate("ingress address", &address.to_string()));
+    if state.floating_ip(address).is_some() {
+        return Err(duplicate("floating IP", &address.to_string()));
     }
     if let Some(node) = state.nodes.values().find(|n| has_address(n, address)) {
         let name = node_name(node);
@@ -78,7 +78,7 @@ fn has_address(node: &Node, address: IpAddr) -> bool {
     node_addresses.iter().any(|text| text.parse() == Ok(address))
 }
 
-pub fn remove(state: &mut ClusterState, c: &RemoveIngressAddress) -> ApplyResult {
+pub fn remove(state: &mut ClusterState, c: &RemoveFloatingIp) -> ApplyResult {
     let address = find(state, &c.id)?;
     let behind = ServiceIndex::new(state);
     let users: Vec<&str> = behind
@@ -89,23 +89,23 @@ pub fn remove(state: &mut ClusterState, c: &RemoveIngressAddress) -> ApplyResult
     if !users.is_empty() {
         let kind = if users.len() == 1 { "service" } else { "services" };
         return Err(failed_precondition(format!(
-            "ingress address {} is in use by {kind} {} (label {ADDRESS_LABEL})",
+            "floating IP {} is in use by {kind} {} (label {ADDRESS_LABEL})",
             floating_ip::format_ip(&address),
             users.join(", ")
         )));
     }
-    state.ingress_addresses.remove(&c.id);
+    state.floating_ips.remove(&c.id);
     Ok(Applied::default())
 }
 
-fn find(state: &ClusterState, id: &str) -> Result<Arc<IngressAddress>, Rejection> {
-    let found = state.ingress_addresses.get(id).cloned();
-    found.ok_or_else(|| not_found("ingress address", id))
+fn find(state: &ClusterState, id: &str) -> Result<Arc<FloatingIp>, Rejection> {
+    let found = state.floating_ips.get(id).cloned();
+    found.ok_or_else(|| not_found("floating IP", id))
 }
 
-pub fn rank(state: &mut ClusterState, at: ApplyContext, c: &RankIngressAddresses) -> ApplyResult {
+pub fn rank(state: &mut ClusterState, at: ApplyContext, c: &RankFloatingIps) -> ApplyResult {
     for rank in &c.ranks {
-        let Some(record) = state.ingress_addresses.get_mut(&rank.id) else {
+        let Some(record) = state.floating_ips.get_mut(&rank.id) else {
             continue;
         };
         let same = record.owners == rank.owners && record.observers == rank.observers;
@@ -124,7 +124,7 @@ pub fn rank(state: &mut ClusterState, at: ApplyContext, c: &RankIngressAddresses
     Ok(Applied::default())
 }
 
-pub fn move_to(state: &mut ClusterState, at: ApplyContext, c: &MoveIngressAddress) -> ApplyResult {
+pub fn move_to(state: &mut ClusterState, at: ApplyContext, c: &MoveFloatingIp) -> ApplyResult {
     let record = find(state, &c.id)?;
     let node = state
         .nodes
@@ -132,13 +132,13 @@ pub fn move_to(state: &mut ClusterState, at: ApplyContext, c: &MoveIngressAddres
         .ok_or_else(|| not_found("node", &c.node_id))?;
     if let Some(reason) = floating_ip::refusal_reason(state, &record, node) {
         return Err(failed_precondition(format!(
-            "ingress address {} cannot move to node {}: {reason}",
+            "floating IP {} cannot move to node {}: {reason}",
             floating_ip::format_ip(&record),
             node_name(node)
         )));
     }
     let first = node.index;
-    let mut record = IngressAddress::clone(&record);
+    let mut record = FloatingIp::clone(&record);
     record.moved_to = first;
     if record.owners.first() != Some(&first) {
         record.owners.retain(|owner| *owner != first);
@@ -147,7 +147,7 @@ pub fn move_to(state: &mut ClusterState, at: ApplyContext, c: &MoveIngressAddres
         record.epoch += 1;
     }
     at.touch(&mut record.meta);
-    state.ingress_addresses.insert(c.id.clone(), Arc::new(record));
+    state.floating_ips.insert(c.id.clone(), Arc::new(record));
     Ok(Applied::default())
 }
 
@@ -160,10 +160,10 @@ pub fn check_labels(
     allow_list::check_service(state, spec)?;
     let requested = address_of(spec).unwrap_or(None);
     if let Some(address) = requested
-        && state.ingress_address(address).is_none()
+        && state.floating_ip(address).is_none()
     {
         return Err(invalid(format!(
-            "ingress address {address} (label {ADDRESS_LABEL}) is not known: add it with 'skep ingress address add {address}/PREFIX'"
+            "floating IP {address} (label {ADDRESS_LABEL}) is not known: add it with 'skep ingress address add {address}/PREFIX'"
         )));
     }
     crate::network::routed_sources::check_service(state, spec, old)?;

@@ -188,7 +188,7 @@ fn requested_subnet(
     }
     if let Some(inside) = ipam::floating_ips(state).find(|a| subnet.contains(a)) {
         return Err(invalid(format!(
-            "invalid pool request: {subnet} contains {inside}, an ingress address of the swarm"
+            "invalid pool request: {subnet} contains {inside}, a floating IP of the swarm"
         )));
     }
     Ok(subnet)

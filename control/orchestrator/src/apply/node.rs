@@ -47,10 +47,10 @@ pub fn create(state: &mut ClusterState, at: ApplyContext, c: &CreateNode) -> App
     }
     feature_level::check_node_version(state, c.node.max_level)?;
     for text in [&c.node.address, &c.node.data_path_address] {
-        let taken = parse_ip(text).filter(|address| state.ingress_address(*address).is_some());
+        let taken = parse_ip(text).filter(|address| state.floating_ip(*address).is_some());
         if let Some(address) = taken {
             return Err(invalid(format!(
-                "{address} is an ingress address of the swarm: no node can have it as its own"
+                "{address} is a floating IP of the swarm: no node can have it as its own"
             )));
         }
     }

@@ -231,8 +231,8 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Reject
     Ok(())
 }
 
-/// Refuses ports that another service publishes. Two services may share a mesh port if their ingress addresses differ. Services
-/// without an ingress address count as having the same address. Services may always share a host-mode port, because their tasks can
+/// Refuses ports that another service publishes. Two services may share a mesh port if their floating IPs differ. Services
+/// without a floating IP count as having the same address. Services may always share a host-mode port, because their tasks can
 /// run on different nodes (swarmkit manager/controlapi/service.go `checkPortConflicts`).
 fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) -> Result<(), Rejection> {
     let requested: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);

@@ -1,4 +1,4 @@
-//! Refuses ingress addresses with an invalid prefix, interface or constraint.
+//! Refuses floating IPs with an invalid prefix, interface or constraint.
 //! `apply/floating_ip.rs` checks for conflicts with nodes and networks.
 
 use std::net::Ipv4Addr;
@@ -13,7 +13,7 @@ use crate::ipam::{is_host, is_routable};
 /// The maximum length of a network interface's name, without the final zero byte (IFNAMSIZ, linux/if.h).
 const MAX_INTERFACE_NAME_LEN: usize = 15;
 
-pub fn validate_spec(spec: &IngressAddressSpec) -> Result<(), Rejection> {
+pub fn validate_spec(spec: &FloatingIpSpec) -> Result<(), Rejection> {
     validate_address(&spec.address)?;
     validate_interface(&spec.interface)?;
     for text in &spec.constraints {
@@ -23,11 +23,11 @@ pub fn validate_spec(spec: &IngressAddressSpec) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Checks that an ingress address is a valid host address in its subnet.
+/// Checks that a floating IP is a valid host address in its subnet.
 fn validate_address(text: &str) -> Result<(), Rejection> {
     let no_cidr = || {
         invalid(format!(
-            "invalid ingress address '{text}': expected an address with its prefix length, such as 192.168.50.100/24"
+            "invalid floating IP '{text}': expected an address with its prefix length, such as 192.168.50.100/24"
         ))
     };
     let net = match text.parse::<IpNet>() {
@@ -38,7 +38,7 @@ fn validate_address(text: &str) -> Result<(), Rejection> {
     let address = net.addr();
     let not = |what: &str| {
         Err(invalid(format!(
-            "{address} cannot be an ingress address: it is {what}"
+            "{address} cannot be a floating IP: it is {what}"
         )))
     };
     if address.is_loopback() {
@@ -56,7 +56,7 @@ fn validate_address(text: &str) -> Result<(), Rejection> {
     }
     if net.prefix_len() < 8 {
         return Err(invalid(format!(
-            "invalid ingress address {net}: its prefix must be /8 to /32"
+            "invalid floating IP {net}: its prefix must be /8 to /32"
         )));
     }
     let edges: [Ipv4Addr; 2] = [net.network(), net.broadcast()];
@@ -76,7 +76,7 @@ fn validate_address_v6(net: Ipv6Net) -> Result<(), Rejection> {
     } else {
         return Ok(());
     };
-    Err(invalid(format!("invalid ingress address {net}: {reason}")))
+    Err(invalid(format!("invalid floating IP {net}: {reason}")))
 }
 
 fn validate_interface(name: &str) -> Result<(), Rejection> {

@@ -121,8 +121,7 @@ pub fn port_conflict_for_service(state: &ClusterState, spec: &ServiceSpec) -> Op
     ))
 }
 
-const PORT_CONFLICT_ADVICE: &str =
-    "Give the service an ingress address of its own (label skep.ingress.address)";
+const PORT_CONFLICT_ADVICE: &str = "Give the service a floating IP of its own (label skep.ingress.address)";
 
 /// Finds a DNS port that the service would publish on the same addresses where nodes answer for zones.
 fn conflicting_port(spec: &ServiceSpec) -> Option<u32> {

@@ -1,4 +1,4 @@
-//! Decides in which order nodes take over an ingress address, and spreads the addresses evenly over the nodes. The nodes in this order
+//! Decides in which order nodes take over a floating IP, and spreads the addresses evenly over the nodes. The nodes in this order
 //! are the address's owners. Also chooses the observers, the nodes that grant the lease. `control/orchestrator/src/floating_ip.rs` decides who is eligible.
 //!
 //! The planner moves as few addresses as possible. The first owner stays as long as it is eligible. The other owners keep their order,
@@ -15,23 +15,23 @@ use crate::state::ClusterState;
 /// The maximum number of observers per address. Observers are the nodes that grant the lease on an address.
 const MAX_OBSERVERS: usize = 7;
 
-/// An ingress address whose failover order is being computed.
+/// A floating IP whose failover order is being computed.
 struct Ranking<'a> {
-    address: &'a IngressAddress,
+    address: &'a FloatingIp,
     candidates: Candidates<'a>,
     /// If set, the address is not moved for balance. Either a user chose the address's node, or a move would break connections.
     is_sticky: bool,
     owners: Vec<u32>,
 }
 
-/// Computes the failover order and the observers of every ingress address. Returns only the results that differ from the state.
+/// Computes the failover order and the observers of every floating IP. Returns only the results that differ from the state.
 pub fn rank(state: &ClusterState) -> Vec<IngressRank> {
-    if state.ingress_addresses.is_empty() {
+    if state.floating_ips.is_empty() {
         return Vec::new();
     }
     let index = ServiceIndex::new(state);
     let mut ranked: Vec<Ranking> = state
-        .ingress_addresses
+        .floating_ips
         .values()
         .map(|address| Ranking {
             address,
@@ -62,7 +62,7 @@ pub fn rank(state: &ClusterState) -> Vec<IngressRank> {
 }
 
 fn differs(state: &ClusterState, rank: &IngressRank) -> bool {
-    let stored = state.ingress_addresses.get(&rank.id);
+    let stored = state.floating_ips.get(&rank.id);
     stored.is_some_and(|a| a.owners != rank.owners || a.observers != rank.observers)
 }
 

@@ -14,7 +14,7 @@ pub const MAX_STEPS_PER_ROUND: usize = 8 * MAX_STEPS_PER_ENTRY;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     pub steps: Vec<TaskStep>,
-    /// The new lists of owners and observers for each ingress address whose ranking has changed.
+    /// The new lists of owners and observers for each floating IP whose ranking has changed.
     pub ranks: Vec<IngressRank>,
     /// The time at which the leader must plan again even if the state does not change. For example, this is when a restart delay ends,
     /// or when the address of a lost task becomes free.
@@ -24,11 +24,11 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The changes to propose through Raft, or an empty list if nothing is left to do. The rankings of ingress addresses come first,
-    /// so that a drained node loses its ingress addresses before its tasks.
+    /// The changes to propose through Raft, or an empty list if nothing is left to do. The rankings of floating IPs come first,
+    /// so that a drained node loses its floating IPs before its tasks.
     pub fn changes(&self) -> Vec<Change> {
         let ranks = (!self.ranks.is_empty()).then(|| {
-            Change::RankIngressAddresses(RankIngressAddresses {
+            Change::RankFloatingIps(RankFloatingIps {
                 ranks: self.ranks.clone(),
             })
         });

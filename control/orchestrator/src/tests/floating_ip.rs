@@ -1,4 +1,4 @@
-//! Property tests for the ranking of the nodes that may hold an ingress address.
+//! Property tests for the ranking of the nodes that may hold a floating IP.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use skep_model::*;
 
 use super::world::*;
 
-/// Builds a swarm with a drained manager (m1), `nodes` workers and `addresses` ingress addresses. Any worker may hold any address.
+/// Builds a swarm with a drained manager (m1), `nodes` workers and `addresses` floating IPs. Any worker may hold any address.
 fn swarm(nodes: usize, addresses: usize) -> World {
     let mut world = World::new();
     for n in 0..nodes {
@@ -24,9 +24,9 @@ fn swarm(nodes: usize, addresses: usize) -> World {
 }
 
 fn add(world: &mut World, n: usize) {
-    let applied = world.apply(Change::CreateIngressAddress(CreateIngressAddress {
+    let applied = world.apply(Change::CreateFloatingIp(CreateFloatingIp {
         id: format!("a{n:02}"),
-        spec: IngressAddressSpec {
+        spec: FloatingIpSpec {
             address: format!("192.168.50.{}/24", 100 + n),
             ..Default::default()
         },
@@ -48,16 +48,16 @@ fn name(world: &World, index: u32) -> String {
 }
 
 fn preferred_nodes(world: &World) -> BTreeMap<String, String> {
-    let first = |a: &IngressAddress| Some((a.id.clone(), name(world, *a.owners.first()?)));
+    let first = |a: &FloatingIp| Some((a.id.clone(), name(world, *a.owners.first()?)));
     world
         .state
-        .ingress_addresses
+        .floating_ips
         .values()
         .filter_map(|a| first(a))
         .collect()
 }
 
-/// Counts the ingress addresses on each of `nodes`, and returns the highest and the lowest count.
+/// Counts the floating IPs on each of `nodes`, and returns the highest and the lowest count.
 fn extremes(world: &World, nodes: &[String]) -> (usize, usize) {
     let firsts = preferred_nodes(world);
     let count = |node: &String| firsts.values().filter(|first| *first == node).count();
@@ -120,7 +120,7 @@ proptest! {
     fn the_next_in_rank_inherits(nodes in 2usize..9, addresses in 1usize..9, dead in any::<Index>()) {
         let mut world = swarm(nodes, addresses);
         let dead = format!("n{:02}", dead.index(nodes));
-        let heirs: BTreeMap<String, String> = world.state.ingress_addresses.values().map(|a| {
+        let heirs: BTreeMap<String, String> = world.state.floating_ips.values().map(|a| {
             let heir = a.owners.iter().map(|o| name(&world, *o)).find(|o| *o != dead);
             (a.id.clone(), heir.expect("no heir"))
         }).collect();
@@ -139,7 +139,7 @@ proptest! {
     #[test]
     fn observers_are_replaced_by_a_majority_only(nodes in 1usize..12, downs in prop::collection::vec(any::<Index>(), 0..12)) {
         let mut world = swarm(nodes, 1);
-        let observers = |world: &World| world.state.ingress_addresses["a00"].observers.clone();
+        let observers = |world: &World| world.state.floating_ips["a00"].observers.clone();
         let is_ready = |world: &World, index: &u32| {
             world.state.nodes.values().any(|n| n.index == *index && n.state() == NodeState::Ready)
         };

@@ -46,7 +46,7 @@ golden!(
     assignments,
     history,
     down_for_a_day,
-    ingress_addresses,
+    floating_ips,
     ingress_ranks,
     ingress_local,
     global,

@@ -266,7 +266,7 @@ fn a_new_node_does_not_make_the_planners_read_the_tasks_of_other_nodes() {
 }
 
 #[test]
-fn the_gateway_and_ingress_addresses_read_no_tasks_of_other_services() {
+fn the_gateway_and_floating_ips_read_no_tasks_of_other_services() {
     let mut leader = Leader::new(NODES, 30);
     leader.count("read", |leader| {
         let state = &leader.world.state;

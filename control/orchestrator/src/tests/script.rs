@@ -518,7 +518,7 @@ fn ingress_command(world: &mut World, verb: &str, words: &[&str]) -> String {
     let id = words[0].split('/').next().unwrap_or_default().to_string();
     let change = match (verb, words) {
         ("add", [address, words @ ..]) => {
-            let mut spec = IngressAddressSpec {
+            let mut spec = FloatingIpSpec {
                 address: address.to_string(),
                 ..Default::default()
             };
@@ -529,10 +529,10 @@ fn ingress_command(world: &mut World, verb: &str, words: &[&str]) -> String {
                     _ => panic!("unknown option {option}"),
                 }
             }
-            Change::CreateIngressAddress(CreateIngressAddress { id, spec })
+            Change::CreateFloatingIp(CreateFloatingIp { id, spec })
         }
-        ("rm", [_]) => Change::RemoveIngressAddress(RemoveIngressAddress { id }),
-        ("move", [_, node]) => Change::MoveIngressAddress(MoveIngressAddress {
+        ("rm", [_]) => Change::RemoveFloatingIp(RemoveFloatingIp { id }),
+        ("move", [_, node]) => Change::MoveFloatingIp(MoveFloatingIp {
             id,
             node_id: node.to_string(),
         }),

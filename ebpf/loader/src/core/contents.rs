@@ -1,5 +1,5 @@
 //! Turns the agent's tables into the contents of the eBPF maps: networks, nodes, endpoints, VIPs with their
-//! tasks, ingress addresses. While a task drains after leaving its service, the maps still give it the
+//! tasks, floating IPs. While a task drains after leaving its service, the maps still give it the
 //! service's VIP. Published ports are written by `datapath/publish.rs`.
 
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ content_maps!(contents);
 
 /// Computes the desired contents. `actual` has the endpoints that are in the kernel now. A task that has left
 /// its service keeps the VIP while both exist, so that replies of draining flows are still translated. `macs`
-/// has the MAC addresses of the interfaces of ingress addresses.
+/// has the MAC addresses of the interfaces of floating IPs.
 pub fn contents(
     tables: &Tables,
     actual: &BTreeMap<EndpointKey, EndpointValue>,
@@ -127,7 +127,7 @@ fn network_order(address: Ipv4Addr) -> u32 {
     u32::from_ne_bytes(address.octets())
 }
 
-/// An ingress address overrides an equal uplink address, because the holder also has it on its interface. If
+/// A floating IP overrides an equal uplink address, because the holder also has it on its interface. If
 /// the interface has no MAC address, it is missing, and the node cannot hold the address.
 fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Address, OwnAddressValue> {
     let multihomed = if tables.uplinks.len() > 1 {
@@ -166,7 +166,7 @@ fn add_endpoints(contents: &mut Contents, tables: &Tables, actual: &BTreeMap<End
         .flat_map(|s| s.backends.iter().map(|b| (key(s.vni, *b), address(s.vip))))
         .collect();
     let vips: BTreeMap<EndpointKey, ()> = tables.services.iter().map(|s| (key(s.vni, s.vip), ())).collect();
-    let ingress = ingress_addresses(tables);
+    let ingress = floating_ips(tables);
     let tails = mac_tails(tables);
     for entry in &tables.endpoints {
         let endpoint = key(entry.vni, entry.address);
@@ -300,7 +300,7 @@ fn mac_tails(tables: &Tables) -> BTreeMap<u32, u32> {
 
 /// The network and address at which each local container receives mesh flows, by container and address
 /// family.
-fn ingress_addresses(tables: &Tables) -> BTreeMap<(u32, u32), (u32, Address)> {
+fn floating_ips(tables: &Tables) -> BTreeMap<(u32, u32), (u32, Address)> {
     let networks: Vec<u32> = tables
         .networks
         .iter()

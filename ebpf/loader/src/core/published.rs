@@ -107,7 +107,7 @@ pub fn keyed(tables: &Tables) -> Vec<Keyed<'_>> {
         .flat_map(|entry| keyed_v4(entry, &placeholders));
     let v6 = tables.published_v6.iter().map(|entry| {
         let key = PublishedKey {
-            address: entry.ingress_address.map_or_else(Address::default, address),
+            address: entry.floating_ip.map_or_else(Address::default, address),
             protocol: u16::from(entry.protocol.number()) | PUBLISHED_V6,
             port_be: entry.published_port.to_be(),
         };
@@ -122,7 +122,7 @@ fn keyed_v4<'a>(
     entry: &'a PublishedEntry,
     placeholders: &BTreeMap<IpAddr, Ipv4Addr>,
 ) -> impl Iterator<Item = Keyed<'a>> + use<'a> {
-    let named = entry.ingress_address;
+    let named = entry.floating_ip;
     let placeholder = named.and_then(|named| placeholders.get(&named));
     let addresses = [
         named.map_or(Some(Address::default()), |named| {

@@ -1,5 +1,5 @@
 //! Lists the addresses, besides loopback, at which a node's own processes can reach published ports. These
-//! are the node's addresses and all ingress addresses. `ebpf/programs/src/sockets.rs` decides which
+//! are the node's addresses and all floating IPs. `ebpf/programs/src/sockets.rs` decides which
 //! connections are redirected.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use skep_ebpf_common::{Address, LocalAddressValue, PLACEHOLDERS, PLACEHOLDERS_CO
 use crate::core::contents::address;
 use crate::tables::{IngressEntry, Tables};
 
-/// Assigns a placeholder to each dedicated ingress address. Nodes with the same addresses compute the same
+/// Assigns a placeholder to each dedicated floating IP. Nodes with the same addresses compute the same
 /// result. A new address changes an existing placeholder only on a hash collision.
 pub fn placeholders(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
     let dedicated: BTreeSet<IpAddr> = ingress
@@ -33,7 +33,7 @@ pub fn placeholders(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
     found
 }
 
-/// Lists the addresses of all the node's interfaces, and all ingress addresses. IPv6 addresses count only
+/// Lists the addresses of all the node's interfaces, and all floating IPs. IPv6 addresses count only
 /// while the routing mesh accepts IPv6 clients.
 pub fn local_addresses(tables: &Tables, mesh: Ipv4Addr) -> BTreeMap<Address, LocalAddressValue> {
     let uplinks = tables.uplinks.iter().flat_map(|uplink| {

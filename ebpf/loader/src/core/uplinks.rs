@@ -9,7 +9,7 @@ use skep_ebpf_common::{
 
 use crate::tables::{Tables, UplinkEntry, UplinkKind};
 
-/// Returns the contents of `UPLINKS`. The interface of an ingress address counts as Ethernet unless an uplink
+/// Returns the contents of `UPLINKS`. The interface of a floating IP counts as Ethernet unless an uplink
 /// describes it.
 pub fn uplinks(tables: &Tables) -> BTreeMap<u32, UplinkValue> {
     let ingress = tables.ingress.iter().filter(|entry| entry.ifindex != 0);

@@ -1,5 +1,5 @@
 //! Records in the eBPF maps which nodes are dead, which nodes run without their agent, and which node holds
-//! each ingress address. The probe thread writes these changes at once, without a full sync of the tables.
+//! each floating IP. The probe thread writes these changes at once, without a full sync of the tables.
 
 use std::net::IpAddr;
 
@@ -129,7 +129,7 @@ impl Liveness {
         )?)
     }
 
-    /// Removes the entry of a deleted ingress address.
+    /// Removes the entry of a deleted floating IP.
     ///
     /// # Errors
     /// When the map cannot be written.

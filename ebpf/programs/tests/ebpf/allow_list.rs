@@ -103,7 +103,7 @@ fn clients_are_let_in_by_their_own_address_on_every_node() {
 }
 
 #[test]
-fn an_ingress_address_is_no_way_around() {
+fn a_floating_ip_is_no_way_around() {
     let mut lab = lab(&["192.0.2.100/32"]);
     lab.add_floating_ip(ADDRESS, false);
     lab.sync();

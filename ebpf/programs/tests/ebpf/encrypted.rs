@@ -80,7 +80,7 @@ fn published_ports_take_the_tunnel_where_the_mesh_is_encrypted() {
         algorithm: rows::ALGORITHM,
         ingress_vni: INGRESS,
         flags: 0,
-        ingress_address: None,
+        floating_ip: None,
         allowed: [].into(),
         tasks: [PublishedTask {
             task_hash: 1,

@@ -1,4 +1,4 @@
-//! Tests single packets to ingress addresses. Checks which node answers ARP and ping, and through which node replies leave. Also
+//! Tests single packets to floating IPs. Checks which node answers ARP and ping, and through which node replies leave. Also
 //! covers unpublished ports, dedicated addresses, and the modes `local` and `dsr`. See `floating_ip.rs` for real connections.
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -45,7 +45,7 @@ fn lab() -> Lab {
             ..published(8082, there)
         },
         PublishedEntry {
-            ingress_address: Some(IpAddr::V4(DEDICATED)),
+            floating_ip: Some(IpAddr::V4(DEDICATED)),
             ..published(8083, here)
         },
         published(8084, there),

@@ -1,4 +1,4 @@
-//! Tests that a node's own processes reach published ports through the loopback, the node's addresses and ingress addresses. The
+//! Tests that a node's own processes reach published ports through the loopback, the node's addresses and floating IPs. The
 //! processes must not be able to bind such a port. Also tests a machine without cgroup2.
 
 use std::collections::BTreeMap;
@@ -170,7 +170,7 @@ fn datagrams_are_answered_from_what_was_dialed() {
 }
 
 #[test]
-fn ingress_addresses_are_dialed_on_every_node() {
+fn floating_ips_are_dialed_on_every_node() {
     let mut lab = lab(3);
     let shared = IpAddr::from([192, 0, 2, 50]);
     let dedicated = [IpAddr::from([192, 0, 2, 51]), IpAddr::from([192, 0, 2, 52])];
@@ -190,7 +190,7 @@ fn ingress_addresses_are_dialed_on_every_node() {
     for (address, task, node) in [(dedicated[0], 10, 1), (dedicated[1], 11, 2)] {
         let entry = port(Protocol::Tcp, 443, 80);
         lab.tables.published.push(PublishedEntry {
-            ingress_address: Some(address),
+            floating_ip: Some(address),
             tasks: [PublishedTask {
                 task_hash: task,
                 address: IpAddr::V4(ingress(task as u8)),

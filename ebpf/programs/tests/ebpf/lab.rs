@@ -1,5 +1,5 @@
 //! Builds the nodes, containers and clients of these tests as network namespaces on one switch. Can kill a node, cut its
-//! tunnel, and move an ingress address.
+//! tunnel, and move a floating IP.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

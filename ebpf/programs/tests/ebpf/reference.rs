@@ -540,7 +540,7 @@ impl Reference {
         if let Some(reason) = packet.suspicion() {
             return drop(reason);
         }
-        // No port has an ingress address of its own here.
+        // No port has a floating IP of its own here.
         if packet.destination != MESH {
             let mut allowed = drop(DropReason::NoBackend);
             if packet.offset > 0 {

@@ -1,5 +1,5 @@
 //! Tests that connections stay with their task while the service is scaled and the nodes get the new tables one by one. The same must
-//! hold when the ingress address moves or its holder dies.
+//! hold when the floating IP moves or its holder dies.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
@@ -390,7 +390,7 @@ fn routes_work_in_an_encrypted_mesh_on_a_dedicated_address_with_affinity() {
     lab.tables.mesh_encrypted = true;
     lab.tables.ingress[0].dedicated = true;
     for port in &mut lab.tables.published {
-        port.ingress_address = Some(ADDRESS.into());
+        port.floating_ip = Some(ADDRESS.into());
     }
     lab.sync();
     let mut tcp = sessions(&lab, 30);

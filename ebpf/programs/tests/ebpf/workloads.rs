@@ -44,7 +44,7 @@ pub fn published(port: u16, tasks: impl IntoIterator<Item = (Ipv4Addr, u32)>) ->
         algorithm: rows::ALGORITHM,
         ingress_vni: INGRESS,
         flags: 0,
-        ingress_address: None,
+        floating_ip: None,
         allowed: [].into(),
         tasks: tasks.into_iter().map(task).collect(),
     }

@@ -1,4 +1,4 @@
-//! Records which node holds an ingress address, since when, and why. Users see the reason as text, such as
+//! Records which node holds a floating IP, since when, and why. Users see the reason as text, such as
 //! "first holder", "lease of ... ended" or "handed over by ...". `lease/owner.rs` decides which node gets an
 //! address.
 

@@ -1,4 +1,4 @@
-//! Leases ensure that only one node holds an ingress address at a time. `lease/observer.rs` sets how long a
+//! Leases ensure that only one node holds a floating IP at a time. `lease/observer.rs` sets how long a
 //! lease lasts. `lease/owner.rs` decides which node gets an address and when another node takes over.
 //!
 //! Nodes agree on the holder without the managers. The functions here take the time and the messages as

@@ -1,6 +1,6 @@
 //! Decides what a node sends to the others, and builds the packets. Changes are sent at once and repeated;
 //! everything else is sent at regular intervals. `detector.rs` decides who is dead, and `lease.rs` decides
-//! who holds an ingress address.
+//! who holds a floating IP.
 //!
 //! This file combines all of a node's probe logic, with one clock and one outbox.
 

@@ -1,5 +1,5 @@
 //! The data that the agent gives to the probes. It lists the other nodes and their addresses, the nodes that
-//! may hold each ingress address, and this node's ended tasks.
+//! may hold each floating IP, and this node's ended tasks.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Callbacks that run as soon as a node is marked as dead or an ingress address changes its holder. They run
+//! Callbacks that run as soon as a node is marked as dead or a floating IP changes its holder. They run
 //! on the probes' own thread. `agent/network/src/floating_ip/io/probe_sink.rs` implements them.
 
 use crate::core::held::Held;

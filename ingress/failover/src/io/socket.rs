@@ -1,5 +1,5 @@
-//! Starts the probes, and gives their results to the agent. Before a planned stop, hands this node's ingress
-//! addresses over to other nodes. Also defines the default UDP port, the size of the receive buffer, and the
+//! Starts the probes, and gives their results to the agent. Before a planned stop, hands this node's floating
+//! IPs over to other nodes. Also defines the default UDP port, the size of the receive buffer, and the
 //! start-up errors.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -312,7 +312,7 @@ impl Prober {
         let held = self.node.held();
         for (index, held) in &held {
             if self.outputs.held.borrow().get(index) != Some(held) {
-                info!(address = index, holder = ?held.holder, reason = %held.reason, "holder of an ingress address");
+                info!(address = index, holder = ?held.holder, reason = %held.reason, "holder of a floating IP");
             }
         }
         replace(&self.outputs.held, &held);

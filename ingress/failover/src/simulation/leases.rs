@@ -1,4 +1,4 @@
-//! Tests that an ingress address is taken over quickly, handed over without a gap, and given up in time. Also
+//! Tests that a floating IP is taken over quickly, handed over without a gap, and given up in time. Also
 //! tests two-node swarms.
 
 use std::collections::BTreeSet;

@@ -161,7 +161,7 @@ pub fn certificate(cluster: &Cluster, first: &Node) -> Result<()> {
         .map(drop)
 }
 
-/// The ingress address goes to another node that reaches the managers.
+/// The floating IP goes to another node that reaches the managers.
 pub fn move_address(Roles { first, full, .. }: Roles) -> Result<()> {
     let listed: Value = serde_json::from_str(&first.skep(&["ingress", "ls", "--output", "json"])?)?;
     let is_here = listed

@@ -59,17 +59,17 @@ tests:
         eval_time: 100m
         exp_samples: [{labels: '{alertname="SkepDiskFullSoon", instance="log"}', value: 1}]
 
-  - name: an ingress address is new, and another one moves
+  - name: a floating IP is new, and another one moves
     interval: 30s
     input_series:
-      - {series: 'skep_ingress_address_held_since_timestamp_seconds{address="new", instance="one"}', values: '_x20 600x40'}
-      - {series: 'skep_ingress_address_held_since_timestamp_seconds{address="moves", instance="one"}', values: '0x20 stale'}
-      - {series: 'skep_ingress_address_held_since_timestamp_seconds{address="moves", instance="two"}', values: '_x20 600x40'}
+      - {series: 'skep_floating_ip_held_since_timestamp_seconds{address="new", instance="one"}', values: '_x20 600x40'}
+      - {series: 'skep_floating_ip_held_since_timestamp_seconds{address="moves", instance="one"}', values: '0x20 stale'}
+      - {series: 'skep_floating_ip_held_since_timestamp_seconds{address="moves", instance="two"}', values: '_x20 600x40'}
       - {series: 'skep_managers', values: '1x60'}
     promql_expr_test:
       - expr: count by (alertname, address) (last_over_time(ALERTS{alertstate="firing"}[1h]))
         eval_time: 30m
-        exp_samples: [{labels: '{alertname="SkepIngressAddressMoved", address="moves"}', value: 1}]
+        exp_samples: [{labels: '{alertname="SkepFloatingIpMoved", address="moves"}', value: 1}]
 
   - name: two managers answer, which is all there are
     interval: 30s

@@ -21,7 +21,7 @@ const EMPTY: [&str; 7] = [
     "99 of 100 requests take at most",
     "Certificates end in",
     "Dropped packets",
-    "Ingress addresses",
+    "Floating IPs",
     "Last updates",
 ];
 

@@ -10,7 +10,7 @@ use skep_tests::{Cluster, Node};
 const MARK_MESSAGE: &str = "peer mark changed";
 
 /// The message that the agent logs when it learns of a floating IP's new active node.
-const ACTIVE_NODE_MESSAGE: &str = "holder of an ingress address";
+const ACTIVE_NODE_MESSAGE: &str = "holder of a floating IP";
 
 /// A log event: a node marked a peer as dead or alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,8 +139,8 @@ mod tests {
 
     #[test]
     fn holders_are_read_from_the_log_and_nobody_is_none() {
-        let log = "2026-11-24T10:00:00.500000Z  INFO p: holder of an ingress address address=1 holder=None reason=x\n\
-                   2026-11-24T10:00:00.900000Z  INFO p: holder of an ingress address address=1 holder=Some(2) reason=x\n";
+        let log = "2026-11-24T10:00:00.500000Z  INFO p: holder of a floating IP address=1 holder=None reason=x\n\
+                   2026-11-24T10:00:00.900000Z  INFO p: holder of a floating IP address=1 holder=Some(2) reason=x\n";
         let known = parse_active_nodes(log);
         assert_eq!((known.len(), known[0].1), (1, 2));
     }

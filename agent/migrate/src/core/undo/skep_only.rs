@@ -94,11 +94,11 @@ fn note_objects(skep: &ClusterState, wanted: &NormalizedState, notes: &mut Notes
             "the gateway: Docker has none, so its routes do not answer until you run a proxy such as Traefik",
         );
     }
-    for address in skep.ingress_addresses.values() {
+    for address in skep.floating_ips.values() {
         notes.add_loss(
             Loss::Features,
             format!(
-                "ingress address {}: no host answers on it",
+                "floating IP {}: no host answers on it",
                 floating_ip::format_ip(address)
             ),
         );
@@ -126,7 +126,7 @@ fn note_objects(skep: &ClusterState, wanted: &NormalizedState, notes: &mut Notes
         notes.add_loss(
             Loss::Objects,
             format!(
-                "Skep's own secrets and configs, for backups, alerts, certificates or the live page: {}",
+                "Skep's own secrets and configs, for backups, alerts, certificates or the dashboard: {}",
                 own.join(", ")
             ),
         );

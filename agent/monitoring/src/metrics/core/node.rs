@@ -32,7 +32,7 @@ pub struct Facts {
     pub dns_queries: Vec<(&'static str, u64)>,
     /// Traffic between the nodes: unencrypted, then encrypted.
     pub overlay: [Option<InterfaceStats>; 2],
-    /// Ingress addresses that this node holds, and since when (Unix time in ms).
+    /// Floating IPs that this node holds, and since when (Unix time in ms).
     pub held: Vec<(String, u64)>,
     /// The node's certificate.
     pub certificate: Option<Validity>,
@@ -217,8 +217,8 @@ fn network(text: &mut TextEncoder, facts: &Facts) {
     for (table, usage) in &tables {
         limits.add(&[("table", table)], usage.limit);
     }
-    let help = "Since when this node holds the ingress address.";
-    let mut held = text.gauge("skep_ingress_address_held_since_timestamp_seconds", help);
+    let help = "Since when this node holds the floating IP.";
+    let mut held = text.gauge("skep_floating_ip_held_since_timestamp_seconds", help);
     for (address, since_ms) in &facts.held {
         held.add(&[("address", address)], *since_ms as f64 / 1e3);
     }

@@ -1,6 +1,6 @@
-//! Tests which addresses a service's name resolves to as ports, nodes and ingress addresses come and go.
+//! Tests which addresses a service's name resolves to as ports, nodes and floating IPs come and go.
 
-use skep_model::{IngressAddressAssignment, PublishedTask, ZoneAssignment};
+use skep_model::{FloatingIpAssignment, PublishedTask, ZoneAssignment};
 
 use super::*;
 
@@ -71,11 +71,11 @@ fn addresses(items: &Assignments, alive: &[(u32, bool)], name: &str) -> Vec<Stri
 }
 
 fn ingress(id: &str, address: &str, dedicated: bool) -> Assignments {
-    Assignments::single(IngressAddressAssignment {
+    Assignments::single(FloatingIpAssignment {
         id: id.to_string(),
         address: address.parse().unwrap(),
         dedicated,
-        ..IngressAddressAssignment::default()
+        ..FloatingIpAssignment::default()
     })
 }
 
@@ -112,7 +112,7 @@ fn a_name_outlives_the_agent_of_its_only_task() {
 }
 
 #[test]
-fn ingress_addresses_come_first() {
+fn floating_ips_come_first() {
     let mut items = items();
     items.extend([
         ingress("a", "192.0.2.100/24", false),
@@ -120,7 +120,7 @@ fn ingress_addresses_come_first() {
     ]);
     assert_eq!(addresses(&items, &[], "shop_web"), ["192.0.2.100"]);
     let published = items.published.get_mut("web").unwrap();
-    published.ingress_address = Some("192.0.2.101/24".parse().unwrap());
+    published.floating_ip = Some("192.0.2.101/24".parse().unwrap());
     assert_eq!(addresses(&items, &[], "shop_web"), ["192.0.2.101"]);
 }
 
@@ -159,7 +159,7 @@ fn hosts_of_routers_lead_to_the_gateway() {
     items.put(PublishedServiceAssignment {
         service_id: "gate".to_string(),
         ports: vec![port(80, 80, PublishMode::Ingress)],
-        ingress_address: Some("192.0.2.101/24".parse().unwrap()),
+        floating_ip: Some("192.0.2.101/24".parse().unwrap()),
         ..PublishedServiceAssignment::default()
     });
     let hosts = [

@@ -23,7 +23,7 @@ pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
     }
     let hosts = AddressSet::from_networks(host.table.hosts.iter().map(|host| IpNet::from(IpAddr::V4(*host))));
     let mut problems = Vec::new();
-    for entry in entries.iter_mut().filter(|entry| entry.ingress_address.is_none()) {
+    for entry in entries.iter_mut().filter(|entry| entry.floating_ip.is_none()) {
         let ports = by_number.get(&(entry.protocol, entry.published_port));
         let ports = ports.map_or(&[][..], Vec::as_slice);
         if entry.flags & published::HOST == 0 {
@@ -77,7 +77,7 @@ mod tests {
             algorithm: skep_ebpf_loader::rows::ALGORITHM,
             ingress_vni: 0,
             flags: 0,
-            ingress_address: None,
+            floating_ip: None,
             allowed: skep_orchestrator::network::allow_list::parse(allowed)
                 .unwrap()
                 .into(),

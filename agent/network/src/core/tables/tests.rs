@@ -399,11 +399,11 @@ fn a_local_port_has_the_tasks_of_this_node_only() {
     let mut items = published(8080);
     let item = items.published.get_mut("web").unwrap();
     item.mode = IngressMode::Local as i32;
-    item.ingress_address = "192.168.50.100".parse().ok();
+    item.floating_ip = "192.168.50.100".parse().ok();
     item.tasks[0].node_index = SELF;
     let built = build_with(&items, &[], &[]);
     let entry = &built.tables.published[0];
-    assert_eq!(entry.ingress_address, Some(IpAddr::from([192, 168, 50, 100])));
+    assert_eq!(entry.floating_ip, Some(IpAddr::from([192, 168, 50, 100])));
     let nodes: Vec<u32> = entry.tasks.iter().map(|task| task.node).collect();
     assert_eq!(nodes, [SELF]);
 }

@@ -1,4 +1,4 @@
-//! Plans the changes to this node's interfaces: which ingress addresses and routes to add or remove, and in which order. The routes
+//! Plans the changes to this node's interfaces: which floating IPs and routes to add or remove, and in which order. The routes
 //! lead to the addresses' subnets. `floating_ip/io/interfaces.rs` makes the changes, and sets how long an address stays after the agent
 //! dies.
 

@@ -1,4 +1,4 @@
-//! Schedules the announcements that a node sends after it takes over an ingress address. Also encodes ARP packets (RFC 826),
+//! Schedules the announcements that a node sends after it takes over a floating IP. Also encodes ARP packets (RFC 826),
 //! including the request that tests a router, and neighbour advertisements (RFC 4861).
 //! `floating_ip/io/probe_sink.rs` and `floating_ip/io/router_check.rs` send the packets.
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use skep_failover::Held;
 use skep_model::api::ingress::{AddressStatus, ProviderInfo};
-use skep_model::{Assignments, IngressAddressAssignment, ProviderState};
+use skep_model::{Assignments, FloatingIpAssignment, ProviderState};
 
 use crate::core::floating_ips::Placements;
 
@@ -18,7 +18,7 @@ pub fn status_rows(
 ) -> Vec<AddressStatus> {
     let name = |node: u32| node_name(items, node).unwrap_or_else(|| format!("node {node}"));
     let mut rows: Vec<AddressStatus> = items
-        .ingress_addresses
+        .floating_ips
         .values()
         .map(|item| {
             let placement = placements.get(&item.index);
@@ -44,7 +44,7 @@ pub fn status_rows(
 }
 
 /// The provider's status, as the active node reported it. `None` if no owner has an ingress hook.
-fn provider(item: &IngressAddressAssignment, holder: u32) -> Option<ProviderInfo> {
+fn provider(item: &FloatingIpAssignment, holder: u32) -> Option<ProviderInfo> {
     if item.provider.is_empty() {
         return None;
     }
@@ -92,14 +92,14 @@ mod tests {
             })
         };
         let address = |id: &str, index, address: &str| {
-            Assignments::single(IngressAddressAssignment {
+            Assignments::single(FloatingIpAssignment {
                 id: id.to_string(),
                 index,
                 address: address.parse().unwrap(),
                 interface: "eth1".to_string(),
                 epoch: 4,
                 owners: vec![2, 1],
-                ..IngressAddressAssignment::default()
+                ..FloatingIpAssignment::default()
             })
         };
         Assignments::from_iter([

@@ -60,7 +60,7 @@ impl AddressReconciler {
     /// Removes all addresses. With `remove`, removes the routes as well.
     pub async fn stop(mut self, remove: bool) {
         if self.stop.send(remove).is_err() || timeout(STOP_TIMEOUT, &mut self.task).await.is_err() {
-            tracing::warn!("ingress addresses stay on the interfaces until they expire");
+            tracing::warn!("floating IPs stay on the interfaces until they expire");
             self.task.abort();
         }
     }
@@ -151,7 +151,7 @@ impl Worker {
 
     async fn reconcile(&self, placements: &Placements, own: &BTreeSet<u32>) {
         if let Err(error) = self.try_reconcile(placements, own).await {
-            tracing::warn!(error = %chain(&error), "ingress addresses on the interfaces");
+            tracing::warn!(error = %chain(&error), "floating IPs on the interfaces");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Adds and removes ingress addresses and routes through rtnetlink. Sets the metric of the routes, and how long an address stays after
+//! Adds and removes floating IPs and routes through rtnetlink. Sets the metric of the routes, and how long an address stays after
 //! the agent dies. `floating_ip/core/address_plan.rs` decides which changes to make.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

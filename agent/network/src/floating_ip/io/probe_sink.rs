@@ -1,4 +1,4 @@
-//! Reacts at once when another node dies or this node takes over an ingress address: updates the kernel's maps and sends ARP. Also
+//! Reacts at once when another node dies or this node takes over a floating IP: updates the kernel's maps and sends ARP. Also
 //! decides whether this node may hold an address. For that, the interface needs a carrier. In a two-node swarm, the router must also
 //! have answered recently.
 //!

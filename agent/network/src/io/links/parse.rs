@@ -1,4 +1,4 @@
-//! Reads interfaces, addresses and routes from the kernel's rtnetlink messages, and distinguishes ingress addresses from the
+//! Reads interfaces, addresses and routes from the kernel's rtnetlink messages, and distinguishes floating IPs from the
 //! node's own addresses. `core/links.rs` uses the results.
 
 use std::net::Ipv4Addr;
@@ -29,7 +29,7 @@ pub fn read_subnet(message: &AddressMessage) -> Option<IpNet> {
     IpNet::new(local.or(plain)?, message.header.prefix_len).ok()
 }
 
-/// Whether Skep added this address to the interface as an ingress address.
+/// Whether Skep added this address to the interface as a floating IP.
 pub fn is_floating_ip(message: &AddressMessage) -> bool {
     let ours = AddressAttribute::Protocol(AddressProtocol::Other(ROUTE_PROTOCOL));
     message.attributes.contains(&ours)

@@ -1,7 +1,7 @@
 //! Builds the response for `skep ingress address ls`.
 
 use skep_model::api::ingress::AddressInfo;
-use skep_model::{IngressAddress, Service};
+use skep_model::{FloatingIp, Service};
 use skep_orchestrator::floating_ip::ServiceIndex;
 use skep_orchestrator::state::{ClusterState, node_name};
 
@@ -10,11 +10,11 @@ use super::format_time;
 /// All addresses, in order of creation.
 pub fn addresses(state: &ClusterState) -> Vec<AddressInfo> {
     let behind = ServiceIndex::new(state);
-    let mut records: Vec<&IngressAddress> = state.ingress_addresses.values().map(|a| &**a).collect();
+    let mut records: Vec<&FloatingIp> = state.floating_ips.values().map(|a| &**a).collect();
     records.sort_by_key(|a| a.index);
     let names = |indexes: &[u32]| indexes.iter().map(|i| node_name_by_index(state, *i)).collect();
     let service = |service: &&Service| service.spec.name.clone();
-    let to_dto = |a: &IngressAddress| AddressInfo {
+    let to_dto = |a: &FloatingIp| AddressInfo {
         id: a.id.clone(),
         address: a.spec.address.clone(),
         interface: a.spec.interface.clone(),

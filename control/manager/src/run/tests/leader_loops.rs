@@ -252,22 +252,19 @@ async fn an_address_added_through_a_follower_is_ranked_and_told_to_nodes() {
     let joined = joined.unwrap();
     let mut worker = FakeNode::new(&joined.identity, joined.managers.addresses.clone());
     worker.step().await;
-    let create = CreateIngressAddress {
+    let create = CreateFloatingIp {
         id: object_id(rand::random()),
-        spec: IngressAddressSpec {
+        spec: FloatingIpSpec {
             address: "192.0.2.100/24".to_string(),
             constraints: vec!["node.role==worker".to_string()],
             ..Default::default()
         },
     };
     let id = create.id.clone();
-    let applied = manager
-        .propose(Change::CreateIngressAddress(create))
-        .await
-        .unwrap();
+    let applied = manager.propose(Change::CreateFloatingIp(create)).await.unwrap();
     assert_eq!(applied.address, "192.0.2.100/24".parse().ok());
     let index = manager.state().borrow().nodes[&joined.identity.node_id].index;
-    let told = |node: &FakeNode| node.items.ingress_addresses.values().next().cloned();
+    let told = |node: &FakeNode| node.items.floating_ips.values().next().cloned();
     worker
         .step_until("an owner", |node| {
             told(node).is_some_and(|item| item.owners == [index])
@@ -293,7 +290,7 @@ async fn an_address_added_through_a_follower_is_ranked_and_told_to_nodes() {
         })
         .await;
     println!("ranks told {:?} after the drain", drained.elapsed());
-    let remove = Change::RemoveIngressAddress(RemoveIngressAddress { id });
+    let remove = Change::RemoveFloatingIp(RemoveFloatingIp { id });
     manager.propose(remove).await.unwrap();
     worker.step_until("no address", |node| told(node).is_none()).await;
     stop_all(nodes).await;

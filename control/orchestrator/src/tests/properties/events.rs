@@ -40,7 +40,7 @@ pub enum Event {
     Obey,
 }
 
-fn ingress_address(number: u8) -> String {
+fn floating_ip(number: u8) -> String {
     format!("192.168.50.{}", 100 + number)
 }
 
@@ -128,7 +128,7 @@ fn spec() -> impl Strategy<Value = ServiceSpec> {
                     labels.insert(MODE_LABEL.to_string(), mode.to_string());
                 }
                 if let Some(address) = address {
-                    labels.insert(ADDRESS_LABEL.to_string(), ingress_address(address));
+                    labels.insert(ADDRESS_LABEL.to_string(), floating_ip(address));
                 }
                 spec.task.container.env = vec![format!("V={env}")];
                 let reference = |name: &str| PayloadReference {
@@ -304,19 +304,19 @@ fn change(world: &World, event: &Event) -> Option<Change> {
             remove: true,
             ..Default::default()
         }),
-        Event::Address(number, only) => Change::CreateIngressAddress(CreateIngressAddress {
-            id: ingress_address(*number),
-            spec: IngressAddressSpec {
-                address: format!("{}/24", ingress_address(*number)),
+        Event::Address(number, only) => Change::CreateFloatingIp(CreateFloatingIp {
+            id: floating_ip(*number),
+            spec: FloatingIpSpec {
+                address: format!("{}/24", floating_ip(*number)),
                 interface: String::new(),
                 constraints: only.iter().map(|node| format!("node.id=={node}")).collect(),
             },
         }),
-        Event::RemoveAddress(number) => Change::RemoveIngressAddress(RemoveIngressAddress {
-            id: ingress_address(*number),
+        Event::RemoveAddress(number) => Change::RemoveFloatingIp(RemoveFloatingIp {
+            id: floating_ip(*number),
         }),
-        Event::MoveAddress(number, node) => Change::MoveIngressAddress(MoveIngressAddress {
-            id: ingress_address(*number),
+        Event::MoveAddress(number, node) => Change::MoveFloatingIp(MoveFloatingIp {
+            id: floating_ip(*number),
             node_id: node.to_string(),
         }),
         Event::Report(nth, state, reporter) => {

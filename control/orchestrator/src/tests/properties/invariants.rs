@@ -82,25 +82,21 @@ pub fn assert_allocation(state: &ClusterState) {
         );
     }
     for service in state.services.values() {
-        let known = scope_of(service).is_none_or(|address| state.ingress_address(address).is_some());
+        let known = scope_of(service).is_none_or(|address| state.floating_ip(address).is_some());
         assert!(known, "a service asks for an address that is gone");
     }
 }
 
-/// Checks that each ingress address has valid lists of owners and observers. Every change to a list must start a new epoch.
+/// Checks that each floating IP has valid lists of owners and observers. Every change to a list must start a new epoch.
 pub fn assert_ranks(before: &ClusterState, after: &ClusterState) {
-    for (id, address) in &after.ingress_addresses {
+    for (id, address) in &after.floating_ips {
         let unique = |nodes: &[u32]| nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
         assert!(unique(&address.owners) && address.owners.len() <= MAX_OWNERS);
         assert!(unique(&address.observers) && address.observers.is_sorted());
         let observers = address.observers.len();
         assert!(observers <= 2 || (observers % 2 == 1 && observers <= 7));
         assert!(address.moved_to == 0 || address.owners.first() == Some(&address.moved_to));
-        let Some(known) = before
-            .ingress_addresses
-            .get(id)
-            .filter(|a| a.index == address.index)
-        else {
+        let Some(known) = before.floating_ips.get(id).filter(|a| a.index == address.index) else {
             assert!(
                 address.index > before.last_ingress_index,
                 "a number is given again"

@@ -84,10 +84,9 @@ pub fn show(world: &World, what: &[&str]) -> String {
             state.networks.values().map(|n| line(n)).collect()
         }
         ["ingress"] => {
-            let mut addresses: Vec<&IngressAddress> =
-                state.ingress_addresses.values().map(|a| &**a).collect();
+            let mut addresses: Vec<&FloatingIp> = state.floating_ips.values().map(|a| &**a).collect();
             addresses.sort_by_key(|a| a.index);
-            let line = |a: &IngressAddress| {
+            let line = |a: &FloatingIp| {
                 let (owners, observers) = (node_names(world, &a.owners), node_names(world, &a.observers));
                 format!(
                     "{} epoch {}: {owners} observed by {observers}\n",
@@ -199,7 +198,7 @@ fn assignments(items: &Assignments) -> String {
     add(all, "attachment", &items.attachments, |a| {
         format!(" {}", texts(&a.network.addresses).join(" "))
     });
-    add(all, "ingress", &items.ingress_addresses, |a| {
+    add(all, "ingress", &items.floating_ips, |a| {
         let dedicated = if a.dedicated { " dedicated" } else { "" };
         let text = format!("{:?} observed by {:?}", a.owners, a.observers);
         format!(" #{} {} epoch {} {text}{dedicated}", a.index, a.address, a.epoch)
@@ -235,7 +234,7 @@ fn published(item: &PublishedServiceAssignment) -> String {
         mode => format!(" {mode:?}").to_lowercase(),
     };
     let only = item
-        .ingress_address
+        .floating_ip
         .map_or_else(String::new, |a| format!(" on {}", a.ip()));
     let tasks: String = item.tasks.iter().map(task).collect();
     format!("{mode}{only}{tasks}")

@@ -1,5 +1,5 @@
 //! Tests the computed contents of the eBPF maps. The cases include draining tasks, VIPs whose tasks are not
-//! known yet, IPv4 together with IPv6, ingress addresses and unknown networks.
+//! known yet, IPv4 together with IPv6, floating IPs and unknown networks.
 
 use super::*;
 use crate::tables::{IngressEntry, LocalEndpoint, ServiceEntry, UplinkEntry};
@@ -117,7 +117,7 @@ fn each_family_has_its_records_and_one_mac_address() {
 }
 
 #[test]
-fn an_ingress_address_stays_the_swarms_on_its_holder() {
+fn a_floating_ip_stays_the_swarms_on_its_holder() {
     let all = Tables {
         uplinks: vec![UplinkEntry {
             ifindex: 2,

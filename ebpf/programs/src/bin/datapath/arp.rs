@@ -1,5 +1,5 @@
 //! Answers ARP requests from containers for addresses in their network. Also answers requests from outside
-//! for an ingress address that this node holds. Drops packets with forged ARP senders. `neighbour.rs` handles
+//! for a floating IP that this node holds. Drops packets with forged ARP senders. `neighbour.rs` handles
 //! IPv6.
 
 use aya_ebpf::helpers::bpf_ktime_get_ns;
@@ -39,7 +39,7 @@ pub fn from_container(skb: &mut Skb, scratch: &mut Scratch<u32>) -> Code {
     if !arp.request || arp.target_be == arp.sender_be {
         return drop(DropReason::ArpUnknown);
     }
-    // A task answers the clients of published ports from its ingress address. Such a client may have any
+    // A task answers the clients of published ports from its floating IP. Such a client may have any
     // address, also one in a subnet of the task.
     let is_for_client = arp.sender_be == scratch.ingress_be;
     // A container may send a reply, and thus its ARP request, on an interface that does not have the source
@@ -83,7 +83,7 @@ pub fn from_host(skb: &mut Skb) -> Code {
     out_of(skb, ifindex)
 }
 
-/// Handles ARP from outside. Only the holder answers for an ingress address, and only during its lease. So a
+/// Handles ARP from outside. Only the holder answers for a floating IP, and only during its lease. So a
 /// node without a running agent stops answering, even if its stack still has the address.
 #[inline(never)]
 pub fn from_uplink(skb: &mut Skb) -> Code {
@@ -118,7 +118,7 @@ pub fn from_uplink(skb: &mut Skb) -> Code {
     out_of(skb, ifindex)
 }
 
-/// The end of this node's lease on an ingress address, or 0.
+/// The end of this node's lease on a floating IP, or 0.
 #[inline(always)]
 pub fn until_ns<A: Ip>(address_be: A) -> u64 {
     // SAFETY: plain numbers that user space replaces as a whole.

@@ -84,7 +84,7 @@ fn entry_of<A: Family>(address_be: A) -> Option<&'static HostAliasValue> {
     unsafe { HOST_ALIASES.get(address_be.address().to_v4()?) }
 }
 
-/// Ingress addresses do not count as the host's, because they move to other nodes while connections are open.
+/// Floating IPs do not count as the host's, because they move to other nodes while connections are open.
 #[inline(always)]
 fn is_host<A: Family>(entry: &HostAliasValue, address_be: A) -> bool {
     let address = address_be.address();

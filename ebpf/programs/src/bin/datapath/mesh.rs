@@ -1,5 +1,5 @@
 //! The routing mesh: translates packets for published ports, delivers them to a task, and returns the replies
-//! to the client. A reply leaves through the node that holds the ingress address, or the node that the client
+//! to the client. A reply leaves through the node that holds the floating IP, or the node that the client
 //! contacted. In mode `dsr`, the reply leaves directly from the task's node. `src/mesh.rs` chooses the task.
 
 use skep_ebpf_common::hash::flow_hash;
@@ -283,7 +283,7 @@ pub fn reply<A: Family>(skb: &mut Skb, scratch: &mut Scratch<A>, task_be: A) -> 
     }
 }
 
-/// Selects the node through which a reply leaves. For an ingress address, this is the current holder, so that
+/// Selects the node through which a reply leaves. For a floating IP, this is the current holder, so that
 /// a failover moves all flows at once, including idle ones. Otherwise, it is the entry node `remembered`. If
 /// that node is marked, this node is used if it also has the address, as with anycast.
 #[inline(always)]
@@ -314,7 +314,7 @@ fn is_own<A: Family>(address_be: A) -> bool {
     unsafe { OWN_ADDRESSES.get(address_be.address()) }.is_some()
 }
 
-/// Sends a translated reply from its exit node. Any node may send from an ingress address, even if it is not
+/// Sends a translated reply from its exit node. Any node may send from a floating IP, even if it is not
 /// the holder.
 #[inline(always)]
 pub fn leave<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Code {

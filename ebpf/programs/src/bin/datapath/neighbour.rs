@@ -1,5 +1,5 @@
 //! Answers IPv6 neighbour discovery requests from containers. Drops forged neighbour messages, router
-//! advertisements and redirects. Also keeps a node without the lease from answering for an ingress address.
+//! advertisements and redirects. Also keeps a node without the lease from answering for a floating IP.
 //! See `src/neighbour.rs` for the message format, and `arp.rs` for IPv4.
 
 use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, KEY_V6, OWN_INGRESS, SourceKey};
@@ -80,7 +80,7 @@ pub fn is_solicitation(skb: &Skb) -> bool {
 }
 
 /// Handles a solicitation from outside, and leaves other packets undecided. The holder's kernel answers for
-/// an ingress address. A node whose agent hangs keeps the address for longer than its lease, so its kernel
+/// a floating IP. A node whose agent hangs keeps the address for longer than its lease, so its kernel
 /// must not see the solicitation.
 #[inline(never)]
 pub fn from_uplink(skb: &mut Skb) -> Code {

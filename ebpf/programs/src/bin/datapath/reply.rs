@@ -1,5 +1,5 @@
 //! Answers a refused packet with a TCP reset or an ICMP error ("port unreachable", "packet too big"). Also
-//! answers pings to virtual IPs and ingress addresses. This file decides which packets get no answer, and how
+//! answers pings to virtual IPs and floating IPs. This file decides which packets get no answer, and how
 //! much of a packet an ICMP error quotes. `src/response.rs` builds the headers.
 
 use skep_ebpf_common::{DropReason, MeshHeader};

@@ -63,7 +63,7 @@ pub struct Scratch<A> {
     pub origin: u32,
     /// `FLOW_` bits of a flow that the packet would open.
     pub flags: u32,
-    /// Nonzero if the client dialed a dedicated ingress address.
+    /// Nonzero if the client dialed a dedicated floating IP.
     pub dedicated: u32,
     /// Lower half of the flow's hash.
     pub hash: u32,

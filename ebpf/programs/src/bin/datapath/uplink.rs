@@ -1,4 +1,4 @@
-//! Handles packets that arrive from outside for the node's addresses or for ingress addresses. Each packet
+//! Handles packets that arrive from outside for the node's addresses or for floating IPs. Each packet
 //! goes to a published port (`mesh.rs`), goes to the node itself, or is refused. Packets from outside to a
 //! container's own address are dropped.
 
@@ -141,7 +141,7 @@ fn is_own<A: Family>(address_be: A) -> bool {
     unsafe { OWN_ADDRESSES.get(address_be.address()) }.is_some_and(|own| own.flags & OWN_INGRESS == 0)
 }
 
-/// Handles a packet to an unpublished port of an ingress address. Every node answers pings, and the holder
+/// Handles a packet to an unpublished port of a floating IP. Every node answers pings, and the holder
 /// passes other packets to its stack. Another node may receive them during a failover. It refuses them,
 /// because its stack would forward them.
 #[inline(never)]

@@ -1,4 +1,4 @@
-//! Handles other nodes' messages about one ingress address, such as claims, hand-overs and releases.
+//! Handles other nodes' messages about one floating IP, such as claims, hand-overs and releases.
 //! `address/step.rs` handles the passing of time, and `owner.rs` has the waiting times.
 
 mod step;

@@ -1,4 +1,4 @@
-//! Tracks which node holds an ingress address, since when, and why, as far as this node knows. If two nodes
+//! Tracks which node holds a floating IP, since when, and why, as far as this node knows. If two nodes
 //! claim to hold the address, this file decides which one to believe.
 
 use std::time::Duration;

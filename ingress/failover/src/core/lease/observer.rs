@@ -1,4 +1,4 @@
-//! Grants or denies claims to an ingress address, so that only one node has the grant at a time. Also sets
+//! Grants or denies claims to a floating IP, so that only one node has the grant at a time. Also sets
 //! how long an agent waits after its start before it grants anything. `owner.rs` sends the claims.
 
 use std::time::Duration;

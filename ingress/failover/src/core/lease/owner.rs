@@ -1,4 +1,4 @@
-//! Decides which node takes an ingress address, and when. Sets how long lower-ranked nodes wait, and how
+//! Decides which node takes a floating IP, and when. Sets how long lower-ranked nodes wait, and how
 //! often the holder renews its claim. Also sets how soon a higher-ranked node gets the address back after an
 //! absence.
 

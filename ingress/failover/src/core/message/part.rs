@@ -1,5 +1,5 @@
 //! Encodes the optional parts of a probe packet, and limits the length of their lists. The parts say which
-//! nodes are silent and which tasks have ended. They also carry the claims and grants for ingress addresses.
+//! nodes are silent and which tasks have ended. They also carry the claims and grants for floating IPs.
 
 use std::time::Duration;
 

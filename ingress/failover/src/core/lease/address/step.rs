@@ -1,4 +1,4 @@
-//! Runs the timed actions for one ingress address. Expires leases, claims the address if it is free, and
+//! Runs the timed actions for one floating IP. Expires leases, claims the address if it is free, and
 //! repeats hand-over offers. Gives up the address if this node may not keep it. `core/lease/owner.rs` has the
 //! waiting times and ranks.
 

@@ -1,4 +1,4 @@
-//! Tests which node takes over an ingress address when its holder is killed, using real sockets and threads.
+//! Tests which node takes over a floating IP when its holder is killed, using real sockets and threads.
 //! A busy machine can end a lease at any moment, so all checks of times, gaps and pauses are in
 //! `simulation/`.
 
