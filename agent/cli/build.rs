@@ -68,7 +68,9 @@ fn crates(package_args: &[&str]) -> Result<BTreeSet<String>> {
     let others = tree.lines().filter(|line| !line.contains(" (/"));
     let parse_line = |line: &str| {
         let mut words = line.trim_end_matches(" (*)").splitn(3, ' ');
-        let (name, version, licence) = (words.next()?, words.next()?, words.next()?);
+        let name = words.next()?;
+        let version = words.next()?;
+        let licence = words.next()?;
         let licence = licence.replace(" / ", "/").replace('/', " OR ");
         Some(format!("{name}\t{}\t{licence}", version.trim_start_matches('v')))
     };

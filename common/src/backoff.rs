@@ -43,7 +43,8 @@ mod tests {
     proptest! {
         #[test]
         fn delays_stay_between_half_the_base_and_the_cap(chances in prop::collection::vec(any::<u32>(), 1..40)) {
-            let (base, cap) = (Duration::from_millis(100), Duration::from_secs(10));
+            let base = Duration::from_millis(100);
+            let cap = Duration::from_secs(10);
             let mut backoff = Backoff::new(base, cap);
             for chance in chances {
                 let delay = backoff.next(chance);

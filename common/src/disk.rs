@@ -83,7 +83,8 @@ pub fn replace_unsynced(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 fn write_and_rename(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
-    let (disk, temp) = (disk_of(path), temp_path(path));
+    let disk = disk_of(path);
+    let temp = temp_path(path);
     default_if_not_found(disk.remove_file(&temp))?;
     let written = disk.create(&temp, content, durable);
     let renamed = written.and_then(|()| disk.rename(&temp, path));

@@ -61,10 +61,8 @@ impl AcmeServer {
             roots: certificate.pem(),
             programs: Vec::new(),
         };
-        let (certificate, key) = (
-            server.write("cert.pem", &server.roots)?,
-            server.write("key.pem", &key.serialize_pem())?,
-        );
+        let certificate = server.write("cert.pem", &server.roots)?;
+        let key = server.write("key.pem", &key.serialize_pem())?;
         let at = |port: u16| format!("{}:{port}", place.address);
         let config = json!({"pebble": {
             "listenAddress": at(PORT),

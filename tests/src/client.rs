@@ -149,11 +149,9 @@ impl Client {
         interval: Duration,
         timeout: Duration,
     ) -> Result<Background> {
-        let (count, interval, timeout) = (
-            count.to_string(),
-            interval.as_millis().to_string(),
-            timeout.as_millis().to_string(),
-        );
+        let count = count.to_string();
+        let interval = interval.as_millis().to_string();
+        let timeout = timeout.as_millis().to_string();
         let arguments = [
             "get",
             url,

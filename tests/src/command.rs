@@ -106,7 +106,8 @@ pub fn run_showing(
     show: &(dyn Fn(&str) + Sync),
 ) -> Result<Output> {
     let line = describe(command);
-    let (begin, deadline) = (Instant::now(), crate::wait::scale_timeout(deadline));
+    let begin = Instant::now();
+    let deadline = crate::wait::scale_timeout(deadline);
     // The command gets its own process group, so that its children are killed with it at the deadline.
     command
         .stdin(Stdio::null())
@@ -114,7 +115,8 @@ pub fn run_showing(
         .stderr(Stdio::piped())
         .process_group(0);
     let mut child = command.spawn().with_context(|| format!("start `{line}`"))?;
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let captured = [Mutex::new(String::new()), Mutex::new(String::new())];
     let mut timed_out = false;
     let status = std::thread::scope(|scope| {

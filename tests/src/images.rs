@@ -66,7 +66,8 @@ pub fn import_databases(nodes: &[Node]) -> Result<()> {
 }
 
 fn make_databases(work: &Path) -> Result<PathBuf> {
-    let (root, archive) = (work.join("root"), work.join("databases.tar"));
+    let root = work.join("root");
+    let archive = work.join("databases.tar");
     base_files(&root)?;
     let program = root.join("bin/databases");
     fs::write(&program, include_str!("images/databases.sh"))?;
@@ -157,7 +158,8 @@ fn tar(root: &Path, archive: &Path) -> Result<()> {
 
 /// Fills a directory for `skep-testbox registry` with the archive's first image, under each of the tags.
 pub fn registry(archive: &Path, directory: &Path, tags: &[&str]) -> Result<()> {
-    let (blobs, manifests) = (directory.join("blobs"), directory.join("manifests"));
+    let blobs = directory.join("blobs");
+    let manifests = directory.join("manifests");
     fs::create_dir_all(&blobs)?;
     fs::create_dir_all(&manifests)?;
     let work = directory.join("work");

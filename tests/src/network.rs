@@ -81,7 +81,8 @@ fn disable_bridge_netfilter(switch: &Namespaces) -> Result<()> {
 
 /// Plugs a member in: `eth0` inside, a port named after it on the switch.
 pub fn plug_in(switch: &Namespaces, member: &Namespaces, address: Ipv4Addr) -> Result<()> {
-    let (port, pid) = (member.name(), member.init().pid);
+    let port = member.name();
+    let pid = member.init().pid;
     // A machine keeps its MAC address across a power cycle.
     let mac = format!("52:54:00:00:32:{:02x}", address.octets()[3]);
     configure(

@@ -32,7 +32,8 @@ pub fn install_in(target: &Path, architecture: &str) -> Result<()> {
     fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
     let tree = command::quote(&tree.to_string_lossy());
     // This file is written last, because it marks the installation as complete.
-    let (program, made) = (dir.join("nft"), dir.join("nft.new"));
+    let program = dir.join("nft");
+    let made = dir.join("nft.new");
     let script = format!("#!/bin/sh\nexec chroot {tree} /usr/sbin/nft \"$@\"\n");
     fs::write(&made, script).with_context(|| format!("write {}", made.display()))?;
     fs::set_permissions(&made, fs::Permissions::from_mode(0o755))?;

@@ -263,7 +263,8 @@ impl Client {
         count: usize,
         length: Duration,
     ) -> Result<WebSockets> {
-        let (count, seconds) = (count.to_string(), length.as_secs().to_string());
+        let count = count.to_string();
+        let seconds = length.as_secs().to_string();
         let arguments = [
             "websocket",
             address,

@@ -71,7 +71,8 @@ impl Webhook {
     fn handle(&self, stream: TcpStream) -> Result<()> {
         stream.set_read_timeout(Some(IO_TIMEOUT))?;
         let mut reader = BufReader::new(stream);
-        let (mut length, mut text) = (0, "ok".to_string());
+        let mut length = 0;
+        let mut text = "ok".to_string();
         loop {
             let mut line = String::new();
             reader.read_line(&mut line)?;

@@ -145,7 +145,8 @@ fn a_cut_node_is_unreachable_until_healed(cluster: &Cluster) -> Result<()> {
 }
 
 fn a_node_cut_behind_its_port_keeps_its_carrier(cluster: &Cluster) -> Result<()> {
-    let (first, second) = (cluster.node(1), cluster.node(2));
+    let first = cluster.node(1);
+    let second = cluster.node(2);
     let carrier = |node: &Node| node.exec(&["cat", "/sys/class/net/eth0/carrier"])?.ok();
     let address = second.address().to_string();
     second.cut_keeping_carrier()?;
@@ -330,7 +331,8 @@ fn nothing_is_left_of_a_run(_: &Cluster) -> Result<()> {
     let cluster = Cluster::builder("left").without_agent().build()?;
     let node = cluster.node(1);
     node.docker_ok(&["run", "-d", "busybox", "sleep", "1000"])?;
-    let (first, directory) = (node.space()?.init(), cluster.directory().to_path_buf());
+    let first = node.space()?.init();
+    let directory = cluster.directory().to_path_buf();
     let mounts = || std::fs::read_to_string("/proc/self/mountinfo");
     ensure!(!mounts()?.contains("skep-left"));
     drop(cluster);

@@ -182,7 +182,8 @@ fn measure_under_load(cluster: &Cluster, requests: usize) -> Result<()> {
         let Some(instructions) = verified.get(&number("id")) else {
             continue;
         };
-        let (time, runs) = (number("run_time_ns"), number("run_cnt"));
+        let time = number("run_time_ns");
+        let runs = number("run_cnt");
         let each = time.checked_div(runs).unwrap_or(0);
         println!(
             "{name:<16} {:>7} {:>7} {instructions:>9} {runs:>9} {each:>8}",

@@ -106,7 +106,8 @@ async fn serve_connection(
     };
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     let service = service_fn(|request| {
-        let (server, permit) = (Arc::clone(&server), Arc::clone(&permit));
+        let server = Arc::clone(&server);
+        let permit = Arc::clone(&permit);
         async move { Ok::<_, Infallible>(handle_request(&server, &permit, request).await) }
     });
     let stream = TokioIo::new(stream);

@@ -56,10 +56,8 @@ impl GatewayFiles {
                 .on_file("make", dir)?;
         }
         let own = std::env::current_exe().on_file("find", "/proc/self/exe")?;
-        let (installed, new) = (
-            self.program_dir.join(PROGRAM_NAME),
-            self.program_dir.join("skep.new"),
-        );
+        let installed = self.program_dir.join(PROGRAM_NAME);
+        let new = self.program_dir.join("skep.new");
         if is_same(&own, &installed) {
             return Ok(());
         }

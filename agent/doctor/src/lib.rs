@@ -130,10 +130,8 @@ async fn firewall_facts(
     agent_report: &AgentReport,
     info: Option<&EngineInfo>,
 ) -> anyhow::Result<firewall::Facts> {
-    let (saved, ruleset) = (
-        skep_host::io::firewall::iptables_save().await,
-        skep_host::io::firewall::ruleset().await,
-    );
+    let saved = skep_host::io::firewall::iptables_save().await;
+    let ruleset = skep_host::io::firewall::ruleset().await;
     let unread = [saved.as_ref().err(), ruleset.as_ref().err()];
     Ok(firewall::Facts {
         read_errors: unread

@@ -68,7 +68,8 @@ impl ConfigFile {
         };
         let mut pairs: Vec<_> = table.into_iter().collect();
         pairs.sort_by_key(|(key, _)| key.span().start);
-        let (mut entries, mut errors) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut errors = Vec::new();
         for (key, value) in pairs {
             let location = location(key.span());
             let key = key.into_inner().into_owned();
@@ -118,7 +119,8 @@ impl ConfigFile {
     }
 
     fn setting(&self, argument: &Arg, agent: &ArgMatches) -> Option<Setting> {
-        let (id, name) = (argument.get_id().as_str(), argument.get_long()?);
+        let id = argument.get_id().as_str();
+        let name = argument.get_long()?;
         let value = agent.get_raw(id).and_then(|mut values| values.next());
         let mut value = value.map(|value| value.to_string_lossy().into_owned());
         if name == "docker-socket" {

@@ -127,7 +127,8 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             consent,
             addresses,
         } => {
-            let (folder, mut reader) = (docker_swarm_dir().await, SwarmReader::new(source).await?);
+            let folder = docker_swarm_dir().await;
+            let mut reader = SwarmReader::new(source).await?;
             reader.detect_leader(&folder).await;
             let addresses = AddressOptions::from(addresses);
             if !multi_host::is_multi_host(&folder, &mut reader)? {

@@ -38,7 +38,8 @@ pub fn socket_path(api_socket: &Path) -> PathBuf {
 /// When the table is invalid, the agent does not respond, or the rules cannot be applied.
 pub async fn set(table: &ForwardingTable, own: Ipv4Addr) -> anyhow::Result<Vec<String>> {
     let table = table.clone();
-    let (host, deadline) = (HostTable { own, table }, Instant::now() + AGENT_TIMEOUT);
+    let host = HostTable { own, table };
+    let deadline = Instant::now() + AGENT_TIMEOUT;
     loop {
         match send_request(Some(&host)).await {
             Ok(reply) => return reply.map_err(|reason| anyhow!(reason)),

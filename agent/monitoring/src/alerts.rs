@@ -104,7 +104,8 @@ impl Alerter<'_> {
     }
 
     async fn evaluate(&mut self, state: &Arc<ClusterState>, stored: &StoredAlerts) {
-        let (after, now) = (stored.webhook.after, self.host_context.clock.now_s());
+        let after = stored.webhook.after;
+        let now = self.host_context.clock.now_s();
         let disk_poll_interval =
             (alert_delay(stored) / DISK_POLL_INTERVAL_DIVISOR).min(MAX_DISK_POLL_INTERVAL);
         if self

@@ -580,10 +580,8 @@ impl Driver {
     }
 
     fn publish(&self, state: &State) {
-        let (locals, networks) = (
-            state.records.connected_endpoints(),
-            state.records.local_network_ids(),
-        );
+        let locals = state.records.connected_endpoints();
+        let networks = state.records.local_network_ids();
         publish(&self.shared.locals, Arc::new(locals));
         publish(&self.shared.local_networks, Arc::new(networks));
     }

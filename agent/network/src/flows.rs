@@ -93,7 +93,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_full_table_does_not_wait_for_the_next_period() {
-        let (mut pace, began) = (GcTimer::new(), Instant::now());
+        let mut pace = GcTimer::new();
+        let began = Instant::now();
         for (is_under_pressure, second) in [(false, 0), (false, 10), (true, 11), (true, 12), (false, 22)] {
             pace.wait(|| is_under_pressure).await;
             assert_eq!(began.elapsed().as_secs(), second);

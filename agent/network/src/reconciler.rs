@@ -181,10 +181,13 @@ impl NetworkReconciler {
         let mut collector = std::pin::pin!(flows::collect(self.flows.clone(), self.flow_pressure.clone()));
         let announcer = flow_routes::maintain(self.routes.subscribe(), self.routes_problem.clone());
         let mut announcer = std::pin::pin!(announcer);
-        let (mut link_due, mut link_pause) = (None, LINK_DEBOUNCE);
+        let mut link_due = None;
+        let mut link_pause = LINK_DEBOUNCE;
         let mut desired_open = true;
         // The ingress, firewall and tunnel tasks stop before this task. Each flag says whether one of them still runs.
-        let (mut ingress_open, mut firewall_open, mut tunnel_open) = (true, true, true);
+        let mut ingress_open = true;
+        let mut firewall_open = true;
+        let mut tunnel_open = true;
         let mut waiting: Vec<ApplyRequest> = Vec::new();
         loop {
             tokio::select! {
@@ -461,7 +464,8 @@ impl NetworkReconciler {
         problems: &mut Problems,
     ) -> Placements {
         problems.extend(self.sources.ingress_problems.borrow_and_update().clone());
-        let (data_path_address, self_index) = (self.config.data_path_address, self.config.self_index);
+        let data_path_address = self.config.data_path_address;
+        let self_index = self.config.self_index;
         let (homes, errors) = placements(items, snapshot, data_path_address, self_index);
         problems.extend(errors);
         if self.sinks.local_ingress.borrow().placements != homes {

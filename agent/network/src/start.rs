@@ -107,7 +107,8 @@ pub async fn start(
         apply_requests,
         requests: request_receiver,
     };
-    let (engine, run_dir) = (config.engine.clone(), config.run_dir.clone());
+    let engine = config.engine.clone();
+    let run_dir = config.run_dir.clone();
     let (counters_sender, gateway_counters) = watch::channel(GatewayStats::default());
     let gateway = socket::run(config.gateway.clone(), sinks.gateway.subscribe(), counters_sender);
     let bridges = bridges::run(engine.clone(), driver.clone(), sinks.bridges.subscribe());

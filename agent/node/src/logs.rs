@@ -80,7 +80,8 @@ impl LogStreamer {
                     &request.container_id,
                     &request.query,
                     |data| {
-                        let (sender, chunk) = (sender.clone(), chunk(data, String::new()));
+                        let sender = sender.clone();
+                        let chunk = chunk(data, String::new());
                         async move { sender.send(chunk).await.is_ok() }
                     },
                 );

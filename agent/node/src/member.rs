@@ -102,7 +102,8 @@ impl Member {
     }
 
     fn spawn_all(&mut self, common: &Common, stored: Option<u64>) {
-        let (view, engine) = (self.view.clone(), &common.engine);
+        let view = self.view.clone();
+        let engine = &common.engine;
         let is_new = view.desired.borrow().items.is_empty();
         // These two tasks end by themselves, because some of their steps must not be cut short.
         self.tasks.spawn(reconciler::run(reconciler::Setup {
@@ -155,7 +156,8 @@ impl Member {
                 reporter.set_problem(Component::Metrics, error);
             },
         ));
-        let (manager, clock) = (view.manager.subscribe(), &common.clock);
+        let manager = view.manager.subscribe();
+        let clock = &common.clock;
         self.spawn(skep_acme::run(
             view.node_id.clone(),
             manager.clone(),

@@ -100,10 +100,8 @@ fn parallel_starts() -> usize {
 /// Runs until shutdown. Containers keep running afterwards.
 pub async fn run(setup: Setup) {
     let reconciler = Reconciler::new(setup);
-    let (shutdown, calls) = (
-        reconciler.worker.view.shutdown.clone(),
-        reconciler.worker.calls.clone(),
-    );
+    let shutdown = reconciler.worker.view.shutdown.clone();
+    let calls = reconciler.worker.calls.clone();
     // The sweep runs in a separate task, because the disk may hang.
     let worker = reconciler.worker.clone();
     let _sweep = AbortOnDropHandle::new(tokio::spawn(async move { worker.volumes.sweep().await }));
@@ -290,7 +288,9 @@ impl Reconciler {
         if let Action::Create { task_id } = &action {
             self.tasks_with_files.insert(task_id.clone());
         }
-        let (worker, results, desired) = (self.worker.clone(), self.results.0.clone(), desired.clone());
+        let worker = self.worker.clone();
+        let results = self.results.0.clone();
+        let desired = desired.clone();
         tokio::spawn(async move {
             let outcome = worker.perform(action, &desired).await;
             if results.send(ActionResult { task_id, outcome }).await.is_err() {

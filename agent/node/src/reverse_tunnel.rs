@@ -16,7 +16,8 @@ pub fn open(view: &View, api: &mpsc::Sender<InboundTunnel>, request: TunnelReque
         }
         return;
     }
-    let (client, api) = (view.client.clone(), api.clone());
+    let client = view.client.clone();
+    let api = api.clone();
     tokio::spawn(view.shutdown.clone().run_until_cancelled_owned(async move {
         match client.open_tunnel(&request).await {
             Ok(stream) => {

@@ -91,9 +91,10 @@ pub async fn run(setup: Setup, connect: impl Fn(SessionConfig) -> SessionHandle)
 impl Session {
     /// Returns why the client must be replaced: it has ended, it hangs, or its assignments cannot be applied to the current ones.
     async fn serve(&mut self, mut client: SessionHandle) -> String {
-        let (mut condition, mut description) =
-            (self.view.condition.subscribe(), self.view.description.subscribe());
-        let (mut statuses, mut applied) = (self.view.statuses.subscribe(), self.view.applied.subscribe());
+        let mut condition = self.view.condition.subscribe();
+        let mut description = self.view.description.subscribe();
+        let mut statuses = self.view.statuses.subscribe();
+        let mut applied = self.view.applied.subscribe();
         let mut resend = interval(RESEND_INTERVAL);
         loop {
             let result = tokio::select! {

@@ -155,8 +155,10 @@ impl View {
 
     /// Creates a view with empty channels and no addresses.
     pub fn new(identity: Identity, managers: Managers, clock: Clock) -> View {
-        let (node_id, cluster_id) = (identity.node_id.clone(), identity.cluster_id.clone());
-        let (identity, managers) = (watch::Sender::new(identity), watch::Sender::new(managers));
+        let node_id = identity.node_id.clone();
+        let cluster_id = identity.cluster_id.clone();
+        let identity = watch::Sender::new(identity);
+        let managers = watch::Sender::new(managers);
         let credentials = Credentials {
             identity: identity.subscribe(),
             own_manager: None,

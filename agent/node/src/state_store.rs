@@ -57,7 +57,8 @@ impl Storage {
     pub async fn check(&mut self) {
         loop {
             let job = self.job.get_or_insert_with(|| {
-                let (state_dir, desired) = (self.state_dir.clone(), self.unwritten.take());
+                let state_dir = self.state_dir.clone();
+                let desired = self.unwritten.take();
                 let was_low = self.view.problem(Component::Storage).is_some();
                 self.view
                     .writes
@@ -154,7 +155,8 @@ mod tests {
             // The only blocking thread represents a slow disk.
             let (free, slow) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || slow.recv());
-            let (dir, view) = (tempfile::tempdir().unwrap(), View::for_tests());
+            let dir = tempfile::tempdir().unwrap();
+            let view = View::for_tests();
             let writes = view.writes.clone();
             let mut storage = Storage::new(dir.path(), view);
             assert!(storage.store(&set(1)).now_or_never().is_none());

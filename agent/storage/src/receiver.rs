@@ -109,7 +109,8 @@ fn externally_linked_paths(tree: &Tree) -> Vec<Vec<u8>> {
 
 /// Sends all names and hashes to the sender. The hashes are computed from the files themselves, so they are correct after any crash.
 fn send_listing(dir: &RootDir, tree: Tree, conn: &Connection) -> Result<(), Error> {
-    let (mut jobs, mut files) = (Vec::new(), 0);
+    let mut jobs = Vec::new();
+    let mut files = 0;
     for ((path, entry), number) in tree.iter().zip(number_files(&tree)) {
         let list_entry = ListEntry {
             file: number as u64,

@@ -115,7 +115,9 @@ async fn sweep(store: &Store, items: Arc<Assignments>) -> Result<(), VolumeError
 
 async fn run_job(job: Job) {
     let requested = job.item().job;
-    let (id, kind, volumes) = (&requested.id, requested.kind().as_str(), &requested.volumes);
+    let id = &requested.id;
+    let kind = requested.kind().as_str();
+    let volumes = &requested.volumes;
     tracing::info!(id, kind, ?volumes, "beginning a job on volumes");
     let work = async {
         let result = match requested.kind() {
@@ -141,7 +143,8 @@ async fn run_job(job: Job) {
 
 async fn prune(job: &Job) -> Result<String, VolumeError> {
     job.report_step("removing old backups");
-    let (swarm, now) = (job.context.cluster_id.clone(), job.clock.now());
+    let swarm = job.context.cluster_id.clone();
+    let now = job.clock.now();
     Ok(
         match job
             .work::<Option<usize>>(Work::Prune {

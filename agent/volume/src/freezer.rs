@@ -153,7 +153,8 @@ pub struct Freezer {
 
 impl Freezer {
     pub fn new(context: &NodeContext) -> Freezer {
-        let (run_dir, lock) = (context.run_dir.clone(), context.freezing.clone());
+        let run_dir = context.run_dir.clone();
+        let lock = context.freezing.clone();
         Freezer { run_dir, lock }
     }
 
@@ -182,12 +183,10 @@ async fn with_guard(
     limit: Duration,
     work: impl Future<Output = Result<(), VolumeError>>,
 ) -> Result<Option<Duration>, VolumeError> {
-    let (marker, lines) = (
-        run_dir.join(MARKER_FILE),
-        freezer_files
-            .iter()
-            .map(|freezer_file| format!("{}\n", freezer_file.display())),
-    );
+    let marker = run_dir.join(MARKER_FILE);
+    let lines = freezer_files
+        .iter()
+        .map(|freezer_file| format!("{}\n", freezer_file.display()));
     disk::replace_unsynced(&marker, lines.collect::<String>().as_bytes()).on_file("write", &marker)?;
     let _thaw = ThawOnDrop(run_dir);
     let freeze_error = |error: io::Error| VolumeError::permanent(format!("cannot freeze the task: {error}"));
@@ -196,7 +195,8 @@ async fn with_guard(
         .args(freezer_files)
         .spawn()
         .map_err(freeze_error)?;
-    let (input, output) = (guard.stdin.take(), guard.stdout.take());
+    let input = guard.stdin.take();
+    let output = guard.stdout.take();
     let mut lines =
         BufReader::new(output.ok_or_else(|| freeze_error(io::ErrorKind::BrokenPipe.into()))?).lines();
     let frozen = async {
@@ -228,7 +228,8 @@ async fn with_guard(
 /// # Errors
 /// The guard cannot watch for signals. Nothing was frozen then.
 pub async fn guard(limit: Duration, freezer_files: &[PathBuf]) -> anyhow::Result<()> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let freeze = async {
         freezer_files
             .iter()
@@ -241,7 +242,8 @@ pub async fn guard(limit: Duration, freezer_files: &[PathBuf]) -> anyhow::Result
         writeln!(io::stdout(), "frozen")?;
         std::future::pending::<io::Result<()>>().await
     };
-    let (mut input, mut byte) = (tokio::io::stdin(), [0]);
+    let mut input = tokio::io::stdin();
+    let mut byte = [0];
     let (is_in_time, failure) = tokio::select! {
         failed = freeze => (false, failed.err()),
         _ = input.read(&mut byte) => (true, None),

@@ -42,7 +42,8 @@ trait Host: Sync {
 
 /// Runs while the node is in a swarm.
 pub async fn run(context: NodeContext) {
-    let (desired, statuses) = (context.desired.clone(), context.statuses.clone());
+    let desired = context.desired.clone();
+    let statuses = context.statuses.clone();
     let node = Node {
         store: Store::new(&context),
         context,

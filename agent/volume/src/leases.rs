@@ -145,7 +145,8 @@ async fn report(context: &NodeContext, files: &Files, desired: &DesiredState) ->
         .values()
         .filter(|item| desired.complete && !item.is_witness() && !item.is_lost)
     {
-        let (id, epoch) = (item.terms.id.clone(), item.terms.epoch);
+        let id = item.terms.id.clone();
+        let epoch = item.terms.epoch;
         let is_expiring = state.expiring.get(&id) == Some(&epoch);
         if is_expiring {
             tracing::warn!(volumes = ?item.terms.volumes, "the witnesses do not answer, so the lease for automatic fail-over is given up");

@@ -63,7 +63,8 @@ async fn run_move(
         }
     };
     let send = |status: MoveStatus| {
-        let (id, node_id) = (id.clone(), context.node_id.clone());
+        let id = id.clone();
+        let node_id = context.node_id.clone();
         context.client.report_move(ReportMove { id, node_id, status })
     };
     tokio::join!(work, report(status.subscribe(), send));

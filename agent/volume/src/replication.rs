@@ -68,7 +68,8 @@ pub async fn run(context: NodeContext, listener: Listener) {
 
 async fn run_planner(manager: Arc<Manager>, clock: Clock) {
     loop {
-        let (began, state) = (Instant::now(), manager.state().borrow().clone());
+        let began = Instant::now();
+        let state = manager.state().borrow().clone();
         let planned = plan(&state, clock.now(), &mut || object_id(rand::random()));
         let pause = POLL_INTERVAL.max(BACKOFF_FACTOR * began.elapsed());
         if let Some(planned) = planned
@@ -158,7 +159,8 @@ async fn run_replication(
     };
     let send = |mut status: ReplicationStatus| {
         status.error = status.error.chars().take(MAX_ERROR_CHARS).collect();
-        let (id, node_id) = (id.clone(), context.node_id.clone());
+        let id = id.clone();
+        let node_id = context.node_id.clone();
         context
             .client
             .report_replication(ReportReplication { id, node_id, status })

@@ -211,10 +211,8 @@ pub async fn handle_request(manager: &Manager, own_id: &str, request: Value) -> 
             backup_at,
             recovery_point,
         } => {
-            let (id, node_id) = (
-                object_id(rand::random()),
-                node_id.unwrap_or_else(|| own_id.to_string()),
-            );
+            let id = object_id(rand::random());
+            let node_id = node_id.unwrap_or_else(|| own_id.to_string());
             let job = VolumeJob {
                 id: id.clone(),
                 kind,
@@ -436,7 +434,8 @@ fn check_job(state: &ClusterState, job: &VolumeJob) -> anyhow::Result<()> {
         let Some(service) = state.services.get(&task.service_id) else {
             continue;
         };
-        let (name, label) = (&service.spec.name, backup_labels::BACKUP);
+        let name = &service.spec.name;
+        let label = backup_labels::BACKUP;
         ensure!(
             !backup_labels::is_excluded_cluster(&service.spec) || job.recovery_point.is_some(),
             "service {name} is a cluster that copies its own data, and an old copy could break it. The label {label}=on allows backups"

@@ -64,7 +64,8 @@ async fn add(api: &Api, body: Incoming) -> ApiResult {
     if let Some(text) = port_conflict_for_zone(&state) {
         return Err(api_error(StatusCode::CONFLICT, text));
     }
-    let (mut taken, mut unreachable) = (Vec::new(), Vec::new());
+    let mut taken = Vec::new();
+    let mut unreachable = Vec::new();
     for (node, answering) in query_all_nodes(api, &state).await {
         let name = node_name(node);
         match answering {

@@ -57,7 +57,8 @@ pub async fn list(api: &Api) -> ApiResult {
 /// Responds with the token, which is not stored anywhere, and the address to join.
 pub async fn create(api: &Api, body: Incoming) -> ApiResult {
     let new: CreateToken = read_skep_json(body).await?;
-    let (role, expires_at) = (parse_role(&new.role)?, expiry_time(new.expires.as_deref())?);
+    let role = parse_role(&new.role)?;
+    let expires_at = expiry_time(new.expires.as_deref())?;
     if new.uses == Some(0) {
         return Err(bad_request("a token must have at least one use"));
     }

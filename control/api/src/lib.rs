@@ -176,7 +176,10 @@ where
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(caller.clone());
         stages.send_replace(RequestStage::Processing);
-        let (api, refused, stages, cut_off) = (Arc::clone(&api), &refused, &stages, &cut_off);
+        let api = Arc::clone(&api);
+        let refused = &refused;
+        let stages = &stages;
+        let cut_off = &cut_off;
         async move {
             let response = cut_off.run_until_cancelled(handle(api, request)).await;
             let response = response.unwrap_or_else(|| {
@@ -234,7 +237,8 @@ async fn dispatch(api: Arc<Api>, request: Request<Incoming>) -> ApiResult {
 }
 
 async fn handle(api: Arc<Api>, request: Request<Incoming>) -> Response<Body> {
-    let (method, target) = (request.method().clone(), request.uri().clone());
+    let method = request.method().clone();
+    let target = request.uri().clone();
     let mut response = match dispatch(Arc::clone(&api), request).await {
         Ok(response) => response,
         Err(error) => {

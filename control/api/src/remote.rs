@@ -120,7 +120,8 @@ pub async fn send(api: &Api, call: ApiRequest, remote: &Arc<RemoteContainer>, ac
         return Err(api_error(StatusCode::CONFLICT, reason));
     }
     let path = format!("/containers/{}/{}", remote.container_id, action.join("/"));
-    let (target, uid) = (target_uri(&call, &path)?, caller_uid(&call));
+    let target = target_uri(&call, &path)?;
+    let uid = caller_uid(&call);
     let (parts, mut body) = call.request.into_parts();
     let is_exec = action == ["exec"];
     let mut command = String::new();
@@ -147,7 +148,8 @@ pub async fn exec(api: &Api, id: &str, call: ApiRequest) -> ApiResult {
     let Some(remote) = api.execs.get(id) else {
         return proxy_request(api, call).await;
     };
-    let (target, uid) = (target_uri(&call, &call.path)?, caller_uid(&call));
+    let target = target_uri(&call, &call.path)?;
+    let uid = caller_uid(&call);
     let (parts, body) = call.request.into_parts();
     let body = body.map_err(Into::into).boxed_unsync();
     exchange(api, &remote, uid, parts, body, target).await
@@ -185,7 +187,8 @@ async fn send_to_node(
 /// Bridges a client's connection to a port of a task on another node.
 pub async fn forward(api: &Api, state: &ClusterState, task: &Task, port: u16, call: ApiRequest) -> ApiResult {
     let manager = require_manager(api.daemon.membership())?;
-    let (remote, uid) = (remote_container(state, task)?, caller_uid(&call));
+    let remote = remote_container(state, task)?;
+    let uid = caller_uid(&call);
     publish_access_event(
         api,
         &manager,

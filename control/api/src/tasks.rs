@@ -42,7 +42,8 @@ pub fn list(api: &Api, query: &Query) -> ApiResult {
     let node_id = |name: &String| find::node(&state, name).map(|node| node.id.clone());
     let services: Result<Vec<_>, _> = filters.get("service").iter().map(service_id).collect();
     let nodes: Result<Vec<_>, _> = filters.get("node").iter().map(node_id).collect();
-    let (services, nodes) = (services?, nodes?);
+    let services = services?;
+    let nodes = nodes?;
     // The docker CLI polls the tasks of one service while it waits for the service.
     let candidates: Vec<&Arc<Task>> = match (&services[..], &nodes[..]) {
         ([service], _) => state.tasks.by(By::Service, service).collect(),

@@ -114,7 +114,8 @@ async fn publish_snapshots(
     mut status: watch::Receiver<Option<Arc<RuntimeStatus>>>,
     updates: &Sender,
 ) {
-    let (mut states, mut leader) = (manager.state(), manager.leader());
+    let mut states = manager.state();
+    let mut leader = manager.leader();
     if timeout(INITIAL_STATUS_TIMEOUT, status.wait_for(Option::is_some))
         .await
         .is_err()

@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_set_wrong_changes_nothing_while_most_are_right() {
-        let (own, right) = (Clock::default(), Clock::default());
+        let own = Clock::default();
+        let right = Clock::default();
         let swarm = SwarmClock::new(own.clone());
         let is_right = |swarm: &SwarmClock| swarm.now().abs_diff(right.now()) < HOUR.unsigned_abs() / 2;
         swarm.update(vec![right.now(), right.now()]);

@@ -131,8 +131,10 @@ impl LeaderRunner {
     }
 
     fn start_loops(&self) -> JoinSet<()> {
-        let (group, proposer) = (|| self.group.clone(), || self.proposer.clone());
-        let (dispatcher, members) = (|| self.dispatcher.clone(), || self.members.clone());
+        let group = || self.group.clone();
+        let proposer = || self.proposer.clone();
+        let dispatcher = || self.dispatcher.clone();
+        let members = || self.members.clone();
         let mut loops = JoinSet::new();
         loops.spawn(planner::plan_and_propose(proposer()));
         loops.spawn(dispatcher::feed::dispatch(dispatcher(), self.group.state()));

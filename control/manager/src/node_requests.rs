@@ -74,7 +74,8 @@ impl NodeRequests {
             }),
         };
         let delivered = self.forward_to_node(|leader| {
-            let (client, request) = (self.group.peers().logs(&leader), request.clone());
+            let client = self.group.peers().logs(&leader);
+            let request = request.clone();
             async move {
                 client?
                     .forward(request_with_timeout(request, FORWARD_TIMEOUT))
@@ -120,7 +121,8 @@ impl NodeRequests {
             }),
         };
         let delivered = self.forward_to_node(|leader| {
-            let (client, request) = (self.group.peers().visits(&leader), request.clone());
+            let client = self.group.peers().visits(&leader);
+            let request = request.clone();
             async move {
                 client?
                     .forward(request_with_timeout(request, FORWARD_TIMEOUT))

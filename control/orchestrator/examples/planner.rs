@@ -67,7 +67,8 @@ fn measure(nodes: usize, tasks: u64) -> Value {
     }
     let begin = Instant::now();
     swarm.settle();
-    let (planning, applying) = (swarm.planning, swarm.applying);
+    let planning = swarm.planning;
+    let applying = swarm.applying;
     assert_eq!(swarm.running(), tasks, "not all were placed");
     let placed = tasks as f64 / planning.as_secs_f64();
     let all = begin.elapsed();

@@ -119,7 +119,8 @@ mod tests {
         fn a_minority_changes_nothing(right in prop::collection::vec(-1000i64..1000, 1..6), wrong in prop::collection::vec(any::<i64>(), 0..5)) {
             prop_assume!(wrong.len() < right.len());
             let all: Vec<i64> = right.iter().chain(&wrong).copied().collect();
-            let (low, high) = (right.iter().min().unwrap(), right.iter().max().unwrap());
+            let low = right.iter().min().unwrap();
+            let high = right.iter().max().unwrap();
             let median = median(all.clone()).unwrap();
             prop_assert!((low..=high).contains(&&median));
             if wrong.len() < right.len() - 1 {

@@ -25,7 +25,8 @@ pub fn parse(text: &str) -> Result<Constraint, String> {
         return Err("constraint expected one operator from ==, !=".to_string());
     };
     let (key, value) = text.split_once(operator).unwrap_or((text, ""));
-    let (key, value) = (key.trim(), value.trim());
+    let key = key.trim();
+    let value = value.trim();
     if !is_key(key) {
         return Err(format!("key '{key}' is invalid"));
     }
@@ -151,7 +152,8 @@ pub fn node_value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
 /// prefix is case-insensitive, but the label's name is case-sensitive.
 fn label_value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
     let after = |prefix: &str| -> Option<&str> {
-        let (head, name) = (key.get(..prefix.len())?, key.get(prefix.len()..)?);
+        let head = key.get(..prefix.len())?;
+        let name = key.get(prefix.len()..)?;
         (head.eq_ignore_ascii_case(prefix) && !name.is_empty()).then_some(name)
     };
     if let Some(name) = after("node.labels.") {

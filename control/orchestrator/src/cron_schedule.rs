@@ -89,7 +89,8 @@ impl Schedule {
     /// because a schedule may have been due millions of times.
     fn last_due(&self, decided: Timestamp, until: Timestamp) -> Timestamp {
         let next = |after| self.next(decided, after).filter(|tick| *tick <= until);
-        let (mut low, mut high) = (decided, until);
+        let mut low = decided;
+        let mut high = until;
         while high - low > SECOND {
             let middle = low + (high - low) / 2;
             if next(middle).is_some() {

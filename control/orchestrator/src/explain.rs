@@ -73,7 +73,8 @@ fn is_running(task: &Task) -> bool {
 }
 
 fn summary(counted: &ServiceTasks) -> String {
-    let (spec, running) = (&counted.service.spec, counted.status.running_tasks);
+    let spec = &counted.service.spec;
+    let running = counted.status.running_tasks;
     let name = &spec.name;
     match mode_of(spec) {
         _ if counted.service.cron.is_some() => format!(

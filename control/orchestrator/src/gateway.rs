@@ -196,7 +196,8 @@ pub fn routes(state: &ClusterState) -> Assignments {
     }
     let mesh_ports = LazyCell::new(|| host_network::mesh_ports(state));
     for service in state.services.values() {
-        let (spec, labels) = (&service.spec, gateway_labels(&service.spec.labels));
+        let spec = &service.spec;
+        let labels = gateway_labels(&service.spec.labels);
         if labels.is_empty() || is_gateway(spec) {
             continue;
         }

@@ -121,7 +121,8 @@ impl HealthIssue {
 }
 
 pub fn find(state: &ClusterState, facts: &Observations) -> Vec<HealthIssue> {
-    let (services, mut found) = (services(state), Vec::new());
+    let services = services(state);
+    let mut found = Vec::new();
     for rule in RULES {
         match rule {
             Rule::Service(rule) => found.extend(services.iter().filter_map(|one| rule(state, one))),
@@ -160,11 +161,13 @@ pub fn find_for_service(state: &ClusterState, counted: &ServiceTasks) -> Vec<Hea
 }
 
 fn lacks_tasks(state: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue> {
-    let (running, wanted) = (counted.status.running_tasks, counted.expected_tasks());
+    let running = counted.status.running_tasks;
+    let wanted = counted.expected_tasks();
     if running >= wanted || !counted.is_long_running() {
         return None;
     }
-    let (name, reason) = (&counted.service.spec.name, last_task_error(counted));
+    let name = &counted.service.spec.name;
+    let reason = last_task_error(counted);
     let cause = reason.unwrap_or("still starting");
     let (cause, remedy) = match down_data_node(state, counted) {
         Some(node) => (
@@ -204,7 +207,8 @@ fn down_data_node<'a>(state: &'a ClusterState, counted: &ServiceTasks) -> Option
 
 fn update_failed(_: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue> {
     let service = counted.service;
-    let (name, status) = (&service.spec.name, service.update_status.as_ref()?);
+    let name = &service.spec.name;
+    let status = service.update_status.as_ref()?;
     // Only an automatic rollback drops the previous spec. A manual rollback is not an issue, because the user requested it.
     let is_automatic = service.previous_spec.is_none();
     let (what, message) = match status.state.as_str() {
@@ -237,10 +241,12 @@ fn last_task_error<'a>(counted: &ServiceTasks<'a>) -> Option<&'a str> {
 
 /// Reports a service whose schedule is invalid, or whose last run failed or was missed.
 fn run_failed(state: &ClusterState, counted: &ServiceTasks) -> Option<HealthIssue> {
-    let (spec, cron) = (&counted.service.spec, counted.service.cron.as_ref()?);
+    let spec = &counted.service.spec;
+    let cron = counted.service.cron.as_ref()?;
     // Find the latest run that has a result. Running and skipped runs have no result.
     let has_result = |run: &&Run| ![RunState::Running, RunState::Skipped].contains(&run.state());
-    let (name, last) = (&spec.name, cron.runs.iter().rfind(has_result));
+    let name = &spec.name;
+    let last = cron.runs.iter().rfind(has_result);
     let text = match (settings(&swarm_labels(state), &spec.labels), last) {
         (Err(error), _) => format!("service {name} never runs: {error}"),
         (_, Some(run)) if run.state() == RunState::Failed => {
@@ -317,7 +323,8 @@ pub fn disk_is_full(node_id: &str, name: &str, disks: &Disks) -> Option<HealthIs
 }
 
 fn certificate_expires(names: &str, certificate: &Certificate, facts: &Observations) -> Option<HealthIssue> {
-    let (title, left) = (&certificate.name, certificate.not_after - facts.now);
+    let title = &certificate.name;
+    let left = certificate.not_after - facts.now;
     if left >= CERT_WARN_SECS.min((certificate.not_after - certificate.not_before) / CERT_LIFETIME_DIVISOR) {
         return None;
     }
@@ -347,7 +354,8 @@ fn backup_is_missing(
     group: &ConsistencyGroup,
     facts: &Observations,
 ) -> Option<HealthIssue> {
-    let (first, name) = (group.volumes.first()?, node_name(node));
+    let first = group.volumes.first()?;
+    let name = node_name(node);
     let volumes = Vec::from_iter(group.volumes.iter().cloned()).join(", ");
     let records: Vec<_> = group
         .volumes
@@ -411,7 +419,8 @@ fn managers_are_unreachable(state: &ClusterState, facts: &Observations) -> Optio
     let (count, needed) = quorum(state, &facts.reachable_managers);
     let unreachable = managers(state).filter(|node| !facts.reachable_managers.contains(&node.raft_id));
     let names = unreachable.map(node_name).collect::<Vec<_>>().join(", ");
-    let (good, all) = (count.good, count.all);
+    let good = count.good;
+    let all = count.all;
     let text = format!("{good} of {all} managers answer, and changes need {needed}. Silent: {names}");
     let remedy = "start them again, or make others managers: docker node promote";
     (good < all).then(|| HealthIssue {
@@ -423,11 +432,9 @@ fn managers_are_unreachable(state: &ClusterState, facts: &Observations) -> Optio
 /// Warns that the feature level will soon rise automatically. After that, no node can go back to the previous version.
 fn level_rises(state: &ClusterState, facts: &Observations) -> Option<HealthIssue> {
     let left = feature_level::auto_raise_at(state)? / 1_000_000_000 - facts.now;
-    let (from, to, hours) = (
-        state.level(),
-        feature_level::common_level(state),
-        left.max(0) / 3600,
-    );
+    let from = state.level();
+    let to = feature_level::common_level(state);
+    let hours = left.max(0) / 3600;
     let text = format!(
         "the swarm's feature level rises from {from} to {to} by itself in {hours} h, and no node can go back to the previous version of Skep after that"
     );

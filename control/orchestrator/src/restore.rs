@@ -52,7 +52,8 @@ pub fn take_over(
     let (Some(cluster), Some(node)) = (&mut state.cluster, state.nodes.get_mut(&backup.node_id)) else {
         return Err(BackupError::NoManager);
     };
-    let (cluster, node) = (Arc::make_mut(cluster), Arc::make_mut(node));
+    let cluster = Arc::make_mut(cluster);
+    let node = Arc::make_mut(node);
     // The feature level rises only after a waiting period. Restart that period. Otherwise an old backup would leave no time to
     // downgrade nodes.
     if cluster.next_level_since != 0 {

@@ -74,7 +74,8 @@ impl<K, V> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (prefix, mut links) = (key.prefix(), self.root.as_slice());
+        let prefix = key.prefix();
+        let mut links = self.root.as_slice();
         loop {
             match &*links.get(position(links, prefix, key))?.node {
                 Node::Entry(found, value) => return (found.borrow() == key).then_some(value),
@@ -173,7 +174,8 @@ impl<K: Ord, T> SharedMap<K, Arc<T>> {
         &'a self,
         new: &'a Self,
     ) -> impl Iterator<Item = (&'a K, Option<&'a Arc<T>>, Option<&'a Arc<T>>)> {
-        let (mut old, mut new) = (self.iter(), new.iter());
+        let mut old = self.iter();
+        let mut new = new.iter();
         std::iter::from_fn(move || {
             loop {
                 let order = match (old.front(), new.front()) {

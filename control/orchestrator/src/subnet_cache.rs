@@ -28,7 +28,8 @@ pub struct SubnetCache {
 impl SubnetCache {
     /// Returns the cache for these nodes and networks. Reads only those that have changed.
     pub fn updated(&self, nodes: &Records<Node>, networks: &Records<Network>) -> SubnetCache {
-        let (mut used, mut local) = (self.used.clone(), self.local.clone());
+        let mut used = self.used.clone();
+        let mut local = self.local.clone();
         update_counts(&mut used, &self.networks, networks, parsed_subnets);
         update_counts(&mut used, &self.nodes, nodes, |node| {
             addresses_of(node).map(IpNet::from)
@@ -110,7 +111,8 @@ mod tests {
         fn the_cache_does_not_change_the_result(steps in prop::collection::vec((0..5_u8, 0..3_u8, 0..3_u8), 0..40)) {
             let (mut nodes, mut networks, mut cache) = <(Records<Node>, Records<Network>, SubnetCache)>::default();
             for (step, id, part) in steps {
-                let (id, subnet) = (id.to_string(), format!("10.{part}.0.0/16"));
+                let id = id.to_string();
+                let subnet = format!("10.{part}.0.0/16");
                 match step {
                     0 => {
                         let node = Arc::make_mut(nodes.get_or_default(&id));
@@ -125,7 +127,8 @@ mod tests {
                     3 => drop(networks.remove(&id)),
                     _ => cache = cache.updated(&nodes, &networks),
                 }
-                let (fresh, cached) = (SubnetCache::default().updated(&nodes, &networks), cache.updated(&nodes, &networks));
+                let fresh = SubnetCache::default().updated(&nodes, &networks);
+                let cached = cache.updated(&nodes, &networks);
                 prop_assert_eq!((cached.used, cached.local), (fresh.used, fresh.local));
             }
         }

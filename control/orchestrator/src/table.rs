@@ -100,7 +100,8 @@ impl<T: Indexed> Table<T> {
         by: By,
         text: &str,
     ) -> impl Iterator<Item = (&'a Key, &'a Option<Arc<T>>)> + Clone + use<'a, T> {
-        let (hash, text) = (hash(by, text), Box::<str>::from(text));
+        let hash = hash(by, text);
+        let text = Box::<str>::from(text);
         let found = self.index.iter_from_prefix((hash, 0));
         let found = found.take_while(move |(key, _)| key.hash == hash);
         found.filter(move |(key, _)| key.by == by && key.text == text)
@@ -113,10 +114,8 @@ impl<T: Indexed> Table<T> {
 
     pub fn insert(&mut self, id: String, record: Arc<T>) -> Option<Arc<T>> {
         let old = self.records.insert(id.clone(), record.clone());
-        let (before, now) = (
-            old.as_ref().map_or_else(Vec::new, |old| old.keys()),
-            record.keys(),
-        );
+        let before = old.as_ref().map_or_else(Vec::new, |old| old.keys());
+        let now = record.keys();
         for (by, text) in before.iter().filter(|key| !now.contains(key)) {
             self.index.remove(&key(*by, text, &id));
         }

@@ -48,7 +48,8 @@ fn same_template(desired: &TaskSpec, task: &Task, node: Option<&Node>) -> bool {
     if *desired == *task.spec {
         return true;
     }
-    let (mut desired, mut actual) = (desired.clone(), TaskSpec::clone(&task.spec));
+    let mut desired = desired.clone();
+    let mut actual = TaskSpec::clone(&task.spec);
     defaults::insert_into_task(&mut desired);
     defaults::insert_into_task(&mut actual);
     let state = task.status.state;

@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn the_same_question_has_the_same_reply_under_its_own_id() {
-        let (table, mut replies) = (Arc::new(Table::default()), ReplyCache::default());
+        let table = Arc::new(Table::default());
+        let mut replies = ReplyCache::default();
         replies.put(&table, CLIENT, &[0, 1, 9, 9], &reply(0x84, 1));
         let again = replies.get(&table, CLIENT, &[3, 4, 9, 9]).expect("kept");
         assert_eq!((&again[..2], &again[2..]), (&[3, 4][..], &reply(0x84, 1)[2..]));
@@ -90,7 +91,8 @@ mod tests {
 
     #[test]
     fn another_table_knows_none_of_them() {
-        let (table, other) = (Arc::new(Table::default()), Arc::new(Table::default()));
+        let table = Arc::new(Table::default());
+        let other = Arc::new(Table::default());
         let mut replies = ReplyCache::default();
         replies.put(&table, CLIENT, &[0, 1, 9, 9], &reply(0x84, 1));
         assert_eq!(replies.get(&other, CLIENT, &[0, 1, 9, 9]), None);
@@ -101,7 +103,8 @@ mod tests {
 
     #[test]
     fn what_may_change_and_what_is_too_much_is_not_kept() {
-        let (table, mut replies) = (Arc::new(Table::default()), ReplyCache::default());
+        let table = Arc::new(Table::default());
+        let mut replies = ReplyCache::default();
         for (flags, answers) in [(0x80, 1), (0x84, 2)] {
             replies.put(&table, CLIENT, &[0, 1, 9, 9], &reply(flags, answers));
             assert_eq!(replies.get(&table, CLIENT, &[0, 1, 9, 9]), None);

@@ -159,7 +159,8 @@ async fn handle_batch(socket: &UdpSocket, responder: &Responder, buffer: &mut [u
 async fn serve_tcp(listener: TcpListener, tls: Option<TlsAcceptor>, responder: Arc<Responder>) -> Infallible {
     let handle_connection = |stream, client| {
         let slot = responder.slots.acquire(client);
-        let (tls, responder) = (tls.clone(), Arc::clone(&responder));
+        let tls = tls.clone();
+        let responder = Arc::clone(&responder);
         async move {
             let connection = Connection {
                 responder: &responder,

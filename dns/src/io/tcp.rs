@@ -35,7 +35,9 @@ pub async fn serve(
     let mut open = JoinSet::new();
     let handle_connection = |stream, source| {
         let client = origin.client(source);
-        let (slot, service, stop) = (slots.acquire(client), Arc::clone(&service), stop.clone());
+        let slot = slots.acquire(client);
+        let service = Arc::clone(&service);
+        let stop = stop.clone();
         async move {
             let answering = serve_connection(stream, client, &slot, &service, &stop);
             if let Some(Err(error)) = slot.run_until_evicted(answering).await {

@@ -394,9 +394,11 @@ impl Controller {
             StepError::Control(error) => return Err(error.into()),
             error => error,
         };
-        let (text, now) = (chain(&error), self.clock.now_s());
+        let text = chain(&error);
+        let now = self.clock.now_s();
         tracing::warn!(names = title(&order.names), error = text, "order a certificate");
-        let (mut is_final, mut retry_at) = (true, None);
+        let mut is_final = true;
+        let mut retry_at = None;
         if let StepError::Acme(error) = &error {
             retry_at = error.retry_at();
             is_final = error.is_refusal() || !order.progress.is_in_flight();

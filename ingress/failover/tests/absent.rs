@@ -39,7 +39,8 @@ fn enter_empty_network() {
 fn refused_datagrams() -> u64 {
     let counters = std::fs::read_to_string("/proc/thread-self/net/snmp").expect("read the counters");
     let mut lines = counters.lines().filter(|line| line.starts_with("Udp:"));
-    let (names, values) = (lines.next().expect("names"), lines.next().expect("values"));
+    let names = lines.next().expect("names");
+    let values = lines.next().expect("values");
     let mut pairs = names.split(' ').zip(values.split(' '));
     let (_, value) = pairs.find(|(name, _)| *name == "SndbufErrors").expect("counter");
     value.parse().expect("a number")

@@ -66,7 +66,8 @@ impl World {
             };
         }
         self.now += SECOND / 1000;
-        let (now, change) = (self.now, Some(change));
+        let now = self.now;
+        let change = Some(change);
         let entry = Command {
             now,
             change,
@@ -257,10 +258,13 @@ fn first_changes() -> Vec<Change> {
     };
     let payload = |kind: PayloadKind, name: &str| {
         let spec = serde_json::from_value(serde_json::json!({"Name": name, "Data": "YQ=="}));
-        let (id, kind, spec) = (format!("id-{name}"), kind as i32, spec.unwrap());
+        let id = format!("id-{name}");
+        let kind = kind as i32;
+        let spec = spec.unwrap();
         Change::CreatePayload(CreatePayload { id, kind, spec })
     };
-    let (id, spec) = ("id-web".to_string(), service_spec("web"));
+    let id = "id-web".to_string();
+    let spec = service_spec("web");
     vec![
         Change::InitCluster(
             InitCluster {

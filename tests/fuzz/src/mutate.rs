@@ -36,7 +36,8 @@ pub fn mutate(format: Format, known: &[Vec<u8>], words: &[String], chance: &mut 
             // The parser itself must see broken input, too.
             _ if source.one_in(30) => bytes::change(&mut source, &mut input, donor),
             Format::Text => {
-                let (text, donor) = (String::from_utf8_lossy(&input), String::from_utf8_lossy(donor));
+                let text = String::from_utf8_lossy(&input);
+                let donor = String::from_utf8_lossy(donor);
                 input = change_lines(&mut source, &text, &donor).into_bytes();
             }
             Format::Protobuf => protobuf::change(&mut source, &mut input, donor),

@@ -81,13 +81,15 @@ impl Worker {
     pub fn start(name: &str, start: fn() -> Run) -> Worker {
         static WORKERS: AtomicUsize = AtomicUsize::new(0);
         note_panics();
-        let (process, number) = (std::process::id(), WORKERS.fetch_add(1, Relaxed));
+        let process = std::process::id();
+        let number = WORKERS.fetch_add(1, Relaxed);
         let file = std::env::temp_dir().join(format!("skep-fuzz-{name}-{process}-{number}"));
         let gauge: &'static Gauge = Box::leak(Box::default());
         let position = Arc::new(AtomicUsize::new(0));
         let (inputs, lists) = mpsc::channel::<Arc<Vec<Vec<u8>>>>();
         let (sender, reports) = mpsc::channel();
-        let (running, path) = (Arc::clone(&position), file.clone());
+        let running = Arc::clone(&position);
+        let path = file.clone();
         let work = move || {
             let mut bench = Bench::new(start(), gauge, &path);
             for list in lists {
@@ -127,7 +129,8 @@ impl Worker {
         self.position.store(0, Relaxed);
         let sender = self.inputs.as_ref().expect("the worker runs");
         sender.send(Arc::clone(inputs)).expect(FAILED);
-        let (mut position, mut since) = (0, Instant::now());
+        let mut position = 0;
+        let mut since = Instant::now();
         let why = loop {
             match self.reports.recv_timeout(Duration::from_millis(100)) {
                 Ok(report) => return Ok(report),

@@ -95,7 +95,8 @@ fn state(running: &RunningManager) -> Arc<ClusterState> {
 
 async fn begin(start: &Start) -> Result<RunningManager> {
     let listen: SocketAddr = std::net::TcpListener::bind((LOOPBACK, 0))?.local_addr()?;
-    let (folder, advertise) = (start.folder.join("state"), listen.to_string());
+    let folder = start.folder.join("state");
+    let advertise = listen.to_string();
     std::fs::create_dir_all(&folder)?;
     let Some(Invitation { address, token }) = &start.invitation else {
         let params = InitParams {
@@ -175,7 +176,8 @@ fn stay_ready(running: &RunningManager) -> impl Future<Output = ()> + use<> {
 async fn enroll(running: &RunningManager, cluster: &Cluster, number: u32) -> Result<NodeCredentials> {
     let (key_pem, request) = generate_csr()?;
     let request = SigningRequest::from_pem(&request)?;
-    let (id, hello) = (object_id(rand::random()), node_status(number));
+    let id = object_id(rand::random());
+    let hello = node_status(number);
     let node = Node {
         id: id.clone(),
         address: hello.address,

@@ -69,7 +69,8 @@ async fn phases(swarm: &mut Swarm, load: &Load, tasks: usize, figures: &mut Valu
     figures["idle"] = swarm.end(phase).await?;
 
     let phase = swarm.begin("services are updated")?;
-    let (mut service_ls, mut node_ls) = (Vec::new(), Vec::new());
+    let mut service_ls = Vec::new();
+    let mut node_ls = Vec::new();
     let answers = tokio::select! {
         answers = update(&api, &services, load) => answers?,
         listed = list(&api, &mut service_ls, &mut node_ls) => return listed,

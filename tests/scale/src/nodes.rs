@@ -108,7 +108,8 @@ pub async fn work(mut client: SessionHandle, tally: Arc<Mutex<NodeStats>>) {
         let SessionEvent::Assignments(set) = event else {
             continue;
         };
-        let (tasks, now) = (&set.changes.put.tasks, Clock::default().now());
+        let tasks = &set.changes.put.tasks;
+        let now = Clock::default().now();
         {
             let mut tally = tally.lock();
             tally.complete_sets += u64::from(set.kind() == AssignmentsKind::Complete);

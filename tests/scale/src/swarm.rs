@@ -49,7 +49,8 @@ impl Swarm {
             true => [low.to_vec(), high.to_vec()],
             false => Default::default(),
         };
-        let (mut managers, mut invitation) = (Vec::new(), None);
+        let mut managers = Vec::new();
+        let mut invitation = None;
         for number in 0..MANAGERS {
             let folder = folder.join(number.to_string());
             std::fs::create_dir(&folder)?;

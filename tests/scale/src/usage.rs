@@ -25,7 +25,8 @@ impl Usage {
             let path = format!("/proc/{pid}/{file}");
             fs::read_to_string(&path).context(path)
         };
-        let (stat, status) = (read("stat")?, read("status")?);
+        let stat = read("stat")?;
+        let status = read("status")?;
         // utime and stime follow the program's name, which may contain spaces.
         let times = stat
             .rsplit(')')

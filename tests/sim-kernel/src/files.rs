@@ -65,7 +65,8 @@ fn inode_of(file: c_int) -> Inode {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn pwrite64(file: c_int, bytes: *const c_void, length: usize, offset: i64) -> isize {
     if let Some((_, host)) = current_process() {
-        let (inode, mut former) = (inode_of(file), vec![0_u8; length]);
+        let inode = inode_of(file);
+        let mut former = vec![0_u8; length];
         // SAFETY: the buffer has that length. Bytes beyond the end of the file stay zero.
         unsafe { libc::pread64(file, former.as_mut_ptr().cast(), length, offset) };
         with(|kernel| {

@@ -52,7 +52,8 @@ unsafe fn simulated(socket: c_int, address: *const sockaddr) -> Option<(Process,
 }
 
 fn is_unix(socket: c_int) -> bool {
-    let (mut domain, mut length) = (0, size_of::<c_int>() as socklen_t);
+    let mut domain = 0;
+    let mut length = size_of::<c_int>() as socklen_t;
     // SAFETY: `domain` has that length.
     unsafe {
         libc::getsockopt(

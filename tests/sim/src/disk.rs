@@ -191,7 +191,8 @@ impl SimDisk {
     /// # Errors
     /// `WouldBlock` if the file is open already.
     pub fn open(self: &Arc<Self>, path: &Path) -> io::Result<SimFile> {
-        let (path, mut state) = (self.inside(path)?, self.state.lock());
+        let path = self.inside(path)?;
+        let mut state = self.state.lock();
         let inode = match state.image.find(path) {
             Ok(inode) => inode,
             Err(_) => {
@@ -243,7 +244,8 @@ impl Disk for SimDisk {
     }
 
     fn create(&self, path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
-        let (path, mut state) = (self.inside(path)?, self.state.lock());
+        let path = self.inside(path)?;
+        let mut state = self.state.lock();
         state.step(path, SpaceNeed::Needed)?;
         let inode = state.image.create_file(path)?;
         state.write(path, inode, 0, content)?;
@@ -254,13 +256,16 @@ impl Disk for SimDisk {
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        let (path, mut state) = (self.inside(path)?, self.state.lock());
+        let path = self.inside(path)?;
+        let mut state = self.state.lock();
         state.step(path, SpaceNeed::Needed)?;
         state.image.create_folder(path).map(drop)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (from, to, mut state) = (self.inside(from)?, self.inside(to)?, self.state.lock());
+        let from = self.inside(from)?;
+        let to = self.inside(to)?;
+        let mut state = self.state.lock();
         let inode = state.image.find(from)?;
         if state
             .image
@@ -279,7 +284,8 @@ impl Disk for SimDisk {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let (path, mut state) = (self.inside(path)?, self.state.lock());
+        let path = self.inside(path)?;
+        let mut state = self.state.lock();
         state.image.file(state.image.find(path)?)?;
         state.remove(path)
     }
@@ -289,7 +295,8 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let (path, mut state) = (self.inside(path)?, self.state.lock());
+        let path = self.inside(path)?;
+        let mut state = self.state.lock();
         let dir = state.image.find(path)?;
         state.step(path, SpaceNeed::Needed)?;
         state.image.sync_folder(dir);

@@ -17,7 +17,8 @@ const TOTALS_VAR: &str = "SKEP_SEARCH_TOTALS";
 /// The test that calls this function must be named `search_<topic>_<part>`. In an ordinary test run, the seeds are `usual`. A run for
 /// a given time continues at the seed where the last such run stopped, and adds to its totals.
 pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u64) -> u64) {
-    let (chosen, limit) = (number(SEED_VAR), number(SECONDS_VAR).map(Duration::from_secs));
+    let chosen = number(SEED_VAR);
+    let limit = number(SECONDS_VAR).map(Duration::from_secs);
     let file = totals_dir().map(|folder| folder.join(format!("{topic}-{part}")));
     let before = file.as_deref().map_or_else(Totals::default, Totals::read);
     let seeds = match (chosen, limit) {
@@ -25,7 +26,8 @@ pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u6
         (Some(seed), None) => seed..seed.saturating_add(1),
         (_, Some(_)) => chosen.unwrap_or(before.seeds)..u64::MAX,
     };
-    let (first, begin) = (seeds.start, Instant::now());
+    let first = seeds.start;
+    let begin = Instant::now();
     let mut now = Totals::default();
     for seed in seeds {
         let _running = SeedGuard { topic, part, seed };

@@ -28,7 +28,8 @@ pub fn make() -> Result<PathBuf> {
     let (name, more, mirror) =
         release.with_context(|| format!("SKEP_MACHINES: no release {asked} is known"))?;
     let directory = target_dir().join("machines").join(name);
-    let (tree, note) = (directory.join("tree"), directory.join("packages"));
+    let tree = directory.join("tree");
+    let note = directory.join("packages");
     let wanted = format!("{PACKAGES}{more}\n");
     if fs::read_to_string(&note).is_ok_and(|made| made == wanted) {
         return tree.canonicalize().context("the tree");

@@ -17,7 +17,8 @@ impl Node {
     /// Sets the agent's clock `ahead_s` seconds ahead of the host's, or behind if negative. The agent notices within two seconds.
     /// The cluster needs [`own_hardware`](crate::cluster::Builder::own_hardware).
     pub fn set_clock(&self, ahead_s: i64) -> Result<()> {
-        let (draft, file) = (self.clock_file()?.with_extension("new"), self.clock_file()?);
+        let draft = self.clock_file()?.with_extension("new");
+        let file = self.clock_file()?;
         fs::write(&draft, format!("{ahead_s:+}\n"))
             .and_then(|()| fs::rename(&draft, &file))
             .with_context(|| format!("write {}", file.display()))

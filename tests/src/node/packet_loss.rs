@@ -25,7 +25,8 @@ impl Node {
             _ => format!("numgen random mod 100 < {percent}"),
         };
         let rule = |(from, to): &(&Node, &Node)| {
-            let (from, to) = (&from.name, &to.name);
+            let from = &from.name;
+            let to = &to.name;
             format!("iifname {from} oifname {to} meta protocol != arp {share} counter name dropped drop;")
         };
         let rules: String = links.iter().map(rule).collect();

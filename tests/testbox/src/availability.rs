@@ -56,9 +56,12 @@ pub fn answers(arguments: &Arguments<'_>) -> Result<(), String> {
             .and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
         sockets.push(socket.map_err(|error| format!("UDP to {address}:{port}: {error}"))?);
     }
-    let (mut asked, mut answered, mut refused) = (0u32, 0u32, 0u32);
+    let mut asked = 0u32;
+    let mut answered = 0u32;
+    let mut refused = 0u32;
     let begin = Instant::now();
-    let (mut last, mut gaps) = (begin, Gaps::default());
+    let mut last = begin;
+    let mut gaps = Gaps::default();
     loop {
         let now = begin.elapsed();
         if now >= length + DRAIN_TIMEOUT || (now >= length && answered >= asked) {

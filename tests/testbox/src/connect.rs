@@ -34,7 +34,8 @@ pub fn connect(arguments: &Arguments<'_>) -> Result<(), String> {
             let due = Duration::from_secs(1) * number / rate;
             std::thread::sleep(due.saturating_sub(begin.elapsed()));
             scope.spawn(move || {
-                let (started, started_unix_ms) = (Instant::now(), unix_ms());
+                let started = Instant::now();
+                let started_unix_ms = unix_ms();
                 let result = TcpStream::connect_timeout(&address, timeout);
                 note(summary, number, started_unix_ms, started.elapsed(), result.err());
             });

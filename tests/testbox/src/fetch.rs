@@ -174,7 +174,10 @@ pub fn stream(arguments: &Arguments<'_>) -> Result<(), String> {
         .set_read_timeout(Some(Duration::from_millis(100)))
         .map_err(|error| error.to_string())?;
     let begin = Instant::now();
-    let (mut lines, mut gap, mut last, mut end) = (0u64, Duration::ZERO, Instant::now(), "time");
+    let mut lines = 0u64;
+    let mut gap = Duration::ZERO;
+    let mut last = Instant::now();
+    let mut end = "time";
     let mut reader = BufReader::new(connection);
     let mut line = String::new();
     while begin.elapsed() < length {

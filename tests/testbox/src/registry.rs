@@ -55,7 +55,8 @@ impl Registry {
         let mut lines = reader.lines();
         let request = lines.next().transpose()?.unwrap_or_default();
         let mut words = request.split_whitespace();
-        let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let method = words.next().unwrap_or_default();
+        let path = words.next().unwrap_or_default();
         let mut known = false;
         for line in lines {
             let line = line?;

@@ -29,7 +29,8 @@ pub fn overhear(arguments: &Arguments<'_>) -> Result<(), String> {
     socket::setsockopt(&packets, sockopt::RcvBufForce, &BUFFER)
         .map_err(|error| format!("its buffer: {error}"))?;
     println!("ready");
-    let (mut frames, mut readable) = (0u64, 0u64);
+    let mut frames = 0u64;
+    let mut readable = 0u64;
     // Offloaded segments travel as one frame.
     let mut frame = vec![0; 1 << 17];
     loop {

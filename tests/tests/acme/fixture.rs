@@ -76,7 +76,8 @@ impl Fixture {
         tokio::spawn(serve_tls((address, HTTPS).into(), answers));
         let manager = watch::Sender::new(Some(Arc::new(running.manager.clone())));
         let clock = Clock::default();
-        let (roots, url) = (acme.roots().to_string(), acme.url());
+        let roots = acme.roots().to_string();
+        let url = acme.url();
         let fixture = Fixture {
             leader: tokio::spawn(run(identity.node_id.clone(), manager.subscribe(), clock.clone())),
             clock,
@@ -112,7 +113,8 @@ impl Fixture {
             labels: owned(labels),
             templating: None,
         };
-        let (kind, id) = (kind.into(), name.to_string());
+        let kind = kind.into();
+        let id = name.to_string();
         self.propose(Change::CreatePayload(CreatePayload { kind, id, spec }))
             .await;
     }

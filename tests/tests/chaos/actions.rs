@@ -17,7 +17,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 pub fn play(world: &mut World) -> Result<()> {
     degrade_one_link(world)?;
     let managers = world.with(&[Manager]);
-    let (outside, workers) = (world.with(&[Outside]), world.with(&[Worker]));
+    let outside = world.with(&[Outside]);
+    let workers = world.with(&[Worker]);
     // One manager stays.
     let going = &managers[1..][..world.below(managers.len())];
     match world.below(14) {
@@ -41,7 +42,8 @@ fn sh(node: &Node, script: &str) -> Result<()> {
 /// Makes the link of one node slow and lossy, and restores all other links.
 fn degrade_one_link(world: &mut World) -> Result<()> {
     let spoiled = world.below(world.roles.len());
-    let (mbit, loss) = ([8, 20, 100][world.below(3)], world.below(3));
+    let mbit = [8, 20, 100][world.below(3)];
+    let loss = world.below(3);
     println!("    {}: {mbit} Mbit/s, {loss} % loss", world.node(spoiled).name());
     for (at, node) in world.cluster.nodes.iter().enumerate() {
         let (mbit, loss) = if at == spoiled { (mbit, loss) } else { (1000, 0) };
@@ -62,7 +64,8 @@ fn disturbed(world: &mut World, spared: &[usize], work: impl FnOnce() -> Result<
     let Some(&victim) = victims.first().filter(|_| world.below(2) == 0) else {
         return work();
     };
-    let (after, away) = (world.below(8).pow(4) as u64, world.below(6000) as u64);
+    let after = world.below(8).pow(4) as u64;
+    let away = world.below(6000) as u64;
     let node = world.node(victim);
     println!(
         "    the agent of {} dies after {after} ms for {away} ms",
@@ -91,7 +94,8 @@ fn attempt(node: &Node, arguments: &[&str]) -> Result<()> {
 
 fn join(world: &mut World, joining: usize, manager: usize) -> Result<()> {
     let role = ["manager", "manager", "worker"][world.below(3)];
-    let (node, asked) = (world.node(joining), world.node(manager));
+    let node = world.node(joining);
+    let asked = world.node(manager);
     println!("    {} joins as a {role} at {}", node.name(), asked.name());
     let token = asked.docker_ok(&["swarm", "join-token", "--quiet", role])?;
     let address = world.addresses[manager].to_string();
@@ -142,7 +146,8 @@ fn kill(world: &mut World, managers: &[usize]) -> Result<()> {
     node.stop_agent(Signal::SIGKILL)?;
     if managers.len() > 2 {
         let label = format!("round={}", world.below(1 << 20));
-        let (other, id) = (world.node(managers[1]), world.id(managers[1])?);
+        let other = world.node(managers[1]);
+        let id = world.id(managers[1])?;
         let (_, took) = until("a write of the majority", ELECTION_TIMEOUT, || {
             other
                 .docker_ok(&["node", "update", "--label-add", &label, &id])
@@ -157,7 +162,9 @@ fn kill(world: &mut World, managers: &[usize]) -> Result<()> {
 /// A member gets another address, while its agent runs or while it is off.
 fn readdress(world: &mut World) -> Result<()> {
     let at = world.with(&[Manager, Worker])[0];
-    let (node, before, is_off) = (world.node(at), world.addresses[at], world.below(2) == 0);
+    let node = world.node(at);
+    let before = world.addresses[at];
+    let is_off = world.below(2) == 0;
     let [a, b, c, d] = node.address().octets();
     let after = Ipv4Addr::new(a, b, c, if before == node.address() { d + 30 } else { d });
     println!("    {} moves to {after}; agent off: {is_off}", node.name());
@@ -173,13 +180,15 @@ fn readdress(world: &mut World) -> Result<()> {
 /// All managers go, and a backup comes back on some host, by the steps of docs/guides/swarm-backup.md.
 fn restore(world: &mut World, managers: &[usize], workers: &[usize]) -> Result<()> {
     let host = world.with(&[Manager, Outside])[0];
-    let (saver, node) = (world.node(managers[0]), world.node(host));
+    let saver = world.node(managers[0]);
+    let node = world.node(host);
     println!(
         "    the backup of {} is restored on {}",
         saver.name(),
         node.name()
     );
-    let (file, key) = (world.file("swarm.backup"), world.file("key"));
+    let file = world.file("swarm.backup");
+    let key = world.file("key");
     saver.skep(&["backup", &file])?;
     std::fs::write(&key, saver.skep(&["backup", "--show-key"])?)?;
     leave_together(&managers.iter().map(|at| world.node(*at)).collect::<Vec<_>>())?;

@@ -127,7 +127,8 @@ impl<'a> World<'a> {
     /// Replaces the oldest config, and checks on another manager that no config is missing.
     pub fn write(&mut self) -> Result<()> {
         let managers = self.with(&[Role::Manager]);
-        let (writer, reader) = (self.node(managers[0]), self.node(managers[managers.len() - 1]));
+        let writer = self.node(managers[0]);
+        let reader = self.node(managers[managers.len() - 1]);
         let number = self.configs.back().map_or(0, |last| last + 1);
         writer.docker_ok(&["config", "create", &format!("c{number}"), &self.file("config")])?;
         self.configs.push_back(number);

@@ -157,7 +157,8 @@ fn sessions_outlive_agents_that_are_killed_and_stay_away(cluster: &Cluster) -> R
 }
 
 fn the_only_task_gets_connections_while_its_agent_is_away(cluster: &Cluster) -> Result<()> {
-    let (entry, away) = (cluster.node(1), cluster.node(2));
+    let entry = cluster.node(1);
+    let away = cluster.node(2);
     let options = [
         "--network",
         "app",
@@ -179,7 +180,8 @@ fn the_only_task_gets_connections_while_its_agent_is_away(cluster: &Cluster) -> 
             .any(|reply| reply.ok)
             .then_some(()))
     })?;
-    let (pause, timeout) = (Duration::from_millis(20), Duration::from_secs(5));
+    let pause = Duration::from_millis(20);
+    let timeout = Duration::from_secs(5);
     let outside = cluster.client.start_get(&url, 100_000, pause, timeout)?;
     away.stop_agent(Signal::SIGTERM)?;
     let asked = until("node2 is avoided", DEFAULT_TIMEOUT, || {

@@ -96,7 +96,8 @@ fn with_a_leader(cluster: &Cluster, parts: Roles, watch: &AlertCollector) -> Res
     faults::fake_host_load(first)?;
     faults::bad_services(first)?;
     faults::certificate(cluster, first)?;
-    let (cut, full) = (cut.name(), full.name());
+    let cut = cut.name();
+    let full = full.name();
     parts.full.without_dockerd(|| {
         watch.wait_for_alerts(
             &[

@@ -44,7 +44,8 @@ fn wait_for(webhook: &Webhook, wanted: &str) -> Result<()> {
 
 fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
     let webhook = Webhook::start(&cluster.client)?;
-    let (first, second) = (cluster.node(1), cluster.node(2));
+    let first = cluster.node(1);
+    let second = cluster.node(2);
     let off = first.skep_output(&["alert", "test"])?.refused()?;
     ensure!(off.contains("alerts are off"), "{off}");
     first.skep(&[
@@ -132,7 +133,8 @@ fn all_places_agree(node: &Node, webhook: &Webhook) -> Result<()> {
             .as_str()
             .with_context(|| format!("no {field}: {alert}"))
     };
-    let (text, remedy) = (word("text")?, word("remedy")?);
+    let text = word("text")?;
+    let remedy = word("remedy")?;
     let series = format!(
         r#"skep_fault{{check="service",object="stuck",severity="{}"}} 1"#,
         word("severity")?

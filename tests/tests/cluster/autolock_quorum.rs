@@ -46,7 +46,8 @@ fn a_swarm_is_locked_and_goes_on_alone(_: &()) -> Result<()> {
         "27",
     ];
     swarm::form_with_options(&cluster, 2, &pools)?;
-    let (one, two) = (cluster.node(1), cluster.node(2));
+    let one = cluster.node(1);
+    let two = cluster.node(2);
     subnets_run_out(one)?;
     one.docker_ok(&[
         "service",

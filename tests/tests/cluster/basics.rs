@@ -133,7 +133,8 @@ fn every_node_serves_the_published_port(cluster: &Cluster) -> Result<()> {
 fn the_node_itself_reaches_the_published_port(cluster: &Cluster) -> Result<()> {
     for node in &cluster.nodes {
         for host in ["127.0.0.1".to_string(), node.address().to_string()] {
-            let (url, address) = (format!("http://{host}:8080/"), format!("{host}:8080"));
+            let url = format!("http://{host}:8080/");
+            let address = format!("{host}:8080");
             for arguments in [["get", &url, "--count", "20"], ["udp", &address, "--count", "20"]] {
                 let what = || format!("{} {host}:8080 on {}", arguments[0], node.name());
                 let replies = client::replies(&node.testbox(&arguments)?)?;

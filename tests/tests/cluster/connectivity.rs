@@ -62,7 +62,8 @@ fn wait_for_message(cluster: &Cluster, node: &Node, parts: &[&str]) -> Result<()
 }
 
 fn a_host_behind_a_closed_port_is_named_and_gets_no_tasks(cluster: &Cluster) -> Result<()> {
-    let (first, closed) = (cluster.node(1), cluster.node(3));
+    let first = cluster.node(1);
+    let closed = cluster.node(3);
     cluster
         .node(1)
         .docker_ok(&["network", "create", "--driver", "overlay", "reach"])?;

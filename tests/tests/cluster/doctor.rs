@@ -143,7 +143,8 @@ fn a_healthy_node_has_no_findings(cluster: &Cluster) -> Result<()> {
 
 /// The kernel would route replies to one node through an interface that leads nowhere.
 fn packets_that_rp_filter_drops_are_found(cluster: &Cluster) -> Result<()> {
-    let (node, other) = (cluster.node(1), cluster.node(2).address());
+    let node = cluster.node(1);
+    let other = cluster.node(2).address();
     let strict = "/proc/sys/net/ipv4/conf/eth0/rp_filter";
     let before = sh(node, &format!("cat {strict}"))?;
     let broken = format!(

@@ -61,7 +61,8 @@ fn publish(port: u16, mode: &str) -> Vec<String> {
 
 /// The harness would wait for the API, which an agent in forwarding-only mode does not serve.
 fn start_agent(node: &Node) -> Result<Background> {
-    let (skep, log) = (agent_binary()?, node.log("agent"));
+    let skep = agent_binary()?;
+    let log = node.log("agent");
     let script = format!("exec {} agent >>{} 2>&1", skep.display(), log.display());
     node.start_program(&["sh", "-c", &script])
 }
@@ -151,10 +152,8 @@ impl Fixture {
     fn set(&self, numbers: &[usize], serving: &[usize]) -> Result<Vec<Value>> {
         let addresses =
             |numbers: &[usize]| Vec::from_iter(numbers.iter().map(|number| self.address(*number)));
-        let (hosts, allowed) = (
-            addresses(&[1, 2, 3]),
-            format!("{}/32", self.cluster.client.address()),
-        );
+        let hosts = addresses(&[1, 2, 3]);
+        let allowed = format!("{}/32", self.cluster.client.address());
         let mut ports = Vec::new();
         for (number, to) in [
             (MIGRATING_PORT, serving),
@@ -245,7 +244,8 @@ impl Fixture {
     }
 
     fn the_port_moves(&self) -> Result<()> {
-        let (client, pause) = (&self.cluster.client, Duration::from_millis(50));
+        let client = &self.cluster.client;
+        let pause = Duration::from_millis(50);
         let mut sessions = Vec::new();
         // During the switch, the first and the second node forward the port to each other.
         for (number, kind) in [

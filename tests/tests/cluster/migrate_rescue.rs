@@ -33,7 +33,8 @@ fn has_seen(node: &Node, expected: &str) -> Result<()> {
 
 /// Creates a Docker swarm whose database runs on the second node, copies the first node's swarm directory, and dissolves the swarm. Returns the swarm's list of nodes.
 fn old_swarm(cluster: &Cluster) -> Result<String> {
-    let (one, two) = (cluster.node(1), cluster.node(2));
+    let one = cluster.node(1);
+    let two = cluster.node(2);
     for node in [one, two] {
         node.stop_agent(Signal::SIGTERM)?;
         sh(
@@ -50,10 +51,8 @@ fn old_swarm(cluster: &Cluster) -> Result<String> {
         ),
     )?;
     let join = |role: &str, availability: &str| {
-        let (token, address) = (
-            sh(one, &format!("docker swarm join-token --quiet {role}"))?,
-            one.address(),
-        );
+        let token = sh(one, &format!("docker swarm join-token --quiet {role}"))?;
+        let address = one.address();
         sh(
             two,
             &format!("docker swarm join --availability {availability} --token {token} {address}"),
@@ -137,7 +136,8 @@ fn ends_forwarding(node: &Node, command: &str) -> Result<()> {
 
 fn a_docker_swarm_is_rescued(_: &()) -> Result<()> {
     let cluster = Cluster::builder("rescue").nodes(2).build()?;
-    let (one, two) = (cluster.node(1), cluster.node(2));
+    let one = cluster.node(1);
+    let two = cluster.node(2);
     let nodes = old_swarm(&cluster)?;
     ends_forwarding(two, "leave")?;
     // Whether the last change counts as confirmed depends on when etcd wrote to its disk.

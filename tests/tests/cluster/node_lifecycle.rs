@@ -54,7 +54,8 @@ fn a_node_lives_through_changes_and_leaves_nothing(_: &()) -> Result<()> {
     changes_of_the_engine_are_seen(node)?;
     a_dead_agent_holds_nobody_up(node)?;
     a_mount_that_hangs_holds_no_other_task_up(&cluster)?;
-    let (old, new) = (node.address(), Ipv4Addr::new(192, 168, 50, 34));
+    let old = node.address();
+    let new = Ipv4Addr::new(192, 168, 50, 34);
     // The address changes once while the agent is down, and once while it runs.
     node.stop_agent(Signal::SIGTERM)?;
     let sockets = node.exec(&["ls", "/run/docker/plugins"])?.ok()?;

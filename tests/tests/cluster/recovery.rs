@@ -18,7 +18,8 @@ const LAST: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 37);
 
 /// The first node is the only manager, and the second node is in no swarm.
 pub fn run(cluster: &Cluster) -> Result<()> {
-    let (one, two) = (cluster.node(1), cluster.node(2));
+    let one = cluster.node(1);
+    let two = cluster.node(2);
     let folder = cluster.logs().join("backups");
     std::fs::create_dir_all(&folder)?;
     let password = folder.join("password");
@@ -94,7 +95,8 @@ fn move_all(cluster: &Cluster, from: [Ipv4Addr; 2], to: [Ipv4Addr; 2]) -> Result
 }
 
 fn managers_that_all_moved_meet_again(cluster: &Cluster) -> Result<()> {
-    let (one, two) = (cluster.node(1), cluster.node(2));
+    let one = cluster.node(1);
+    let two = cluster.node(2);
     let usual = [one.address(), two.address()];
     move_all(cluster, usual, SPARE)?;
     status_says(two, "skep swarm reconnect")?;
@@ -109,10 +111,13 @@ fn managers_that_all_moved_meet_again(cluster: &Cluster) -> Result<()> {
 }
 
 fn a_backup_is_restored_at_another_address(cluster: &Cluster, folder: &Path) -> Result<()> {
-    let (one, two) = (cluster.node(1), cluster.node(2));
+    let one = cluster.node(1);
+    let two = cluster.node(2);
     swarm::demote(one, two, DEFAULT_TIMEOUT)?;
-    let (file, key_file) = (folder.join("swarm.backup"), folder.join("key"));
-    let (file, key_file) = (text(&file)?, text(&key_file)?);
+    let file = folder.join("swarm.backup");
+    let key_file = folder.join("key");
+    let file = text(&file)?;
+    let key_file = text(&key_file)?;
     let refused = |node: &Node, arguments: &[&str], reason: &str| {
         let error = node.skep_output(arguments)?.refused()?;
         ensure!(error.contains(reason), "{arguments:?}: {error}");
@@ -155,7 +160,8 @@ fn a_backup_is_restored_at_another_address(cluster: &Cluster, folder: &Path) -> 
 }
 
 fn a_copy_of_the_state_runs_on_another_host(cluster: &Cluster, folder: &Path) -> Result<()> {
-    let (one, two) = (cluster.node(1), cluster.node(2));
+    let one = cluster.node(1);
+    let two = cluster.node(2);
     let archive = folder.join("state.tar");
     let archive = text(&archive)?;
     two.docker_ok(&["swarm", "leave"])?;

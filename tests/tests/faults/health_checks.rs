@@ -73,7 +73,9 @@ fn check_nodes(cluster: &Cluster, nodes: &[Value]) -> Result<usize> {
     let mut leaders = Vec::new();
     for node in &cluster.nodes {
         let listed = listed(nodes, node)?;
-        let (name, status, manager) = (node.name(), &listed["Status"], &listed["ManagerStatus"]);
+        let name = node.name();
+        let status = &listed["Status"];
+        let manager = &listed["ManagerStatus"];
         ensure!(
             status["State"] == "ready" && text(&status["Message"]).is_empty(),
             "{name} is {status}"
@@ -90,7 +92,8 @@ fn check_nodes(cluster: &Cluster, nodes: &[Value]) -> Result<usize> {
 fn check_tasks<'a>(services: &[Value], tasks: &'a [Value], nodes: usize) -> Result<Vec<&'a Value>> {
     let mut running = Vec::new();
     for task in tasks {
-        let (wanted, status) = (text(&task["DesiredState"]), &task["Status"]);
+        let wanted = text(&task["DesiredState"]);
+        let status = &task["Status"];
         match (wanted, text(&status["State"])) {
             ("running", "running") => running.push(task),
             ("shutdown", "shutdown" | "failed" | "rejected" | "complete" | "orphaned") => {}
@@ -105,13 +108,15 @@ fn check_tasks<'a>(services: &[Value], tasks: &'a [Value], nodes: usize) -> Resu
     }
     let mut left = running.len();
     for service in services {
-        let (spec, update) = (&service["Spec"], &service["UpdateStatus"]);
+        let spec = &service["Spec"];
+        let update = &service["UpdateStatus"];
         let wanted = spec["Mode"]["Replicated"]["Replicas"]
             .as_u64()
             .map_or(nodes, |count| count as usize);
         let own = running.iter().filter(|task| task["ServiceID"] == service["ID"]);
         let versions: Vec<&Value> = own.map(|task| &task["Spec"]["ForceUpdate"]).collect();
-        let (name, count) = (&spec["Name"], versions.len());
+        let name = &spec["Name"];
+        let count = versions.len();
         ensure!(count == wanted, "{name} has {count} of {wanted} tasks");
         ensure!(
             update.is_null() || update["State"] == "completed",
@@ -157,7 +162,8 @@ fn check_containers<'a>(
     let mut missing: BTreeSet<&str> = running.map(|task| text(&task["ID"])).collect();
     let mut web = None;
     for container in items(&containers) {
-        let (labels, state) = (&container["Labels"], &container["State"]);
+        let labels = &container["Labels"];
+        let state = &container["State"];
         let task = text(&labels["com.docker.swarm.task.id"]);
         let is_expected = match text(state) {
             "running" => missing.remove(task),

@@ -26,7 +26,8 @@ pub fn inject(
     hold: impl Fn() -> Result<()>,
 ) -> Result<bool> {
     let node = nodes[fault.place];
-    let (agent, engine) = (node.docker_host(), node.engine_host());
+    let agent = node.docker_host();
+    let engine = node.engine_host();
     let mut has_effect = false;
     let mut hold_silent = |socket: &str| {
         // On a loaded machine, some threads of a process run on for a moment after SIGSTOP.
@@ -106,10 +107,8 @@ fn links<'a>(fault: &Fault, nodes: &[&'a Node]) -> Vec<(&'a Node, &'a Node)> {
         .iter()
         .copied()
         .filter(|other| other.number() != node.number());
-    let (outgoing, incoming) = (
-        others.clone().map(|to| (node, to)),
-        others.map(|from| (from, node)),
-    );
+    let outgoing = others.clone().map(|to| (node, to));
+    let incoming = others.map(|from| (from, node));
     match fault.kind {
         Kind::CutTo(other) => vec![(node, nodes[other])],
         Kind::Mute => outgoing.collect(),

@@ -117,7 +117,8 @@ fn chain(
             _ => {}
         }
     }
-    let (mut chain, mut last) = (BTreeMap::from([(INITIAL, 0)]), INITIAL);
+    let mut chain = BTreeMap::from([(INITIAL, 0)]);
+    let mut last = INITIAL;
     while let Some((to, _)) = next.remove(&last) {
         chain.insert(to, chain.len());
         last = to;
@@ -199,7 +200,8 @@ fn check_order(mut ranked: Vec<Ranked<'_>>) -> Result<(), Violation> {
 
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (began, ended) = (self.began.as_secs_f64(), self.ended.as_secs_f64());
+        let began = self.began.as_secs_f64();
+        let ended = self.ended.as_secs_f64();
         write!(f, "{began:.3} s to {ended:.3} s, node{}: ", self.node)?;
         match self.event {
             Event::Read { value, version } => write!(f, "read {value} (version {version})"),

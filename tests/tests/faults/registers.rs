@@ -81,7 +81,8 @@ impl Registers {
 
     /// Returns whether the read was answered.
     fn read(&self, register: &Register, node: &Node, deadline: Duration) -> Result<bool> {
-        let (began, path) = (self.now(), format!("/configs/{}", register.name));
+        let began = self.now();
+        let path = format!("/configs/{}", register.name);
         let response = http::request_at(&node.docker_host(), "GET", &path, None, deadline);
         // An agent that is killed may leave half an answer.
         let Some((status, body)) = response
@@ -122,7 +123,8 @@ impl Registers {
     }
 
     fn record(&self, register: &Register, node: &Node, began: Duration, event: Event) {
-        let (node, ended) = (node.number(), self.now());
+        let node = node.number();
+        let ended = self.now();
         register.history.lock().push(Operation {
             node,
             began,

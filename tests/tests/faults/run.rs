@@ -68,7 +68,9 @@ impl Run {
             tally: Counters::default(),
         };
         let second = client::unix_ms() / 1000 % 86_400;
-        let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
+        let hour = second / 3600;
+        let minute = second / 60 % 60;
+        let second = second % 60;
         println!("  times count from {hour:02}:{minute:02}:{second:02} UTC");
         run.healthy = run.wait_until_healthy()?;
         Ok(run)
@@ -80,7 +82,8 @@ impl Run {
 
     /// Runs one wave. `planted` runs beside the faults, and the checks know nothing of it.
     pub fn wave(&mut self, wave: &[Fault], planted: impl FnOnce(&Run) -> Result<()>) -> Result<()> {
-        let (seed, began) = (self.chance.next_u64(), self.registers.now());
+        let seed = self.chance.next_u64();
+        let began = self.registers.now();
         let traffic = Traffic::start(&self.cluster)?;
         let injected = self.with_clients(seed, || {
             self.wait_for_writes(self.managers).context("before the faults")?;
@@ -133,7 +136,8 @@ impl Run {
 
     /// Runs the clients of the registers for as long as `work` takes.
     fn with_clients<T>(&self, seed: u64, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        let (stop, mut chance) = (&AtomicBool::new(false), SeededRng::new(seed));
+        let stop = &AtomicBool::new(false);
+        let mut chance = SeededRng::new(seed);
         scope(|scope| {
             let mut clients = Vec::new();
             for manager in self.managers() {
@@ -156,7 +160,8 @@ impl Run {
         seed: u64,
         planted: impl FnOnce(&Run) -> Result<()>,
     ) -> Result<Vec<Injected>> {
-        let (stop, has_majority) = (AtomicBool::new(false), spares_a_majority(wave, self.managers));
+        let stop = AtomicBool::new(false);
+        let has_majority = spares_a_majority(wave, self.managers);
         scope(|scope| {
             scope.spawn(|| self.services.run_client(self.managers(), seed, &stop));
             let faults = wave
@@ -172,7 +177,8 @@ impl Run {
     /// If the wave spares a majority, the fault lasts until that majority has committed new writes.
     fn inject_one(&self, fault: &Fault, has_majority: bool) -> Result<Injected> {
         sleep(fault.at);
-        let (nodes, began) = (self.nodes_by_position(), self.registers.now());
+        let nodes = self.nodes_by_position();
+        let began = self.registers.now();
         let name = format!("{:?} on {}", fault.kind, nodes[fault.place].name());
         let hold = || {
             let end = Instant::now() + fault.length;
@@ -252,7 +258,8 @@ impl Run {
             Event::Read { .. } => None,
         });
         let count = |wanted: Outcome| outcomes.clone().filter(|outcome| *outcome == wanted).count();
-        let (written, unknown) = (count(Outcome::Done), count(Outcome::Unknown));
+        let written = count(Outcome::Done);
+        let unknown = count(Outcome::Unknown);
         let answered = operations.len() - unknown;
         self.tally.add(OPERATIONS, answered);
         self.tally.add("acknowledged writes", written);

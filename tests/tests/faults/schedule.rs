@@ -186,7 +186,8 @@ impl Schedule {
 }
 
 fn wave(rng: &mut SeededRng, managers: usize, nodes: usize) -> Vec<Fault> {
-    let (mut wave, count) = (Vec::<Fault>::new(), 3 + rng.below(3));
+    let mut wave = Vec::<Fault>::new();
+    let count = 3 + rng.below(3);
     // Such a wave must break no connection and no request at all.
     let is_gentle = rng.one_in(3);
     while wave.len() < count {
@@ -195,7 +196,8 @@ fn wave(rng: &mut SeededRng, managers: usize, nodes: usize) -> Vec<Fault> {
         let kind = Kind::random(rng, other);
         // Shorter than an election, longer than an election, or long enough for the node to count as down.
         let (least_ms, more_ms) = *rng.pick(&[(200, 1500), (2000, 4000), (2000, 4000), (16_000, 6000)]);
-        let (at_ms, length_ms) = (rng.below(SPREAD_MS), least_ms + rng.below(more_ms));
+        let at_ms = rng.below(SPREAD_MS);
+        let length_ms = least_ms + rng.below(more_ms);
         let is_long_silence = kind.silences_agent() && length_ms > 4000;
         if is_gentle && (kind.drops_packets() || kind == Kind::KillTask || is_long_silence) {
             continue;
@@ -222,7 +224,8 @@ fn wave(rng: &mut SeededRng, managers: usize, nodes: usize) -> Vec<Fault> {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (at, length) = (self.at.as_secs_f64(), self.length.as_secs_f64());
+        let at = self.at.as_secs_f64();
+        let length = self.length.as_secs_f64();
         write!(
             f,
             "at {at:.1} s for {length:.1} s: {:?} on place {}",

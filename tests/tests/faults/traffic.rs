@@ -73,7 +73,8 @@ impl Traffic {
             .filter(|(entry, _)| !touched.entries.contains(entry));
         let spared: Vec<(usize, (Sessions, Background))> = spared.collect();
         spared.iter().try_for_each(|(_, (long, _))| long.end())?;
-        let (mut connections, mut requests) = (0, 0);
+        let mut connections = 0;
+        let mut requests = 0;
         for (entry, (long, short)) in spared {
             for session in long.finish()? {
                 let found = before.web.iter().find(|(_, id)| id.starts_with(&session.task));

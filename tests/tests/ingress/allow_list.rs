@@ -143,7 +143,8 @@ fn no_trick_is_a_way_around(
 
 /// Checks a node's own processes, and a container that connects to another node.
 fn what_runs_in_the_swarm_may(fixture: &Fixture) -> Result<()> {
-    let (node, other) = (fixture.node(1), fixture.node(2).address());
+    let node = fixture.node(1);
+    let other = fixture.node(2).address();
     for to in [
         "127.0.0.1".to_string(),
         node.address().to_string(),
@@ -160,7 +161,8 @@ fn what_runs_in_the_swarm_may(fixture: &Fixture) -> Result<()> {
 }
 
 fn a_vpn_is_no_way_around(fixture: &Fixture) -> Result<()> {
-    let (node, client) = (fixture.node(1).space()?, fixture.cluster.client.space());
+    let node = fixture.node(1).space()?;
+    let client = fixture.cluster.client.space();
     let cable = format!("link add vpn0 type veth peer name vpn0 netns {}", node.init().pid);
     network::configure(client, &[cable])?;
     for (space, address) in [(client, VPN[0]), (&*node, VPN[1])] {
@@ -203,7 +205,8 @@ fn ports_of_the_host_are_limited(fixture: &Fixture, own: &str) -> Result<()> {
     fixture.wait_for_tasks("hosted", 1)?;
     let to = fixture.node(3).address().to_string();
     expect(fixture, &to, HOST_PORT, [(own, own), (OTHER, "timeout")])?;
-    let (node, client) = (fixture.node(3).space()?, fixture.cluster.client.space());
+    let node = fixture.node(3).space()?;
+    let client = fixture.cluster.client.space();
     let change = |verb: &str, flags: &str| {
         let mut spaces = [client, client, &*node].into_iter().zip(V6);
         spaces.try_for_each(|(space, address)| {

@@ -149,7 +149,8 @@ fn agreed(fixture: &Fixture, name: &str, wanted: &DigResponse) -> Result<()> {
 }
 
 fn a_zone_needs_port_53_on_every_node(stage: &Fixture) -> Result<()> {
-    let (manager, node) = (stage.leader()?, stage.node(5));
+    let manager = stage.leader()?;
+    let node = stage.node(5);
     let own = node.address().to_string();
     let rival = node.start_testbox(&["names", "a.example 203.0.113.1", "--listen", &own])?;
     until("the other name server", DEFAULT_TIMEOUT, || {
@@ -170,7 +171,9 @@ fn a_zone_needs_port_53_on_every_node(stage: &Fixture) -> Result<()> {
 fn every_node_answers_for_a_zone_by_udp_tcp_and_tls(fixture: &Fixture) -> Result<()> {
     fixture.leader()?.skep(&["dns", "zone", "add", ZONE])?;
     let name = |front: &str| format!("{front}{ZONE}");
-    let (web, port, nobody) = (name("wEb."), name("_http._tcp.web."), name("nobody."));
+    let web = name("wEb.");
+    let port = name("_http._tcp.web.");
+    let nobody = name("nobody.");
     let questions = [
         (web.as_str(), "A"),
         (&web, "AAAA"),
@@ -321,7 +324,8 @@ fn a_name_server_in_front_forwards_the_zone(fixture: &Fixture) -> Result<()> {
 
 fn a_crowd_of_idle_clients_keeps_nobody_out(fixture: &Fixture) -> Result<()> {
     const CROWD: &str = "192.168.50.128/27";
-    let (client, server) = (&fixture.cluster.client, fixture.node(3).address().to_string());
+    let client = &fixture.cluster.client;
+    let server = fixture.node(3).address().to_string();
     let route = |word| {
         client
             .exec(&["ip", "route", word, "local", CROWD, "dev", "lo"])?

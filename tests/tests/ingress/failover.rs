@@ -41,7 +41,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(4);
 pub const LEASE_MS: u128 = 500;
 
 pub fn start_probe(fixture: &Fixture, address: &str, port: u16) -> Result<AvailabilityProbe> {
-    let (interval, length) = (Duration::from_millis(5), Duration::from_secs(5));
+    let interval = Duration::from_millis(5);
+    let length = Duration::from_secs(5);
     fixture
         .cluster
         .client
@@ -191,7 +192,8 @@ fn a_holder_is_killed_just_after_scaling(fixture: &Fixture) -> Result<()> {
     let gone = seven.iter().filter(|task| !six.contains(task));
     let gone: BTreeSet<String> = gone.map(|task| task.hostname().to_string()).collect();
     for crowd in crowds {
-        let (mut sessions, mut ended) = (crowd.stop()?, 0);
+        let mut sessions = crowd.stop()?;
+        let mut ended = 0;
         sessions.retain(|session| {
             ended += usize::from(gone.contains(&session.task));
             !gone.contains(&session.task)

@@ -138,7 +138,8 @@ fn none_failed(what: &str, connected: &ConnectReport) -> Result<()> {
 
 fn connects_find_a_living_task_when_a_node_dies(stage: &Fixture) -> Result<()> {
     let tasks = named(stage)?;
-    let (victim, witness) = (stage.node(5), stage.node(2));
+    let victim = stage.node(5);
+    let witness = stage.node(2);
     let task = on(&tasks, 2)?;
     let gone = address_of(victim, on(&tasks, 5)?)?;
     let length = Duration::from_secs(6);

@@ -115,7 +115,8 @@ impl Fixture {
         port: u16,
         options: &[&str],
     ) -> Result<Vec<TaskContainer>> {
-        let (tcp, udp) = (format!("{port}:80"), format!("{port}:80/udp"));
+        let tcp = format!("{port}:80");
+        let udp = format!("{port}:80/udp");
         let count = replicas.to_string();
         let arguments = [
             "service",

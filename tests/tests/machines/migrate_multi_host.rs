@@ -274,7 +274,8 @@ fn with_autolock(swarm: &Swarm) -> Result<()> {
 
 /// The second manager loses its power between the two steps of its demotion (`agent/migrate/src/engine/multi_host/roles.rs`).
 fn with_lost_majority(swarm: &Swarm) -> Result<()> {
-    let (first, second) = (swarm.first(), swarm.machines.machine(2));
+    let first = swarm.first();
+    let second = swarm.machines.machine(2);
     migrate(swarm, "run machine3 --yes", None)?;
     first.sh("docker node demote machine2")?;
     until("machine2 has left Raft", DEFAULT_TIMEOUT, || {
@@ -302,7 +303,8 @@ fn migrate(swarm: &Swarm, arguments: &str, cut: Option<Cut>) -> Result<String> {
     let mut command = swarm.first().command(&["sh", "-c", &script])?;
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
     let (mut texts, victim) = cut.unwrap_or_default();
-    let (begin, mut said) = (Instant::now(), String::new());
+    let begin = Instant::now();
+    let mut said = String::new();
     let is_shown = std::env::var_os("SKEP_POWER_CUTS").is_some();
     for line in BufReader::new(child.stdout.take().context("no pipe")?).lines() {
         let line = format!("{:6.1} {}\n", begin.elapsed().as_secs_f64(), line?);

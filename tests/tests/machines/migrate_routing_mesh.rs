@@ -114,7 +114,8 @@ fn compare(machines: &Machines) -> Result<()> {
             ))?;
         }
     }
-    let (by_drain, by_move) = (lost(&drain), lost(&worker) + lost(&rest));
+    let by_drain = lost(&drain);
+    let by_move = lost(&worker) + lost(&rest);
     ensure!(
         by_move <= by_drain + LOSS_TOLERANCE,
         "the move lost {by_move} requests, and Docker's own drain lost {by_drain}"

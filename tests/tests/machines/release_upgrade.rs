@@ -38,7 +38,8 @@ fn the_previous_release_is_upgraded(fixture: &Fixture) -> Result<()> {
     fixture.machines.on_all(|machine| install(machine, OLD))?;
     make_swarm(fixture)?;
     let old = programs()?;
-    let (first, third) = (fixture.machine(1), fixture.machine(3));
+    let first = fixture.machine(1);
+    let third = fixture.machine(3);
     first.sh("printf old | docker secret create password -")?;
     under_load(fixture, || {
         install(third, NEW)?;

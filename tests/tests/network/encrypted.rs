@@ -66,7 +66,8 @@ fn replace_keys(fixture: &Fixture) -> Result<()> {
 }
 
 pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<()> {
-    let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
+    let one = fixture.cluster.node(1);
+    let two = fixture.cluster.node(2);
     exchange_keys(fixture)?;
     ENCRYPTED_NETWORK
         .iter()
@@ -123,7 +124,8 @@ fn remove_containers(fixture: &Fixture, network: &str, containers: [&str; 2]) ->
 
 /// Streams through the tunnel and through the plain network in turn, and prints the speeds. The result is meaningful with the kernel's WireGuard on real hardware (`cargo xtask vm --kvm`).
 fn print_encryption_cost(fixture: &Fixture) -> Result<()> {
-    let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
+    let one = fixture.cluster.node(1);
+    let two = fixture.cluster.node(2);
     let plain = [
         "endpoint p1 app - 10.0.1.10 1 -",
         "endpoint p2 app - 10.0.1.20 2 -",

@@ -45,7 +45,8 @@ fn hook_log(node: &Node) -> Result<String> {
 }
 
 pub fn a_floating_ip_lives_on_its_holder(fixture: &Fixture) -> Result<()> {
-    let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
+    let one = fixture.cluster.node(1);
+    let two = fixture.cluster.node(2);
     for node in [one, two] {
         let install = "rm -f $0.told; echo \"$1\" >$0; chmod +x $0";
         node.exec(&["sh", "-ec", install, HOOK, SCRIPT])?.ok()?;

@@ -328,7 +328,8 @@ fn a_firewall_without_dockers_chain_is_passed(fixture: &Fixture) -> Result<()> {
 }
 
 fn containers_reach_each_other_and_vips(fixture: &Fixture) -> Result<()> {
-    let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
+    let one = fixture.cluster.node(1);
+    let two = fixture.cluster.node(2);
     fixture.request("twin app")?;
     fixture.request_other("twin app")?;
     fixture.run("app", "10.0.1.10", "first")?;
@@ -372,7 +373,8 @@ fn containers_reach_each_other_and_vips(fixture: &Fixture) -> Result<()> {
 }
 
 fn published_ports_answer_on_every_node(fixture: &Fixture) -> Result<()> {
-    let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
+    let one = fixture.cluster.node(1);
+    let two = fixture.cluster.node(2);
     fixture.request("twin ingress")?;
     fixture.request_other("twin ingress")?;
     start(one, "ingress", "10.255.0.11", "first", &[])?;

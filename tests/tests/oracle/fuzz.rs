@@ -115,7 +115,8 @@ impl<'a> FuzzRun<'a> {
 
     /// Sends a request to both sides, and checks the results.
     fn send(&mut self, request: &Request) -> Result<()> {
-        let (swarm, skep) = (&self.stage.swarm, &self.stage.skep);
+        let swarm = &self.stage.swarm;
+        let skep = &self.stage.skep;
         if self.count.is_multiple_of(50) {
             self.stage.both(base)?;
         }

@@ -155,7 +155,8 @@ impl Checks {
         let Some(sight) = watched.witness.status() else {
             return false;
         };
-        let (now, id) = (kernel::now(), sight.raft_id);
+        let now = kernel::now();
+        let id = sight.raft_id;
         let last = watched.last.replace((now, sight.clone()));
         assert_eq!(sight.halted, None, "manager {id} has stopped");
         assert!(

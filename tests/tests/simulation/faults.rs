@@ -96,10 +96,8 @@ pub fn victim(world: &World) -> HostId {
 
 /// Returns when the fault has healed.
 pub async fn inject(world: Arc<World>, fault: Fault) {
-    let (host, longest_ms) = (
-        &world.hosts[victim(&world)],
-        world.pick(&[1500, 6000, 6000, 20_000]).unwrap(),
-    );
+    let host = &world.hosts[victim(&world)];
+    let longest_ms = world.pick(&[1500, 6000, 6000, 20_000]).unwrap();
     let time = world.millis(100..longest_ms);
     tracing::info!(host = host.id, ?time, "FAULT {fault:?}");
     match fault {

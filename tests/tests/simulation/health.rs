@@ -109,7 +109,8 @@ fn check_host(world: &World, host: &Host, state: &ClusterState) -> Result<u64> {
     let tasks = own
         .filter(|task| task.status.state() == TaskState::Running)
         .map(|task| task.id.clone());
-    let (tasks, mut containers) = (Vec::from_iter(tasks), engine.running_tasks());
+    let tasks = Vec::from_iter(tasks);
+    let mut containers = engine.running_tasks();
     containers.sort();
     ensure!(
         tasks == containers,

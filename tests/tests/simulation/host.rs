@@ -129,8 +129,9 @@ impl Host {
             self.engine.lock().is_down = false;
         }
         let handles = Arc::new(Handles::default());
-        let (state_dir, engine_socket, shared) =
-            (self.folder("state"), self.engine_socket(), handles.clone());
+        let state_dir = self.folder("state");
+        let engine_socket = self.engine_socket();
+        let shared = handles.clone();
         let newest_level = self.newest_level.load(Ordering::Relaxed);
         let process = kernel::spawn(self.id, move || {
             let watched = shared.clone();
@@ -200,10 +201,8 @@ async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32
     let run_dir = run_dir(kernel::current_process().expect("an agent runs on a host").0);
     fs::create_dir(&run_dir).unwrap();
     let socket = run_dir.join("skep.sock");
-    let (listener, relay) = (
-        UnixListener::bind(&socket),
-        UnixListener::bind(run_dir.join("relay.sock")),
-    );
+    let listener = UnixListener::bind(&socket);
+    let relay = UnixListener::bind(run_dir.join("relay.sock"));
     let (visits, from_managers) = mpsc::channel(16);
     let daemon = Daemon::new(Common {
         files: TaskFiles::new(&state_dir, &run_dir),
@@ -226,7 +225,9 @@ async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32
         state_dir,
     });
     handles.daemon.get_or_init(|| daemon.clone());
-    let (listener, relay, terminate) = (listener.unwrap(), relay.unwrap(), handles.terminate.clone());
+    let listener = listener.unwrap();
+    let relay = relay.unwrap();
+    let terminate = handles.terminate.clone();
     let api = skep_api::serve(
         listener,
         relay,

@@ -90,7 +90,8 @@ async fn connection(world: Arc<World>, client: UnixStream, caller: Arc<Agent>, t
     let Some(host) = world.hosts.iter().find(|host| ip_of(host.id) == *to.ip()) else {
         return;
     };
-    let (there, back) = ((caller.host, host.id), (host.id, caller.host));
+    let there = (caller.host, host.id);
+    let back = (host.id, caller.host);
     let handshake = async {
         travel(&world, there).await;
         travel(&world, back).await;

@@ -90,7 +90,8 @@ async fn node_id(world: &World, host: HostId) -> String {
 }
 
 async fn set_role(world: &World, node_id: &str, role: &str) {
-    let (path, role) = (format!("/nodes/{node_id}"), role.to_lowercase());
+    let path = format!("/nodes/{node_id}");
+    let role = role.to_lowercase();
     // A request without an answer may still take effect later. A saved spec makes such a request out of sequence.
     while let Some(mut node) = world.read(&path).await {
         node["Spec"]["Role"] = json!(role);
@@ -104,7 +105,8 @@ async fn set_role(world: &World, node_id: &str, role: &str) {
 /// Waits until the host works in that role.
 async fn settle(world: &World, host: HostId, role: &str) {
     until(|| {
-        let (host, state) = (&world.hosts[host], checks::newest_state());
+        let host = &world.hosts[host];
+        let state = checks::newest_state();
         let Some(node) = host.node_id().and_then(|id| state.nodes.get(&id).cloned()) else {
             return false;
         };

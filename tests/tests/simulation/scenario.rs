@@ -105,7 +105,8 @@ impl Scenario {
 
     /// The operators leave `spared` alone. Returns when all faults have healed.
     async fn run_faults(&self, time: Duration, spared: Option<HostId>) {
-        let (world, faults) = (&self.world, TaskTracker::new());
+        let world = &self.world;
+        let faults = TaskTracker::new();
         let calm_ms = world.pick(&[1500, 3000, 6000]).unwrap();
         let all = async {
             tokio::join!(

@@ -256,8 +256,10 @@ fn a_swarm_that_encrypts_always_is_read_by_nobody(stage: &Fixture) -> Result<()>
         ["any", "ingress"].iter().all(|name| told.contains(name)),
         "{told}"
     );
-    let (node, task) = (stage.node(tasks[0].node), &tasks[0].id);
-    let (kind, pause) = (SessionKind::Echo, Duration::from_millis(10));
+    let node = stage.node(tasks[0].node);
+    let task = &tasks[0].id;
+    let kind = SessionKind::Echo;
+    let pause = Duration::from_millis(10);
     let sessions = node.start_sessions(task, "any:80", kind, 6, 3 * DEFAULT_TIMEOUT, pause)?;
 
     stage.node(2).skep(&["swarm", "encrypt", "always"])?;

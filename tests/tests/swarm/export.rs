@@ -46,7 +46,8 @@ fn an_exported_stack_changes_nothing(stage: &Fixture) -> Result<()> {
     stage.docker(&["network", "create", "--driver", "overlay", "exported-outer"])?;
     deploy(stage, STACK)?;
     swarm::wait_for_replicas(stage.node(1), "rich_web", "2/2 (max 1 per node)", DEFAULT_TIMEOUT)?;
-    let (before, tasks_before) = (inspect(stage)?, tasks(stage)?);
+    let before = inspect(stage)?;
+    let tasks_before = tasks(stage)?;
 
     let export = stage.node(2).skep_output(&["stack", "export", "rich"])?;
     let text = export.ok()?;

@@ -29,7 +29,8 @@ fn who_talks_to_whom_is_told(stage: &Fixture) -> Result<()> {
     let server = [&["--network", "talk"], &on_second[..], &server].concat();
     let server = stage.create("server", &server, "1/1")?;
     let caller = stage.create("caller", &options(&on_second), "1/1")?;
-    let (server, caller) = (&server[0], &caller[0]);
+    let server = &server[0];
+    let caller = &caller[0];
     ensure!(!is_watched(stage.node(2))?, "nobody reads yet");
 
     // On another node than the one that drops the packets.

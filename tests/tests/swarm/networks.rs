@@ -269,7 +269,8 @@ fn networks_of_a_running_service_change(stage: &Fixture) -> Result<()> {
     create(stage, "left", &["--attachable"])?;
     create(stage, "right", &[])?;
     let look = |network: &str| stage.create(&format!("on-{network}"), &["--network", network], "1/1");
-    let (left, right) = (look("left")?, look("right")?);
+    let left = look("left")?;
+    let right = look("right")?;
     let named = "name=left,alias=shop,driver-opt=com.example.note=kept";
     let alone = ["--network", named, "--replicas", "2", "--endpoint-mode", "dnsrr"];
     stage.create("web", &alone, "2/2")?;
@@ -315,7 +316,8 @@ fn networks_of_a_running_service_change(stage: &Fixture) -> Result<()> {
 fn is_shown(fixture: &Fixture, network: &str) -> Result<()> {
     let text = fixture.docker(&["network", "inspect", "--verbose", network])?;
     let shown: Value = serde_json::from_str(&text)?;
-    let (web, peers) = (&shown[0]["Services"]["web"], &shown[0]["Peers"]);
+    let web = &shown[0]["Services"]["web"];
+    let peers = &shown[0]["Peers"];
     let vip = swarm::virtual_ip(fixture.node(1), "web", network)?.to_string();
     ensure!(web["VIP"] == vip.as_str(), "{text}");
     ensure!(web["Tasks"].as_array().map(Vec::len) == Some(2), "{text}");
@@ -425,10 +427,8 @@ fn only_tasks_with_a_firewall_are_tracked(fixture: &Fixture) -> Result<()> {
     let plain = fixture.create("plain", &["--network", "quick"], "1/1")?;
     let options = ["--network", "quick", "--cap-add", "NET_ADMIN"];
     let guarded = fixture.create("guarded", &options, "1/1")?;
-    let (from_plain, from_guarded) = (
-        tracked(fixture, &plain[0], "guarded")?,
-        tracked(fixture, &guarded[0], "plain")?,
-    );
+    let from_plain = tracked(fixture, &plain[0], "guarded")?;
+    let from_guarded = tracked(fixture, &guarded[0], "plain")?;
     ensure!(
         from_plain == 0 && from_guarded > 0,
         "{from_plain}, {from_guarded}"

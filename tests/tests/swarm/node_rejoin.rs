@@ -163,7 +163,8 @@ fn a_worker_goes_on_from_another_address(fixture: &Fixture) -> Result<()> {
     create_everywhere(fixture)?;
     let node = fixture.node(3);
     swarm::demote(fixture.node(1), node, DEFAULT_TIMEOUT)?;
-    let (old, new) = (node.address(), Ipv4Addr::new(192, 168, 50, 33));
+    let old = node.address();
+    let new = Ipv4Addr::new(192, 168, 50, 33);
     for (before, after) in [(old, new), (new, old)] {
         node.stop_agent(Signal::SIGTERM)?;
         readdress(node, before, after)?;

@@ -276,7 +276,8 @@ fn a_task_stays_with_its_data_or_says_so(stage: &Fixture) -> Result<()> {
         |word: &str| stage.docker(&["node", "update", "--availability", word, stage.node(2).name()]);
     let node = on_node(stage, 2);
     let mount = |name: &str| format!("type=volume,source={name},target=/data");
-    let (kept, left) = (mount("placement-kept"), mount("placement-left"));
+    let kept = mount("placement-kept");
+    let left = mount("placement-left");
     let options = ["--constraint", &node, "--mount"];
     let free = ["--label", "skep.volume.affinity=false"];
     stage.create("kept", &[&options[..], &[&kept]].concat(), "1/1")?;

@@ -30,11 +30,9 @@ fn docker(fixture: &Fixture, registry: &Registry, arguments: &[&str]) -> Result<
 fn credentials_reach_who_pulls(stage: &Fixture) -> Result<()> {
     let mut registry = Registry::start(&stage.cluster, RIGHT, &["1", "2"])?;
     let host = registry.name();
-    let (one, two, other) = (
-        format!("{host}/shop:1"),
-        format!("{host}/shop:2"),
-        format!("{host}/other:1"),
-    );
+    let one = format!("{host}/shop:1");
+    let two = format!("{host}/shop:2");
+    let other = format!("{host}/other:1");
     let create = ["service", "create", "--quiet", "--detach", "--name"];
     let run = ["sleep", "1000"];
     let global = [

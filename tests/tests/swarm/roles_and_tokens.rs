@@ -133,7 +133,8 @@ fn settings_of_the_swarm_are_updated(fixture: &Fixture) -> Result<()> {
 
 fn join_tokens_rotate(stage: &Fixture) -> Result<()> {
     let token = |role: &str| stage.docker(&["swarm", "join-token", "--quiet", role]);
-    let (worker, manager) = (token("worker")?, token("manager")?);
+    let worker = token("worker")?;
+    let manager = token("manager")?;
     let rotated = stage.docker(&["swarm", "join-token", "--rotate", "--quiet", "worker"])?;
     ensure!(rotated != worker && rotated == token("worker")?);
     ensure!(token("manager")? == manager);
@@ -147,7 +148,8 @@ fn join_tokens_can_end(stage: &Fixture) -> Result<()> {
     let made = skep(&["worker", "--uses", "3", "--expires", "24h"])?;
     let permanent = stage.docker(&["swarm", "join-token", "worker"])?;
     let words = |text: &str| text.split_whitespace().map(str::to_string).collect::<Vec<_>>();
-    let (made, permanent) = (words(&made), words(&permanent));
+    let made = words(&made);
+    let permanent = words(&permanent);
     // The same command, but for the token and the manager that was asked.
     ensure!(made.len() == permanent.len(), "{made:?}, {permanent:?}");
     let listed = skep(&["ls"])?;

@@ -75,7 +75,8 @@ fn request_port(fixture: &Fixture, done: &AtomicBool) -> Result<Vec<Reply>> {
 fn request_vip(stage: &Fixture, done: &AtomicBool) -> Result<Vec<Reply>> {
     let inside = swarm::containers(&stage.cluster, "asker")?;
     let asker = inside.first().context("the asker does not run")?;
-    let (count, interval) = (REQUESTS.to_string(), INTERVAL.as_millis().to_string());
+    let count = REQUESTS.to_string();
+    let interval = INTERVAL.as_millis().to_string();
     let timeout = REQUEST_TIMEOUT.as_millis().to_string();
     let rate = [
         "--count",
@@ -118,7 +119,8 @@ fn update_under_load(fixture: &Fixture, replicas: usize, change: &[&str]) -> Res
         let failed: Vec<&Reply> = replies.iter().filter(|reply| !reply.ok).collect();
         println!("    {who}: {} requests, {} failed", replies.len(), failed.len());
         ensure!(failed.is_empty(), "{who}: {} failed: {failed:?}", failed.len());
-        let (first, last) = (replies.first(), replies.last());
+        let first = replies.first();
+        let last = replies.last();
         ensure!(first.context("no reply")?.server_info()?.task.is_empty());
         ensure!(last.context("no reply")?.server_info()?.task == "new");
     }
@@ -135,7 +137,8 @@ fn with_client(
 ) -> Result<()> {
     stage.docker(&["network", "create", "-d", "overlay", network])?;
     create(stage, "asker", &["--network", network], &[])?;
-    let (publish, number) = (format!("{PORT}:80"), replicas.to_string());
+    let publish = format!("{PORT}:80");
+    let number = replicas.to_string();
     let common = [
         "--network",
         network,

@@ -143,10 +143,8 @@ fn refusals(stage: &Fixture) -> Result<()> {
     let plain = stage
         .node(2)
         .docker_ok(&words("run --detach --volume moves-data:/data busybox sleep 999"))?;
-    let (listed, error) = (
-        stage.node(1).skep(&["volume", "ls"]),
-        refused("volume move moves-data --to node3 --yes"),
-    );
+    let listed = stage.node(1).skep(&["volume", "ls"]);
+    let error = refused("volume move moves-data --to node3 --yes");
     stage.node(2).docker_ok(&["rm", "--force", &plain])?;
     has_all(
         &listed?,
@@ -157,7 +155,8 @@ fn refusals(stage: &Fixture) -> Result<()> {
 
 /// A job that uses the volume keeps the move in the phase `copying`.
 fn outlives_its_command_until_cancelled(fixture: &Fixture) -> Result<()> {
-    let (manager, before) = (fixture.node(1), swarm::containers(&fixture.cluster, "db")?);
+    let manager = fixture.node(1);
+    let before = swarm::containers(&fixture.cluster, "db")?;
     fixture.docker(&words(
         "service create --quiet --detach --no-resolve-image --name dump --mode replicated-job --stop-signal KILL \
          --constraint node.hostname==node2 --label skep.volume.unpin=true --mount source=moves-data,target=/data busybox sleep 999",
@@ -219,16 +218,15 @@ fn goes_on(fixture: &Fixture, from: usize, to: usize) -> Result<Value> {
     let kept = kept.filter(|kept| kept["node"] == fixture.node(from).name());
     let kept: Vec<&str> = kept.filter_map(|kept| kept["name"].as_str()).collect();
     ensure!(kept.len() == 2 && last["is_finished"] == true, "{last}");
-    let (from, to) = (fixture.node(from), fixture.node(to));
+    let from = fixture.node(from);
+    let to = fixture.node(to);
     let places = [
         (kept[0].to_string(), FOLDER.to_string()),
         (folder_of(from, kept[1])?, folder_of(to, "moves-data")?),
     ];
     for (old, new) in places {
-        let (old, new) = (
-            sh(from, &format!("cat {old}/log"))?,
-            sh(to, &format!("cat {new}/log"))?,
-        );
+        let old = sh(from, &format!("cat {old}/log"))?;
+        let new = sh(to, &format!("cat {new}/log"))?;
         ensure!(
             !old.is_empty() && new.starts_with(&old),
             "{old:?} is not the beginning of {new:?}"
@@ -279,7 +277,8 @@ fn move_there(stage: &Fixture) -> Result<()> {
 
 /// Empties the third node, which also has a volume that no service uses.
 fn back_through_a_firewall(fixture: &Fixture) -> Result<()> {
-    let (from, to) = (fixture.node(3), fixture.node(2));
+    let from = fixture.node(3);
+    let to = fixture.node(2);
     // Earlier tests may have left volumes.
     for volume in from
         .docker_ok(&words("volume ls --quiet --filter dangling=true"))?

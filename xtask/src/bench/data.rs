@@ -55,11 +55,15 @@ pub fn run(options: &Options) -> Result<()> {
     ensure!(options.megabytes > 0, "--megabytes must be at least 1");
     setup::run(Purpose::BENCH, false)?;
     let binary = options.agent.binary()?;
-    let (mut rows, mut copy_rows, mut records) = (Vec::new(), Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut copy_rows = Vec::new();
+    let mut records = Vec::new();
     for system in &options.file_systems {
         let cluster = Cluster::builder("bench").nodes(2).agent(binary.clone()).build()?;
         swarm::form_with_managers(&cluster, 1)?;
-        let (source, target, megabytes) = (cluster.node(1), cluster.node(2), options.megabytes);
+        let source = cluster.node(1);
+        let target = cluster.node(2);
+        let megabytes = options.megabytes;
         step::timed(&format!("write {megabytes} MB on {system}"), || {
             prepare(&cluster, system, megabytes)
         })?;

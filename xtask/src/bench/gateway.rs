@@ -81,7 +81,8 @@ pub fn run(options: &Options) -> Result<()> {
     require_root("measuring")?;
     setup::run(Purpose::BENCH, false)?;
     let binary = options.agent.binary()?;
-    let (mut rows, mut notes) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut notes = Vec::new();
     let peers = options.peers(&mut notes);
     let testbed = step::timed(&format!("start {}", peers.names().join(", ")), || {
         Testbed::start(&binary, &peers, options.agent.smoke)

@@ -132,7 +132,8 @@ fn measure(
         started.push((*comparison, paths));
     }
     let _awake = (!smoke).then(|| KeepAwake::start(&testbox.path)).transpose()?;
-    let (rounds, begin) = (options.rounds(), Instant::now());
+    let rounds = options.rounds();
+    let begin = Instant::now();
     let runs_per_round: usize = comparisons.iter().map(|comparison| comparison.runs()).sum();
     let mut done = 0;
     for round in 0..rounds {

@@ -43,7 +43,8 @@ pub fn median(values: &[f64]) -> Option<Median> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let count = sorted.len();
-    let (left, right) = (sorted.get(count.checked_sub(1)? / 2)?, sorted.get(count / 2)?);
+    let left = sorted.get(count.checked_sub(1)? / 2)?;
+    let right = sorted.get(count / 2)?;
     let cut = trim_count(count);
     Some(Median {
         value: (left + right) / 2.0,

@@ -51,7 +51,8 @@ pub fn relay(pid: i32) -> Result<()> {
         }
     });
     for client in listener.incoming() {
-        let (client, netns) = (client?, netns.clone());
+        let client = client?;
+        let netns = netns.clone();
         // If a connection fails, it is up to the browser to retry.
         std::thread::spawn(move || forward(client, &netns).ok());
     }
@@ -61,7 +62,8 @@ pub fn relay(pid: i32) -> Result<()> {
 fn forward(client: TcpStream, netns: &str) -> Result<()> {
     setns(File::open(netns)?, CloneFlags::CLONE_NEWNET)?;
     let upstream = TcpStream::connect((Ipv4Addr::LOCALHOST, PORT))?;
-    let (mut from_upstream, mut to_client) = (upstream.try_clone()?, client.try_clone()?);
+    let mut from_upstream = upstream.try_clone()?;
+    let mut to_client = client.try_clone()?;
     let back = std::thread::spawn(move || {
         copy(&mut from_upstream, &mut to_client)?;
         to_client.shutdown(Shutdown::Write)

@@ -103,7 +103,8 @@ fn fetch(demo: &DemoRunner<'_>, node: &Node, url: &str, options: &[&str]) -> Res
 }
 
 fn order_certificate(demo: &DemoRunner<'_>) -> Result<String> {
-    let (node, client) = (demo.cluster.node(1), &demo.cluster.client);
+    let node = demo.cluster.node(1);
+    let client = &demo.cluster.client;
     println!(
         "\nThe client runs Let's Encrypt's test server. It validates the challenge through node2, as the real one would."
     );

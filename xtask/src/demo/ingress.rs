@@ -119,7 +119,8 @@ fn create_service(
     constraint: &str,
     port: u16,
 ) -> Result<()> {
-    let (tcp, udp) = (format!("{port}:80"), format!("{port}:80/udp"));
+    let tcp = format!("{port}:80");
+    let udp = format!("{port}:80/udp");
     demo.create_service(
         node,
         &[

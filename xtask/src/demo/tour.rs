@@ -215,7 +215,8 @@ fn kill_container(demo: &DemoRunner<'_>) -> Result<String> {
 }
 
 fn kill_node(demo: &DemoRunner<'_>) -> Result<String> {
-    let (first, victim) = (demo.cluster.node(1), demo.cluster.node(3));
+    let first = demo.cluster.node(1);
+    let victim = demo.cluster.node(3);
     let timeout = Duration::from_secs(5);
     let mut loads = Vec::new();
     println!(

@@ -97,7 +97,8 @@ fn cycles(imports: &Imports) -> Vec<String> {
 
 /// The files that `start` imports, directly or through others.
 fn reachable<'a>(imports: &'a Imports, start: &'a String) -> BTreeSet<&'a String> {
-    let (mut seen, mut open) = (BTreeSet::new(), vec![start]);
+    let mut seen = BTreeSet::new();
+    let mut open = vec![start];
     while let Some(file) = open.pop() {
         let next = imports.get(file).into_iter().flat_map(BTreeMap::keys);
         open.extend(next.filter(|other| seen.insert(*other)));

@@ -151,7 +151,8 @@ impl Modules {
         }
         // Functions have no members, so a prefix in lower case is a module.
         if module.defined.contains(name) && !(is_prefix && name.starts_with(char::is_lowercase)) {
-            let (file, name) = (module.file.clone(), name.to_string());
+            let file = module.file.clone();
+            let name = name.to_string();
             return Some(Target::Item { file, name });
         }
         let key = (module_path.clone(), name.to_string());
@@ -215,7 +216,8 @@ impl Module {
 
     /// Finds the paths in the arguments of a macro, which have no syntax tree.
     fn add_tokens(&mut self, tokens: TokenStream) {
-        let (mut path, mut colons) = (Path::new(), 0);
+        let mut path = Path::new();
+        let mut colons = 0;
         for token in tokens {
             match token {
                 TokenTree::Punct(punct) if punct.as_char() == ':' => {

@@ -32,7 +32,8 @@ impl ReleaseInputs<'_> {
         if dir.exists() {
             fs::remove_dir_all(dir).with_context(|| format!("remove {}", dir.display()))?;
         }
-        let (downloads, repository) = (dir.join("downloads"), dir.join("repository"));
+        let downloads = dir.join("downloads");
+        let repository = dir.join("repository");
         fs::create_dir_all(&downloads).with_context(|| format!("make {}", downloads.display()))?;
         let changelog = tool::read(&self.root.join("CHANGELOG.md"))?;
         write(

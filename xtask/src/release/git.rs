@@ -111,7 +111,8 @@ impl Git {
             self.head()? == base,
             "another commit was checked out while the release was made: start again"
         );
-        let (tag, message) = (version.tag(), format!("Skep {version}"));
+        let tag = version.tag();
+        let message = format!("Skep {version}");
         self.run(&[
             "-c",
             "gpg.format=openpgp",

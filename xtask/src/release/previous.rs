@@ -85,7 +85,8 @@ mod tests {
     #[test]
     fn the_newest_earlier_tag_is_built_once() {
         let scratch = tempfile::tempdir().unwrap();
-        let (root, folder) = (scratch.path(), scratch.path().join("target/released"));
+        let root = scratch.path();
+        let folder = scratch.path().join("target/released");
         let git = Git::new(root);
         let never = |_: &Path| bail!("nothing is to be built");
         script(root, "git init -q; commit 0.9.0; git tag v0.9.0");

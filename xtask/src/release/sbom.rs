@@ -48,7 +48,8 @@ pub fn generate(dependencies: &str, lock: &str, version: Version, time: Timestam
 }
 
 fn component(dependency: &Dependency, checksums: &BTreeMap<(&str, &str), &str>) -> Result<Value> {
-    let (name, version) = (dependency.name.as_str(), dependency.version.as_str());
+    let name = dependency.name.as_str();
+    let version = dependency.version.as_str();
     let mut component = json!({
         "type": "library",
         "name": name,

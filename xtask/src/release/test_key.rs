@@ -44,7 +44,8 @@ impl TestKey {
 
     /// Makes `apt/` and `skep.asc` in `dir`, as in the folder `repository/` of a release.
     pub fn publish(&self, package: &Path, dir: &Path) -> Result<()> {
-        let (key, time) = (self.key()?, Timestamp::from_second(SIGNATURE_TIME)?);
+        let key = self.key()?;
+        let time = Timestamp::from_second(SIGNATURE_TIME)?;
         apt::build_repository(&dir.join("apt"), &[package.to_path_buf()], &key, time)?;
         key.export(&dir.join("skep.asc"))
     }

@@ -106,7 +106,8 @@ impl Kernel {
     }
 
     fn boot_modules(&self) -> Result<Vec<PathBuf>> {
-        let (mut files, mut visited) = (Vec::new(), BTreeSet::new());
+        let mut files = Vec::new();
+        let mut visited = BTreeSet::new();
         for module in BOOT_MODULES {
             let mut modprobe = Command::new("modprobe");
             modprobe.arg("--dirname").arg(&self.root);

@@ -99,7 +99,8 @@ ln -sf mawk /usr/bin/awk
 
 /// Prints the console output that follows the guest's boot. Returns the number of failed commands.
 fn follow_console(console: impl BufRead) -> Result<Option<u32>> {
-    let (mut begun, mut result) = (false, None);
+    let mut begun = false;
+    let mut result = None;
     for line in console.split(b'\n') {
         let line = line?;
         let line = String::from_utf8_lossy(&line);

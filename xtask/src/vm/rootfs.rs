@@ -29,7 +29,8 @@ done
 
 /// Returns the path of the root file system, which also contains the package `kernel`. It is built only once.
 pub fn get(dir: &Path, architecture: Architecture, kernel: &str) -> Result<PathBuf> {
-    let (tree, stamp) = (dir.join("tree"), dir.join("packages"));
+    let tree = dir.join("tree");
+    let stamp = dir.join("packages");
     let wanted = format!("{PACKAGES},{kernel}");
     if fs::read_to_string(&stamp).is_ok_and(|made| made == wanted) && tree.exists() {
         return Ok(tree);

@@ -203,7 +203,8 @@ impl FlowTotals {
         let mut rows: Vec<_> = self.0.iter().collect();
         rows.sort_by_key(|([.., verdict], sum)| (verdict == FORWARDED, std::cmp::Reverse(sum.1)));
         for ([from, to, protocol, network, verdict], (packets, bytes)) in rows {
-            let (packets, bytes) = (&packets.to_string(), &bytes.to_string());
+            let packets = &packets.to_string();
+            let bytes = &bytes.to_string();
             output.add_row([from, to, protocol, network, packets, bytes, verdict]);
         }
         output.to_string()

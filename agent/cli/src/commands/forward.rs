@@ -81,16 +81,12 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 }
 
 async fn serve(listener: TcpListener, endpoint: String) -> Infallible {
-    let (connect_permits, slots) = (
-        Arc::new(Semaphore::new(MAX_CONCURRENT_CONNECTS)),
-        FairLimiter::new(CONNECTION_LIMITS),
-    );
+    let connect_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_CONNECTS));
+    let slots = FairLimiter::new(CONNECTION_LIMITS);
     let handle = |stream, client| {
-        let (endpoint, connect_permits, slot) = (
-            endpoint.clone(),
-            Arc::clone(&connect_permits),
-            slots.acquire(client),
-        );
+        let endpoint = endpoint.clone();
+        let connect_permits = Arc::clone(&connect_permits);
+        let slot = slots.acquire(client);
         async move {
             match slot
                 .run_until_evicted(proxy_connection(stream, &endpoint, &connect_permits))

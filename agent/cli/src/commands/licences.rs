@@ -26,7 +26,9 @@ pub fn run(format: Format) -> anyhow::Result<()> {
 
 fn parse_component(line: &str) -> Option<Part<'_>> {
     let mut columns = line.split('\t');
-    let (name, version, licence) = (columns.next()?, columns.next()?, columns.next()?);
+    let name = columns.next()?;
+    let version = columns.next()?;
+    let licence = columns.next()?;
     let source = match name {
         "rust-std" => format!("https://github.com/rust-lang/rust/tree/{version}/library"),
         _ => format!("https://static.crates.io/crates/{name}/{name}-{version}.crate"),

@@ -65,7 +65,8 @@ fn host_and_port(text: &str) -> Result<String, &'static str> {
 }
 
 async fn network(egress: Option<String>) -> anyhow::Result<()> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     // Remove the leftovers of an earlier test that was killed.
     clean_up().await?;
     let results = tokio::select! {

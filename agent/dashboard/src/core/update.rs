@@ -70,7 +70,8 @@ pub fn apply_update(
     if service["Version"]["Index"].as_u64() != Some(request.version) {
         return Err(UpdateError::Outdated);
     }
-    let (spec, previous) = (&service["Spec"], &service["PreviousSpec"]);
+    let spec = &service["Spec"];
+    let previous = &service["PreviousSpec"];
     // The previous spec may have a mount or a secret that was removed on purpose. If there is no previous spec, the API rejects the rollback.
     if request.is_rollback && !previous.is_null() {
         let rest = |spec| without(&without(spec, &EDITABLE_FIELDS), &IMAGE_DEPENDENT_FIELDS);
@@ -232,7 +233,8 @@ mod tests {
             ("me/app", "library/me/app", false),
             ("sha256:ab", "sha256:cd", false),
         ] {
-            let (mut service, mut asked) = (service(), shown());
+            let mut service = service();
+            let mut asked = shown();
             set_field(&mut service["Spec"], IMAGE, old.into());
             set_field(&mut asked, IMAGE, new.into());
             let refusal = apply_update(&service, &asked, &order(7)).err();

@@ -107,7 +107,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_stays_as_long_as_its_token_is_valid() {
         let visits = ConnectionLimiter::default();
-        let (stranger, guest) = (visits.acquire(CLIENT), visits.acquire(CLIENT));
+        let stranger = visits.acquire(CLIENT);
+        let guest = visits.acquire(CLIENT);
         guest.mark_authenticated(HOUR);
         assert!(
             timeout(2 * UNAUTHENTICATED_TIMEOUT, stranger.expired(Duration::ZERO))

@@ -53,11 +53,9 @@ async fn connect(
 
 #[tokio::test]
 async fn a_name_gets_its_certificate_also_after_a_renewal() {
-    let (own, first, second) = (
-        self_signed("localhost"),
-        self_signed("swarm.example.com"),
-        self_signed("swarm.example.com"),
-    );
+    let own = self_signed("localhost");
+    let first = self_signed("swarm.example.com");
+    let second = self_signed("swarm.example.com");
     let stored = Arc::new(Mutex::new(first.clone()));
     let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let address = listener.local_addr().unwrap();
@@ -82,7 +80,8 @@ async fn a_name_gets_its_certificate_also_after_a_renewal() {
 /// Serves until the test ends. Returns the address and the certificate.
 fn start() -> (SocketAddr, String) {
     let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-    let (address, pem) = (listener.local_addr().unwrap(), self_signed("localhost"));
+    let address = listener.local_addr().unwrap();
+    let pem = self_signed("localhost");
     let settings = Settings {
         pem: pem.clone(),
         lookup_certificate: Arc::new(|_| None),

@@ -64,7 +64,8 @@ pub fn files(
     for (kind, reference) in references(spec) {
         // The managers refuse references without a file.
         let Some(file) = &reference.file else { continue };
-        let (kind_name, id) = (kind.as_str(), reference.id.clone());
+        let kind_name = kind.as_str();
+        let id = reference.id.clone();
         let Some(item) = desired.items.payloads.get(&payload_key(kind, &reference.id)) else {
             return Err(SecretFileError::Missing { kind: kind_name, id });
         };

@@ -196,11 +196,10 @@ pub async fn listen_config() -> anyhow::Result<ListenConfig> {
         });
     }
     let settings = live_restore::read(Path::new(DAEMON_JSON))?;
-    let (running, unit) = (
-        dockerd_command().await?,
-        property("docker.service", "ExecStart").await?,
-    );
-    let (now, next) = (Hosts::read(&running, &settings), Hosts::read(&unit, &settings));
+    let running = dockerd_command().await?;
+    let unit = property("docker.service", "ExecStart").await?;
+    let now = Hosts::read(&running, &settings);
+    let next = Hosts::read(&unit, &settings);
     // The unit may take its options from variables, whose values only the running process shows.
     let hosts = if now.uses_socket_activation()
         || (now.from_command_line && !next.from_command_line && unit.contains('$'))

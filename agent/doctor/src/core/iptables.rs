@@ -12,7 +12,8 @@ pub fn filter_table(saved: &str, packet: &Packet<'_>) -> Option<Table> {
     for line in lines.take_while(|line| *line != "COMMIT") {
         if let Some(chain) = line.strip_prefix(':') {
             let mut words = chain.split(' ');
-            let (name, policy) = (words.next()?, words.next()?);
+            let name = words.next()?;
+            let policy = words.next()?;
             let chain = Chain {
                 hook: (policy != "-").then(|| name.to_lowercase()),
                 drop_policy: (policy == "DROP").then(|| format!("iptables -P {name} DROP")),
@@ -45,7 +46,9 @@ pub fn rules_of<'a>(saved: &'a str, chain: &str) -> Vec<&'a str> {
 fn parse_rule(rule: &str, line: &str, packet: &Packet<'_>) -> Rule {
     let words = split_words(rule);
     let mut words = words.iter().map(String::as_str).peekable();
-    let (mut fit, mut action, mut is_inverted) = (RuleMatch::Yes, Action::Continue, false);
+    let mut fit = RuleMatch::Yes;
+    let mut action = Action::Continue;
+    let mut is_inverted = false;
     while let Some(word) = words.next() {
         if word == "!" {
             is_inverted = true;

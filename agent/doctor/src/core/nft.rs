@@ -11,7 +11,8 @@ pub fn tables(ruleset: &Value, packet: &Packet<'_>) -> BTreeMap<String, Table> {
     let mut tables: BTreeMap<String, Table> = BTreeMap::new();
     let objects = ruleset["nftables"].as_array().into_iter().flatten();
     for object in objects {
-        let (chain, rule) = (&object["chain"], &object["rule"]);
+        let chain = &object["chain"];
+        let rule = &object["rule"];
         if let Some((table, name)) = table_and_chain(chain, "name") {
             let drops = chain["policy"] == "drop";
             let made = Chain {

@@ -24,7 +24,8 @@ pub fn sort_and_filter(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Fi
             .unwrap_or(ROOT_CAUSES.len())
     };
     findings.sort_by(|a, b| {
-        let (a_rank, b_rank) = (rank(&a.id), rank(&b.id));
+        let a_rank = rank(&a.id);
+        let b_rank = rank(&b.id);
         (b.severity, a_rank, &a.id, &a.text).cmp(&(a.severity, b_rank, &b.id, &b.text))
     });
     findings.dedup();

@@ -133,7 +133,8 @@ fn existing_ancestor(directory: &Path) -> PathBuf {
 
 /// Free space of the directories, with one entry per file system.
 fn disks(directories: &[PathBuf]) -> anyhow::Result<Vec<(PathBuf, DiskSpace)>> {
-    let (mut disks, mut devices) = (Vec::new(), Vec::new());
+    let mut disks = Vec::new();
+    let mut devices = Vec::new();
     for directory in directories {
         let device = fs::metadata(directory)
             .with_context(|| directory.display().to_string())?

@@ -159,7 +159,8 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, AddressError> {
             continue;
         };
         if let Some((name, other)) = found {
-            let (name, here) = (name.to_string(), interface.name.clone());
+            let name = name.to_string();
+            let here = interface.name.clone();
             return Err(AddressError::MultipleInterfaces(name, other, here, *address));
         }
         found = Some((&interface.name, *address));

@@ -13,7 +13,9 @@ pub fn is_docker_bridge(interface: &str) -> bool {
 
 /// Splits a rule into words. Comments and log prefixes are quoted.
 pub fn split_words(rule: &str) -> Vec<String> {
-    let (mut words, mut word, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut is_quoted = false;
     let mut characters = rule.chars();
     while let Some(character) = characters.next() {
         match character {

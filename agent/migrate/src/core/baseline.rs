@@ -120,7 +120,8 @@ fn running_tasks(
     hosts: &Inventories,
     include: impl Fn(&TaskContainer) -> bool,
 ) -> Vec<RunningTask> {
-    let (spec, mut tasks) = (&service.spec, Vec::new());
+    let spec = &service.spec;
+    let mut tasks = Vec::new();
     let stable = spec.task.container.mounts.iter().filter(|mount| is_stable(mount));
     let targets: Vec<&str> = stable.map(|mount| mount.target.trim_end_matches('/')).collect();
     for (node_id, inventory) in hosts {
@@ -129,7 +130,8 @@ fn running_tasks(
             .iter()
             .filter(|task| task.service_id == service.id);
         for container in own.filter(|task| task.is_running && include(task)) {
-            let (node_id, mut mounts) = (node_id.clone(), container.mounts.clone());
+            let node_id = node_id.clone();
+            let mut mounts = container.mounts.clone();
             mounts.retain(|target, _| targets.contains(&target.as_str()));
             tasks.push(RunningTask { node_id, mounts });
         }
@@ -201,8 +203,9 @@ mod tests {
 
     /// The service `db` with one running task `t`.
     fn state(source: &str) -> ClusterState {
-        let (mut state, mut service, mut task) =
-            (ClusterState::default(), Service::default(), Task::default());
+        let mut state = ClusterState::default();
+        let mut service = Service::default();
+        let mut task = Task::default();
         (service.id, service.spec.name, task.id) = ("db".into(), "db".into(), "t".into());
         service.spec.task.container.mounts.push(Mount {
             source: source.into(),
@@ -232,7 +235,8 @@ mod tests {
 
     #[test]
     fn the_state_the_host_and_the_mounts_of_a_task_are_compared() {
-        let (skep, mut baseline) = (state("/srv"), Baseline::default());
+        let skep = state("/srv");
+        let mut baseline = Baseline::default();
         baseline.update(&skep, &inventories("a", "old", "/srv"));
         // A repeated command finds the tasks stopped.
         baseline.update(&skep, &Inventories::new());
@@ -256,7 +260,8 @@ mod tests {
 
     #[test]
     fn a_task_without_data_may_change_its_host() {
-        let (skep, mut baseline) = (state("/run/docker.sock"), Baseline::default());
+        let skep = state("/run/docker.sock");
+        let mut baseline = Baseline::default();
         baseline.update(&skep, &inventories("a", "old", "/run/docker.sock"));
         assert_eq!(
             baseline.differences(&skep, &inventories("b", "t", "/run/skep/docker.sock")),

@@ -68,7 +68,9 @@ impl Keys {
     /// Decrypts a `MaybeEncryptedRecord`. Returns `None` if the record is damaged, or if none of the keys fits.
     pub fn decrypt(&self, record: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let mut record = Message::parse(record)?;
-        let (algorithm, sealed, nonce) = (record.uint64(1), record.bytes(2), record.bytes(3));
+        let algorithm = record.uint64(1);
+        let sealed = record.bytes(2);
+        let nonce = record.bytes(3);
         self.0.iter().find_map(|key| match algorithm {
             SECRETBOX => open_secretbox(key, nonce, sealed),
             FERNET => open_fernet(key, sealed),

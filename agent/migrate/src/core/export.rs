@@ -36,7 +36,8 @@ pub fn export(stack: &str, services: &[Value], networks: &[Value]) -> Option<Exp
     }
     specs.sort_by_key(|spec| text(&spec["Name"]));
     let mut declared = Declarations::new(stack, networks);
-    let (mut written, mut notes) = (json!({}), Vec::new());
+    let mut written = json!({});
+    let mut notes = Vec::new();
     for spec in specs {
         let name = text(&spec["Name"]);
         let Some(key) = declared.unscoped(name) else {

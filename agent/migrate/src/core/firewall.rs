@@ -214,7 +214,8 @@ struct Verdict {
 impl Verdict {
     /// Evaluates `ports` on all hosts. Differences in IPv6 need no decision by the user, because Docker Swarm's routing mesh has no IPv6.
     fn evaluate(hosts: &[Host<'_>], ports: &[(String, Port<'_>)]) -> Verdict {
-        let (mut v4, mut v6) = (AddressSet::all_v4(), AddressSet::all_v6());
+        let mut v4 = AddressSet::all_v4();
+        let mut v6 = AddressSet::all_v6();
         let mut reasons = Vec::new();
         let mut by_clients: BTreeMap<AddressSet, BTreeMap<&str, BTreeSet<&str>>> = BTreeMap::new();
         for host in hosts {

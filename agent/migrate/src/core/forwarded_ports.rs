@@ -81,7 +81,8 @@ pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
 
 /// Returns the plan's lines about ports that are not forwarded, or are forwarded only in some networks.
 pub fn plan_notes(state: &ClusterState) -> Vec<String> {
-    let (mut lines, mut hidden) = (Vec::new(), BTreeSet::new());
+    let mut lines = Vec::new();
+    let mut hidden = BTreeSet::new();
     for service in state.services.values() {
         for port in &service.ports {
             let remark = match transport(service, port) {
@@ -102,7 +103,8 @@ pub fn plan_notes(state: &ClusterState) -> Vec<String> {
                 0 => port.target_port,
                 number => number,
             };
-            let (name, protocol) = (&service.spec.name, port.protocol().as_str());
+            let name = &service.spec.name;
+            let protocol = port.protocol().as_str();
             lines.push(format!("{name}: port {number}/{protocol} {remark}"));
         }
     }

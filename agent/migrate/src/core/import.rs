@@ -95,7 +95,8 @@ pub fn import(
 ) -> Result<Import, ImportError> {
     let services = || ids.iter().filter_map(|id| from.services.get(id));
     let needed: BTreeSet<&String> = services().flat_map(|service| needed_by(&service.spec)).collect();
-    let (mut state, mut import) = (skep.clone(), Import::default());
+    let mut state = skep.clone();
+    let mut import = Import::default();
     for (id, what, change) in missing(from, skep) {
         if needed.contains(id) {
             import.add(&mut state, what, change)?;

@@ -20,7 +20,8 @@ const GENERAL_DIFFERENCES: [&str; 3] = [
 ];
 
 pub fn render(old: &OldSwarm, translated: &Translation) -> String {
-    let (state, notes) = (&translated.backup.state, &translated.notes);
+    let state = &translated.backup.state;
+    let notes = &translated.notes;
     let newest = jiff::Timestamp::from_second(old.last_changed_at / 1_000_000_000).unwrap_or_default();
     let differences = notes
         .differences
@@ -103,7 +104,8 @@ fn nodes(old: &OldSwarm, own_id: &str) -> Vec<String> {
 fn data(old: &OldSwarm, state: &ClusterState) -> Vec<String> {
     let mut lines = Vec::new();
     for service in state.services.values() {
-        let (name, hosts) = (&service.spec.name, hosts(old, state, service));
+        let name = &service.spec.name;
+        let hosts = hosts(old, state, service);
         let mounts = service.spec.task.container.mounts.iter();
         let volumes = sources(mounts.filter(|mount| is_local_volume(mount)));
         if !volumes.is_empty() {

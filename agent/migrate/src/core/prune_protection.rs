@@ -118,7 +118,8 @@ fn is_current(inventory: &Inventory, task: &TaskContainer) -> bool {
 
 /// Returns the holds that must remain after `holds` are released. They cover what a task's container used before and no container uses now, such as anonymous volumes and the volume of a finished job. `in_use` has the volumes and image ids of all other containers.
 pub fn retained(holds: &[Hold], in_use: &BTreeSet<String>) -> Vec<Hold> {
-    let (mut kept, mut volumes) = (Vec::new(), BTreeMap::new());
+    let mut kept = Vec::new();
+    let mut volumes = BTreeMap::new();
     for hold in holds {
         match hold {
             Hold::LocalVolumes(held) => volumes.extend(held.clone()),
@@ -148,7 +149,8 @@ mod tests {
 
     #[test]
     fn what_services_need_is_held_and_what_lost_its_container_is_kept() {
-        let (anonymous, dangling) = ("a".repeat(64), "b".repeat(64));
+        let anonymous = "a".repeat(64);
+        let dangling = "b".repeat(64);
         let task = |service: &str, is_running, image: &str, sources: &str| TaskContainer {
             service_id: service.into(),
             is_running,

@@ -61,7 +61,8 @@ fn is_running(task: &Task) -> bool {
 
 /// Returns the reason if the service `id` is not running in Skep yet. `before` says where services ran in Docker Swarm. A service that did not run there is not expected to run in Skep. Once one task runs, unassigned tasks are ignored, because they may be waiting for more hosts.
 pub fn not_running(skep: &ClusterState, id: &str, before: &ServiceNodes) -> Option<String> {
-    let (service, ran_on) = (skep.services.get(id)?, before.get(id)?);
+    let service = skep.services.get(id)?;
+    let ran_on = before.get(id)?;
     let spec = &service.spec;
     let mut hosts = skep.ready_nodes().filter(|node| can_run_on(spec, node));
     let tasks = skep
@@ -102,10 +103,8 @@ pub fn forwarding_table(
     skep: &Side,
     before: &ServiceNodes,
 ) -> ForwardingTable {
-    let (both, all_nodes) = (
-        in_both_swarms(docker.state),
-        Ids::from_iter(addresses.keys().cloned()),
-    );
+    let both = in_both_swarms(docker.state);
+    let all_nodes = Ids::from_iter(addresses.keys().cloned());
     let has_taken_over =
         |id: &String| skep.state.services.contains_key(id) && not_running(skep.state, id, before).is_none();
     let staying = groups(docker.state).into_iter().map(|group| group.services);

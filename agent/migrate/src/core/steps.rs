@@ -39,7 +39,9 @@ pub struct MigrationState<'a> {
 impl MigrationState<'_> {
     /// Returns all remaining steps. `first` is a node that the user wants to migrate next.
     pub fn steps(&self, mut first: Option<&str>) -> Vec<Step> {
-        let (mut steps, mut moved, mut left) = (Vec::new(), self.migrated.clone(), self.groups());
+        let mut steps = Vec::new();
+        let mut moved = self.migrated.clone();
+        let mut left = self.groups();
         while self.nodes.iter().any(|node| !moved.contains(&node.id)) {
             let after = self.after_next_batch(&moved, &left, first.take());
             // Until half of the hosts are migrated, Docker Swarm has more capacity for the tasks.
@@ -72,7 +74,8 @@ impl MigrationState<'_> {
 
     /// Returns the groups that Docker Swarm cannot run once these hosts have left too.
     pub fn leaving_with(&self, hosts: &Ids) -> Vec<Group> {
-        let (mut groups, gone) = (self.groups(), hosts | &self.migrated);
+        let mut groups = self.groups();
+        let gone = hosts | &self.migrated;
         groups.retain(|group| !self.can_stay(group, &gone));
         groups
     }
@@ -96,7 +99,8 @@ impl MigrationState<'_> {
     }
 
     fn groups(&self) -> Vec<Group> {
-        let (mut groups, both) = (groups(self.state), in_both_swarms(self.state));
+        let mut groups = groups(self.state);
+        let both = in_both_swarms(self.state);
         groups.retain(|group| group.services.is_disjoint(&both));
         groups
     }
@@ -137,7 +141,8 @@ impl MigrationState<'_> {
 
     /// Adds `id` to `moved`, and then adds more nodes until every group can run in one of the two swarms.
     fn with_required_nodes(&self, moved: &Ids, id: &str, groups: &[Group]) -> Ids {
-        let (mut after, mut next) = (moved.clone(), Some(id.to_string()));
+        let mut after = moved.clone();
+        let mut next = Some(id.to_string());
         while let Some(id) = next {
             if id == self.last_node {
                 return self.nodes.iter().map(|node| node.id.clone()).collect();
@@ -163,7 +168,8 @@ impl MigrationState<'_> {
 
     /// Returns a node that Skep needs in addition to `moved` to run the group.
     fn missing_node(&self, group: &Group, moved: &Ids) -> Option<String> {
-        let (waiting, data) = (self.pending_nodes(moved), self.data_hosts(group));
+        let waiting = self.pending_nodes(moved);
+        let data = self.data_hosts(group);
         let for_service = |service: &Service| {
             let spec = &service.spec;
             if self.has_host(spec, moved) || !self.nodes.iter().any(|node| can_run_on(spec, node)) {

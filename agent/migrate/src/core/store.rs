@@ -220,7 +220,8 @@ impl Store {
                 self.warn_unknown_kind();
                 continue;
             };
-            let (verb, object) = (action.uint64(1), action.bytes(tag));
+            let verb = action.uint64(1);
+            let object = action.bytes(tag);
             let key = (kind, id(object));
             if let Some(rule) = unconfirmed.filter(|_| self.changes_settings(&key, verb, object)) {
                 self.warn_unconfirmed(kind, verb, object, rule);

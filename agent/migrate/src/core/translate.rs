@@ -132,7 +132,8 @@ impl Builder<'_> {
 
     /// Creates the swarm and its nodes. All nodes are ready and active at first, so that they can be given the history of their tasks.
     fn create_swarm(&mut self) -> Result<(), TranslateError> {
-        let (old, own_id) = (self.old, &self.options.node_id);
+        let old = self.old;
+        let own_id = &self.options.node_id;
         let mut cluster = Cluster {
             id: old.cluster.id.clone(),
             spec: old.cluster.spec.clone(),
@@ -179,7 +180,8 @@ impl Builder<'_> {
         // Docker accepts two networks with the same subnet, but Skep rejects the second. So the networks in use are created first.
         networks.sort_by_cached_key(|network| Reverse(usage(old, network)));
         for network in networks {
-            let (id, spec) = (network.id.clone(), network.spec.clone());
+            let id = network.id.clone();
+            let spec = network.spec.clone();
             if let Err(reason) = self.apply(Change::CreateNetwork(CreateNetwork { id, spec })) {
                 self.add_loss(Loss::Objects, &network.id, &reason);
                 continue;
@@ -269,7 +271,8 @@ impl Builder<'_> {
             if !is_superseded || has_data || node.id == self.options.node_id {
                 continue;
             }
-            let (id, force) = (node.id.clone(), true);
+            let id = node.id.clone();
+            let force = true;
             self.apply_required(&node.id, Change::RemoveNode(RemoveNode { id, force }))?;
             self.notes.differences.push(format!(
                 "{} ({}): it is removed, because it is down and a newer node has its name",

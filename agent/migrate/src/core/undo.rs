@@ -114,7 +114,8 @@ impl Comparison<'_> {
     }
 
     fn compare_networks(&mut self) {
-        let (current, desired) = (&self.current.networks, &self.desired.objects.networks);
+        let current = &self.current.networks;
+        let desired = &self.desired.objects.networks;
         for (name, network) in desired {
             if !current.get(name).is_some_and(|own| is_same_network(network, own)) {
                 let step = Step::CreateNetwork(network.spec.clone());
@@ -129,7 +130,8 @@ impl Comparison<'_> {
     }
 
     fn compare_secrets_and_configs(&mut self) {
-        let (current, desired) = (&self.current.payloads, &self.desired.objects.payloads);
+        let current = &self.current.payloads;
+        let desired = &self.desired.objects.payloads;
         for (key, spec) in desired {
             let is_same = |own: &PayloadSpec| own.data == spec.data && own.templating == spec.templating;
             match current.get(key) {
@@ -152,7 +154,8 @@ impl Comparison<'_> {
     }
 
     fn compare_services(&mut self) {
-        let (current, desired) = (self.current, self.desired);
+        let current = self.current;
+        let desired = self.desired;
         for spec in current.services.values() {
             if self.is_removed(spec) {
                 self.difference.steps.push(Step::RemoveService(spec.name.clone()));
@@ -197,7 +200,8 @@ impl Comparison<'_> {
             steps.push(Step::CreateService(spec));
             return;
         };
-        let (before, after) = (comparable(existing, &spec), comparable(&spec, &spec));
+        let before = comparable(existing, &spec);
+        let after = comparable(&spec, &spec);
         let is_scaled_to_zero = replicas_of(existing) > 0 && replicas_of(&spec) == 0;
         let was_stopped =
             must_stop || is_scaled_to_zero || before.task != after.task || before.endpoint != after.endpoint;
@@ -209,10 +213,8 @@ impl Comparison<'_> {
         let Some(cluster) = skep.cluster.as_ref().filter(|_| self.scope.settings) else {
             return;
         };
-        let (own, mut spec) = (
-            self.docker.cluster.spec.with_defaults(),
-            cluster.spec.with_defaults(),
-        );
+        let own = self.docker.cluster.spec.with_defaults();
+        let mut spec = cluster.spec.with_defaults();
         spec.name.clone_from(&own.name);
         spec.labels.retain(|key, _| !skep_only::is_skep_label(key));
         let skeps = own.labels.iter().filter(|(key, _)| skep_only::is_skep_label(key));

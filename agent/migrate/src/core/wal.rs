@@ -46,7 +46,9 @@ impl<'a> Log<'a> {
             .iter()
             .rposition(|byte| *byte != 0)
             .map_or(0, |last| last + 1);
-        let (mut at, mut crc, mut first_damage) = (0, 0, None);
+        let mut at = 0;
+        let mut crc = 0;
+        let mut first_damage = None;
         while at < end {
             let Some((record, length)) = frame(&file[at..]) else {
                 first_damage.get_or_insert(at);
@@ -66,7 +68,9 @@ impl<'a> Log<'a> {
     /// Adds one record. Returns `None` if it is damaged.
     fn add(&mut self, record: &'a [u8], crc: &mut u32) -> Option<()> {
         let mut record = Message::parse(record)?;
-        let (kind, stored_crc, data) = (record.uint64(1), record.uint32(2), record.bytes(3));
+        let kind = record.uint64(1);
+        let stored_crc = record.uint32(2);
+        let data = record.bytes(3);
         let before = std::mem::replace(crc, stored_crc);
         if kind != CRC && crc32c::crc32c_append(before, data) != stored_crc {
             return None;
@@ -111,7 +115,8 @@ pub struct Snapshot<'a> {
 /// Parses a snapshot file. Returns `None` if it is damaged.
 pub fn snapshot(file: &[u8]) -> Option<Snapshot<'_>> {
     let mut file = Message::parse(file)?;
-    let (crc, data) = (file.uint32(1), file.bytes(2));
+    let crc = file.uint32(1);
+    let data = file.bytes(2);
     let mut snapshot = Message::parse(data).filter(|_| crc32c::crc32c(data) == crc)?;
     let mut metadata = Message::parse(snapshot.bytes(2))?;
     Some(Snapshot {

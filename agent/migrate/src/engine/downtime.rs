@@ -72,7 +72,8 @@ pub async fn measure_containers(socket: &Path, specs: &[&ServiceSpec]) -> anyhow
 }
 
 fn measure_container(inspected: &Value) -> Container {
-    let (config, state) = (&inspected["Config"], &inspected["State"]);
+    let config = &inspected["Config"];
+    let state = &inspected["State"];
     let read_proc =
         |file: &str| std::fs::read_to_string(format!("/proc/{}/{file}", state["Pid"])).unwrap_or_default();
     let status = read_proc("status");

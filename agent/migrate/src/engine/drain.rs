@@ -61,7 +61,8 @@ pub async fn unlock(old: &OldSwarm) -> anyhow::Result<()> {
 
 async fn update_docker_node(old: &OldSwarm, change: impl Fn(&mut serde_json::Value)) -> anyhow::Result<()> {
     unlock(old).await?;
-    let (socket, path) = (engine_socket(None), format!("/nodes/{}", old.read_from));
+    let socket = engine_socket(None);
+    let path = format!("/nodes/{}", old.read_from);
     let update = async || write_back::update(EngineApi(&socket), &path, None, &change).await;
     retry(UPDATE_TIMEOUT, update)
         .await

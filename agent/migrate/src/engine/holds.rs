@@ -135,7 +135,8 @@ fn parse_holds(containers: &[Value]) -> anyhow::Result<Vec<Hold>> {
 
 /// Leaves out the images that this host does not have.
 async fn image_ids(images: &BTreeSet<String>) -> anyhow::Result<BTreeSet<String>> {
-    let (socket, mut ids) = (engine_socket(None), BTreeSet::new());
+    let socket = engine_socket(None);
+    let mut ids = BTreeSet::new();
     for image in images {
         match EngineApi(&socket).find(&format!("/images/{image}/json")).await {
             // The name is not a valid image reference.
@@ -155,7 +156,8 @@ async fn ensure_empty_image(holds: &[Hold]) -> anyhow::Result<()> {
 }
 
 async fn create(name: &str, body: &Value) -> anyhow::Result<()> {
-    let (socket, path) = (engine_socket(None), format!("/containers/create?name={name}"));
+    let socket = engine_socket(None);
+    let path = format!("/containers/create?name={name}");
     let created = EngineApi(&socket).post(&path, body, None).await;
     created.with_context(|| format!("create the container {name}"))
 }

@@ -69,7 +69,8 @@ pub async fn run(
     mut addresses: AddressOptions,
 ) -> anyhow::Result<()> {
     let swarm_dir = docker_swarm_dir().await;
-    let (saved, is_in_docker) = (saved_swarm_dir(&swarm_dir), is_in_docker_swarm(&swarm_dir));
+    let saved = saved_swarm_dir(&swarm_dir);
+    let is_in_docker = is_in_docker_swarm(&swarm_dir);
     ensure!(is_in_docker || saved.exists(), "this host is in no Docker swarm");
     ensure!(
         !(is_in_docker && saved.exists()),
@@ -125,10 +126,8 @@ pub async fn run(
     let compared = baseline.wait_for_skep().await;
     say!("\nThis host has moved.");
     if let Some(estimate) = estimate {
-        let (seconds, bound) = (
-            begin.elapsed().as_secs_f64(),
-            if compared.is_ok() { "" } else { "more than " },
-        );
+        let seconds = begin.elapsed().as_secs_f64();
+        let bound = if compared.is_ok() { "" } else { "more than " };
         say!("The pause until all tasks ran was {bound}{seconds:.0} s. The estimate was {estimate}.");
     }
     progress::show_after(&Counts::from_swarm(&old)).await?;

@@ -11,10 +11,8 @@ use crate::core::inventory::{Inventory, TaskContainer, anonymous_volumes};
 
 pub async fn read() -> anyhow::Result<Inventory> {
     let socket = engine_socket(None);
-    let (volumes, images) = (
-        EngineApi(&socket).get("/volumes").await?,
-        EngineApi(&socket).get("/images/json").await?,
-    );
+    let volumes = EngineApi(&socket).get("/volumes").await?;
+    let images = EngineApi(&socket).get("/images/json").await?;
     let is_local = |volume: &&Value| {
         volume["Driver"] == "local"
             && volume["Options"]

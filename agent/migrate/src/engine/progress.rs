@@ -76,7 +76,8 @@ pub async fn show_after(before: &Counts) -> anyhow::Result<()> {
 }
 
 async fn report(heading: &str) -> anyhow::Result<()> {
-    let (services, tasks) = (get("/services").await?, get("/tasks").await?);
+    let services = get("/services").await?;
+    let tasks = get("/tasks").await?;
     let runs = |task: &&Value| task["Status"]["State"] == "running";
     let counts = Counts {
         services: list(&services).len(),
@@ -126,7 +127,8 @@ fn not_running(services: &Value, tasks: &Value) -> BTreeSet<String> {
     }
     let line = |(name, mut tasks): (String, Vec<&Value>)| {
         tasks.sort_by_key(|task| Reverse(text(&task["CreatedAt"]).parse::<Timestamp>().ok()));
-        let (newest, before) = (tasks.first()?, tasks.get(1));
+        let newest = tasks.first()?;
+        let before = tasks.get(1);
         let state = text(&newest["Status"]["State"]);
         let reason = match (
             newest["Status"].get("Err"),
@@ -150,7 +152,8 @@ fn join_commands(swarm: &Value, nodes: &Value) -> Vec<String> {
         let role = node["AwaitedAs"].as_str()?;
         let token = awaited_nodes::join_token(&text(&swarm["JoinTokens"]["Manager"]), &text(&node["ID"]));
         let name = text(&node["Description"]["Hostname"]);
-        let (id, seen_at) = (text(&node["ID"]), text(&node["Status"]["Addr"]));
+        let id = text(&node["ID"]);
+        let seen_at = text(&node["Status"]["Addr"]);
         Some(format!(
             "  {name} ({role}, node {id}, last address {seen_at}):\n    docker swarm join --token {token} {address}"
         ))

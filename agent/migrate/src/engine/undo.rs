@@ -47,7 +47,8 @@ struct Changes {
 
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let swarm_dir = docker_swarm_dir().await;
-    let (saved, sealed_state) = (saved_swarm_dir(&swarm_dir), SealedState::beside(&swarm_dir));
+    let saved = saved_swarm_dir(&swarm_dir);
+    let sealed_state = SealedState::beside(&swarm_dir);
     let is_migrated = saved.exists();
     ensure!(
         is_migrated || is_in_docker_swarm(&swarm_dir),

@@ -160,9 +160,11 @@ pub async fn update(
     login: Option<&str>,
     change: impl Fn(&mut Value),
 ) -> anyhow::Result<()> {
-    let (mut object, mut tries) = (api.get(path).await?, 1);
+    let mut object = api.get(path).await?;
+    let mut tries = 1;
     loop {
-        let (version, mut spec) = (object["Version"]["Index"].take(), object["Spec"].take());
+        let version = object["Version"]["Index"].take();
+        let mut spec = object["Spec"].take();
         change(&mut spec);
         let Err(error) = api
             .post(&format!("{path}/update?version={version}"), &spec, login)
@@ -180,10 +182,8 @@ pub async fn update(
 
 /// `force` is added to Docker's counter of forced updates.
 async fn update_service(api: EngineApi<'_>, spec: &ServiceSpec, force: u64) -> anyhow::Result<()> {
-    let (path, new) = (
-        path_of(api, "/services", &spec.name).await?,
-        with_ids(api, spec).await?,
-    );
+    let path = path_of(api, "/services", &spec.name).await?;
+    let new = with_ids(api, spec).await?;
     let change = |current: &mut Value| {
         let count = current["TaskTemplate"]["ForceUpdate"]
             .as_u64()

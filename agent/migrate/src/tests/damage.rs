@@ -32,10 +32,8 @@ fn a_locked_manager_needs_its_unlock_key() {
 fn a_swarm_in_fips_mode_gives_the_same_objects() {
     let [fips, usual, other] =
         ["fips", "debian-12", "debian-13"].map(|engine| Recording::new(engine, "two-locked"));
-    let (store, expected) = (
-        fips.open(&fips.files()).unwrap(),
-        usual.open(&usual.files()).unwrap(),
-    );
+    let store = fips.open(&fips.files()).unwrap();
+    let expected = usual.open(&usual.files()).unwrap();
     assert!(store.objects == expected.objects);
     assert_eq!(store.warnings, expected.warnings);
     assert_eq!(
@@ -46,10 +44,8 @@ fn a_swarm_in_fips_mode_gives_the_same_objects() {
 
 #[test]
 fn records_may_be_sealed_with_the_pending_key() {
-    let (recording, other) = (
-        Recording::new("debian-12", "three"),
-        Recording::new("debian-13", "three"),
-    );
+    let recording = Recording::new("debian-12", "three");
+    let other = Recording::new("debian-13", "three");
     let mut files = recording.files();
     let pending = String::from_utf8(files.key_file)
         .unwrap()
@@ -137,12 +133,14 @@ impl SeededRng {
 
 #[test]
 fn damaged_files_give_an_error_or_a_doubt_or_the_same_swarm() {
-    let (mut refused, mut doubted) = (0, 0);
+    let mut refused = 0;
+    let mut doubted = 0;
     for (number, recording) in Recording::all()
         .chain([Recording::new("fips", "two-locked")])
         .enumerate()
     {
-        let (files, mut dice) = (recording.files(), SeededRng(number as u64));
+        let files = recording.files();
+        let mut dice = SeededRng(number as u64);
         let whole = recording.open(&files).unwrap();
         for round in 0..25 {
             let mut files = files.clone();
@@ -178,7 +176,8 @@ fn damaged_files_give_an_error_or_a_doubt_or_the_same_swarm() {
 #[test]
 fn no_content_of_an_object_causes_a_panic() {
     let recording = Recording::new("debian-13", "three");
-    let (whole, mut dice) = (recording.open(&recording.files()).unwrap(), SeededRng(0));
+    let whole = recording.open(&recording.files()).unwrap();
+    let mut dice = SeededRng(0);
     let mut losses = 0;
     for _ in 0..100 {
         let mut store = Store::default();

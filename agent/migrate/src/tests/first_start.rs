@@ -84,7 +84,8 @@ fn a_task_with_any_data_starts_on_its_paused_host() {
         let whole = migrate_on(&old, "host1").backup.state;
         let hosts = data_hosts(whole.service_named("far").unwrap(), &whole, &old.tasks);
         assert_eq!(hosts, BTreeSet::from([id(&old, "host4")]), "{mount:?}");
-        let (mut stepwise, ids) = (without_services(&whole), whole.services.keys().cloned().collect());
+        let mut stepwise = without_services(&whole);
+        let ids = whole.services.keys().cloned().collect();
         for change in import(&whole, &stepwise, &ids, ImportScope::Needed)
             .unwrap()
             .changes

@@ -21,7 +21,8 @@ fn ids(text: &str) -> BTreeSet<String> {
 /// A swarm of the managers `m1` and `m2` and the workers `w1` to `w3`. A service is `NAME WORD...`. A word is `global`, `nfs`,
 /// `stack:NAME`, `bind:PATH`, `data:HOST`, `mesh:PORT`, `host:PORT`, or else a constraint.
 fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
-    let (mut state, mut tasks) = (ClusterState::default(), Vec::new());
+    let mut state = ClusterState::default();
+    let mut tasks = Vec::new();
     for id in ids("m1 m2 w1 w2 w3") {
         let mut node = Node {
             id: id.clone(),

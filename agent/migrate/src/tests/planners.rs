@@ -28,7 +28,8 @@ pub fn settle(state: &mut ClusterState) -> Vec<String> {
 
 pub fn settle_at(state: &mut ClusterState, now: Timestamp) -> Vec<String> {
     for round in 0.. {
-        let (index, mut count) = (state.index, 0);
+        let index = state.index;
+        let mut count = 0;
         let mut new_id = || {
             count += 1;
             format!("t{index}-{count}")

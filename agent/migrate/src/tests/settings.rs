@@ -73,7 +73,8 @@ fn networks_keep_their_ids_subnets_and_options() {
         assert_eq!(state.networks.len(), list(&shown).len(), "{recording:?}");
         for shown in list(&shown) {
             let network = &state.networks[text(&shown["Id"])];
-            let (spec, mut options) = (&network.spec, json!(network.spec.options));
+            let spec = &network.spec;
+            let mut options = json!(network.spec.options);
             if let Some(vnis) = shown["Options"].get(VNI_OPTION) {
                 options[VNI_OPTION] = vnis.clone();
             }
@@ -86,7 +87,8 @@ fn networks_keep_their_ids_subnets_and_options() {
                 assert!(is_empty || shown[key] == *value, "{key} of {shown}: {value}");
             }
             let subnets: Option<Vec<IpamConfig>> = from_value(shown["IPAM"]["Config"].clone()).unwrap();
-            let (mut subnets, mut found) = (subnets.unwrap_or_default(), network.ipam.clone());
+            let mut subnets = subnets.unwrap_or_default();
+            let mut found = network.ipam.clone();
             subnets.sort();
             found.sort();
             assert_eq!(found, subnets, "{recording:?}");
@@ -121,7 +123,8 @@ fn secrets_and_configs_are_the_same_byte_by_byte() {
 fn the_swarm_and_its_nodes_keep_their_ids_and_settings() {
     for recording in Recording::all() {
         let state = migrate_on(&recording.old(), "host1").backup.state;
-        let (cluster, shown) = (state.cluster.as_ref().unwrap(), recording.api("swarm"));
+        let cluster = state.cluster.as_ref().unwrap();
+        let shown = recording.api("swarm");
         assert_eq!(cluster.id, text(&shown["ID"]));
         assert_eq!(cluster.spec, from_value(shown["Spec"].clone()).unwrap());
         assert_eq!(

@@ -124,7 +124,8 @@ pub fn swarm(
 pub async fn containers(source: &Collector) -> (Vec<Container>, HostStats) {
     let context = &source.context;
     let mut measure = measure(&source.host_context, Some(context)).await;
-    let (pids, now) = (task_pids(context), source.host_context.clock.now_s());
+    let pids = task_pids(context);
+    let now = source.host_context.clock.now_s();
     let (mut host, memory) = blocking(move || {
         let mounts = mounts();
         let memory = pids

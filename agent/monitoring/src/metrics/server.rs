@@ -56,9 +56,11 @@ pub async fn serve(
         let client = source.driver.resolve_alias(client);
         may_read(client, settings, &source.context.desired.borrow().items)
     };
-    let (source, settings) = (Arc::clone(source), Arc::new(settings.clone()));
+    let source = Arc::clone(source);
+    let settings = Arc::new(settings.clone());
     let respond = move |request, client| {
-        let (source, settings) = (Arc::clone(&source), Arc::clone(&settings));
+        let source = Arc::clone(&source);
+        let settings = Arc::clone(&settings);
         async move { handle_request(&request, client, &source, &settings).await }
     };
     accept_connections(listener, is_allowed, respond).await
@@ -70,10 +72,8 @@ async fn accept_connections<F: Future<Output = HttpResponse> + Send>(
     is_allowed: impl Fn(IpAddr) -> bool,
     respond: impl Fn(Request<Incoming>, IpAddr) -> F + Clone + Send + Sync + 'static,
 ) -> Infallible {
-    let (allowed, denied) = (
-        FairLimiter::new(CONNECTION_LIMITS),
-        FairLimiter::new(CONNECTION_LIMITS),
-    );
+    let allowed = FairLimiter::new(CONNECTION_LIMITS);
+    let denied = FairLimiter::new(CONNECTION_LIMITS);
     let connection = |stream, client| {
         let is_allowed = is_allowed(client);
         let permit = if is_allowed { &allowed } else { &denied }.acquire(client);

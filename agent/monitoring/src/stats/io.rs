@@ -33,7 +33,8 @@ pub fn host(dirs: &[PathBuf], address: &str) -> HostUsageStats {
     let (cpus, ticks) = core::parse_cpu_ticks(&stat);
     let kilobytes = |name| core::parse_value(&memory, name).unwrap_or(0) * 1024;
     let started = core::parse_value(&stat, "btime").unwrap_or(0);
-    let (nics, disks) = (physical_interfaces(address), disks());
+    let nics = physical_interfaces(address);
+    let disks = disks();
     HostUsageStats {
         started_at: i64::try_from(started).unwrap_or(0) * 1_000_000_000,
         cpus,

@@ -45,7 +45,8 @@ impl AddressSet {
     }
 
     pub fn from_networks(networks: impl IntoIterator<Item = IpNet>) -> AddressSet {
-        let (mut v4, mut v6) = (Ranges::new(), Ranges::new());
+        let mut v4 = Ranges::new();
+        let mut v6 = Ranges::new();
         for network in networks {
             let one = AddressSet::range(network.network(), network.broadcast());
             v4.extend(one.v4);
@@ -148,7 +149,8 @@ fn difference(ranges: &[(u128, u128)], holes: &[(u128, u128)]) -> Ranges {
 fn cidr_blocks((first, last): (u128, u128), bits: u32) -> Vec<(u128, u8)> {
     let end_of =
         |start: u128, host_bits: u32| start | u128::MAX.checked_shr(u128::BITS - host_bits).unwrap_or(0);
-    let (mut next, mut blocks) = (Some(first), Vec::new());
+    let mut next = Some(first);
+    let mut blocks = Vec::new();
     while let Some(start) = next.filter(|start| *start <= last) {
         let mut sizes = (0..=start.trailing_zeros().min(bits)).rev();
         let host_bits = sizes.find(|size| end_of(start, *size) <= last).unwrap_or(0);

@@ -115,7 +115,8 @@ pub fn chain(tables: &Tables) -> String {
         let ports = ports.filter(|((scope, _), _)| matches!(scope, AddressScope::Address(_)) == is_dedicated);
         ports.map(|(key, numbers)| dispatch_rule(*key, numbers)).collect()
     };
-    let (dedicated_rules, other_rules) = (rules(true), rules(false));
+    let dedicated_rules = rules(true);
+    let other_rules = rules(false);
     let dedicated = tables.ingress.iter().filter(|entry| entry.dedicated);
     let dedicated = accept_rules("", "daddr", dedicated.map(|entry| entry.address));
     let uplinks = interface_set(tables.uplinks.iter());

@@ -48,7 +48,9 @@ pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
     if addresses.is_empty() {
         return removal;
     }
-    let (mut sets, mut queries, mut replies) = (String::new(), String::new(), String::new());
+    let mut sets = String::new();
+    let mut queries = String::new();
+    let mut replies = String::new();
     for (family, kind, limits) in FAMILIES {
         let ours = addresses
             .iter()
@@ -60,7 +62,8 @@ pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
         let ours = ours.join(", ");
         let is_query = format!("\t\t{family} daddr {{ {ours} }} udp dport 53");
         for RateLimit { name, mask, rate } in limits {
-            let (set, burst) = (format!("skep_{name}_{family}"), 2 * rate);
+            let set = format!("skep_{name}_{family}");
+            let burst = 2 * rate;
             sets +=
                 &format!("\tset {set} {{ type {kind}; size 16384; flags dynamic,timeout; timeout 10s; }}\n");
             queries += &format!(

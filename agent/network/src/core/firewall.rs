@@ -238,7 +238,8 @@ fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
     }
     let mut rules = String::new();
     for ((address, placeholder, protocol), numbers) in numbers {
-        let (name, list) = (protocol_name(protocol), ranges(numbers).join(", "));
+        let name = protocol_name(protocol);
+        let list = ranges(numbers).join(", ");
         rules.push_str(&format!(
             "\t\tmeta nfproto ipv4 ip daddr {address} {name} dport {{ {list} }} dnat ip to {placeholder}\n"
         ));
@@ -433,7 +434,8 @@ pub fn bridged_rule() -> Vec<String> {
 
 /// The rule that lets containers reach their node's DNS and metrics.
 fn resolver_rule() -> Vec<String> {
-    let (any, resolver) = (format!("{NAME_PREFIX}+"), RESOLVER.to_string());
+    let any = format!("{NAME_PREFIX}+");
+    let resolver = RESOLVER.to_string();
     let args = [
         "-i",
         &any,

@@ -66,9 +66,11 @@ pub fn placements(
     data_path_address: IpAddr,
     self_index: u32,
 ) -> (Placements, Vec<String>) {
-    let (mut by_index, mut problems) = (Placements::new(), Vec::new());
+    let mut by_index = Placements::new();
+    let mut problems = Vec::new();
     for item in items.floating_ips.values() {
-        let (address, subnet) = (item.address.ip(), item.address.net());
+        let address = item.address.ip();
+        let subnet = item.address.net();
         let mut link = choose_link(item, subnet, snapshot, data_path_address);
         // A running interface with IPv6 has at least a link-local address.
         let lacks_ipv6 = |link: &Link| link.running && !link.addresses.iter().any(IpAddr::is_ipv6);

@@ -24,7 +24,8 @@ impl FlowAggregator {
         if sample.ends.is_none() && sample.dropped.is_none() {
             return;
         }
-        let (packets, bytes) = (take(&mut sample.packets), take(&mut sample.bytes));
+        let packets = take(&mut sample.packets);
+        let bytes = take(&mut sample.bytes);
         if self.0.len() >= MAX_FLOWS_PER_BATCH && !self.0.contains_key(&sample) {
             return;
         }

@@ -23,13 +23,13 @@ pub fn chains(tables: &Tables) -> String {
     let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex);
     let ingress = tables.ingress.iter().map(|entry| entry.ifindex);
     let uplinks: BTreeSet<u32> = uplinks.chain(ingress).filter(|ifindex| *ifindex != 0).collect();
-    let (mut dispatch, mut remap, mut check) = (String::new(), String::new(), String::new());
+    let mut dispatch = String::new();
+    let mut remap = String::new();
+    let mut check = String::new();
     for protocol in [Protocol::Tcp, Protocol::Udp] {
         let name = protocol_name(protocol);
-        let (v4, v6) = (
-            intercepted_ports(&tables.published, protocol),
-            intercepted_ports(&tables.published_v6, protocol),
-        );
+        let v4 = intercepted_ports(&tables.published, protocol);
+        let v6 = intercepted_ports(&tables.published_v6, protocol);
         let Some((first, last)) = widest_gap(&(&v4 | &v6)) else {
             continue;
         };

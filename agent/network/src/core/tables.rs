@@ -331,7 +331,8 @@ fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkAssign
 /// The addresses of the tasks that can be reached, by the ids of their service and network.
 fn backends<'a>(inputs: &Inputs<'a>) -> BTreeMap<(&'a str, &'a str), Vec<IpAddr>> {
     let mut backends: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
-    let (endpoints, is_chosen) = (inputs.items.endpoints.values(), inputs.backend_filter());
+    let endpoints = inputs.items.endpoints.values();
+    let is_chosen = inputs.backend_filter();
     for endpoint in endpoints.filter(|endpoint| is_chosen(endpoint)) {
         let key = (endpoint.service_id.as_str(), endpoint.network_id.as_str());
         let addresses = endpoint.addresses.iter().map(|address| address.ip());

@@ -262,7 +262,8 @@ mod tests {
         let way = |sessions: &[u8]| {
             tunnel_addresses(&items, &peers, &sessions.iter().map(|k| key(*k)).collect())[&3].clone()
         };
-        let (old, new) = (Ipv4Addr::new(240, 0, 0, 3), Ipv4Addr::new(248, 0, 0, 3));
+        let old = Ipv4Addr::new(240, 0, 0, 3);
+        let new = Ipv4Addr::new(248, 0, 0, 3);
         assert_eq!(way(&[]), [old, new]);
         assert_eq!(way(&[3]), [new, old]);
         assert_eq!(way(&[3, 4]), [old, new]);
@@ -325,7 +326,8 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_ahead_keeps_no_key_pair_for_years() {
-        let (now_s, ahead_s) = (1_800_000_000, 1_900_000_000);
+        let now_s = 1_800_000_000;
+        let ahead_s = 1_900_000_000;
         let mut keys = Keys::new(&PrivateKey::new([1; 32]), ahead_s);
         assert!(!keys.is_expired(ahead_s - 60) && keys.is_expired(now_s));
         assert!(keys.start_rotation(&PrivateKey::new([2; 32]), ahead_s) && keys.advance(true, ahead_s));

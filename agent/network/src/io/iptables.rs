@@ -146,10 +146,8 @@ pub async fn add_forwarded_rule() -> Result<(), ToolError> {
 /// # Errors
 /// When iptables refuses.
 pub async fn remove_forwarded_rule() -> Result<(), ToolError> {
-    let (rule, operation) = (
-        forwarded_rule(),
-        "remove the rule that accepts passed connections",
-    );
+    let rule = forwarded_rule();
+    let operation = "remove the rule that accepts passed connections";
     for chain in [Chain::DockerUser, Chain::Forward] {
         while list(IPV4, chain).await?.is_some() && has_rule(IPV4, chain, &rule).await? {
             check_status(

@@ -241,8 +241,10 @@ impl Links {
         }
         set_node_sysctls()?;
         let snapshot = self.snapshot().await?;
-        let (vxlan, host) = (find(&snapshot, VXLAN_NAME)?, find(&snapshot, HOST_NAME)?);
-        let (tunnel, host_peer) = (find(&snapshot, TUNNEL_NAME)?, find(&snapshot, HOST_PEER_NAME)?);
+        let vxlan = find(&snapshot, VXLAN_NAME)?;
+        let host = find(&snapshot, HOST_NAME)?;
+        let tunnel = find(&snapshot, TUNNEL_NAME)?;
+        let host_peer = find(&snapshot, HOST_PEER_NAME)?;
         for link in [vxlan, tunnel, host, host_peer] {
             if link.mtu != mtu || !link.up {
                 let change = LinkUnspec::new_with_index(link.index).mtu(mtu).up().build();

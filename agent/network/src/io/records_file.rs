@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn a_full_or_damaged_disk_costs_no_endpoint() {
         let dir = tempfile::tempdir().unwrap();
-        let (disk, memory) = (dir.path().join("disk"), dir.path().join("memory"));
+        let disk = dir.path().join("disk");
+        let memory = dir.path().join("memory");
         // A file at this path keeps the folder from being made.
         fs::write(&disk, "").unwrap();
         let mut file = RecordsFile::open(&disk, &memory).unwrap();
@@ -156,7 +157,8 @@ mod tests {
     #[test]
     fn a_change_of_containers_leaves_the_synced_file_alone() {
         let dir = tempfile::tempdir().unwrap();
-        let (disk, memory) = (dir.path().join("disk"), dir.path().join("memory"));
+        let disk = dir.path().join("disk");
+        let memory = dir.path().join("memory");
         let mut file = RecordsFile::open(&disk, &memory).unwrap();
         file.save(&records(1)).unwrap();
         // A folder at this path makes each further write to the disk fail.

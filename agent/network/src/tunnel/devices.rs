@@ -207,7 +207,8 @@ async fn start_process(
     deadline: Instant,
     died: Arc<Notify>,
 ) -> Result<DeviceStatus, TunnelError> {
-    let (name, socket) = (device_name(slot), socket_path(&context.run_dir, slot));
+    let name = device_name(slot);
+    let socket = socket_path(&context.run_dir, slot);
     let device = loop {
         match context.namespace.run(|| tun::create(&name))? {
             Ok(device) => break device,

@@ -77,7 +77,8 @@ pub fn update_nics(
     known: &NicsByAddress,
     snapshot: &Snapshot,
 ) -> (NicsByAddress, bool) {
-    let (mut nics, mut has_moved) = (NicsByAddress::new(), false);
+    let mut nics = NicsByAddress::new();
+    let mut has_moved = false;
     for &address in own {
         let before = known.get(&address).cloned();
         let nic = match detect_change(address, known, snapshot) {

@@ -211,7 +211,8 @@ fn can_act(observed: &Observed, id: &str, now: Millis, plan: &mut Plan) -> bool 
 /// The next step towards removing all containers of this task.
 fn next_removal_step(task_id: &str, containers: &[&Container]) -> Option<Action> {
     let container = containers.first()?;
-    let (task_id, container_id) = (task_id.to_string(), container.id.clone());
+    let task_id = task_id.to_string();
+    let container_id = container.id.clone();
     Some(match container.phase {
         Phase::Running { .. } => Action::Stop {
             task_id,

@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn a_report_is_repeated_until_the_managers_show_it() {
-        let (mut reported, running) = (SentStatuses::default(), status(Running, "", false));
+        let mut reported = SentStatuses::default();
+        let running = status(Running, "", false);
         assert!(is_due(&mut reported, Starting, &running));
         assert!(!is_due(&mut reported, Starting, &running));
         reported.forget_unconfirmed(&items(Starting));

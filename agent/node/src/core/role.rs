@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn one_that_lasts_is_not_given_up_for_one_that_has_ended() {
-        let (ended, lasts) = (names(0, 100), names(0, 300));
+        let ended = names(0, 100);
+        let lasts = names(0, 300);
         assert!(!may_replace(&lasts, &ended, 200));
         assert!(may_replace(&ended, &lasts, 200));
         assert!(may_replace(&lasts, &names(0, 250), 200));

@@ -25,7 +25,8 @@ pub async fn watch(daemon: Arc<Daemon>) {
         Err(error) => return tracing::warn!(error = %chain(&error), "no change of address is followed"),
     };
     let mut state = daemon.state.subscribe();
-    let (mut seen, mut was_gone) = (BTreeSet::new(), false);
+    let mut seen = BTreeSet::new();
+    let mut was_gone = false;
     loop {
         state.mark_unchanged();
         links.mark_unchanged();

@@ -131,7 +131,8 @@ async fn ui_link(daemon: &Daemon, path: &str) -> Result<UiLink, ApiError> {
     let view = daemon.member_view()?;
     let manager = view.manager().ok_or_else(|| errors::error(503, NO_MANAGER))?;
     let mut segments = path.split('/').skip(2);
-    let (time, kind) = (segments.next().unwrap_or_default(), segments.next());
+    let time = segments.next().unwrap_or_default();
+    let kind = segments.next();
     let state = manager.state().borrow().clone();
     let ui_status = daemon.common.ui.borrow().clone();
     let request = (time, kind == Some("change"));

@@ -68,7 +68,8 @@ impl Daemon {
         let after = in_place(|| state_dir::restore_retained(state_dir)).map_err(failed)?;
         let stored = in_place(|| state_dir::load(state_dir, lock.as_ref())).map_err(failed)?;
         let (_, identity) = stored.ok_or_else(not_in_a_swarm)?;
-        let (listen, advertise) = (Some(own.listen), Some(own.advertise.to_string()));
+        let listen = Some(own.listen);
+        let advertise = Some(own.advertise.to_string());
         let desired = update_cached_address(state_dir, &identity.node_id, own.data_path)?;
         let running = skep_manager::force_new_cluster(
             state_dir,

@@ -116,7 +116,8 @@ mod tests {
 
     /// Returns the result, the number of requests, and the progress reports. The leader rejects the first `refusals` requests.
     async fn leave(code: Code, refusals: usize) -> (Result<(), ClientError>, usize, Vec<String>) {
-        let (asked, said) = (Cell::new(0), RefCell::new(Vec::new()));
+        let asked = Cell::new(0);
+        let said = RefCell::new(Vec::new());
         let leave = |_| {
             let is_refused = asked.replace(asked.get() + 1) < refusals;
             std::future::ready(if is_refused { Err(refusal(code)) } else { Ok(()) })

@@ -19,7 +19,8 @@ pub async fn report(view: &View) -> Value {
     if let Err(error) = leader.barrier().await {
         return json!({"node_id": view.node_id, "error": chain(&error)});
     }
-    let (state, tables) = (leader.state().borrow().clone(), leader.applied_indexes());
+    let state = leader.state().borrow().clone();
+    let tables = leader.applied_indexes();
     let ready = state
         .nodes
         .values()

@@ -37,7 +37,8 @@ impl Daemon {
         let backup = open_backup(file, &request.key, self.common.newest_level).await?;
         let (listen, host) = self.describe_host(&request.addresses).await?;
         let slot = self.prepare_for_new_swarm(slot).await?;
-        let (state_dir, clock) = (&self.common.state_dir, self.common.clock.clone());
+        let state_dir = &self.common.state_dir;
+        let clock = self.common.clock.clone();
         let restored = skep_manager::restore(state_dir, backup, listen, &host, clock).await;
         let (running, lock) = restored.map_err(|failure| match failure {
             RunError::AlreadyMember => already_member_error(),

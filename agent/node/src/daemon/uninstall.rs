@@ -138,7 +138,8 @@ async fn send_leave(state_dir: &Path, facts: MemberInfo, identity: Identity) -> 
     let own = facts.advertise.clone();
     let desired = AssignmentCache::new(state_dir).load(&identity.node_id);
     let stored = start_params(facts, identity, None, None, desired);
-    let (mut managers, identity) = (stored.managers, stored.identity);
+    let mut managers = stored.managers;
+    let identity = stored.identity;
     managers.addresses.retain(|address| *address != own);
     if managers.addresses.is_empty() {
         return Ok(());

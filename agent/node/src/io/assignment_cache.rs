@@ -158,8 +158,10 @@ mod tests {
 
     /// Stores several sets on a disk that sometimes fails, and crashes at every step. Returns the number of crash points.
     fn crashes(seed: u64) -> Result<u64, String> {
-        let (sim, mut chance) = (SimDisk::new(Image::default()), SeededRng::new(seed));
-        let (mut acknowledged, mut points) = (0, 0);
+        let sim = SimDisk::new(Image::default());
+        let mut chance = SeededRng::new(seed);
+        let mut acknowledged = 0;
+        let mut points = 0;
         for index in 1..=8 {
             if chance.one_in(3) {
                 let failure = *chance.pick(&[Failure::Full, Failure::Broken]);

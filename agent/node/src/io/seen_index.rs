@@ -43,7 +43,8 @@ impl SeenIndexFile {
             return Ok(());
         }
         self.written = Some(Instant::now());
-        let (path, bytes) = (self.path.clone(), seen.encode_to_vec());
+        let path = self.path.clone();
+        let bytes = seen.encode_to_vec();
         let write = self
             .writes
             .spawn_blocking(move || disk::replace_unsynced(&path, &bytes));

@@ -30,10 +30,8 @@ pub async fn run(view: View) {
                 halted.map(|reason| ControlError::Halted(reason).to_string()),
             );
             let Some(network) = network else { return };
-            let (dsr, reach) = (
-                changes.read(network.spoof_test()),
-                changes.read(network.connectivity()),
-            );
+            let dsr = changes.read(network.spoof_test());
+            let reach = changes.read(network.connectivity());
             let problems = changes.read(network.problems());
             condition.set_problems(Component::Outage, [changes.read(network.outage())]);
             condition.set_problems(

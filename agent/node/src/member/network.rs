@@ -23,7 +23,8 @@ pub async fn run(common: Common, view: View, is_new: bool) {
     let feed = watch::Sender::new(DesiredNetworkState::default());
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
     common.driver.set_startup_error(None);
-    let (mut desired, mut statuses) = (view.desired.subscribe(), view.statuses.subscribe());
+    let mut desired = view.desired.subscribe();
+    let mut statuses = view.statuses.subscribe();
     let mut going_down = common.is_shutting_down.subscribe();
     loop {
         let is_going_down = *going_down.borrow_and_update();

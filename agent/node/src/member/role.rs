@@ -247,7 +247,8 @@ impl Setup {
 
     async fn save(&mut self) -> Result<(), RoleError> {
         self.is_unsaved = true;
-        let (state_dir, lock) = (self.state_dir.clone(), self.unlock_key.clone());
+        let state_dir = self.state_dir.clone();
+        let lock = self.unlock_key.clone();
         let identity = self.view.identity.borrow().clone();
         blocking(move || identity.store(&state_dir, lock.as_ref()))
             .await
@@ -266,10 +267,8 @@ impl Setup {
 
     async fn start(&mut self, raft_id: u64) -> Result<(), RoleError> {
         let identity = self.view.identity.borrow().clone();
-        let (roster, clock) = (
-            self.view.managers.borrow().roster.clone(),
-            self.view.credentials.clock.clone(),
-        );
+        let roster = self.view.managers.borrow().roster.clone();
+        let clock = self.view.credentials.clock.clone();
         // Hold the lock throughout, so that a concurrent shutdown cannot miss a starting manager.
         let mut slot = self.running.lock().await;
         let started = skep_manager::promote(
@@ -354,8 +353,10 @@ impl Setup {
         if desired_key == self.unlock_key {
             return Ok(());
         }
-        let (state_dir, identity) = (self.state_dir.clone(), self.view.identity.borrow().clone());
-        let (old, new) = (self.unlock_key.clone(), desired_key.clone());
+        let state_dir = self.state_dir.clone();
+        let identity = self.view.identity.borrow().clone();
+        let old = self.unlock_key.clone();
+        let new = desired_key.clone();
         blocking(move || state_dir::relock(&state_dir, &identity, old.as_ref(), new.as_ref()))
             .await
             .map_err(RoleError::Lock)?;

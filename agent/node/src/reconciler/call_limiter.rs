@@ -105,7 +105,8 @@ mod tests {
         let held = turns.acquire_for_create().await;
         let (sender, mut order) = mpsc::unbounded_channel();
         for number in 0..3 {
-            let (turns, sender) = (Arc::clone(&turns), sender.clone());
+            let turns = Arc::clone(&turns);
+            let sender = sender.clone();
             tokio::spawn(async move {
                 let _permit = turns.acquire_for_create().await;
                 sender.send(format!("create {number}")).expect("a listener");

@@ -96,7 +96,8 @@ impl Inspections {
             is_outdated: false,
         };
         self.in_flight.insert(container_id.clone(), in_flight);
-        let (engine, limiter) = (self.engine.clone(), self.limiter.clone());
+        let engine = self.engine.clone();
+        let limiter = self.limiter.clone();
         self.calls.spawn(async move {
             let _permit = limiter.acquire().await;
             let result = engine.container(&container_id).await;

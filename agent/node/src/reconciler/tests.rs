@@ -39,7 +39,8 @@ impl Node {
                 sleep(Duration::from_millis(10)).await;
             }
         });
-        let (directory, engine) = (tempfile::tempdir().unwrap(), ScriptedEngine::default());
+        let directory = tempfile::tempdir().unwrap();
+        let engine = ScriptedEngine::default();
         engine.serve(&directory.path().join("engine.sock"));
         let view = View::for_tests();
         view.desired.send_modify(|desired| desired.complete = true);

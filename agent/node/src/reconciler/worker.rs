@@ -174,7 +174,8 @@ impl Worker {
         else {
             return Ok(());
         };
-        let (context, name) = (self.base_context(&desired), task.name(&desired.node_id));
+        let context = self.base_context(&desired);
+        let name = task.name(&desired.node_id);
         let spec = expand_spec(&task.spec.container, &template_values(task, &context, &name));
         let mounts = spec.map_err(|error| rejected(error.to_string()))?.mounts;
         tokio::select! {
@@ -354,7 +355,9 @@ impl Worker {
             }
             Err(error) => return Err(rejected(error.to_string())),
         };
-        let (files, task_id, remap) = (self.files.clone(), task.id.clone(), self.engine.remap());
+        let files = self.files.clone();
+        let task_id = task.id.clone();
+        let remap = self.engine.remap();
         let placed = blocking(move || files.write(&task_id, &written, remap)).await;
         placed.map_err(|error| rejected(chain(&error)))
     }
@@ -465,7 +468,8 @@ impl Worker {
             return Outcome::Inspect(container_id.to_string());
         };
         wait_for_data_plane(&network, desired.index).await;
-        let (mut networks, mut failed) = (Vec::new(), Vec::new());
+        let mut networks = Vec::new();
+        let mut failed = Vec::new();
         for attachment in &task.networks {
             match self.ensure_local_network(&network, attachment, desired).await {
                 Ok(id) => networks.push((id, attachment)),

@@ -41,7 +41,8 @@ const QUEUE_CAPACITY: usize = 4;
 impl Node {
     /// Starts the session once the test awaits something.
     fn new() -> Node {
-        let (view, directory) = (View::for_tests(), tempfile::tempdir().unwrap());
+        let view = View::for_tests();
+        let directory = tempfile::tempdir().unwrap();
         let (started, clients) = mpsc::unbounded_channel();
         let connect = move |config: SessionConfig| {
             let ((events, heard), (sender, messages)) =

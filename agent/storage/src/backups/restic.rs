@@ -65,7 +65,8 @@ impl Repository {
             )));
         }
         let (closed, shared) = connect(storage, activity)?;
-        let (key, config) = (KeyOptions::default(), ConfigOptions::default());
+        let key = KeyOptions::default();
+        let config = ConfigOptions::default();
         let inner = shared.check(closed.init(&Credentials::password(password), &key, &config))?;
         Ok(Self { inner, shared })
     }
@@ -251,10 +252,8 @@ fn connect(
         unread: AtomicUsize::new(0),
         intact_packs: OnceLock::new(),
     });
-    let (options, backends) = (
-        RepositoryOptions::default().no_cache(true),
-        RepositoryBackends::new(shared.clone(), None),
-    );
+    let options = RepositoryOptions::default().no_cache(true);
+    let backends = RepositoryBackends::new(shared.clone(), None);
     Ok((
         shared.check(rustic_core::Repository::new(&options, &backends))?,
         shared,
@@ -306,7 +305,8 @@ impl Shared {
             return Err(failure.clone());
         }
         result.map_err(|error| {
-            let (location, reason) = (self.storage.location(), error.display_log());
+            let location = self.storage.location();
+            let reason = error.display_log();
             Error::Backup(format!(
                 "the repository in {location}: {}",
                 reason.trim_start_matches("Error: ")
@@ -415,16 +415,15 @@ impl ReadSource for Files {
     }
 
     fn entries(&self) -> Self::Iter {
-        let (items, shared) = (self.0.clone(), self.1.clone());
+        let items = self.0.clone();
+        let shared = self.1.clone();
         Box::new((0..items.len()).map_while(move |number| {
             let item = &items[number];
             shared.failure.get().is_none().then(|| {
                 let node = to_restic_node(item).map_err(|error| shared.fail(error))?;
                 shared.unread.fetch_sub(1, Ordering::SeqCst);
-                let (path, open) = (
-                    item.path.clone(),
-                    Some(UnopenedFile(item.clone(), shared.clone())),
-                );
+                let path = item.path.clone();
+                let open = Some(UnopenedFile(item.clone(), shared.clone()));
                 Ok(ReadSourceEntry { path, node, open })
             })
         }))
@@ -482,7 +481,9 @@ impl Read for Reader {
 
 /// Converts a file to a restic node. Omits metadata that differs between two copies of the same file, so that unchanged directories take no new space.
 fn to_restic_node(item: &SourceFile) -> Result<Node, Error> {
-    let (entry, attributes, device) = (&item.entry, item.attributes()?, item.entry.kind.device);
+    let entry = &item.entry;
+    let attributes = item.attributes()?;
+    let device = item.entry.kind.device;
     let unsupported = |reason| Error::Unsupported {
         path: item.path.display().to_string(),
         reason,
@@ -563,10 +564,8 @@ fn node_kind(node: &Node) -> Kind {
 }
 
 fn to_attributes(meta: Metadata) -> Attributes {
-    let (mode, nanos) = (
-        meta.mode.unwrap_or(0o600),
-        meta.mtime.unwrap_or_default().as_nanosecond(),
-    );
+    let mode = meta.mode.unwrap_or(0o600);
+    let nanos = meta.mtime.unwrap_or_default().as_nanosecond();
     let special = SPECIAL_BITS.iter().filter(|(_, go)| mode & go != 0);
     let time = Time {
         seconds: nanos.div_euclid(1_000_000_000) as i64,
@@ -593,7 +592,8 @@ fn extract(
     sink: &Sink,
     root: Node,
 ) -> Result<(), Error> {
-    let (mut pending, mut directories) = (vec![(Vec::new(), root)], Vec::new());
+    let mut pending = vec![(Vec::new(), root)];
+    let mut directories = Vec::new();
     let mut linked: HashMap<(u64, u64), Vec<u8>> = HashMap::new();
     while let Some((parent, directory)) = pending.pop() {
         let tree = directory

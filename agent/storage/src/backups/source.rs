@@ -85,10 +85,8 @@ fn check_holes(items: &[SourceFile]) -> Result<(), Error> {
 pub fn list(dirs: &[VolumeDir]) -> Result<Vec<SourceFile>, Error> {
     let mut items = Vec::new();
     for dir in dirs {
-        let (root, base) = (
-            Arc::new(RootDir::open(&dir.dir, "node")?),
-            backup_path(&dir.volume),
-        );
+        let root = Arc::new(RootDir::open(&dir.dir, "node")?);
+        let base = backup_path(&dir.volume);
         let (tree, _) = scan(&root, Options::default().memory, || Ok(()))?;
         items.extend(tree.into_iter().map(|(relative_path, entry)| SourceFile {
             path: match relative_path.is_empty() {

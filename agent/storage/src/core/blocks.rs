@@ -35,15 +35,11 @@ pub type BlockBitmap = BTreeMap<u64, u64>;
 /// Returns the blocks that cover this byte range, as entries of [`BlockBitmap`].
 pub fn bitmap_entries(bytes: &Range<u64>) -> impl Iterator<Item = (u64, u64)> + use<> {
     const WIDTH: u64 = BLOCKS_PER_SPAN as u64;
-    let (first, end) = (
-        bytes.start / BLOCK_SIZE as u64,
-        bytes.end.div_ceil(BLOCK_SIZE as u64),
-    );
+    let first = bytes.start / BLOCK_SIZE as u64;
+    let end = bytes.end.div_ceil(BLOCK_SIZE as u64);
     (first / WIDTH..end.div_ceil(WIDTH)).map(move |span| {
-        let (below, above) = (
-            first.saturating_sub(span * WIDTH),
-            ((span + 1) * WIDTH).saturating_sub(end),
-        );
+        let below = first.saturating_sub(span * WIDTH);
+        let above = ((span + 1) * WIDTH).saturating_sub(end);
         (span, (u64::MAX << below) & (u64::MAX >> above))
     })
 }

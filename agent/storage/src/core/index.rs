@@ -80,7 +80,8 @@ impl Index {
     /// Iterates over the paths and files of one root directory, starting with the directory itself.
     pub fn dir_entries(&self, dir: usize) -> impl Iterator<Item = (&[u8], Id, &File)> {
         let root = name(dir, b"");
-        let (skipped, end) = (root.len() + 1, [&root[..], b"0"].concat());
+        let skipped = root.len() + 1;
+        let end = [&root[..], b"0"].concat();
         self.names.range(root..end).filter_map(move |(name, id)| {
             Some((name.get(skipped..).unwrap_or_default(), *id, self.files.get(id)?))
         })

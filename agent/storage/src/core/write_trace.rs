@@ -87,7 +87,8 @@ pub fn parse(line: &str) -> Event {
         }
         let change = if line.starts_with("iomap_iter:") && line.contains(" flags WRITE|DIRECT") {
             // The first event of a write at offset 0 has the length 0 (`iomap_length` in include/linux/iomap.h). The end event gives the true length. Kernels without end events report each chunk of the write.
-            let (start, length) = (after(" pos ")?, after(" length ")?);
+            let start = after(" pos ")?;
+            let length = after(" length ")?;
             Change::Began(start..start.checked_add(length)?.max(1))
         } else if line.starts_with("iomap_dio_complete:") {
             // The offset has been advanced already. A negative result is an error.
@@ -262,7 +263,8 @@ mod tests {
 
     #[test]
     fn a_direct_write_counts_until_its_end_is_reported_or_has_surely_come() {
-        let (slow, fast) = (3 * SPAN_SIZE..5 * SPAN_SIZE, 7 * SPAN_SIZE..7 * SPAN_SIZE + 512);
+        let slow = 3 * SPAN_SIZE..5 * SPAN_SIZE;
+        let fast = 7 * SPAN_SIZE..7 * SPAN_SIZE + 512;
         let piece = Change::Began(4 * SPAN_SIZE..slow.end);
         let mut writes = after(&[
             Change::Began(slow),

@@ -15,7 +15,8 @@ const HOST_SPECIFIC_XATTRS: [&[u8]; 3] = [b"security.selinux", b"security.ima", 
 /// Combines the scanned metadata with the file's extended attributes. Fails with `E2BIG` if those do not fit into a message.
 pub fn read(handle: &Handle, entry: &Entry) -> Result<Attributes> {
     let proc_path = handle.proc_path();
-    let (mut xattrs, mut bytes) = (Vec::new(), 0);
+    let mut xattrs = Vec::new();
+    let mut bytes = 0;
     for name in xattr_names(&proc_path)? {
         let mut buffer = vec![0; XATTR_MAX];
         let length = match fs::getxattr(&proc_path, &name, &mut buffer[..]) {
@@ -48,7 +49,8 @@ pub fn read(handle: &Handle, entry: &Entry) -> Result<Attributes> {
 pub fn write(handle: &Handle, attributes: &Attributes) -> std::result::Result<(), (&'static str, Errno)> {
     let proc_path = handle.proc_path();
     let during = |action| move |errno| (action, errno);
-    let (owner, group) = (Uid::from_raw(attributes.owner), Gid::from_raw(attributes.group));
+    let owner = Uid::from_raw(attributes.owner);
+    let group = Gid::from_raw(attributes.group);
     fs::chownat(handle, "", Some(owner), Some(group), AtFlags::EMPTY_PATH)
         .map_err(during("set the owner of"))?;
     write_xattrs(&proc_path, &attributes.xattrs).map_err(during("set the extended attributes of"))?;

@@ -96,7 +96,8 @@ pub fn read(
     threads: usize,
     visit: impl Fn(&Job, Chunk) -> Result<(), Error> + Sync,
 ) -> Result<(), Error> {
-    let (next, failure) = (AtomicUsize::new(0), OnceLock::new());
+    let next = AtomicUsize::new(0);
+    let failure = OnceLock::new();
     let work = || {
         let mut buffer = vec![0; SPAN_SIZE as usize];
         while let Some(job) = jobs
@@ -131,7 +132,9 @@ pub fn snapshot(dir: &RootDir, path: &[u8], entry: &Entry) -> Result<File, Errno
 
 /// Returns the data extents within a range of a sparse file.
 pub fn data_ranges(file: &File, range: Range<u64>) -> Result<Vec<Range<u64>>, Errno> {
-    let (mut extents, mut runs, mut offset) = (Extents { file, current: 0..0 }, Vec::new(), range.start);
+    let mut extents = Extents { file, current: 0..0 };
+    let mut runs = Vec::new();
+    let mut offset = range.start;
     while offset < range.end {
         let start = extents.next_data(offset)?;
         offset = extents.current.end;
@@ -186,7 +189,8 @@ fn read_job(
 
 /// Reads and hashes the blocks whose bit is set in `bits`.
 fn read_span(extents: &mut Extents, start: u64, data: &mut [u8], bits: u64) -> Result<Vec<Hash>, Errno> {
-    let (count, mut hashes) = (data.len().div_ceil(BLOCK_SIZE), Vec::new());
+    let count = data.len().div_ceil(BLOCK_SIZE);
+    let mut hashes = Vec::new();
     while hashes.len() < count {
         let first = hashes.len();
         let wanted = (bits >> first).trailing_ones() as usize;

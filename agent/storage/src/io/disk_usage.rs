@@ -46,7 +46,9 @@ pub async fn measure(dir: &Path, options: Options) -> Result<DirSize, Error> {
     let location = dir.to_path_buf();
     run_cancellable(move |check_cancelled| {
         let dir = open_following_symlinks(&location, "source")?;
-        let (mut bytes, mut entries, mut linked) = (0u64, 0, HashSet::new());
+        let mut bytes = 0u64;
+        let mut entries = 0;
+        let mut linked = HashSet::new();
         let omitted = walk(&dir, options.memory, |path, entry| {
             check_cancelled()?;
             entries += u64::from(!path.is_empty());

@@ -100,7 +100,8 @@ impl Watch {
 
     /// Checks that this kernel reports a buffered write, a direct write, a punched hole and a truncation as expected.
     fn self_test(&self, dir: &RootDir) -> io::Result<()> {
-        let (buffer, flags) = (vec![1; 8192], OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC);
+        let buffer = vec![1; 8192];
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let page = &buffer[buffer.as_ptr().align_offset(4096)..][..4096];
         let open = |more| rustix::fs::openat(dir.root(), ".", flags | more, Mode::RUSR).map(File::from);
         let files = [
@@ -303,7 +304,8 @@ impl Tracer {
     }
 
     fn record(&mut self, event: Event) {
-        let (page_bytes, now) = (self.page_bytes, now());
+        let page_bytes = self.page_bytes;
+        let now = now();
         for files in self.watches.values_mut() {
             match &event {
                 Event::File { inode, change } => files

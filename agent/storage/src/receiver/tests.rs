@@ -13,7 +13,8 @@ use crate::options::Options;
 /// Sends the changes after a symbolic link `up` to the parent and one named `link` to a file there. Returns the receiver's error.
 async fn attack(changes: Vec<(&str, Body)>) -> String {
     let base = tempfile::tempdir().unwrap();
-    let (folder, victim) = (base.path().join("folder"), base.path().join("victim"));
+    let folder = base.path().join("folder");
+    let victim = base.path().join("victim");
     fs::create_dir(&folder).unwrap();
     fs::write(&victim, "safe").unwrap();
     let state = || {

@@ -51,7 +51,8 @@ impl Journal {
         let mut done = range.start;
         for run in runs.into_iter().chain(std::iter::once(range.end..range.end)) {
             if done < run.start {
-                let (offset, length) = (done, run.start - done);
+                let offset = done;
+                let length = run.start - done;
                 self.append(id, Body::Hole(Extent { offset, length }))?;
             }
             for offset in run.clone().step_by(SPAN_SIZE as usize) {

@@ -107,7 +107,8 @@ impl SessionGroup {
     }
 
     fn send_changes(&mut self, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
-        let (start, mut all) = (Instant::now(), PassStats::default());
+        let start = Instant::now();
+        let mut all = PassStats::default();
         self.for_each_session(conn, |session| {
             let pass = session.send_changes(conn, mode)?;
             (all.read, all.sent) = (all.read + pass.read, all.sent + pass.sent);
@@ -120,7 +121,8 @@ impl SessionGroup {
     }
 
     fn live_pass(&mut self, conn: &Connection) -> Result<PassStats, Error> {
-        let (start, pass) = (Instant::now(), self.send_changes(conn, Mode::Live)?);
+        let start = Instant::now();
+        let pass = self.send_changes(conn, Mode::Live)?;
         self.is_current &= pass.sent == 0;
         conn.send(b"", Body::Sync(()))?;
         expect_response(conn, &Body::Synced(()))?;

@@ -54,7 +54,8 @@ fn serve(
     options: Options,
     status: &watch::Sender<StandbyStatus>,
 ) -> Never {
-    let (root, check_cancelled) = (RootDir::open(&layout.0, "target")?, || conn.check());
+    let root = RootDir::open(&layout.0, "target")?;
+    let check_cancelled = || conn.check();
     lock(&root, &check_cancelled)?;
     repair::prepare_for_writing(layout, &check_cancelled)?;
     let files = RootDir::open(&layout.files(), "target")?;
@@ -106,11 +107,13 @@ pub fn handle_message(
 
 /// Sends the names and hashes of one directory to the source. The hashes are computed from the files themselves, so the source also repairs any damage.
 fn send_listing(index: &Index, dir: usize, files: &RootDir, conn: &Connection) -> Result<(), Error> {
-    let (mut numbers, mut contents) = (BTreeMap::new(), Vec::new());
+    let mut numbers = BTreeMap::new();
+    let mut contents = Vec::new();
     for (path, id, file) in index.dir_entries(dir) {
         let next = numbers.len();
         let number = *numbers.entry(id).or_insert(next);
-        let (kind, size) = (file.kind.clone(), file.size);
+        let kind = file.kind.clone();
+        let size = file.size;
         conn.send(
             path,
             Body::ListEntry(ListEntry {

@@ -296,7 +296,8 @@ impl<'a> Store<'a> {
         if self.layout.head()?.is_complete() {
             return remove(&self.layout.numbered("redo", self.layout.head()?.number + 1));
         }
-        let (number, last_id) = (self.head.number + 1, self.last_id);
+        let number = self.head.number + 1;
+        let last_id = self.last_id;
         self.layout.write_index(number, &self.index)?;
         self.layout.write_head(&Head {
             number,

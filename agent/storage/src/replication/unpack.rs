@@ -56,11 +56,9 @@ pub async fn send_back(
     options: Options,
 ) -> Result<(), Error> {
     let send = move |layout: &mut Layout, conn: &Connection| {
-        let (root, outgoing, check_cancelled) = (
-            RootDir::open(&layout.0, "target")?,
-            layout.0.join("outgoing"),
-            || conn.check(),
-        );
+        let root = RootDir::open(&layout.0, "target")?;
+        let outgoing = layout.0.join("outgoing");
+        let check_cancelled = || conn.check();
         lock(&root, &check_cancelled)?;
         remove(&outgoing)?;
         disk::create_dir_all(&outgoing).map_err(file_error("create", &outgoing))?;
@@ -135,7 +133,9 @@ impl Unpacker<'_> {
         at: i64,
         dirs: &[(usize, PathBuf)],
     ) -> Result<State, Error> {
-        let (mut number, mut since, mut rolled_back) = (head.number, head.status.changed_at, BTreeSet::new());
+        let mut number = head.number;
+        let mut since = head.status.changed_at;
+        let mut rolled_back = BTreeSet::new();
         while since > at && number > head.oldest {
             number -= 1;
             let entry = self.layout.history_entry(number)?;

@@ -109,7 +109,8 @@ impl Session {
     }
 
     fn pass(&mut self, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
-        let (start, sent_before) = (Instant::now(), conn.sent());
+        let start = Instant::now();
+        let sent_before = conn.sent();
         let pass = self.send_changes(conn, mode)?;
         conn.send(b"", Body::Sync(()))?;
         expect_response(conn, &Body::Synced(()))?;
@@ -123,7 +124,8 @@ impl Session {
 
     /// Runs a pass without waiting for the target. The session can continue after [`Error::StillWritten`].
     pub fn send_changes(&mut self, conn: &Connection, mode: Mode) -> Result<PassStats, Error> {
-        let (start, sent_before) = (Instant::now(), conn.sent());
+        let start = Instant::now();
+        let sent_before = conn.sent();
         self.progress.send_modify(|progress| {
             *progress = Progress {
                 pass: progress.pass + 1,

@@ -96,7 +96,8 @@ impl Transfer<'_> {
                 {
                     // Without a snapshot, the file is read now. That also reports an error of the file itself.
                     if let Ok(file) = content::snapshot(self.dir, path, entry) {
-                        let (path, entry) = (path.to_vec(), Entry::clone(entry));
+                        let path = path.to_vec();
+                        let entry = Entry::clone(entry);
                         list.push(Snapshot {
                             number,
                             path,
@@ -135,8 +136,10 @@ impl Transfer<'_> {
 
     /// Returns the blocks that the pass has to read, or `None` for the whole file. Also records whether the next pass may rely on the trace.
     fn changed_blocks(&self, file: &mut File, entry: &Entry) -> Option<BlockBitmap> {
-        let (inode, size) = (entry.stamp.inode, entry.stamp.size);
-        let (watched, was_tracked) = (self.changes.get(&inode.number), file.tracked == Some(inode));
+        let inode = entry.stamp.inode;
+        let size = entry.stamp.size;
+        let watched = self.changes.get(&inode.number);
+        let was_tracked = file.tracked == Some(inode);
         // A pass without a sync leaves pages that were dirtied before the watch began. The kernel would not report writes to these pages.
         file.tracked = Some(inode).filter(|_| watched.is_some() && (was_tracked || !self.is_last));
         let since = file.partly_read_since.take();
@@ -185,7 +188,8 @@ impl Transfer<'_> {
 
     /// Returns the numbers of the files that could not be opened any more.
     fn send_contents(&self, replica: &mut Replica, jobs: &[Job]) -> Result<HashSet<usize>, Error> {
-        let (replica, missed) = (Mutex::new(replica), Mutex::new(HashSet::new()));
+        let replica = Mutex::new(replica);
+        let missed = Mutex::new(HashSet::new());
         // While the program runs, leave half of the CPUs to it.
         let threads = threads::max().div_ceil(if self.is_last { 1 } else { 2 });
         content::read(self.dir, jobs, threads, |job, chunk| {

@@ -61,7 +61,8 @@ fn at_time(at: i64) -> Backup {
 }
 
 fn dirs(folder: &Path) -> [VolumeDir; 1] {
-    let (volume, folder) = ("db".to_string(), folder.to_path_buf());
+    let volume = "db".to_string();
+    let folder = folder.to_path_buf();
     [VolumeDir { volume, dir: folder }]
 }
 
@@ -85,7 +86,8 @@ fn backups_are_complete_or_missing() {
 }
 
 fn skep_and_restic_restore_everything(fixture: &Fixture) {
-    let (source, target) = (&fixture.disk.source, &fixture.disk.target);
+    let source = &fixture.disk.source;
+    let target = &fixture.disk.target;
     sh(source, EVERYTHING);
     sh(
         source,
@@ -143,7 +145,8 @@ impl Storage for TruncatingStorage {
 }
 
 fn a_failure_is_named_and_leaves_no_backup(site: &Fixture) {
-    let (source, target) = (&site.disk.source, &site.disk.target);
+    let source = &site.disk.source;
+    let target = &site.disk.target;
     let storage = || Box::new(DirStorage(site.place.clone()));
     let fails = |result: Result<(), Error>, words: &str| {
         let error = result.unwrap_err().to_string();

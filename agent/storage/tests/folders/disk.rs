@@ -50,7 +50,8 @@ impl Disk {
             base.path(),
             &format!("mkdir disk; {script}; mkdir disk/source disk/target"),
         );
-        let (source, target) = (base.path().join("disk/source"), base.path().join("disk/target"));
+        let source = base.path().join("disk/source");
+        let target = base.path().join("disk/target");
         Self {
             _lock: file,
             base,

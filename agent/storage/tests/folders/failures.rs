@@ -48,7 +48,8 @@ async fn a_write_during_the_last_pass_fails_it() {
     // The pass cannot end before the write: the data does not fit into the queues, and only this thread empties them.
     sh(&disk.source, "head -c 60M /dev/urandom > large; echo 1 > small");
     let session = Session::start(&disk).await;
-    let (mut progress, small) = (session.progress.clone(), disk.source.join("small"));
+    let mut progress = session.progress.clone();
+    let small = disk.source.join("small");
     let write = async {
         progress.wait_for(|progress| progress.to_read > 0).await.unwrap();
         fs::write(small, "longer").unwrap();
@@ -83,7 +84,8 @@ async fn a_directory_that_becomes_a_link_does_not_lead_out_of_the_source() {
         &disk.source,
         "mkdir dir ../outside; echo own > dir/file; echo secret > ../outside/file; ln -s ../outside link; mkfifo dir/fifo",
     );
-    let (source, stop) = (disk.source.clone(), std::sync::Arc::new(AtomicBool::new(false)));
+    let source = disk.source.clone();
+    let stop = std::sync::Arc::new(AtomicBool::new(false));
     let swapper = std::thread::spawn({
         let stop = stop.clone();
         let swap = move |a, b| {

@@ -109,7 +109,8 @@ type Round = ([Changes; 3], RoundEnd);
 
 async fn run(disk: &Disk, rounds: Vec<Round>) {
     sh(&disk.source, "rm -rf ./* ../target/* ../expected-*");
-    let (mut pair, mut recovery_points) = (Pair::start(disk).await, Vec::new());
+    let mut pair = Pair::start(disk).await;
+    let mut recovery_points = Vec::new();
     for (at, ([before, late, after], end)) in (1..).zip(rounds) {
         let change = |changes, shift: i64| {
             apply(

@@ -199,10 +199,8 @@ fn find_every_way_to_write(mkfs: &str) {
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped());
             let mut writer = writer.spawn().unwrap();
-            let (mut input, mut output) = (
-                writer.stdin.take().unwrap(),
-                BufReader::new(writer.stdout.take().unwrap()),
-            );
+            let mut input = writer.stdin.take().unwrap();
+            let mut output = BufReader::new(writer.stdout.take().unwrap());
             for (way, at) in steps.into_iter().chain([("mmap", at), ("pass", 0), (last, at)]) {
                 writeln!(input, "{way} {at}").unwrap();
                 assert_eq!(output.read_line(&mut String::new()).unwrap(), 1, "{way}");

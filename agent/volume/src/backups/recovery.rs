@@ -95,8 +95,10 @@ fn describe(id: &str, volumes: &[VolumeRecord], backups: &[Backup], now: Timesta
 /// Describes the result of the import for users, with one line for each volume. `state` is the state after the import.
 pub fn summary(state: &ClusterState, volumes: &[VolumeRecord], now: Timestamp) -> Vec<String> {
     let line = |volume: &VolumeRecord| {
-        let (name, backup) = (&volume.name, volume.backup.as_ref()?);
-        let (id, old) = (backup.short_id(), format_age((now - backup.at) / SECOND));
+        let name = &volume.name;
+        let backup = volume.backup.as_ref()?;
+        let id = backup.short_id();
+        let old = format_age((now - backup.at) / SECOND);
         if state.volumes.contains_key(&volume.id) {
             return Some(format!("{name} of {}: backup {id}, {old} old", volume.hostname));
         }

@@ -109,7 +109,8 @@ impl Steps for Job {
 }
 
 async fn fetch(job: &Job) -> Result<(), VolumeError> {
-    let (requested, mut volumes) = (job.item().job, Vec::new());
+    let requested = job.item().job;
+    let mut volumes = Vec::new();
     job.report_step(if requested.recovery_point.is_some() {
         "fetching the copy"
     } else {
@@ -140,7 +141,9 @@ async fn fetch(job: &Job) -> Result<(), VolumeError> {
 }
 
 async fn swap(job: &Job) -> Result<Vec<String>, VolumeError> {
-    let (requested, store, all_paths) = (job.item().job, &job.store, job.scratch.all_paths()?);
+    let requested = job.item().job;
+    let store = &job.store;
+    let all_paths = job.scratch.all_paths()?;
     for (volume, paths) in requested.volumes.iter().zip(&all_paths) {
         store.ensure_unused(volume, &paths.live).await?;
     }

@@ -30,7 +30,9 @@ pub fn container_name(job_id: &str) -> String {
 }
 
 pub async fn run(job: &Job) -> Result<String, VolumeError> {
-    let (requested, engine, mut volumes) = (job.item().job, &job.store.engine, Vec::new());
+    let requested = job.item().job;
+    let engine = &job.store.engine;
+    let mut volumes = Vec::new();
     let name = container_name(&requested.id);
     engine.remove(&name).await?;
     for volume in requested.volumes {
@@ -139,10 +141,8 @@ fn test_container_body(
     task: ContainerInspectResponse,
     dirs: &[VolumeDir],
 ) -> Result<ContainerCreateBody, VolumeError> {
-    let (config, host) = (
-        task.config.unwrap_or_default(),
-        task.host_config.unwrap_or_default(),
-    );
+    let config = task.config.unwrap_or_default();
+    let host = task.host_config.unwrap_or_default();
     let mounts = host
         .mounts
         .into_iter()
@@ -218,7 +218,8 @@ fn test_mount(mount: Mount, dirs: &[VolumeDir]) -> Result<Option<Mount>, VolumeE
     let may_have_sockets = ["/run", "/var/run"]
         .iter()
         .any(|run| Path::new(&source).starts_with(run) || Path::new(run).starts_with(&source));
-    let (path, is_read_only) = (Path::new(&source), mount.read_only == Some(true));
+    let path = Path::new(&source);
+    let is_read_only = mount.read_only == Some(true);
     Ok(match mount.typ {
         Some(MountType::TMPFS) => Some(mount),
         Some(MountType::BIND) if path.is_file() || path.is_dir() && is_read_only && !may_have_sockets => {

@@ -32,7 +32,8 @@ const MAX_COPY_ATTEMPTS: usize = 3;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn run(job: &Job) -> Result<String, VolumeError> {
-    let (item, volumes) = (job.item(), local_volumes(job).await?);
+    let item = job.item();
+    let volumes = local_volumes(job).await?;
     let mut records = Vec::new();
     for (name, _) in &volumes {
         records.push(verify(&job.store, &job.context, name).await?);
@@ -102,7 +103,8 @@ pub async fn run(job: &Job) -> Result<String, VolumeError> {
 
 /// The job's volumes with their data directories. Volumes whose data is elsewhere, such as on NFS, are omitted.
 async fn local_volumes(job: &Job) -> Result<Vec<(String, PathBuf)>, VolumeError> {
-    let (store, mut volumes) = (&job.store, Vec::new());
+    let store = &job.store;
+    let mut volumes = Vec::new();
     for volume in job.item().job.volumes {
         let found = store.find_readable(&volume).await?;
         let found = found.ok_or_else(|| VolumeError::permanent(format!("there is no volume {volume}")))?;
@@ -168,7 +170,9 @@ async fn copy(
         is_durable: false,
         ..Options::default()
     };
-    let (mut starts, mut receivers, mut counters) = (Vec::new(), Vec::new(), Vec::new());
+    let mut starts = Vec::new();
+    let mut receivers = Vec::new();
+    let mut counters = Vec::new();
     for ((volume, live), dir) in volumes.iter().zip(dirs) {
         let ((near, far), (progress, counter)) =
             (tokio::io::duplex(1 << 20), watch::channel(Progress::default()));
@@ -255,10 +259,8 @@ fn max_safe_freeze(check: &HealthConfig) -> Option<Duration> {
             .and_then(|value| u64::try_from(value).ok())
             .filter(|value| *value > 0)
     };
-    let (interval, retries) = (
-        positive(check.interval).unwrap_or(30_000_000_000),
-        positive(check.retries).unwrap_or(3),
-    );
+    let interval = positive(check.interval).unwrap_or(30_000_000_000);
+    let retries = positive(check.retries).unwrap_or(3);
     is_on.then(|| Duration::from_nanos(interval.saturating_mul(retries - 1)).max(MIN_PAUSE_LIMIT))
 }
 

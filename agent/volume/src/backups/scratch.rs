@@ -103,7 +103,8 @@ impl Scratch {
             let parent = paths.work.parent().unwrap_or(&paths.work);
             fs::create_dir_all(parent).on_file("create", parent)?;
             disk::create_dir_all(&paths.incoming_dir()).on_file("create", paths.incoming_dir())?;
-            let (folder, volume) = (transfer_path(volume, &paths.incoming_dir())?, volume.clone());
+            let folder = transfer_path(volume, &paths.incoming_dir())?;
+            let volume = volume.clone();
             Ok(VolumeDir { volume, dir: folder })
         };
         let all_paths = self.all_paths()?;

@@ -32,7 +32,8 @@ async fn handle(channel: &mut Channel) -> Result<(), Error> {
     let WorkRequest { repository, work } = channel.request().await?;
     let repository = RepositoryAssignment::decode(repository.as_slice())
         .map_err(|error| Error::Backup(error.to_string()))?;
-    let (activity, runtime) = (Arc::new(Activity::default()), Handle::current());
+    let activity = Arc::new(Activity::default());
+    let runtime = Handle::current();
     let counters = activity.clone();
     let mut working = std::pin::pin!(blocking(move || perform(&repository, work, activity, runtime)));
     let mut steps = 0;

@@ -303,7 +303,8 @@ mod tests {
                 (false, Ok(false))
             );
 
-            let (given_up, busy) = (begin("given-up").await, begin("busy").await);
+            let given_up = begin("given-up").await;
+            let busy = begin("busy").await;
             let lock = preparer.lock_for(&busy);
             let held = lock.lock().await;
             drop(NotifyOnDrop(&preparer.download_ended));

@@ -85,10 +85,8 @@ impl<H: Host> Watchdog<'_, H> {
             sleep(TICK_INTERVAL).await;
             let armed = |(id, client): (&String, &LeaseClient)| Some((id.clone(), client.armed()?));
             let armed: Epochs = self.clients.borrow().iter().filter_map(armed).collect();
-            let (files, new) = (
-                self.files.clone(),
-                Some(armed.clone()).filter(|armed| *armed != stored && !armed.is_empty()),
-            );
+            let files = self.files.clone();
+            let new = Some(armed.clone()).filter(|armed| *armed != stored && !armed.is_empty());
             let (written, config) =
                 blocking(move || (new.map(|new| files.write_armed(&new)), files.config())).await;
             match written {
@@ -109,7 +107,8 @@ impl<H: Host> Watchdog<'_, H> {
     async fn discover_containers(&self) -> anyhow::Result<()> {
         let mut searched: Option<(Instant, WatchdogConfig)> = None;
         loop {
-            let (config, now) = (self.config.borrow().clone(), self.host.now()?);
+            let config = self.config.borrow().clone();
+            let now = self.host.now()?;
             let is_healthy = |client: &LeaseClient| {
                 let is_renewed = client.renewed_at().is_some_and(|at| now < at + 5 * TICK_INTERVAL);
                 client.verdict(now) == Verdict::Run && (is_renewed || client.armed().is_none())
@@ -141,7 +140,8 @@ impl<H: Host> Watchdog<'_, H> {
 
     /// Ends when no lease is left.
     async fn enforce(&self, mut state: WatchdogState) -> anyhow::Result<()> {
-        let (mut ticks, mut packet) = (interval(TICK_INTERVAL), [0; MAX_PACKET_BYTES]);
+        let mut ticks = interval(TICK_INTERVAL);
+        let mut packet = [0; MAX_PACKET_BYTES];
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -198,7 +198,8 @@ impl<H: Host> Watchdog<'_, H> {
                 .cloned()
                 .collect()
         };
-        let (frozen, to_kill) = (with(Verdict::Freeze), with(Verdict::Kill));
+        let frozen = with(Verdict::Freeze);
+        let to_kill = with(Verdict::Kill);
         let expiring = clients.iter().filter(|(_, client)| client.is_expiring(now));
         let expiring = expiring
             .map(|(id, client)| (id.clone(), client.item().terms.epoch))

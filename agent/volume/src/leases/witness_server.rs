@@ -62,7 +62,8 @@ pub async fn run(context: &NodeContext, votes: VoteFile) {
 async fn serve(context: &NodeContext, votes: &VoteFile) -> anyhow::Result<()> {
     let path = votes.0.clone();
     let stored: Epochs = blocking(move || read(&path)).await?;
-    let (socket, start) = (bind(context.address.parse()?).await?, Instant::now());
+    let socket = bind(context.address.parse()?).await?;
+    let start = Instant::now();
     let witness = Mutex::new(Witness::new(context.node_id.clone(), stored.clone()));
     let store = |epochs: Epochs| {
         let path = votes.0.clone();
@@ -154,7 +155,8 @@ async fn vote<S, R>(
             !item.is_reported && !item.is_lost && stored.get(&item.terms.id) == Some(&item.terms.epoch)
         };
         for item in witnessed(&now.items).filter(is_new) {
-            let (id, epoch) = (item.terms.id.clone(), item.terms.epoch);
+            let id = item.terms.id.clone();
+            let epoch = item.terms.epoch;
             tracing::info!(id, volumes = ?item.terms.volumes, "voting that the lease of a silent node has run out");
             let silence = witness
                 .lock()

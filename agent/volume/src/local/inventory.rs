@@ -30,7 +30,8 @@ pub async fn handle_get(store: &Store, names: &str) -> InventoryResponse {
 
 async fn collect_inventory(store: &Store, names: &str) -> Result<Inventory, VolumeError> {
     let deadline = Instant::now() + MEASURE_TIMEOUT;
-    let (mut inventory, mut present) = (Inventory::default(), Vec::new());
+    let mut inventory = Inventory::default();
+    let mut present = Vec::new();
     let new_volumes = store.engine.info().await?.data_root.join("volumes");
     for name in names.split(',') {
         if name == ALL_VOLUMES {

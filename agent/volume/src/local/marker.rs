@@ -117,7 +117,8 @@ mod tests {
     #[test]
     fn markers_are_found_outside_of_the_data() {
         let dir = tempfile::tempdir().unwrap();
-        let (root, folder) = (dir.path().join("docker"), dir.path().join("srv/db"));
+        let root = dir.path().join("docker");
+        let folder = dir.path().join("srv/db");
         let name = folder.to_str().unwrap();
         let markers = [
             marked(name, &folder),

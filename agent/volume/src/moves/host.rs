@@ -73,7 +73,8 @@ impl Source for Host {
 
     async fn connect(&self) -> Result<Vec<Sender>, VolumeError> {
         let item = self.item();
-        let (mut senders, mut session_progress) = (Vec::new(), SessionProgress::default());
+        let mut senders = Vec::new();
+        let mut session_progress = SessionProgress::default();
         for (number, volume) in item.volumes.iter().enumerate() {
             let found = self.store.find_movable(volume).await?;
             let found =
@@ -167,7 +168,8 @@ impl Target for Host {
     type Connection = Connection;
 
     async fn prepare(&self) -> Result<(), VolumeError> {
-        let (item, engine) = (self.item(), &self.store.engine);
+        let item = self.item();
+        let engine = &self.store.engine;
         let arrives = |path: &str| item.volumes.iter().any(|dir| is_within(path, dir));
         for path in item.needed_paths.iter().filter(|path| !arrives(path)) {
             if !in_place(|| exists(Path::new(path)))? {

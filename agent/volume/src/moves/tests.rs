@@ -121,8 +121,10 @@ impl Participant {
             volumes: vec!["a".into(), "b".into()],
             ..MoveAssignment::default()
         });
-        let (script, status) = (Arc::new(script), watch::Sender::default());
-        let (host, reported) = (script.clone(), status.clone());
+        let script = Arc::new(script);
+        let status = watch::Sender::default();
+        let host = script.clone();
+        let reported = status.clone();
         tokio::spawn(async move {
             match is_source {
                 true => source::run(&*host, seen, &reported).await,
@@ -274,7 +276,8 @@ async fn the_target_installs_only_when_the_newest_session_of_each_volume_has_fin
     let old = participant.arrive(1);
     participant.steps().await;
     // The source has restarted. Its new session may change the first volume again.
-    let (first, second) = (participant.arrive(0), participant.arrive(1));
+    let first = participant.arrive(0);
+    let second = participant.arrive(1);
     participant.steps().await;
     assert!(old.is_closed());
     second.send(Ok(())).unwrap();

@@ -78,7 +78,8 @@ impl RoundRunner {
         let freezer_files = freezer_files_of(&writers)?;
         // A replicator cannot be cancelled, so the capture goes on after the containers were thawed.
         let mut capture = std::pin::pin!(session.replicator.capture());
-        let (mut at, mut captured) = (0, None);
+        let mut at = 0;
+        let mut captured = None;
         let work = async {
             at = self.clock.now();
             captured = Some(capture.as_mut().await);
@@ -108,7 +109,9 @@ impl Source for RoundRunner {
     type Session = Session;
 
     async fn connect(&self) -> Result<(Session, bool), VolumeError> {
-        let (item, mut live, mut dirs) = (self.item.borrow().clone(), Vec::new(), Vec::new());
+        let item = self.item.borrow().clone();
+        let mut live = Vec::new();
+        let mut dirs = Vec::new();
         let mut handshake = handshake(
             &self.store,
             &item,
@@ -135,7 +138,8 @@ impl Source for RoundRunner {
             markers.push(marker);
             live.push(found.live);
         }
-        let (port, mut is_relayed) = (item.port.unwrap_or(0), false);
+        let port = item.port.unwrap_or(0);
+        let mut is_relayed = false;
         let mut stream = dial(&self.context, &item.peer, port, &handshake, &mut is_relayed).await?;
         // A replication keeps its connection for months, so a relayed one is dialed again. The direct attempt may have failed only because the standby node was still starting.
         if std::mem::take(&mut is_relayed) {
@@ -156,7 +160,8 @@ impl Source for RoundRunner {
     }
 
     async fn run_round(&self, session: &mut Session) -> Result<RoundOutcome, VolumeError> {
-        let (at, pause_ms) = (self.clock.now(), session.pause_ms);
+        let at = self.clock.now();
+        let pause_ms = session.pause_ms;
         let (pass, is_current) = session.replicator.catch_up().await?;
         ensure_complete(&[pass])?;
         let commit = match is_current {

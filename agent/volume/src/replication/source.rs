@@ -179,7 +179,9 @@ mod tests {
         script: Vec<(u64, Result<RoundOutcome, VolumeError>)>,
         changes: &[Change],
     ) -> (String, String) {
-        let (start, script, log) = (Instant::now(), Mutex::new(script.into()), Mutex::default());
+        let start = Instant::now();
+        let script = Mutex::new(script.into());
+        let log = Mutex::default();
         let host = Scripted { start, script, log };
         let item = watch::Sender::new(ReplicationAssignment {
             interval: 60 * SECOND,
@@ -230,10 +232,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn connections_come_ever_more_slowly_until_a_round_succeeds() {
-        let (full, broken) = (
-            || (0, Err(VolumeError::permanent("full"))),
-            || (0, Err(VolumeError::transient("broken"))),
-        );
+        let full = || (0, Err(VolumeError::permanent("full")));
+        let broken = || (0, Err(VolumeError::transient("broken")));
         let (log, error) = play(vec![full(), full(), (0, Ok(RoundOutcome::Done)), broken()], &[]).await;
         let expected =
             "connect 0, round 0, connect 10, round 10, connect 30, round 30, round 90, connect 91, round 91";

@@ -63,7 +63,8 @@ impl StandbyStore {
     ) -> Result<(PathBuf, Options), VolumeError> {
         let dir = self.root().await?.join(&handshake.id);
         self.store.ensure_same_users(handshake.root_uid)?;
-        let (location, handshake_path) = (dir.join("copy"), dir.join("handshake"));
+        let location = dir.join("copy");
+        let handshake_path = dir.join("handshake");
         in_place(|| {
             disk::create_dir_all(&location).on_file("create", &location)?;
             if handshake.recovery_point.is_none() {
@@ -72,14 +73,13 @@ impl StandbyStore {
                     .on_file("write", &handshake_path)?;
             }
             // Replication stops before the disk counts as nearly full, because the node's own tasks have priority.
-            let (defaults, disk_space) = (Options::default(), skep_storage::disk_space(&location)?);
+            let defaults = Options::default();
+            let disk_space = skep_storage::disk_space(&location)?;
             let keep_free = DISK_MIN_FREE_BYTES
                 .min(disk_space.total / DISK_FREE_DIVISOR)
                 .max(defaults.keep_free);
-            let (needed, spare) = (
-                handshake.bytes.saturating_sub(state.bytes),
-                disk_space.available(keep_free),
-            );
+            let needed = handshake.bytes.saturating_sub(state.bytes);
+            let spare = disk_space.available(keep_free);
             if state.at == 0 && needed > spare {
                 let [needed, spare] = [needed, spare].map(|bytes| bytes >> 20);
                 return Err(VolumeError::permanent(format!(
@@ -104,7 +104,8 @@ impl StandbyStore {
 
     /// For a failover: puts a standby's newest recovery point where a move receives its volumes. Idempotent.
     pub async fn unpack(&self, id: &str, item: &MoveAssignment) -> Result<(), VolumeError> {
-        let (dir, mut dirs) = (self.root().await?.join(id), Vec::new());
+        let dir = self.root().await?.join(id);
+        let mut dirs = Vec::new();
         let handshake = in_place(|| stored_handshake(&dir))?;
         self.store.ensure_same_users(handshake.root_uid)?;
         let mut labels = handshake.volumes.into_iter();
@@ -113,7 +114,8 @@ impl StandbyStore {
                 .store
                 .create_incoming(item, volume, labels.next().unwrap_or_default().labels)
                 .await?;
-            let (volume, emptied) = (volume.clone(), incoming.clone());
+            let volume = volume.clone();
+            let emptied = incoming.clone();
             blocking(move || disk::remove_dir_all(&emptied).and_then(|()| disk::create_dir_all(&emptied)))
                 .await
                 .on_file("empty", &incoming)?;

@@ -56,7 +56,8 @@ impl Listener {
     pub async fn open(&self, id: String) -> (u16, mpsc::Receiver<AcceptedConnection>) {
         let (arrivals, connections) = mpsc::channel(1);
         self.waiters.lock().insert(id, arrivals.clone());
-        let (listening, waiting) = (self.listen().await, self.waiters.clone());
+        let listening = self.listen().await;
+        let waiting = self.waiters.clone();
         let port = listening.port;
         tokio::spawn(async move {
             arrivals.closed().await;

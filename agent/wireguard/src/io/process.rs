@@ -90,7 +90,8 @@ fn serve(listener: &UnixListener, client: &UapiClient) {
 
 fn drop_privileges() -> nix::Result<()> {
     if Uid::effective().is_root() {
-        let (user, group) = (Uid::from_raw(NOBODY), Gid::from_raw(NOBODY));
+        let user = Uid::from_raw(NOBODY);
+        let group = Gid::from_raw(NOBODY);
         setgroups(&[])?;
         setresgid(group, group, group)?;
         setresuid(user, user, user)?;

@@ -68,7 +68,8 @@ pub fn build_snapshot(input: &SnapshotInput, before: Option<(&SnapshotInput, &Sn
     let subnets = Subnets::from_state(state);
     let tasks = visible_tasks(state);
     let previous = |objects: fn(&Snapshot) -> &Objects| before.map(|(_, snapshot)| objects(snapshot));
-    let (old_nodes, old_tasks) = (previous(|old| &old.nodes), previous(|old| &old.tasks));
+    let old_nodes = previous(|old| &old.nodes);
+    let old_tasks = previous(|old| &old.tasks);
     Snapshot {
         swarm: encode_or_reuse(
             before.map(|(_, old)| &old.swarm),

@@ -123,7 +123,8 @@ mod tests {
 
     #[test]
     fn what_an_old_engine_leaves_out_is_told() {
-        let (old, new) = (ApiVersion::parse("1.41").unwrap(), UNIQUE_NETWORK_NAMES);
+        let old = ApiVersion::parse("1.41").unwrap();
+        let new = UNIQUE_NETWORK_NAMES;
         let body = json!({"HostConfig": {"Annotations": {}}, "Healthcheck": {"StartInterval": 0}});
         assert_eq!(unsupported_option(&body, old), None);
         let body = json!({"Healthcheck": {"StartInterval": 5}});

@@ -70,7 +70,8 @@ pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Ev
     events.extend(diff("node", &old.nodes, &new.nodes, now, &node));
     events.extend(diff("service", &old.services, &new.services, now, &service));
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
-        let (old, new) = (old.payloads(kind), new.payloads(kind));
+        let old = old.payloads(kind);
+        let new = new.payloads(kind);
         events.extend(diff(kind.as_str(), old, new, now, &payload));
     }
     events
@@ -246,11 +247,9 @@ mod tests {
                 .map(|event| format!("{} {} {:?}", event.kind, event.action, event.attributes))
                 .collect::<Vec<_>>()
         };
-        let (none, one, two) = (
-            state(None),
-            state(Some(web(1, None))),
-            state(Some(web(2, Some("updating")))),
-        );
+        let none = state(None);
+        let one = state(Some(web(1, None)));
+        let two = state(Some(web(2, Some("updating"))));
         assert_eq!(told(&none, &one), [r#"service create {"name": "web"}"#]);
         assert_eq!(
             told(&one, &two),

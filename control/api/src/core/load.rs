@@ -51,7 +51,8 @@ pub fn delta_event(old: &Load, new: &Load) -> String {
 }
 
 fn node(old: &NodeUsageStats, new: &NodeUsageStats, seconds: f64) -> Value {
-    let (old, host) = (&old.host, &new.host);
+    let old = &old.host;
+    let host = &new.host;
     let disks = host.disks.iter().map(|(dir, disk)| {
         let used = disk.size.saturating_sub(disk.available);
         (

@@ -152,7 +152,8 @@ fn choose_target(
     let idle = idle
         .filter(|_| group.services().is_empty())
         .map(|(_, to)| to.as_str());
-    let (mut reasons, mut fitting) = (Vec::new(), Vec::new());
+    let mut reasons = Vec::new();
+    let mut fitting = Vec::new();
     for target in targets
         .iter_mut()
         .filter(|target| selection.to.or(idle).is_none_or(|to| to == target.node.id))
@@ -228,7 +229,8 @@ fn space_after(
             .get(volume)
             .and_then(|held| held.bytes)
             .unwrap_or(0);
-        let (needs, has) = (bytes.div_ceil(1 << 20), *free >> 20);
+        let needs = bytes.div_ceil(1 << 20);
+        let has = *free >> 20;
         let lacks = || format!("{name} has no room: {volume} needs {needs} MiB, and {has} MiB are available");
         *free = free.checked_sub(bytes).ok_or_else(lacks)?;
     }
@@ -285,10 +287,8 @@ pub fn rows(state: &ClusterState) -> Vec<MoveRow> {
 }
 
 fn row(state: &ClusterState, volume_move: &VolumeMove) -> MoveRow {
-    let (from, to) = (
-        state.name_of_node(&volume_move.from),
-        state.name_of_node(&volume_move.to),
-    );
+    let from = state.name_of_node(&volume_move.from);
+    let to = state.name_of_node(&volume_move.to);
     let kept = [(from, &volume_move.source), (to, &volume_move.target)].into_iter();
     let kept = kept.flat_map(|(node, side)| {
         side.retained.iter().map(move |name| RetainedVolume {
@@ -370,7 +370,8 @@ fn starting_tasks(state: &ClusterState, volume_move: &VolumeMove) -> Vec<String>
         is_starting && task.volume_node == *node_id && local::uses(state, task, &volume_move.volumes)
     });
     let text = tasks.map(|task| {
-        let (word, err) = (task.status.state().as_str(), &task.status.err);
+        let word = task.status.state().as_str();
+        let err = &task.status.err;
         format!("{}.{}: {word} {err}", task.service.name, task.slot)
             .trim_end()
             .to_string()
@@ -406,7 +407,9 @@ mod tests {
             id: id.to_string(),
             ..Node::default()
         };
-        let (from, small, large) = (node("n1"), node("n2"), node("n3"));
+        let from = node("n1");
+        let small = node("n2");
+        let large = node("n3");
         let mut state = ClusterState::default();
         state
             .nodes

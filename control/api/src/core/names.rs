@@ -17,7 +17,8 @@ pub fn generate(seed: u64, is_taken: impl Fn(&str) -> bool) -> String {
     loop {
         for step in 0..pairs {
             let pair = ((start + step) % pairs) as usize;
-            let (adjective, surname) = (ADJECTIVES[pair / SURNAMES.len()], SURNAMES[pair % SURNAMES.len()]);
+            let adjective = ADJECTIVES[pair / SURNAMES.len()];
+            let surname = SURNAMES[pair % SURNAMES.len()];
             let name = match number {
                 0 => format!("{adjective}_{surname}"),
                 _ => format!("{adjective}_{surname}{number}"),

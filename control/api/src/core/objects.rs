@@ -80,10 +80,8 @@ mod tests {
     fn only_differences_are_written() {
         let set =
             |pairs: &[(&str, u32)]| encode_objects(None, pairs.iter().map(|(id, value)| (*id, json!(value))));
-        let (old, new) = (
-            set(&[("a", 1), ("b", 2), ("gone", 3)]),
-            set(&[("a", 1), ("b", 5), ("\"", 6)]),
-        );
+        let old = set(&[("a", 1), ("b", 2), ("gone", 3)]);
+        let new = set(&[("a", 1), ("b", 5), ("\"", 6)]);
         let mut text = String::from("{");
         push_changes(&mut text, "none", &old, &old);
         push_changes(&mut text, "some", &old, &new);

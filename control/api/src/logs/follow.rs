@@ -36,7 +36,8 @@ enum Action {
 
 /// Waits until the container has started, because before that the Engine ends the log at once. Gives up on the log of an ended task whose node is down.
 fn next_action(state: &ClusterState, task: &Task) -> Action {
-    let (has_container, is_over) = (task.status.container.is_some(), has_ended(task));
+    let has_container = task.status.container.is_some();
+    let is_over = has_ended(task);
     let has_begun = is_over || task.status.state() >= TaskState::Starting;
     match (has_container && has_begun, state.may_run(&task.node_id)) {
         (true, true) => Action::Read,
@@ -234,7 +235,8 @@ mod tests {
                 ..ClusterState::default()
             }
         };
-        let (up, down) = (state(NodeState::Ready), state(NodeState::Down));
+        let up = state(NodeState::Ready);
+        let down = state(NodeState::Down);
         let at = |task: Task| (next_action(&up, &task), next_action(&down, &task));
         // A replacement that waits for the restart delay has a container already.
         assert_eq!(at(task(TaskState::Ready, true)), (Action::Wait, Action::Wait));

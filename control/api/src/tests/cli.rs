@@ -20,10 +20,8 @@ pub async fn docker(served: &TestServer, arguments: &[&str]) -> Result<String, S
         .output();
     let output = timeout(Duration::from_secs(60), output).await.unwrap();
     let output = output.expect("the docker CLI is needed: `cargo xtask setup` installs it");
-    let (out, error) = (
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr),
-    );
+    let out = String::from_utf8_lossy(&output.stdout);
+    let error = String::from_utf8_lossy(&output.stderr);
     if output.status.success() {
         Ok(out.into_owned())
     } else {

@@ -117,7 +117,8 @@ async fn ping_answers_without_an_engine() {
 #[skep_sim_kernel::test]
 async fn a_container_gets_its_place_from_the_swarm() {
     let served = manager().await;
-    let (app, other) = (served.network("app").await, served.network("other").await);
+    let app = served.network("app").await;
+    let other = served.network("other").await;
     served.engine.respond_with(
         "POST /containers/create",
         201,

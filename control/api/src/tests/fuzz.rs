@@ -94,7 +94,8 @@ async fn run(first: &World, input: &[u8]) {
 async fn send(served: &TestServer, line: &[u8]) -> Option<StatusCode> {
     let before = served.swarm.state();
     let mut parts = line.splitn(3, |byte| *byte == b' ');
-    let (method, target) = (parts.next()?, std::str::from_utf8(parts.next()?).ok()?);
+    let method = parts.next()?;
+    let target = std::str::from_utf8(parts.next()?).ok()?;
     let target = target.replace("NOW", &version(&before, target).to_string());
     let body = Bytes::copy_from_slice(parts.next().unwrap_or_default());
     let request = Request::builder()

@@ -73,7 +73,8 @@ impl<'a> NodeClient<'a> {
 
     /// Fetches the node's inventory of these volumes.
     pub async fn inventory(&self, node: &Node, names: &[String]) -> Result<Inventory, ApiError> {
-        let (name, names) = (node_name(node), names.join(","));
+        let name = node_name(node);
+        let names = names.join(",");
         if node.state() == NodeState::Down {
             let text = format!(
                 "{name} is down: {}",
@@ -214,7 +215,8 @@ impl<'a> NodeClient<'a> {
             .collect()
             .await;
         responses.sort_by_key(|(node, _)| node_name(node));
-        let (mut found, mut unreachable) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut unreachable = Vec::new();
         for (node, response) in responses {
             match response {
                 Some((StatusCode::OK, body)) => {

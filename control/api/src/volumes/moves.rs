@@ -165,10 +165,8 @@ fn revalidate(state: &ClusterState, proposal: Proposal) -> Result<StartMoves, Ap
     let users = VolumeUsers::on_node(state, &from.id);
     let mut moves = Vec::new();
     for proposed in proposal.moves {
-        let (group, to) = (
-            users.group(&proposed.volumes),
-            find::node(state, &proposed.to_id)?,
-        );
+        let group = users.group(&proposed.volumes);
+        let to = find::node(state, &proposed.to_id)?;
         if !group.volumes.iter().eq(&proposed.volumes) {
             return Err(conflict(
                 "the services have changed: run the command again".to_string(),

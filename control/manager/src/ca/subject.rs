@@ -57,7 +57,10 @@ fn single_value<'a>(mut values: impl Iterator<Item = &'a AttributeTypeAndValue<'
 fn parse_serial_number(text: &str) -> Option<(LogPosition, u64, i64)> {
     let mut parts = text.split('.');
     let mut number = || parts.next()?.parse::<u64>().ok();
-    let (generation, index, raft_id, issued) = (number()?, number()?, number()?, number()?);
+    let generation = number()?;
+    let index = number()?;
+    let raft_id = number()?;
+    let issued = number()?;
     let is_exhausted = parts.next().is_none();
     let since = LogPosition { generation, index };
     is_exhausted.then_some((since, raft_id, i64::try_from(issued).ok()?))

@@ -54,7 +54,8 @@ fn search_fuzz_rpc() {
 }
 
 fn start() -> Run {
-    let (first, authority) = (World::new(), Authority::generate().unwrap());
+    let first = World::new();
+    let authority = Authority::generate().unwrap();
     Box::new(move |input| {
         let Ok(Calls { calls }) = Calls::decode(input) else {
             return;

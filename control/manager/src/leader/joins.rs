@@ -147,7 +147,8 @@ impl Joins {
 
     async fn add(&self, node: &Node, member: &Member) -> Result<JoinStatus, MemberError> {
         self.check_still_manager(node)?;
-        let (raft_id, term) = (node.raft_id, self.group.term());
+        let raft_id = node.raft_id;
+        let term = self.group.term();
         let elapsed = self.attempts.record_request(raft_id, term);
         self.register_member(node, member).await?;
         if timeout(CATCH_UP_WAIT, wait_caught_up(&self.group, raft_id)).await == Ok(true) {
@@ -236,7 +237,8 @@ impl Joins {
 
     /// Undoes the joins of managers that have stopped sending requests. Their nodes stay, because a crashed manager resumes its join when it is back. [`super::stale_joins`] removes the nodes that never return.
     pub(super) async fn undo_abandoned(&self) -> Result<(), MemberError> {
-        let (membership, voters) = (self.group.membership(), self.members.voters());
+        let membership = self.group.membership();
+        let voters = self.members.voters();
         let state = self.group.state().borrow().clone();
         for node in state.nodes.values() {
             let is_listed = membership.get_node(&node.raft_id).is_some();

@@ -39,7 +39,8 @@ fn next_state(state: NodeState, reported: Option<ReportedState>, is_overdue: boo
 
 /// Runs while this manager leads.
 pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
-    let (mut stalls, mut late_nodes) = (StallTracker::new(Instant::now()), LateNodes::default());
+    let mut stalls = StallTracker::new(Instant::now());
+    let mut late_nodes = LateNodes::default();
     for tick in 0_usize.. {
         tokio::time::sleep(TICK_INTERVAL).await;
         // If this manager pauses after this line, the pause does not count against any node.

@@ -49,7 +49,8 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
                 tracing::warn!(rounds, "the planners find no end");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            let (before, own) = (current.index, changes.len() as u64);
+            let before = current.index;
+            let own = changes.len() as u64;
             match commit(&*log, changes).await {
                 Ok(()) => skip_cache.record(current, &plan),
                 Err(error) => {

@@ -240,7 +240,8 @@ mod tests {
     async fn a_caller_that_gives_up_takes_only_its_own_command_along() {
         let batcher = Batcher::new(Scripted::default());
         let under_way = write(&batcher, 1, 0).await;
-        let (kept, waiting) = (write(&batcher, 2, 0).await, write(&batcher, 3, 0).await);
+        let kept = write(&batcher, 2, 0).await;
+        let waiting = write(&batcher, 3, 0).await;
         under_way.abort();
         waiting.abort();
         assert_eq!(kept.await.unwrap(), Ok(vec![2]));

@@ -21,7 +21,8 @@ fn match_index(group: &Group, raft_id: u64) -> Option<u64> {
 pub async fn wait_caught_up(group: &Group, raft_id: u64) -> bool {
     let mut metrics = group.raft().metrics();
     loop {
-        let (began, goal) = (Instant::now(), group.history().last().map(|last| last.index));
+        let began = Instant::now();
+        let goal = group.history().last().map(|last| last.index);
         while match_index(group, raft_id) < goal {
             if metrics.changed().await.is_err() {
                 return false;

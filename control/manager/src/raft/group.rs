@@ -84,7 +84,8 @@ impl Group {
     ) -> Result<Arc<Group>, GroupError> {
         let (log, machine, high_water_mark, lease) =
             store.open(directory, cluster_id, node_id, raft_id).await?;
-        let (state, halt) = (machine.subscribe(), log.halt());
+        let state = machine.subscribe();
+        let halt = log.halt();
         let history = History::new(high_water_mark, &machine, log.weak_reader());
         let config = Arc::new(config().map_err(GroupError::Config)?);
         let raft = Raft::new(raft_id, config, peers.clone(), log, machine)

@@ -115,7 +115,8 @@ pub fn pre_vote(group: &Group, raft_id: u64, request: PreVoteRequest) -> PreVote
     let lease = group.lease();
     // A candidate must not begin an election in which this member would refuse its vote.
     let refuses = request.candidate.is_some() && lease.is_bound(LEASE);
-    let (hears_leader, last) = (group.has_leader_contact() || refuses, group.last_log_id());
+    let hears_leader = group.has_leader_contact() || refuses;
+    let last = group.last_log_id();
     if let Some(candidate) = request.candidate
         && !hears_leader
     {

@@ -87,7 +87,8 @@ mod tests {
     fn only_answers_to_pulses_after_the_question_count() {
         let rounds = Rounds::default();
         let earlier = rounds.begin(4);
-        let (asked, shared) = (rounds.request(4), rounds.request(4));
+        let asked = rounds.request(4);
+        let shared = rounds.request(4);
         assert_eq!(asked, shared);
         rounds.record_ack(2, earlier);
         assert!(rounds.acked_members(asked).is_empty());

@@ -84,7 +84,8 @@ pub enum HighWaterMarkError {
 impl Rollback {
     /// Returns the notice for users. `last` is the current end of the log.
     pub fn message(&self, last: Option<LogId>) -> String {
-        let (had, has) = (self.acked_index, self.stored_index);
+        let had = self.acked_index;
+        let has = self.stored_index;
         let begin = format!(
             "the disk of this manager was set back: its data ended with entry {has} of the swarm's log, and it had confirmed entry {had}"
         );

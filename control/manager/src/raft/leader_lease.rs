@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_leader_that_was_given_up_is_heard_no_more() {
-        let (hearing, lease) = (LeaderLease::default(), Duration::from_secs(3600));
+        let hearing = LeaderLease::default();
+        let lease = Duration::from_secs(3600);
         assert!(hearing.record_contact(2));
         assert!(!hearing.try_release(3, lease) && !hearing.try_begin_campaign(lease));
         assert!(hearing.record_contact(2), "the refusal changed nothing");

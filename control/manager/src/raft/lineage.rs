@@ -131,7 +131,8 @@ mod tests {
                 let steps = common.iter().chain(tail);
                 steps.scan(0, |term, step| { *term += step / 2; Some(*term) }).collect::<Vec<u64>>()
             };
-            let (own, theirs) = (rising(&own), rising(&theirs));
+            let own = rising(&own);
+            let theirs = rising(&theirs);
             let expected = own.iter().zip(&theirs).position(|(a, b)| a != b).map(|at| at as u64);
             prop_assert_eq!(lineage(&own).first_difference(&lineage(&theirs)), expected);
         }

@@ -162,7 +162,8 @@ impl Peers {
 
     /// Asks a member whether it has a leader, without starting an election. Returns `None` if it does not respond in time.
     pub async fn query_status(&self, member: &Member, deadline: Duration) -> Option<wire::PreVoteResponse> {
-        let (mut client, request) = (self.raft(member).ok()?, wire::PreVoteRequest::default());
+        let mut client = self.raft(member).ok()?;
+        let request = wire::PreVoteRequest::default();
         let reply = call_with_timeout(deadline, request, |request| client.pre_vote(request));
         reply.await.ok()
     }
@@ -174,7 +175,8 @@ impl Peers {
         leaving: Option<u64>,
         deadline: Duration,
     ) -> Option<wire::HealthResponse> {
-        let (mut client, request) = (self.control(member).ok()?, wire::HealthRequest { leaving });
+        let mut client = self.control(member).ok()?;
+        let request = wire::HealthRequest { leaving };
         let reply = call_with_timeout(deadline, request, |request| client.health(request));
         reply.await.ok()
     }
@@ -393,7 +395,8 @@ impl RaftNetwork<TypeConfig> for Connection {
             data: Vec::new(),
             to: self.target,
         };
-        let (peers, target) = (self.peers.clone(), self.target);
+        let peers = self.peers.clone();
+        let target = self.target;
         // The connection polls for the next chunk only when the member's flow control allows it.
         let rest = stream::iter((0..data.len()).step_by(SNAPSHOT_CHUNK_SIZE)).map(move |start| {
             peers

@@ -210,7 +210,8 @@ impl Proposer {
             let present = self.heartbeats.reachable_for_removal(leaving).await;
             return self.group.is_leader().then_some(present);
         }
-        let (peers, leader) = (self.group.peers(), leader.member());
+        let peers = self.group.peers();
+        let leader = leader.member();
         let reply = peers
             .health(&leader, Some(leaving), 2 * QUORUM_CHECK_TIMEOUT)
             .await?;
@@ -236,7 +237,8 @@ impl Proposer {
     /// Explains why the reachable managers elect no leader even if they form a quorum: none of them has every entry that is known to be committed.
     fn missing_changes(&self) -> Option<String> {
         let past = &self.group.history().high_water_mark;
-        let (known, last) = (past.committed(), self.group.history().last());
+        let known = past.committed();
+        let last = self.group.history().last();
         let is_behind = past.peers_queried() && !known.is_covered_by(last);
         (is_behind && self.group.leaderless_for() > LOST_QUORUM_TIMEOUT).then(|| {
             format!(

@@ -61,7 +61,8 @@ mod tests {
     #[test]
     fn a_ticket_names_the_oldest_that_somebody_waits_for() {
         let tickets = RequestIds::default();
-        let (first, second) = (tickets.allocate(), tickets.allocate());
+        let first = tickets.allocate();
+        let second = tickets.allocate();
         assert_eq!((first.ticket.number, first.ticket.first_pending), (1, 1));
         assert_eq!((second.ticket.number, second.ticket.first_pending), (2, 1));
         drop(second);

@@ -98,10 +98,8 @@ async fn persist_periodically(group: Arc<Group>) {
 
 /// Halts a sole manager that has lost committed entries, because no other manager can supply them.
 async fn halt_if_entries_lost(group: &Group, membership: &Membership) {
-    let (known, last) = (
-        group.history().high_water_mark.committed(),
-        group.history().last(),
-    );
+    let known = group.history().high_water_mark.committed();
+    let last = group.history().last();
     let is_alone = membership.voter_ids().eq([group.raft_id()]);
     if is_alone && last.is_some() && !known.is_covered_by(last) {
         group.halt(format!(

@@ -343,7 +343,8 @@ mod tests {
             .unwrap()
             .seal("log", 7, 3, b"secret")
             .unwrap();
-        let (key, next) = (UnlockKey::new([1; 32]), UnlockKey::new([2; 32]));
+        let key = UnlockKey::new([1; 32]);
+        let next = UnlockKey::new([2; 32]);
         relock(&path, None, &[Some(&key)]).unwrap();
         let opened = |key: Option<&UnlockKey>| Sealer::open(&path, "swarm", "node", key);
         assert!(matches!(opened(None), Err(SealError::Locked)));

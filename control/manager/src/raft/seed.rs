@@ -44,7 +44,8 @@ pub async fn seed(
         last_membership: StoredMembership::new(Some(last), membership),
         snapshot_id: format!("{FIRST_TERM}-{}-restored", last.index),
     };
-    let (directory, identity) = (directory.to_path_buf(), identity.clone());
+    let directory = directory.to_path_buf();
+    let identity = identity.clone();
     let opening = move || -> Result<_, GroupError> {
         let keys = directory.join(KEY_FILE);
         let sealer = Arc::new(Sealer::open(

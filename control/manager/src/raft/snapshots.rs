@@ -41,7 +41,8 @@ pub async fn run_snapshot_trigger(group: Arc<Group>) {
         let interval = asked.unwrap_or(DEFAULT_SNAPSHOT_INTERVAL);
         let applied = metrics.last_applied.map_or(0, |id| id.index);
         let snapshot = metrics.snapshot.map_or(0, |id| id.index);
-        let (log, limit) = (&group.history().log, byte_limit(group.history().snapshot_bytes()));
+        let log = &group.history().log;
+        let limit = byte_limit(group.history().snapshot_bytes());
         let since = log
             .bytes_from(snapshot + 1)
             .saturating_sub(log.bytes_from(applied + 1));

@@ -195,7 +195,8 @@ impl StateMachine {
     }
 
     fn apply_commands(&mut self, index: u64, commands: &[Command]) -> Result<ApplyResponse, MachineError> {
-        let (mut results, mut is_hashed) = (Vec::new(), false);
+        let mut results = Vec::new();
+        let mut is_hashed = false;
         for command in commands {
             if command.change.is_none() {
                 return Err(MachineError::Unknown { index });
@@ -370,7 +371,8 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
             snapshot_id: format!("{at}-{:08x}", rand::random::<u32>()),
         };
         let firsts = self.applied.firsts().iter().copied().map(Into::into).collect();
-        let (state, file) = (self.state.clone(), self.file.clone());
+        let state = self.state.clone();
+        let file = self.file.clone();
         let stored = in_background(move || {
             let state = encode(&state);
             let record = SnapshotRecord {

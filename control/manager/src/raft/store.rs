@@ -78,15 +78,14 @@ impl StoreOptions {
         node_id: &str,
         raft_id: u64,
     ) -> Result<OpenedStore, GroupError> {
-        let (directory, cluster_id, own) = (
-            directory.to_path_buf(),
-            cluster_id.to_string(),
-            node_id.to_string(),
-        );
+        let directory = directory.to_path_buf();
+        let cluster_id = cluster_id.to_string();
+        let own = node_id.to_string();
         let store_dir = directory.clone();
         let opening = move || -> Result<OpenedStore, GroupError> {
             let unlock = self.unlock.as_ref();
-            let (keys, path) = (directory.join(KEY_FILE), directory.join(LOG_FILE));
+            let keys = directory.join(KEY_FILE);
+            let path = directory.join(LOG_FILE);
             if (self.must_exist || self.force_new_cluster_addr.is_some()) && !disk::exists(&keys) {
                 return Err(LogError::Missing { path: keys }.into());
             }

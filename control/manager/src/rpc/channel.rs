@@ -185,9 +185,13 @@ impl Dialer {
                 .keep_alive_timeout(self.peer_timeout(KEEPALIVE_TIMEOUT))
                 .keep_alive_while_idle(true),
         };
-        let (dialer, address, name) = (self.clone(), address.to_string(), name.to_string());
+        let dialer = self.clone();
+        let address = address.to_string();
+        let name = name.to_string();
         let connector = tower::service_fn(move |_: Uri| {
-            let (dialer, address, name) = (dialer.clone(), address.clone(), name.clone());
+            let dialer = dialer.clone();
+            let address = address.clone();
+            let name = name.clone();
             async move { dialer.dial(&address, &name).await.map(TokioIo::new) }
         });
         Ok(endpoint.connect_with_connector_lazy(connector))

@@ -314,7 +314,8 @@ impl SessionClient {
         address: &str,
         session: Session,
     ) -> Result<String, HandleDropped> {
-        let (managers, last_read) = (self.managers.clone(), session.last_read.clone());
+        let managers = self.managers.clone();
+        let last_read = session.last_read.clone();
         tokio::select! {
             biased;
             reason = self.serve(session) => reason,

@@ -141,7 +141,8 @@ mod tests {
             ),
             75
         );
-        let (held, second) = (contents.held(), configs(5..77));
+        let held = contents.held();
+        let second = configs(5..77);
         assert_eq!(
             receive(&mut contents, split(assignments_message(None, &second), &held)),
             2

@@ -99,7 +99,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_two_named_nodes_with_their_keys_meet() {
-        let (authority, foreign) = (Authority::generate().unwrap(), Authority::generate().unwrap());
+        let authority = Authority::generate().unwrap();
+        let foreign = Authority::generate().unwrap();
         let ((source, as_source), (target, as_target)) =
             (worker(&authority, "one"), worker(&authority, "two"));
         let meet = async |source: &Identity, target: &Identity| {

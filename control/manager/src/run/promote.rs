@@ -41,10 +41,8 @@ pub async fn promote(
     }
     remove_store(state_dir).await?;
     files::make_dir(&files::raft_dir(state_dir))?;
-    let (facts, store) = (
-        MemberInfo { raft_id, ..facts },
-        StoreOptions::new(config.newest_level),
-    );
+    let facts = MemberInfo { raft_id, ..facts };
+    let store = StoreOptions::new(config.newest_level);
     let running = start::assemble(config, store).await?;
     // Write `node.json` only after the store exists, so that a restart finds the store that the file refers to.
     match files::store_member_info(state_dir, &facts) {

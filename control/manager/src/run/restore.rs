@@ -102,7 +102,8 @@ async fn store_and_start(
     facts: &MemberInfo,
     state: ClusterState,
 ) -> Result<RunningManager, RunError> {
-    let (state_dir, lock) = (&config.state_dir, &config.unlock);
+    let state_dir = &config.state_dir;
+    let lock = &config.unlock;
     let raft_dir = files::raft_dir(state_dir);
     seed(
         &raft_dir,

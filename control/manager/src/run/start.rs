@@ -233,7 +233,8 @@ pub(super) async fn assemble_on(
         leader: group.leader(),
         started_at: Instant::now(),
     });
-    let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+    let stop = CancellationToken::new();
+    let tasks = TaskTracker::new();
     let shutdown = ShutdownGuard {
         group: group.clone(),
         gate: gate.clone(),
@@ -250,7 +251,8 @@ pub(super) async fn assemble_on(
     let serving = serve(listener, server.clone(), current, heartbeat_tx, stop.clone());
     spawn(Box::pin(serving));
     let heartbeat_thread = {
-        let (group, server) = (group.clone(), server.clone());
+        let group = group.clone();
+        let server = server.clone();
         heartbeat::spawn_on_thread(stop.clone(), async move {
             tokio::join!(
                 server.heartbeats.clone().run(),

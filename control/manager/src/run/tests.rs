@@ -75,7 +75,8 @@ async fn first_manager() -> Node {
 
 /// Starts the first manager of a swarm, with a version whose newest feature level is `newest_level`.
 async fn first_manager_at(newest_level: u32) -> Node {
-    let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
+    let directory = tempfile::tempdir().unwrap();
+    let listen = free_address();
     let params = InitParams {
         spec: ClusterSpec::default(),
         default_address_pools: Vec::new(),
@@ -105,7 +106,8 @@ impl Node {
     }
 
     async fn join_as(&self, token: &str) -> (TempDir, SocketAddr, Result<JoinOutcome, JoinError>) {
-        let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
+        let directory = tempfile::tempdir().unwrap();
+        let listen = free_address();
         let remotes = [self.listen.to_string()];
         let joined = join(
             directory.path(),
@@ -283,7 +285,8 @@ async fn a_leader_that_stops_hands_over_and_no_write_fails() {
     let [one, two, three] = three_managers().await;
     let term = one.term();
     let stopping = tokio::spawn(one.running.stop());
-    let (mut longest, mut number) = (Duration::ZERO, 0);
+    let mut longest = Duration::ZERO;
+    let mut number = 0;
     while !stopping.is_finished() || number < 100 {
         let start = Instant::now();
         let writer = if number % 2 == 0 { &two } else { &three };
@@ -480,7 +483,8 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
         node.state() == NodeState::Ready && node.address == "127.0.0.9"
     })
     .await;
-    let (mut at, mut digest) = (complete.results_in, complete.peers_digest);
+    let mut at = complete.results_in;
+    let mut digest = complete.peers_digest;
     let client =
         crate::rpc::client::NodeClient::new(credentials(&joined.identity, joined.managers.addresses.clone()));
     one.write("app").await.unwrap();

@@ -214,7 +214,8 @@ async fn accept(
         };
         let token = server_state.gate.token();
         let slot = server_state.admission.register(address.ip(), &token);
-        let (server_state, servers) = (server_state.clone(), servers.clone());
+        let server_state = server_state.clone();
+        let servers = servers.clone();
         tokio::spawn(async move {
             let handshaking = handshake(stream, acceptor, &server_state, slot, &token, servers);
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, token.run_until_cancelled(handshaking)).await {

@@ -48,7 +48,8 @@ impl Membership for ServerState {
     }
 
     async fn leave(&self, request: Request<()>) -> Result<Response<MembershipResponse>, Status> {
-        let (node_id, source) = (caller(&request)?.node_id, source(&request));
+        let node_id = caller(&request)?.node_id;
+        let source = source(&request);
         // A leave from a cloned disk must not remove the node that it was cloned from.
         if let Err(copied) = self.lead.dispatcher.check_source(&node_id, source) {
             return Err(Status::already_exists(copied.to_string()));

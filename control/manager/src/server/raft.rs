@@ -24,7 +24,8 @@ fn check_sender(caller: &Subject, raft_id: u64) -> Result<(), Status> {
     if caller.raft_id == raft_id {
         return Ok(());
     }
-    let (own, node_id) = (caller.raft_id, &caller.node_id);
+    let own = caller.raft_id;
+    let node_id = &caller.node_id;
     Err(Status::invalid_argument(format!(
         "the request speaks as Raft member {raft_id}, but node {node_id} is member {own}"
     )))

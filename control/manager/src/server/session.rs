@@ -64,7 +64,8 @@ impl Dispatcher for ServerState {
         &self,
         request: Request<Streaming<NodeToManager>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let (node_id, source) = (caller(&request)?.node_id, source(&request));
+        let node_id = caller(&request)?.node_id;
+        let source = source(&request);
         let mut messages = request.into_inner();
         let first = first_message(&mut messages, "a session begins with NodeStatus").await?;
         let Some(AgentMessage::Status(mut hello)) = first.message else {

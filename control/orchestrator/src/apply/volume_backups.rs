@@ -20,7 +20,8 @@ const ERR_NO_REPOSITORY: &str = "the swarm has no backup repository: set one wit
 pub fn set_repository(state: &mut ClusterState, at: ApplyContext, c: &SetBackupRepository) -> ApplyResult {
     let is_same = |old: &Arc<BackupRepository>| {
         c.repository.as_ref().is_some_and(|new| {
-            let (old, new) = (&old.config, &new.config);
+            let old = &old.config;
+            let new = &new.config;
             (&old.location, &old.master_key) == (&new.location, &new.master_key)
         })
     };

@@ -114,10 +114,8 @@ pub fn cancel(state: &mut ClusterState, at: ApplyContext, c: &CancelMove) -> App
         .get(&c.id)
         .ok_or_else(|| not_found("move", &c.id))?;
     if volume_move.phase() == MovePhase::Moved {
-        let (volumes, to) = (
-            volume_move.volumes.join(", "),
-            state.name_of_node(&volume_move.to),
-        );
+        let volumes = volume_move.volumes.join(", ");
+        let to = state.name_of_node(&volume_move.to);
         return Err(failed_precondition(format!(
             "it is too late: {volumes} has moved to {to}"
         )));
@@ -162,7 +160,8 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportMove) -> App
         return Ok(Applied::default());
     };
     let volume_move = Arc::make_mut(volume_move);
-    let (phase, reported) = (volume_move.phase(), c.status.clone());
+    let phase = volume_move.phase();
+    let reported = c.status.clone();
     let stored = if volume_move.from == c.node_id {
         &mut volume_move.source
     } else {

@@ -167,11 +167,9 @@ pub fn report(state: &mut ClusterState, at: ApplyContext, c: &ReportReplication)
 }
 
 fn update_recovery_points(replication: &mut VolumeReplication) {
-    let (oldest, newest, is_complete) = (
-        replication.standby.oldest_at,
-        replication.standby.changed_at,
-        replication.is_complete(),
-    );
+    let oldest = replication.standby.oldest_at;
+    let newest = replication.standby.changed_at;
+    let is_complete = replication.is_complete();
     replication
         .recovery_points
         .retain(|at| oldest < *at && *at < newest);

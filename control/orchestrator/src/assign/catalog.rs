@@ -115,10 +115,8 @@ impl Catalog {
 
     /// Sets the ids of the stopping tasks to which no node sends new connections.
     pub fn set_released(&mut self, released: &BTreeSet<String>) {
-        let (state, before) = (
-            self.state.clone(),
-            std::mem::replace(&mut self.released, released.clone()),
-        );
+        let state = self.state.clone();
+        let before = std::mem::replace(&mut self.released, released.clone());
         let tasks = before.symmetric_difference(released).collect();
         self.update(
             &state,

@@ -65,22 +65,23 @@ impl View {
         add_encoded(encoded, &self.own.tasks, &new.own.tasks);
         add_encoded(encoded, &self.own.ended, &new.own.ended);
         let mut partners = BTreeSet::new();
-        let (absent, nobody) = (NetworkAssignments::default(), Records::default());
+        let absent = NetworkAssignments::default();
+        let nobody = Records::default();
         for (old, new) in changed_networks(&self.networks, &new.networks) {
             encoded.add(old.map(|part| &part.item), new.map(|part| &part.item));
-            let (old, new) = (old.unwrap_or(&absent), new.unwrap_or(&absent));
+            let old = old.unwrap_or(&absent);
+            let new = new.unwrap_or(&absent);
             add_encoded(encoded, &old.services, &new.services);
             add_encoded(encoded, &old.endpoints, &new.endpoints);
-            let (old, new) = (
-                old.partners().unwrap_or(&nobody),
-                new.partners().unwrap_or(&nobody),
-            );
+            let old = old.partners().unwrap_or(&nobody);
+            let new = new.partners().unwrap_or(&nobody);
             partners.extend(old.changes_to(new).map(|(node_id, ..)| node_id));
         }
         if self.is_mesh_encrypted() != new.is_mesh_encrypted() {
             partners.extend(self.peers.keys());
         }
-        let (select_old, select_new) = (self.peer_selector(), new.peer_selector());
+        let select_old = self.peer_selector();
+        let select_new = new.peer_selector();
         let changed = self
             .peers
             .changes_to(&new.peers)

@@ -19,7 +19,8 @@ fn at(text: &str) -> Timestamp {
 /// The scheduled times between `from` and `until`, formatted in UTC without the year.
 fn times(schedule: &str, zone: &str, from: &str, until: &str) -> Vec<String> {
     let schedule = Schedule::parse(schedule, zone).unwrap();
-    let (mut now, until) = (at(from), at(until));
+    let mut now = at(from);
+    let until = at(until);
     let mut times = Vec::new();
     while let Some(next) = schedule.next(now, now).filter(|next| *next <= until) {
         let text = Moment::from_nanosecond(i128::from(next)).unwrap().to_string();
@@ -69,7 +70,8 @@ proptest! {
         let fits = |now: Timestamp| {
             let now: ZonedDateTime = Moment::from_nanosecond(i128::from(now)).unwrap().to_zoned_datetime(zone.clone());
             let is = |set: &BTreeSet<u8>, value: i8| set.contains(&u8::try_from(value).unwrap());
-            let (of_month, of_week) = (is(&days, now.day()), is(&weekdays, now.weekday().to_sunday_zero_offset()));
+            let of_month = is(&days, now.day());
+            let of_week = is(&weekdays, now.weekday().to_sunday_zero_offset());
             let any_day = match day == "*" || weekday == "*" {
                 true => of_month && of_week,
                 false => of_month || of_week,
@@ -129,7 +131,8 @@ fn schedules_of_swarm_cronjob_are_read() {
 #[test]
 fn a_long_rest_is_looked_through_quickly() {
     let schedule = Schedule::parse("* * * * * *", "").unwrap();
-    let (since, now) = (at("2020-01-01T00:00:00Z"), at("2027-01-01T00:00:00Z") + 5);
+    let since = at("2020-01-01T00:00:00Z");
+    let now = at("2027-01-01T00:00:00Z") + 5;
     let due = DueTimes {
         newest: now - 5,
         earlier: Some((since + SECOND, now - 5 - SECOND)),

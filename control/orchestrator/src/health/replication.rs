@@ -43,10 +43,8 @@ pub fn find(state: &ClusterState, now: Timestamp) -> Vec<(String, Finding)> {
     for (name, volume_move) in failover::retained_data(state)
         .filter(|(_, volume_move)| now - volume_move.meta.updated_at < RETAINED_NOTICE_PERIOD)
     {
-        let (from, to) = (
-            state.name_of_node(&volume_move.from),
-            state.name_of_node(&volume_move.to),
-        );
+        let from = state.name_of_node(&volume_move.from);
+        let to = state.name_of_node(&volume_move.to);
         let text = format!(
             "{from} has kept {name}. That data may have writes that the copy on {to} lacked when it took over"
         );
@@ -152,11 +150,9 @@ fn data_node_is_down(state: &ClusterState, group: &ConsistencyGroup, now: Timest
     if failover::in_progress(state, group.node_id, &group.volumes).is_some() {
         return None;
     }
-    let (volumes, from, to) = (
-        group.volumes.join(", "),
-        state.name_of_node(group.node_id),
-        state.name_of_node(&replication.to),
-    );
+    let volumes = group.volumes.join(", ");
+    let from = state.name_of_node(group.node_id);
+    let to = state.name_of_node(&replication.to);
     let old = format_age(now.saturating_sub(replication.standby.at) / SECOND);
     let mut text = format!("{from} is down, and has {volumes}. {to} has a copy that is {old} old");
     match (

@@ -210,7 +210,8 @@ fn managed(count: u64, living: u64) -> ClusterState {
 
 #[test]
 fn a_dead_manager_is_named_and_counted() {
-    let (state, facts) = (managed(3, 2), answering(2));
+    let state = managed(3, 2);
+    let facts = answering(2);
     assert_eq!(
         texts(&state, &facts),
         [
@@ -218,10 +219,8 @@ fn a_dead_manager_is_named_and_counted() {
             "2 of 3 managers answer, and changes need 2. Silent: n3"
         ]
     );
-    let (seen, two) = (
-        overview(&state, &facts.reachable_managers),
-        Count { good: 2, all: 3 },
-    );
+    let seen = overview(&state, &facts.reachable_managers);
+    let two = Count { good: 2, all: 3 };
     assert_eq!((seen.nodes, seen.managers), (two, two));
 }
 

@@ -113,7 +113,8 @@ fn parse_network(text: &str) -> Result<IpNet, String> {
         })?,
     };
     if network.trunc() != network {
-        let (meant, address) = (network.trunc(), network.addr());
+        let meant = network.trunc();
+        let address = network.addr();
         return Err(format!("'{text}' is no network: write {meant} or {address}"));
     }
     match network.addr() {

@@ -75,7 +75,8 @@ pub fn cut_off_changes(
 /// Whether the network fails between the node and most of the nodes that it tests. Returns `None` if too few results are known.
 fn is_cut_off(node: u32, partners: &BTreeSet<u32>, reports: &BTreeMap<u32, &BTreeSet<u32>>) -> Option<bool> {
     let reports_unreachable = |one: u32, other: u32| reports.get(&one).map(|cut| cut.contains(&other));
-    let (mut known, mut broken) = (0, 0);
+    let mut known = 0;
+    let mut broken = 0;
     for &partner in partners {
         let both = [
             reports_unreachable(node, partner),
@@ -156,7 +157,8 @@ mod tests {
 
     #[test]
     fn one_that_most_do_not_reach_is_cut_off_and_the_others_are_not() {
-        let (yes, no) = (Some(true), Some(false));
+        let yes = Some(true);
+        let no = Some(false);
         assert_eq!(judged(3, &[(1, &[]), (2, &[]), (3, &[])]), [no, no, no]);
         // It does not matter whether the node itself or the others report the fault.
         assert_eq!(judged(3, &[(1, &[]), (2, &[]), (3, &[1, 2])]), [no, no, yes]);

@@ -104,7 +104,8 @@ pub fn remove_zone(zones: &BTreeSet<String>, text: &str) -> Result<Option<String
 pub fn port_conflict_for_zone(state: &ClusterState) -> Option<String> {
     let mut services = state.services.values();
     services.find_map(|service| {
-        let (name, port) = (&service.spec.name, conflicting_port(&service.spec)?);
+        let name = &service.spec.name;
+        let port = conflicting_port(&service.spec)?;
         Some(format!(
             "port {port} belongs to service {name}, so the nodes cannot answer for a zone there. {PORT_CONFLICT_ADVICE}"
         ))

@@ -98,7 +98,8 @@ fn even_out(ranked: &[Ranking], firsts: &mut [Option<u32>], load: &mut BTreeMap<
         let moves =
             moves.filter(|(_, (r, first))| !(r.is_sticky && r.address.owners.first() == first.as_ref()));
         let moves = moves.filter_map(|(nth, (r, first))| {
-            let (from, to) = ((*first)?, r.least_loaded(load)?);
+            let from = (*first)?;
+            let to = r.least_loaded(load)?;
             (load_of(from) >= load_of(to) + 2).then_some((nth, from, to))
         });
         let moves_anyway = |nth: usize| ranked[nth].address.owners.first() != firsts[nth].as_ref();

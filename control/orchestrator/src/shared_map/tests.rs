@@ -23,9 +23,11 @@ proptest! {
 
     #[test]
     fn it_holds_what_a_btree_map_holds_and_leaves_its_copies_alone(steps in steps()) {
-        let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
+        let mut map = SharedMap::default();
+        let mut model = BTreeMap::new();
         for (number, (inserts, first, count)) in steps.into_iter().enumerate() {
-            let (copy, before) = (map.clone(), model.clone());
+            let copy = map.clone();
+            let before = model.clone();
             for key in first..first + count {
                 let value = Arc::new(number);
                 match inserts {

@@ -39,7 +39,8 @@ fn refusal(change: &Change) -> String {
 
 #[test]
 fn the_longest_restart_delay_is_waited_for() {
-    let (mut world, mut spec) = (world(), service_spec("web", 1));
+    let mut world = world();
+    let mut spec = service_spec("web", 1);
     spec.task.restart.get_or_insert_default().delay = Some(Nanos::MAX);
     spec.task
         .container
@@ -59,10 +60,12 @@ fn the_longest_restart_delay_is_waited_for() {
 #[test]
 fn a_node_with_absurd_resources_gets_no_more_tasks() {
     let disks = |amount| {
-        let (kind, name) = ("SSD".to_string(), None);
+        let kind = "SSD".to_string();
+        let name = None;
         vec![GenericResource { kind, name, amount }]
     };
-    let (mut world, mut spec) = (world(), service_spec("web", 1));
+    let mut world = world();
+    let mut spec = service_spec("web", 1);
     let resources = spec.task.resources.get_or_insert_default();
     let reserved = resources.reservations.get_or_insert_default();
     (reserved.nano_cpus, reserved.memory, reserved.generic) = (SECOND, 8 << 20, disks(1));

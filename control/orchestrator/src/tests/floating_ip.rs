@@ -62,7 +62,8 @@ fn extremes(world: &World, nodes: &[String]) -> (usize, usize) {
     let firsts = preferred_nodes(world);
     let count = |node: &String| firsts.values().filter(|first| *first == node).count();
     let counts: Vec<usize> = nodes.iter().map(count).collect();
-    let (most, least) = (counts.iter().max(), counts.iter().min());
+    let most = counts.iter().max();
+    let least = counts.iter().min();
     (most.copied().unwrap_or(0), least.copied().unwrap_or(0))
 }
 

@@ -36,7 +36,8 @@ fn add<'a>(
         id: name.into(),
         ..Service::default()
     };
-    let (spec, parts) = (&mut service.spec, name.split_once('_'));
+    let spec = &mut service.spec;
+    let parts = name.split_once('_');
     spec.name = name.into();
     let stack = parts.map(|(stack, _)| ("com.docker.stack.namespace", stack));
     let labels = labels.iter().copied().chain(stack);

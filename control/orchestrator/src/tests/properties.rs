@@ -130,7 +130,8 @@ proptest! {
 
     #[test]
     fn increments_fold_to_the_whole(events in events(), seed in 0..60_usize) {
-        let (mut world, mut followers) = (World::new(), Followers::default());
+        let mut world = World::new();
+        let mut followers = Followers::default();
         for (step, event) in (seed..).zip(&events) {
             apply_event(&mut world, event);
             encrypt(&mut world.state, step);
@@ -159,7 +160,8 @@ proptest! {
             let count = |n: usize| world.state.tasks.values()
                 .filter(|t| t.service_id == name && t.node_id == format!("n{n}")).count();
             let counts: Vec<usize> = (0..nodes).map(count).collect();
-            let (least, most) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
+            let least = counts.iter().min().unwrap();
+            let most = counts.iter().max().unwrap();
             prop_assert!(most - least <= 1, "{:?}", counts);
         }
     }
@@ -182,7 +184,8 @@ proptest! {
         let at_once = if config.parallelism == 0 { replicas } else { config.parallelism };
         for _ in 0..MAX_ROUNDS * 4 {
             let plan = world.next_plan();
-            let (planned, wake_at) = (!plan.steps.is_empty(), plan.wake_at);
+            let planned = !plan.steps.is_empty();
+            let wake_at = plan.wake_at;
             world.apply(Change::PlanTasks(PlanTasks { steps: plan.steps }));
             let running = world.state.tasks.values()
                 .filter(|t| is_wanted(t) && t.status.state == TaskState::Running as i32).count() as u64;

@@ -196,7 +196,8 @@ fn the_work_for_one_service_does_not_grow_with_the_other_services() {
         leader.work.clear();
         leader.work_for_one_service()
     };
-    let (small, large) = (work(10), work(100));
+    let small = work(10);
+    let large = work(100);
     for (part, work) in &small {
         assert!(large[part] < work * 3 / 2, "{small:?} and {large:?}");
     }

@@ -219,7 +219,8 @@ fn apply_and_describe(world: &mut World, change: Change) -> String {
 fn step(world: &mut World) -> String {
     let plan = world.next_plan();
     let ranks = plan.ranks.iter().map(|r| {
-        let (owners, observers) = (node_names(world, &r.owners), node_names(world, &r.observers));
+        let owners = node_names(world, &r.owners);
+        let observers = node_names(world, &r.observers);
         format!("rank {}: {owners} observed by {observers}\n", r.id)
     });
     let mut text: String = ranks.collect();
@@ -476,7 +477,8 @@ fn service_command(world: &mut World, verb: &str, name: &str, words: &[&str]) ->
 
 /// Runs a `secret` or `config` command of the script. The object's name also serves as its id.
 fn payload_command(world: &mut World, kind: PayloadKind, verb: &str, name: &str, word: &str) -> String {
-    let (id, kind_number) = (name.to_string(), kind as i32);
+    let id = name.to_string();
+    let kind_number = kind as i32;
     let mut spec = PayloadSpec {
         name: name.to_string(),
         ..Default::default()

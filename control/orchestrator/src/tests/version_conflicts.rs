@@ -37,7 +37,8 @@ fn only_users_are_in_each_other_s_way() {
 #[test]
 fn a_service_that_was_rolled_back_meanwhile_cannot_be_saved() {
     let mut world = World::new();
-    let (id, spec) = ("s1".to_string(), service_spec("web", 1));
+    let id = "s1".to_string();
+    let spec = service_spec("web", 1);
     world.apply(Change::CreateService(CreateService { id: id.clone(), spec }));
     let save = |version| {
         Change::UpdateService(UpdateService {

@@ -68,7 +68,8 @@ pub fn with_database() -> World {
 
 /// Applies what the leader would propose, and returns the kinds and volumes of the new jobs.
 pub fn tick(world: &mut World) -> Vec<(VolumeJobKind, String)> {
-    let (mut started, mut count) = (Vec::new(), world.state.volume_jobs.len());
+    let mut started = Vec::new();
+    let mut count = world.state.volume_jobs.len();
     let mut new_id = || {
         count += 1;
         format!("j{count}")
@@ -133,7 +134,8 @@ pub fn faults(world: &World) -> Vec<String> {
 
 #[test]
 fn backups_follow_their_schedule_and_are_tried_again() {
-    let (mut world, both) = (with_database(), || vec![(Backup, "data,log".to_string())]);
+    let mut world = with_database();
+    let both = || vec![(Backup, "data,log".to_string())];
     assert_eq!((tick(&mut world), tick(&mut world)), (both(), vec![]));
     report(&mut world, "j1", Failed);
     assert_eq!(tick(&mut world), []);
@@ -264,7 +266,8 @@ fn a_restore_swaps_data_only_while_no_task_runs() {
     assert_eq!(task(&world).status.state(), TaskState::Shutdown);
     // Neither a late report, nor a user, nor the death of the node ends the swap.
     report(&mut world, "r", Working);
-    let (id, reason) = ("r".to_string(), String::new());
+    let id = "r".to_string();
+    let reason = String::new();
     assert!(
         world
             .apply(Change::CancelVolumeJob(CancelVolumeJob { id, reason }))

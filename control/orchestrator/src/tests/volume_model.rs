@@ -82,7 +82,8 @@ impl Model {
     /// The leader and each host take one step.
     fn round(&mut self) {
         self.world.now += SECOND;
-        let (state, now) = (self.world.state.clone(), self.world.now);
+        let state = self.world.state.clone();
+        let now = self.world.now;
         let mut changes = self.world.next_plan().changes();
         changes.extend(schedule::changes(&state, now, &mut || self.new_id("j")));
         changes.extend(

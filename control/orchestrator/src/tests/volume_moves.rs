@@ -211,7 +211,9 @@ impl Simulation {
 
     fn update(&mut self, number: usize, edit: impl FnOnce(&mut ServiceSpec)) {
         let service = self.world.state.service_named(SERVICES[number].0).unwrap();
-        let (id, version, mut spec) = (service.id.clone(), service.meta.version, service.spec.clone());
+        let id = service.id.clone();
+        let version = service.meta.version;
+        let mut spec = service.spec.clone();
         edit(&mut spec);
         self.world.apply(Change::UpdateService(UpdateService {
             id,
@@ -233,10 +235,8 @@ impl Simulation {
     fn write(&mut self) {
         for (id, host) in &mut self.hosts {
             for volume in host.running.values().flatten() {
-                let (copy, truth) = (
-                    host.disk.entry(volume.clone()).or_default(),
-                    self.truth.entry(volume.clone()).or_default(),
-                );
+                let copy = host.disk.entry(volume.clone()).or_default();
+                let truth = self.truth.entry(volume.clone()).or_default();
                 assert_eq!(
                     copy, truth,
                     "a container on {id} writes to a wrong copy of {volume}"
@@ -340,7 +340,8 @@ impl Simulation {
         }
         .clone();
         edit(&mut status);
-        let (id, node_id) = (id.to_string(), node_id.to_string());
+        let id = id.to_string();
+        let node_id = node_id.to_string();
         self.world
             .apply(Change::ReportMove(ReportMove { id, node_id, status }));
     }

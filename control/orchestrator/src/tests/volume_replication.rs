@@ -57,7 +57,8 @@ fn lead(world: &mut World) {
 /// Each standby node that is up reports a new recovery point.
 fn copy_all(world: &mut World) {
     for copy in world.state.volume_replications.clone().values() {
-        let (at, oldest_at) = (world.now, copy.created_at);
+        let at = world.now;
+        let oldest_at = copy.created_at;
         let status = ReplicationStatus {
             port: Some(7947),
             at,

@@ -217,7 +217,8 @@ impl World {
         let known = &self.state.nodes[node];
         let mut spec = known.spec.clone();
         spec.availability = availability as i32;
-        let (id, version) = (node.to_string(), known.meta.version);
+        let id = node.to_string();
+        let version = known.meta.version;
         self.apply(Change::UpdateNode(UpdateNode { id, version, spec }));
     }
 
@@ -244,7 +245,8 @@ impl World {
         report.status.unhealthy = unhealthy;
         // If two reports have the same state, the later report wins.
         report.status.timestamp += i64::from(unhealthy);
-        let (node_id, reports) = (task.node_id.clone(), vec![report]);
+        let node_id = task.node_id.clone();
+        let reports = vec![report];
         self.apply(Change::ReportTasks(ReportTasks { node_id, reports }))
     }
 }

@@ -116,7 +116,8 @@ impl<'a> VolumeUsers<'a> {
     /// Everything that moves with these volumes.
     pub fn group(&self, seeds: &[String]) -> MoveGroup<'a> {
         let mut volumes: BTreeSet<String> = seeds.iter().cloned().collect();
-        let (mut tasks, mut rest) = (Vec::new(), self.users.iter().collect::<Vec<_>>());
+        let mut tasks = Vec::new();
+        let mut rest = self.users.iter().collect::<Vec<_>>();
         while let Some(at) = rest.iter().position(|user| !user.volumes.is_disjoint(&volumes)) {
             let user = rest.remove(at);
             volumes.extend(user.volumes.iter().cloned());
@@ -191,7 +192,8 @@ impl MoveGroup<'_> {
     /// Why these volumes cannot move to any node.
     pub fn failed_precondition(&self) -> Option<String> {
         if let Some(task) = self.undeclared_users.first() {
-            let (name, label) = (&task.service.name, bind_mounts::LABEL);
+            let name = &task.service.name;
+            let label = bind_mounts::LABEL;
             return Some(format!(
                 "service {name} mounts the same files, but its label {label} does not name the same folder"
             ));
@@ -266,14 +268,13 @@ impl MoveGroup<'_> {
     ///
     /// A node that has not reported to a new leader yet is not refused. The planner waits for such a node.
     pub fn unschedulable_reason(&self, to: &Node, earlier: &[&MoveGroup]) -> Option<String> {
-        let (state, name) = (self.state, node_name(to));
+        let state = self.state;
+        let name = node_name(to);
         if to.id == self.node_id {
             return Some(format!("the data is on {name} already"));
         }
-        let (users, names) = (
-            VolumeUsers::on_node(state, &to.id),
-            Vec::from_iter(self.volumes.iter().cloned()),
-        );
+        let users = VolumeUsers::on_node(state, &to.id);
+        let names = Vec::from_iter(self.volumes.iter().cloned());
         let there = users.group(&names);
         let mut there = there.tasks.iter().chain(&there.undeclared_users);
         // A task that waits there for one of these volumes has no data of that name.
@@ -404,7 +405,8 @@ pub fn peer(node: &Node) -> MovePeer {
 /// Adds the images and bind-mount paths that the tasks need on the target.
 fn add_prerequisites(state: &ClusterState, volume_move: &VolumeMove, item: &mut MoveAssignment) {
     let group = VolumeUsers::on_node(state, &volume_move.from).group(&volume_move.volumes);
-    let (mut images, mut paths) = (BTreeSet::new(), BTreeSet::new());
+    let mut images = BTreeSet::new();
+    let mut paths = BTreeSet::new();
     for service in group
         .tasks
         .iter()

@@ -57,7 +57,9 @@ pub fn max_pause(spec: &ServiceSpec) -> Nanos {
 
 /// Returns the reason if this task's volumes are excluded from backups and restores. Another task may still include them.
 pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
-    let (spec, name, label) = (&service.spec, &service.spec.name, BACKUP);
+    let spec = &service.spec;
+    let name = &service.spec.name;
+    let label = BACKUP;
     let requested = get(spec, label);
     if requested == OFF {
         Some(format!("service {name} has the label {label}=off"))

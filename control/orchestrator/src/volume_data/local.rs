@@ -186,7 +186,8 @@ pub fn live_users<'a>(
 /// Describes the backup, restore or restore test that is running on one of these volumes on the node, if any.
 pub fn open_job(state: &ClusterState, node_id: &str, volumes: &[String]) -> Option<String> {
     state.volume_jobs.values().find_map(|job| {
-        let (volume, kind) = (job.first_shared_volume(node_id, volumes)?, job.kind().as_str());
+        let volume = job.first_shared_volume(node_id, volumes)?;
+        let kind = job.kind().as_str();
         Some(format!(
             "a {kind} of {volume} is under way: wait for it ('skep volume jobs'), or end it ('skep volume cancel {volume}')"
         ))
@@ -257,10 +258,8 @@ pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
         if !(source || target) || !uses(state, task, &volume_move.volumes) {
             continue;
         }
-        let (from, to) = (
-            state.name_of_node(&volume_move.from),
-            state.name_of_node(&volume_move.to),
-        );
+        let from = state.name_of_node(&volume_move.from);
+        let to = state.name_of_node(&volume_move.to);
         let text = format!(
             "waiting for the move of {} from {from} to {to}",
             volume_move.volumes.join(", ")
@@ -273,7 +272,8 @@ pub fn excluded_nodes(state: &ClusterState, task: &Task) -> Vec<NodeExclusion> {
         }
     }
     for job in swaps(state).filter(|job| uses(state, task, &job.volumes)) {
-        let (volumes, node) = (job.volumes.join(", "), state.name_of_node(&job.node_id));
+        let volumes = job.volumes.join(", ");
+        let node = state.name_of_node(&job.node_id);
         exclude(
             &job.node_id,
             format!("waiting for the restore of {volumes} on {node}"),

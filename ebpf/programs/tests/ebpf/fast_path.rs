@@ -65,7 +65,8 @@ fn small_packets_take_the_short_way_and_never_overtake() {
         remote: 0,
     };
     let peer = node_address(2);
-    let (small, big) = (inner(TCP, 64), inner(TCP, 1000));
+    let small = inner(TCP, 64);
+    let big = inner(TCP, 1000);
     let (verdict, bytes) = arrive(&mut lab, peer, &small);
     assert_eq!(verdict, delivered);
     let out = Frame::read(&bytes);

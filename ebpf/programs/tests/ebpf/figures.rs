@@ -147,7 +147,8 @@ impl Bench {
         let mut headers = [0_u8; 64];
         headers[..54].copy_from_slice(&bytes[..54]);
         self.set("HEADERS", headers);
-        let (first, last) = (u32::from(ports.0), u32::from(ports.1));
+        let first = u32::from(ports.0);
+        let last = u32::from(ports.1);
         self.set("WALK", [first, first, last, packets.walk]);
         let peer = u32::from(node_address(2));
         self.set("TUNNEL", packets.from_node.map_or([0, 0], |vni| [vni, peer]));
@@ -408,7 +409,8 @@ fn what_a_packet_costs() {
     let services = SERVICES.into_iter().take(size(SERVICES.len(), 1));
     let mut benches: Vec<Bench> = services.map(Bench::new).collect();
     for bench in &mut benches {
-        let (kinds, answers) = (kinds(&bench.lab), vip_replies(&bench.lab));
+        let kinds = kinds(&bench.lab);
+        let answers = vip_replies(&bench.lab);
         bench.establish(&kinds[2], &answers[0]);
         bench.establish(&kinds[3], &answers[1]);
         introduce(bench, &kinds[6]);
@@ -435,7 +437,8 @@ const WATCHED: u32 = 100_000;
 #[ignore = "a measurement of a minute: `cargo xtask bench net` reads it"]
 fn what_watching_costs() {
     let mut bench = Bench::new(SERVICES[0]);
-    let (kinds, answers) = (kinds(&bench.lab), vip_replies(&bench.lab));
+    let kinds = kinds(&bench.lab);
+    let answers = vip_replies(&bench.lab);
     bench.establish(&kinds[2], &answers[0]);
     bench.establish(&kinds[3], &answers[1]);
     introduce(&mut bench, &kinds[6]);

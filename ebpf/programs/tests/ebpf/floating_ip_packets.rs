@@ -32,7 +32,8 @@ fn lab() -> Lab {
     lab.container(0, &[(INGRESS, ingress(10))]);
     lab.add_floating_ip(SHARED, false);
     lab.add_floating_ip(DEDICATED, true);
-    let (here, there) = ([(ingress(10), 1)], [(ingress(12), 2)]);
+    let here = [(ingress(10), 1)];
+    let there = [(ingress(12), 2)];
     lab.tables.published = vec![
         published(8080, here),
         PublishedEntry {

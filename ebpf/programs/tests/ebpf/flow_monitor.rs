@@ -44,7 +44,8 @@ fn monitor_programs(lab: &Lab) -> BTreeSet<String> {
     // The IPv6 program may share maps only with the IPv4 program.
     for _ in 0..2 {
         for program in loaded_programs().flatten() {
-            let (name, own) = (program.name_as_str().unwrap_or_default(), maps_of(&program));
+            let name = program.name_as_str().unwrap_or_default();
+            let own = maps_of(&program);
             if name.starts_with("watch") && own.iter().any(|map| maps.contains(map)) {
                 found.insert(name.to_string());
                 maps.extend(own);

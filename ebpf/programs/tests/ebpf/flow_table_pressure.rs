@@ -78,7 +78,8 @@ pub fn connect_in_parallel(client: &NetNs) -> (usize, Vec<TcpStream>) {
     client.ip("address add 192.0.2.101/24 dev eth0");
     client.ip(&format!("route replace {node}/32 dev eth0 src 192.0.2.101"));
     let connect = || {
-        let (mut tried, mut opened) = (0, Vec::new());
+        let mut tried = 0;
+        let mut opened = Vec::new();
         let begin = Datapath::now().expect("a clock");
         while Datapath::now().expect("a clock") - begin < LENGTH {
             tried += 1;
@@ -143,7 +144,8 @@ fn a_client_that_fills_the_table_loses_its_own_flows_and_nobody_is_refused() {
 
 /// Sends on a connection. Either the task receives the data, or the node responds with a reset.
 fn is_reset(pair: &Pair) -> bool {
-    let (mut stream, served) = (&pair.0, &pair.1);
+    let mut stream = &pair.0;
+    let served = &pair.1;
     stream.write_all(b"ping").expect("send");
     served.set_nonblocking(true).expect("no waiting");
     for _ in 0..IO_TIMEOUT.as_millis() {
@@ -218,7 +220,8 @@ fn a_flood_of_first_packets_costs_no_established_flow_and_few_new_ones() {
     let (mut lab, _listener, mut pairs) = lab_in_use();
     let over = AtomicBool::new(false);
     let Lab { nodes, client, .. } = &mut lab;
-    let (node, client) = (&mut nodes[0], &*client);
+    let node = &mut nodes[0];
+    let client = &*client;
     let (sent, (tried, opened)) = std::thread::scope(|scope| {
         let flooding = scope.spawn(|| {
             let uplink = node.uplink;

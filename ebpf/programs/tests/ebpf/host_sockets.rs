@@ -152,7 +152,8 @@ fn datagrams_are_answered_from_what_was_dialed() {
     // One socket sends to two published destinations and one foreign destination.
     let elsewhere = lab.client.run(|| UdpSocket::bind("0.0.0.0:7000")).expect("bind");
     let free = udp(&node.space, Ipv4Addr::UNSPECIFIED.into());
-    let (first, second) = (SocketAddr::new(own, 5353), SocketAddr::new(LOCALHOST, 5354));
+    let first = SocketAddr::new(own, 5353);
+    let second = SocketAddr::new(LOCALHOST, 5354);
     free.send_to(b"1", first).expect("send");
     free.send_to(b"2", second).expect("send");
     let answers: BTreeMap<SocketAddr, String> = [receive(&free), receive(&free)]

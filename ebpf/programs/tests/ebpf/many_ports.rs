@@ -151,7 +151,8 @@ fn ranked(entry: &PublishedEntry, source_port: u16) -> Vec<u32> {
 
 fn in_one_service(lab: &mut Lab) {
     for first in [0, 5] {
-        let (v4, ports) = (service(0, first, 3), FIRST..FIRST + PORTS);
+        let v4 = service(0, first, 3);
+        let ports = FIRST..FIRST + PORTS;
         let all = |entry: &PublishedEntry| {
             let one = |published_port| PublishedEntry {
                 published_port,

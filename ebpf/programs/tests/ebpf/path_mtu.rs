@@ -198,7 +198,8 @@ fn underlays_carry_what_fits_whatever_their_size() {
             lab.sync_one(node);
         }
         for (from, to) in [(0, 1), (1, 0)] {
-            let (sender, receiver) = (&lab.containers[from].space, &lab.containers[to].space);
+            let sender = &lab.containers[from].space;
+            let receiver = &lab.containers[to].space;
             let address = app(10 + to as u8);
             let own = fits[from] as i32;
             assert_eq!(

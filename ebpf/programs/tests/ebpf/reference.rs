@@ -70,7 +70,8 @@ impl Packet {
         if ip[0] >> 4 != 4 || header < 20 || length < header || offset + length - header > 65_535 {
             return None;
         }
-        let (source, destination) = (address(ip, 12)?, address(ip, 16)?);
+        let source = address(ip, 12)?;
+        let destination = address(ip, 16)?;
         let transport = ip.get(header..).unwrap_or_default();
         let mut packet = Self {
             source,
@@ -272,7 +273,8 @@ impl Reference {
             return drop(DropReason::Malformed);
         };
         let address = |at: usize| Ipv4Addr::new(arp[at], arp[at + 1], arp[at + 2], arp[at + 3]);
-        let (sender, target) = (address(14), address(24));
+        let sender = address(14);
+        let target = address(24);
         let Some(network) = self
             .owned(ifindex, sender)
             .filter(|_| self.has_mac(ifindex, &arp[8..14]))

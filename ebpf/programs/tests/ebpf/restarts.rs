@@ -281,7 +281,9 @@ fn code(object: &[u8]) -> Vec<Range<usize>> {
         let little_endian = object[at..at + bytes].iter().rev();
         little_endian.fold(0, |number, byte| number << 8 | usize::from(*byte))
     };
-    let (table, size, count) = (number(0x28, 8), number(0x3a, 2), number(0x3c, 2));
+    let table = number(0x28, 8);
+    let size = number(0x3a, 2);
+    let count = number(0x3c, 2);
     let headers = (0..count).map(|at| table + at * size);
     let sections: Vec<_> = headers
         .filter(|header| number(header + 8, 8) & EXECUTABLE != 0)

@@ -72,7 +72,8 @@ pub fn container_frame(source: Ipv4Addr, destination: Ipv4Addr, protocol: u8, po
 }
 
 pub fn client_frame(destination: Ipv4Addr, protocol: u8, port: u16) -> Frame {
-    let (source_mac, destination_mac) = ([2, 9, 9, 9, 9, 9], uplink_mac(1));
+    let source_mac = [2, 9, 9, 9, 9, 9];
+    let destination_mac = uplink_mac(1);
     Frame {
         source_mac,
         destination_mac,

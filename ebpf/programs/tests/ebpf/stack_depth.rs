@@ -34,10 +34,12 @@ type Targets = BTreeMap<u64, (usize, Option<u64>)>;
 
 /// Frame and calls of a function.
 fn read(code: &[u8], begin: Location, targets: &Targets) -> (u32, BTreeSet<Location>) {
-    let (mut frame, mut calls) = (0, BTreeSet::new());
+    let mut frame = 0;
+    let mut calls = BTreeSet::new();
     let mut at = 0;
     while let Some(&[operation, registers, o0, o1, c0, c1, c2, c3]) = code.get(at..at + 8) {
-        let (destination, source) = (registers & 15, registers >> 4);
+        let destination = registers & 15;
+        let source = registers >> 4;
         let offset = i32::from(i16::from_le_bytes([o0, o1]));
         let constant = i32::from_le_bytes([c0, c1, c2, c3]);
         let class = operation & 7;

@@ -51,7 +51,8 @@ impl LossReport {
 pub fn serve(space: &NetNs, port: u16) {
     let address = (Ipv4Addr::UNSPECIFIED, port);
     let (udp, tcp) = space.run(|| (UdpSocket::bind(address), TcpListener::bind(address)));
-    let (udp, tcp) = (udp.expect("bind"), tcp.expect("listen"));
+    let udp = udp.expect("bind");
+    let tcp = tcp.expect("listen");
     enlarge_buffer(&udp);
     spawn(move || {
         let mut buffer = [0; 2048];
@@ -152,9 +153,11 @@ impl Lane {
             socket.send(&u64::MAX.to_ne_bytes()).expect("send");
             assert_eq!(socket.recv(&mut [0; 64]).expect(route.name), 8);
         }
-        let (to, space) = (route.to, route.from.name.clone());
+        let to = route.to;
+        let space = route.from.name.clone();
         let stream = route.from.run(|| TcpStream::connect(to)).expect("connect");
-        let (first, second) = (stop.clone(), stop.clone());
+        let first = stop.clone();
+        let second = stop.clone();
         let sent = Arc::new(OnceLock::new());
         Self {
             name: route.name,
@@ -215,7 +218,8 @@ fn receive(socket: &UdpSocket, sent: &OnceLock<u64>) -> u64 {
 
 /// Opens short connections one after the other, each with one request and its response.
 fn connect(to: SocketAddr, stop: &AtomicBool) -> (u64, Vec<String>) {
-    let (mut count, mut failed) = (0, Vec::new());
+    let mut count = 0;
+    let mut failed = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         let begin = Datapath::now().expect("a clock");
         let asked = request(to);
@@ -280,7 +284,8 @@ pub fn capacity(routes: &[Route<'_>]) -> u64 {
         enlarge_buffer(&socket);
         socket.connect(route.to).expect("connect");
         let begin = Datapath::now().expect("a clock");
-        let (mut sent, mut back) = (0_u64, 0_u64);
+        let mut sent = 0_u64;
+        let mut back = 0_u64;
         socket.set_nonblocking(true).expect("no waiting");
         while Datapath::now().expect("a clock") - begin < time {
             // Keeps no more datagrams in flight than a kernel queue holds.

@@ -190,7 +190,8 @@ mod tests {
             ];
             service(&mut state, "shop", "shop", &shop);
             let label = |field: &str| format!("skep.http.routers.{router}.{field}");
-            let (key, sans) = (label("rule"), label("tls.domains[0].sans"));
+            let key = label("rule");
+            let sans = label("tls.domains[0].sans");
             service(
                 &mut state,
                 "other",

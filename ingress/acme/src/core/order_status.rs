@@ -122,7 +122,8 @@ mod tests {
             domain: domain.to_string(),
             authorization: format!("{domain}.key"),
         };
-        let (a, b) = (proof("a"), proof("b"));
+        let a = proof("a");
+        let b = proof("b");
         let open = OrderState::Pending(vec![a.clone(), b.clone()]);
         assert_eq!(
             next_action(&open, &[], Some(9)),

@@ -62,7 +62,8 @@ pub enum Step<'a> {
 pub fn plan<'a>(input: &PlanInput<'a>) -> Vec<Step<'a>> {
     let planner = Planner::new(input);
     let (kept, abandoned) = planner.partition_orders();
-    let (secret, config) = (PayloadKind::Secret, PayloadKind::Config);
+    let secret = PayloadKind::Secret;
+    let config = PayloadKind::Config;
     let mut steps: Vec<Step<'a>> = Vec::new();
     let mut remove = |kind, id: &'a str, reason| steps.push(Step::Remove { kind, id, reason });
     for order in abandoned {
@@ -283,7 +284,8 @@ impl<'s, 'a> Planner<'s, 'a> {
 
     /// The certificates issued by the current ACME server. It can be queried only about these.
     fn issued_by_server(&self) -> impl Iterator<Item = (&'a StoredCertificate, &'a Certificate)> + use<'a> {
-        let (server, stock) = (self.input.server, self.input.inventory);
+        let server = self.input.server;
+        let stock = self.input.inventory;
         let own = stock
             .certificates
             .iter()

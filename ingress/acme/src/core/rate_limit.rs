@@ -90,7 +90,8 @@ pub fn admit<'a, T>(
     now: i64,
 ) -> Vec<(&'a str, T)> {
     let mut used: BTreeMap<&str, Usage> = BTreeMap::new();
-    let (mut left, mut burst) = (SUSTAINED_LIMIT.0, BURST_LIMIT.0);
+    let mut left = SUSTAINED_LIMIT.0;
+    let mut burst = BURST_LIMIT.0;
     for attempt in attempts.iter().filter(|attempt| attempt.is_in_window(now)) {
         let own = used.entry(&attempt.owner).or_default();
         own.sent += 1;

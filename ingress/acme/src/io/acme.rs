@@ -199,7 +199,8 @@ impl Acme {
         }
         let is_invalid = order.state().status == OrderStatus::Invalid;
         let mut error = order.state().error.as_ref().map(problem_text);
-        let (mut challenges, mut names) = (Vec::new(), Names::new());
+        let mut challenges = Vec::new();
+        let mut names = Names::new();
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization.map_err(&failed)?;
@@ -335,7 +336,8 @@ fn error_mapper(
     server: &Server,
     http: &Http,
 ) -> impl Fn(instant_acme::Error) -> AcmeError + use<> {
-    let (server, http) = (server.url.clone(), http.clone());
+    let server = server.url.clone();
+    let http = http.clone();
     move |error| match error {
         instant_acme::Error::Api(problem) => AcmeError::Refused {
             kind: problem

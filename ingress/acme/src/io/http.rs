@@ -61,7 +61,8 @@ impl HttpClient for Http {
             let answer =
                 http_client::send(RequestBuilder::from_parts(http.client, request), REQUEST_TIMEOUT).await;
             let answer = answer.map_err(|error| Error::Other(error.into()))?;
-            let (status, headers) = (answer.status(), answer.headers());
+            let status = answer.status();
+            let headers = answer.headers();
             if status.is_client_error() || status.is_server_error() {
                 let requested = retry_at(headers, http.clock.now_s());
                 http.retry_at.store(requested.unwrap_or(0), Ordering::Relaxed);

@@ -14,7 +14,8 @@ pub fn choose(count: usize, random: u64, load: impl Fn(usize) -> Option<u32>) ->
     // The second index differs from the first, unless there is only one task.
     let second = (first + 1 + (random & 0xffff_ffff) % count.max(2).saturating_sub(1)) % count;
     let index = |position: u64| usize::try_from(position % count).ok();
-    let (first, second) = (index(first)?, index(second)?);
+    let first = index(first)?;
+    let second = index(second)?;
     match (load(first), load(second)) {
         (Some(one), Some(other)) if other < one => Some(second),
         (Some(_), _) => Some(first),

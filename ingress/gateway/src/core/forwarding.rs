@@ -140,7 +140,8 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     if first.is_none_or(is_plain) && values.next().is_none() {
         return;
     }
-    let (mut closes, mut upgrades) = (false, false);
+    let mut closes = false;
+    let mut upgrades = false;
     let mut named = Vec::new();
     for value in headers.get_all(CONNECTION) {
         for option in value.as_bytes().split(|byte| *byte == b',') {

@@ -33,7 +33,8 @@ pub fn rejection_reason<B: AsRef<[u8]>>(
         return Some("more than one Content-Length");
     }
     let mut hosts = headers.get_all(HOST).iter();
-    let (host, second) = (hosts.next(), hosts.next());
+    let host = hosts.next();
+    let second = hosts.next();
     if second.is_some() || (host.is_none() && request.version == Version::HTTP_11) {
         return Some("not exactly one Host");
     }

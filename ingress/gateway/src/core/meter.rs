@@ -123,7 +123,8 @@ mod tests {
         };
         assert_eq!(counts.answers, [1, 2, 0, 0, 1]);
         assert_eq!((counts.received, counts.sent), (8, 16));
-        let (first, last) = (&counts.durations[..2], counts.durations[DURATION_BUCKETS.len()]);
+        let first = &counts.durations[..2];
+        let last = counts.durations[DURATION_BUCKETS.len()];
         assert_eq!((first, last, counts.microseconds), (&[1, 1][..], 1, 60_002_001));
         assert!(meters.take().is_empty());
     }

@@ -24,7 +24,9 @@ pub enum RequestLine {
 impl RequestLine {
     /// Percent-encodes the request target within the next `bytes` of the request. Returns `None` if nothing needs encoding.
     pub fn encode(self, bytes: &[u8]) -> Option<Vec<u8>> {
-        let (mut line, mut encoded, mut copied) = (self, Vec::new(), 0);
+        let mut line = self;
+        let mut encoded = Vec::new();
+        let mut copied = 0;
         for (at, byte) in bytes.iter().copied().enumerate() {
             if line == RequestLine::Rest {
                 break;

@@ -130,13 +130,11 @@ pub fn chain(names: &[&str], lines: &[&str], settings: &[&str]) -> Result<Chain,
         sorted.problems
     );
     let (settings, _) = Settings::read(&labels(settings));
-    let (owner, hosts) = (
-        Owner {
-            service: "test",
-            ..Owner::default()
-        },
-        &Hosts::new(),
-    );
+    let owner = Owner {
+        service: "test",
+        ..Owner::default()
+    };
+    let hosts = &Hosts::new();
     let specs = sorted.middlewares.iter();
     let definitions: Vec<_> = specs.map(|spec| Definition { owner, hosts, spec }).collect();
     let (registry, _) = Registry::new(&definitions, &settings, &|name, _| Ok(name.to_string()), None);

@@ -29,7 +29,8 @@ fn search_fuzz_frames() {
 
 /// What the HTTP/2 parser gets if the input arrives in pieces of this size.
 fn encode(input: &[u8], size: usize) -> Vec<u8> {
-    let (mut frames, mut out) = (FrameRewriter::default(), Vec::new());
+    let mut frames = FrameRewriter::default();
+    let mut out = Vec::new();
     for piece in [PREFACE].into_iter().chain(input.chunks(size)) {
         frames.encode(piece, &mut out);
     }
@@ -51,7 +52,8 @@ fn run(input: &[u8]) {
         out,
         "the result depends on how the bytes arrive"
     );
-    let (sent, parsed) = (whole_frames(input), whole_frames(&out));
+    let sent = whole_frames(input);
+    let parsed = whole_frames(&out);
     assert_eq!(sent.len(), parsed.len(), "frames appear or vanish");
     for (sent, parsed) in sent
         .into_iter()

@@ -74,7 +74,9 @@ fn feed(text: &str) -> Feed {
         hosts: [("auth".to_string(), auth.clone())].into(),
         ..service(name, &[])
     };
-    let (mut settings, mut services, mut name) = (Labels::new(), BTreeMap::new(), "shop");
+    let mut settings = Labels::new();
+    let mut services = BTreeMap::new();
+    let mut name = "shop";
     for line in text.lines() {
         let (key, value) = line.split_once('=').unwrap_or((line, ""));
         if let Some(next) = line.strip_prefix('@') {

@@ -57,7 +57,8 @@ fn response(headers: &HeaderMap) -> Subresponse {
         true => StatusCode::OK,
         false => StatusCode::FOUND,
     };
-    let (headers, body) = (headers.clone(), Bytes::new());
+    let headers = headers.clone();
+    let body = Bytes::new();
     Subresponse {
         status,
         headers,

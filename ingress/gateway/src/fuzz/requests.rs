@@ -148,10 +148,8 @@ fn route(table: &Table, head: RequestHeader) {
     let is_guarded = router == "admin" || (router == "open" && is_admin);
     assert!(!is_guarded, "{path} gets around the guard");
     let mut headers = head.headers.clone();
-    let (peer, server) = (
-        HeaderValue::from_static("192.0.2.1"),
-        HeaderValue::from_static("one"),
-    );
+    let peer = HeaderValue::from_static("192.0.2.1");
+    let server = HeaderValue::from_static("one");
     let origin = Origin {
         peer: &peer,
         is_tls: false,

@@ -98,7 +98,8 @@ impl BodyTracker {
 
     /// Runs the future that proxies the bodies, and reserves memory while a body is stuck. Returns when the future ends or the account is evicted.
     pub async fn run(&self, mut work: Pin<&mut impl Future>) {
-        let (mut has_yielded, mut backlog) = (false, None::<Reservation>);
+        let mut has_yielded = false;
+        let mut backlog = None::<Reservation>;
         let watched = poll_fn(|context| {
             if work.as_mut().poll(context).is_ready() {
                 return Poll::Ready(());

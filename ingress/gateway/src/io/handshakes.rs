@@ -67,7 +67,8 @@ mod tests {
     fn flood(computed: &Arc<AtomicUsize>) -> JoinSet<usize> {
         let greedy = Arc::new(HandshakeLimiter(Semaphore::new(2)));
         let begin = |_| {
-            let (greedy, computed) = (greedy.clone(), computed.clone());
+            let greedy = greedy.clone();
+            let computed = computed.clone();
             async move { greedy.run(handshake(&computed)).await }
         };
         (0..1000).map(begin).collect()

@@ -119,10 +119,12 @@ mod tests {
 
     /// Returns how many wrong passwords are checked while a new client waits, and how many are never checked.
     async fn guessed(addresses: u8, guesses: u32) -> (u32, usize) {
-        let (passwords, checked) = (Arc::new(PasswordQueue::new(1)), Arc::new(AtomicU32::new(0)));
+        let passwords = Arc::new(PasswordQueue::new(1));
+        let checked = Arc::new(AtomicU32::new(0));
         let mut all = JoinSet::new();
         for address in (0..guesses).flat_map(|_| 0..addresses) {
-            let (passwords, checked) = (passwords.clone(), checked.clone());
+            let passwords = passwords.clone();
+            let checked = checked.clone();
             all.spawn(async move {
                 let first = passwords
                     .acquire_client_permit([192, 0, 2, address].into())

@@ -87,7 +87,9 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
     let mut ticker = tokio::time::interval(POLL_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let listeners = bind(options.http, options.https)?;
-    let (current, next, former) = (None, None, Vec::new());
+    let current = None;
+    let next = None;
+    let former = Vec::new();
     let mut supervisor = Supervisor {
         options,
         listeners,

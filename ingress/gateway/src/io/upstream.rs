@@ -156,7 +156,8 @@ impl Task {
     fn new(id: &str, group: u64) -> Task {
         let hash = digest(&SHA256, id.as_bytes());
         let cookie = hex::encode(&hash.as_ref()[..8]);
-        let (open, cooldown_until) = (AtomicU32::new(0), AtomicU64::new(0));
+        let open = AtomicU32::new(0);
+        let cooldown_until = AtomicU64::new(0);
         Task {
             id: id.to_owned(),
             cookie,

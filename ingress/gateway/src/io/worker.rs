@@ -206,7 +206,9 @@ fn spawn_threads(
         let (close, closing) = watch::channel(false);
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(failed("starting a runtime"))?;
-        let (gateway, acceptor, authorities) = (gateway.clone(), acceptor.clone(), authorities.clone());
+        let gateway = gateway.clone();
+        let acceptor = acceptor.clone();
+        let authorities = authorities.clone();
         let replaced = replaced.clone();
         let serve = move || {
             runtime.block_on(async move {

@@ -82,9 +82,12 @@ impl Task {
 
     async fn serving(id: &str, tls: Option<TlsAcceptor>) -> Task {
         let next = Arc::new(Notify::new());
-        let (id_of_task, events) = (id.to_owned(), next.clone());
+        let id_of_task = id.to_owned();
+        let events = next.clone();
         let task = Task::raw(id, move |stream| {
-            let (id, events, tls) = (id_of_task.clone(), events.clone(), tls.clone());
+            let id = id_of_task.clone();
+            let events = events.clone();
+            let tls = tls.clone();
             async move {
                 match tls {
                     Some(tls) => serve(tls.accept(stream).await.unwrap(), id, events).await,
@@ -117,7 +120,8 @@ async fn serve(
     events: Arc<Notify>,
 ) {
     let service = service_fn(move |request| {
-        let (id, events) = (id.clone(), events.clone());
+        let id = id.clone();
+        let events = events.clone();
         async move { Ok::<_, Infallible>(handle(request, &id, events).await) }
     });
     let server = Builder::new(TokioExecutor::new());

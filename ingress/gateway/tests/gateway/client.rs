@@ -106,7 +106,8 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 /// The kind, the stream and the payload of the next HTTP/2 frame. None: the connection has ended.
 pub async fn next_frame(stream: &mut (impl AsyncRead + Unpin)) -> Option<(u8, u32, Vec<u8>)> {
     let [high, middle, low, kind] = stream.read_u32().await.ok()?.to_be_bytes();
-    let (_flags, id) = (stream.read_u8().await.ok()?, stream.read_u32().await.ok()?);
+    let _flags = stream.read_u8().await.ok()?;
+    let id = stream.read_u32().await.ok()?;
     let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
     stream.read_exact(&mut payload).await.ok()?;
     Some((kind, id, payload))

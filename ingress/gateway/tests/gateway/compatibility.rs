@@ -45,10 +45,8 @@ async fn rules_and_tasks_see_all_cookies_in_one_header() {
 async fn targets_may_have_quotes_and_angle_brackets() {
     let task = Task::new("a").await;
     let stage = Stage::new(feed(&[&task])).await;
-    let (target, seen) = (
-        r#"/q?up{job="node"}<>"#,
-        r#""path":"/q?up{job=%22node%22}%3C%3E""#,
-    );
+    let target = r#"/q?up{job="node"}<>"#;
+    let seen = r#""path":"/q?up{job=%22node%22}%3C%3E""#;
     // The body looks like a request, and must keep its length. The last target grows beyond one read.
     let body = "GET /?\" HTTP/1.1\r\n\r\n";
     let post = format!("POST {target} HTTP/1.1\r\nHost: web.test\r\nContent-Length: 20\r\n\r\n{body}");

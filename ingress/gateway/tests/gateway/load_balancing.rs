@@ -56,7 +56,8 @@ async fn errors_have_the_status_that_traefik_gives_them() {
 
 #[tokio::test]
 async fn a_task_that_refuses_costs_no_request() {
-    let (one, other) = (Task::new("a").await, Task::absent("b"));
+    let one = Task::new("a").await;
+    let other = Task::absent("b");
     let stage = Stage::new(feed(&[&one, &other])).await;
     for _ in 0..20 {
         assert_eq!(get(stage.http(), "/").await["task"], "a");
@@ -80,7 +81,8 @@ async fn only_harmless_requests_are_repeated() {
             asked.fetch_add(u32::from(read > 0), Ordering::Relaxed);
         }
     });
-    let (broken, sound) = (broken.await, Task::new("a").await);
+    let broken = broken.await;
+    let sound = Task::new("a").await;
     let stage = Stage::new(feed(&[&broken, &sound])).await;
     for _ in 0..20 {
         assert_eq!(get(stage.http(), "/").await["task"], "a");
@@ -196,7 +198,8 @@ async fn a_connection_that_idled_gets_no_request() {
 
 #[tokio::test]
 async fn requests_in_progress_outlive_their_task_in_the_feed() {
-    let (old, new) = (Task::new("old").await, Task::new("new").await);
+    let old = Task::new("old").await;
+    let new = Task::new("new").await;
     let mut stage = Stage::new(feed(&[&old])).await;
     let mut events = fetch(stage.http(), request("GET", "/events")).await;
     events.frame().await.unwrap().unwrap();
@@ -211,7 +214,8 @@ async fn requests_in_progress_outlive_their_task_in_the_feed() {
 
 #[tokio::test]
 async fn busy_tasks_get_fewer_requests() {
-    let (busy, idle) = (Task::new("busy").await, Task::new("idle").await);
+    let busy = Task::new("busy").await;
+    let idle = Task::new("idle").await;
     let mut stage = Stage::new(feed(&[&busy])).await;
     // They keep the task busy until they are dropped.
     let open = (0..10).map(|_| fetch(stage.http(), request("GET", "/events")));

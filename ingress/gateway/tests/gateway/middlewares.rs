@@ -11,7 +11,8 @@ use crate::stage::Stage;
 
 #[tokio::test]
 async fn another_service_decides_who_may_pass() {
-    let (task, auth) = (Task::new("a").await, Task::new("auth").await);
+    let task = Task::new("a").await;
+    let auth = Task::new("auth").await;
     let mut stage = Stage::new(Feed::default()).await;
     let guarded = |path: &str, port: u16| {
         let address = format!("http://{}:{port}{path}", auth.backend.address);
@@ -37,7 +38,8 @@ async fn another_service_decides_who_may_pass() {
 
 #[tokio::test]
 async fn errors_have_the_page_of_another_service() {
-    let (task, pages) = (Task::new("a").await, Task::new("pages").await);
+    let task = Task::new("a").await;
+    let pages = Task::new("pages").await;
     let labels = [
         ("traefik.http.routers.web.middlewares", "pages"),
         ("traefik.http.middlewares.pages.errors.status", "500-599"),
@@ -117,7 +119,8 @@ async fn passwords_are_asked_for() {
 
 #[tokio::test]
 async fn large_bodies_are_refused_if_the_router_says_so() {
-    let (task, absent) = (Task::new("a").await, Task::absent("absent"));
+    let task = Task::new("a").await;
+    let absent = Task::absent("absent");
     let labels = [
         ("traefik.http.routers.web.middlewares", "small"),
         (
@@ -155,7 +158,8 @@ async fn large_answers_are_kept_back_if_the_router_says_so() {
         let parts = format!("{head}3e8\r\n{0}\r\n3e8\r\n{0}\r\n0\r\n\r\n", "x".repeat(1000));
         stream.write_all(parts.as_bytes()).await.unwrap();
     });
-    let (task, chunked) = (Task::new("a").await, chunked.await);
+    let task = Task::new("a").await;
+    let chunked = chunked.await;
     let labels = [
         ("traefik.http.routers.web.middlewares", "small"),
         (

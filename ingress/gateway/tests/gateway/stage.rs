@@ -50,7 +50,8 @@ pub struct Stage {
 
 impl Setting {
     pub fn new() -> Setting {
-        let (http, https) = (free_address().port(), free_address().port());
+        let http = free_address().port();
+        let https = free_address().port();
         Setting {
             folder: PathBuf::new(),
             http,
@@ -233,7 +234,8 @@ pub async fn until(mut is_true: impl FnMut() -> bool) {
 
 /// Installs the gateway's program: this test program, behind a file that a test can replace.
 fn install(dir: &Path) {
-    let (new, program) = (dir.join("new"), dir.join("program"));
+    let new = dir.join("new");
+    let program = dir.join("program");
     let own = std::env::current_exe().unwrap();
     std::fs::write(&new, format!("#!/bin/sh\nexec {} \"$@\"\n", own.display())).unwrap();
     std::fs::set_permissions(&new, Permissions::from_mode(0o755)).unwrap();

@@ -24,7 +24,8 @@ async fn an_upgrade_costs_no_request_and_no_connection() {
     let again = b"GET / HTTP/1.1\r\nHost: web.test\r\n\r\n";
     waiting.write_all(again).await.unwrap();
     assert!(waiting.read(&mut [0; 4096]).await.unwrap() > 0);
-    let (address, is_over) = (stage.http(), Arc::new(AtomicBool::new(false)));
+    let address = stage.http();
+    let is_over = Arc::new(AtomicBool::new(false));
     let until_over = is_over.clone();
     let clients = tokio::spawn(async move {
         let mut served = 0;

@@ -18,7 +18,8 @@ pub(super) struct Bytes {
 impl Bytes {
     pub(super) fn read(&self, mut offset: usize, mut out: &mut [u8]) {
         while !out.is_empty() {
-            let (start, count) = (offset % PAGE, out.len().min(PAGE - offset % PAGE));
+            let start = offset % PAGE;
+            let count = out.len().min(PAGE - offset % PAGE);
             let (part, rest) = out.split_at_mut(count);
             match self.pages.get(&(offset / PAGE)) {
                 Some(page) => part.copy_from_slice(&page[start..start + count]),
@@ -31,7 +32,8 @@ impl Bytes {
     fn write(&mut self, mut offset: usize, mut data: &[u8]) {
         self.len = self.len.max(offset + data.len());
         while !data.is_empty() {
-            let (start, count) = (offset % PAGE, data.len().min(PAGE - offset % PAGE));
+            let start = offset % PAGE;
+            let count = data.len().min(PAGE - offset % PAGE);
             let page = self
                 .pages
                 .entry(offset / PAGE)
@@ -72,7 +74,8 @@ pub(super) struct File {
 impl File {
     pub(super) fn write(&mut self, offset: usize, data: &[u8]) {
         self.cached.write(offset, data);
-        let (data, len) = (data.into(), self.cached.len);
+        let data = data.into();
+        let len = self.cached.len;
         self.unsynced.push(Change::Write { offset, data, len });
     }
 

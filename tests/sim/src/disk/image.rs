@@ -154,7 +154,9 @@ impl Image {
     /// Also stores earlier changes in other folders, if a rename into or out of this folder builds on them.
     pub(super) fn sync_folder(&mut self, dir: Inode) {
         let names = Arc::make_mut(&mut self.names);
-        let (mut needed, mut stored, mut left) = (BTreeSet::new(), Vec::new(), Vec::new());
+        let mut needed = BTreeSet::new();
+        let mut stored = Vec::new();
+        let mut left = Vec::new();
         for change in std::mem::take(&mut names.unsynced).into_iter().rev() {
             if change
                 .iter()

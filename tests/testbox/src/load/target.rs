@@ -70,7 +70,9 @@ impl Target {
     /// Serves for as long as the process lives.
     pub fn serve_forever(self) {
         let counted = Arc::new(AtomicU64::new(0));
-        let (echo, count, counter) = (self.echo, self.count, Arc::clone(&counted));
+        let echo = self.echo;
+        let count = self.count;
+        let counter = Arc::clone(&counted);
         std::thread::spawn(move || send_back(&echo));
         std::thread::spawn(move || count_all(&count, &counter));
         for connection in self.listener.incoming() {

@@ -94,7 +94,8 @@ pub fn connects(options: &Options) -> Result<Outcome, String> {
     in_parallel(options, |options| {
         let mut outcome = Outcome::default();
         let begin = Instant::now();
-        let (mut last, mut failures) = (begin, 0);
+        let mut last = begin;
+        let mut failures = 0;
         while last - begin < options.length {
             let result = exchange(options.address, CONNECTS);
             let now = Instant::now();

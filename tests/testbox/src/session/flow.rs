@@ -327,7 +327,8 @@ fn dial(options: &Options) -> std::io::Result<TcpStream> {
     let socket: OwnedFd = socket::socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
     let limit = TimeVal::new(options.grace.as_secs().try_into().unwrap_or(i64::MAX), 0);
     socket::setsockopt(&socket, sockopt::SendTimeout, &limit)?;
-    let (from, to) = (SocketAddr::new(source, 0), options.target);
+    let from = SocketAddr::new(source, 0);
+    let to = options.target;
     let raw = std::os::fd::AsRawFd::as_raw_fd(&socket);
     socket::bind(raw, &SockaddrStorage::from(from))?;
     socket::connect(raw, &SockaddrStorage::from(to))?;

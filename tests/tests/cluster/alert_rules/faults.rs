@@ -190,7 +190,9 @@ pub fn repair(Roles { first, full, cut }: Roles) -> Result<()> {
 /// Creates a service whose schedule is due once, after `after`. Returns that time.
 pub fn due_in(first: &Node, after: Duration) -> Result<SystemTime> {
     let due = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + after.as_secs();
-    let (second, minute, hour) = (due % 60, due / 60 % 60, due / 3600 % 24);
+    let second = due % 60;
+    let minute = due / 60 % 60;
+    let hour = due / 3600 % 24;
     let schedule = format!("skep.cron.schedule={second} {minute} {hour} * * *");
     let labels = ["--label", &schedule, "--label", "skep.cron.deadline=1s"];
     let job = ["--mode", "replicated-job", "busybox", "true"];

@@ -24,7 +24,8 @@ pub fn docker_starts_before_the_network(node: &Node) -> Result<()> {
         |format: &str| node.docker_ok(&["inspect", "--format", format, "always", "stopped", "once"]);
     let pids = inspect("{{if .State.Running}}{{.State.Pid}}{{end}}")?.replace('\n', " ");
     let shell = |script: &str| node.exec(&["sh", "-c", script])?.ok();
-    let (address, route) = (node.address(), shell("ip route show default")?);
+    let address = node.address();
+    let route = shell("ip route show default")?;
     node.without_dockerd(|| {
         node.stop_agent(Signal::SIGTERM)?;
         shell(&format!(

@@ -61,7 +61,8 @@ fn save_password(fixture: &Fixture, output: &str) -> Result<String> {
 
 pub fn in_a_folder(site: &Fixture) -> Result<()> {
     let (home, other) = site.source_and_target()?;
-    let (repository, away) = (site.shared("repository"), site.shared("away"));
+    let repository = site.shared("repository");
+    let away = site.shared("away");
     let before = site.confirmed()?;
     let password = save_password(site, &skep(other, &format!("volume repository {repository}"))?)?;
     let result = (|| {
@@ -154,7 +155,8 @@ fn replace_lost(fixture: &Fixture, node: &Node, repository: &str) -> Result<()> 
     let password = save_password(fixture, &skep(node, &format!("{set} --replace-lost"))?)?;
     skep(node, &format!("volume password --password-file {password}"))?;
     // The swarm's key opens the new repository, and the old backups no longer count.
-    let (backups, volumes) = (skep(node, "volume backups")?, skep(node, "volume ls")?);
+    let backups = skep(node, "volume backups")?;
+    let volumes = skep(node, "volume ls")?;
     ensure!(backups.contains("no such backup"), "{backups}");
     ensure!(!volumes.contains(" ago"), "{volumes}");
     Ok(())
@@ -162,7 +164,8 @@ fn replace_lost(fixture: &Fixture, node: &Node, repository: &str) -> Result<()> 
 
 pub fn in_s3(fixture: &Fixture) -> Result<()> {
     let (home, server) = fixture.source_and_target()?;
-    let (folder, weed) = (fixture.shared("s3"), std::env::var("SKEP_WEED")?);
+    let folder = fixture.shared("s3");
+    let weed = std::env::var("SKEP_WEED")?;
     fs::create_dir_all(&folder)?;
     let keys = json!([{"accessKey": "admin", "secretKey": S3_SECRET}]);
     let config = json!({"identities": [{"name": "admin", "credentials": keys, "actions": ["Admin"]}]});
@@ -173,7 +176,8 @@ pub fn in_s3(fixture: &Fixture) -> Result<()> {
     let _server = server.start_program(&["sh", "-c", &start])?;
     let endpoint = format!("http://{}:8333", server.address());
     let put = |query: &str, body: &str| {
-        let (user, url) = (format!("admin:{S3_SECRET}"), format!("{endpoint}/swarm{query}"));
+        let user = format!("admin:{S3_SECRET}");
+        let url = format!("{endpoint}/swarm{query}");
         let signed = ["curl", "-fsS", "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", &user];
         let request = [
             "-H",

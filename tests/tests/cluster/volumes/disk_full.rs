@@ -43,7 +43,8 @@ fn wait_for_change(manager: &Node, known: Option<i64>) -> Result<Option<i64>> {
 
 fn full_disks() -> Result<()> {
     let cluster = Cluster::builder("full").nodes(2).own_hardware().build()?;
-    let (standby, source) = (cluster.node(1), cluster.node(2));
+    let standby = cluster.node(1);
+    let source = cluster.node(2);
     sh(standby, MOUNT_DISKS)?;
     swarm::form_with_managers(&cluster, 1)?;
     let options =

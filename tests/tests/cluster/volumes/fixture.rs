@@ -379,10 +379,8 @@ impl Fixture {
             Some(Ok(output)) => output.to_string(),
             other => format!("{other:?}"),
         };
-        let (tasks, logs) = (
-            show(&["service", "ps", "--no-trunc", "db"]),
-            show(&["service", "logs", "--tail", "8", "db"]),
-        );
+        let tasks = show(&["service", "ps", "--no-trunc", "db"]);
+        let logs = show(&["service", "logs", "--tail", "8", "db"]);
         anyhow!("{error:#}\n{tasks}\n{logs}")
     }
 }

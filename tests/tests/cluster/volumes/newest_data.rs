@@ -84,7 +84,8 @@ impl Fixture {
     fn wait_for_data(&self, expected: &str) -> Result<&Node> {
         let ((node, text), _) = wait::every(POLL_INTERVAL, "both tasks", BACKUP_TIMEOUT, || {
             let [db, dump] = ["db", "dump"].map(|name| swarm::containers(&self.cluster, name));
-            let (db, dump) = (db?, dump?);
+            let db = db?;
+            let dump = dump?;
             ensure!(
                 db.len() == 1 && dump.len() == 1 && db[0].node == dump[0].node,
                 "{db:?} {dump:?}"
@@ -163,11 +164,9 @@ impl Fixture {
 
     /// The restored state has the volumes on their old node.
     fn swarm_is_restored(&self) -> Result<()> {
-        let (manager, file, key) = (
-            self.manager(),
-            format!("{}/swarm", self.shared),
-            format!("{}/key", self.shared),
-        );
+        let manager = self.manager();
+        let file = format!("{}/swarm", self.shared);
+        let key = format!("{}/key", self.shared);
         let target = self.other_worker(self.wait_for_data("saved")?);
         skep(manager, &format!("backup {file}"))?;
         fs::write(&key, skep(manager, "backup --show-key")?)?;

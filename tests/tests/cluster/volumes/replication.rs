@@ -27,7 +27,8 @@ fn now_ns() -> Result<i64> {
 
 /// Waits until the copy has all commits that are confirmed now. Returns these commits, the copy's row, and its standby node.
 fn wait_for_standby<'a>(fixture: &'a Fixture, manager: &Node) -> Result<(Vec<u64>, Value, &'a Node)> {
-    let (confirmed, since) = (fixture.confirmed()?, now_ns()?);
+    let confirmed = fixture.confirmed()?;
+    let since = now_ns()?;
     let (row, _) = wait::every(POLL_INTERVAL, "a new recovery point", BACKUP_TIMEOUT, || {
         let all: Value = serde_json::from_str(&skep(manager, "volume replication -o json")?)?;
         let row = &all["copies"][0];
@@ -148,7 +149,8 @@ fn resume_after_failover(site: &Fixture) -> Result<()> {
     label(home, "--label-add=skep.volume.failover=20s")?;
     wait_for_text("after 20 s", || skep(home, "volume replication"))?;
     let (kept, _, standby) = wait_for_standby(site, home)?;
-    let (task, mut confirmed) = (site.task()?, Vec::new());
+    let task = site.task()?;
+    let mut confirmed = Vec::new();
     let pid = home
         .engine(&["inspect", "--format={{.State.Pid}}", &task.id])?
         .ok()?;
@@ -165,7 +167,8 @@ fn resume_after_failover(site: &Fixture) -> Result<()> {
             site.wait_for_older_data(&kept).map(drop)
         })
         .and_then(|()| {
-            let (woke, is_frozen) = (Instant::now(), IS_FROZEN.replace("PID", &pid));
+            let woke = Instant::now();
+            let is_frozen = IS_FROZEN.replace("PID", &pid);
             wait::every(Duration::from_millis(5), "the freeze", BACKUP_TIMEOUT, || {
                 Ok(home.exec(&["sh", "-c", &is_frozen])?.success().then_some(()))
             })?;

@@ -47,7 +47,8 @@ fn reads_during_a_write_see_the_old_value_and_then_the_new_one() {
 
 #[test]
 fn a_stale_read_is_shown_with_the_write_that_it_missed() {
-    let (write, stale) = (swap(3, 4, 0, 1, Done), read(7, 8, 0));
+    let write = swap(3, 4, 0, 1, Done);
+    let stale = read(7, 8, 0);
     let violation = check(&[read(1, 2, 0), write, read(5, 9, 1), stale]).unwrap_err();
     assert_eq!((violation.why, violation.operations), (ORDER, vec![write, stale]));
 }
@@ -113,7 +114,8 @@ fn has_an_order(left: &[Operation], now: Value) -> bool {
 }
 
 fn random_history(rng: &mut SeededRng) -> Vec<Operation> {
-    let (mut history, mut values) = (Vec::new(), vec![INITIAL]);
+    let mut history = Vec::new();
+    let mut values = vec![INITIAL];
     for number in 1..=2 + rng.below(6) as u64 {
         let began = 2 * number + rng.below(4) as u64;
         let ended = began + rng.below(6) as u64;

@@ -67,7 +67,8 @@ pub fn with_diagnostics(machines: &Machines, test: impl FnOnce() -> Result<()>) 
 impl Swarm {
     pub fn make(machines: Machines) -> Result<Swarm> {
         let registry = Registry::start_for_machines(&machines, LOGIN, &["1"])?;
-        let (first, name) = (machines.machine(1), registry.name());
+        let first = machines.machine(1);
+        let name = registry.name();
         allow_ssh(&machines)?;
         machines.on_all(|machine| {
             machine.sh(&format!(

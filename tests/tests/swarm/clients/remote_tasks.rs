@@ -77,7 +77,8 @@ fn shell(node: &Node, script: &str) -> Result<String> {
 
 /// A volume and its task on the second node, seen from the first.
 fn everywhere(fixture: &Fixture) -> Result<()> {
-    let (asked, place) = (fixture.node(1), fixture.node(2));
+    let asked = fixture.node(1);
+    let place = fixture.node(2);
     let constraint = format!("node.hostname=={}", place.name());
     let options = [
         "--constraint",
@@ -298,7 +299,8 @@ fn successor(asked: &Node, id: &str) -> Result<String> {
 }
 
 fn plain(stage: &Fixture) -> Result<()> {
-    let (node, other) = (stage.node(1), stage.node(2));
+    let node = stage.node(1);
+    let other = stage.node(2);
     let id = node.docker_ok(&[
         "run", "--detach", "--name", "exporter", "busybox", "sleep", "1000",
     ])?;

@@ -71,7 +71,8 @@ fn run(side: &TestSwarm) -> Result<OverloadResults> {
         .then(|| Stress::start(&load, STRESS_TIMEOUT_SECS))
         .transpose()?;
     side.create("starting", side.size.starting)?;
-    let (cluster, is_over) = (&side.cluster, AtomicBool::new(false));
+    let cluster = &side.cluster;
+    let is_over = AtomicBool::new(false);
     let (changes, commands) = std::thread::scope(|scope| {
         let watching = scope.spawn(|| watch_leader(cluster, &is_over));
         let commands = send_commands(side, side.size.overload);
@@ -101,7 +102,8 @@ fn run(side: &TestSwarm) -> Result<OverloadResults> {
 /// Sends commands to each manager in turn. Returns the duration of each successful write, and the number of failed commands.
 fn send_commands(side: &TestSwarm, period: Duration) -> Result<(Vec<f64>, u32)> {
     let begin = Instant::now();
-    let (mut times, mut failures) = (Vec::new(), 0);
+    let mut times = Vec::new();
+    let mut failures = 0;
     for (number, node) in side.cluster.nodes.iter().cycle().enumerate() {
         if begin.elapsed() > period && number >= side.cluster.nodes.len() {
             break;
@@ -142,7 +144,8 @@ fn update(node: &Node, number: usize) -> Result<()> {
 
 /// Counts the leader changes. A period without a leader does not count as a change.
 fn watch_leader(cluster: &Cluster, is_over: &AtomicBool) -> u32 {
-    let (mut last, mut changes) = (None, 0);
+    let mut last = None;
+    let mut changes = 0;
     while !is_over.load(Ordering::Relaxed) {
         for node in &cluster.nodes {
             // An unresponsive manager is ignored here, because the failed commands reveal it.

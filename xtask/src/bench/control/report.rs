@@ -73,11 +73,10 @@ pub fn from_rows(metrics: &[&Metric], rows: &[Row]) -> Report {
 }
 
 fn line_and_json(metric: &Metric, rows: &[Row]) -> (String, Value) {
-    let (name, goal) = (metric.name, goal(metric.goal));
-    let (swarm, skep) = (
-        values_for(rows, name, |row| row.swarm),
-        values_for(rows, name, |row| row.skep),
-    );
+    let name = metric.name;
+    let goal = goal(metric.goal);
+    let swarm = values_for(rows, name, |row| row.swarm);
+    let skep = values_for(rows, name, |row| row.skep);
     let ratios = values_for(rows, name, Row::ratio);
     let met = is_goal_met(metric.goal, median(&ratios), median(&skep));
     let ratio = median(&ratios).map(|value| Median {

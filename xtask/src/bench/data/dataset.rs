@@ -23,7 +23,8 @@ pub fn sh(node: &Node, script: &str) -> Result<command::Output> {
 
 /// Mounts a new file system at /srv on both nodes, and writes the test data on the first.
 pub fn prepare(cluster: &Cluster, file_system: &str, megabytes: u64) -> Result<()> {
-    let (image, size) = ("/var/lib/docker/bench.image", megabytes * 5 / 4 + 1000);
+    let image = "/var/lib/docker/bench.image";
+    let size = megabytes * 5 / 4 + 1000;
     for node in &cluster.nodes {
         sh(
             node,
@@ -49,7 +50,8 @@ fn files(megabytes: u64) -> impl Iterator<Item = (u64, u64)> {
 
 /// Overwrites each page with a probability of 1 %.
 pub fn change_pages(node: &Node, megabytes: u64) -> Result<()> {
-    let (hasher, init) = (RandomState::new(), node.space()?.init().pid);
+    let hasher = RandomState::new();
+    let init = node.space()?.init().pid;
     for (number, bytes) in files(megabytes) {
         let file = File::options()
             .write(true)

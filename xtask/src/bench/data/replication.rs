@@ -65,7 +65,8 @@ pub fn measure(
     megabytes: u64,
     interval: Duration,
 ) -> Result<ReplicationResults> {
-    let (without_copy, began) = (cpu_usage(source, interval / 2)?, Instant::now());
+    let without_copy = cpu_usage(source, interval / 2)?;
+    let began = Instant::now();
     manager.skep(&[
         "volume",
         "replication",
@@ -86,10 +87,8 @@ pub fn measure(
     let sent_bytes = after.checked_sub(before).unwrap_or(after);
 
     // Writes about 150 pages a second, spread over all files.
-    let (files, pages) = (
-        megabytes.div_ceil(FILE_MB),
-        megabytes.min(FILE_MB) * MB / PAGE_SIZE,
-    );
+    let files = megabytes.div_ceil(FILE_MB);
+    let pages = megabytes.min(FILE_MB) * MB / PAGE_SIZE;
     let writer = format!(
         "while usleep 5000; do dd status=none conv=notrunc if=/dev/urandom of=/db/$((RANDOM % {files})) bs={PAGE_SIZE} count=1 \
          seek=$(((RANDOM * 32768 + RANDOM) % {pages})); done"

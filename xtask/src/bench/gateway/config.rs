@@ -248,9 +248,11 @@ pub fn traefik(config: &ProxyConfig<'_>) -> (Value, Value) {
     let servers = config
         .tasks
         .map(|task| json!({"url": format!("http://{task}:{TASK_PORT}")}));
-    let (mut routers, mut services) = (json!({}), json!({}));
+    let mut routers = json!({});
+    let mut services = json!({});
     for (number, host, _) in config.sites() {
-        let (name, rule) = (format!("site{number}"), format!("Host(`{host}`)"));
+        let name = format!("site{number}");
+        let rule = format!("Host(`{host}`)");
         routers[&name] = json!({"rule": rule, "service": name, "entryPoints": ["http"]});
         routers[format!("{name}-tls")] =
             json!({"rule": rule, "service": name, "entryPoints": ["https"], "tls": {}});

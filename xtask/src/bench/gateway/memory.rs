@@ -37,7 +37,8 @@ pub fn connection_count(smoke: bool) -> Result<(u64, String)> {
 }
 
 pub fn measure(testbed: &Testbed, count: u64) -> Result<Vec<Row>> {
-    let (mut rows, sides) = (Vec::new(), testbed.proxy_names);
+    let mut rows = Vec::new();
+    let sides = testbed.proxy_names;
     let [few, many] = &testbed.groups;
     for (index, side) in sides.iter().enumerate() {
         rows.push(Row::new(MEMORY_IDLE, side, few.memory(index)?));

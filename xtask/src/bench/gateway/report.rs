@@ -77,10 +77,8 @@ fn values(rows: &[Row], figure: &str, side: &str) -> Vec<f64> {
 
 /// Returns the median of the per-round ratios. Each operand is a metric name and a proxy name.
 fn ratio(rows: &[Row], numerator: [&str; 2], denominator: [&str; 2]) -> Option<Median> {
-    let (numerator, denominator) = (
-        values(rows, numerator[0], numerator[1]),
-        values(rows, denominator[0], denominator[1]),
-    );
+    let numerator = values(rows, numerator[0], numerator[1]);
+    let denominator = values(rows, denominator[0], denominator[1]);
     let ratios: Vec<f64> = numerator
         .iter()
         .zip(denominator)

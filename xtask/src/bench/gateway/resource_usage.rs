@@ -39,7 +39,8 @@ pub fn cpu_time(root: i32) -> Result<Duration> {
 
 /// Returns the resident memory of a process tree in MiB. Shared pages (mostly the executable) count once, even if other processes map them too.
 pub fn memory(root: i32) -> Result<f64> {
-    let (mut private, mut shared) = (0.0, 0.0_f64);
+    let mut private = 0.0;
+    let mut shared = 0.0_f64;
     for process in process_tree(root)? {
         let path = format!("/proc/{process}/smaps_rollup");
         let text = fs::read_to_string(&path).with_context(|| path.clone())?;

@@ -182,7 +182,8 @@ impl Testbed {
         let group = &self.groups[usize::from(workload.many_routes)];
         let mut client = workload.client_args(seconds, self.smoke);
         client.push(group.url(index, workload.is_tls, workload.path));
-        let (before, begin) = (group.cpu_time(index)?, Instant::now());
+        let before = group.cpu_time(index)?;
+        let begin = Instant::now();
         let mut count = 0;
         while count == 0 || begin.elapsed() < Duration::from_secs(seconds) {
             count += parse_response_count(&self.run_client(&client)?)
@@ -307,7 +308,8 @@ fn host(group: usize, site: usize) -> String {
 
 /// Populates a group's directory before its proxies start. Returns the arguments for the bind mounts.
 fn prepare(dir: &Path, skep: &Path) -> Result<Vec<String>> {
-    let (program, shared) = (dir.join("program"), dir.join("shared"));
+    let program = dir.join("program");
+    let shared = dir.join("shared");
     for new in [&program, &shared] {
         fs::create_dir_all(new).with_context(|| format!("create {}", new.display()))?;
     }

@@ -276,7 +276,8 @@ fn addresses(space: &Namespaces) -> Result<String> {
 fn configuration(number: usize) -> String {
     let mut text = "global_defs {\n    vrrp_version 3\n}\n".to_string();
     for (id, (advert, address)) in ADVERTS.iter().enumerate() {
-        let (id, priority) = (id + 1, MAX_PRIORITY - number);
+        let id = id + 1;
+        let priority = MAX_PRIORITY - number;
         text.push_str(&format!(
             "vrrp_instance V{id} {{\n    state BACKUP\n    nopreempt\n    interface eth0\n    \
              virtual_router_id {id}\n    priority {priority}\n    advert_int {advert}\n    \

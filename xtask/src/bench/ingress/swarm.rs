@@ -119,7 +119,8 @@ impl Swarm {
         let spread = ["--replicas", "3", "--replicas-max-per-node", "1"];
         this.create_service("everywhere", &spread, BASE_PORT)?;
         for node in &this.cluster.nodes {
-            let (name, constraint) = (service_name(node), format!("node.hostname!={}", node.name()));
+            let name = service_name(node);
+            let constraint = format!("node.hostname!={}", node.name());
             let replicas = this.replicas.to_string();
             this.create_service(
                 &name,
@@ -132,7 +133,8 @@ impl Swarm {
     }
 
     fn create_service(&self, name: &str, placement: &[&str], port: u16) -> Result<()> {
-        let (tcp, udp) = (format!("{port}:80"), format!("{port}:80/udp"));
+        let tcp = format!("{port}:80");
+        let udp = format!("{port}:80/udp");
         let begin = ["service", "create", "--detach", "--name", name];
         let end = [
             "--publish",

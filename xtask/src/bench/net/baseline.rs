@@ -27,12 +27,16 @@ impl Baseline {
         let start = |name: &str| Namespaces::start(&testbox.path, name, &[], false);
         let switch = start("switch")?;
         network::create_bridge(&switch)?;
-        let (first, second) = (start("first")?, start("second")?);
+        let first = start("first")?;
+        let second = start("second")?;
         network::plug_in(&switch, &first, node_address(1))?;
         network::plug_in(&switch, &second, node_address(2))?;
-        let (client, near, far) = (start("client")?, start("near")?, start("far")?);
+        let client = start("client")?;
+        let near = start("near")?;
+        let far = start("far")?;
         connect(&client, &near)?;
-        let (inside_first, inside_second) = (start("inside1")?, start("inside2")?);
+        let inside_first = start("inside1")?;
+        let inside_second = start("inside2")?;
         create_bridge(&first, &inside_first, 2)?;
         create_bridge(&second, &inside_second, 1)?;
         attach(&inside_first, &client, 1)?;
@@ -103,7 +107,8 @@ fn connect(one: &Namespaces, other: &Namespaces) -> Result<()> {
 
 /// Sets up a network's namespace on a node, with a bridge and a VXLAN device. The VXLAN socket stays in the node's namespace.
 fn create_bridge(node: &Namespaces, inside: &Namespaces, peer: usize) -> Result<()> {
-    let (peer, pid) = (node_address(peer), inside.init().pid);
+    let peer = node_address(peer);
+    let pid = inside.init().pid;
     configure(
         node,
         &[

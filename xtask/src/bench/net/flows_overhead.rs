@@ -44,7 +44,9 @@ pub fn format_table(costs: &[Cost]) -> String {
     let value = |median: Option<Median>| median.map_or(f64::NAN, |median| median.value);
     let lines = rows(costs).into_iter().map(|(name, before, added)| {
         let (low, high) = added.map_or((f64::NAN, f64::NAN), |added| (added.low, added.high));
-        let (before, more, judged) = (value(before), value(added), goal_cells(Some(MAX_OVERHEAD), added));
+        let before = value(before);
+        let more = value(added);
+        let judged = goal_cells(Some(MAX_OVERHEAD), added);
         format!("{name}|{before:.0}|{more:.0} ({low:.0} to {high:.0})|{judged}")
     });
     table(

@@ -102,10 +102,8 @@ fn instructions(costs: &[Cost], packets: &str) -> Option<Median> {
 
 /// Returns the median of the per-round ratios of the cost with the most services to the cost with the fewest.
 fn growth(costs: &[Cost], packets: &str) -> Option<Median> {
-    let (few, many) = (
-        values(costs, packets, SERVICE_COUNTS[0]),
-        values(costs, packets, SERVICE_COUNTS[SERVICE_COUNTS.len() - 1]),
-    );
+    let few = values(costs, packets, SERVICE_COUNTS[0]);
+    let many = values(costs, packets, SERVICE_COUNTS[SERVICE_COUNTS.len() - 1]);
     let ratios: Vec<f64> = few.iter().zip(&many).map(|(few, many)| many / few).collect();
     median(&ratios)
 }
@@ -120,7 +118,8 @@ pub fn format_table(costs: &[Cost]) -> String {
         let medians = SERVICE_COUNTS.map(|count| median(&values(costs, packets, count)));
         let cells =
             medians.map(|median| median.map_or("-".to_string(), |median| format!("{:.0}", median.value)));
-        let (growth, counted) = (growth(costs, packets), instructions(costs, packets));
+        let growth = growth(costs, packets);
+        let counted = instructions(costs, packets);
         format!(
             "{program}: {packets}|{}|{}|{}|{}|{}",
             cells.join("|"),

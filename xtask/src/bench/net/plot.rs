@@ -26,7 +26,8 @@ fn x(ratio: f64) -> f64 {
 pub fn svg(title: &str, sides: &[&str], lines: &[Line]) -> String {
     let block = ROW_HEIGHT * sides.len() as f64 + GAP;
     let bottom = TOP_MARGIN + block * lines.len() as f64;
-    let (width, height) = (LEFT_MARGIN + WIDTH + 30.0, bottom + 30.0);
+    let width = LEFT_MARGIN + WIDTH + 30.0;
+    let height = bottom + 30.0;
     let mut parts = vec![
         format!(
             r#"<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" font-family="sans-serif" font-size="12">"#
@@ -44,7 +45,8 @@ pub fn svg(title: &str, sides: &[&str], lines: &[Line]) -> String {
     }
     for power in -3..=3_i32 {
         let ratio = 2.0_f64.powi(power);
-        let (at, shade) = (x(ratio), if power == 0 { "#000000" } else { "#cccccc" });
+        let at = x(ratio);
+        let shade = if power == 0 { "#000000" } else { "#cccccc" };
         parts.push(format!(
             r#"<line x1="{at:.1}" x2="{at:.1}" y1="{TOP_MARGIN}" y2="{bottom}" stroke="{shade}"/>"#
         ));

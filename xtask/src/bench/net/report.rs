@@ -110,7 +110,8 @@ impl MetricResults<'_> {
         } else {
             format!("  against {}", self.reference())
         };
-        let (name, judged) = (self.name(), goal_cells(self.bound(), ratio));
+        let name = self.name();
+        let judged = goal_cells(self.bound(), ratio);
         format!("{name}|{cells}{}|{judged}{other}", format_ratio(ratio))
     }
 

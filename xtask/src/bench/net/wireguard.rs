@@ -100,7 +100,8 @@ fn address_and_mtu(node: &Node, name: &str) -> Result<(String, String)> {
             .nth(1)
             .with_context(|| format!("{name} has no {word}: {output}"))
     };
-    let (address, mtu) = (after("inet")?, after("mtu")?);
+    let address = after("inet")?;
+    let mtu = after("mtu")?;
     let address = address.split('/').next().unwrap_or(address);
     Ok((address.to_string(), mtu.to_string()))
 }

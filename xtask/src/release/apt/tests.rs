@@ -83,7 +83,8 @@ impl Lab {
 fn apt_takes_the_package_and_refuses_any_changed_file() -> Result<()> {
     let lab = Lab::new()?;
     lab.publish("served")?;
-    let (update, download) = (["update", "--error-on=any"], ["download", "skep"]);
+    let update = ["update", "--error-on=any"];
+    let download = ["download", "skep"];
 
     let output = lab.refusal("dists/stable/InRelease", "Skep", &update)?;
     assert!(output.contains("is not signed"), "{output}");

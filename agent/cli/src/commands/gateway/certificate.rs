@@ -234,7 +234,8 @@ mod tests {
 
     #[test]
     fn certificates_are_found_in_traefiks_file() {
-        let (chain, key) = (STANDARD.encode("CHAIN"), STANDARD.encode("KEY"));
+        let chain = STANDARD.encode("CHAIN");
+        let key = STANDARD.encode("KEY");
         let file = json!({
             "le": {
                 "Account": {"Email": "ops@example.com", "PrivateKey": "eA==", "KeyType": "4096"},

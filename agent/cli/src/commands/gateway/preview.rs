@@ -80,7 +80,8 @@ pub fn warnings(report: &Report) -> Vec<String> {
 
 /// Names the services that become public without `traefik.enable=true`.
 pub fn newly_exposed(before: &Report, after: &Report) -> Option<String> {
-    let (before, after) = (implicitly_exposed(before), implicitly_exposed(after));
+    let before = implicitly_exposed(before);
+    let after = implicitly_exposed(after);
     let new: Vec<&str> = after.difference(&before).copied().collect();
     (!new.is_empty()).then(|| {
         format!(

@@ -15,7 +15,8 @@ pub async fn find_service() -> anyhow::Result<Option<Value>> {
 /// # Errors
 /// The service was changed concurrently, or the manager rejects the update.
 pub async fn update(service: &Value, spec: &Value) -> anyhow::Result<()> {
-    let (id, version) = (text(&service["ID"]), &service["Version"]["Index"]);
+    let id = text(&service["ID"]);
+    let version = &service["Version"]["Index"];
     let path = format!("/services/{id}/update?version={version}");
     skep_client::post::<IgnoredAny>(&path, spec).await.map(drop)
 }

@@ -53,7 +53,8 @@ fn format_duration(seconds: Option<f64>) -> String {
 
 fn format_size(bytes: u64) -> String {
     let units = ["B", "kB", "MB", "GB", "TB"];
-    let (mut size, mut unit) = (bytes as f64, 0);
+    let mut size = bytes as f64;
+    let mut unit = 0;
     while size >= 1000.0 && unit + 1 < units.len() {
         (size, unit) = (size / 1000.0, unit + 1);
     }

@@ -124,7 +124,8 @@ impl Results {
     }
 
     fn failures_of(&self, report: &PeerReport, failures: &mut Vec<String>) {
-        let (node, network) = (&report.node, network_kind(&report.service));
+        let node = &report.node;
+        let network = network_kind(&report.service);
         let reached = self.reached(report);
         let named: BTreeMap<&str, &str> = report
             .tasks
@@ -152,7 +153,8 @@ impl Results {
         }
         let failed: Vec<&String> = report.vip.iter().filter(|error| !error.is_empty()).collect();
         if let Some(error) = failed.first() {
-            let (count, all) = (failed.len(), report.vip.len());
+            let count = failed.len();
+            let all = report.vip.len();
             failures.push(format!(
                 "{node}: {count} of {all} connections to a virtual IP on {network} failed: {error}"
             ));

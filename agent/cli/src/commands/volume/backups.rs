@@ -81,7 +81,8 @@ pub fn format_backups(backups: Vec<Backup>) -> String {
     }
     let mut rows = table(&["ID", "TIME", "NODE", "VOLUMES", "SIZE", "ADDED"]);
     for backup in backups {
-        let (id, volumes) = (backup.short_id().to_string(), backup.volumes.join(", "));
+        let id = backup.short_id().to_string();
+        let volumes = backup.volumes.join(", ");
         rows.add_row([
             id,
             format_local_time(backup.at),
@@ -121,11 +122,9 @@ pub fn for_volume<'a>(oldest_first: &'a [Backup], id: &str, swarm: &str) -> Vec<
 }
 
 pub fn show(backup: &Backup, own_swarm: &str) {
-    let (id, when, old) = (
-        backup.short_id(),
-        format_local_time(backup.at),
-        replication::since(backup.at),
-    );
+    let id = backup.short_id();
+    let when = format_local_time(backup.at);
+    let old = replication::since(backup.at);
     let swarm = if backup.swarm == own_swarm {
         ""
     } else {
@@ -148,7 +147,8 @@ async fn find(
         .as_deref()
         .map(|text| parse_time(text, &TimeZone::system()))
         .transpose()?;
-    let (volume, mut location) = (selector.volume(), selector.locate().await?);
+    let volume = selector.volume();
+    let mut location = selector.locate().await?;
     let backups = fetch_all(Some(volume)).await?;
     let found = match &choice.backup {
         Some(id) => find_by_id(&backups, id)?,
@@ -210,8 +210,10 @@ async fn find_recovery_point(
     choice: &BackupSelector,
 ) -> anyhow::Result<Option<(VolumeLocation, DataSource)>> {
     let Some(text) = &choice.at else { return Ok(None) };
-    let (at, mut location) = (parse_time(text, &TimeZone::system())?, selector.locate().await?);
-    let (node_id, volume) = (location.node_id.clone(), selector.volume().to_string());
+    let at = parse_time(text, &TimeZone::system())?;
+    let mut location = selector.locate().await?;
+    let node_id = location.node_id.clone();
+    let volume = selector.volume().to_string();
     let found: Option<NearestRecoveryPoint> =
         replication::request(ReplicationRequest::Nearest { node_id, volume, at }).await?;
     Ok(found.map(
@@ -341,10 +343,8 @@ mod tests {
 
     #[test]
     fn a_time_in_the_future_is_refused() {
-        let (zone, now) = (
-            TimeZone::fixed(jiff::tz::offset(1)),
-            "2026-12-23T13:00Z".parse().unwrap(),
-        );
+        let zone = TimeZone::fixed(jiff::tz::offset(1));
+        let now = "2026-12-23T13:00Z".parse().unwrap();
         let times = [
             "2026-12-23T14:00",
             "2026-12-23",

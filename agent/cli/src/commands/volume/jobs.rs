@@ -108,7 +108,8 @@ pub async fn run(
 
 /// Shows a job's progress until it has ended. The job outlives a restart of this agent and the election of a new leader.
 async fn follow(id: &str) -> anyhow::Result<JobRow> {
-    let (mut last_line, mut last_contact_at) = (String::new(), Instant::now());
+    let mut last_line = String::new();
+    let mut last_contact_at = Instant::now();
     loop {
         let line = match fetch_all().await {
             Ok(rows) => {

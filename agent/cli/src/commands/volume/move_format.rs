@@ -18,7 +18,8 @@ fn estimate_duration(size: u64) -> String {
 
 /// Describes a proposed move of volumes, for the user to confirm.
 pub fn proposal(proposal: &Proposal) -> String {
-    let (from, mut lines) = (&proposal.from, Vec::new());
+    let from = &proposal.from;
+    let mut lines = Vec::new();
     for one in &proposal.moves {
         lines.extend(describe_move(from, one));
     }
@@ -47,7 +48,8 @@ pub fn proposal(proposal: &Proposal) -> String {
 }
 
 fn describe_move(from: &str, one: &ProposedMove) -> Vec<String> {
-    let (volumes, to) = (one.volumes.join(", "), &one.to);
+    let volumes = one.volumes.join(", ");
+    let to = &one.to;
     let mut lines = vec![match one.bytes {
         Some(size) => format!(
             "{volumes} ({}): {from} -> {to}, where {} stay free",
@@ -137,7 +139,8 @@ pub fn outcome(row: &MoveRow) -> Vec<String> {
 
 /// The error for a move that is over, unless the data has moved and all tasks run.
 pub fn failure(row: &MoveRow) -> Option<String> {
-    let (volumes, tasks) = (row.volumes.join(", "), row.starting.join("; "));
+    let volumes = row.volumes.join(", ");
+    let tasks = row.starting.join("; ");
     let not_yet = match tasks.is_empty() {
         true => String::new(),
         false => format!(" Not running yet: {tasks}"),
@@ -163,7 +166,8 @@ pub fn moves(rows: Vec<MoveRow>) -> String {
             .kept
             .iter()
             .map(|kept| format!("{}: {}", kept.node, kept.name));
-        let (kept, state) = (kept.collect::<Vec<_>>().join(", "), progress(&row));
+        let kept = kept.collect::<Vec<_>>().join(", ");
+        let state = progress(&row);
         table.add_row([row.volumes.join(", "), row.from, row.to, state, kept]);
     }
     table.to_string()

@@ -96,8 +96,10 @@ async fn follow_all(ids: &[String]) -> anyhow::Result<()> {
 
 /// Shows a move's progress until it is over. `None`: the move is over and no longer in the history.
 async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
-    let (mut last_line, mut printed_at) = (String::new(), Instant::now());
-    let (mut phase, mut phase_since) = (String::new(), Instant::now());
+    let mut last_line = String::new();
+    let mut printed_at = Instant::now();
+    let mut phase = String::new();
+    let mut phase_since = Instant::now();
     loop {
         let Some(row) = fetch_all_with_retries()
             .await?
@@ -134,7 +136,8 @@ async fn follow(id: &str) -> anyhow::Result<Option<MoveRow>> {
 
 /// The move outlives a restart of this agent and the election of a new leader, so the command waits for both.
 async fn fetch_all_with_retries() -> anyhow::Result<Vec<MoveRow>> {
-    let (began, mut has_warned) = (Instant::now(), false);
+    let began = Instant::now();
+    let mut has_warned = false;
     loop {
         match fetch_all().await {
             Ok(rows) => return Ok(rows),

@@ -142,7 +142,8 @@ fn format_overview(Overview { every_s, copies, .. }: Overview) -> String {
 }
 
 fn cells(row: ReplicationRow) -> [String; 9] {
-    let (held, is_complete) = (&row.held, row.held.at != 0);
+    let held = &row.held;
+    let is_complete = row.held.at != 0;
     let if_complete = |text: String| if is_complete { text } else { "-".to_string() };
     let notes = [
         (row.to.is_some() && !is_complete)
@@ -210,7 +211,8 @@ pub async fn fail_over(options: FailoverOptions) -> anyhow::Result<()> {
 }
 
 fn describe_failover(one: &FailoverProposal) -> String {
-    let (volumes, from) = (one.volumes.join(", "), &one.from);
+    let volumes = one.volumes.join(", ");
+    let from = &one.from;
     match (&one.standby, one.services.join(", ")) {
         (Err(reason), _) => format!("{volumes} cannot fail over from {from}: {reason}"),
         (Ok((to, at)), services) => {

@@ -34,10 +34,8 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
         .join("copy")
         .canonicalize()
         .context("find the copy")?;
-    let (held, names) = (
-        read_status(&location)?,
-        handshake.volumes.iter().map(|volume| volume.name.as_str()),
-    );
+    let held = read_status(&location)?;
+    let names = handshake.volumes.iter().map(|volume| volume.name.as_str());
     let volumes = names.clone().collect::<Vec<_>>().join(", ");
     anyhow::ensure!(held.at != 0, "the first copy of {volumes} has never become whole");
     say!(
@@ -57,7 +55,8 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
         return Ok(());
     };
     fs::create_dir(&target).with_context(|| format!("create {}", target.display()))?;
-    let (target, mut dirs) = (target.canonicalize()?, Vec::new());
+    let target = target.canonicalize()?;
+    let mut dirs = Vec::new();
     for name in names {
         // Creating the directory also fails for the names `.` and `..`.
         let dir = target.join(name.trim_start_matches('/').replace('/', "-"));

@@ -185,7 +185,8 @@ fn container(spec: &mut Value, declared: &mut Declarations, notes: &mut Vec<Stri
         mounts.map(|item| mount(item, declared)).collect(),
     );
     for (kind, section) in [("Secret", "secrets"), ("Config", "configs")] {
-        let (name, id) = (format!("/{kind}Name"), format!("/{kind}ID"));
+        let name = format!("/{kind}Name");
+        let id = format!("/{kind}ID");
         let references = items(spec, &format!("/{kind}s"));
         let names: Vec<Value> = references.iter_mut().map(|item| take(item, &name)).collect();
         check_order(section, names.iter().map(text), notes);
@@ -254,9 +255,11 @@ fn mount(spec: &mut Value, declared: &mut Declarations) -> Value {
 }
 
 fn networks(key: &str, spec: &mut Value, declared: &mut Declarations, notes: &mut Vec<String>) -> Value {
-    let (current, deprecated) = (take(spec, "/TaskTemplate/Networks"), take(spec, "/Networks"));
+    let current = take(spec, "/TaskTemplate/Networks");
+    let deprecated = take(spec, "/Networks");
     let mut attachments = if current.is_null() { deprecated } else { current };
-    let (mut written, mut names) = (json!({}), Vec::new());
+    let mut written = json!({});
+    let mut names = Vec::new();
     for attachment in items(&mut attachments, "") {
         let (network, name) = declared.network(text(&attachment["Target"]));
         let mut aliases = attachment["Aliases"].as_array().cloned().unwrap_or_default();

@@ -121,7 +121,8 @@ fn what_a_file_cannot_express_is_named() {
 
 #[test]
 fn what_a_deployment_would_change_is_named() {
-    let (mut web, mut network) = (service("shop_web"), network());
+    let mut web = service("shop_web");
+    let mut network = network();
     web["Spec"]["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["B=1", "A=1"]);
     web["Spec"]["TaskTemplate"]["Networks"] = json!([{"Target": "n1"}]);
     web["Spec"]["Mode"] = json!({"ReplicatedJob": {"MaxConcurrent": 1, "TotalCompletions": 5}});

@@ -17,7 +17,8 @@ fn lines(value: &Value) -> Vec<String> {
     match value {
         Value::Object(map) if !map.is_empty() => {
             for (name, member) in map {
-                let (key, below) = (key(name), lines(member));
+                let key = key(name);
+                let below = lines(member);
                 if is_block(member) {
                     all.push(format!("{key}:"));
                     all.extend(below.iter().map(|line| format!("  {line}")));

@@ -166,7 +166,8 @@ impl Filter {
 
     pub fn access(&self, port: Port<'_>) -> Access {
         let mut ambiguous = BTreeSet::new();
-        let (mut strict, mut lenient) = (self.all.clone(), self.all.clone());
+        let mut strict = self.all.clone();
+        let mut lenient = self.all.clone();
         let bridge = port.bridge.and_then(|bridge| self.bridges.get(bridge));
         let destination = self.mesh.as_ref().filter(|_| port.target.is_none()).or(bridge);
         for (interface, behind) in &self.clients_by_interface {
@@ -219,7 +220,8 @@ struct Evaluator<'a> {
 impl Evaluator<'_> {
     /// Returns the clients that are finally allowed. `after` holds the clients that are allowed if the chain returns.
     fn evaluate_chain(&mut self, name: &str, after: &AddressSet, depth: usize) -> AddressSet {
-        let (chains, mut through) = (self.chains, after.clone());
+        let chains = self.chains;
+        let mut through = after.clone();
         // Each rule overrides the rules below it.
         for rule in chains.get(name).into_iter().flatten().rev() {
             let (sources, mut fit) = rule.matches(self.packet);

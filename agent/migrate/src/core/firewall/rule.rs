@@ -112,7 +112,8 @@ impl Rule {
     /// Returns `None` for a rule that decides nothing, and for Skep's own rules.
     fn read(line: &str) -> Option<Rule> {
         let mut words = split_words(line).into_iter().skip(2);
-        let (mut conditions, mut is_inverted) = (Vec::<Condition>::new(), false);
+        let mut conditions = Vec::<Condition>::new();
+        let mut is_inverted = false;
         let action = loop {
             let word = words.next()?;
             match word.as_str() {
@@ -145,7 +146,8 @@ impl Rule {
 
     /// Returns the source addresses that the rule selects, and whether its other conditions match.
     pub fn matches(&self, packet: &Packet<'_>) -> (AddressSet, RuleMatch) {
-        let (mut sources, mut fit) = (AddressSet::all(), RuleMatch::Yes);
+        let mut sources = AddressSet::all();
+        let mut fit = RuleMatch::Yes;
         for condition in &self.conditions {
             let value = condition.values.first().map_or("", String::as_str);
             let is_source = matches!(condition.option.as_str(), "-s" | "--src-range" | "--ctorigsrc");

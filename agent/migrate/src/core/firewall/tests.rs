@@ -202,7 +202,8 @@ fn an_open_service_stays_open_after_a_closed_one_has_moved() {
 
 #[test]
 fn ports_and_hosts_that_differ_need_an_answer() {
-    let (wide, narrow) = ("! -s 10.0.0.0/8 -j DROP", "! -s 10.2.0.0/16 -j DROP");
+    let wide = "! -s 10.0.0.0/8 -j DROP";
+    let narrow = "! -s 10.2.0.0/16 -j DROP";
     let firewall = combine(&swarm(), &[host("one", wide), host("two", wide)], &[]);
     assert_eq!(
         (labels(&firewall), firewall.unresolved.len()),

@@ -21,7 +21,8 @@ impl Builder<'_> {
         pins: &mut Vec<ImportPin>,
     ) -> Result<(), String> {
         let spec = &service.spec;
-        let (mut ended, mut result) = (0, Ok(()));
+        let mut ended = 0;
+        let mut result = Ok(());
         for slot_tasks in tasks_by_slot(&self.old.tasks, service) {
             if let Some(task) = final_task(spec, &slot_tasks) {
                 ended += 1;
@@ -40,7 +41,8 @@ impl Builder<'_> {
             };
             let is_pinned = self.needs_old_node(spec, &task.node_id);
             if is_pinned {
-                let (slot, node_id) = (task.slot, task.node_id.clone());
+                let slot = task.slot;
+                let node_id = task.node_id.clone();
                 pins.push(ImportPin { slot, node_id });
             }
             if (is_pinned || has_local_data(&spec.task)) && !is_job(spec) && !is_global(spec) {

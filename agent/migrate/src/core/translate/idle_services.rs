@@ -15,7 +15,8 @@ impl Builder<'_> {
     /// Pins each slot to the only host that has its volumes. If several hosts have them, all but one copy are stale, and the user must
     /// decide.
     pub(super) fn pin_idle_slots(&mut self, service: &OldService, pins: &mut Vec<ImportPin>) {
-        let (old, spec) = (self.old, &service.spec);
+        let old = self.old;
+        let spec = &service.spec;
         let has_history = self
             .state
             .tasks

@@ -39,7 +39,8 @@ impl Builder<'_> {
     }
 
     fn create_service(&mut self, old: &OldService) -> Result<(), String> {
-        let (id, spec) = (old.id.clone(), self.translate_spec(&old.spec));
+        let id = old.id.clone();
+        let spec = self.translate_spec(&old.spec);
         let networks = networks_of(&spec).iter().map(|network| &network.target);
         let payloads = references(&spec.task.container).map(|(_, reference)| &reference.id);
         if let Some(missing) = networks.chain(payloads).find(|id| !self.exists(id)) {
@@ -62,7 +63,8 @@ impl Builder<'_> {
         }
         // Validate the previous spec here, because a rollback checks it only against the state.
         let is_valid = |spec: &ServiceSpec| {
-            let (id, spec) = (id.clone(), spec.clone());
+            let id = id.clone();
+            let spec = spec.clone();
             check::validate_change(&Change::CreateService(CreateService { id, spec })).is_ok()
         };
         let previous_spec = old

@@ -27,7 +27,8 @@ impl Migrator {
             return Ok(());
         }
         let observed = retry(SWARM_TIMEOUT, async || self.observe().await).await?;
-        let (docker, skep) = (&observed.docker.backup.state.services, &observed.skep.services);
+        let docker = &observed.docker.backup.state.services;
+        let skep = &observed.skep.services;
         let is_done = self.record.is_done();
         let exists = |id: &String| skep.contains_key(id) || !is_done && docker.contains_key(id);
         self.record.baseline.retain(exists);

@@ -28,7 +28,8 @@ pub fn plan(
     measured: &Measurements,
     until: Option<&str>,
 ) -> String {
-    let (sides, state) = (observed.sides(&migrator.record), &observed.docker.backup.state);
+    let sides = observed.sides(&migrator.record);
+    let state = &observed.docker.backup.state;
     let mut steps = sides.steps(until);
     let is_last = |step: &Step| matches!(step, Step::Switch { hosts, .. } if until.is_some_and(|id| hosts.contains(id)));
     steps.truncate(steps.iter().position(is_last).map_or(usize::MAX, |at| at + 1));
@@ -173,7 +174,8 @@ pub fn placement(record: &MigrationRecord, observed: &ObservedState, sealed: &Cl
             None => format!("{}: between both", host.name),
         }
     };
-    let (docker, skep) = (&observed.docker.backup.state, &observed.skep);
+    let docker = &observed.docker.backup.state;
+    let skep = &observed.skep;
     let is_in = |state: &ClusterState, id: &String| state.services.contains_key(id);
     let is_shared = |group: &Group| {
         group

@@ -272,7 +272,8 @@ impl Migrator {
 
     /// Reads `DOCKER-USER` again on the hosts that are still in Docker Swarm. If a host has lost all rules, for example in a reboot, its earlier rules are kept.
     pub async fn read_firewalls(&mut self) -> anyhow::Result<()> {
-        let (mut choices, switching) = (self.record.choices.clone(), self.record.switching());
+        let mut choices = self.record.choices.clone();
+        let switching = self.record.switching();
         for (host, known) in self.record.hosts.iter().zip(&mut choices.firewalls) {
             if !self.record.moved.contains(&host.id) && !switching.contains(&host.id) {
                 let now: HostRules = self.connection(&host.id).call(&HostRequest::Firewall).await?;

@@ -28,7 +28,8 @@ const NO_QUORUM_ERRORS: [&str; 2] = ["does not have a leader", "loss of quorum"]
 impl Migrator {
     /// Gives the host this role in Docker Swarm. On return, the host acts in that role, and the swarm has since accepted a write.
     pub async fn set_role(&self, host: &Host, role: Role) -> anyhow::Result<()> {
-        let (socket, path) = (engine_socket(None), format!("/nodes/{}", host.id));
+        let socket = engine_socket(None);
+        let path = format!("/nodes/{}", host.id);
         let attempt = async || {
             let facts: HostStatus = self.connection(&host.id).call(&HostRequest::Status).await?;
             let mut node = EngineApi(&socket).get(&path).await?;
@@ -54,7 +55,8 @@ impl Migrator {
 
     /// Makes this host the only voter of the Docker swarm. Refuses unless every majority includes this host, so no confirmed write is lost.
     async fn force_new_cluster(&self) -> anyhow::Result<()> {
-        let (facts, own) = (self.facts().await?, self.record.own_host()?);
+        let facts = self.facts().await?;
+        let own = self.record.own_host()?;
         let may_vote = |(id, facts): &(&String, &HostStatus)| **id != own.id && facts.has_manager_certificate;
         ensure!(
             facts.iter().filter(may_vote).count() <= 1,
@@ -114,7 +116,8 @@ mod tests {
 
     /// Docker responds with `error` for `lasts`, or until a new cluster is forced. Returns the time after which the cluster was forced.
     async fn forced_after(error: &str, lasts: Duration) -> Option<Duration> {
-        let (begin, forced) = (Instant::now(), Cell::new(None));
+        let begin = Instant::now();
+        let forced = Cell::new(None);
         let attempt = async || match forced.get().is_some() || begin.elapsed() >= lasts {
             true => Ok(()),
             false => Err(anyhow!("{error}")),

@@ -42,7 +42,8 @@ const LOCK_FILE: &str = "/run/skep-migrate-host.lock";
 pub async fn run() -> anyhow::Result<()> {
     ensure!(nix::unistd::geteuid().is_root(), "only root can move a host");
     let swarm_dir = docker_swarm_dir().await;
-    let (mut requests, mut responses) = (BufReader::new(stdin()).lines(), stdout());
+    let mut requests = BufReader::new(stdin()).lines();
+    let mut responses = stdout();
     while let Some(line) = requests.next_line().await? {
         // Discard serde's error, because it would quote the request.
         let request = serde_json::from_str(&line).ok().context("this is no order")?;
@@ -139,7 +140,8 @@ async fn handle_request(host_request: HostRequest, swarm_dir: &Path) -> anyhow::
 }
 
 async fn call_api(to: Swarm, method: Method, path: &str, body: Option<Value>) -> anyhow::Result<Value> {
-    let (socket, body) = (engine_socket(None), body.unwrap_or_default());
+    let socket = engine_socket(None);
+    let body = body.unwrap_or_default();
     match (to, method) {
         (Swarm::Docker, Method::Get) => return EngineApi(&socket).get(path).await,
         (Swarm::Skep, Method::Get) => return progress::get(path).await,

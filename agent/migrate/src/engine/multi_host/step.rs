@@ -45,7 +45,8 @@ impl Migrator {
         self.wait_until(TASK_TIMEOUT, missing).await.context(stays)?;
         sleep(REQUEST_DRAIN_DELAY).await;
         let observed = self.wait_until(SWARM_TIMEOUT, missing).await.context(stays)?;
-        let (docker, skep) = (&observed.docker.backup.state.services, &observed.skep.services);
+        let docker = &observed.docker.backup.state.services;
+        let skep = &observed.skep.services;
         let is_changed = |id: &String| {
             docker
                 .get(id)
@@ -91,7 +92,8 @@ impl Migrator {
             copy_services(&mut backup.state, &observed.docker.backup.state, &services);
             check_import(&backup.state, &observed.skep, &services)?;
             parcel.store(&backup)?;
-            let (hosts, services) = (hosts.clone(), services.clone());
+            let hosts = hosts.clone();
+            let services = services.clone();
             self.enter_phase(Phase::Switching { hosts, services })?;
         }
         self.drain_hosts(&observed, &hosts, &services).await?;
@@ -173,12 +175,14 @@ impl Migrator {
         hosts: &Ids,
         services: &Ids,
     ) -> anyhow::Result<()> {
-        let (own, in_docker) = (self.record.own.clone(), observed.hosts_in(Swarm::Docker));
+        let own = self.record.own.clone();
+        let in_docker = observed.hosts_in(Swarm::Docker);
         // This host leaves only when all of this is done.
         if !in_docker.contains(&own) {
             return Ok(());
         }
-        let (docker, hosts) = ((Swarm::Docker, own.as_str()), hosts & &in_docker);
+        let docker = (Swarm::Docker, own.as_str());
+        let hosts = hosts & &in_docker;
         say!("  stopping the tasks in Docker Swarm");
         Self::remove_from_docker(&observed.old, services).await?;
         for id in &hosts {
@@ -250,7 +254,8 @@ impl Migrator {
     }
 
     async fn admit(&self, observed: &ObservedState, backup: &Backup, host: &Host) -> anyhow::Result<()> {
-        let (node_id, address) = (host.id.clone(), host.address);
+        let node_id = host.id.clone();
+        let address = host.address;
         let (Some(manager), Some(cluster)) = (observed.manager(), &observed.skep.cluster) else {
             ensure!(host.id == backup.node_id, "Skep's swarm has no manager");
             let state = STANDARD.encode(snapshot::encode(&without_services(&backup.state)));

@@ -30,7 +30,8 @@ pub struct Container {
 
 /// cAdvisor shows the host as the container `/`.
 pub fn containers(text: &mut TextEncoder, containers: &[Container], host: &HostStats) {
-    let (nics, disks) = (&host.interfaces, &host.disks);
+    let nics = &host.interfaces;
+    let disks = &host.disks;
     let received = nics.values().map(|nic| nic.received).sum();
     let sent = nics.values().map(|nic| nic.sent).sum();
     let named: Vec<(OwnedLabels<'_>, &Container)> = containers

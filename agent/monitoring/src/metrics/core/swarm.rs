@@ -196,7 +196,8 @@ pub fn mode(service: &Service) -> &'static str {
 
 fn managers(text: &mut TextEncoder, state: &ClusterState, facts: &Facts) {
     let (managers, needed) = quorum(state, &facts.health_facts.reachable_managers);
-    let (all, answering) = (managers.all, managers.good);
+    let all = managers.all;
+    let answering = managers.good;
     text.gauge("skep_managers", "Managers of the swarm.")
         .add(&[], all);
     text.gauge("skep_managers_answering", "Managers that answer.")

@@ -49,7 +49,8 @@ async fn idle_connections_do_not_cut_prometheus_off() {
 #[tokio::test]
 async fn a_client_that_asks_nothing_goes_and_one_that_has_asked_stays() {
     let server = start().await;
-    let (mut silent, mut asking) = (connect(server, 2).await, connect(server, 2).await);
+    let mut silent = connect(server, 2).await;
+    let mut asking = connect(server, 2).await;
     scrape(&mut asking).await;
     tokio::time::pause();
     tokio::time::advance(2 * FIRST_REQUEST_TIMEOUT).await;

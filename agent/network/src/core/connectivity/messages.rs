@@ -119,7 +119,8 @@ impl FaultFormatter<'_> {
     }
 
     fn path_finding(&self, kind: TrafficKind, from: &[u32], to: &[u32]) -> Finding {
-        let (senders, receivers) = (self.names(from), self.names(to));
+        let senders = self.names(from);
+        let receivers = self.names(to);
         let port = match kind {
             TrafficKind::Probes => PROBE_PORT,
             _ => data_path_port(self.items),

@@ -9,7 +9,8 @@ use skep_model::{AttachmentAssignment, DnsConfig};
 use super::*;
 
 fn network(id: &str) -> Assignments {
-    let (internal, ingress) = (id.starts_with("internal"), id == "ingress");
+    let internal = id.starts_with("internal");
+    let ingress = id == "ingress";
     let network_id = id.to_string();
     Assignments::single(NetworkAssignment {
         network_id,

@@ -59,11 +59,9 @@ pub fn script(host: &HostTable, forwards: &[PortForward<'_>], interfaces: &[Inte
 /// The commands for `ip -batch` that route replies back through the host that forwarded the connection transparently.
 pub fn routes(host: &HostTable) -> String {
     let commands = |(number, sender): (u32, Ipv4Addr)| {
-        let (table, mark, mask) = (
-            ROUTING_TABLE_BASE + number,
-            sender_mark(number),
-            MARK_FORWARDED | SENDER_MASK,
-        );
+        let table = ROUTING_TABLE_BASE + number;
+        let mark = sender_mark(number);
+        let mask = MARK_FORWARDED | SENDER_MASK;
         format!(
             "route replace default via {sender} table {table} {OWN_ROUTES}\n\
              rule add fwmark {mark:#x}/{mask:#x} lookup {table} {OWN_RULES}\n"
@@ -204,7 +202,8 @@ fn inbound_chains(host: &HostTable) -> String {
     first.push(format!("{is_masqueraded} return"));
     let mut replies = Vec::new();
     for (number, _) in host.senders() {
-        let (mark, mask) = (sender_mark(number), MARK_FORWARDED | SENDER_MASK);
+        let mark = sender_mark(number);
+        let mask = MARK_FORWARDED | SENDER_MASK;
         first.push(format!("ip ttl 255 ip dscp {number} {} return", add_mark(mark)));
         replies.push(format!(
             "ct mark & {mask:#x} == {mark:#x} meta mark set meta mark | {mark:#x}"

@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn a_host_is_skipped_after_two_time_outs_or_one_refusal() {
-        let (host, mut health) = (forwarding_table(), TargetHealth::default());
+        let host = forwarding_table();
+        let mut health = TargetHealth::default();
         let targets = |health: &TargetHealth| health.targets(&host, &host.table.ports[0]);
         let only_one = |other| {
             move |test: ConnectTest| {
@@ -167,7 +168,8 @@ mod tests {
 
     #[test]
     fn a_port_that_needs_addresses_goes_only_where_they_arrive() {
-        let (host, mut health) = (forwarding_table(), TargetHealth::default());
+        let host = forwarding_table();
+        let mut health = TargetHealth::default();
         let port = &host.table.ports[1];
         let carried_to = |target| {
             move |test: ConnectTest| match test.is_spoofed && Some(test.host) != target {
@@ -190,7 +192,8 @@ mod tests {
 
     #[test]
     fn a_port_in_host_mode_stays_here_if_its_task_is_not_there() {
-        let (mut host, mut health) = (forwarding_table(), TargetHealth::default());
+        let mut host = forwarding_table();
+        let mut health = TargetHealth::default();
         host.table.ports[1].protocol = Transport::Tcp;
         let port = &host.table.ports[1];
         round(&mut health, &host, |_| ConnectResult::Accepted);

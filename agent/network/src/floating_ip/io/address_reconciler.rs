@@ -84,7 +84,8 @@ impl Worker {
         let mut renew = interval(RENEW_INTERVAL);
         renew.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // If a channel closes, its last value stays in force.
-        let (mut is_held_open, mut is_ingress_open) = (true, true);
+        let mut is_held_open = true;
+        let mut is_ingress_open = true;
         let remove = loop {
             tokio::select! {
                 stop = &mut stopped => break stop.unwrap_or(false),

@@ -186,7 +186,8 @@ fn read_route(message: &RouteMessage) -> Option<(u32, IpNet)> {
         && message
             .attributes
             .contains(&RouteAttribute::Priority(ROUTE_METRIC));
-    let (mut at, mut subnet) = (None, None);
+    let mut at = None;
+    let mut subnet = None;
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Oif(index) => at = Some(*index),

@@ -20,7 +20,8 @@ pub fn build_config(items: &Assignments, locals: &BTreeMap<String, ConnectedEndp
         endpoints: endpoints(items),
     };
     let services = items.exposed.values().map(|service| {
-        let (id, network) = (service.service_id.as_str(), service.network_id.as_str());
+        let id = service.service_id.as_str();
+        let network = service.network_id.as_str();
         let (tasks, obstacle) = match &service.on_host {
             Some(on_host) => (host_backends(on_host), on_host.error.clone()),
             None => (

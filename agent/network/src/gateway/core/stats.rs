@@ -115,7 +115,8 @@ fn row(router: &RouterKey, all: &Counts, minute: &Counts) -> Row {
 fn quantile(counts: &Counts, share: f64) -> Option<f64> {
     let total = sum(&counts.durations);
     let rank = share * total as f64;
-    let (mut before, mut lower) = (0.0, 0.0);
+    let mut before = 0.0;
+    let mut lower = 0.0;
     for (count, upper) in counts.durations.iter().zip(DURATION_BUCKETS.map(seconds)) {
         let count = *count as f64;
         if count > 0.0 && before + count >= rank {

@@ -95,7 +95,9 @@ pub fn read_route_v6(route: &RouteMessage, snapshot: &mut Snapshot) {
 }
 
 pub fn read_hops(route: &RouteMessage) -> Vec<(u32, Option<Ipv4Addr>)> {
-    let (mut interface, mut router, mut hops) = (None, None, Vec::new());
+    let mut interface = None;
+    let mut router = None;
+    let mut hops = Vec::new();
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Oif(index) => interface = Some(*index),

@@ -238,7 +238,8 @@ fn the_gateway_joins_networks_while_it_runs() {
 proptest! {
     #[test]
     fn it_converges_and_is_then_silent(first in sets(), second in sets(), steps in 0usize..12) {
-        let (first, second) = (desired(first), desired(second));
+        let first = desired(first);
+        let second = desired(second);
         let mut engine = Engine::default();
         engine.settle(&first);
         engine.interrupted(&second, steps);

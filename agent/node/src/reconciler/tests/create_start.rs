@@ -55,7 +55,8 @@ async fn a_task_that_is_deleted_during_its_start_is_stopped_before_it_is_removed
     sleep(SETTLE_TIME).await;
     node.engine.script().held.clear();
     sleep(SHORT_TIMEOUT).await;
-    let (stop, remove) = ("POST /containers/web/stop", "DELETE /containers/web");
+    let stop = "POST /containers/web/stop";
+    let remove = "DELETE /containers/web";
     assert_eq!(node.engine.changes(), [CREATE, START, stop, remove]);
 }
 

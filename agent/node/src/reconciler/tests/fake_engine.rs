@@ -73,7 +73,8 @@ pub struct ScriptedEngine(Arc<Mutex<Script>>);
 
 impl ScriptedEngine {
     pub fn serve(&self, socket: &Path) {
-        let (listener, engine) = (UnixListener::bind(socket).unwrap(), self.clone());
+        let listener = UnixListener::bind(socket).unwrap();
+        let engine = self.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let engine = engine.clone();
@@ -105,7 +106,8 @@ impl ScriptedEngine {
     }
 
     async fn handle(self, request: Request<Incoming>) -> Result<HttpResponse, Infallible> {
-        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let method = request.method().clone();
+        let uri = request.uri().clone();
         let body = request.into_body().collect().await.unwrap().to_bytes();
         let words: Vec<&str> = uri
             .path()

@@ -58,10 +58,8 @@ impl<'a> History<'a> {
         let mut undo = Journal::create(self.layout.numbered("undo", head.number))?;
         let ids = overwritten.keys().copied().collect();
         for (id, ranges) in overwritten {
-            let (path, size) = (
-                self.layout.file(id),
-                old.files.get(&id).map_or(0, |file| file.size),
-            );
+            let path = self.layout.file(id);
+            let size = old.files.get(&id).map_or(0, |file| file.size);
             let file = File::open(&path).map_err(file_error("open", &path))?;
             undo.append(id, Body::Resize(size))?;
             for range in merge_ranges(ranges, size) {
@@ -127,7 +125,8 @@ impl<'a> History<'a> {
     }
 
     fn drop_oldest(&self, head: &mut Head) -> Result<(), Error> {
-        let (number, entry) = (head.oldest, self.layout.history_entry(head.oldest)?);
+        let number = head.oldest;
+        let entry = self.layout.history_entry(head.oldest)?;
         head.oldest += 1;
         head.status.history_bytes = head.status.history_bytes.saturating_sub(entry.bytes);
         head.status.oldest_at = match head.oldest < head.number {

@@ -35,7 +35,8 @@ pub fn redo(layout: &Layout, head: &Head, index: &Index, target: &mut Target) ->
 /// Returns the newest state, and ensures that `files/` has its contents. The caller must have locked the copy.
 pub fn prepare_for_reading(layout: &Layout, check_cancelled: CancelCheck) -> Result<(Head, Index), Error> {
     let head = layout.head()?;
-    let (index, files) = (layout.index(&head)?, RootDir::open(&layout.files(), "target")?);
+    let index = layout.index(&head)?;
+    let files = RootDir::open(&layout.files(), "target")?;
     redo(
         layout,
         &head,

@@ -195,7 +195,8 @@ impl Sim {
     }
 
     fn inject_random_event(&mut self) {
-        let (count, is_source) = (self.hosts.len(), self.chance.one_in(2));
+        let count = self.hosts.len();
+        let is_source = self.chance.one_in(2);
         let number = if is_source {
             SOURCE
         } else {
@@ -283,7 +284,8 @@ impl Sim {
             }));
         }
         // Each node occasionally gets its assignments again, as after a new session.
-        let (managers, index) = (self.hosts.len(), self.step as u64 + 1);
+        let managers = self.hosts.len();
+        let index = self.step as u64 + 1;
         let to = self.step % managers;
         let item = assignments::assignments(&self.state, &name(to))
             .leases
@@ -293,7 +295,8 @@ impl Sim {
     }
 
     fn act(&mut self, number: usize) {
-        let (host, managers) = (&mut self.hosts[number], self.state.nodes.len());
+        let host = &mut self.hosts[number];
+        let managers = self.state.nodes.len();
         host.pause.take_if(|(end, _)| *end <= self.step);
         match host.pause {
             Some((_, true)) if number == SOURCE => self.excuse = Some(self.step),
@@ -322,7 +325,8 @@ impl Sim {
                 .witness
                 .time_since_grant(&item.terms.id, clock)
                 .as_nanos() as i64;
-            let (id, epoch) = (item.terms.id.clone(), item.terms.epoch);
+            let id = item.terms.id.clone();
+            let epoch = item.terms.epoch;
             let report = ReportLease {
                 id,
                 node_id: name(number),
@@ -424,7 +428,8 @@ impl Sim {
 
 /// Returns whether a standby ever took over. The error is the step at which two tasks could run.
 fn run(seed: u64, bug: Bug) -> Result<bool, usize> {
-    let (mut sim, mut has_taken_over) = (Sim::new(seed, bug), false);
+    let mut sim = Sim::new(seed, bug);
+    let mut has_taken_over = false;
     sim.is_calm = false;
     for step in 0..STEPS {
         if sim.chance.one_in(12) {

@@ -29,8 +29,10 @@ struct Node {
 impl Node {
     fn new() -> Node {
         let root = tempfile::tempdir().unwrap();
-        let (socket, answers) = (root.path().join("engine.sock"), Arc::new(AtomicIsize::new(-1)));
-        let (listener, left) = (UnixListener::bind(&socket).unwrap(), answers.clone());
+        let socket = root.path().join("engine.sock");
+        let answers = Arc::new(AtomicIsize::new(-1));
+        let listener = UnixListener::bind(&socket).unwrap();
+        let left = answers.clone();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);

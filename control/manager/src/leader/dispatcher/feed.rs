@@ -106,7 +106,8 @@ impl Feed {
                     .is_some_and(|sent| sent.started_at.elapsed() < IN_FLIGHT_TIMEOUT)
         };
         let mut complete_sets = subscribers.iter().filter(is_in_flight).count();
-        let (mut round, mut served) = (Round::default(), 0);
+        let mut round = Round::default();
+        let mut served = 0;
         for subscriber in &subscribers {
             round.sessions += 1;
             let sent = self.sent.get(&subscriber.session);
@@ -163,7 +164,8 @@ impl Feed {
 
     /// Sends the difference to what the node was sent before.
     fn send_changes(&mut self, dispatcher: &Dispatcher, subscriber: &Subscriber, round: &mut Round) {
-        let (view, index) = (self.catalog.view(&subscriber.node_id), self.state.index);
+        let view = self.catalog.view(&subscriber.node_id);
+        let index = self.state.index;
         let sent = self.sent.get(&subscriber.session);
         let mut message = AssignmentsMessage {
             results_in: index,

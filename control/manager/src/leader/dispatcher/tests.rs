@@ -28,7 +28,8 @@ fn orders(dispatcher: &Dispatcher, count: usize) -> impl Future<Output = Vec<boo
 #[test]
 fn a_copied_disk_takes_no_session_from_its_original() {
     let (dispatcher, _news) = leading(16);
-    let (home, away) = ("10.0.0.1".parse().ok(), "10.0.0.2".parse().ok());
+    let home = "10.0.0.1".parse().ok();
+    let away = "10.0.0.2".parse().ok();
     let open = |source| {
         let hello = NodeStatus {
             address: "10.0.0.1".to_string(),

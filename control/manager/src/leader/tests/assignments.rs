@@ -33,7 +33,8 @@ async fn stopping_task() -> (Leader, Session, Session) {
     leader
         .log
         .edit(|state| drop(state.tasks.insert(task.id.clone(), Arc::new(task))));
-    let (mut a, mut b) = (leader.open("a"), leader.open("b"));
+    let mut a = leader.open("a");
+    let mut b = leader.open("b");
     a.acknowledge().await;
     b.acknowledge().await;
     let id = "web".to_string();
@@ -87,7 +88,8 @@ async fn a_change_that_does_not_concern_a_node_is_not_sent_and_needs_no_acknowle
 #[tokio::test(start_paused = true)]
 async fn a_slow_node_delays_no_other_and_catches_up_without_a_further_change() {
     let leader = dispatching();
-    let (mut slow, mut quick) = (leader.open("a"), leader.open("b"));
+    let mut slow = leader.open("a");
+    let mut quick = leader.open("b");
     for host in 1..=40 {
         move_node(&leader, "b", host);
         quick.read().await;

@@ -24,7 +24,8 @@ fn set_period(leader: &Leader, seconds: i64) {
 #[tokio::test(start_paused = true)]
 async fn only_the_silent_node_goes_down_and_loses_its_session() {
     let leader = watching(&["a", "b"]);
-    let (a, b) = (leader.open("a"), leader.open("b"));
+    let a = leader.open("a");
+    let b = leader.open("b");
     advance_seconds(14).await;
     assert_eq!(leader.log.proposals(), 0);
     a.heartbeat(0);
@@ -155,7 +156,8 @@ async fn the_first_session_of_a_term_learns_the_swarms_heartbeat_period() {
 #[tokio::test(start_paused = true)]
 async fn another_machine_may_be_the_node_after_two_silent_periods() {
     let leader = Leader::with_nodes(&["a"]);
-    let (first, second) = ("10.0.0.1".parse().ok(), "10.0.0.2".parse().ok());
+    let first = "10.0.0.1".parse().ok();
+    let second = "10.0.0.2".parse().ok();
     let _session = leader.dispatcher.open("a", first, hello("")).unwrap();
     advance_seconds(9).await;
     assert!(leader.dispatcher.check_source("a", second).is_err());

@@ -12,7 +12,8 @@ async fn reporting() -> (Leader, Session, Session) {
         leader.dispatcher.clone(),
         leader.news.clone(),
     ));
-    let (a, b) = (leader.open("a"), leader.open("b"));
+    let a = leader.open("a");
+    let b = leader.open("b");
     settle().await;
     leader.log.proposed.lock().clear();
     (leader, a, b)

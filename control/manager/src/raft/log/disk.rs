@@ -253,7 +253,8 @@ impl Shared {
     pub(super) fn read_stored(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
         let log = self.log()?;
         let rows = log.range::<u64>(bounds).map_err(database_error("read entries"))?;
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for row in rows {
             let (key, value) = row.map_err(database_error("read entries"))?;
             bytes += value.value().len() as u64;

@@ -117,8 +117,10 @@ async fn crash_everywhere(
 
 /// A random seed has three runs. Each run begins with what a crash or a failed write left of the previous run.
 async fn crashes(seed: u64) -> Outcome {
-    let (mut chance, mut leaders) = (SeededRng::new(seed), Leaders::default());
-    let (mut life, mut points) = (first_run(), 0);
+    let mut chance = SeededRng::new(seed);
+    let mut leaders = Leaders::default();
+    let mut life = first_run();
+    let mut points = 0;
     let kinds: &[Crash] = match seed {
         0 => &[Crash::Killed, Crash::Dropped, Crash::Torn],
         _ => &[],
@@ -159,8 +161,9 @@ async fn errors(seed: u64) -> Outcome {
     let mut points = 0;
     for after in 0.. {
         for failure in [Failure::Full, Failure::Broken] {
-            let (mut life, mut leaders, mut chance) =
-                (first_run(), Leaders::default(), SeededRng::new(!seed));
+            let mut life = first_run();
+            let mut leaders = Leaders::default();
+            let mut chance = SeededRng::new(!seed);
             life.disk.fail(Fault {
                 failure,
                 after,
@@ -214,7 +217,9 @@ fn search_disks_errors() {
 
 /// Flips a bit in one page after the other, on the disk of a manager that lost its power after an append.
 async fn damage() -> Outcome {
-    let (mut life, mut leaders, mut chance) = (first_run(), Leaders::default(), SeededRng::new(1));
+    let mut life = first_run();
+    let mut leaders = Leaders::default();
+    let mut chance = SeededRng::new(1);
     let sim = life.disk.clone();
     let mut driver = Driver::start(&mut life, &mut leaders).await.ok().unwrap();
     assert!(driver.run(&[Vote, Append, Append], &mut chance).await.is_ok());
@@ -228,7 +233,8 @@ async fn damage() -> Outcome {
         if page[0] == 0 {
             continue;
         }
-        let (mut next, mut bytes) = (life.crash(steps, Crash::Dropped, &mut chance), whole.clone());
+        let mut next = life.crash(steps, Crash::Dropped, &mut chance);
+        let mut bytes = whole.clone();
         bytes[number * 4096 + 20] ^= 1;
         disk::replace(&path(&next.disk), &bytes).unwrap();
         match Driver::start(&mut next, &mut leaders).await {

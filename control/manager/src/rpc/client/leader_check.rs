@@ -100,7 +100,8 @@ pub async fn until_replaced(managers: &impl LeaderLookup, address: &str, last_re
 async fn is_replaced(managers: &impl LeaderLookup, address: &str) -> bool {
     let mut others = managers.addresses();
     others.retain(|other| other != address);
-    let (mut queries, mut is_unknown) = (FuturesUnordered::new(), false);
+    let mut queries = FuturesUnordered::new();
+    let mut is_unknown = false;
     let mut others = others.iter();
     loop {
         queries.extend(others.next().map(|other| managers.leader(other)));
@@ -187,7 +188,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_leaves_a_slow_leader_that_is_replaced_later() {
-        let (managers, last_read) = (responding([Some("a"); 2]), LastRead::now());
+        let managers = responding([Some("a"); 2]);
+        let last_read = LastRead::now();
         let election = async {
             sleep(Duration::from_secs(10)).await;
             *managers.answers.lock() = [Some("b"); 2];
@@ -197,7 +199,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn nobody_is_asked_while_the_leader_answers() {
-        let (managers, last_read) = (responding([Some("b"); 2]), LastRead::now());
+        let managers = responding([Some("b"); 2]);
+        let last_read = LastRead::now();
         let pongs = async {
             for _ in 0..30 {
                 sleep(Duration::from_secs(2)).await;

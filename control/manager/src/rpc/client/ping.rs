@@ -30,7 +30,8 @@ pub async fn ping_manager(credentials: &Credentials, address: &str) -> Result<()
     let response = timeout(TIMEOUT, call).await;
     let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("it did not answer in time")));
     let Err(status) = response else { return Ok(()) };
-    let (address, reason) = (address.to_string(), describe_status(&status));
+    let address = address.to_string();
+    let reason = describe_status(&status);
     Err(match status.code() {
         Code::PermissionDenied => PingError::Refused { address, reason },
         _ => PingError::Unreachable { address, reason },

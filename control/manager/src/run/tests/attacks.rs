@@ -58,7 +58,8 @@ async fn attack(identities: &[Identity], node: &Node) {
 }
 
 async fn restart(node: Node) -> Node {
-    let (directory, listen) = (node.directory, node.listen);
+    let directory = node.directory;
+    let listen = node.listen;
     node.running.stop().await;
     let (facts, identity) = load(directory.path(), None).unwrap().unwrap();
     let config = facts.manager_config(directory.path(), identity, None);

@@ -174,7 +174,8 @@ impl Node {
     }
 
     async fn restart_alone(self) -> Node {
-        let (directory, listen) = (self.directory, self.listen);
+        let directory = self.directory;
+        let listen = self.listen;
         let identity = self.running.identity.clone();
         self.running.stop().await;
         let running = force_new_cluster(

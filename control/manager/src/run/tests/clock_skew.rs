@@ -81,7 +81,8 @@ async fn one_clock_that_is_wrong_cuts_nobody_off() {
     let worker_clock = Clock::default();
     let managers = managers_of(&nodes);
     let worker = NodeView::new(&joined.unwrap().identity, managers.clone(), &worker_clock);
-    let (leader, follower) = (nodes[0].running.clock(), nodes[2].running.clock());
+    let leader = nodes[0].running.clock();
+    let follower = nodes[2].running.clock();
     let mut round = 0;
     for wrong in [leader, follower, &worker_clock] {
         for ahead in CLOCK_OFFSETS {
@@ -116,7 +117,8 @@ async fn a_swarm_that_was_off_for_a_year_comes_back() {
     let (_directory, _, joined) = nodes[0].join_as(&nodes[0].cluster().worker_token).await;
     let mut stopped = Vec::new();
     for node in nodes {
-        let (directory, listen) = (node.directory, node.listen);
+        let directory = node.directory;
+        let listen = node.listen;
         node.running.stop().await;
         stopped.push((directory, listen));
     }
@@ -165,7 +167,8 @@ async fn the_old_certificate_counts_until_the_new_one_is_used() {
         renewed = client.renew().await.unwrap();
     }
     let keys = |identity: &Identity| {
-        let (record, key) = (node.record(&old.node_id), identity.names().unwrap().key);
+        let record = node.record(&old.node_id);
+        let key = identity.names().unwrap().key;
         (record.key == key, record.previous_key == key)
     };
     assert_eq!((keys(&renewed), keys(&old)), ((true, false), (false, true)));
@@ -197,7 +200,8 @@ async fn a_clock_that_is_wrong_is_told() {
         clock.set_ahead(ahead);
         clock
     });
-    let (mut ids, mut sessions) = (Vec::new(), Vec::new());
+    let mut ids = Vec::new();
+    let mut sessions = Vec::new();
     for clock in &clocks {
         let (_, _, joined) = node.join_as(&node.cluster().worker_token).await;
         let joined = joined.unwrap();

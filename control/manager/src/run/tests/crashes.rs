@@ -23,7 +23,8 @@ async fn init_on(disk: &SimDisk) -> RunningManager {
 /// Joins the swarm of `first` as a manager.
 async fn join_on(disk: &SimDisk, first: &RunningManager) -> RunningManager {
     let cluster = first.manager.state().borrow().cluster.clone().unwrap();
-    let (listen, remotes) = (free_address(), [first.advertise.clone()]);
+    let listen = free_address();
+    let remotes = [first.advertise.clone()];
     let token = &cluster.manager_token;
     let joined = join(
         disk.root(),

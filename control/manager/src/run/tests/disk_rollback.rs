@@ -110,7 +110,8 @@ async fn thirty_writes_after_a_copy() -> ([Stopped; 3], TempDir) {
 async fn a_restored_database_makes_no_leader_of_one_that_has_less() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     two.restore_store(&copy);
-    let (two, three) = (two.start().await, three.start().await);
+    let two = two.start().await;
+    let three = three.start().await;
     let error = two.running.manager.barrier().await.unwrap_err();
     assert!(matches!(error, ControlError::NoLeader), "{error}");
     let noted = *two.running.group().high_water_mark().rollback().borrow();
@@ -140,7 +141,8 @@ async fn leads_after(one: &Node, two: &Node) {
 async fn a_manager_whose_disk_was_set_back_copies_what_it_lost_while_another_is_away() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     // The leader remembers what the other one confirmed.
-    let (one, two) = (one.start().await, two.start().await);
+    let one = one.start().await;
+    let two = two.start().await;
     leads_after(&one, &two).await;
     one.write_many("later", 10).await;
     let two = two.halt().await;
@@ -168,7 +170,8 @@ async fn nobody_goes_on_in_silence_with_other_entries_than_the_rest() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     two.roll_back(&copy);
     // No reachable manager has the lost entries.
-    let (two, three) = (two.start().await, three.start().await);
+    let two = two.start().await;
+    let three = three.start().await;
     two.write_many("other", 40).await;
     let one = one.start().await;
     until("it stops", || one.reason().is_some()).await;
@@ -198,7 +201,8 @@ async fn nobody_goes_on_in_silence_with_other_entries_than_the_rest() {
 #[skep_sim_kernel::test]
 async fn a_manager_that_goes_back_behind_the_others_log_gets_a_snapshot() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
-    let (one, three) = (one.start().await, three.start().await);
+    let one = one.start().await;
+    let three = three.start().await;
     until("they lead", || one.leads() || three.leads()).await;
     let raft = one.running.group().core().clone();
     raft.trigger().snapshot().await.unwrap();
@@ -254,9 +258,11 @@ async fn a_node_remembers_what_the_managers_in_reach_forgot() {
     let index = one.running.manager.state().borrow().index;
     let told = seen.wait_for(|seen| *seen >= index);
     timeout(TIMEOUT, told).await.unwrap().unwrap();
-    let (one, two) = (one.halt().await, two.halt().await);
+    let one = one.halt().await;
+    let two = two.halt().await;
     two.roll_back(&copy);
-    let (two, three) = (two.start().await, three.start().await);
+    let two = two.start().await;
+    let three = three.start().await;
     let error = two.running.manager.barrier().await.unwrap_err();
     assert!(matches!(error, ControlError::NoLeader), "{error}");
     let nodes = [one.start().await, two, three];
@@ -283,7 +289,8 @@ async fn a_backup_of_the_only_manager_is_taken_when_somebody_says_so() {
     until("it stops", || node.reason().is_some()).await;
     assert!(node.reason().unwrap().contains("--force-new-cluster"));
     let stopped = node.halt().await;
-    let (path, identity) = (stopped.directory.path(), load(stopped.directory.path(), None));
+    let path = stopped.directory.path();
+    let identity = load(stopped.directory.path(), None);
     let (_, identity) = identity.unwrap().unwrap();
     let running = force_new_cluster(path, &identity, None, None, None, 0, feature_level::LATEST)
         .await
@@ -402,7 +409,8 @@ async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
     let generation = two.cluster().generation;
     // The manager returns, and learns that it is a worker.
     let one = one.start().await;
-    let (directory, listen) = (one.directory, one.listen);
+    let directory = one.directory;
+    let listen = one.listen;
     demote(directory.path(), Some(one.running), generation, None)
         .await
         .unwrap();

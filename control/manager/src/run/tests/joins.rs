@@ -23,7 +23,8 @@ impl Node {
             .await
             .unwrap();
         let renewed = self.client_of(&worker.identity).renew().await.unwrap();
-        let (roster, clock) = (worker.managers.roster, Clock::default());
+        let roster = worker.managers.roster;
+        let clock = Clock::default();
         let running = promote(
             directory.path(),
             &renewed,
@@ -38,7 +39,8 @@ impl Node {
     }
 
     fn start_join(&self, newcomer: &Arc<RunningManager>) -> JoinHandle<Result<(), JoinError>> {
-        let (newcomer, managers) = (newcomer.clone(), vec![self.listen.to_string()]);
+        let newcomer = newcomer.clone();
+        let managers = vec![self.listen.to_string()];
         tokio::spawn(async move { join_raft(&newcomer, managers.into()).await })
     }
 }
@@ -101,7 +103,8 @@ async fn a_newcomer_that_is_demoted_while_it_catches_up_never_votes() {
 async fn a_manager_whose_port_is_taken_leaves_no_node_behind() {
     let one = first_manager().await;
     let directory = tempfile::tempdir().unwrap();
-    let (remotes, token) = ([one.listen.to_string()], one.cluster().manager_token.clone());
+    let remotes = [one.listen.to_string()];
+    let token = one.cluster().manager_token.clone();
     let own = free_address().to_string();
     let joined = join(
         directory.path(),

@@ -68,7 +68,8 @@ async fn a_manager_may_not_leave_if_that_loses_the_quorum() {
 #[skep_sim_kernel::test]
 async fn a_manager_that_the_leader_cannot_reach_does_not_join() {
     let one = first_manager().await;
-    let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
+    let directory = tempfile::tempdir().unwrap();
+    let listen = free_address();
     let remotes = [one.listen.to_string()];
     let token = one.cluster().manager_token.clone();
     let wrong = free_address().to_string();

@@ -14,10 +14,12 @@ async fn whatever_is_missing_is_named_and_nothing_is_removed() {
     let node = first_manager().await;
     node.write("app").await.unwrap();
     let stopped = node.halt().await;
-    let (directory, listen) = (stopped.directory.path(), stopped.listen);
+    let directory = stopped.directory.path();
+    let listen = stopped.listen;
     for missing in ["node.json", "node.crt", "root.crt"] {
         let aside = tempfile::tempdir().unwrap();
-        let (there, kept) = (directory.join(missing), aside.path().join(missing));
+        let there = directory.join(missing);
+        let kept = aside.path().join(missing);
         std::fs::rename(&there, &kept).unwrap();
         let text = refusal(directory);
         assert!(text.contains(&format!("{missing} is missing")), "{text}");
@@ -108,7 +110,8 @@ async fn a_manager_that_crashed_while_it_joined_goes_on_with_it() {
     let one = first_manager().await;
     let two = one.join_manager().await;
     // The disk as it was before the others counted on this node.
-    let (directory, listen) = (tempfile::tempdir().unwrap(), two.listen);
+    let directory = tempfile::tempdir().unwrap();
+    let listen = two.listen;
     copy_all(two.directory.path(), directory.path());
     std::fs::remove_dir_all(directory.path().join("raft")).unwrap();
     begin(directory.path(), Step::Join).unwrap();

@@ -95,7 +95,8 @@ async fn run_with(seed: u64) {
         number: 0,
     };
     for _ in 0..STEPS {
-        let (at, step) = (chance.below(3), chance.below(6));
+        let at = chance.below(3);
+        let step = chance.below(6);
         println!("step {step} at {at}");
         match step {
             0 | 1 => swarm.write(at).await,

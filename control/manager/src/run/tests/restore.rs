@@ -60,10 +60,13 @@ async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
     let (_kept, _, worker) = one.join_as(&one.cluster().worker_token).await;
     let worker = worker.unwrap();
     one.write("saved").await.unwrap();
-    let (state, node_id) = (state_of(&one), one.running.identity.node_id.clone());
+    let state = state_of(&one);
+    let node_id = one.running.identity.node_id.clone();
     let (_later, _, later) = one.join_as(&one.cluster().worker_token).await;
-    let (lost_index, lost) = (state_of(&one).index, one.running.identity.clone());
-    let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
+    let lost_index = state_of(&one).index;
+    let lost = one.running.identity.clone();
+    let directory = tempfile::tempdir().unwrap();
+    let listen = free_address();
     let clock = Clock::default();
     one.running.stop().await;
     let refused = restore_at(directory.path(), listen, backup_of(&node_id, &state), &clock).await;
@@ -108,11 +111,13 @@ async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
 async fn a_restore_that_fails_or_crashes_can_be_repeated_and_keeps_the_lock() {
     let one = first_manager().await;
     one.write("saved").await.unwrap();
-    let (mut state, node_id) = (state_of(&one), one.running.identity.node_id.clone());
+    let mut state = state_of(&one);
+    let node_id = one.running.identity.node_id.clone();
     one.running.stop().await;
     let key = UnlockKey::new([5; 32]);
     Arc::make_mut(state.cluster.as_mut().unwrap()).unlock_key = key.text();
-    let (directory, clock) = (tempfile::tempdir().unwrap(), Clock::default());
+    let directory = tempfile::tempdir().unwrap();
+    let clock = Clock::default();
     let path = directory.path();
     let restore = |listen| restore_at(path, listen, backup_of(&node_id, &state), &clock);
 

@@ -206,7 +206,9 @@ async fn a_manager_that_lost_the_others_goes_on_alone_with_what_it_knows() {
     .await;
     let error = two.running.manager.barrier().await.unwrap_err();
     assert!(error.to_string().starts_with("The swarm does not have a leader."));
-    let (directory, listen, identity) = (two.directory, two.listen, two.running.identity.clone());
+    let directory = two.directory;
+    let listen = two.listen;
+    let identity = two.running.identity.clone();
     two.running.stop().await;
     let running = force_new_cluster(
         directory.path(),
@@ -265,10 +267,8 @@ async fn a_manager_does_not_answer_for_another_raft_id_of_its_node() {
     let one = first_manager().await;
     let two = one.join_manager().await;
     let membership = one.running.group().membership();
-    let (own, member) = (
-        two.running.raft_id,
-        membership.get_node(&two.running.raft_id).unwrap(),
-    );
+    let own = two.running.raft_id;
+    let member = membership.get_node(&two.running.raft_id).unwrap();
     let mut client = one.running.group().peers().raft(member).unwrap();
     let vote = Some(crate::raft::types::Vote::new_committed(one.term(), one.running.raft_id).into());
     for (to, is_answered) in [(own, true), (0, false), (own + 1, false)] {

@@ -126,7 +126,8 @@ fn failed(task_id: &str) -> Vec<TaskReport> {
 #[skep_sim_kernel::test]
 async fn sessions_and_planning_move_with_the_lead() {
     let one = calm_leader().await;
-    let (two, worker) = (one.join_manager().await, one.join_worker().await.node_id);
+    let two = one.join_manager().await;
+    let worker = one.join_worker().await.node_id;
     assert!(two.session(&worker).is_none());
     let mut old = one.session(&worker).unwrap();
     two.take_lead_from(&one).await;
@@ -143,7 +144,8 @@ async fn sessions_and_planning_move_with_the_lead() {
 #[skep_sim_kernel::test]
 async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() {
     let one = calm_leader().await;
-    let (two, worker) = (one.join_manager().await, one.join_worker().await.node_id);
+    let two = one.join_manager().await;
+    let worker = one.join_worker().await.node_id;
     let dispatcher = one.dispatcher();
     let knows = || {
         let pulse = dispatcher.liveness(&worker);
@@ -156,7 +158,8 @@ async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() 
         ]
     };
     let old = one.session(&worker).unwrap();
-    let (now, reach) = (Clock::default().now(), Some(Reachability::default()));
+    let now = Clock::default().now();
+    let reach = Some(Reachability::default());
     old.send(AgentMessage::Heartbeat(NodeHeartbeat { now })).await;
     old.send(AgentMessage::Status(NodeStatus { reach, ..hello() }))
         .await;
@@ -180,7 +183,8 @@ async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() 
 async fn a_leader_without_a_quorum_ends_its_sessions_and_never_records_what_waited() {
     let one = calm_leader().await;
     let two = one.join_manager().await;
-    let (worker, other) = (one.join_worker().await.node_id, one.join_worker().await.node_id);
+    let worker = one.join_worker().await.node_id;
+    let other = one.join_worker().await.node_id;
     let old = one.session(&worker).unwrap();
     old.record("before").await;
     two.running.cut_off(true);
@@ -218,7 +222,8 @@ async fn a_manager_that_stops_in_its_term_ends_its_sessions() {
 async fn a_refused_greeting_ends_only_its_own_session() {
     let one = calm_leader().await;
     let worker = one.join_worker().await.node_id;
-    let (known, unknown) = (one.session(&worker).unwrap(), one.session("removed").unwrap());
+    let known = one.session(&worker).unwrap();
+    let unknown = one.session("removed").unwrap();
     unknown.ends().await;
     known.record("still heard").await;
     stop_all([one]).await;
@@ -235,7 +240,8 @@ async fn greetings_of_one_batch_are_recorded_in_their_order() {
         assert!(sender.try_send(NodeEvent::Node(Box::new(report))).is_ok());
     }
     drop(sender);
-    let (proposer, dispatcher) = (one.running.proposer.clone(), one.running.lead.dispatcher.clone());
+    let proposer = one.running.proposer.clone();
+    let dispatcher = one.running.lead.dispatcher.clone();
     reports::propose(proposer, dispatcher, Arc::new(Mutex::new(news))).await;
     assert_eq!(one.message_of(&worker), "a");
     stop_all([one]).await;
@@ -251,7 +257,9 @@ async fn reports_that_cannot_be_recorded_end_the_session_that_brought_them() {
     let dispatcher = Arc::new(Dispatcher::new(greeter, proposer.group().clock().clone()));
     dispatcher.begin(&mut greetings);
     let open = |node_id: &str| dispatcher.open(node_id, None, hello()).unwrap().unwrap();
-    let (lost, replaced, newer) = (open("a"), open("b"), open("b"));
+    let lost = open("a");
+    let replaced = open("b");
+    let newer = open("b");
     let (sender, news) = mpsc::channel(8);
     for (node_id, session) in [("a", lost.id), ("b", replaced.id)] {
         let tasks = NodeEvent::Tasks {
@@ -291,7 +299,8 @@ async fn the_planner_wakes_for_a_restart_delay_though_nothing_changes() {
 #[skep_sim_kernel::test]
 async fn only_a_manager_joins_and_a_voter_that_asks_again_changes_nothing() {
     let one = calm_leader().await;
-    let (joins, worker) = (&one.running.lead.joins, one.join_worker().await.node_id);
+    let joins = &one.running.lead.joins;
+    let worker = one.join_worker().await.node_id;
     for node_id in ["unknown", worker.as_str()] {
         let joined = joins.join(node_id, Some("127.0.0.1:1")).await;
         assert!(matches!(joined, Err(MemberError::NotManager(_))), "{joined:?}");
@@ -306,13 +315,12 @@ async fn only_a_manager_joins_and_a_voter_that_asks_again_changes_nothing() {
 #[skep_sim_kernel::test]
 async fn the_last_manager_is_never_taken_out_and_a_worker_that_leaves_loses_its_session() {
     let one = calm_leader().await;
-    let (members, worker) = (&one.running.lead.members, one.join_worker().await.node_id);
+    let members = &one.running.lead.members;
+    let worker = one.join_worker().await.node_id;
     let removed = members.remove_member(one.running.raft_id).await;
     assert!(matches!(removed, Err(MemberError::LastManager)), "{removed:?}");
-    let (own, ended) = (
-        one.running.identity.node_id.clone(),
-        one.session(&worker).unwrap().opened.ended,
-    );
+    let own = one.running.identity.node_id.clone();
+    let ended = one.session(&worker).unwrap().opened.ended;
     for node_id in [own.as_str(), "unknown", worker.as_str()] {
         members.leave(node_id).await.unwrap();
     }

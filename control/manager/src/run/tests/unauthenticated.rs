@@ -36,7 +36,8 @@ async fn token_for(node: &Node, uses: u32) -> String {
 
 /// Opens idle connections, some of which finish their TLS handshake.
 async fn idle(node: &Node) -> (Vec<TcpStream>, Vec<tokio_rustls::client::TlsStream<TcpStream>>) {
-    let (mut silent, mut greeted) = (Vec::new(), Vec::new());
+    let mut silent = Vec::new();
+    let mut greeted = Vec::new();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(tls::unverified_config().unwrap()));
     for _ in 0..70 {
         let stream = TcpStream::connect(node.listen).await.unwrap();

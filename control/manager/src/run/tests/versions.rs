@@ -9,12 +9,14 @@ const LATER: u32 = feature_level::TEST_ONLY;
 const EARLIER: u32 = feature_level::LATEST;
 
 async fn joined(node: &Node, newest_level: u32) -> Result<Node, JoinError> {
-    let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
+    let directory = tempfile::tempdir().unwrap();
+    let listen = free_address();
     let params = JoinParams {
         newest_level,
         ..join_params()
     };
-    let (advertise, token) = (listen.to_string(), node.cluster().manager_token.clone());
+    let advertise = listen.to_string();
+    let token = node.cluster().manager_token.clone();
     let remotes = [node.listen.to_string()];
     let joined = join(directory.path(), listen, &advertise, &remotes, &token, params).await?;
     Ok(Node {

@@ -90,8 +90,10 @@ pub fn reconcile_replicated<'a>(
     slots: &Slots<'a>,
     job_run: &JobRun,
 ) -> Progress<'a> {
-    let (mut running, mut over) = (0u64, 0u64);
-    let (mut taken, mut failed) = (BTreeSet::new(), Vec::new());
+    let mut running = 0u64;
+    let mut over = 0u64;
+    let mut taken = BTreeSet::new();
+    let mut failed = Vec::new();
     for (key, slot) in slots {
         if job_run.is_taken(slot) {
             taken.insert(*key);
@@ -140,7 +142,8 @@ pub fn reconcile_global<'a>(
     slots: &Slots<'a>,
     job_run: &JobRun,
 ) -> Progress<'a> {
-    let (mut taken, mut failed) = (BTreeSet::new(), Vec::new());
+    let mut taken = BTreeSet::new();
+    let mut failed = Vec::new();
     let mut is_running = false;
     for (key, slot) in slots {
         let SlotKey::Node(id) = key else {

@@ -353,7 +353,8 @@ pub fn apply_event(world: &mut World, event: &Event) {
                 let before = world.state.clone();
                 let applied = world.apply(change);
                 if applied.rejection.is_some() {
-                    let (index, answers) = (world.state.index, world.state.responses.clone());
+                    let index = world.state.index;
+                    let answers = world.state.responses.clone();
                     assert_eq!(
                         ClusterState {
                             index,

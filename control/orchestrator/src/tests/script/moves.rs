@@ -25,7 +25,8 @@ pub fn change(world: &World, words: &[&str]) -> Result<Change, String> {
                 "done" => status.is_done = true,
                 error => status.error = error.replace('_', " "),
             }
-            let (id, node_id) = (id.to_string(), node_id.to_string());
+            let id = id.to_string();
+            let node_id = node_id.to_string();
             Ok(Change::ReportMove(ReportMove { id, node_id, status }))
         }
         _ => panic!("unknown command: move {words:?}"),
@@ -60,7 +61,8 @@ pub fn show(world: &World) -> String {
         let reported: Vec<&str> = nodes
             .filter(|node| assignments(state, node).iter().any(|item| item.id == of.id))
             .collect();
-        let (volumes, services) = (of.volumes.join(","), of.services.join(","));
+        let volumes = of.volumes.join(",");
+        let services = of.services.join(",");
         let line = format!(
             "{} {volumes} of [{services}] {} -> {}: {}, told [{}] {}",
             of.id,

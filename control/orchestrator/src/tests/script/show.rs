@@ -38,8 +38,10 @@ pub fn show(world: &World, what: &[&str]) -> String {
                 } else {
                     run.first_tick
                 };
-                let (first, tick) = (first / SECOND, run.tick / SECOND);
-                let (word, hand) = (run.state().as_str(), if run.is_manual { "by hand " } else { "" });
+                let first = first / SECOND;
+                let tick = run.tick / SECOND;
+                let word = run.state().as_str();
+                let hand = if run.is_manual { "by hand " } else { "" };
                 let line = format!(
                     "{} {hand}{first}-{tick} #{} {word} {}",
                     service.id, run.iteration, run.message
@@ -87,7 +89,8 @@ pub fn show(world: &World, what: &[&str]) -> String {
             let mut addresses: Vec<&FloatingIp> = state.floating_ips.values().map(|a| &**a).collect();
             addresses.sort_by_key(|a| a.index);
             let line = |a: &FloatingIp| {
-                let (owners, observers) = (node_names(world, &a.owners), node_names(world, &a.observers));
+                let owners = node_names(world, &a.owners);
+                let observers = node_names(world, &a.observers);
                 format!(
                     "{} epoch {}: {owners} observed by {observers}\n",
                     a.spec.address, a.epoch
@@ -191,7 +194,8 @@ fn assignments(items: &Assignments) -> String {
     });
     add(all, "task", &items.tasks, |t| {
         let released = if t.released { " released" } else { "" };
-        let (desired, observed) = (state_name(t.desired_state), state_name(t.observed_state));
+        let desired = state_name(t.desired_state);
+        let observed = state_name(t.observed_state);
         format!(" {desired}/{observed}{released}")
     });
     add(all, "ended", &items.ended, |_| String::new());

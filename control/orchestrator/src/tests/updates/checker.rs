@@ -65,9 +65,11 @@ impl UpdateChecker {
     pub fn watch(&mut self, world: &mut World, change: Change) {
         let before = world.state.clone();
         assert_eq!(world.apply(change).rejection, None);
-        let (state, now) = (&world.state, world.now);
+        let state = &world.state;
+        let now = world.now;
         let status = |state: &ClusterState| service(state).update_status.clone().unwrap_or_default();
-        let (was, is) = (status(&before), status(state));
+        let was = status(&before);
+        let is = status(state);
         if was != is && is.message.contains(" task ") {
             self.check_blame(service(&before), &is.message, now);
         }

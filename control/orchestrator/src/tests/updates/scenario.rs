@@ -240,7 +240,8 @@ fn disturb(world: &mut World, checker: &mut UpdateChecker, node: &str, what: Dis
 
 fn update(world: &mut World, checker: &mut UpdateChecker, edit: Edit) {
     let known = world.state.services["web"].clone();
-    let (mut spec, version) = (known.spec.clone(), known.meta.version);
+    let mut spec = known.spec.clone();
+    let version = known.meta.version;
     let rollback = matches!(edit, Edit::Back);
     match edit {
         Edit::Label => {

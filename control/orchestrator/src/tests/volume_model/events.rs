@@ -248,7 +248,8 @@ impl Model {
     }
 
     fn start_jobs(&mut self, host: usize, kind: VolumeJobKind) {
-        let (state, node_id) = (self.world.state.clone(), self.hosts[host].node_id.clone());
+        let state = self.world.state.clone();
+        let node_id = self.hosts[host].node_id.clone();
         for unit in Policy::for_node(&state, &node_id)
             .groups
             .iter()

@@ -202,7 +202,8 @@ impl Model {
     }
 
     fn run_job(&mut self, host: usize, items: &Assignments, item: &VolumeJobAssignment) {
-        let (job, mut status) = (&item.job, VolumeJobStatus::default());
+        let job = &item.job;
+        let mut status = VolumeJobStatus::default();
         let phase = match job.kind() {
             VolumeJobKind::Backup => match self.save(host, items, job) {
                 Some(id) => {
@@ -331,7 +332,8 @@ impl Model {
             (false, _) => status.is_ready = true,
         }
         if status != before {
-            let (id, node_id) = (item.id.clone(), self.hosts[host].node_id.clone());
+            let id = item.id.clone();
+            let node_id = self.hosts[host].node_id.clone();
             self.apply(Change::ReportMove(ReportMove { id, node_id, status }));
         }
     }
@@ -357,7 +359,8 @@ impl Model {
             at: self.world.now,
             ..ReplicationStatus::default()
         };
-        let (id, node_id) = (item.id.clone(), copy.to.clone());
+        let id = item.id.clone();
+        let node_id = copy.to.clone();
         self.apply(Change::ReportReplication(ReportReplication {
             id,
             node_id,

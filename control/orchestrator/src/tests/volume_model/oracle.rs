@@ -154,7 +154,8 @@ impl Oracle {
 
     /// A further replica that returns may start empty, unless its data was saved.
     pub fn remove_replicas(&mut self, service: &str) {
-        let (user, lineages) = (format!("{service}.2"), &self.lineages);
+        let user = format!("{service}.2");
+        let lineages = &self.lineages;
         self.users
             .retain(|(other, _), id| *other != user || lineages[id].saved.is_some());
     }

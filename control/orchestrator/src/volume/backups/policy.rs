@@ -27,7 +27,9 @@ pub struct Policy<'a> {
 
 impl<'a> Policy<'a> {
     pub fn for_node(state: &'a ClusterState, node_id: &'a str) -> Policy<'a> {
-        let (mut policy, mut writers, mut cluster_volumes) = (Policy::default(), Vec::new(), BTreeMap::new());
+        let mut policy = Policy::default();
+        let mut writers = Vec::new();
+        let mut cluster_volumes = BTreeMap::new();
         for task in VolumeUsers::on_node(state, node_id).tasks() {
             let Some(service) = state.services.get(&task.service_id) else {
                 continue;

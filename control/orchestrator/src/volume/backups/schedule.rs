@@ -149,7 +149,8 @@ pub fn schedules(state: &ClusterState, group: &ConsistencyGroup) -> Vec<Schedule
 
 /// Returns when the group's next backup is due. The first backup of a generation is due as soon as a task has run on the data.
 pub fn due_at(state: &ClusterState, node_id: &str, group: &ConsistencyGroup) -> Option<Timestamp> {
-    let (repository, schedules) = (state.backup_repository.as_ref()?, schedules(state, group));
+    let repository = state.backup_repository.as_ref()?;
+    let schedules = schedules(state, group);
     let records = group
         .volumes
         .iter()

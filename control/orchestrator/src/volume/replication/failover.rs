@@ -63,10 +63,8 @@ fn volumes_on<'a>(state: &'a ClusterState, node_id: &'a str) -> impl Iterator<It
 fn rejoin_advice(state: &ClusterState, node_id: &str) -> Option<String> {
     volumes_on(state, node_id).find_map(|record| {
         let replica = lookup::rejoined_replica(state, record)?;
-        let (volume, node) = (
-            candidates::reference(state, record),
-            candidates::node_reference(state, &replica.node_id),
-        );
+        let volume = candidates::reference(state, record);
+        let node = candidates::node_reference(state, &replica.node_id);
         Some(format!(
             "its host has joined again with the data of {}: skep volume choose {volume} node:{node}",
             record.name

@@ -24,7 +24,8 @@ pub fn plan(
     now: Timestamp,
     new_id: &mut dyn FnMut() -> String,
 ) -> Option<PlanReplication> {
-    let (groups, mut plan) = (policy::all_groups(state), PlanReplication::default());
+    let groups = policy::all_groups(state);
+    let mut plan = PlanReplication::default();
     let mut needed = BTreeSet::new();
     for group in &groups {
         if let Ok(settings) = group.settings {

@@ -59,10 +59,8 @@ pub fn all_groups(state: &ClusterState) -> Vec<ConsistencyGroup<'_>> {
 
 /// Returns the consistency groups of one node.
 pub fn groups_on_node<'a>(state: &'a ClusterState, node_id: &'a str) -> Vec<ConsistencyGroup<'a>> {
-    let (users, mut groups) = (
-        VolumeUsers::on_node(state, node_id),
-        Vec::<ConsistencyGroup>::new(),
-    );
+    let users = VolumeUsers::on_node(state, node_id);
+    let mut groups = Vec::<ConsistencyGroup>::new();
     for volume in users.volumes().into_iter().map(str::to_string) {
         if !groups.iter().any(|group| group.volumes.contains(&volume)) {
             let linked = users.group(&[volume]);

@@ -101,7 +101,8 @@ pub fn node_reference<'a>(state: &'a ClusterState, node_id: &'a str) -> &'a str 
 
 /// Describes what keeps the tasks from starting.
 pub fn problem(state: &ClusterState, record: &VolumeRecord, reason: Reason) -> String {
-    let (name, host) = (&record.name, &record.hostname);
+    let name = &record.name;
+    let host = &record.hostname;
     let unavailable = || match record.state() {
         _ if lookup::is_lost(state, record) => {
             format!("volume {name} was on {host}, which is not in the swarm")

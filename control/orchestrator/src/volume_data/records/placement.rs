@@ -78,7 +78,8 @@ pub fn failed_precondition<'a>(group: &VolumeGroup<'a>) -> Option<(&'a VolumeRec
 /// Returns the nodes that cannot take those volumes of the group that have no node yet.
 fn excluded_nodes(group: &VolumeGroup, is_pinned: bool) -> Vec<NodeExclusion> {
     let state = group.state;
-    let (mut exclusions, mut last_resort) = (Vec::new(), Vec::new());
+    let mut exclusions = Vec::new();
+    let mut last_resort = Vec::new();
     for record in group.volumes.iter().filter(|record| needs_restore(group, record)) {
         for other in local::named(state, &record.name).filter(|other| other.id != record.id) {
             let exclusion = NodeExclusion {

@@ -358,7 +358,8 @@ impl Swarm {
         let wanted = requests_for(wanted);
         let mut placed = 0;
         for _ in 0..100 {
-            let (stock, renewals) = (self.stock.clone(), Renewals::new());
+            let stock = self.stock.clone();
+            let renewals = Renewals::new();
             let tries = self.tries.clone();
             let steps = plan(&PlanInput {
                 now: self.now,
@@ -385,7 +386,8 @@ impl Swarm {
 
     fn execute(&mut self, step: Step<'_>, failing: &[&str]) {
         self.made += 1;
-        let (id, now) = (format!("{:06}", self.made), self.now);
+        let id = format!("{:06}", self.made);
+        let now = self.now;
         let mut orders = self.stock.orders.iter_mut();
         let refused = |order: &Order| -> Names {
             let names = order.names.iter();

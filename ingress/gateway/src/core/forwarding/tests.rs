@@ -13,10 +13,8 @@ fn request(headers: &[(&str, &str)]) -> RequestHeader {
 }
 
 fn pass(request: &mut RequestHeader, is_trusted: bool) {
-    let (peer, server) = (
-        &HeaderValue::from_static("192.0.2.1"),
-        &HeaderValue::from_static("gateway"),
-    );
+    let peer = &HeaderValue::from_static("192.0.2.1");
+    let server = &HeaderValue::from_static("gateway");
     let origin = Origin {
         peer,
         is_tls: false,

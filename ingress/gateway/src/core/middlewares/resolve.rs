@@ -84,7 +84,8 @@ impl<'a> Resolver<'a> {
         for other in others {
             let theirs = self.resolve_list(names, *other)?;
             if !self.are_equivalent(&found, &theirs) {
-                let (first, other) = (first.service, other.service);
+                let first = first.service;
+                let other = other.service;
                 return Err(format!(
                     "it is ambiguous: the services `{first}` and `{other}` both define it, and mean different middlewares"
                 ));
@@ -112,10 +113,8 @@ impl<'a> Resolver<'a> {
     }
 
     fn resolve_one(&mut self, reference: &str, owner: Owner<'a>) -> Resolved {
-        let (service, stack) = (
-            SearchScope::Service(owner.service),
-            SearchScope::Stack(owner.stack),
-        );
+        let service = SearchScope::Service(owner.service);
+        let stack = SearchScope::Stack(owner.stack);
         let provider = reference
             .split_once('@')
             .map_or("", |(_, provider)| provider.trim());
@@ -156,7 +155,8 @@ impl<'a> Resolver<'a> {
             if self.are_equivalent(&found, &theirs) {
                 continue;
             }
-            let (first, other) = (&registry.items[positions[0]], &registry.items[*position]);
+            let first = &registry.items[positions[0]];
+            let other = &registry.items[*position];
             let why = match (first.owner().service, other.owner().service) {
                 ("", service) | (service, "") => format!(
                     "the gateway and the service `{service}` both define it; write `{reference}@file` or `{reference}@swarm`"

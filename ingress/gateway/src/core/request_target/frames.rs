@@ -90,7 +90,8 @@ fn payload_len(frame: &[u8]) -> usize {
 
 /// Returns the frame with its `:path` percent-encoded, or `None` if it needs no change. For frames other than HEADERS, `frame` is only the frame header.
 fn with_encoded_path(frame: &[u8]) -> Option<Vec<u8>> {
-    let (mut start, mut end) = (FRAME_HEADER_LEN, frame.len());
+    let mut start = FRAME_HEADER_LEN;
+    let mut end = frame.len();
     if frame[4] & PADDED != 0 {
         end = end.checked_sub(usize::from(*frame.get(start)?))?;
         start += 1;

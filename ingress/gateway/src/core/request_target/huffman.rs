@@ -23,8 +23,10 @@ struct Code {
 }
 
 static CODE: Code = {
-    let (mut counts, mut bytes) = ([0; MAX_CODE_LENGTH + 1], [0; 256]);
-    let (mut length, mut next) = (1, 0);
+    let mut counts = [0; MAX_CODE_LENGTH + 1];
+    let mut bytes = [0; 256];
+    let mut length = 1;
+    let mut next = 0;
     while length <= MAX_CODE_LENGTH {
         let mut byte = 0;
         while byte < LENGTHS.len() {
@@ -44,7 +46,10 @@ static CODE: Code = {
 pub fn decode(text: &[u8]) -> Option<Vec<u8>> {
     let mut decoded = Vec::with_capacity(text.len() * 2);
     // `first` is the lowest word with `length` bits, and `index` is its position in `CODE.bytes`.
-    let (mut word, mut length, mut first, mut index) = (0, 0, 0, 0);
+    let mut word = 0;
+    let mut length = 0;
+    let mut first = 0;
+    let mut index = 0;
     for byte in text {
         for shift in (0..8).rev() {
             word = (word << 1) | usize::from((byte >> shift) & 1);

@@ -8,7 +8,8 @@ use super::*;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 fn http1(request: &str, size: usize) -> String {
-    let (mut line, mut out) = (RequestLine::default(), Vec::new());
+    let mut line = RequestLine::default();
+    let mut out = Vec::new();
     for part in request.as_bytes().chunks(size) {
         let part = line.encode(part).unwrap_or_else(|| part.to_vec());
         line = line.after(&part);
@@ -18,7 +19,8 @@ fn http1(request: &str, size: usize) -> String {
 }
 
 fn http2(frames: &[u8], size: usize) -> Vec<u8> {
-    let (mut state, mut out) = (FrameRewriter::default(), Vec::new());
+    let mut state = FrameRewriter::default();
+    let mut out = Vec::new();
     for part in [PREFACE, frames].concat().chunks(size) {
         state.encode(part, &mut out);
     }

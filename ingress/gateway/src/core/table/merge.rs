@@ -30,7 +30,8 @@ impl<'a> RoutedService<'a> {
     }
 
     pub fn middlewares(&self) -> impl Iterator<Item = Definition<'a>> + use<'a> {
-        let (owner, hosts) = (self.owner(), &self.service.hosts);
+        let owner = self.owner();
+        let hosts = &self.service.hosts;
         let specs = self.config.middlewares.iter();
         specs.map(move |spec| Definition { owner, hosts, spec })
     }
@@ -172,7 +173,8 @@ fn merge(group: &[(RoutedService<'_>, &TargetSpec)]) -> MergedTarget {
     };
     let other = group.iter().find(|(_, other)| key(other) != key(spec));
     let conflict = other.map(|(other, _)| {
-        let (first, second) = (&first.service.name, &other.service.name);
+        let first = &first.service.name;
+        let second = &other.service.name;
         format!(
             "the services `{first}` and `{second}` define `{}` with different labels",
             spec.name

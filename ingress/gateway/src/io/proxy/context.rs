@@ -131,7 +131,8 @@ impl ProxyContext {
         let router = self.router.as_ref();
         let meter = router.map_or(&table.meters.unmatched, |router| &router.meter);
         let client = session.as_downstream();
-        let (received, sent) = (client.body_bytes_read(), client.body_bytes_sent());
+        let received = client.body_bytes_read();
+        let sent = client.body_bytes_sent();
         meter.add(
             status(session, error),
             self.start.elapsed(),
@@ -144,7 +145,8 @@ impl ProxyContext {
     pub fn log_entry<'a>(&'a self, session: &'a Session, error: Option<&Error>) -> Entry<'a> {
         let request = session.req_header();
         let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
-        let (now, duration) = (Timestamp::now(), self.start.elapsed());
+        let now = Timestamp::now();
+        let duration = self.start.elapsed();
         Entry {
             time: now.checked_sub(duration).unwrap_or(now).to_string(),
             client: self.client,

@@ -194,7 +194,9 @@ impl Gateway {
             return run.next(&incoming, self.started_at.elapsed());
         }
         let check = passwords.acquire_core(first).await;
-        let (head, mut moved, now) = (head.clone(), std::mem::take(run), self.started_at.elapsed());
+        let head = head.clone();
+        let mut moved = std::mem::take(run);
+        let now = self.started_at.elapsed();
         let mut copy = ProxyContext::default();
         (copy.connection, copy.is_tls) = (call.connection.clone(), call.is_tls);
         // The thread owns `check`, because it keeps running even if the request is dropped.

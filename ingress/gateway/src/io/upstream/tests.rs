@@ -35,7 +35,8 @@ fn target(feed: &Feed) -> Target {
 #[tokio::test(start_paused = true)]
 async fn a_task_that_refuses_is_left_alone_for_a_second() {
     let feed = feed(&["a", "b"]);
-    let (tasks, target) = (Tasks::new(&feed, &Tasks::default()), target(&feed));
+    let tasks = Tasks::new(&feed, &Tasks::default());
+    let target = target(&feed);
     let choose = || {
         tasks
             .choose(&target, &HeaderMap::new(), &[])
@@ -59,7 +60,8 @@ async fn a_task_that_refuses_is_left_alone_for_a_second() {
 
 #[tokio::test]
 async fn a_task_that_stays_keeps_its_requests_and_one_that_goes_gets_none() {
-    let (before, after) = (feed(&["a", "b"]), feed(&["b"]));
+    let before = feed(&["a", "b"]);
+    let after = feed(&["b"]);
     let old = Tasks::new(&before, &Tasks::default());
     let target = target(&before);
     let open: Vec<_> = (0..4)

@@ -139,7 +139,8 @@ impl<'a> Driver<'a> {
     }
 
     async fn perform(&mut self, op: Op, rng: &mut SeededRng) -> Result<(), Stop> {
-        let (applied, snapshot) = (self.applied, self.content.snapshot);
+        let applied = self.applied;
+        let snapshot = self.content.snapshot;
         let mut entry = |is_wanted: &dyn Fn(Option<u64>) -> bool| {
             let ids = self.content.entries.iter().filter(|id| is_wanted(Some(id.index)));
             let ids: Vec<LogId> = ids.copied().collect();
@@ -195,7 +196,8 @@ impl<'a> Driver<'a> {
 
     async fn vote(&mut self, rng: &mut SeededRng) -> Result<(), Stop> {
         self.leaders.term += 1;
-        let (term, candidate) = (self.leaders.term, 1 + rng.below(3) as u64);
+        let term = self.leaders.term;
+        let candidate = 1 + rng.below(3) as u64;
         let mut vote = Vote::new(term, candidate);
         vote.committed = rng.one_in(2);
         let after = self.begin(|content| content.vote = Some((term, candidate)));
@@ -206,7 +208,8 @@ impl<'a> Driver<'a> {
 
     async fn append(&mut self, rng: &mut SeededRng) -> Result<(), Stop> {
         let leader = CommittedLeaderId::new(self.leaders.term, 1);
-        let (mut entries, mut last) = (Vec::new(), self.content.last());
+        let mut entries = Vec::new();
+        let mut last = self.content.last();
         for _ in 0..=rng.below(3) {
             // Large entries span pages, and make the file grow.
             let size = if rng.one_in(24) {

@@ -9,7 +9,8 @@ const WRITERS: usize = 40;
 
 /// Proposes all changes while the disk hangs in the commit of another command.
 async fn all_at_once(running: &RunningManager, changes: Vec<Change>) -> Vec<Result<Applied, ControlError>> {
-    let (group, manager) = (running.group(), &running.manager);
+    let group = running.group();
+    let manager = &running.manager;
     group.slow_disk(Duration::from_secs(3600));
     let mut first = std::pin::pin!(manager.propose(network(&object_id(rand::random()))));
     assert!(timeout(Duration::from_millis(100), &mut first).await.is_err());
@@ -42,7 +43,8 @@ async fn each_command_of_an_entry_has_its_own_fate_on_every_manager() {
     let disks = [(); 2].map(|()| SimDisk::new(Image::default()));
     let one = init_on(&disks[0]).await;
     let two = join_on(&disks[1], &one).await;
-    let (kind, id) = (PayloadKind::Config as i32, object_id(rand::random()));
+    let kind = PayloadKind::Config as i32;
+    let id = object_id(rand::random());
     let spec = |colour: &str| PayloadSpec {
         name: "config".to_string(),
         data: vec![b'x'].into(),

@@ -125,7 +125,8 @@ impl Swarm {
     fn clients(&self) -> JoinSet<()> {
         let mut clients = JoinSet::new();
         for host in &self.hosts {
-            let (manager, acknowledged) = (host.running.manager.clone(), self.acknowledged.clone());
+            let manager = host.running.manager.clone();
+            let acknowledged = self.acknowledged.clone();
             clients.spawn(async move {
                 loop {
                     write(&manager, &acknowledged).await;
@@ -237,10 +238,8 @@ async fn a_follower_without_room_for_the_leaders_snapshot_comes_back() {
     swarm.write_through(0).await;
     swarm.check().await;
     for host in &swarm.hosts {
-        let (raft, index) = (
-            host.running.group().core(),
-            host.running.manager.state().borrow().index,
-        );
+        let raft = host.running.group().core();
+        let index = host.running.manager.state().borrow().index;
         raft.trigger().snapshot().await.unwrap();
         let reaches = |id: Option<crate::raft::types::LogId>| id.is_some_and(|id| id.index >= index);
         until("the snapshot is built", || {

@@ -42,7 +42,9 @@ async fn start_up(path: &Path, keys: &[Option<UnlockKey>]) -> Result<StartOutcom
         if facts.raft_id == 0 {
             return Ok(Worker);
         }
-        let (folder, cluster_id, node_id) = (files::raft_dir(path), &identity.cluster_id, &identity.node_id);
+        let folder = files::raft_dir(path);
+        let cluster_id = &identity.cluster_id;
+        let node_id = &identity.node_id;
         for other in keys.iter().filter(|other| key.is_some() && *other != key) {
             let opened = Sealer::open(&folder.join(KEY_FILE), cluster_id, node_id, other.as_ref());
             assert!(opened.is_err(), "two unlock keys open the store after a start");
@@ -115,7 +117,8 @@ impl Checker {
 }
 
 async fn changes(seed: u64) -> Result<u64, String> {
-    let (mut one, mut two) = (Checker::new(seed), Checker::new(!seed));
+    let mut one = Checker::new(seed);
+    let mut two = Checker::new(!seed);
     let open = &[None];
     let first = init_on(&one.disk).await;
     one.check("init", &[Outside, Interrupted, Manager], open).await?;
@@ -125,7 +128,8 @@ async fn changes(seed: u64) -> Result<u64, String> {
     two.check("join", &[Outside, Interrupted, Joining, Manager], open)
         .await?;
 
-    let (path, identity) = (two.disk.root().to_path_buf(), second.identity.clone());
+    let path = two.disk.root().to_path_buf();
+    let identity = second.identity.clone();
     let key = |byte| Some(UnlockKey::new([byte; 32]));
     for keys in [None, key(1), key(2), None].windows(2) {
         relock(&path, &identity, keys[0].as_ref(), keys[1].as_ref()).unwrap();

@@ -173,7 +173,8 @@ fn a_retry_finds_the_new_tasks_of_its_own_target() {
         let names = [("a", "web"), ("b", "web"), ("c", "Shop")];
         names.map(|(stack, name)| service(stack, name, &format!("{stack}{task}")))
     };
-    let (old, new) = (table(&[], all(1).to_vec()), table(&[], all(2).to_vec()));
+    let old = table(&[], all(1).to_vec());
+    let new = table(&[], all(2).to_vec());
     let renewed = |new: &Table, url| {
         new.current_target(router(&old, url))
             .map(|target| tasks(target).concat())
